@@ -1,8 +1,13 @@
-//! The top-level modules of `fs/daemon` are layers. Each uses only those that `lib.rs` declares before it, so they have no cycle.
+//! The top-level modules of `fs/daemon` and of `fs/vfs` are layers. Each uses only those that `lib.rs` declares before it, so they have no cycle.
 
 use crate::tree::{files, read};
 
 const DAEMON: &str = "fs/daemon/src/";
+const MOUNT: &str = "fs/vfs/src/";
+/// These modules hold each part's settings, and its state of one inode or handle. They may name that state, but no part.
+const MOUNT_STATE: [&str; 3] = ["handle", "inode", "types"];
+const MOUNT_PARTS: [&str; 11] =
+    ["Tables", "Garbage", "Losses", "Kernel", "Delegations", "Reader", "Writer", "Commits", "Recalls", "Names", "Vfs"];
 
 /// Words and single punctuation marks, without line comments and the contents of string literals.
 fn tokens(mut text: &str) -> Vec<&str> {
@@ -50,21 +55,62 @@ fn root_names(text: &str, depth: usize) -> Vec<&str> {
     names
 }
 
+/// The modules that `lib.rs` declares, from the lowest up.
+fn layers(lib: &str) -> Vec<&str> {
+    tokens(lib).windows(2).filter(|pair| pair[0] == "mod").map(|pair| pair[1]).collect()
+}
+
+/// The module path and the text of each file below the crate's root.
+fn modules(root: &str) -> Vec<(Vec<String>, String)> {
+    let paths = files(root, ".rs").into_iter().filter(|path| !path.ends_with("lib.rs") && !path.ends_with("generated.rs"));
+    let module =
+        |name: &str| name[root.len()..name.len() - ".rs".len()].split('/').filter(|part| *part != "mod").map(String::from).collect();
+    paths.map(|path| (module(&path.to_string_lossy()), read(&path))).collect()
+}
+
+/// The first name at the crate's root that `text` uses although it is no layer up to its own. A re-export could hide a cycle.
+fn forbidden_name<'a>(layers: &[&str], module: &[String], text: &'a str) -> Option<&'a str> {
+    let own = layers.iter().position(|layer| *layer == module[0]).expect("lib.rs declares every module");
+    root_names(text, module.len()).into_iter().find(|used| !layers[..=own].contains(used))
+}
+
 #[test]
 fn daemon_modules_use_only_lower_layers() {
     let lib = read(format!("{DAEMON}lib.rs"));
-    let lib = tokens(&lib);
-    let layers: Vec<&str> = lib.windows(2).filter(|pair| pair[0] == "mod").map(|pair| pair[1]).collect();
-    assert!(!lib.windows(2).any(|pair| layers.contains(&pair[0]) && pair[1] == ":"), "a use of a layer in lib.rs could hide a cycle");
-    for path in files(DAEMON, ".rs").iter().filter(|path| !path.ends_with("lib.rs") && !path.ends_with("generated.rs")) {
-        let name = path.to_string_lossy();
-        let module: Vec<&str> = name[DAEMON.len()..name.len() - ".rs".len()].split('/').filter(|part| *part != "mod").collect();
+    let layers = layers(&lib);
+    assert!(
+        !tokens(&lib).windows(2).any(|pair| layers.contains(&pair[0]) && pair[1] == ":"),
+        "a use of a layer in lib.rs could hide a cycle"
+    );
+    for (module, text) in modules(DAEMON) {
         let own = layers.iter().position(|layer| *layer == module[0]).expect("lib.rs declares every module");
-        for used in root_names(&read(path), module.len()) {
-            assert!(!["*", "as"].contains(&used), "{name} imports the whole crate root, which hides what it uses");
-            assert!(!layers[own + 1..].contains(&used), "{name} uses {used}, which is a higher layer");
+        for used in root_names(&text, module.len()) {
+            assert!(!["*", "as"].contains(&used), "{module:?} imports the whole crate root, which hides what it uses");
+            assert!(!layers[own + 1..].contains(&used), "{module:?} uses {used}, which is a higher layer");
         }
     }
+}
+
+#[test]
+fn the_parts_of_the_mount_use_only_lower_parts() {
+    let lib = read(format!("{MOUNT}lib.rs"));
+    let layers = layers(&lib);
+    for (module, text) in modules(MOUNT) {
+        if MOUNT_STATE.contains(&module[0].as_str()) {
+            let part = tokens(&text).into_iter().find(|token| MOUNT_PARTS.contains(token));
+            assert_eq!(part, None, "{module:?} names a part");
+        } else {
+            assert_eq!(forbidden_name(&layers, &module, &text), None, "{module:?} uses a higher part, or a re-export");
+        }
+    }
+}
+
+#[test]
+fn an_import_against_the_order_is_found() {
+    let (layers, module) = (["tables", "kernel", "vfs"], ["kernel".to_string(), "names".to_string()]);
+    assert_eq!(forbidden_name(&layers, &module, "use crate::tables::Tables; use super::Kernel;"), None);
+    assert_eq!(forbidden_name(&layers, &module, "use crate::vfs::Vfs;"), Some("vfs"));
+    assert_eq!(forbidden_name(&layers, &module, "fn f(mount: &crate::Vfs) {}"), Some("Vfs"));
 }
 
 #[test]

@@ -1,141 +1,133 @@
-//! File data: reads, writes, and the path from dirty pages over flights and pending extents to the committed map.
+//! File data. [`Reader`] has the extent maps and the read-ahead. [`Writer`] takes dirty pages to stripes, and publishes those.
 //!
-//! [`MountData`] and [`FileData`] are private to this folder. Other folders use their methods.
+//! [`FileData`] is their state in an inode.
 
 mod announce;
 mod attrs;
-mod authors;
 pub(crate) mod batch;
-mod behind;
-pub(crate) mod budget;
-mod close;
-mod directory_losses;
-pub(crate) mod errors;
+pub(crate) mod behind;
+mod due;
 mod extent;
-mod foreign_losses;
-mod forgotten;
 mod fragments;
-mod fsync;
 mod full;
-mod garbage;
 mod gather;
 mod inline;
-mod map;
+pub(crate) mod map;
 mod neighbours;
-mod order;
 mod outage;
 mod pages;
 mod pending;
 mod pressure;
 pub(crate) mod publish;
-mod range;
 mod read;
-mod readahead;
-mod route;
+pub(crate) mod readahead;
+pub(crate) mod route;
 mod seek;
 pub(crate) mod shared;
 mod shorten;
-pub(crate) mod sync;
 mod throttle;
 mod through;
-mod truncate;
-pub(crate) mod unreadable;
 mod waits;
 pub(crate) mod write;
 mod writeback;
 
-pub(crate) use behind::Behind;
-pub(crate) use map::CachedMaps;
-pub(crate) use readahead::Readahead;
-
-use crate::group::MountGroup;
+use crate::data::map::MapCache;
+use crate::data::pages::Pages;
+use crate::data::pending::Unpublished;
+use crate::delegations::Delegations;
+use crate::garbage::Garbage;
 use crate::inode::Inode;
-use crate::types::{Config, Result};
-use crate::vfs::Vfs;
-use budget::DirtyBudget;
-use errors::{ErrorLog, Losses, Unheard};
+use crate::kernel::Kernel;
+use crate::losses::Losses;
+use crate::tables::Tables;
+use crate::tables::peers::Peers;
 use holdfast_objstore_proto::meta::TimeNs;
-use holdfast_objstore_proto::{Code, InodeId, StripeMeta};
-use map::MapCache;
-use pages::Pages;
+use holdfast_objstore_proto::{InodeId, StripeMeta};
+use map::eviction::CachedMaps;
 use parking_lot::Mutex;
-use pending::Unpublished;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
 
-/// The data of all files of one mount. `active` and `pressable` change under the lock of the inode, together with its flag of the same name.
-pub(crate) struct MountData {
-    budget: DirtyBudget,
-    /// The code of new stripes. It replaces `bucket.code`, which is the code at the time of mounting.
-    code: Mutex<Code>,
+pub(crate) struct Reader {
+    me: Weak<Reader>,
+    tables: Arc<Tables>,
+    kernel: Arc<Kernel>,
+    delegations: Arc<Delegations>,
+    maps: Arc<CachedMaps>,
+    /// Bytes kept with maps.
+    inlined: inline::Keeper,
+    files_with_inline: Mutex<BTreeSet<InodeId>>,
+    neighbours: Mutex<neighbours::Neighbours>,
+}
+
+impl Reader {
+    pub fn new(tables: &Arc<Tables>, kernel: &Arc<Kernel>, delegations: &Arc<Delegations>, maps: Arc<CachedMaps>) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            me: me.clone(),
+            tables: tables.clone(),
+            kernel: kernel.clone(),
+            delegations: delegations.clone(),
+            maps,
+            inlined: Default::default(),
+            files_with_inline: Mutex::default(),
+            neighbours: Mutex::default(),
+        })
+    }
+}
+
+/// `active` and `pressable` change under the lock of the inode, together with its flag of the same name.
+pub(crate) struct Writer {
+    me: Weak<Writer>,
+    tables: Arc<Tables>,
+    garbage: Arc<Garbage>,
+    losses: Arc<Losses>,
+    delegations: Arc<Delegations>,
+    reader: Arc<Reader>,
+    writers: Peers<Writer>,
     /// Inodes with unpublished changes.
     active: Mutex<BTreeMap<InodeId, Arc<Inode>>>,
     /// Inodes with dirty pages since the budget was last tight.
     pressable: Mutex<Vec<Arc<Inode>>>,
     /// Stripes in flight from buffered writes.
     flights: Semaphore,
-    files_with_inline: Mutex<BTreeSet<InodeId>>,
-    neighbours: Mutex<neighbours::Neighbours>,
-    /// Bytes kept with maps.
-    inlined: inline::Keeper,
-    gathering: gather::Gathering,
-    garbage: Mutex<garbage::Garbage>,
-    allowance: full::Allowance,
+    /// Dirty bytes of the files that were closed since the queue was last hurried for them.
+    closed_bytes: AtomicU64,
+    pub allowance: full::Allowance,
     early: full::EarlyPublishes,
     throttle: throttle::Throttle,
-    /// Losses of files that the kernel has forgotten, of which nobody has heard.
-    unheard: Mutex<Unheard>,
-    losses: Losses,
-    authors: authors::Authors,
-    directory_losses: Mutex<directory_losses::DirectoryLosses>,
-    foreign_losses: foreign_losses::ForeignLosses,
     /// Counts the lists of the files being written.
-    lists: std::sync::atomic::AtomicU64,
-    lingering: Semaphore,
-    /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
-    gave_up_at: Mutex<Option<u64>>,
+    lists: AtomicU64,
 }
 
-impl MountData {
-    pub fn new(group: &MountGroup, config: &Config, code: Code) -> Self {
-        Self {
-            budget: group.budget.clone(),
-            code: Mutex::new(code),
+impl Writer {
+    pub fn new(
+        tables: &Arc<Tables>,
+        garbage: &Arc<Garbage>,
+        losses: &Arc<Losses>,
+        delegations: &Arc<Delegations>,
+        reader: &Arc<Reader>,
+        writers: Peers<Writer>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            me: me.clone(),
+            tables: tables.clone(),
+            garbage: garbage.clone(),
+            losses: losses.clone(),
+            delegations: delegations.clone(),
+            reader: reader.clone(),
+            writers,
             active: Mutex::default(),
             pressable: Mutex::default(),
-            flights: Semaphore::new(config.stripes_in_flight_max),
-            files_with_inline: Mutex::default(),
-            neighbours: Mutex::default(),
-            inlined: Default::default(),
-            gathering: Default::default(),
-            garbage: Mutex::default(),
+            flights: Semaphore::new(tables.config.stripes_in_flight_max),
+            closed_bytes: AtomicU64::new(0),
             allowance: Default::default(),
             early: Default::default(),
             throttle: Default::default(),
-            unheard: Mutex::default(),
-            authors: Default::default(),
-            directory_losses: Mutex::default(),
-            losses: Losses::new(group.metrics.vfs_write_errors.clone(), config.ledger.clone()),
-            foreign_losses: Default::default(),
-            lists: Default::default(),
-            lingering: Semaphore::new(forgotten::LINGERING_MAX),
-            gave_up_at: Mutex::default(),
-        }
-    }
-
-    pub fn has_active_inodes(&self) -> bool {
-        !self.active.lock().is_empty()
-    }
-
-    /// Keeps the unreported errors of an inode that leaves the table.
-    pub fn keep_unheard(&self, ino: InodeId, errors: ErrorLog) {
-        self.unheard.lock().keep(ino, errors);
-    }
-
-    pub fn take_unheard(&self, ino: InodeId) -> ErrorLog {
-        self.unheard.lock().take(ino).unwrap_or_default()
+            lists: AtomicU64::new(0),
+        })
     }
 }
 
@@ -268,6 +260,56 @@ impl FileData {
         self.cut = false;
     }
 
+    pub fn has_mapped_stores(&self) -> bool {
+        self.has_mapped_stores
+    }
+
+    /// Whether the kernel still shows set-ID bits that a write has cleared.
+    pub fn take_shown_suid(&mut self) -> bool {
+        std::mem::take(&mut self.suid_shown)
+    }
+
+    pub fn forget_map(&mut self) {
+        self.map.forget();
+    }
+
+    /// Applies a truncation from `old_size` that the service has not confirmed yet.
+    pub fn begin_truncation(&mut self, size: u64, old_size: u64) {
+        if size < old_size {
+            self.emptied |= size == 0;
+            self.pages.truncate(size);
+            self.unpublished.truncate(size);
+            self.map.truncate(size);
+        }
+        self.truncating = Some(size);
+        self.resized_to = 0;
+    }
+
+    pub fn end_truncation(&mut self, size: u64, is_committed: bool) {
+        // Still marked: the grant under which it began is held. Otherwise nobody knows whose map this is.
+        match self.truncating.take() {
+            Some(_) if is_committed => self.map.truncate(size),
+            _ => self.map.forget(),
+        }
+    }
+
+    pub fn note_dropped_data(&mut self) {
+        self.dropped_data = true;
+    }
+
+    /// Notes a loss with the ended session `generation`. False if one was noted before.
+    pub fn note_loss_with(&mut self, generation: u64) -> bool {
+        self.lost_with.replace(generation) != Some(generation)
+    }
+
+    /// For a file that nobody can read any more.
+    pub fn drop_dirty(&mut self) {
+        self.pages.truncate(0);
+        self.unpublished.truncate(0);
+        self.attr_published = self.attr_changes;
+        self.clear_suid = false;
+    }
+
     /// Drops everything that is not committed, and the cached map. Returns the stripes that no Publish has named.
     pub fn discard(&mut self) -> Vec<Arc<StripeMeta>> {
         self.pages = Pages::default();
@@ -276,24 +318,5 @@ impl FileData {
         (self.truncating, self.unpublished_since, self.last_number) = (None, None, 0);
         self.has_mapped_stores = false;
         self.unpublished.clear()
-    }
-}
-
-impl Vfs {
-    pub(crate) fn code(&self) -> Code {
-        *self.data.code.lock()
-    }
-
-    /// Reads the bucket's code again. An operator can change it, and that of an empty `home` follows the layout.
-    pub async fn reload_code(&self) -> Result<()> {
-        let meta = self.current_session().meta.clone();
-        let bucket = meta.bucket(self.bucket.name.clone()).await.map_err(crate::error::from_meta)?;
-        *self.data.code.lock() = bucket.code;
-        Ok(())
-    }
-
-    /// Bytes of dirty data and of buffered writes in flight, on all mounts of the process.
-    pub fn dirty_bytes(&self) -> u64 {
-        self.data.budget.bytes_used()
     }
 }

@@ -2,13 +2,25 @@
 //!
 //! What always holds: an inode with a handle outlives its last name; a write error reaches each handle once.
 
-use crate::data::{Behind, Readahead};
+use crate::data::behind::Behind;
+use crate::data::readahead::Readahead;
 use crate::inode::Inode;
-use crate::ledger::{Ledger, Note, Record};
+use crate::ledger::record::Record;
+use crate::ledger::{Ledger, Note};
 use crate::types::{Error, Result};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+
+/// The state of a handle in the ledger. The bits from [`SEEN_SHIFT`] on count the errors that it has reported.
+const LOST: u64 = 1;
+const LOST_LOCK: u64 = 2;
+const CACHED: u64 = 4;
+const PAGED: u64 = 8;
+const IN_DOUBT: u64 = 16;
+const SEEN_SHIFT: u32 = 8;
+/// Syncs in a row after which one is expected to follow the next write.
+const HABIT: u32 = 2;
 
 pub struct Handle {
     pub inode: Arc<Inode>,
@@ -33,17 +45,9 @@ pub struct Handle {
     habit: Mutex<Habit>,
     /// Fair. It keeps the parts of a direct append in order, which the kernel can send together.
     pub append_turn: tokio::sync::Mutex<()>,
-    pub traffic: crate::traffic::Meter,
+    pub traffic: crate::tables::traffic::Meter,
     note: Note,
 }
-
-/// The state of a handle in the ledger. The bits from [`SEEN_SHIFT`] on count the errors that it has reported.
-const LOST: u64 = 1;
-const LOST_LOCK: u64 = 2;
-const CACHED: u64 = 4;
-const PAGED: u64 = 8;
-const IN_DOUBT: u64 = 16;
-const SEEN_SHIFT: u32 = 8;
 
 /// How writes and syncs follow each other on a handle.
 #[derive(Debug, Default)]
@@ -53,9 +57,6 @@ struct Habit {
     /// Syncs in a row that came after just one write.
     streak: u32,
 }
-
-/// Syncs in a row after which one is expected to follow the next write.
-const HABIT: u32 = 2;
 
 impl Handle {
     pub fn new(inode: Arc<Inode>, flags: i32) -> Self {

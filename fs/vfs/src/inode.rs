@@ -4,18 +4,19 @@
 //! there are none.
 //! What it leaves out: I/O.
 //!
-//! The reference counts, the delegation, the attributes and the error log are shared. Every other field is private to one folder.
+//! The reference counts, the delegation, the attributes and the error log are shared. Every other field is private to one part.
 
 use crate::data::FileData;
 use crate::data::batch::Batcher;
-use crate::data::errors::ErrorLog;
+use crate::delegations::SessionHold;
+use crate::delegations::lease::Lease;
+use crate::error_log::ErrorLog;
 use crate::kernel::KernelCache;
-use crate::ledger::{Ledger, Note, Record};
-use crate::namespace::InodeNames;
-use crate::session::SessionHold;
-use crate::session::lease::Lease;
+use crate::ledger::record::Record;
+use crate::ledger::{Ledger, Note};
+use crate::names::InodeNames;
 use crate::types::{FileAttr, NodeId};
-use holdfast_objstore_proto::meta::{Attr, Kind};
+use holdfast_objstore_proto::meta::{Attr, Kind, ProjectId};
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -174,6 +175,17 @@ impl State {
 pub fn without_suid(mode: u32) -> u32 {
     let mode = mode & !0o4000;
     if mode & 0o010 != 0 { mode & !0o2000 } else { mode }
+}
+
+/// The quotas of a file, or of the new entries of a directory. It is valid while the write delegation lasts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Scope {
+    /// The bucket has no quota at all.
+    #[default]
+    Unlimited,
+    Unknown,
+    /// The bucket's quota, and that of this project.
+    Known(ProjectId),
 }
 
 #[cfg(test)]

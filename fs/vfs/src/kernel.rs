@@ -1,35 +1,42 @@
 //! Kernel coherence: what the kernel may have cached of each inode, and how those caches are invalidated.
 //!
-//! [`MountKernel`] and [`KernelCache`] are private to this folder. Other folders report events through their methods.
+//! [`KernelCache`] is this part's state in an inode. Other parts report events through its methods.
 
 mod append;
-mod forget;
 mod inherited;
 pub(crate) mod names;
-mod open;
 pub(crate) mod refresh;
 mod uncache;
 mod unreported;
 
-use crate::data::unreadable::Reads;
+use crate::error_log::Reads;
+use crate::handle::Handle;
 use crate::inode::{Inode, State};
+use crate::kernel::append::KernelSize;
+use crate::kernel::names::CachedNames;
+use crate::kernel::refresh::{KernelAttrs, Outdated};
+use crate::kernel::uncache::Invalidations;
+use crate::losses::Losses;
+use crate::tables::Tables;
 use crate::types::{FileAttr, KernelFeatures};
-use crate::vfs::Vfs;
-use append::KernelSize;
 use holdfast_objstore_proto::meta::{Attr, Kind};
-use names::CachedNames;
-use refresh::{KernelAttrs, Outdated};
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use uncache::Invalidations;
 
-#[derive(Default)]
-pub(crate) struct MountKernel {
+pub(crate) struct Kernel {
+    tables: Arc<Tables>,
+    losses: Arc<Losses>,
     features: OnceLock<KernelFeatures>,
     /// The refresh of a changed mode or owner has found an inode unreachable.
     unrefreshed_access: Arc<AtomicBool>,
+}
+
+impl Kernel {
+    pub fn new(tables: &Arc<Tables>, losses: &Arc<Losses>) -> Arc<Self> {
+        Arc::new(Self { tables: tables.clone(), losses: losses.clone(), features: OnceLock::new(), unrefreshed_access: Arc::default() })
+    }
 }
 
 /// What the kernel may hold of one inode. An eviction changes `size`, `listing_is_stale`, `void_pages` and `old_pages` together.
@@ -56,7 +63,7 @@ pub(crate) struct KernelCache {
     listing_is_stale: bool,
     /// The kernel may have pages or names from the mount's previous process.
     is_inherited: bool,
-    /// See [`Vfs::note_held`].
+    /// See `note_held`.
     held: crate::ledger::Note,
     /// A read or write has gone through the page cache.
     had_pages: bool,
@@ -97,7 +104,36 @@ impl KernelCache {
         self.attrs.is_outdated(Outdated::SIZE)
     }
 
+    pub fn has_outdated_access(&self) -> bool {
+        self.attrs.is_outdated(Outdated::ACCESS)
+    }
+
+    pub fn is_access_unrefreshed(&self) -> bool {
+        self.attrs.is_access_unrefreshed
+    }
+
+    pub fn forgotten(&mut self) {
+        self.in_kernel = false;
+    }
+
     // ---- pages ----
+
+    /// Call it after [`Handle::set_cached`].
+    pub fn opened(&mut self, handle: &Handle) {
+        self.write_opens += u32::from(handle.writable());
+    }
+
+    pub fn released(&mut self, handle: &Handle) {
+        self.write_opens -= u32::from(handle.is_cached() && handle.writable());
+    }
+
+    pub fn is_inherited(&self) -> bool {
+        self.is_inherited
+    }
+
+    pub fn has_pages_of_earlier_session(&self) -> bool {
+        self.old_pages.is_some() || self.is_inherited
+    }
 
     pub fn note_fill(&mut self, range: &Range<u64>) {
         self.had_pages = true;
@@ -176,14 +212,14 @@ impl State {
     }
 }
 
-impl Vfs {
+impl Kernel {
     /// Describes the kernel above this mount. Call it once, before the first operation.
     pub fn set_kernel(&self, features: KernelFeatures) {
-        self.kernel.features.get_or_init(|| features);
+        self.features.get_or_init(|| features);
     }
 
-    pub(crate) fn kernel(&self) -> KernelFeatures {
-        self.kernel.features.get().copied().unwrap_or_default()
+    pub(crate) fn features(&self) -> KernelFeatures {
+        self.features.get().copied().unwrap_or_default()
     }
 
     /// Call it after an invalidation of pages. Every store to them has then arrived.
@@ -193,13 +229,13 @@ impl Vfs {
             st.writers > 0 && st.kernel.may_have_pages()
         };
         if may_be_mapped {
-            self.notify.written_back(self.node_of(inode.ino)).await;
+            self.tables.notify.written_back(self.tables.node_of(inode.ino)).await;
         }
     }
 
     /// Attributes for the kernel and how long it may keep them. `committed` counts where nothing is held.
     pub(crate) fn attr_of(&self, inode: &Inode, committed: &Attr) -> (FileAttr, Duration) {
-        let (timeout, contended) = (self.kernel_timeout(), inode.kind == Kind::Dir || self.is_shared());
+        let (timeout, contended) = (self.tables.kernel_timeout(), inode.kind == Kind::Dir || self.tables.is_shared());
         let mut st = inode.state.lock();
         if !st.lease.is_held() {
             st.kernel.size.observe(committed.size);
@@ -214,6 +250,42 @@ impl Vfs {
         let current = st.attr.is_some() && (!contended || (st.kernel.in_kernel && st.kernel.invalidations.is_empty()));
         let is_readable = st.errors.reads() != Reads::Refused && !st.errors.reads().was_just_reported();
         let valid = if st.lease.may_cache() && current && is_readable { timeout } else { Duration::ZERO };
-        (st.overlay(committed, self.node_of(inode.ino)), valid)
+        (st.overlay(committed, self.tables.node_of(inode.ino)), valid)
+    }
+
+    pub(crate) async fn collect_mapped_stores(&self, inode: &Inode) {
+        let may_have_stores = {
+            let st = inode.state.lock();
+            st.lease.may_buffer() && st.writers > 0 && st.kernel.may_have_pages()
+        };
+        if !may_have_stores {
+            return;
+        }
+        let arrived = async {
+            let _ = self.tables.runtime.spawn(self.tables.notify.inval_inode(self.tables.node_of(inode.ino), 0, 0)).await;
+            self.mapped_pages_arrived(inode).await;
+        };
+        // A recall commits the stores too. Afterwards, a page fault may hold a page's lock while it waits for another mount.
+        tokio::select! {
+            biased;
+            () = arrived => {}
+            () = inode.until(|st| (!st.lease.may_buffer()).then_some(())) => {}
+        }
+    }
+
+    /// Takes out of the kernel whatever it was allowed to keep in the session of this generation.
+    pub(crate) async fn drop_caches(&self, generation: u64) {
+        let mut inodes: Vec<_> = self.tables.inodes.iter().map(|i| (i.state.lock().kernel.void_pages().is_none(), i.ino, i.kind)).collect();
+        inodes.sort_unstable_by_key(|i| (i.0, i.1));
+        for (_, ino, kind) in inodes {
+            let node = self.tables.node_of(ino);
+            self.tables.notify.inval_inode(node, 0, 0).await;
+            let Some(inode) = self.tables.inodes.get(&ino).map(|i| i.clone()) else { continue };
+            self.mapped_pages_arrived(&inode).await;
+            inode.state.lock().kernel.pages_dropped(generation);
+            if kind == Kind::Dir {
+                self.expire_names(&inode, None).await;
+            }
+        }
     }
 }

@@ -3,12 +3,11 @@
 //! Each fact is a record that lives as long as its [`Note`]. Writing one takes no system call.
 //! The process can be killed between any two stores, so a record becomes visible with one last store of its header.
 
-mod record;
-
-pub use record::{Record, Unusable};
+pub(crate) mod record;
 
 use holdfast_objstore_proto::SessionId;
 use parking_lot::Mutex;
+pub use record::{Record, Unusable};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -16,7 +15,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 pub const VERSION: u64 = 1;
 /// The versions that it reads.
 pub const READABLE: &[u64] = &[VERSION];
-
 const VERSION_AT: usize = 0;
 /// Not zero once a record has found no room.
 const OVERFLOW_AT: usize = 1;

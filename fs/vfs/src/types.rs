@@ -8,13 +8,15 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{Kind, TimeNs, XattrCondition};
 use std::time::Duration;
 
+/// The root of the mount.
+pub const ROOT: NodeId = NodeId(1);
+/// Preferred I/O size, for `st_blksize`.
+pub const BLKSIZE: u32 = 4096;
+
 /// A node as the kernel knows it. 1 is the root of the mounted bucket; every other is its inode's number. Never reused, so the
 /// generation is always 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct NodeId(pub u64);
-
-/// The root of the mount.
-pub const ROOT: NodeId = NodeId(1);
 
 /// An open file or directory (`fh`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -115,9 +117,6 @@ pub struct FileAttr {
     pub ctime: TimeNs,
     pub btime: TimeNs,
 }
-
-/// Preferred I/O size, for `st_blksize`.
-pub const BLKSIZE: u32 = 4096;
 
 /// Attributes and how long the kernel may keep them (zero: not at all).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -388,7 +387,7 @@ pub struct Config {
     /// Names the session in `status`.
     pub client: String,
     /// The other mounts of the process, if there can be any.
-    pub group: Option<std::sync::Arc<crate::MountGroup>>,
+    pub group: Option<std::sync::Arc<crate::vfs::group::MountGroup>>,
     /// How long the kernel may keep names and attributes under a grant.
     pub valid: Duration,
     /// Dirty data older than this is written; what is written and unpublished for this long is published.
@@ -438,7 +437,7 @@ pub struct Config {
     /// Where the mount records what its next process needs.
     pub ledger: crate::ledger::Ledger,
     /// What the previous process has left. [`Vfs::take_over`](crate::Vfs::take_over) must follow.
-    pub legacy: Option<std::sync::Arc<crate::Legacy>>,
+    pub legacy: Option<std::sync::Arc<crate::vfs::restart::Legacy>>,
 }
 
 impl Default for Config {

@@ -1,64 +1,62 @@
-//! The mount: what it holds, and how it starts and ends.
+//! The mount as its callers see it, and what spans its parts: the start, open, write, truncation, the next session and a restart.
 //!
-//! What always holds: inodes and handles live in two concurrent tables; a guard of a table is never held across an await, and an inode's mutex is
-//! taken inside a table's guard, never the other way round.
-//! What it leaves out: the operations, and the state that is private to the folders `data`, `namespace`, `kernel` and `session`.
+//! `forwarded` has the operations that one part answers alone.
 
-use crate::data::MountData;
-use crate::group::MountGroup;
-use crate::handle::Handle;
-use crate::inode::Inode;
-use crate::kernel::MountKernel;
-use crate::ledger::Record;
-use crate::metrics::Metrics;
-use crate::namespace::MountNames;
-use crate::resident::Resident;
-use crate::session::{Events, Session, Sessions};
-use crate::types::{Config, Error, HandleId, KernelNotify, NodeId, Result};
-use dashmap::DashMap;
+mod events;
+pub(crate) mod flat;
+mod forwarded;
+pub(crate) mod group;
+mod kernel_requests;
+mod open;
+mod range;
+mod reconnect;
+pub(crate) mod restart;
+mod subdir;
+mod tmpfile;
+mod truncate;
+mod write;
+
+use crate::commits::Commits;
+use crate::data::{Reader, Writer};
+use crate::delegations::Delegations;
+use crate::garbage::Garbage;
+use crate::kernel::Kernel;
+use crate::ledger::{Note, Record};
+use crate::losses::Losses;
+use crate::names::Names;
+use crate::recalls::Recalls;
+use crate::tables::session::Session;
+use crate::tables::{Start, Tables};
+use crate::types::{Config, Error, KernelNotify, Result};
+use events::Events;
+use group::MountGroup;
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::Objects;
-use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Bucket, Kind, Name, TimeNs};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use holdfast_objstore_proto::meta::{Kind, Name};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
-/// Each process numbers its handles in a range of its own, because the kernel may repeat a release.
-const HANDLES_PER_PROCESS: u64 = 1 << 42;
+/// How often the clockwork looks for old data.
+const TICK: Duration = Duration::from_millis(500);
+/// With `batch_writeback`, the pause after several files. It keeps batches large when files are created slowly.
+const BATCH_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A mounted bucket. Made by [`Vfs::connect`].
 pub struct Vfs {
-    pub(crate) me: Weak<Vfs>,
-    pub(crate) objects: Arc<dyn Objects>,
-    pub(crate) notify: Arc<dyn KernelNotify>,
-    pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) config: Config,
-    pub(crate) group: Arc<MountGroup>,
-    pub(crate) bucket: Bucket,
-    /// The bucket's root, or the mounted subdirectory.
-    pub(crate) root: InodeId,
-    pub(crate) runtime: tokio::runtime::Handle,
-    pub(crate) leased: bool,
-    /// Another process has served this mount before.
-    pub(crate) is_resumed: bool,
-    /// Until the inherited delegations are in the table.
-    pub(crate) is_taking_over: Told<bool>,
-    pub(crate) inodes: DashMap<InodeId, Arc<Inode>>,
-    pub(crate) handles: DashMap<u64, Arc<Handle>>,
-    pub(crate) resident: Resident,
-    pub(crate) traffic: crate::traffic::Meter,
-    pub(crate) data: MountData,
-    pub(crate) namespace: MountNames,
-    pub(crate) kernel: MountKernel,
-    pub(crate) sessions: Sessions,
-    pub(crate) stop: crate::loss::Stop,
-    pub(crate) incomplete: crate::incomplete::Incomplete,
-    next_handle: AtomicU64,
-    stopping: AtomicBool,
-    metrics: Arc<Metrics>,
+    me: Weak<Vfs>,
+    service: Arc<dyn MetaService>,
+    tables: Arc<Tables>,
+    losses: Arc<Losses>,
+    kernel: Arc<Kernel>,
+    delegations: Arc<Delegations>,
+    reader: Arc<Reader>,
+    writer: Arc<Writer>,
+    commits: Arc<Commits>,
+    recalls: Arc<Recalls>,
+    names: Arc<Names>,
 }
 
 impl Vfs {
@@ -84,147 +82,115 @@ impl Vfs {
         let group = config.group.clone().unwrap_or_else(|| MountGroup::new(budget.clone()));
         // For as long as the session lasts: the bucket cannot be deleted under the mount.
         session.meta.opened(bucket.root).await.map_err(crate::error::from_meta)?;
-        let root = match crate::session::evict::check_name(&*session.meta, &bucket).await {
+        let root = match reconnect::check_name(&*session.meta, &bucket).await {
             Ok(()) if let Some(legacy) = &legacy => Some(legacy.root).filter(|_| legacy.bucket_root == bucket.root).ok_or(Error::NotFound),
-            Ok(()) => crate::namespace::subdir::find(&*session.meta, &bucket, &config).await,
+            Ok(()) => subdir::find(&*session.meta, &bucket, &config).await,
             Err(error) => Err(crate::error::from_meta(error)),
         };
         if root.is_err() {
             session.meta.close_session().await;
         }
         let root = root?;
-        crate::namespace::subdir::keep(&*session.meta, &bucket, root).await.map_err(crate::error::from_meta)?;
-        let earlier = legacy.as_ref().map_or(0, |legacy| legacy.processes);
-        let record = Record::Mount { session: session.id, bucket_root: bucket.root, root, processes: earlier + 1 };
-        let vfs = Arc::new_cyclic(|me| Vfs {
-            me: me.clone(),
-            objects,
-            notify,
-            clock,
-            group: group.clone(),
-            runtime: tokio::runtime::Handle::current(),
-            leased: session.meta.lease_left().is_some(),
-            is_resumed: legacy.is_some(),
-            is_taking_over: Told::new(legacy.is_some()),
-            inodes: DashMap::new(),
-            handles: DashMap::new(),
-            resident: Resident::default(),
-            traffic: Default::default(),
-            data: MountData::new(&group, &config, bucket.code),
-            namespace: MountNames::new(budget.bytes_max()),
-            kernel: MountKernel::default(),
-            sessions: Sessions::new(service, session, config.ledger.note(|| record)),
-            stop: Default::default(),
-            incomplete: Default::default(),
-            next_handle: AtomicU64::new(1 + earlier * HANDLES_PER_PROCESS),
-            stopping: AtomicBool::new(false),
-            metrics: group.metrics.clone(),
-            bucket,
-            root,
-            config: Config { legacy: None, ..config },
-        });
-        group.join(&vfs);
+        subdir::keep(&*session.meta, &bucket, root).await.map_err(crate::error::from_meta)?;
+        let earlier_processes = legacy.as_ref().map_or(0, |legacy| legacy.processes);
+        let record = Record::Mount { session: session.id, bucket_root: bucket.root, root, processes: earlier_processes + 1 };
+        let note = config.ledger.note(|| record);
+        let config = Config { legacy: None, group: None, ..config };
+        let start = Start { objects, notify, clock, config, bucket, root, session: session.clone(), earlier_processes };
+        let vfs = Vfs::assemble(service, start, &group, note, budget.bytes_max());
         // The kernel never forgets the root.
-        vfs.looked_up(vfs.root, Kind::Dir);
+        vfs.tables.looked_up(root, Kind::Dir);
         if let Some(legacy) = &legacy {
-            vfs.own_session_ended(legacy.session);
+            vfs.losses.own_session_ended(legacy.session);
         }
-        events.attach(&vfs, &vfs.current_session());
-        vfs.runtime.spawn(crate::data::sync::write_back_periodically(Arc::downgrade(&vfs)));
+        events.attach(&vfs, &session);
+        vfs.tables.runtime.spawn(write_back_periodically(Arc::downgrade(&vfs)));
         Ok(vfs)
     }
 
-    pub fn metrics(&self) -> &Arc<Metrics> {
-        &self.metrics
+    /// Builds the parts, from the lowest up. `note` is the ledger's record of the mount.
+    fn assemble(service: Arc<dyn MetaService>, start: Start, group: &MountGroup, note: Note, memory_bytes: u64) -> Arc<Vfs> {
+        let (evictions, evicted) = tokio::sync::mpsc::unbounded_channel();
+        let tables = Tables::new(start, group.budget.clone(), group.metrics.clone(), group.tables.clone());
+        let garbage = Garbage::new(&tables);
+        let losses = Losses::new(&tables);
+        let kernel = Kernel::new(&tables, &losses);
+        let delegations = Delegations::new(&tables, &garbage, &losses, &kernel, evictions, note);
+        let reader = Reader::new(&tables, &kernel, &delegations, group.maps.clone());
+        let writer = Writer::new(&tables, &garbage, &losses, &delegations, &reader, group.writers.clone());
+        let commits = Commits::new(&tables, &garbage, &losses, &kernel, &delegations, &writer);
+        let recalls = Recalls::new(&tables, &garbage, &kernel, &delegations, &commits, group.recallers.clone());
+        let names = Names::new(&tables, &losses, &kernel, &delegations, &writer, &commits, &recalls, memory_bytes);
+        let vfs = Arc::new_cyclic(|me| Vfs {
+            me: me.clone(),
+            service,
+            tables,
+            losses,
+            kernel,
+            delegations,
+            reader,
+            writer,
+            commits,
+            recalls,
+            names,
+        });
+        group.tables.join(&vfs.tables);
+        group.writers.join(&vfs.writer);
+        group.recallers.join(&vfs.recalls);
+        group.mounts.join(&vfs);
+        vfs.tables.runtime.spawn(reconnect::reconnect_after(evicted, Arc::downgrade(&vfs)));
+        vfs
     }
+}
 
-    pub fn bucket(&self) -> &Bucket {
-        &self.bucket
+impl Drop for Vfs {
+    fn drop(&mut self) {
+        // A task may keep the lower parts for a moment longer.
+        self.tables.set_unmounted();
+        tracing::debug!(dirty = self.dirty_bytes(), "mount dropped");
     }
+}
 
-    pub fn ledger(&self) -> &crate::ledger::Ledger {
-        &self.config.ledger
+/// Ends when the mount stops or is dropped.
+pub(crate) async fn write_back_periodically(vfs: Weak<Vfs>) {
+    let mut ticks = tokio::time::interval(TICK);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let Some(vfs) = vfs.upgrade().filter(|vfs| !vfs.tables.is_stopping()) else { return };
+        if vfs.do_periodic_work().await > 1 && vfs.tables.config.batch_writeback {
+            ticks.reset_after(BATCH_INTERVAL);
+        }
     }
+}
 
+impl Vfs {
     /// Drains the mount and ends its session. The kernel must be gone, or quiet.
     pub async fn shutdown(&self) -> Result<()> {
-        self.stopping.store(true, Ordering::Release);
-        let synced = self.sync_all().await;
-        self.delete_all_garbage().await;
-        let session = self.current_session();
-        let has_lost_writes = self.has_unsynced();
+        self.tables.stopping.store(true, Ordering::Release);
+        let synced = self.commits.sync_all().await;
+        self.commits.delete_all_garbage().await;
+        let session = self.tables.current_session();
+        let has_lost_writes = self.commits.has_unsynced();
         if session.end() {
             if has_lost_writes { session.meta.abandon_session().await } else { session.meta.close_session().await }
         }
         synced
     }
 
-    pub(crate) fn is_stopping(&self) -> bool {
-        self.stopping.load(Ordering::Acquire)
+    /// One look at the clock: writes back and publishes what is old. Done in the background twice a second; tests with a clock of their own call it.
+    pub async fn tick(&self) {
+        let s = self.tables.current_session();
+        // The queue has its own timer, which such a test cannot await.
+        let _ = s.queue.drain().await;
+        self.do_periodic_work().await;
     }
 
-    // ---- ids ----
-
-    pub(crate) fn now(&self) -> TimeNs {
-        self.clock.wall_ns() as TimeNs
-    }
-
-    // ---- tables ----
-
-    /// A node the kernel knows.
-    pub(crate) fn inode(&self, node: NodeId) -> Result<Arc<Inode>> {
-        self.load_inode(self.ino_of(node), None).ok_or(Error::Stale)
-    }
-
-    /// Counts a lookup, making the inode when it is new.
-    pub(crate) fn looked_up(&self, ino: InodeId, kind: Kind) -> Arc<Inode> {
-        self.load_inode(ino, Some(kind)).expect("a lookup creates the inode")
-    }
-
-    pub(crate) fn handle(&self, id: HandleId) -> Result<Arc<Handle>> {
-        let handle = self.handles.get(&id.0).map(|h| h.clone()).ok_or(Error::BadHandle)?;
-        handle.used();
-        handle.check_lock().map(|()| handle)
-    }
-
-    pub(crate) fn add_handle(&self, handle: Handle) -> HandleId {
-        let id = self.new_handle_id();
-        self.handles.insert(id.0, Arc::new(handle.noted(&self.config.ledger, id.0)));
-        id
-    }
-
-    pub(crate) fn new_handle_id(&self) -> HandleId {
-        HandleId(self.next_handle.fetch_add(1, Ordering::Relaxed))
-    }
-
-    /// Removes an inode that neither the kernel nor a handle knows, gives its grant back, or writes back first what it still holds.
-    pub(crate) fn reap(&self, inode: &Arc<Inode>) {
-        let mut dirty = false;
-        let s = self.current_session();
-        self.inodes.remove_if(&inode.ino, |_, i| {
-            let mut st = i.state.lock();
-            if !Arc::ptr_eq(i, inode) || st.lookups > 0 || !st.is_idle() {
-                return false;
-            }
-            if st.namespace.is_private() && st.is_nameless() {
-                st.drop_dirty_data();
-            }
-            if !st.is_clean() {
-                dirty = true;
-                return false;
-            }
-            self.unload_inode(&s, i, &mut st);
-            true
-        });
-        if dirty && let Some(me) = self.me.upgrade() {
-            let inode = inode.clone();
-            self.runtime.spawn(async move { me.part_with(&inode).await });
+    /// Returns the number of inodes that were due for write-back.
+    async fn do_periodic_work(&self) -> usize {
+        if self.tables.current_session().meta.delegations().crowded {
+            drop(Arc::clone(&self.recalls).spawn_sweep());
         }
-    }
-}
-
-impl Drop for Vfs {
-    fn drop(&mut self) {
-        tracing::debug!(dirty = self.dirty_bytes(), "mount dropped");
+        self.commits.write_back_due().await
     }
 }

@@ -41,6 +41,8 @@ pub struct Bucket {
     pub is_replica: bool,
     /// Of a bucket and its twin, this one was the primary last.
     pub has_authority: bool,
+    /// It or its twin was promoted at a point of the other. Otherwise only a resync can make one follow the other.
+    pub shares_a_point: bool,
     /// A client has changed it durably since its promotion.
     pub has_new_writes: bool,
     /// The points that a replica must keep, because a destructive round has followed them.

@@ -3,20 +3,20 @@
 //! Heartbeats carry a list of them. The leader adds the files that were acquired, created or published since the previous list.
 //! That leaves one case: a file is opened for writing again, under a delegation from before that list.
 
+use crate::data::Writer;
 use crate::inode::Inode;
-use crate::session::Session;
+use crate::tables::session::Session;
 use crate::types::Result;
-use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::InodeId;
 use std::sync::atomic::Ordering;
 
-impl Vfs {
+impl Writer {
     pub(crate) fn files_being_written(&self) -> Vec<InodeId> {
-        self.confirm_reported_losses();
-        let list = self.data.lists.fetch_add(1, Ordering::SeqCst) + 1;
+        self.losses.confirm_reported_losses();
+        let list = self.lists.fetch_add(1, Ordering::SeqCst) + 1;
         let mut inodes = self.active_inodes();
-        inodes.extend(self.handles.iter().filter(|handle| handle.writable()).map(|handle| handle.inode.clone()));
+        inodes.extend(self.tables.handles.iter().filter(|handle| handle.writable()).map(|handle| handle.inode.clone()));
         let mut files = Vec::new();
         for inode in inodes {
             let mut st = inode.state.lock();
@@ -32,13 +32,13 @@ impl Vfs {
 
     /// Call it when a handle for writing has been added. A mount without peers leaves the file to its next list.
     pub(crate) async fn announce_writer(&self, s: &Session, inode: &Inode) -> Result<()> {
-        let list = self.data.lists.load(Ordering::SeqCst);
+        let list = self.lists.load(Ordering::SeqCst);
         let is_unknown = {
             let st = inode.state.lock();
             st.data.announced_in < list && st.lease.may_buffer() && !st.lease.is_recalled() && !st.namespace.is_being_created()
         };
         if is_unknown && s.meta.has_peers() {
-            self.request(s, inode, Use::Write).await?;
+            self.delegations.request(s, inode, Use::Write).await?;
         }
         let mut st = inode.state.lock();
         st.data.announced_in = st.data.announced_in.max(list);

@@ -9,11 +9,11 @@
 //! The stripe is immutable like any other, so fencing, repair and scrub treat it no differently. A batch never spans files,
 //! because one Publish must bring all extents of a stripe.
 
+use crate::data::Writer;
 use crate::data::writeback::Departed;
 use crate::inode::Inode;
-use crate::session::Session;
+use crate::tables::session::Session;
 use crate::types::{Error, Result};
-use crate::vfs::Vfs;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::exec;
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
@@ -126,17 +126,17 @@ async fn linger(batch: &Mutex<Batch>) {
     }
 }
 
-impl Vfs {
+impl Writer {
     /// Writes `write` to the devices together with its concurrent neighbours. The batch completes even if this future is dropped.
-    pub(crate) async fn write_batched(&self, s: &Arc<Session>, inode: &Arc<Inode>, write: Departed, kill_suidgid: bool) -> Result<()> {
+    pub(super) async fn write_batched(&self, s: &Arc<Session>, inode: &Arc<Inode>, write: Departed, kill_suidgid: bool) -> Result<()> {
         match inode.batcher.join(s.generation, write, kill_suidgid) {
             Role::Follower(result) => {
-                self.metrics().vfs_writes_batched.inc();
+                self.tables.metrics().vfs_writes_batched.inc();
                 result.await.unwrap_or(Err(Error::Io))
             }
             Role::Leader(batch) => {
                 let (me, s, inode) = (self.me.upgrade().ok_or(Error::Io)?, s.clone(), inode.clone());
-                Detach::new(&self.runtime, async move { me.lead(&s, &inode, &batch).await }).await
+                Detach::new(&self.tables.runtime, async move { me.lead(&s, &inode, &batch).await }).await
             }
         }
     }
@@ -153,7 +153,7 @@ impl Vfs {
             let mut batch = batch.lock();
             (std::mem::take(&mut batch.writes), std::mem::take(&mut batch.followers), batch.kill_suidgid)
         };
-        let result = self.fly(s, &mut writes, |st, end| st.wrote(end.unwrap_or(0), self.now(), kill_suidgid)).await;
+        let result = self.fly(s, &mut writes, |st, end| st.wrote(end.unwrap_or(0), self.tables.now(), kill_suidgid)).await;
         // Failed writes must stop being readable before their callers see the error.
         drop(writes);
         for follower in followers {

@@ -3,7 +3,7 @@
 //! A stripe needs all of its devices, so with a short window one device's seek or journal commit leaves the others idle.
 //! A writer that mostly waits therefore gets a longer one. With fast devices that would only push the data out of the processor's cache.
 
-use super::waits::Waits;
+use crate::data::waits::Waits;
 
 /// Four keep a device busy while the next is copied and coded.
 const WINDOW: usize = 4;

@@ -2,9 +2,9 @@
 //!
 //! The reader never waits for compaction. It reads the fragments of a request in parallel, and tells the service that they have a reader.
 
-use super::read::Source;
+use crate::data::Reader;
+use crate::data::read::Source;
 use crate::handle::Handle;
-use crate::vfs::Vfs;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use std::ops::Range;
@@ -46,13 +46,13 @@ pub(super) fn worth_prefetching(sources: &[Source]) -> Vec<(&Arc<StripeMeta>, Ra
     stretches.into_iter().map(|(_, _, stripe, stretch)| (stripe, stretch)).collect()
 }
 
-impl Vfs {
+impl Reader {
     /// The service compacts the fragmented chunks that a map read of several chunks returns. A reader whose map is cached makes one for that.
     pub(super) fn report_fragments(&self, handle: &Handle, offset: u64) {
         let chunk = (offset / CHUNK_BYTES) as u32;
         if handle.readahead.lock().is_new_report(chunk) {
-            let (meta, ino) = (self.current_session().meta.clone(), handle.inode.ino);
-            self.runtime.spawn(async move { drop(meta.extents(ino, chunk..chunk.saturating_add(2)).await) });
+            let (meta, ino) = (self.tables.current_session().meta.clone(), handle.inode.ino);
+            self.tables.runtime.spawn(async move { drop(meta.extents(ino, chunk..chunk.saturating_add(2)).await) });
         }
     }
 }

@@ -4,9 +4,9 @@
 //! before comes first. Published at once, it lets the old stripes go, and the object cluster waits for those to be deleted; so overwriting
 //! a file in place needs room for what is on its way and not for a second copy. A wait ends with its session or at its bound.
 
+use crate::data::Writer;
 use crate::inode::Inode;
-use crate::session::Session;
-use crate::vfs::Vfs;
+use crate::tables::session::Session;
 use holdfast_meta_client::credit::{user_bytes, wait_for_unreserved_space};
 use prometheus_client::metrics::counter::Counter;
 use std::sync::Arc;
@@ -99,39 +99,39 @@ pub(crate) struct RoomWait {
     published: u64,
 }
 
-impl Vfs {
+impl Writer {
     /// Whether `len` more bytes may find no room once they are written back. Then they are written at once, and whoever writes or closes hears of it:
     /// most programs look at no later moment.
     pub fn is_tight(&self, len: u64) -> bool {
-        self.data.allowance.exceeded(len, || {
-            let space = self.objects.space(self.code());
+        self.allowance.exceeded(len, || {
+            let space = self.tables.objects.space(self.tables.code());
             // Small files are kept in whole copies, which take more of the room.
-            let (k, m) = (self.code().k as u64, self.code().m as u64);
-            let buffered = self.dirty_bytes() * (k * (m + 1)).div_ceil(k + m);
+            let (k, m) = (self.tables.code().k as u64, self.tables.code().m as u64);
+            let buffered = self.tables.dirty_bytes() * (k * (m + 1)).div_ceil(k + m);
             // Free space beyond a remote mount's credit counts as taken.
-            let withheld = self.current_session().meta.space_credit().map_or(0, |credit| {
-                let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.code()));
-                beyond_credit.max(user_bytes(credit.others_bytes, self.code()))
+            let withheld = self.tables.current_session().meta.space_credit().map_or(0, |credit| {
+                let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.tables.code()));
+                beyond_credit.max(user_bytes(credit.others_bytes, self.tables.code()))
             });
             let doubtful = space.doubtful.saturating_sub(kept(space.total));
             // Each other mount of the process may buffer its own share of the rest before it looks again.
-            let (taken, mounts) = (buffered.saturating_add(withheld).saturating_add(doubtful), self.group.members().len().max(1) as u64);
+            let (taken, mounts) = (buffered.saturating_add(withheld).saturating_add(doubtful), self.writers.members().len().max(1) as u64);
             (space.total, space.free, taken + space.free.saturating_sub(taken.saturating_add(kept(space.total))) / mounts * (mounts - 1))
         })
     }
 
     /// Leaves the last free space to writes that other mounts have already acknowledged.
     pub(crate) async fn yield_to_other_mounts(&self, len: u64) {
-        let (meta, code) = (self.current_session().meta.clone(), self.code());
-        wait_for_unreserved_space(&*meta, code, len, || self.objects.space(code).free).await;
+        let (meta, code) = (self.tables.current_session().meta.clone(), self.tables.code());
+        wait_for_unreserved_space(&*meta, code, len, || self.tables.objects.space(code).free).await;
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.
-    pub(crate) async fn write_back_own(&self) {
-        if self.dirty_bytes() == 0 {
+    pub(super) async fn write_back_own(&self) {
+        if self.tables.dirty_bytes() == 0 {
             return;
         }
-        let (s, active) = (self.current_session(), self.active_inodes());
+        let (s, active) = (self.tables.current_session(), self.active_inodes());
         for inode in &active {
             let departed = {
                 let mut st = inode.state.lock();
@@ -146,20 +146,20 @@ impl Vfs {
     }
 
     /// A stripe was refused for want of room.
-    pub(crate) fn refused_for_room(&self) {
-        let space = self.objects.space(self.code());
-        self.data.allowance.refused(space.total, space.free);
+    pub(super) fn refused_for_room(&self) {
+        let space = self.tables.objects.space(self.tables.code());
+        self.allowance.refused(space.total, space.free);
     }
 
-    pub(crate) fn room_wait(&self) -> RoomWait {
-        RoomWait { until: None, published: self.metrics().vfs_publishes.get() }
+    pub(super) fn room_wait(&self) -> RoomWait {
+        RoomWait { until: None, published: self.tables.metrics().vfs_publishes.get() }
     }
 
     /// After a refusal for want of room: has what has landed published, and answers whether another try is worth it.
-    pub(crate) async fn room_may_come(&self, s: &Session, inode: &Inode, wait: &mut RoomWait) -> bool {
-        let now = self.clock.boot_ns();
+    pub(super) async fn room_may_come(&self, s: &Session, inode: &Inode, wait: &mut RoomWait) -> bool {
+        let now = self.tables.clock.boot_ns();
         let until = *wait.until.get_or_insert(now.saturating_add(WAIT_MAX.as_nanos() as u64));
-        let published = std::mem::replace(&mut wait.published, self.metrics().vfs_publishes.get());
+        let published = std::mem::replace(&mut wait.published, self.tables.metrics().vfs_publishes.get());
         if s.is_over() || now >= until {
             return false;
         }
@@ -167,7 +167,7 @@ impl Vfs {
         if wait.published != published {
             return true;
         }
-        if !self.make_room(&self.metrics().vfs_room_publishes) {
+        if !self.make_room(&self.tables.metrics().vfs_room_publishes) {
             return false;
         }
         s.meta.progress(inode.ino);
@@ -178,33 +178,33 @@ impl Vfs {
     /// `len` bytes have landed. What is written and not published hides as much again of what it overwrites: once that is a good part of the
     /// room there is, it is published, so that the OSDs do not clean round stripes that are about to end.
     /// Overwrites are published sooner, so that a fast writer reuses the space that it frees.
-    pub(crate) fn landed(&self, len: u32, is_overwrite: bool) {
-        if is_overwrite && !self.config.batch_writeback {
-            let overwritten = self.data.early.overwritten.fetch_add(len.into(), Ordering::Relaxed) + u64::from(len);
+    pub(super) fn landed(&self, len: u32, is_overwrite: bool) {
+        if is_overwrite && !self.tables.config.batch_writeback {
+            let overwritten = self.early.overwritten.fetch_add(len.into(), Ordering::Relaxed) + u64::from(len);
             let is_rested = || {
-                !self.data.early.making_room.load(Ordering::Acquire)
-                    && self.clock.boot_ns() >= self.data.early.rested_at.load(Ordering::Relaxed)
+                !self.early.making_room.load(Ordering::Acquire)
+                    && self.tables.clock.boot_ns() >= self.early.rested_at.load(Ordering::Relaxed)
             };
             if overwritten >= OVERWRITTEN_BYTES_MAX && is_rested() {
-                self.data.early.overwritten.store(0, Ordering::Relaxed);
-                self.make_room(&self.metrics().vfs_overwrite_publishes);
+                self.early.overwritten.store(0, Ordering::Relaxed);
+                self.make_room(&self.tables.metrics().vfs_overwrite_publishes);
             }
         }
-        let hidden = self.data.early.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
-        if hidden < HIDDEN_MIN || hidden < self.objects.space(self.code()).free / HIDDEN_PARTS {
+        let hidden = self.early.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
+        if hidden < HIDDEN_MIN || hidden < self.tables.objects.space(self.tables.code()).free / HIDDEN_PARTS {
             return;
         }
-        self.data.early.hidden.store(0, Ordering::Relaxed);
-        self.make_room(&self.metrics().vfs_room_publishes);
+        self.early.hidden.store(0, Ordering::Relaxed);
+        self.make_room(&self.tables.metrics().vfs_room_publishes);
     }
 
     /// Has what has landed published, in the background; whether there is any, or is being published already.
     fn make_room(&self, rounds: &Counter) -> bool {
         let Some(me) = self.me.upgrade() else { return false };
-        if self.data.early.making_room.swap(true, Ordering::AcqRel) {
+        if self.early.making_room.swap(true, Ordering::AcqRel) {
             return true;
         }
-        let active: Vec<Arc<Inode>> = self.data.active.lock().values().cloned().collect();
+        let active: Vec<Arc<Inode>> = self.active.lock().values().cloned().collect();
         let landed: Vec<Arc<Inode>> = active
             .into_iter()
             .filter(|i| {
@@ -214,19 +214,19 @@ impl Vfs {
             })
             .collect();
         if landed.is_empty() {
-            self.data.early.making_room.store(false, Ordering::Release);
+            self.early.making_room.store(false, Ordering::Release);
             return false;
         }
         rounds.inc();
         // Not here: whoever waits for a stripe may hold what a Publish of its inode needs.
-        self.runtime.spawn(async move {
-            let started = me.clock.boot_ns();
+        self.tables.runtime.spawn(async move {
+            let started = me.tables.clock.boot_ns();
             for inode in landed {
                 me.publish_pending(&inode).await;
             }
-            let now = me.clock.boot_ns();
-            me.data.early.rested_at.store(now + (now.saturating_sub(started) * REST_FACTOR).min(REST_NS_MAX), Ordering::Relaxed);
-            me.data.early.making_room.store(false, Ordering::Release);
+            let now = me.tables.clock.boot_ns();
+            me.early.rested_at.store(now + (now.saturating_sub(started) * REST_FACTOR).min(REST_NS_MAX), Ordering::Relaxed);
+            me.early.making_room.store(false, Ordering::Release);
         });
         true
     }

@@ -4,10 +4,10 @@
 //! Publish is bounded for each inode.
 //! What it leaves out: when a write goes this way for good (the metadata service packs it).
 
+use crate::data::Writer;
 use crate::inode::State;
-use crate::session::Session;
+use crate::tables::session::Session;
 use crate::types::Result;
-use crate::vfs::Vfs;
 use bytes::{Bytes, BytesMut};
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
@@ -62,7 +62,7 @@ impl Keeper {
     }
 }
 
-impl Vfs {
+impl Writer {
     /// Whether `bytes` more of an inode may travel in its next Publish, so that this costs no flush but the log's: nothing else of it waits,
     /// and the service has room.
     pub(crate) fn may_inline(&self, s: &Session, st: &State, bytes: usize) -> bool {
@@ -74,18 +74,18 @@ impl Vfs {
     }
 
     /// A stripe of `data` that is to travel in a Publish.
-    pub(crate) async fn inline_stripe(&self, s: &Session, data: &[Bytes]) -> Result<(Arc<StripeMeta>, Inlined)> {
-        let id = s.ids.stripe().await.map_err(|e| self.meta_error(s, e))?;
+    pub(super) async fn inline_stripe(&self, s: &Session, data: &[Bytes]) -> Result<(Arc<StripeMeta>, Inlined)> {
+        let id = s.ids.stripe().await.map_err(|e| self.delegations.meta_error(s, e))?;
         let data = match data {
             [one] => one.clone(),
             many => {
                 let mut all = BytesMut::with_capacity(many.iter().map(Bytes::len).sum());
                 many.iter().for_each(|d| all.extend_from_slice(d));
-                self.metrics().vfs_copied.inc_by(all.len() as u64);
+                self.tables.metrics().vfs_copied.inc_by(all.len() as u64);
                 all.freeze()
             }
         };
-        self.metrics().vfs_inline.inc_by(data.len() as u64);
+        self.tables.metrics().vfs_inline.inc_by(data.len() as u64);
         Ok((Arc::new(StripeMeta::bare(id, data.len() as u32)), Inlined::sent(data)))
     }
 }

@@ -3,23 +3,21 @@
 //! Each cached chunk is one sorted array of spans, which covers the whole chunk. A span is an extent, a hole, or unknown.
 //! Spans name their stripe by its slot in a table of the file, so a stripe's record is held once.
 
-mod eviction;
+pub(crate) mod eviction;
 mod loads;
 mod stripes;
 
-pub(crate) use eviction::CachedMaps;
-
-use super::extent::{ExtentTree, Place};
-use super::inline::{Inlined, Keeper};
-use eviction::Usage;
+use crate::data::extent::{ExtentTree, Place};
+use crate::data::inline::{Inlined, Keeper};
+use crate::data::map::eviction::{CachedMaps, Usage};
+use crate::data::map::loads::Loads;
+use crate::data::map::stripes::{HOLE, Slot, Stripes, UNKNOWN};
 use holdfast_meta_client::MapPart;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
-use loads::Loads;
 use smallvec::SmallVec;
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
-use stripes::{HOLE, Slot, Stripes, UNKNOWN};
 
 const CHUNK: u32 = CHUNK_BYTES as u32;
 

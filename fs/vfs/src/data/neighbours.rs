@@ -4,8 +4,8 @@
 //! through those numbers, the mount fetches the start of the next files. It considers only files that it holds under a delegation,
 //! so reading ahead never recalls one from another client.
 
+use crate::data::Reader;
 use crate::inode::Inode;
-use crate::vfs::Vfs;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Kind;
 use smallvec::SmallVec;
@@ -50,14 +50,14 @@ impl Neighbours {
     }
 }
 
-impl Vfs {
+impl Reader {
     /// Call it for each read at the start of a file.
-    pub(crate) fn read_neighbours_ahead(&self, ino: InodeId) {
-        let candidate = |ino| self.cached_inode(InodeId(ino)).filter(|inode| inode.kind == Kind::File);
-        let files = self.data.neighbours.lock().first_read(ino.0, candidate);
+    pub(super) fn read_neighbours_ahead(&self, ino: InodeId) {
+        let candidate = |ino| self.tables.cached_inode(InodeId(ino)).filter(|inode| inode.kind == Kind::File);
+        let files = self.neighbours.lock().first_read(ino.0, candidate);
         let Some(me) = self.me.upgrade().filter(|_| !files.is_empty()) else { return };
         let fetch = async move { futures::future::join_all(files.iter().map(|file| me.prefetch_start(file))).await };
-        drop(self.runtime.spawn(fetch));
+        drop(self.tables.runtime.spawn(fetch));
     }
 
     async fn prefetch_start(&self, file: &Arc<Inode>) {

@@ -3,8 +3,8 @@
 //! Data that `write` has accepted stays until it is stored, its session ends, or its devices fail. Time alone does not drop it.
 //! [`Config::outage_timeout`](crate::Config) limits only how long a program waits, and the FUSE loop applies it.
 
-use crate::session::Session;
-use crate::vfs::Vfs;
+use crate::data::{Reader, Writer};
+use crate::tables::session::Session;
 use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::StripeMeta;
 use std::sync::Arc;
@@ -20,26 +20,22 @@ pub(crate) struct ReadWait {
     hopeless: bool,
 }
 
-impl Vfs {
-    pub fn outage_timeout(&self) -> Option<Duration> {
-        self.config.outage_timeout
-    }
-
+impl Writer {
     /// Whether a write waits without limit. It does not if local devices have failed, because those do not return.
-    pub(crate) fn write_outlasts_outage(&self) -> bool {
-        self.config.keeps_data_in_outage && (self.leased || self.objects.expects_return())
+    pub(super) fn write_outlasts_outage(&self) -> bool {
+        self.tables.config.keeps_data_in_outage && (self.tables.leased || self.tables.objects.expects_return())
     }
 
     /// Flushes `stripes`. It waits for unavailable OSDs for as long as the session can still publish the stripes.
-    pub(crate) async fn flush_stripes(&self, s: &Session, stripes: &[Arc<StripeMeta>]) -> objects::Result<Vec<Arc<StripeMeta>>> {
+    pub(super) async fn flush_stripes(&self, s: &Session, stripes: &[Arc<StripeMeta>]) -> objects::Result<Vec<Arc<StripeMeta>>> {
         let flush = async {
             loop {
-                let flush = match self.config.keeps_data_in_outage {
-                    true => self.objects.flush_without_limit(stripes.to_vec()),
-                    false => self.objects.flush(stripes.to_vec()),
+                let flush = match self.tables.config.keeps_data_in_outage {
+                    true => self.tables.objects.flush_without_limit(stripes.to_vec()),
+                    false => self.tables.objects.flush(stripes.to_vec()),
                 };
                 match flush.await {
-                    Err(e) if self.outlasted_outage(&e).await => {}
+                    Err(e) if self.delegations.outlasted_outage(&e).await => {}
                     flushed => return flushed,
                 }
             }
@@ -50,18 +46,20 @@ impl Vfs {
             () = s.queue.closed() => Err(objects::Error::Fenced { stripe: stripes[0].id }),
         }
     }
+}
 
+impl Reader {
     /// Whether to repeat a failed read. Without a timeout, a read waits for as long as the cluster expects the missing OSDs back.
-    pub(crate) async fn may_read_again(&self, error: &objects::Error, wait: &mut ReadWait) -> bool {
-        if self.outlasted_outage(error).await {
+    pub(super) async fn may_read_again(&self, error: &objects::Error, wait: &mut ReadWait) -> bool {
+        if self.delegations.outlasted_outage(error).await {
             return true;
         }
-        let has_limit = self.config.outage_timeout.is_some() || !self.config.keeps_data_in_outage;
+        let has_limit = self.tables.config.outage_timeout.is_some() || !self.tables.config.keeps_data_in_outage;
         if has_limit || !matches!(error, objects::Error::Unavailable { .. }) {
             return false;
         }
         // An OSD that has just returned is no longer expected either, so one more attempt follows.
-        let was_hopeless = std::mem::replace(&mut wait.hopeless, !self.objects.expects_return());
+        let was_hopeless = std::mem::replace(&mut wait.hopeless, !self.tables.objects.expects_return());
         tokio::time::sleep(RETRY).await;
         !(was_hopeless && wait.hopeless)
     }

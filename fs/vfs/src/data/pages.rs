@@ -4,7 +4,7 @@
 //! needs is known ([`Pages::plan`]) before it is charged and applied.
 //! What it leaves out: when to write back (writeback), and the order against writes in flight (pending).
 
-use crate::data::budget::DirtyCharge;
+use crate::budget::DirtyCharge;
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::units::block_up;

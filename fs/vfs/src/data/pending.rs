@@ -5,7 +5,7 @@
 //! Publish does not matter, and a stripe nobody refers to any more is known.
 //! What it leaves out: how stripes are written and published (writeback).
 
-use crate::data::budget::DirtyCharge;
+use crate::budget::DirtyCharge;
 use crate::data::extent::{ExtentTree, Place};
 use crate::data::inline::Inlined;
 use bytes::Bytes;

@@ -3,18 +3,18 @@
 //! Writing a little of every stream would give small stripes. Streams therefore keep their data while enough is on its way to the
 //! devices, and otherwise the fullest goes first. Each flight that ends while a writer waits repeats this choice.
 
-use crate::vfs::Vfs;
+use crate::data::Writer;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use std::cmp::Reverse;
 
 /// The devices stay busy with one part of this many of the dirty budget in flight. The rest lets twelve streams fill stripes of 4+2.
 const DEPARTING_PARTS: u64 = 5;
 
-impl Vfs {
+impl Writer {
     /// Costs what has become dirty since the last call, and the streams. `everything`: space is short, so nothing may stay.
-    pub(crate) fn press_own(&self, everything: bool) {
-        let (s, budget, mut streams) = (self.current_session(), &self.data.budget, Vec::new());
-        let dirty = std::mem::take(&mut *self.data.pressable.lock());
+    fn press_own(&self, everything: bool) {
+        let (s, budget, mut streams) = (self.tables.current_session(), &self.tables.budget, Vec::new());
+        let dirty = std::mem::take(&mut *self.pressable.lock());
         for inode in dirty {
             let mut st = inode.state.lock();
             let pages = &st.data.pages;
@@ -50,8 +50,20 @@ impl Vfs {
 
     /// Call it when dirty data has been written.
     pub(crate) fn press_for_waiters(&self) {
-        if self.data.budget.waiters.get() > 0 {
+        if self.tables.budget.waiters.get() > 0 {
             self.press(false);
+        }
+    }
+
+    /// Starts writing the dirty data of all mounts, because their budget is tight.
+    pub(crate) fn press(&self, everything: bool) {
+        self.writers.members().iter().for_each(|writer| writer.press_own(everything));
+    }
+
+    /// Writes the buffered data of all mounts to the devices.
+    pub async fn write_back_buffered(&self) {
+        for writer in self.writers.members() {
+            writer.write_back_own().await;
         }
     }
 }

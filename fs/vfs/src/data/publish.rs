@@ -3,19 +3,16 @@
 //! What always holds: publishes of one inode are serial and numbered; data is stable before it is named; callers that wait together share one Publish; a
 //! size is published only as far as the data before it is written.
 
+use crate::data::Writer;
 use crate::data::extent::Place;
-use holdfast_objstore_proto::meta::WriteMode;
-
 use crate::data::shorten::range_of;
-use crate::inode::Inode;
-use crate::inode::State;
-use crate::session::{Session, unexpected};
+use crate::inode::{Inode, State};
+use crate::tables::session::{Session, unexpected};
 use crate::types::{Error, Result};
-use crate::vfs::Vfs;
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::meta::{Attr, Command, Extent, Inline, Publish, Reply, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, Command, Extent, Inline, Publish, Reply, TimeNs, WriteMode};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -65,17 +62,17 @@ impl Snapshot {
     }
 }
 
-impl Vfs {
+impl Writer {
     /// Publishes what was pending when called, and what joined it meanwhile. Carried to its end when the caller goes away: what metadata has
     /// applied must not be said again.
     pub(crate) async fn publish(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
         let Some(me) = self.me.upgrade() else { return Err(Error::Io) };
         let (s, inode) = (s.clone(), inode.clone());
-        Detach::new(&self.runtime, async move { me.publish_pending_now(&s, &inode).await }).await
+        Detach::new(&self.tables.runtime, async move { me.publish_pending_now(&s, &inode).await }).await
     }
 
     async fn publish_pending_now(&self, s: &Session, inode: &Inode) -> Result<()> {
-        self.settle(s, inode).await?;
+        s.settle(inode).await?;
         let (mut landed, changes) = {
             let st = inode.state.lock();
             (st.data.unpublished.landed, st.data.attr_changes)
@@ -105,8 +102,8 @@ impl Vfs {
     }
 
     pub(crate) fn published_in_batch(&self, s: &Session, inode: &Inode, snap: Snapshot, attr: Attr) {
-        self.metrics().vfs_publishes.inc();
-        self.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
+        self.tables.metrics().vfs_publishes.inc();
+        self.tables.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
         let attr = Attr { number: snap.number, size: snap.size, ..attr };
         self.published(s, inode, &attr, &snap.stable.unwrap_or_default(), snap.attr_changes, snap.clear_suid);
     }
@@ -116,7 +113,7 @@ impl Vfs {
     fn snapshot(&self, s: &Session, inode: &Inode, landed: &mut u64, changes: u64) -> Result<Option<Snapshot>> {
         let mut guard = inode.state.lock();
         let st = &mut *guard;
-        if !self.is_current(s) {
+        if s.is_over() {
             return Ok(None);
         }
         let Some(attr) = st.written_attr().cloned() else {
@@ -128,7 +125,7 @@ impl Vfs {
             drop(guard);
             tracing::error!(inode = %inode.ino, "unpublished data without attributes");
             self.unpublishable(inode, None);
-            self.record_error(s, inode, Error::Io);
+            self.losses.record_error(s, inode, Error::Io);
             return Err(Error::Io);
         };
         // Also when all of it was overwritten since: until that is said the file has what was there before both.
@@ -143,7 +140,7 @@ impl Vfs {
             return Ok(None);
         }
         let unpublished = &st.data.unpublished;
-        let max = self.config.publish_extents_max;
+        let max = self.tables.config.publish_extents_max;
         let born = cut(max, unpublished.pending.len(), unpublished.pending.iter().map(|(_, p)| p.born), unpublished.landed);
         st.data.cut = born < unpublished.landed;
         if st.data.cut {
@@ -188,18 +185,18 @@ impl Vfs {
         let all = std::mem::take(&mut snap.stripes);
         let stripes = match snap.stable.take() {
             Some(stable) => stable,
-            None => self.telling(s, inode.ino, self.stabilise(s, all.clone())).await.0,
+            None => s.telling(inode.ino, self.stabilise(s, all.clone())).await.0,
         };
         let lost = stripes.len() < all.len();
         let extents = &mut snap.extents;
         if lost {
             let stable: HashSet<StripeId> = stripes.iter().map(|m| m.id).chain(snap.inline.iter().map(|i| i.stripe)).collect();
             if snap.fresh {
-                self.bury(all.into_iter().filter(|m| !stable.contains(&m.id)).collect());
+                self.garbage.bury(all.into_iter().filter(|m| !stable.contains(&m.id)).collect());
             }
             let dropped = extents.extract_if(.., |e| !stable.contains(&e.stripe)).map(|e| range_of(&e)).collect();
             inode.state.lock().data.map.forget();
-            self.record_loss(s, inode, Error::Io, |_| dropped);
+            self.losses.record_loss(s, inode, Error::Io, |_| dropped);
         }
         let size = {
             // Dropped data must not leave a file of the full length that ends in zeros.
@@ -212,18 +209,18 @@ impl Vfs {
         let is_share = inode.state.lock().lease.share().is_some();
         if is_share {
             // The queue cannot carry a share's data. If the session ends here, the command below fails.
-            let _ = self.telling(s, inode.ino, s.queue.drain()).await;
+            let _ = s.telling(inode.ino, s.queue.drain()).await;
         }
         for attempt in 0.. {
             let publish = snap.to_publish(inode.ino, stripes.clone());
             let command = if is_share { Command::Write(WriteMode::Claimed, publish) } else { Command::Publish(publish) };
-            self.metrics().vfs_publishes.inc();
-            match self.submit_raw(s, command).await {
+            self.tables.metrics().vfs_publishes.inc();
+            match s.submit(command).await {
                 Ok(Reply::Attr(attr)) => {
-                    self.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
+                    self.tables.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
                     self.published(s, inode, &attr, &stripes, snap.attr_changes, snap.clear_suid);
                     if is_shortened {
-                        self.runtime.spawn(self.notify.inval_inode(self.node_of(inode.ino), size as i64, 0));
+                        self.tables.runtime.spawn(self.tables.notify.inval_inode(self.tables.node_of(inode.ino), size as i64, 0));
                     }
                     return if lost { Err(Error::Io) } else { Ok(()) };
                 }
@@ -233,14 +230,14 @@ impl Vfs {
                 }
                 Err(MetaError::PublishRefused(why)) if attempt < NUMBER_TRIES && !is_share => {
                     tracing::warn!(inode = %inode.ino, snap.number, why, "publish refused");
-                    let (attr, _) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(s, e))?;
+                    let (attr, _) = s.meta.getattr(inode.ino).await.map_err(|e| self.delegations.meta_error(s, e))?;
                     snap.number = attr.number + 1;
                 }
                 // Nobody can reach the inode any more: its bytes may go with it.
                 Err(MetaError::Stale) => {
                     self.unpublishable(inode, None);
                     if snap.fresh {
-                        self.bury(stripes);
+                        self.garbage.bury(stripes);
                     }
                     return Ok(());
                 }
@@ -249,12 +246,12 @@ impl Vfs {
                     // A refusal for want of space has consumed the number.
                     let consumed = matches!(e, MetaError::NoSpace).then_some(snap.number);
                     let refused = refused(&e);
-                    let e = self.meta_error(s, e);
+                    let e = self.delegations.meta_error(s, e);
                     self.unpublishable(inode, consumed);
                     if refused && snap.fresh {
-                        self.bury(stripes);
+                        self.garbage.bury(stripes);
                     }
-                    self.record_loss(s, inode, e, |_| snap.extents.iter().filter(|_| refused).map(range_of).collect());
+                    self.losses.record_loss(s, inode, e, |_| snap.extents.iter().filter(|_| refused).map(range_of).collect());
                     return Err(e);
                 }
             }
@@ -267,7 +264,7 @@ impl Vfs {
         if stripes.is_empty() {
             return (stripes, false);
         }
-        self.metrics().vfs_flushes.inc();
+        self.tables.metrics().vfs_flushes.inc();
         match self.flush_stripes(s, &stripes).await {
             Ok(stable) => (stable, false),
             Err(e) => {
@@ -285,18 +282,18 @@ impl Vfs {
 
     fn published(&self, s: &Session, inode: &Inode, attr: &Attr, stripes: &[Arc<StripeMeta>], changes: Option<u64>, cleared: bool) {
         let mut guard = inode.state.lock();
-        if !self.is_current(s) {
+        if s.is_over() {
             return;
         }
         let st = &mut *guard;
         let stable: HashMap<StripeId, &Arc<StripeMeta>> = stripes.iter().map(|m| (m.id, m)).collect();
         let map = &mut st.data.map;
         st.data.unpublished.end_publish(|offset, p| match (&p.inline, stable.get(&p.stripe.id)) {
-            (Some(_), _) => map.lay(offset, p, &self.data.inlined),
-            (None, Some(&stripe)) => map.lay(offset, Place { stripe: stripe.clone(), ..p }, &self.data.inlined),
+            (Some(_), _) => map.lay(offset, p, &self.reader.inlined),
+            (None, Some(&stripe)) => map.lay(offset, Place { stripe: stripe.clone(), ..p }, &self.reader.inlined),
             (None, None) => {}
         });
-        self.note_inline(inode.ino, map);
+        self.reader.note_inline(inode.ino, map);
         // What was overwritten while the Publish was on its way is not in the pending tree any more, but it is in metadata's map, under a
         // pending extent. The cache may lack it; the pending extent hides that until its own Publish lies over it.
         st.data.attr_published = st.data.attr_published.max(changes.unwrap_or(0));
@@ -306,7 +303,7 @@ impl Vfs {
         st.absorb_published(attr);
         inode.changed.notify_waiters();
         drop(guard);
-        self.bound_maps();
+        self.reader.bound_maps();
     }
 
     /// What the Publish named is lost.

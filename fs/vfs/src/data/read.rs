@@ -3,20 +3,19 @@
 //! What always holds: a read sees every write that returned before it; the layers are looked at in one critical section; stripes are read without any
 //! lock; what the devices no longer hold makes the map be read again, until it leads to the same failure twice.
 
-use super::fragments::{is_fragmented, worth_prefetching};
-use super::map::chunks_of;
-use super::write::FILE_BYTES_MAX;
+use crate::data::Reader;
+use crate::data::fragments::{is_fragmented, worth_prefetching};
+use crate::data::map::chunks_of;
 use crate::data::outage::ReadWait;
 use crate::data::readahead::{Advice, Fetch};
+use crate::data::write::FILE_BYTES_MAX;
+use crate::delegations::acquire::Mode;
 use crate::error;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
-use crate::session::acquire::Mode;
 use crate::types::{Error, ReadArgs, Result};
-use crate::vfs::Vfs;
 use bytes::Bytes;
-use holdfast_meta_client::MapPart;
-use holdfast_meta_client::Use;
+use holdfast_meta_client::{MapPart, Use};
 use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::gather::gather;
@@ -25,6 +24,11 @@ use holdfast_objstore_proto::{StripeId, StripeMeta};
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// Stripe reads in flight for one request.
+const READ_DEPTH: usize = 256;
+/// A stream waits for its map, so it reads this much more of it at a time.
+const STREAM_MAP_BYTES: u64 = 32 << 20;
 
 /// Where some bytes of a read come from.
 #[derive(Debug, Clone)]
@@ -41,12 +45,6 @@ pub(crate) enum Layers {
     Ready(Sources),
     MapNeeded,
 }
-
-/// Stripe reads in flight for one request.
-const READ_DEPTH: usize = 256;
-
-/// A stream waits for its map, so it reads this much more of it at a time.
-const STREAM_MAP_BYTES: u64 = 32 << 20;
 
 /// Whether a read that failed on `stripe` should reload the map and retry. Compaction may move the data any number of times, but each move
 /// leads to a new stripe: only a second failure on the same stripe is final.
@@ -77,19 +75,19 @@ impl Drop for Reading<'_> {
     }
 }
 
-impl Vfs {
+impl Reader {
     /// Up to `len` bytes from `offset`, fewer only at the end of the file, in pieces.
     pub async fn read(&self, a: ReadArgs) -> Result<Vec<Bytes>> {
         self.read_for(a, false).await
     }
 
-    /// Like [`Vfs::read`], for a request that fills the kernel's page cache if `fills_cache`.
+    /// Like `read`, for a request that fills the kernel's page cache if `fills_cache`.
     pub async fn read_for(&self, a: ReadArgs, fills_cache: bool) -> Result<Vec<Bytes>> {
-        self.metrics().vfs_ops.inc();
+        self.tables.metrics().vfs_ops.inc();
         // SQLite reads its mapped index before it asks for a lock. A failed fault would kill the program, which an error does not.
-        let faulting = if fills_cache { self.detached_handle(a.handle).filter(|handle| !handle.is_paged()) } else { None };
-        let handle = faulting.map_or_else(|| self.handle(a.handle), Ok)?;
-        let fills_shared_cache = fills_cache && self.is_shared();
+        let faulting = if fills_cache { self.delegations.detached_handle(a.handle).filter(|handle| !handle.is_paged()) } else { None };
+        let handle = faulting.map_or_else(|| self.tables.handle(a.handle), Ok)?;
+        let fills_shared_cache = fills_cache && self.tables.is_shared();
         if !handle.readable() {
             return Err(Error::BadHandle);
         }
@@ -104,10 +102,10 @@ impl Vfs {
                 if st.writers > 0 && !st.lease.is_held() { Use::Write } else { Use::Read }
             };
             let mode = if fills_shared_cache && handle.writable() {
-                Box::pin(self.hold_for_page(inode, true)).await?
+                Box::pin(self.delegations.hold_for_page(inode, true)).await?
             } else {
-                match self.hold_any(inode, using).await? {
-                    Mode::Through(_) if fills_shared_cache => Box::pin(self.hold_for_page(inode, false)).await?,
+                match self.delegations.hold_any(inode, using).await? {
+                    Mode::Through(_) if fills_shared_cache => Box::pin(self.delegations.hold_for_page(inode, false)).await?,
                     mode => mode,
                 }
             };
@@ -116,12 +114,12 @@ impl Vfs {
             }
             let data = match mode {
                 Mode::Held if fills_shared_cache && !is_size_checked && range.end > inode.state.lock().size() => {
-                    self.refresh_before_short_read(inode).await;
+                    self.kernel.refresh_before_short_read(inode).await;
                     is_size_checked = true;
                     continue;
                 }
                 Mode::Through(_) => {
-                    let _uncache = fills_cache.then(|| self.uncache_after(inode, range.clone()));
+                    let _uncache = fills_cache.then(|| self.kernel.uncache_after(inode, range.clone()));
                     self.read_through(&handle, range.clone()).await?
                 }
                 Mode::Held => match self.read_held(&handle, range.clone()).await? {
@@ -134,13 +132,13 @@ impl Vfs {
             if !(fills_cache && handle.is_detached() && !handle.is_paged()) {
                 handle.check_lock()?;
             }
-            self.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
+            self.tables.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
             return Ok(data);
         }
     }
 
     fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, Fetch) {
-        handle.readahead.lock().plan(range, self.config.readahead_bytes_max, &*self.objects, self.bucket.id)
+        handle.readahead.lock().plan(range, self.tables.config.readahead_bytes_max, &*self.tables.objects, self.tables.bucket.id)
     }
 
     fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
@@ -160,7 +158,7 @@ impl Vfs {
             }
         }
         if let Some(stream) = &mut handle.readahead.lock().stream {
-            self.metrics().vfs_prefetched.inc_by(stream.fetch(range, stored));
+            self.tables.metrics().vfs_prefetched.inc_by(stream.fetch(range, stored));
         }
     }
 
@@ -183,7 +181,7 @@ impl Vfs {
         }
         let wanted = range.start..range.end.max(ahead.prefetch.end);
         if ahead.hit {
-            self.metrics().vfs_readahead_hits.inc();
+            self.tables.metrics().vfs_readahead_hits.inc();
         }
         let mut rest_of_call = None;
         if fetch == Fetch::Stream {
@@ -194,7 +192,7 @@ impl Vfs {
             }
         } else if fetch == Fetch::RestOfCall {
             // A network hides its latency when it has all parts at once. A local device would only deliver the first part later.
-            match self.leased || self.config.batch_writeback {
+            match self.tables.leased || self.tables.config.batch_writeback {
                 true => Box::pin(self.prefetch(inode, ahead.prefetch)).await,
                 false => rest_of_call = Some(range.end..ahead.prefetch.end),
             }
@@ -203,10 +201,10 @@ impl Vfs {
         {
             // It begins when this read waits for its own bytes.
             let inode = inode.clone();
-            exec::spawn_nearby(&self.runtime, async move { me.prefetch(&inode, ahead.prefetch).await });
+            exec::spawn_nearby(&self.tables.runtime, async move { me.prefetch(&inode, ahead.prefetch).await });
         }
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
-        let began_ns = ahead.hit.then(|| self.clock.boot_ns());
+        let began_ns = ahead.hit.then(|| self.tables.clock.boot_ns());
         let data = loop {
             let Some(sources) = self.layers(inode, &range, &wanted).await? else { return Ok(None) };
             if ahead.is_sequential && is_fragmented(&sources) {
@@ -232,7 +230,7 @@ impl Vfs {
             }
         };
         if let Some(began_ns) = began_ns {
-            handle.readahead.lock().waited(range.end - range.start, self.clock.boot_ns().saturating_sub(began_ns));
+            handle.readahead.lock().waited(range.end - range.start, self.tables.clock.boot_ns().saturating_sub(began_ns));
         }
         if let Some(rest) = rest_of_call {
             Box::pin(self.prefetch(inode, rest)).await;
@@ -243,7 +241,7 @@ impl Vfs {
     }
 
     /// Looks through the layers, reading the map of `wanted` (at least `range`) where it is not known. `None`: the grant went away.
-    pub(crate) async fn layers(&self, inode: &Arc<Inode>, range: &Range<u64>, wanted: &Range<u64>) -> Result<Option<Sources>> {
+    pub(super) async fn layers(&self, inode: &Arc<Inode>, range: &Range<u64>, wanted: &Range<u64>) -> Result<Option<Sources>> {
         loop {
             let missing = {
                 let st = inode.state.lock();
@@ -260,14 +258,14 @@ impl Vfs {
     }
 
     /// Reads the pieces, several stripes at once.
-    pub(crate) async fn fetch(&self, sources: Sources) -> std::result::Result<Vec<Bytes>, objects::Error> {
+    async fn fetch(&self, sources: Sources) -> std::result::Result<Vec<Bytes>, objects::Error> {
         if let [Source::Stripe(stripe, range)] = &sources[..] {
-            return self.objects.read(stripe, range.clone()).await;
+            return self.tables.objects.read(stripe, range.clone()).await;
         }
         let stripes: Vec<_> =
             sources.iter().filter_map(|s| if let Source::Stripe(m, r) = s { Some((m, r.clone())) } else { None }).collect();
         // Otherwise each read of a lone request would poll for its own completion before the next one starts.
-        let reads = exec::side_by_side(gather(&stripes, READ_DEPTH, |stripe, range| self.objects.read(stripe, range)));
+        let reads = exec::side_by_side(gather(&stripes, READ_DEPTH, |stripe, range| self.tables.objects.read(stripe, range)));
         let mut read = Box::pin(reads).await.into_iter();
         let mut out = Vec::new();
         for source in &sources {
@@ -281,7 +279,7 @@ impl Vfs {
     }
 
     /// Asks for the stripes of `range`.
-    pub(crate) async fn prefetch(&self, inode: &Arc<Inode>, range: Range<u64>) {
+    pub(super) async fn prefetch(&self, inode: &Arc<Inode>, range: Range<u64>) {
         // A read of the map that fails, or a grant that goes, only costs the read-ahead.
         let Ok(Some(sources)) = self.layers(inode, &range, &range).await else { return };
         self.prefetch_sources(sources);
@@ -289,14 +287,14 @@ impl Vfs {
 
     fn prefetch_sources(&self, sources: Sources) {
         for (stripe, range) in worth_prefetching(&sources) {
-            self.metrics().vfs_prefetched.inc_by(range.len() as u64);
-            self.objects.prefetch(stripe, range);
+            self.tables.metrics().vfs_prefetched.inc_by(range.len() as u64);
+            self.tables.objects.prefetch(stripe, range);
         }
     }
 
     /// Without a grant: from committed state, nothing kept.
     async fn read_through(&self, handle: &Handle, range: Range<u64>) -> Result<Vec<Bytes>> {
-        let s = self.session().await?;
+        let s = self.delegations.session().await?;
         let range = range.start.min(FILE_BYTES_MAX)..range.end.min(FILE_BYTES_MAX);
         // Stripes are immutable, so reading them ahead needs no grant.
         let (Advice { prefetch: ahead, .. }, fetch) = self.advise(handle, &range);
@@ -304,7 +302,7 @@ impl Vfs {
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {
             let MapPart { file_size: size, extents, .. } =
-                s.meta.read_map(handle.inode.ino, range.clone(), wanted.end).await.map_err(|e| self.meta_error(&s, e))?;
+                s.meta.read_map(handle.inode.ino, range.clone(), wanted.end).await.map_err(|e| self.delegations.meta_error(&s, e))?;
             let range = range.start..range.end.min(size);
             if range.is_empty() {
                 return Ok(Vec::new());

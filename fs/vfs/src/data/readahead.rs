@@ -8,7 +8,7 @@
 //! A long run of reads on hard disks, or one that mostly waits for other slow devices, becomes a [`Stream`] with a longer window.
 //! With fast devices a long window would only push the data out of the processor's cache.
 
-use super::waits::{SAMPLE_BYTES, Waits};
+use crate::data::waits::{SAMPLE_BYTES, Waits};
 use holdfast_objstore_client::{Objects, Stream};
 use holdfast_objstore_proto::BucketId;
 use std::ops::Range;

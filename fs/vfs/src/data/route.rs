@@ -1,10 +1,10 @@
 //! Chooses the route of a write. Pure: no I/O.
 
-use super::batch::BATCHED_WRITE_BYTES_MAX;
+use crate::data::batch::BATCHED_WRITE_BYTES_MAX;
 use crate::types::WriteArgs;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Route {
+pub(crate) enum Route {
     /// Without a delegation: durable and published before the answer.
     Through,
     /// Copied into dirty pages.
@@ -17,7 +17,7 @@ pub(super) enum Route {
 
 /// When a write becomes durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Durability {
+pub(crate) enum Durability {
     Later,
     /// Before the answer.
     Now,
@@ -25,7 +25,7 @@ pub(super) enum Durability {
 
 /// What the mount knows when it chooses.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Conditions {
+pub(crate) struct Conditions {
     pub is_delegated: bool,
     /// Space is short, so the writer must hear of a refusal.
     pub is_tight: bool,
@@ -35,7 +35,7 @@ pub(super) struct Conditions {
     pub gathers: bool,
 }
 
-pub(super) fn choose(write: &WriteArgs, durability: Durability, now: Conditions) -> Route {
+pub(crate) fn choose(write: &WriteArgs, durability: Durability, now: Conditions) -> Route {
     let is_large = write.data.len() > BATCHED_WRITE_BYTES_MAX;
     match () {
         () if !now.is_delegated => Route::Through,

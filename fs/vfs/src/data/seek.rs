@@ -3,31 +3,31 @@
 //! Extents have any byte offset, but only whole blocks are reported as holes. GNU tar copies the reported ranges into its sparse map,
 //! and other readers extract the wrong bytes if a range is not a multiple of 512 bytes.
 
-use super::map::chunk_range;
-use super::read::Source;
+use crate::data::Reader;
+use crate::data::map::chunk_range;
+use crate::data::read::Source;
+use crate::delegations::acquire::Mode;
 use crate::inode::{Inode, State};
-use crate::session::acquire::Mode;
 use crate::types::{BLKSIZE, Error, HandleId, Result, Seek};
-use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 
 const BLOCK_BYTES: u64 = BLKSIZE as u64;
 
-impl Vfs {
+impl Reader {
     /// The first offset at or after `offset` that is data, or a hole (the end of the file is one). `NoSuchOffset` past the end.
     pub async fn lseek(&self, id: HandleId, offset: u64, seek: Seek) -> Result<u64> {
-        self.metrics().vfs_ops.inc();
-        let inode = self.handle(id)?.inode.clone();
+        self.tables.metrics().vfs_ops.inc();
+        let inode = self.tables.handle(id)?.inode.clone();
         inode.check_readable(id).await?;
         let mut at = offset - offset % BLOCK_BYTES;
         // The first block boundary after the data seen so far.
         let mut hole_start = at;
         loop {
-            let size = match self.hold(&inode, Use::Read).await? {
+            let size = match self.delegations.hold(&inode, Use::Read).await? {
                 // Shared: all of it counts as data, which is always allowed.
                 Mode::Through(_) => {
-                    let size = self.current_attr(&inode).await?.size;
+                    let size = self.delegations.current_attr(&inode).await?.size;
                     return (offset < size).then_some(if seek == Seek::Data { offset } else { size }).ok_or(Error::NoSuchOffset);
                 }
                 Mode::Held => inode.state.lock().size(),
@@ -71,8 +71,8 @@ impl Vfs {
         if inode.state.lock().namespace.is_being_created() {
             return Ok(unpublished);
         }
-        let s = self.session().await?;
-        let mapped = s.meta.next_chunk(inode.ino, (at / CHUNK_BYTES) as u32).await.map_err(|e| self.meta_error(&s, e))?;
+        let s = self.delegations.session().await?;
+        let mapped = s.meta.next_chunk(inode.ino, (at / CHUNK_BYTES) as u32).await.map_err(|e| self.delegations.meta_error(&s, e))?;
         Ok(mapped.map(|c| chunk_range(c).start).into_iter().chain(unpublished).min())
     }
 }

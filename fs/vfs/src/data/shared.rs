@@ -3,11 +3,11 @@
 //! A file's bytes stay in their flight until the batch has published them. They never become pending extents, so no other Publish
 //! names a shared stripe, and an overwrite cannot delete it. After any failure, the flight is written as a stripe of its own.
 
-use super::publish::Snapshot;
-use super::writeback::Departed;
+use crate::data::Writer;
+use crate::data::publish::Snapshot;
+use crate::data::writeback::Departed;
 use crate::inode::{Inode, State};
-use crate::session::Session;
-use crate::vfs::Vfs;
+use crate::tables::session::Session;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::exec;
@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering::Relaxed;
 const MEMBERS_MAX: usize = 512;
 /// A batch starts once its files have this many stripes of data, so the devices work while further files are written.
 const BATCH_STRIPES: u64 = 4;
+
 static PADDING: [u8; BLOCK] = [0; BLOCK];
 
 struct Member {
@@ -95,31 +96,31 @@ impl Shared {
     }
 }
 
-impl Vfs {
+impl Writer {
     /// Call it when a closed file's data has been queued.
-    pub(super) fn hurry_full_batch(&self, s: &Session, st: &State) {
+    pub(crate) fn hurry_full_batch(&self, s: &Session, st: &State) {
         let Some(len) = st.data.pages.only_run().filter(|_| st.may_share_stripe()) else { return };
-        let enough = (BATCH_STRIPES * u64::from(st.data.pages.stripe_bytes)).min(self.data.budget.bytes_max() / 4);
-        if self.data.gathering.closed_bytes.fetch_add(len as u64, Relaxed) + len as u64 >= enough {
-            self.data.gathering.closed_bytes.store(0, Relaxed);
+        let enough = (BATCH_STRIPES * u64::from(st.data.pages.stripe_bytes)).min(self.tables.budget.bytes_max() / 4);
+        if self.closed_bytes.fetch_add(len as u64, Relaxed) + len as u64 >= enough {
+            self.closed_bytes.store(0, Relaxed);
             s.queue.hurry(st.namespace.queued());
         }
     }
 
     /// Writes and flushes shared stripes for those `files` that can have one. The files are in the order of their Publishes.
     pub(crate) async fn write_shared(&self, s: &Session, mut files: Vec<Arc<Inode>>) -> Shared {
-        self.data.gathering.closed_bytes.store(0, Relaxed);
+        self.closed_bytes.store(0, Relaxed);
         files.retain(|file| file.state.lock().may_share_stripe());
-        let Some(stripe_bytes) = self.stripe_bytes().filter(|_| files.iter().any(|file| file.ino != files[0].ino)) else {
+        let Some(stripe_bytes) = self.tables.stripe_bytes().filter(|_| files.iter().any(|file| file.ino != files[0].ino)) else {
             return Shared::default();
         };
         let writes: Vec<_> = self.depart_members(s, &files, stripe_bytes).into_iter().map(|group| self.write_members(s, group)).collect();
-        let written: Vec<_> = exec::background(stream::iter(writes).buffered(self.config.stripes_in_flight_max).collect()).await;
+        let written: Vec<_> = exec::background(stream::iter(writes).buffered(self.tables.config.stripes_in_flight_max).collect()).await;
         let (stripes, groups): (Vec<_>, Vec<_>) = written.into_iter().unzip();
         let mut stripes: Vec<_> = stripes.into_iter().flatten().collect();
         let unused: BTreeMap<_, _> = self.stabilise(s, stripes.clone()).await.0.into_iter().map(|stripe| (stripe.id, stripe)).collect();
         stripes.retain(|stripe| !unused.contains_key(&stripe.id));
-        self.bury(stripes);
+        self.garbage.bury(stripes);
         Shared {
             members: groups.into_iter().flatten().map(|member| (member.flight.inode.ino, member)).collect(),
             unused,
@@ -132,7 +133,7 @@ impl Vfs {
         let (mut groups, mut end) = (Vec::<Vec<Member>>::new(), 0);
         for file in files {
             let mut st = file.state.lock();
-            if !self.is_current(s) || !st.may_share_stripe() {
+            if s.is_over() || !st.may_share_stripe() {
                 continue;
             }
             let runs = st.data.pages.take_all();
@@ -170,7 +171,7 @@ impl Vfs {
     pub(crate) async fn finish_shared(&self, s: &Arc<Session>, shared: Shared) -> Vec<Arc<Inode>> {
         if !shared.unused.is_empty() {
             // The leader checks that they are unpublished. After a failure, they go when the session ends.
-            let _ = self.submit_raw(s, Command::DiscardStripes { stripes: shared.unused.into_values().collect() }).await;
+            let _ = s.submit(Command::DiscardStripes { stripes: shared.unused.into_values().collect() }).await;
         }
         let (files, flights) = shared.members.into_values().map(|member| (member.flight.inode.clone(), member.flight)).unzip();
         self.fly_all(s, flights).await;

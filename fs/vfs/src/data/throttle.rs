@@ -2,7 +2,7 @@
 //!
 //! Many short delays keep tail latency low, where stopping writers at a hard limit would stall them for seconds.
 
-use crate::vfs::Vfs;
+use crate::data::Writer;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::num::NonZeroU64;
@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 /// Unused time that writers may make up for. It covers the timer's resolution and short pauses of the data thread.
 const BURST: Duration = Duration::from_millis(20);
-
 /// The longest delay of one write. The rate may have risen since earlier writes were charged.
 const DELAY_MAX: Duration = Duration::from_millis(500);
 
@@ -29,13 +28,13 @@ impl Throttle {
     }
 }
 
-impl Vfs {
+impl Writer {
     pub(crate) async fn throttle_write(&self, ino: InodeId, bytes: u32) {
-        let Some(rate) = self.current_session().meta.write_rate_limit(ino, bytes) else { return };
+        let Some(rate) = self.tables.current_session().meta.write_rate_limit(ino, bytes) else { return };
         let now = Instant::now();
-        let start = self.data.throttle.admit(now, bytes, rate);
+        let start = self.throttle.admit(now, bytes, rate);
         if start > now {
-            self.metrics().vfs_writes_throttled.inc();
+            self.tables.metrics().vfs_writes_throttled.inc();
             tokio::time::sleep_until(start).await;
         }
     }

@@ -1,12 +1,12 @@
 //! Writes without a delegation. Each is durable and published before it is answered.
 
-use super::garbage::Unnamed;
-use super::publish::refused;
-use super::write::FILE_BYTES_MAX;
+use crate::data::Writer;
+use crate::data::publish::refused;
+use crate::data::write::FILE_BYTES_MAX;
+use crate::garbage::Unnamed;
 use crate::inode::Inode;
-use crate::session::unexpected;
+use crate::tables::session::unexpected;
 use crate::types::{Error, Result};
-use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::{MetaError, Use};
 use holdfast_objstore_proto::StripeMeta;
@@ -17,12 +17,12 @@ use std::sync::Arc;
 /// Tries to publish a write against others who publish to the same file, below format level 5.
 const THROUGH_TRIES: usize = 1000;
 
-impl Vfs {
+impl Writer {
     /// Without a grant: durable and published before the reply, against others who may do the same. False: a grant came meanwhile, under which others of
     /// this mount may have written what is not committed: begin again.
-    pub(super) async fn write_through(&self, inode: &Arc<Inode>, offset: Option<u64>, data: &Bytes, kill_suidgid: bool) -> Result<bool> {
-        let s = self.session().await?;
-        let mut written = Unnamed { vfs: self, stripes: Vec::new() };
+    pub(crate) async fn write_through(&self, inode: &Arc<Inode>, offset: Option<u64>, data: &Bytes, kill_suidgid: bool) -> Result<bool> {
+        let s = self.delegations.session().await?;
+        let mut written = Unnamed { garbage: &self.garbage, stripes: Vec::new() };
         let (mut inline, mut bare) = (Vec::new(), None);
         let mut from = 0;
         if data.len() <= INLINE_BYTES_MAX && s.meta.inline_room(data.len()) {
@@ -45,7 +45,7 @@ impl Vfs {
         let (len, is_one_command) = (data.len() as u64, s.meta.has_shares());
         let _order = if is_one_command { None } else { Some(inode.order.lock().await) };
         let publish = |number, at: u64| {
-            let (extents, now) = (extents_over(at, bare.iter().chain(&stripes)), self.now());
+            let (extents, now) = (extents_over(at, bare.iter().chain(&stripes)), self.tables.now());
             let (stripes, inline) = (stripes.clone(), inline.clone());
             Publish { ino: inode.ino, number, extents, stripes, inline, size: at + len, mtime: now, ctime: now, clear_suid: kill_suidgid }
         };
@@ -54,9 +54,9 @@ impl Vfs {
                 Some(at) if is_one_command => Command::Write(WriteMode::At, publish(ANY_NUMBER, at)),
                 None if is_one_command => Command::Write(WriteMode::Append, publish(ANY_NUMBER, 0)),
                 _ => {
-                    let granting = self.granting();
-                    let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.meta_error(&s, e))?;
-                    self.granted(&s, &granting, inode, &attr, grant, Use::Read);
+                    let granting = self.delegations.granting();
+                    let (attr, grant) = s.meta.getattr(inode.ino).await.map_err(|e| self.delegations.meta_error(&s, e))?;
+                    self.delegations.granted(&s, &granting, inode, &attr, grant, Use::Read);
                     let publish = publish(attr.number + 1, offset.unwrap_or(attr.size));
                     if publish.size > FILE_BYTES_MAX {
                         return Err(Error::FileTooLarge);
@@ -65,21 +65,21 @@ impl Vfs {
                 }
             };
             let Some(_publishing) = PublishingThrough::begin(inode) else { return Ok(false) };
-            self.metrics().vfs_publishes.inc();
+            self.tables.metrics().vfs_publishes.inc();
             written.named();
 
-            let answer = self.submit_raw(&s, command).await;
+            let answer = s.submit(command).await;
             if answer.as_ref().is_err_and(refused) {
                 written.stripes = stripes.clone();
             }
             match answer {
                 Ok(Reply::Attr(attr)) => {
                     let end = offset.map_or(attr.size, |at| at + len);
-                    self.learned(&s, inode, &attr);
+                    self.delegations.learned(&s, inode, &attr);
                     let mut st = inode.state.lock();
                     st.data.map.forget();
                     st.kept_meanwhile(&(end - len..end));
-                    if st.lease.is_held() && self.is_current(&s) {
+                    if st.lease.is_held() && !s.is_over() {
                         // A grant that came since may have been written under; that is no reason to hide this.
                         if let Some(own) = st.attr.as_mut().filter(|own| own.change <= attr.change) {
                             own.size = own.size.max(end);
@@ -89,7 +89,7 @@ impl Vfs {
                 }
                 Ok(other) => return Err(unexpected(other)),
                 Err(MetaError::PublishRefused(_)) if !is_one_command => tokio::task::yield_now().await,
-                Err(e) => return Err(self.meta_error(&s, e)),
+                Err(e) => return Err(self.delegations.meta_error(&s, e)),
             }
         }
         tracing::warn!(inode = %inode.ino, "a write found no turn among those of others");

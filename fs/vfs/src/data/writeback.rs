@@ -4,18 +4,17 @@
 //! nothing here charges the budget.
 //! What it leaves out: making stripes stable and reachable (publish).
 
-use crate::data::budget::{Counted, DirtyCharge};
-use crate::data::errors::Losses;
-use crate::data::garbage::{Attempt, Unnamed};
-use crate::data::gather;
+use crate::budget::{Counted, DirtyCharge};
 use crate::data::outage::RETRY;
 use crate::data::pages::Frozen;
 use crate::data::pending::Piece;
+use crate::data::{Writer, gather};
 use crate::error;
+use crate::garbage::{Attempt, Unnamed};
 use crate::inode::{Inode, State};
-use crate::session::Session;
+use crate::losses::LossCounter;
+use crate::tables::session::Session;
 use crate::types::{Error, Result};
-use crate::vfs::Vfs;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::MetaError;
@@ -30,9 +29,7 @@ use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Runs of at least this are stripes of their own, handed on without a copy; smaller ones share a stripe.
 const OWN_STRIPE_BYTES: usize = 1 << 20;
@@ -40,8 +37,6 @@ const OWN_STRIPE_BYTES: usize = 1 << 20;
 const PACK_RUNS_MAX: usize = 1024;
 /// Further small files of a batch are written as stripes.
 const BATCH_INLINE_BYTES_MAX: usize = 2 << 20;
-/// How often a recall is told that the wait goes on.
-const TELL_EVERY: Duration = Duration::from_secs(2);
 
 /// A stripe that has departed and is to be written. Dropped before it landed, wherever that is, its flight ends as failed: nobody waits for it for
 /// ever, and lost data that a write has acknowledged is an error of the handles. Not to be dropped under the inode's lock.
@@ -57,7 +52,7 @@ pub(crate) struct Departed {
     /// It is to travel in the Publish: there is nothing to write.
     pub inline: bool,
     /// Counts the loss, once the flight has started.
-    losses: Option<Losses>,
+    losses: Option<LossCounter>,
     _departing: Option<Counted>,
 }
 
@@ -112,9 +107,9 @@ impl State {
 
 impl Departed {
     /// From now on its bytes count as departing, and its loss is recorded.
-    pub(super) fn start(&mut self, vfs: &Vfs) {
-        self.losses = Some(vfs.data.losses.clone());
-        self._departing = Some(vfs.data.budget.departing.count(self.bytes() as u64));
+    pub(super) fn start(&mut self, writer: &Writer) {
+        self.losses = Some(writer.losses.loss_counter.clone());
+        self._departing = Some(writer.tables.budget.departing.count(self.bytes() as u64));
     }
 
     /// Ends a flight whose bytes the committed map has.
@@ -144,7 +139,7 @@ impl Drop for Departed {
             self.losses.iter().for_each(|losses| st.errors.keep_in(&losses.ledger, self.inode.ino));
             st.record_loss(Error::Io);
             st.data.dropped_data = true;
-            self.losses.iter().for_each(Losses::count);
+            self.losses.iter().for_each(LossCounter::count);
         }
         drop(st);
         self.inode.changed.notify_waiters();
@@ -153,7 +148,7 @@ impl Drop for Departed {
 
 /// A flight of an operation that may be dropped half way: it goes on in the background then.
 struct Kept {
-    vfs: Arc<Vfs>,
+    writer: Arc<Writer>,
     session: Arc<Session>,
     departed: Option<Departed>,
 }
@@ -161,39 +156,20 @@ struct Kept {
 impl Kept {
     async fn fly(mut self) {
         let d = self.departed.as_mut().expect("taken below");
-        self.vfs.fly_buffered(&self.session, d).await;
+        self.writer.fly_buffered(&self.session, d).await;
         self.departed = None;
     }
 }
 
 impl Drop for Kept {
     fn drop(&mut self) {
-        self.vfs.launch(&self.session, self.departed.take().into_iter().collect());
+        self.writer.launch(&self.session, self.departed.take().into_iter().collect());
     }
 }
 
-impl Vfs {
-    /// Awaits what has to do with the OSDs. Waiting for them is no reason to lose everything to a recall, which has a deadline of its own.
-    pub(crate) async fn telling<T>(&self, s: &Session, ino: InodeId, work: impl Future<Output = T>) -> T {
-        self.telling_while(s, ino, || true, work).await
-    }
-
-    /// The same, as long as `waits` says that it is the OSDs.
-    pub(crate) async fn telling_while<T>(&self, s: &Session, ino: InodeId, waits: impl Fn() -> bool, work: impl Future<Output = T>) -> T {
-        let mut work = std::pin::pin!(work);
-        loop {
-            tokio::select! {
-                biased;
-                done = &mut work => return done,
-                () = tokio::time::sleep(TELL_EVERY) => if waits() {
-                    s.meta.progress(ino);
-                },
-            }
-        }
-    }
-
+impl Writer {
     /// Writes one stripe, or several of equal length if the OSDs in service cannot hold it.
-    pub(crate) async fn put_stripes(
+    pub(super) async fn put_stripes(
         &self,
         s: &Session,
         inode: &Inode,
@@ -203,7 +179,7 @@ impl Vfs {
         if let Some(stripe) = self.put_stripe(s, inode, &data, chunk).await? {
             return Ok([stripe].into());
         }
-        let (len, mut written) = (data.iter().map(Bytes::len).sum(), Unnamed { vfs: self, stripes: Vec::new() });
+        let (len, mut written) = (data.iter().map(Bytes::len).sum(), Unnamed { garbage: &self.garbage, stripes: Vec::new() });
         for (chunk, start) in (chunk..).zip((0..len).step_by(STRIPE_BYTES_MAX as usize)) {
             let part = slice(&data, start, STRIPE_BYTES_MAX as usize);
             written.stripes.push(self.put_stripe(s, inode, &part, chunk).await?.ok_or(Error::Io)?);
@@ -213,9 +189,9 @@ impl Vfs {
 
     /// Writes one stripe; waits while too few OSDs are in service. `None`: it is too long for them.
     pub(super) async fn put_stripe(&self, s: &Session, inode: &Inode, data: &[Bytes], chunk: u32) -> Result<Option<Arc<StripeMeta>>> {
-        let next_deadline = || self.clock.boot_ns().saturating_add(self.config.unavailable_wait.as_nanos() as u64);
+        let next_deadline = || self.tables.clock.boot_ns().saturating_add(self.tables.config.unavailable_wait.as_nanos() as u64);
         let mut deadline = next_deadline();
-        let hint = Hint { bucket: self.bucket.id.0, inode: inode.ino, chunk };
+        let hint = Hint { bucket: self.tables.bucket.id.0, inode: inode.ino, chunk };
         let mut full = self.room_wait();
         loop {
             let id = match s.ids.stripe().await {
@@ -223,11 +199,11 @@ impl Vfs {
                     tokio::time::sleep(RETRY).await;
                     continue;
                 }
-                id => id.map_err(|e| self.meta_error(s, e))?,
+                id => id.map_err(|e| self.delegations.meta_error(s, e))?,
             };
             let write = StripeWrite {
                 id,
-                code: self.code(),
+                code: self.tables.code(),
                 data: data.to_vec(),
                 session: s.id,
                 epoch: s.epoch,
@@ -235,16 +211,16 @@ impl Vfs {
                 background: false,
                 frees: false,
             };
-            let mut attempt = Attempt { vfs: self, id: Some(id) };
-            match self.telling(s, inode.ino, self.objects.write(write)).await {
+            let mut attempt = Attempt { garbage: &self.garbage, id: Some(id) };
+            match s.telling(inode.ino, self.tables.objects.write(write)).await {
                 Ok(meta) => {
                     attempt.id.take();
-                    self.metrics().vfs_stripes_written.inc();
+                    self.tables.metrics().vfs_stripes_written.inc();
                     return Ok(Some(meta));
                 }
                 Err(objects::Error::TooLong) => return Ok(None),
                 Err(objects::Error::Unavailable { .. })
-                    if !s.is_over() && (self.write_outlasts_outage() || self.clock.boot_ns() < deadline) =>
+                    if !s.is_over() && (self.write_outlasts_outage() || self.tables.clock.boot_ns() < deadline) =>
                 {
                     if self.write_outlasts_outage() {
                         deadline = next_deadline();
@@ -253,7 +229,7 @@ impl Vfs {
                     s.meta.progress(inode.ino);
                     tokio::time::sleep(RETRY).await
                 }
-                Err(e) if self.outlasted_outage(&e).await => {}
+                Err(e) if self.delegations.outlasted_outage(&e).await => {}
                 Err(objects::Error::Full) if self.room_may_come(s, inode, &mut full).await => {}
                 Err(e) => {
                     if matches!(e, objects::Error::Full) {
@@ -267,7 +243,7 @@ impl Vfs {
 
     /// Writes one or more flights of one inode as one stripe. `landed` runs in the critical section that makes them pending extents, with the end
     /// of their last live byte. The error is the caller's to record.
-    pub(crate) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
+    pub(super) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
         let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].inline);
         let data: Vec<Bytes> = flights.iter().flat_map(|d| d.data.iter().cloned()).collect();
         let (stripes, inline) = match is_inline {
@@ -275,9 +251,9 @@ impl Vfs {
             false => (self.put_stripes(s, &inode, data, chunk).await?, None),
         };
         let mut st = inode.state.lock();
-        if !self.is_current(s) {
+        if s.is_over() {
             drop(st);
-            self.bury(stripes.into_vec());
+            self.garbage.bury(stripes.into_vec());
             return Err(Error::Io);
         }
         flights.iter_mut().for_each(|d| d.landed = true);
@@ -300,7 +276,7 @@ impl Vfs {
     /// Flies buffered data: what fails is dropped, and recorded for the handles.
     async fn fly_buffered(&self, s: &Session, d: &mut Departed) {
         d.start(self);
-        let _permit = self.telling(s, d.inode.ino, self.data.flights.acquire()).await;
+        let _permit = s.telling(d.inode.ino, self.flights.acquire()).await;
         let _encoding = self.reserve_encoding(s, d.inode.ino, &d.data).await;
         self.fly_answered(s, d).await;
         d._departing = None;
@@ -309,91 +285,68 @@ impl Vfs {
 
     /// Waits for the memory that a large stripe needs beside its data: its parity, and a copy unless each shard lies within a piece.
     pub(super) async fn reserve_encoding(&self, s: &Session, ino: InodeId, data: &[Bytes]) -> Option<Charge> {
-        let (len, code) = (data.iter().map(Bytes::len).sum::<usize>() as u32, self.code());
+        let (len, code) = (data.iter().map(Bytes::len).sum::<usize>() as u32, self.tables.code());
         if len <= STRIPE_BYTES_MAX {
             return None;
         }
         let shard = shard_bytes(code, len) as usize;
         let shards = if data.iter().all(|piece| piece.len().is_multiple_of(shard)) { code.m.into() } else { code.n() };
-        Some(self.telling(s, ino, self.data.budget.encoding.charge((shards * shard) as u64)).await)
+        Some(s.telling(ino, self.tables.budget.encoding.charge((shards * shard) as u64)).await)
     }
 
     /// The same without waiting for a turn.
     async fn fly_answered(&self, s: &Session, d: &mut Departed) {
         if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
             // First the error, then the end of the flight: who waits for it looks for errors then.
-            self.record_loss(s, &d.inode, e, |st| st.data.unpublished.live_ranges(d.seq).into_vec());
+            self.losses.record_loss(s, &d.inode, e, |st| st.data.unpublished.live_ranges(d.seq).into_vec());
             d.buffered = false;
         }
     }
 
-    /// Records that written data is lost; what one eviction takes counts once.
-    pub(crate) fn record_error(&self, s: &Session, inode: &Inode, e: Error) {
-        self.record_loss(s, inode, e, |_| Vec::new());
-    }
-
-    /// The same where the `lost` ranges are known. The file then ends before the first that would be a new hole.
-    pub(crate) fn record_loss(&self, s: &Session, inode: &Inode, e: Error, lost: impl FnOnce(&State) -> Vec<Range<u64>>) {
-        let mut st = inode.state.lock();
-        st.data.dropped_data = true;
-        if s.is_over() && st.data.lost_with.replace(s.generation) == Some(s.generation) {
-            return;
-        }
-        failpoint::reached("vfs.write_lost");
-        tracing::warn!(inode = %inode.ino, error = %e, "written data is lost");
-        self.data.losses.count();
-        st.errors.keep_in(&self.config.ledger, inode.ino);
-        st.record_loss(e);
-        let lost = lost(&st);
-        if self.is_current(s)
-            && let Some(end) = st.shorten(lost)
-        {
-            drop(st);
-            self.runtime.spawn(self.notify.inval_inode(self.node_of(inode.ino), end as i64, 0));
-        }
-    }
-
     /// Flies in the background.
-    pub(crate) fn launch(&self, s: &Arc<Session>, departed: Vec<Departed>) {
+    pub(super) fn launch(&self, s: &Arc<Session>, departed: Vec<Departed>) {
         for mut d in departed {
             let Some(me) = self.me.upgrade() else { return };
             d.start(self);
             let s = s.clone();
-            exec::spawn_nearby(&self.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d).await })));
+            exec::spawn_nearby(&self.tables.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d).await })));
         }
     }
 
     /// The same for a direct write. Its writer bounds how many are in flight.
     pub(super) fn launch_unqueued(&self, s: &Arc<Session>, mut departed: Departed) {
         let (Some(me), s) = (self.me.upgrade(), s.clone()) else { return };
-        departed.losses = Some(self.data.losses.clone());
-        exec::spawn_nearby(&self.runtime, request::inherit(exec::background(async move { me.fly_answered(&s, &mut departed).await })));
+        departed.losses = Some(self.losses.loss_counter.clone());
+        exec::spawn_nearby(
+            &self.tables.runtime,
+            request::inherit(exec::background(async move { me.fly_answered(&s, &mut departed).await })),
+        );
     }
 
     /// Flies here and now, several at once.
     pub(crate) async fn fly_all(&self, s: &Arc<Session>, departed: Vec<Departed>) {
         let Some(me) = self.me.upgrade() else { return };
-        let keep = |d| Kept { vfs: me.clone(), session: s.clone(), departed: Some(d) };
+        let keep = |d| Kept { writer: me.clone(), session: s.clone(), departed: Some(d) };
         let mut kept: Vec<Kept> = departed.into_iter().map(keep).collect();
         match kept.len() {
             0 => (),
             1 => kept.remove(0).fly().await,
             _ => {
                 let flights = kept.into_iter().map(Kept::fly);
-                stream::iter(flights).buffer_unordered(self.config.stripes_in_flight_max).collect::<Vec<()>>().await;
+                stream::iter(flights).buffer_unordered(self.tables.config.stripes_in_flight_max).collect::<Vec<()>>().await;
             }
         }
     }
 
     /// Writes the dirty data of all `inodes` before any of it is flushed, so that small files can share an object.
     pub(crate) async fn write_together(&self, inodes: &[Arc<Inode>]) {
-        if !self.config.batch_writeback || inodes.len() < 2 {
+        if !self.tables.config.batch_writeback || inodes.len() < 2 {
             return;
         }
-        let (s, mut departed) = (self.current_session(), Vec::new());
+        let (s, mut departed) = (self.tables.current_session(), Vec::new());
         for inode in inodes {
             let mut st = inode.state.lock();
-            if self.is_current(&s) {
+            if !s.is_over() {
                 let runs = st.data.pages.take_all();
                 departed.extend(st.depart_runs(inode, runs));
             }
@@ -406,7 +359,7 @@ impl Vfs {
         let (mut departed, mut marks, mut inline_bytes) = (Vec::new(), Vec::new(), 0);
         for file in files.values() {
             let mut st = file.state.lock();
-            if !self.is_current(s) {
+            if s.is_over() {
                 break;
             }
             let runs = st.data.pages.take_all();
@@ -429,31 +382,31 @@ impl Vfs {
     }
 
     /// Remembers that the inode has dirty pages; with its lock held.
-    pub(crate) fn pressable(&self, inode: &Arc<Inode>, st: &mut State) {
+    pub(super) fn pressable(&self, inode: &Arc<Inode>, st: &mut State) {
         if !std::mem::replace(&mut st.data.pressable, true) {
-            self.data.pressable.lock().push(inode.clone());
+            self.pressable.lock().push(inode.clone());
         }
     }
 
     /// Drops from that list what has been written since.
     pub(crate) fn forget_pressable(&self) {
-        let listed = std::mem::take(&mut *self.data.pressable.lock());
+        let listed = std::mem::take(&mut *self.pressable.lock());
         for inode in listed {
             let mut st = inode.state.lock();
             st.data.pressable = !st.data.pages.is_empty();
             if st.data.pressable {
-                self.data.pressable.lock().push(inode.clone());
+                self.pressable.lock().push(inode.clone());
             }
         }
     }
 
     /// Remembers that the inode has something unpublished; with its lock held.
     pub(crate) fn touch(&self, inode: &Arc<Inode>, st: &mut State) {
-        st.data.unpublished_since.get_or_insert_with(|| self.clock.boot_ns());
-        st.note_unsynced(&self.config.ledger, inode.ino);
+        st.data.unpublished_since.get_or_insert_with(|| self.tables.clock.boot_ns());
+        st.note_unsynced(&self.tables.config.ledger, inode.ino);
         if !st.data.active {
             st.data.active = true;
-            self.data.active.lock().insert(inode.ino, inode.clone());
+            self.active.lock().insert(inode.ino, inode.clone());
         }
     }
 
@@ -465,77 +418,29 @@ impl Vfs {
             st.data.closed_at = None;
             st.data.pages.shrink();
             st.data.unpublished.shrink();
-            self.data.active.lock().remove(&inode.ino);
+            self.active.lock().remove(&inode.ino);
         }
         is_done
     }
 
-    /// Makes all of an inode durable and reachable: what was written before the call is published when it returns.
-    ///
-    /// Errors are recorded for the inode's handles as well, so a caller with a handle reports the handle's.
-    pub(crate) async fn sync_inode(&self, inode: &Arc<Inode>) -> Result<()> {
-        let s = self.session().await?;
-        self.sync_inode_in(&s, inode).await
-    }
-
-    /// The same with one session: when it is over, what is there is the next one's and stays.
-    pub(crate) async fn sync_inode_in(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
-        let (queued, errors) = {
-            let mut st = inode.state.lock();
-            if st.namespace.queued() > 0 {
-                self.queue_data(s, inode, &mut st);
-            }
-            (st.namespace.queued(), st.errors.seq)
-        };
-        if queued > 0 {
-            Box::pin(self.telling(s, inode.ino, s.queue.commit_through(queued))).await?;
-        }
-        let outcome = |st: &State| if st.errors.seq > errors { Err(st.errors.last()) } else { Ok(()) };
-        let (departed, mark) = {
-            let mut st = inode.state.lock();
-            if !st.has_dirty_data() {
-                st.note_if_synced();
-                return outcome(&st);
-            }
-            if !self.is_current(s) {
-                return Err(Error::Io);
-            }
-            let runs = st.data.pages.take_all();
-            st.data.unpublished_since = None;
-            let inline = self.may_inline(s, &st, runs.iter().map(|r| r.data.len()).sum());
-            let mut departed = st.depart_runs(inode, runs);
-            departed.iter_mut().for_each(|d| d.inline = inline);
-            (departed, st.data.unpublished.mark())
-        };
-        let written = async {
-            self.fly_all(s, departed).await;
-            inode.until(|st| st.data.unpublished.landed_before(mark).then_some(())).await;
-            self.publish(s, inode).await
-        };
-        // The commit waits for the metadata log, which can have an outage of its own.
-        self.telling(s, inode.ino, written).await?;
-        let mut st = inode.state.lock();
-        st.note_if_synced();
-        outcome(&st)
-    }
-
     /// Publishes what has landed, so that what is pending stays bounded; the handles hear of failures.
-    pub(crate) async fn publish_pending(&self, inode: &Arc<Inode>) {
-        let Ok(s) = self.session().await else { return };
+    pub(super) async fn publish_pending(&self, inode: &Arc<Inode>) {
+        let Ok(s) = self.delegations.session().await else { return };
         let _ = self.publish(&s, inode).await;
         self.bury_dead(inode);
     }
 
     /// Has superseded stripes deleted.
     pub(crate) fn bury_dead(&self, inode: &Inode) {
-        self.bury(inode.state.lock().data.unpublished.take_dead());
+        self.garbage.bury(inode.state.lock().data.unpublished.take_dead());
     }
 
     /// Publishes a stream without the stripe that it has just begun, which is not due yet. Returns false for any other file.
-    async fn publish_full_stripes(&self, inode: &Arc<Inode>) -> bool {
+    pub(crate) async fn publish_full_stripes(&self, inode: &Arc<Inode>) -> bool {
         let mark = {
             let mut st = inode.state.lock();
-            let is_young = self.clock.boot_ns().saturating_sub(st.data.dirty_since) < self.config.dirty_age.as_nanos() as u64 / 2;
+            let is_young =
+                self.tables.clock.boot_ns().saturating_sub(st.data.dirty_since) < self.tables.config.dirty_age.as_nanos() as u64 / 2;
             if std::mem::take(&mut st.data.is_due_for_close) || !is_young || st.writers == 0 || !st.data.pages.is_filling_stripe() {
                 return false;
             }
@@ -547,24 +452,11 @@ impl Vfs {
         true
     }
 
-    /// The clockwork's sync, one at a time per inode; also deletes superseded stripes.
-    pub(crate) async fn sync_in_background(&self, inode: &Arc<Inode>) {
-        if std::mem::replace(&mut inode.state.lock().data.syncing, true) {
-            return;
-        }
-        if !self.publish_full_stripes(inode).await
-            && let Ok(s) = self.session().await
-        {
-            let _ = self.sync_in_order(&s, inode).await;
-        }
-        let forgotten = {
-            let mut st = inode.state.lock();
-            st.data.syncing = false;
-            st.lookups == 0 && st.opens == 0
-        };
-        self.bury_dead(inode);
-        if forgotten {
-            self.reap(inode);
-        }
+    pub(crate) fn has_active_inodes(&self) -> bool {
+        !self.active.lock().is_empty()
+    }
+
+    pub(crate) fn active_inodes(&self) -> Vec<Arc<Inode>> {
+        self.active.lock().values().cloned().collect()
     }
 }

@@ -3,8 +3,8 @@
 //! FUSE marks both with O_APPEND. An append carries the kernel's file size as its offset, so a smaller offset means a positioned write.
 //! That holds only while the kernel's size is known to be right. Otherwise every such write is an append, which overwrites nothing.
 
+use crate::kernel::Kernel;
 use crate::types::NodeId;
-use crate::vfs::Vfs;
 
 /// The kernel's size of a file while this mount holds no grant on it. Under a grant, every change of size passes through the kernel.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,10 +30,10 @@ impl KernelSize {
     }
 }
 
-impl Vfs {
+impl Kernel {
     /// Whether a kernel write at `offset` on an O_APPEND descriptor belongs at the end of the file.
     pub fn is_append(&self, node: NodeId, offset: u64) -> bool {
-        let Ok(inode) = self.inode(node) else { return true };
+        let Ok(inode) = self.tables.inode(node) else { return true };
         let st = inode.state.lock();
         match st.kernel.size {
             KernelSize::Known(size) => offset >= st.attr.as_ref().map_or(size, |held| held.size),

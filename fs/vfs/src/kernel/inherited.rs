@@ -3,9 +3,9 @@
 //! Dropping them can wait for a lock that a request holds, so it happens while the mount serves, under the inherited delegation.
 
 use crate::inode::{Inode, State};
-use crate::kernel::KernelCache;
-use crate::ledger::{Note, Record};
-use crate::vfs::Vfs;
+use crate::kernel::{Kernel, KernelCache};
+use crate::ledger::Note;
+use crate::ledger::record::Record;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
@@ -20,16 +20,16 @@ impl KernelCache {
     }
 }
 
-impl Vfs {
+impl Kernel {
     /// Call it after a change of the delegation or of the handles. An inherited record stays until its pages are gone.
     pub(crate) fn note_held(&self, inode: &Inode, st: &mut State) {
-        if !self.config.ledger.is_kept() || st.kernel.is_inherited && st.kernel.held.is_kept() && !st.lease.may_buffer() {
+        if !self.tables.config.ledger.is_kept() || st.kernel.is_inherited && st.kernel.held.is_kept() && !st.lease.may_buffer() {
             return;
         }
         let writes = st.lease.may_buffer();
         match (st.opens > 0 && st.lease.is_held(), st.kernel.held.is_kept()) {
             (true, true) => st.kernel.held.set(writes.into()),
-            (true, false) => st.kernel.held = self.config.ledger.note(|| Record::Held { writes, ino: inode.ino }),
+            (true, false) => st.kernel.held = self.tables.config.ledger.note(|| Record::Held { writes, ino: inode.ino }),
             (false, _) => st.kernel.held = Note::default(),
         }
     }
@@ -37,7 +37,7 @@ impl Vfs {
     pub(crate) fn adopt_open_file(&self, inode: &Inode, held: Option<Use>) {
         let mut st = inode.state.lock();
         if let Some(using) = held {
-            st.kernel.held = self.config.ledger.note(|| Record::Held { writes: using == Use::Write, ino: inode.ino });
+            st.kernel.held = self.tables.config.ledger.note(|| Record::Held { writes: using == Use::Write, ino: inode.ino });
         }
         st.kernel.inherit();
         // The invalidation can make the kernel discard the next attributes.
@@ -50,7 +50,7 @@ impl Vfs {
         }
         match inode.kind {
             Kind::Dir => self.expire_names(inode, None).await,
-            _ => self.notify.inval_inode(self.node_of(inode.ino), 0, 0).await,
+            _ => self.tables.notify.inval_inode(self.tables.node_of(inode.ino), 0, 0).await,
         }
         inode.state.lock().kernel.is_inherited = false;
     }

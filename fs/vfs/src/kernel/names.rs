@@ -9,11 +9,12 @@
 //!   Some kernels also skip a name that is not stored yet. Expiry therefore first waits until the calling threads have run.
 
 use crate::inode::{Inode, State};
-use crate::ledger::{Note, Record};
-use crate::resident::Charge;
-use crate::session::Session;
+use crate::kernel::Kernel;
+use crate::ledger::Note;
+use crate::ledger::record::Record;
+use crate::tables::resident::Charge;
+use crate::tables::session::Session;
 use crate::types::{KernelNotify, NodeId};
-use crate::vfs::Vfs;
 use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_meta_client::Grant;
@@ -129,34 +130,25 @@ impl Expiry {
     }
 }
 
-impl Vfs {
-    pub(crate) fn boot_time(&self) -> Duration {
-        Duration::from_nanos(self.clock.boot_ns())
-    }
-
-    /// Whether another mount can have the bucket.
-    pub fn is_shared(&self) -> bool {
-        self.leased || self.has_local_peer()
-    }
-
+impl Kernel {
     fn names_of<'a>(&self, st: &'a mut State) -> &'a mut CachedNames {
         st.kernel.names.get_or_insert_with(|| {
             let (names, replies, valid_until, paused_until) = Default::default();
-            Box::new(CachedNames { names, replies, valid_until, paused_until, expiring: 0, charge: self.resident.charge(0) })
+            Box::new(CachedNames { names, replies, valid_until, paused_until, expiring: 0, charge: self.tables.resident.charge(0) })
         })
     }
 
     fn note_name(&self, dir: &Inode, name: &Bytes) -> Note {
-        self.config.ledger.note(|| Record::Name { dir: dir.ino, name: name.clone() })
+        self.tables.config.ledger.note(|| Record::Name { dir: dir.ino, name: name.clone() })
     }
 
     /// Records the names that the previous process has let the kernel cache. `None` if the kernel has forgotten the directory.
     pub(crate) fn adopt_names(&self, dir: InodeId, names: &[Bytes]) -> Option<Arc<Inode>> {
-        let (dir, life) = (self.load_inode(dir, None)?, if self.leased { SHARED_LIFE_MAX } else { self.config.valid });
+        let (dir, life) = (self.tables.load_inode(dir, None)?, if self.tables.leased { SHARED_LIFE_MAX } else { self.tables.config.valid });
         let mut st = dir.state.lock();
         st.kernel.inherit();
         let cached = self.names_of(&mut st);
-        cached.valid_until = self.boot_time() + life + TIMEOUT_MARGIN;
+        cached.valid_until = self.tables.boot_time() + life + TIMEOUT_MARGIN;
         names.iter().for_each(|name| cached.insert(name.clone(), |name| self.note_name(&dir, name)));
         drop(st);
         Some(dir)
@@ -164,13 +156,13 @@ impl Vfs {
 
     /// How long the kernel may keep a name of `dir` that was read or made under `grant`. A later grant does not cover it.
     pub(crate) fn name_valid(&self, s: &Session, dir: &Inode, name: &[u8], grant: Grant, thread: u32) -> Duration {
-        let (mut timeout, shared, now) = (self.kernel_timeout(), self.is_shared(), self.boot_time());
+        let (mut timeout, shared, now) = (self.tables.kernel_timeout(), self.tables.is_shared(), self.tables.boot_time());
         let mut st = dir.state.lock();
-        if !self.is_current(s) || !self.kernel().expires_names || grant == Grant::Through || grant != st.lease.current() {
+        if s.is_over() || !self.features().expires_names || grant == Grant::Through || grant != st.lease.current() {
             return Duration::ZERO;
         }
         if shared {
-            let unchanged_ns = st.attr.as_ref().map_or(0, |attr| self.now().saturating_sub(attr.ctime).max(0) as u64);
+            let unchanged_ns = st.attr.as_ref().map_or(0, |attr| self.tables.now().saturating_sub(attr.ctime).max(0) as u64);
             let life = if st.lease.may_buffer() { SHARED_LIFE_MAX } else { Duration::from_nanos(unchanged_ns) };
             timeout = timeout.min(life.clamp(SHARED_LIFE_MIN, SHARED_LIFE_MAX));
         }
@@ -184,7 +176,7 @@ impl Vfs {
 
     /// Returns when the kernel no longer trusts any name of `dir`. The name that is about to change goes first.
     pub(crate) async fn expire_names(&self, dir: &Arc<Inode>, changing: Option<Bytes>) {
-        let now = self.boot_time();
+        let now = self.tables.boot_time();
         let time_left = {
             let mut st = dir.state.lock();
             let cached = self.names_of(&mut st);
@@ -198,7 +190,7 @@ impl Vfs {
             if !names.is_empty() && now < valid_until + DELIVERY_MAX {
                 cached.expiring += names.len();
                 let expiry = Expiry { dir: dir.clone(), ticket: st.kernel.invalidations.begin(), names, replies };
-                self.runtime.spawn(expiry.run(self.notify.clone(), self.node_of(dir.ino)));
+                self.tables.runtime.spawn(expiry.run(self.tables.notify.clone(), self.tables.node_of(dir.ino)));
             }
             valid_until.saturating_sub(now).max(TIMEOUT_MARGIN)
         };
@@ -214,7 +206,7 @@ impl Vfs {
 
     /// A rename moves the kernel's entry from `source` to `name` in `dir`, and keeps its timeout. That entry must be tracked or expired.
     pub(crate) fn name_moved_in(&self, (source, old): (&Inode, &Bytes), dir: &Arc<Inode>, grant: Grant, name: &Bytes) {
-        let now = self.boot_time();
+        let now = self.tables.boot_time();
         let Some(valid_until) = source.with_names(|cached| cached.valid_until).filter(|until| !until.is_zero()) else { return };
         let mut st = dir.state.lock();
         let is_covered = grant != Grant::Through && grant == st.lease.current();
@@ -222,11 +214,11 @@ impl Vfs {
         cached.valid_until = cached.valid_until.max(valid_until);
         if !(is_covered && cached.admit(name, now, UNKNOWN_THREAD, |name| self.note_name(dir, name))) && now < valid_until + PAUSE {
             // Not awaited: the rename holds the directory's lock. Expiring the old name first waits for that lock on every kernel.
-            let moved = self.notify.inval_entry(self.node_of(source.ino), old.clone());
+            let moved = self.tables.notify.inval_entry(self.tables.node_of(source.ino), old.clone());
             let note = self.note_name(dir, name);
             let (dir, expiry, ticket) =
-                (dir.clone(), self.notify.inval_entry(self.node_of(dir.ino), name.clone()), st.kernel.invalidations.begin());
-            self.runtime.spawn(async move {
+                (dir.clone(), self.tables.notify.inval_entry(self.tables.node_of(dir.ino), name.clone()), st.kernel.invalidations.begin());
+            self.tables.runtime.spawn(async move {
                 futures::future::join(moved, expiry).await;
                 dir.end_invalidation(ticket);
                 drop(note);

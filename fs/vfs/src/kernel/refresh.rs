@@ -8,8 +8,8 @@
 //! An inode has one refresh at a time, because the kernel cuts its cached pages to each size that it stores.
 
 use crate::inode::Inode;
-use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenReply, Refreshed, Result};
-use crate::vfs::Vfs;
+use crate::kernel::Kernel;
+use crate::types::Refreshed;
 use holdfast_objstore_proto::meta::{Attr, InodeFlags, Kind, TimeNs};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,16 +26,16 @@ pub(crate) struct Outdated(u8);
 
 impl Outdated {
     /// The mode, the owner or the ACL.
-    const ACCESS: Self = Self(1);
+    pub const ACCESS: Self = Self(1);
     pub const SIZE: Self = Self(2);
     /// The kernel's size may be too large.
     const SHRUNK: Self = Self(4);
 
-    fn with(self, other: Self, condition: bool) -> Self {
+    pub fn with(self, other: Self, condition: bool) -> Self {
         if condition { Self(self.0 | other.0) } else { self }
     }
 
-    fn meets(self, other: Self) -> bool {
+    pub fn meets(self, other: Self) -> bool {
         self.0 & other.0 != 0
     }
 }
@@ -65,7 +65,7 @@ pub struct KernelAttrs {
     refreshing: Option<Outdated>,
     refreshes_ended: u64,
     /// The latest change of mode, owner or ACL could not be refreshed, so the kernel may never have stored it.
-    is_access_unrefreshed: bool,
+    pub(super) is_access_unrefreshed: bool,
 }
 
 impl KernelAttrs {
@@ -123,64 +123,10 @@ impl Inode {
     }
 }
 
-impl Vfs {
-    /// [`Vfs::getattr`] for a request of the kernel, which may go on to check permissions or to use the size.
-    ///
-    /// Errors: `Stale` for a permission check that would use an old mode or owner.
-    pub async fn getattr_for(&self, caller: Caller, node: NodeId, handle: Option<HandleId>) -> Result<AttrReply> {
-        let (inode, attr) = self.attr_for_kernel(node, handle).await?;
-        // A seek to the end names its handle. A database finds the next free page in this way.
-        if let Some(id) = handle.filter(|id| self.handle(*id).is_ok_and(|handle| handle.readable())) {
-            inode.check_readable(id).await?;
-        }
-        // The kernel uses the size only of open files, and `open_for` refreshes it.
-        let needed = Outdated::ACCESS.with(Outdated::SIZE, inode.state.lock().opens > 0);
-        let discarded = self.refresh(&inode, needed, Waiter { thread: caller.pid, has_descriptor: handle.is_some() }).await;
-        if discarded.meets(Outdated::ACCESS) && handle.is_none() && caller.uid != 0 {
-            return Err(Error::Stale);
-        }
-        Ok(self.attr_reply(&inode, &attr))
-    }
-
-    /// [`Vfs::open`] for a request of the kernel. Page faults and sendfile(2) use the kernel's size without asking for it.
-    pub async fn open_for(&self, caller: Caller, node: NodeId, flags: OpenFlags) -> Result<OpenReply> {
-        let (inode, mut opened) = (self.inode(node)?, self.open(node, flags).await?);
-        self.admit_later_program(caller.pid, &inode, &mut opened).await;
-        self.report_incomplete(caller.pid, &inode, opened.handle).await;
-        self.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false }).await;
-        Ok(opened)
-    }
-
-    /// Call before a change that only the owner may make. The kernel allows it by the owner that it has stored, however old.
-    ///
-    /// Errors: `Stale` if that owner was outdated. The kernel then repeats a call that names a path.
-    pub async fn check_owner(&self, caller: Caller, node: NodeId) -> Result<()> {
-        if caller.uid == 0 || !self.is_shared() {
-            return Ok(());
-        }
-        let inode = self.inode(node)?;
-        if self.current_attr(&inode).await?.uid == caller.uid {
-            return Ok(());
-        }
-        if !inode.state.lock().kernel.attrs.is_outdated(Outdated::ACCESS) {
-            return if inode.state.lock().kernel.attrs.is_access_unrefreshed { Err(Error::NotPermitted) } else { Ok(()) };
-        }
-        self.refresh(&inode, Outdated::ACCESS, Waiter { thread: caller.pid, has_descriptor: false }).await;
-        Err(Error::Stale)
-    }
-
-    /// Whether [`Vfs::unrefreshed_access`] can return anything.
+impl Kernel {
+    /// Whether `unrefreshed_access` can return anything.
     pub fn has_unrefreshed_access(&self) -> bool {
-        self.kernel.unrefreshed_access.load(Ordering::SeqCst)
-    }
-
-    /// The current attributes, if the kernel may have checked permissions against older ones.
-    pub async fn unrefreshed_access(&self, node: NodeId) -> Result<Option<Attr>> {
-        let inode = self.inode(node)?;
-        if !inode.state.lock().kernel.attrs.is_access_unrefreshed {
-            return Ok(None);
-        }
-        self.current_attr(&inode).await.map(Some)
+        self.unrefreshed_access.load(Ordering::SeqCst)
     }
 
     /// Call before a short reply fills the page cache. The kernel pads it with zeros, and shows them up to its own size.
@@ -196,15 +142,15 @@ impl Vfs {
     pub(crate) async fn refresh(&self, inode: &Arc<Inode>, needed: Outdated, waiter: Waiter) -> Outdated {
         let awaited = inode.state.lock().kernel.attrs.refresh_to_await(needed);
         // S3 alone never changes an inode in place.
-        let Some(awaited) = awaited.filter(|_| self.is_shared() && !self.notify.is_refresher(waiter.thread)) else {
+        let Some(awaited) = awaited.filter(|_| self.tables.is_shared() && !self.tables.notify.is_refresher(waiter.thread)) else {
             return Outdated::default();
         };
         let mut discarded = Outdated::default();
         while let Some(covered) = inode.until(|st| st.kernel.attrs.begin_refresh(awaited)).await {
-            self.metrics().vfs_kernel_refreshes.inc();
-            let (inode, refreshed) = (inode.clone(), self.notify.refresh_inode(self.node_of(inode.ino), waiter.thread));
-            let unrefreshed = self.kernel.unrefreshed_access.clone();
-            let task = self.runtime.spawn(async move {
+            self.tables.metrics().vfs_kernel_refreshes.inc();
+            let (inode, refreshed) = (inode.clone(), self.tables.notify.refresh_inode(self.tables.node_of(inode.ino), waiter.thread));
+            let unrefreshed = self.unrefreshed_access.clone();
+            let task = self.tables.runtime.spawn(async move {
                 let refreshed = refreshed.await;
                 unrefreshed.fetch_or(refreshed == Refreshed::Unreachable && covered.meets(Outdated::ACCESS), Ordering::SeqCst);
                 inode.state.lock().kernel.attrs.end_refresh(refreshed, waiter);

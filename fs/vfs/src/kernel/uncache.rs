@@ -8,8 +8,9 @@
 
 use crate::handle::Handle;
 use crate::inode::Inode;
+use crate::kernel::Kernel;
+use crate::tables::Tables;
 use crate::types::{KernelNotify, NodeId};
-use crate::vfs::Vfs;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -97,13 +98,13 @@ impl Inode {
 
 /// Invalidates a range of pages when dropped.
 pub(crate) struct Uncache<'a> {
-    vfs: &'a Vfs,
+    tables: &'a Tables,
     inode: &'a Arc<Inode>,
     ticket: u64,
     range: Range<u64>,
 }
 
-impl Vfs {
+impl Kernel {
     /// Call after a write on a shared mount has taken effect.
     pub(crate) async fn uncache_written(&self, watch: FillWatch<'_>, handle: &Handle, is_append: bool) {
         let (inode, range) = (watch.inode, watch.range.clone());
@@ -114,7 +115,7 @@ impl Vfs {
         };
         drop(watch);
         if !handle.is_paged() {
-            let is_left_alone = !self.kernel().coherent_direct_io;
+            let is_left_alone = !self.features().coherent_direct_io;
             if let Some(stale) = if is_left_alone { Some(range.start..u64::MAX) } else { filled } {
                 drop(self.uncache_after(inode, stale));
                 inode.invalidated().await;
@@ -132,7 +133,7 @@ impl Vfs {
 
     /// Hold the result during a request that goes through the page cache without a grant.
     pub(crate) fn uncache_after<'a>(&'a self, inode: &'a Arc<Inode>, range: Range<u64>) -> Uncache<'a> {
-        Uncache { vfs: self, inode, ticket: inode.state.lock().kernel.invalidations.begin(), range }
+        Uncache { tables: &self.tables, inode, ticket: inode.state.lock().kernel.invalidations.begin(), range }
     }
 }
 
@@ -144,7 +145,7 @@ impl Drop for Uncache<'_> {
             std::mem::replace(&mut invalidations.sending, true)
         };
         if !sending {
-            self.vfs.runtime.spawn(send_due(self.vfs.notify.clone(), self.vfs.node_of(self.inode.ino), self.inode.clone()));
+            self.tables.runtime.spawn(send_due(self.tables.notify.clone(), self.tables.node_of(self.inode.ino), self.inode.clone()));
         }
     }
 }

@@ -7,6 +7,10 @@ use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::{InodeId, SessionId};
 use smallvec::{SmallVec, smallvec};
 
+const CLASSES: [LockClass; 2] = [LockClass::Record, LockClass::Flock];
+const CAUSES: [Cause; 2] = [Cause::Crash, Cause::Eviction];
+const MODES: [LockMode; 3] = [LockMode::Unlocked, LockMode::Shared, LockMode::Exclusive];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
     /// `processes` counts those that have served the mount.
@@ -103,10 +107,6 @@ pub enum Unusable {
     #[error("the handover state is damaged")]
     Damaged,
 }
-
-const CLASSES: [LockClass; 2] = [LockClass::Record, LockClass::Flock];
-const CAUSES: [Cause; 2] = [Cause::Crash, Cause::Eviction];
-const MODES: [LockMode; 3] = [LockMode::Unlocked, LockMode::Shared, LockMode::Exclusive];
 
 fn index<T: PartialEq>(all: &[T], value: T) -> u64 {
     all.iter().position(|each| *each == value).unwrap_or(0) as u64

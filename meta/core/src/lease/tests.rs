@@ -1,4 +1,4 @@
-//! The table of delegations. `fs/vfs/src/lease/model.rs` checks the protocol exhaustively.
+//! The table of delegations. `fs/vfs/src/delegations/lease/model.rs` checks the protocol exhaustively.
 
 use super::*;
 

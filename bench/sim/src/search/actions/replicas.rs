@@ -11,7 +11,7 @@ use crate::search::run::Run;
 use crate::search::site::poll;
 use bytes::Bytes;
 use holdfast_meta_client::{MetaError, MetaResult};
-use holdfast_meta_core::replication::{self, Point};
+use holdfast_meta_core::replication::{self, Point, Role};
 use holdfast_meta_server::{ReplicaStatus, Service};
 use holdfast_objstore_proto::meta::Shape;
 use holdfast_objstore_proto::replication::{ReplicaConfig, ReplicationChange};
@@ -131,6 +131,9 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
     let point = point.ok().flatten().filter(|point| promoted.is_ok_and(|promotion| promotion.point == point.snapshot.name));
     let could_ask = was_calm && run.is_calm() && run.sources.failures.get() == failures;
     run.with(|model, _| {
+        if point.as_ref().is_some_and(|point| point.role == Role::Received) {
+            [place, twin_of(place)].into_iter().for_each(|place| model.bucket(place).shares_a_point = true);
+        }
         let (own, twin) = (model.bucket(place).clone(), model.bucket(twin_of(place)).clone());
         let mut tree = point.map_or_else(Tree::unknown, |point| model.point(point.id));
         if !is_forced && could_ask && twin.is_replica && twin.has_authority {
@@ -142,6 +145,7 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
         *model.bucket(place) = Bucket { tree, is_replica: false, has_authority: true, has_new_writes: false, has_quota, ..own };
         model.bucket(twin_of(place)).has_authority = false;
     });
+    run.note(format_args!("place {place} is promoted"));
     run.count("replicas promoted");
     Ok(())
 }
@@ -168,13 +172,14 @@ pub async fn demote(run: &Run, step: &Values) -> Result<(), Broken> {
     if status(run, place, &bucket).await?.is_none_or(|status| status.replica.is_promoted) {
         return Ok(());
     }
+    run.note(format_args!("place {place} is demoted"));
     run.count("buckets demoted");
     run.with(|model, doubts| {
         let (now, is_twin_primary) = (model.tick(), !model.bucket(twin_of(place)).is_replica);
         let own = model.bucket(place);
         own.tree = Tree { expiry_ns: own.tree.expiry_ns, ..own.tree.frozen(now, doubts) };
         own.is_replica = true;
-        let (tree, is_later) = (own.tree.clone(), own.has_authority && own.has_new_writes);
+        let (tree, is_later) = (own.tree.clone(), own.has_authority && own.has_new_writes && own.shares_a_point);
         if is_twin_primary {
             (model.bucket(place).has_authority, model.bucket(twin_of(place)).has_authority) = (false, !is_later);
         }

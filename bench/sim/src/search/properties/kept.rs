@@ -15,6 +15,11 @@ use holdfast_objstore_s3::{Door, request};
 use s3s::dto::{GetObjectInput, ListObjectsV2Input};
 use s3s::{S3, S3Error, S3ErrorCode, S3Result};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// For one bucket. It exceeds the lease of a dead mount, and the wait for a hung disk.
+const AUDIT_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// `None` if the key or the version does not exist.
 pub async fn get_object(door: &Door, bucket: &str, key: &str, version_id: Option<String>) -> S3Result<Result<Option<Cells>, Broken>> {
@@ -90,6 +95,7 @@ async fn read_mounted(run: &Run, access: &Access, bucket: &Bytes, snapshot: Opti
 async fn read_flat(run: &Run, place: Place, expected: &Tree) -> Result<Found, Broken> {
     let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
     let (bucket, mut found) = (run.model.borrow().buckets[&place].name.clone(), Found::new());
+    run.note(format_args!("the audit lists {bucket}"));
     let failed = |error: S3Error| ("Kept", format!("a request fails: {error:?}"));
     let listing =
         gateway.door.operations().list_objects_v2(request(ListObjectsV2Input { bucket: bucket.clone(), ..Default::default() })).await;
@@ -137,6 +143,7 @@ async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Br
     }
     // A snapshot of a flat bucket is read through its clones and restores.
     for (snapshot, tree) in bucket.snapshots.iter_mut().filter(|_| !bucket.is_flat) {
+        run.note(format_args!("the audit reads the snapshot {snapshot} of place {place}"));
         let found = read_mounted(run, access, &name, Some(snapshot)).await;
         found.and_then(|found| judge(run, tree, &found)).map_err(about(format!("the snapshot {snapshot}")))?;
     }
@@ -171,7 +178,8 @@ pub async fn audit(run: &Run, is_synced: bool) -> Result<(), Broken> {
         let access = run.connect_surely(site).await?;
         access.objects.drop_caches();
         for place in run.places().into_iter().filter(|place| site_of(*place) == site) {
-            Box::pin(audit_bucket(run, &access, place)).await.map_err(about(format!("the audit of place {place}")))?;
+            let audited = timeout(AUDIT_TIME_MAX, Box::pin(audit_bucket(run, &access, place))).await;
+            audited.unwrap_or_else(|_| Err(stuck("it does not end"))).map_err(about(format!("the audit of place {place}")))?;
         }
         if site == 0 {
             let vfs = mount(run, &access, run.bucket_name(HOME).expect("it is never deleted"), None).await?;

@@ -102,6 +102,17 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             let _ = site.change_map(holdfast_fs_node::Change::RemoveNode(node.id)).await;
         }
     }
+    if reasons.contains("accept writes") {
+        let emptiest = (0..site.hosts())
+            .filter_map(|host| Some((working.iter().filter(|disk| disk.host == host).count().checked_sub(1)?, host)))
+            .min();
+        if let Some((_, host)) =
+            emptiest.filter(|_| site.disks().iter().all(|disk| disk.state.as_ref().is_some_and(|state| !state.draining())))
+        {
+            let added = site.add(host).await;
+            run.note(format_args!("a further OSD: {added:?}"));
+        }
+    }
     if reasons.contains("hold") {
         run.model.borrow_mut().backups.retain(|_| number != 0);
         for hold in run.query(number, |service| service.holds()).await?.unwrap_or_default() {

@@ -2,15 +2,17 @@
 //!
 //! Chunks leave in the order in which they came, but one that was read since its last turn gets another round.
 
-use super::MapCache;
+use crate::data::Reader;
+use crate::data::map::MapCache;
 use crate::inode::Inode;
+use crate::tables::Tables;
 use crate::types::Result;
-use crate::vfs::Vfs;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
 
 /// While the cache has room, a miss loads this much of the map around it. In a full cache, that would only evict as much.
@@ -29,7 +31,7 @@ pub(crate) struct CachedMaps {
 }
 
 struct Queued {
-    mount: Weak<Vfs>,
+    mount: Weak<Tables>,
     ino: InodeId,
     chunk: u32,
     ticket: u64,
@@ -42,7 +44,7 @@ struct Totals {
 }
 
 /// One file's part of the totals.
-pub(super) struct Usage {
+pub(in crate::data) struct Usage {
     totals: Arc<Totals>,
     chunks: usize,
     bytes: usize,
@@ -92,26 +94,26 @@ impl CachedMaps {
     }
 }
 
-impl Vfs {
+impl Reader {
     /// Reads at least `range` of the map into the cache, unless the map is invalidated meanwhile.
     pub(in crate::data) async fn load_map(&self, inode: &Arc<Inode>, range: Range<u64>) -> Result<()> {
-        let (s, maps) = (self.session().await?, &self.group.maps);
-        let unit = if maps.bytes() < self.config.map_cache_bytes / 4 * 3 { WARMING_BYTES } else { 1 };
+        let (s, maps) = (self.delegations.session().await?, &self.maps);
+        let unit = if maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3 { WARMING_BYTES } else { 1 };
         let range = range.start / unit * unit..range.end.next_multiple_of(unit);
         let (epoch, load) = {
             let mut st = inode.state.lock();
             (st.data.map.epoch, st.data.map.loads.begin(&range))
         };
-        self.metrics().vfs_map_reads.inc();
-        let part = s.meta.map_part(inode.ino, range).await.map_err(|e| self.meta_error(&s, e))?;
+        self.tables.metrics().vfs_map_reads.inc();
+        let part = s.meta.map_part(inode.ino, range).await.map_err(|e| self.delegations.meta_error(&s, e))?;
         // Before the part is added, so that it cannot be evicted before its reader has seen it.
         self.bound_maps();
         let mut st = inode.state.lock();
         let published = st.data.map.loads.end(load);
-        if st.data.map.epoch == epoch && st.lease.is_held() && self.is_current(&s) {
-            st.data.map.load(part, &published, maps, &self.data.inlined, |chunk| {
+        if st.data.map.epoch == epoch && st.lease.is_held() && !s.is_over() {
+            st.data.map.load(part, &published, maps, &self.inlined, |chunk| {
                 let ticket = maps.tickets.fetch_add(1, Relaxed);
-                maps.order.lock().push_back(Queued { mount: self.me.clone(), ino: inode.ino, chunk, ticket });
+                maps.order.lock().push_back(Queued { mount: Arc::downgrade(&self.tables), ino: inode.ino, chunk, ticket });
                 ticket
             });
             self.note_inline(inode.ino, &st.data.map);
@@ -122,25 +124,25 @@ impl Vfs {
     /// Call it when extents were added to a map.
     pub(in crate::data) fn note_inline(&self, ino: InodeId, map: &MapCache) {
         if map.has_inline() {
-            self.data.files_with_inline.lock().insert(ino);
+            self.files_with_inline.lock().insert(ino);
         }
     }
 
     /// Call it without an inode's lock.
     pub(in crate::data) fn bound_maps(&self) {
         let files = {
-            let mut files = self.data.files_with_inline.lock();
-            let is_full = self.data.inlined.bytes() > self.config.inline_cache_bytes_max || files.len() > INLINE_FILES_MAX;
+            let mut files = self.files_with_inline.lock();
+            let is_full = self.inlined.bytes() > self.tables.config.inline_cache_bytes_max || files.len() > INLINE_FILES_MAX;
             is_full.then(|| std::mem::take(&mut *files))
         };
-        for inode in files.into_iter().flatten().filter_map(|ino| self.cached_inode(ino)) {
+        for inode in files.into_iter().flatten().filter_map(|ino| self.tables.cached_inode(ino)) {
             inode.state.lock().data.map.forget_inline();
         }
-        self.group.maps.evict_to(self.config.map_cache_bytes);
+        self.maps.evict_to(self.tables.config.map_cache_bytes);
     }
 
     /// The memory of the cached extent maps of all mounts of the process.
     pub fn map_cache_bytes(&self) -> usize {
-        self.group.maps.bytes()
+        self.maps.bytes()
     }
 }

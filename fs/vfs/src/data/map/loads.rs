@@ -3,8 +3,8 @@
 //! A reply may lack the extents that the mount published meanwhile, so they are laid over it. If the reader asked again instead, a writer
 //! that syncs in a loop would starve it.
 
-use super::{chunk_range, chunks_of};
 use crate::data::extent::{ExtentTree, Place};
+use crate::data::map::{chunk_range, chunks_of};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ pub(super) struct Load {
 
 /// The entry of a cancelled request stays until another request begins or ends.
 #[derive(Default)]
-pub(super) struct Loads(Vec<Weak<Load>>);
+pub(in crate::data) struct Loads(Vec<Weak<Load>>);
 
 impl Loads {
     pub fn begin(&mut self, range: &Range<u64>) -> Arc<Load> {

@@ -6,12 +6,12 @@ use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-pub(super) type Slot = u32;
-pub(super) const HOLE: Slot = Slot::MAX - 1;
-pub(super) const UNKNOWN: Slot = Slot::MAX;
-
+pub(in crate::data) const HOLE: Slot = Slot::MAX - 1;
+pub(in crate::data) const UNKNOWN: Slot = Slot::MAX;
 /// A record with its reference counts, and the OSDs of a wide code.
 const RECORD_BYTES: usize = size_of::<StripeMeta>() + 32;
+
+pub(in crate::data) type Slot = u32;
 
 struct Stored {
     record: Arc<StripeMeta>,
@@ -20,7 +20,7 @@ struct Stored {
 }
 
 #[derive(Default)]
-pub(super) struct Stripes {
+pub(in crate::data) struct Stripes {
     slots: Vec<Option<Stored>>,
     free: Vec<Slot>,
     by_id: HashMap<StripeId, Slot>,

@@ -81,8 +81,15 @@ impl Service {
         let common = standing.filter(|source| source.role == SiteRole::Primary).and_then(|source| source.common);
         // The mounts commit what they have queued.
         drop(self.core.freeze(id).await?);
+        // A bucket that has undone its demotion was promoted at a point that the other site never received.
+        let base = self.read(|kv| replication::replica(kv, id))?.map(|replica| replica.base);
+        let promoted_at = points.iter().find(|point| Some(point.snapshot.number) == base);
+        let is_later = |common: &Point| -> MetaResult<bool> {
+            let after_common = promoted_at.filter(|point| point.snapshot.number > common.snapshot.number);
+            Ok(self.core.is_later_primary(common)? || after_common.map_or(Ok(false), |point| self.core.is_later_primary(point))?)
+        };
         match points.iter().find(|point| Some(point.id) == common) {
-            Some(common) if self.core.is_later_primary(common)? => stopped(
+            Some(common) if is_later(common)? => stopped(
                 "the other site is an older primary, and lacks the writes since this bucket's promotion; demote that site first. \
                  --force follows it anyway, and leaves those writes only in a snapshot",
             ),

@@ -1,0 +1,125 @@
+//! The one order in which names and data become durable.
+//!
+//! One task commits the session's queue from the front, so a crash leaves a prefix. The session keeps the write delegation of every inode
+//! in the queue. A batch therefore never waits for another client.
+
+mod batch;
+mod close;
+mod forgotten;
+mod fsync;
+mod order;
+mod sync;
+
+use crate::data::Writer;
+use crate::delegations::Delegations;
+use crate::garbage::Garbage;
+use crate::inode::{Inode, State};
+use crate::kernel::Kernel;
+use crate::losses::Losses;
+use crate::tables::Tables;
+use crate::tables::queue::{Entry, Next};
+use crate::tables::session::Session;
+use holdfast_objstore_proto::meta::Step;
+use parking_lot::Mutex;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use tokio::sync::Semaphore;
+
+/// The longest delay while entries keep coming.
+const AGE_MAX: Duration = Duration::from_millis(800);
+/// The same with a store that charges per request.
+const STORE_AGE_MAX: Duration = Duration::from_secs(2);
+const POLL: Duration = Duration::from_millis(100);
+
+pub(crate) struct Commits {
+    me: Weak<Commits>,
+    tables: Arc<Tables>,
+    garbage: Arc<Garbage>,
+    losses: Arc<Losses>,
+    kernel: Arc<Kernel>,
+    delegations: Arc<Delegations>,
+    writer: Arc<Writer>,
+    lingering: Semaphore,
+    /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
+    gave_up_at: Mutex<Option<u64>>,
+}
+
+impl Commits {
+    pub fn new(
+        tables: &Arc<Tables>,
+        garbage: &Arc<Garbage>,
+        losses: &Arc<Losses>,
+        kernel: &Arc<Kernel>,
+        delegations: &Arc<Delegations>,
+        writer: &Arc<Writer>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            me: me.clone(),
+            tables: tables.clone(),
+            garbage: garbage.clone(),
+            losses: losses.clone(),
+            kernel: kernel.clone(),
+            delegations: delegations.clone(),
+            writer: writer.clone(),
+            lingering: Semaphore::new(forgotten::LINGERING_MAX),
+            gave_up_at: Mutex::default(),
+        })
+    }
+}
+
+async fn commit_until_empty(commits: Weak<Commits>, s: Arc<Session>) {
+    while let Some(commits) = commits.upgrade().filter(|_| !s.is_over()) {
+        let (entries, last) =
+            match s.queue.next(commits.tables.boot_time(), if commits.tables.config.batch_writeback { STORE_AGE_MAX } else { AGE_MAX }) {
+                Next::Commit(entries, last) => (entries, last),
+                Next::Wait => {
+                    drop(commits);
+                    let _ = tokio::time::timeout(POLL, s.queue.woken()).await;
+                    continue;
+                }
+                Next::End => return,
+            };
+        match commits.commit_entries(&s, entries, last).await {
+            Ok(()) => s.queue.committed(last),
+            Err(error) => {
+                // The caches show changes that will never exist. Ending the session drops them and reports the loss.
+                tracing::warn!(%error, "queued changes could not be committed");
+                commits.delegations.evicted(s.generation);
+                return s.meta.abandon_session().await;
+            }
+        }
+    }
+}
+
+impl Commits {
+    /// While space is short, changes are synchronous so that their callers get ENOSPC. Not to be called under an inode's lock.
+    pub(crate) fn is_queueing(&self, s: &Session) -> bool {
+        !self.tables.config.dirsync && s.meta.delegations().may_queue && !self.writer.is_tight(0)
+    }
+
+    /// Gives the file's dirty data its place in the queue. Unlike a change, this is allowed during a recall.
+    pub(crate) fn queue_data(&self, s: &Arc<Session>, inode: &Arc<Inode>, st: &mut State) -> bool {
+        let possible = !s.is_over() && st.is_delegated() && st.has_dirty_data();
+        if possible {
+            self.enqueue(s, None, &mut [(inode, &mut *st)]);
+            st.namespace.note_queued_writes(st.data.attr_changes());
+        }
+        possible
+    }
+
+    /// Appends an entry. The caller has applied it to the `locked` inodes.
+    pub(crate) fn enqueue(&self, s: &Arc<Session>, step: Option<Step>, locked: &mut [(&Arc<Inode>, &mut State)]) {
+        let inodes = locked.iter().map(|(inode, _)| Arc::clone(inode)).collect();
+        let changes_names = step.as_ref().is_some_and(|step| step.change.changes_names());
+        let entry = Entry { step, inodes, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
+        let (number, needs_task) = s.queue.push(entry);
+        for (inode, st) in locked {
+            st.note_unsynced(&self.tables.config.ledger, inode.ino);
+            st.namespace.enqueued(number, self.delegations.next_change(), changes_names);
+        }
+        self.tables.metrics().vfs_queued.inc();
+        if needs_task {
+            self.tables.runtime.spawn(commit_until_empty(self.me.clone(), s.clone()));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! What close(2) does about written data.
+
+use crate::commits::Commits;
+use crate::inode::Inode;
+use crate::types::{HandleId, Result};
+use std::sync::Arc;
+
+impl Commits {
+    /// Each close(2): reports a write error the handle has not reported; one that could not write has none to report, and whoever asks after it
+    /// should hear of it. Makes nothing durable, but where room is short it waits for what was written, since nobody looks at a later moment.
+    pub async fn flush(&self, id: HandleId) -> Result<()> {
+        self.tables.metrics().vfs_ops.inc();
+        let handle = self.tables.handle(id)?;
+        if !handle.writable() {
+            return Ok(());
+        }
+        self.delegations.await_lease().await?;
+        if !handle.inode.state.lock().is_clean() && self.writer.is_tight(0) {
+            self.writer.write_back_buffered().await;
+            let synced = self.sync_with_path(&handle.inode).await;
+            return handle.check_at_close().and(synced);
+        }
+        if handle.inode.state.lock().share().is_some() {
+            // The queue cannot carry a share's data, and no later change may survive a crash without it.
+            let synced = self.sync_inode(&handle.inode).await;
+            handle.check_at_close().and(synced)?;
+        }
+        let s = self.tables.current_session();
+        // If the session ends, the handle reports its own loss below.
+        let _ = s.queue.wait_for_room().await;
+        self.closed(&handle.inode);
+        // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
+        let replaced = handle.inode.state.lock().take_replacement();
+        if replaced && let Some(me) = self.me.upgrade() {
+            // What stood there before is gone already: the new bytes follow at once, not when their time comes. Errors are for whoever asks next.
+            let inode = handle.inode.clone();
+            self.tables.runtime.spawn(async move {
+                let _ = me.sync_inode(&inode).await;
+            });
+        }
+        handle.check_at_close()
+    }
+
+    /// Schedules the write-back of a closed file: in order with the queued changes, or else on its own.
+    pub(crate) fn closed(&self, inode: &Arc<Inode>) {
+        let s = self.tables.current_session();
+        let is_queueing = self.is_queueing(&s);
+        let mut st = inode.state.lock();
+        let is_queued = st.is_data_queued();
+        if !(is_queued || is_queueing && !st.is_nameless() && self.queue_data(&s, inode, &mut st)) {
+            st.note_close(self.tables.clock.boot_ns());
+        } else if !is_queued {
+            self.writer.hurry_full_batch(&s, &st);
+        }
+    }
+}

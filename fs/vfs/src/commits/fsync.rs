@@ -1,0 +1,121 @@
+//! Makes one file or directory durable: for `fsync`, for a recall, and in the background.
+
+use crate::commits::Commits;
+use crate::handle::Handle;
+use crate::inode::{Inode, State};
+use crate::tables::session::Session;
+use crate::types::{Caller, Error, HandleId, NodeId, Result};
+use std::sync::Arc;
+
+impl Commits {
+    /// Returns when all that was written before the call is on stable media and reachable. So are the file's name and path.
+    /// `datasync` saves nothing here: data and what reaches it are one Publish.
+    pub async fn fsync(&self, id: HandleId, _datasync: bool) -> Result<()> {
+        self.tables.metrics().vfs_ops.inc();
+        let handle = self.tables.handle(id)?;
+        handle.synced();
+        let synced = self.sync_for(&handle).await;
+        let synced = synced.and(self.delegations.flush_other_writers(&handle.inode).await);
+        // A handle that has lost its lock fails anyway, so its error says nothing about the data.
+        handle.check_lock()?;
+        // The other writer may have ended during the wait.
+        self.losses.adopt_foreign_loss(&handle.inode);
+        let result = synced.and(handle.check()).and(handle.inode.report_lost_updates(id)).and(handle.check_skipped());
+        result.inspect_err(|_| self.losses.confirm_if_reported(handle.inode.ino))
+    }
+
+    /// `fsyncdir` for a request of the kernel. It reports a loss to each program that may have made the changes.
+    pub async fn fsyncdir_for(&self, caller: Caller, node: NodeId) -> Result<()> {
+        let synced = self.fsyncdir(node).await;
+        synced
+            .and(self.losses.report_directory_loss(self.tables.ino_of(node), caller.pid).await)
+            .inspect_err(|error| self.losses.author_has_heard(caller.pid, *error))
+    }
+
+    /// Commits all queued changes. Reports once if changes in this directory were lost.
+    pub async fn fsyncdir(&self, node: NodeId) -> Result<()> {
+        self.tables.metrics().vfs_ops.inc();
+        let dir = self.tables.inode(node)?;
+        let drained = self.delegations.session().await?.queue.drain().await;
+        let drained = drained.and(self.delegations.flush_other_writers(&dir).await);
+        let errors = &mut dir.state.lock().errors;
+        errors.check(&mut errors.at_open()).and(drained)
+    }
+
+    /// Durable and published, with the handle's own errors.
+    pub(crate) async fn sync_for(&self, handle: &Handle) -> Result<()> {
+        let synced = self.sync_with_path(&handle.inode).await;
+        handle.check().and(synced)
+    }
+
+    pub(super) async fn sync_with_path(&self, inode: &Arc<Inode>) -> Result<()> {
+        let s = self.delegations.session().await?;
+        self.sync_inode_in(&s, inode).await?;
+        s.queue.commit_directory_renames().await
+    }
+
+    /// Makes all of an inode durable and reachable: what was written before the call is published when it returns.
+    ///
+    /// Errors are recorded for the inode's handles as well, so a caller with a handle reports the handle's.
+    pub(crate) async fn sync_inode(&self, inode: &Arc<Inode>) -> Result<()> {
+        let s = self.delegations.session().await?;
+        self.sync_inode_in(&s, inode).await
+    }
+
+    /// The same with one session: when it is over, what is there is the next one's and stays.
+    pub(crate) async fn sync_inode_in(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+        let (queued, errors) = {
+            let mut st = inode.state.lock();
+            if st.namespace.queued() > 0 {
+                self.queue_data(s, inode, &mut st);
+            }
+            (st.namespace.queued(), st.errors.seq)
+        };
+        if queued > 0 {
+            Box::pin(s.telling(inode.ino, s.queue.commit_through(queued))).await?;
+        }
+        let outcome = |st: &State| if st.errors.seq > errors { Err(st.errors.last()) } else { Ok(()) };
+        let (departed, mark) = {
+            let mut st = inode.state.lock();
+            if !st.has_dirty_data() {
+                st.note_if_synced();
+                return outcome(&st);
+            }
+            if s.is_over() {
+                return Err(Error::Io);
+            }
+            self.writer.depart_all(s, inode, &mut st)
+        };
+        let written = async {
+            self.writer.fly_all(s, departed).await;
+            inode.until(|st| st.data.has_landed_before(mark).then_some(())).await;
+            self.writer.publish(s, inode).await
+        };
+        // The commit waits for the metadata log, which can have an outage of its own.
+        s.telling(inode.ino, written).await?;
+        let mut st = inode.state.lock();
+        st.note_if_synced();
+        outcome(&st)
+    }
+
+    /// The clockwork's sync, one at a time per inode; also deletes superseded stripes.
+    pub(super) async fn sync_in_background(&self, inode: &Arc<Inode>) {
+        if !inode.state.lock().data.begin_background_sync() {
+            return;
+        }
+        if !self.writer.publish_full_stripes(inode).await
+            && let Ok(s) = self.delegations.session().await
+        {
+            let _ = self.sync_in_order(&s, inode).await;
+        }
+        let forgotten = {
+            let mut st = inode.state.lock();
+            st.data.end_background_sync();
+            st.lookups == 0 && st.opens == 0
+        };
+        self.writer.bury_dead(inode);
+        if forgotten {
+            self.reap(inode);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Commits data that other clients are about to build on, together with the changes that came before it.
+//!
+//! | Cause | Committed first |
+//! |---|---|
+//! | A recall, a peek, a share, a write without a delegation, background write-back | The queue, which has the files that were closed earlier |
+//! | Another mount takes a lock that this one has released, or a page that a mapping here has changed | Every change of this mount |
+//!
+//! Only an `fsync` of a delegated file passes the queue, as it passes other files on a local filesystem.
+
+use crate::commits::Commits;
+use crate::inode::Inode;
+use crate::tables::session::Session;
+use crate::types::Result;
+use futures::future::join_all;
+use futures::stream::{self, StreamExt};
+use std::sync::Arc;
+
+impl Commits {
+    /// Like `sync_inode_in`, but the data never becomes durable before the entries that are queued now.
+    pub(crate) async fn sync_in_order(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+        if !s.queue.is_drained() {
+            let must_wait = {
+                let mut st = inode.state.lock();
+                st.has_dirty_data() && !self.queue_data(s, inode, &mut st)
+            };
+            if must_wait {
+                s.telling(inode.ino, s.queue.drain()).await?;
+            }
+        }
+        self.sync_inode_in(s, inode).await
+    }
+
+    /// Commits a file whose write delegation is about to end. A mapping's pages may refer to writes in other files.
+    pub(crate) async fn sync_for_successor(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+        if inode.state.lock().data.has_mapped_stores() {
+            Box::pin(s.telling(inode.ino, self.commit_everything(s))).await;
+        }
+        self.sync_in_order(s, inode).await
+    }
+
+    /// Answers [`SessionEvents::commit_all`](holdfast_meta_client::SessionEvents::commit_all).
+    pub(crate) async fn commit_for_lock_holder(&self, s: &Arc<Session>) {
+        let locked = Vec::from_iter(self.delegations.locked_files().into_iter().filter_map(|ino| self.tables.cached_inode(ino)));
+        join_all(locked.iter().map(|inode| self.kernel.collect_mapped_stores(inode))).await;
+        self.commit_everything(s).await;
+    }
+
+    /// A failure ends the session, or is recorded for the file's handles.
+    async fn commit_everything(&self, s: &Arc<Session>) {
+        let inodes = self.writer.active_inodes();
+        let _ = s.queue.drain().await;
+        self.writer.write_together(&inodes).await;
+        let sync = |inode: Arc<Inode>| async move { _ = self.sync_inode_in(s, &inode).await };
+        stream::iter(inodes).for_each_concurrent(crate::commits::sync::SYNCS_AT_ONCE, sync).await;
+    }
+}

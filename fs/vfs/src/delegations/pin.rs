@@ -1,0 +1,94 @@
+//! Tells the metadata service which files are open, so that they outlive their last name.
+//!
+//! No other client can unlink a file that this mount holds. Its open is therefore reported only before the delegation is returned,
+//! or before this mount removes a name that may be the file's.
+
+use crate::delegations::Delegations;
+use crate::inode::{Inode, State};
+use crate::tables::session::Session;
+use crate::types::Result;
+use futures::future::join_all;
+use holdfast_meta_client::MetaResult;
+use holdfast_objstore_proto::InodeId;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Locked after an inode.
+#[derive(Default)]
+pub(crate) struct Pins {
+    deferred: BTreeMap<InodeId, Arc<Inode>>,
+    removals: usize,
+}
+
+/// A synchronous unlink or rename is under way. Only the service knows its victim, so no pin is deferred meanwhile.
+pub(crate) struct Removing<'a>(&'a Mutex<Pins>);
+
+impl Drop for Removing<'_> {
+    fn drop(&mut self) {
+        self.0.lock().removals -= 1;
+    }
+}
+
+impl State {
+    pub(crate) fn needs_pin(&self) -> bool {
+        self.opens > 0 && self.session.pinned.is_none()
+    }
+}
+
+impl Delegations {
+    /// False if the caller has to pin the file now. In the service's own process that costs nothing once the file exists there.
+    pub(crate) fn defer_pin(&self, inode: &Arc<Inode>) -> bool {
+        let (st, mut pins) = (inode.state.lock(), self.pins.lock());
+        let defer = st.needs_pin()
+            && st.lease.may_cache()
+            && !st.is_nameless()
+            && pins.removals == 0
+            && (self.tables.leased || st.namespace.is_being_created());
+        if defer {
+            pins.deferred.insert(inode.ino, inode.clone());
+        }
+        defer
+    }
+
+    /// Reports the file if it is open and not yet reported.
+    pub(crate) async fn pin(&self, s: &Arc<Session>, inode: &Inode) -> Result<()> {
+        if !inode.state.lock().needs_pin() {
+            return Ok(());
+        }
+        s.settle(inode).await?;
+        self.report_open(s, inode).await.map_err(|e| self.meta_error(s, e))
+    }
+
+    pub(super) async fn report_open(&self, s: &Arc<Session>, inode: &Inode) -> MetaResult<()> {
+        s.meta.opened(inode.ino).await?;
+        let mut st = inode.state.lock();
+        if st.needs_pin() && !s.is_over() {
+            st.session.pinned = Some(Arc::downgrade(s));
+            self.pins.lock().deferred.remove(&inode.ino);
+        } else {
+            s.meta.closed(inode.ino);
+        }
+        Ok(())
+    }
+
+    /// The file's last handle is closed.
+    pub(crate) fn unpin(&self, inode: &Inode, st: &mut State) {
+        self.pins.lock().deferred.remove(&inode.ino);
+        if let Some(s) = st.session.pinned.take().and_then(|s| s.upgrade()) {
+            s.meta.closed(inode.ino);
+        }
+    }
+
+    pub(crate) async fn begin_removal(&self, s: &Arc<Session>) -> Removing<'_> {
+        let deferred: Vec<_> = {
+            let mut pins = self.pins.lock();
+            pins.removals += 1;
+            pins.deferred.values().cloned().collect()
+        };
+        let removing = Removing(&self.pins);
+        // A pin fails if the file is already gone, or together with the session.
+        join_all(deferred.iter().map(|inode| self.pin(s, inode))).await;
+        removing
+    }
+}

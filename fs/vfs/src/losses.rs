@@ -1,0 +1,118 @@
+//! Records lost writes, and decides who learns of them: descriptors, authors, directories, or the whole mount by stopping.
+
+mod authors;
+mod directory_losses;
+mod foreign_losses;
+mod incomplete;
+mod stop;
+mod unreadable;
+
+use crate::error_log::ErrorLog;
+use crate::inode::{Inode, State};
+use crate::ledger::Ledger;
+use crate::tables::Tables;
+use crate::tables::session::Session;
+use crate::types::{Error, Result};
+use holdfast_objstore_base::failpoint;
+use holdfast_objstore_proto::InodeId;
+use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
+use std::ops::Range;
+use std::sync::Arc;
+
+pub(crate) struct Losses {
+    tables: Arc<Tables>,
+    pub loss_counter: LossCounter,
+    pub stop: stop::Stop,
+    incomplete: incomplete::Incomplete,
+    authors: authors::Authors,
+    directory_losses: Mutex<directory_losses::DirectoryLosses>,
+    foreign_losses: foreign_losses::ForeignLosses,
+}
+
+impl Losses {
+    pub fn new(tables: &Arc<Tables>) -> Arc<Self> {
+        Arc::new(Self {
+            tables: tables.clone(),
+            loss_counter: LossCounter::new(tables.metrics().vfs_write_errors.clone(), tables.config.ledger.clone()),
+            stop: Default::default(),
+            incomplete: Default::default(),
+            authors: Default::default(),
+            directory_losses: Mutex::default(),
+            foreign_losses: Default::default(),
+        })
+    }
+}
+
+/// Counts losses for one mount, and in the metric that all mounts of the process share.
+#[derive(Clone)]
+pub(crate) struct LossCounter {
+    own: Counter,
+    metric: Counter,
+    pub ledger: Ledger,
+}
+
+impl LossCounter {
+    pub fn new(metric: Counter, ledger: Ledger) -> Self {
+        Self { own: Counter::default(), metric, ledger }
+    }
+
+    pub fn count(&self) {
+        self.own.inc();
+        self.metric.inc();
+    }
+}
+
+impl Losses {
+    /// How often this mount has lost changes that it had accepted. An eviction counts once per file or directory.
+    pub fn dropped_writes(&self) -> u64 {
+        self.loss_counter.own.get()
+    }
+
+    /// The log that the previous process has left with `state`. `lost` is set if it had uncommitted changes, to the time of the last update.
+    pub(crate) fn adopt_errors(&self, ino: InodeId, state: u64, lost: Option<u64>, ended_ns: u64) -> ErrorLog {
+        let mut errors = ErrorLog::adopt(state, lost > Some(0));
+        errors.lost_ns = lost.filter(|ns| *ns > 1).unwrap_or(ended_ns);
+        errors.keep_in(&self.tables.config.ledger, ino);
+        if lost.is_some() {
+            errors.record(Error::Io);
+        }
+        if errors.is_pending() {
+            self.loss_counter.count();
+        }
+        errors
+    }
+
+    /// A loss of which no handle and no drain of the mount has heard; counts as told.
+    pub(crate) fn unheard_before(&self) -> Result<()> {
+        let mut told = self.tables.unheard.lock().drain();
+        self.tables.inodes.iter().for_each(|i| told = told.and(i.state.lock().errors.drain()));
+        told
+    }
+
+    /// Records that written data is lost; what one eviction takes counts once.
+    pub(crate) fn record_error(&self, s: &Session, inode: &Inode, e: Error) {
+        self.record_loss(s, inode, e, |_| Vec::new());
+    }
+
+    /// The same where the `lost` ranges are known. The file then ends before the first that would be a new hole.
+    pub(crate) fn record_loss(&self, s: &Session, inode: &Inode, e: Error, lost: impl FnOnce(&State) -> Vec<Range<u64>>) {
+        let mut st = inode.state.lock();
+        st.data.note_dropped_data();
+        if s.is_over() && !st.data.note_loss_with(s.generation) {
+            return;
+        }
+        failpoint::reached("vfs.write_lost");
+        tracing::warn!(inode = %inode.ino, error = %e, "written data is lost");
+        self.loss_counter.count();
+        st.errors.keep_in(&self.tables.config.ledger, inode.ino);
+        st.record_loss(e);
+        let lost = lost(&st);
+        if !s.is_over()
+            && let Some(end) = st.shorten(lost)
+        {
+            drop(st);
+            self.tables.runtime.spawn(self.tables.notify.inval_inode(self.tables.node_of(inode.ino), end as i64, 0));
+        }
+    }
+}

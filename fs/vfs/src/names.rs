@@ -1,0 +1,241 @@
+//! Names and attributes: their operations and their caches.
+//!
+//! [`InodeNames`] is this part's state in an inode. Other parts use its methods.
+
+mod attr;
+mod claimed;
+mod delegated;
+mod dir;
+pub(crate) mod dircache;
+mod file_handle;
+mod link;
+mod lookup;
+pub(crate) mod make;
+pub(crate) mod quota;
+mod rename;
+mod snapshots;
+mod statfs;
+mod unlink;
+mod xattr;
+mod xattr_cache;
+
+use crate::commits::Commits;
+use crate::data::Writer;
+use crate::delegations::Delegations;
+use crate::inode::{Inode, Scope, State};
+use crate::kernel::Kernel;
+use crate::losses::Losses;
+use crate::names::dircache::DirCache;
+use crate::recalls::Recalls;
+use crate::tables::Tables;
+use crate::tables::resident::Charge;
+use crate::types::{Error, NodeId, Result};
+use bytes::Bytes;
+use holdfast_meta_client::{Grant, rules};
+use holdfast_objstore_proto::meta::{InodeFlags, Kind};
+use std::sync::{Arc, Weak};
+use tokio::sync::Semaphore;
+
+pub(crate) struct Names {
+    me: Weak<Names>,
+    tables: Arc<Tables>,
+    losses: Arc<Losses>,
+    kernel: Arc<Kernel>,
+    delegations: Arc<Delegations>,
+    writer: Arc<Writer>,
+    commits: Arc<Commits>,
+    recalls: Arc<Recalls>,
+    xattr_capacity: Arc<Semaphore>,
+    pub quotas: quota::Quotas,
+}
+
+impl Names {
+    #[expect(clippy::too_many_arguments, reason = "it takes each part that it holds")]
+    pub fn new(
+        tables: &Arc<Tables>,
+        losses: &Arc<Losses>,
+        kernel: &Arc<Kernel>,
+        delegations: &Arc<Delegations>,
+        writer: &Arc<Writer>,
+        commits: &Arc<Commits>,
+        recalls: &Arc<Recalls>,
+        memory_bytes: u64,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|me| Self {
+            me: me.clone(),
+            tables: tables.clone(),
+            losses: losses.clone(),
+            kernel: kernel.clone(),
+            delegations: delegations.clone(),
+            writer: writer.clone(),
+            commits: commits.clone(),
+            recalls: recalls.clone(),
+            xattr_capacity: xattr_cache::capacity(memory_bytes),
+            quotas: Default::default(),
+        })
+    }
+}
+
+/// The names in one inode, and its place in the queue of changes.
+///
+/// `queued`, `creation` and `queued_writes` change when an entry is queued or committed; `creation` never exceeds `queued`.
+/// `changed_at` advances whenever `changing` falls or an entry is queued.
+#[derive(Default)]
+pub(crate) struct InodeNames {
+    /// The number of the last uncommitted queue entry that concerns the inode, or 0.
+    queued: u64,
+    /// The same for the entry that creates it.
+    creation: u64,
+    /// The last entry that changes one of its names. It is valid while `queued` is not 0.
+    naming: u64,
+    /// `attr_changes` when the dirty data was last given a place in the queue.
+    queued_writes: u64,
+    /// This mount created the inode, and no other client has looked at it.
+    private: bool,
+    /// Synchronous commands under way.
+    changing: u32,
+    /// When this mount last changed the inode, in the order of `Vfs::next_change`.
+    changed_at: u64,
+    /// Operations of ours under way in this directory.
+    dir_ops: u32,
+    entries: Option<Box<DirCache>>,
+    /// A symlink's target, which never changes.
+    target: Option<(Bytes, Charge)>,
+    xattrs: xattr_cache::XattrCache,
+    quota: Scope,
+}
+
+impl InodeNames {
+    /// The queue entry that makes its names durable, or 0.
+    pub fn naming(&self) -> u64 {
+        self.naming.min(self.queued)
+    }
+
+    /// The queue entry `number` concerns the inode. `change` is the mount's count of its own changes.
+    pub fn enqueued(&mut self, number: u64, change: u64, changes_names: bool) {
+        self.queued = number;
+        self.changed_at = change;
+        if changes_names {
+            self.naming = number;
+        }
+    }
+
+    /// `writes` is [`crate::data::FileData::attr_changes`] when the dirty data was queued.
+    pub fn note_queued_writes(&mut self, writes: u64) {
+        self.queued_writes = writes;
+    }
+
+    /// The entries up to `last` are committed. Returns whether none is left for this inode.
+    pub fn dequeue_through(&mut self, last: u64) -> bool {
+        if self.queued <= last {
+            self.queued = 0;
+        }
+        self.queued == 0
+    }
+
+    pub fn end_creation(&mut self) {
+        self.creation = 0;
+    }
+
+    pub fn queued(&self) -> u64 {
+        self.queued
+    }
+
+    /// The queue entry that creates it, or 0.
+    pub fn creation(&self) -> u64 {
+        self.creation
+    }
+
+    /// Whether the metadata service does not know the inode yet.
+    pub fn is_being_created(&self) -> bool {
+        self.creation > 0
+    }
+
+    pub fn is_changing(&self) -> bool {
+        self.changing > 0
+    }
+
+    pub fn changed_after(&self, change: u64) -> bool {
+        self.changed_at > change
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.dir_ops == 0 && self.changing == 0 && self.queued == 0
+    }
+
+    pub fn is_private(&self) -> bool {
+        self.private
+    }
+
+    /// Another client has looked at the inode.
+    pub fn share(&mut self) {
+        self.private = false;
+    }
+
+    pub fn has_quota(&self) -> bool {
+        self.quota != Scope::Unlimited
+    }
+
+    pub fn set_quota(&mut self, scope: Scope) {
+        self.quota = scope;
+    }
+
+    /// The kernel learns these flags with a reply.
+    pub fn report_flags(&mut self, flags: InodeFlags) {
+        self.xattrs.reported = flags;
+    }
+
+    /// Drops the caches and the place in the queue.
+    pub fn discard(&mut self) {
+        self.xattrs.invalidate();
+        self.entries = None;
+        (self.queued, self.creation, self.private) = (0, 0, false);
+    }
+}
+
+impl State {
+    /// Whether every write so far has its place in the queue.
+    pub(crate) fn is_data_queued(&self) -> bool {
+        self.namespace.queued > 0 && self.namespace.queued_writes == self.data.attr_changes()
+    }
+}
+
+pub(crate) fn check_name(name: &[u8]) -> Result<()> {
+    rules::check_name(name).map_err(crate::error::from_meta)
+}
+
+/// An operation of ours under way in a directory: keeps the inode in the table.
+pub(crate) struct DirOp<'a> {
+    commits: &'a Commits,
+    pub dir: Arc<Inode>,
+    /// The grant when the operation began. A name that it makes may be cached only if this grant lasts.
+    pub grant: Grant,
+}
+
+impl Names {
+    pub(crate) fn in_dir(&self, node: NodeId) -> Result<DirOp<'_>> {
+        let dir = self.tables.inode(node)?;
+        if dir.kind != Kind::Dir {
+            return Err(Error::NotDir);
+        }
+        let grant = {
+            let mut st = dir.state.lock();
+            st.namespace.dir_ops += 1;
+            st.lease.current()
+        };
+        Ok(DirOp { commits: &self.commits, dir, grant })
+    }
+}
+
+impl Drop for DirOp<'_> {
+    fn drop(&mut self) {
+        let forgotten = {
+            let mut st = self.dir.state.lock();
+            st.namespace.dir_ops -= 1;
+            st.namespace.dir_ops == 0 && st.lookups == 0 && st.opens == 0
+        };
+        if forgotten {
+            self.commits.reap(&self.dir);
+        }
+    }
+}

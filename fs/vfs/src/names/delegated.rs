@@ -1,0 +1,299 @@
+//! Applies changes locally under write delegations, by the [`rules`] that `meta/core` applies again at the commit.
+//!
+//! Each `queue_*` function returns false or `None` if it cannot queue the change. The caller then submits a command under [`Changing`].
+//! A directory is locked before its children.
+
+use crate::delegations::Delegations;
+use crate::error::from_meta;
+use crate::inode::{Inode, Scope, State, without_suid};
+use crate::names::Names;
+use crate::names::dircache::Slot;
+use crate::names::lookup::Found;
+use crate::tables::session::Session;
+use crate::types::{Error, Result};
+use bytes::Bytes;
+use holdfast_meta_client::rules::{self, New, Renaming};
+use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
+use smallvec::SmallVec;
+use std::sync::Arc;
+
+/// Deleting a file of this size starts a commit, so that its space is freed without delay.
+const LARGE_FILE_BYTES: u64 = 4 << 20;
+
+impl State {
+    /// Whether the cached attributes are authoritative and no synchronous command can alter them.
+    pub(crate) fn is_delegated(&self) -> bool {
+        // A write or a chown removes file capabilities, which only the service tracks.
+        let plain = self.attr.as_ref().is_some_and(|attr| !attr.flags.intersects(InodeFlags::CAPABILITY));
+        plain && self.lease.may_buffer() && self.namespace.changing == 0 && !self.data.is_publishing_through()
+    }
+
+    fn may_queue(&self, s: &Session) -> bool {
+        !s.is_over() && self.lease.may_queue() && self.is_delegated()
+    }
+
+    /// A copy of the attributes with the `ctime` of a change at `now`, if changes may be queued. It is stored once every rule has passed.
+    fn draft(&self, s: &Session, now: TimeNs) -> Option<Attr> {
+        self.attr.as_ref().filter(|_| self.may_queue(s)).map(|attr| Attr { ctime: attr.ctime.max(now), ..attr.clone() })
+    }
+
+    /// The draft of a directory that has gained an entry.
+    fn draft_with_entry(&self, s: &Session, name: &Bytes, kind: Kind, now: TimeNs) -> Option<Attr> {
+        let mut dir = self.draft(s, now).filter(|_| self.slot(name) == Slot::Absent)?;
+        rules::check_not_removed(&dir).and_then(|()| rules::change_entries(&mut dir, None, Some(kind), now)).ok()?;
+        Some(dir)
+    }
+}
+
+/// Takes the victim's name out of the directory.
+fn remove_entry(dir: &mut Attr, victim: &mut Attr, expects_dir: bool, now: TimeNs) -> MetaResult<()> {
+    rules::check_not_removed(dir)?;
+    rules::check_removal(victim, expects_dir)?;
+    rules::change_entries(dir, Some(victim.kind), None, now)?;
+    rules::drop_link(victim)
+}
+
+/// A synchronous command is changing these inodes. Nothing about them is queued or cached meanwhile.
+pub(crate) struct Changing<'a> {
+    delegations: &'a Delegations,
+    inodes: SmallVec<[&'a Inode; 2]>,
+}
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        for inode in &self.inodes {
+            let mut st = inode.state.lock();
+            st.namespace.changing -= 1;
+            st.namespace.changed_at = self.delegations.next_change();
+        }
+    }
+}
+
+impl Names {
+    /// Orders a synchronous command after all queued changes. Call it before taking [`Inode::order`], which the queue needs.
+    pub(crate) async fn begin_change<'a>(&'a self, s: &Arc<Session>, inodes: &[&'a Inode]) -> Result<Changing<'a>> {
+        inodes.iter().for_each(|inode| inode.state.lock().namespace.changing += 1);
+        let changing = Changing { delegations: &self.delegations, inodes: inodes.into() };
+        s.queue.drain().await?;
+        for file in inodes.iter().filter(|inode| inode.kind == Kind::File) {
+            let share = {
+                let mut st = file.state.lock();
+                st.data.will_change(0..u64::MAX);
+                st.lease.share()
+            };
+            // The command would wait for the share's recall, and that for the inode's order.
+            if let Some(stamp) = share
+                && let Some(file) = self.tables.cached_inode(file.ino)
+            {
+                Box::pin(self.recalls.return_share(s, &file, stamp)).await;
+            }
+        }
+        // A file's attributes are updated from the reply. The others are fetched again.
+        inodes.iter().filter(|inode| inode.kind != Kind::File).for_each(|inode| inode.state.lock().attr = None);
+        Ok(changing)
+    }
+
+    /// Tries once to get the write delegation. It never waits for a recall, which may need the directory lock that the caller holds.
+    async fn delegate(&self, s: &Session, inode: &Inode) -> Result<bool> {
+        if !self.commits.is_queueing(s) {
+            return Ok(false);
+        }
+        s.queue.wait_for_room().await?;
+        if inode
+            .until(|st| (!st.lease.is_glimpsed()).then(|| !st.may_queue(s) && !st.lease.is_recalled() && st.lease.share().is_none()))
+            .await
+        {
+            self.delegations.request(s, inode, Use::Write).await?;
+        }
+        self.delegations.await_lease().await?;
+        // The waits above can outlast the leader's term.
+        Ok(self.commits.is_queueing(s) && inode.state.lock().may_queue(s))
+    }
+
+    /// Prepares an inode for the loss of a name.
+    async fn delegate_victim(&self, s: &Arc<Session>, victim: &Found<'_>) -> Result<bool> {
+        match self.delegate(s, &victim.inode).await {
+            Ok(true) => Ok(self.delegations.pin(s, &victim.inode).await.is_ok()),
+            Err(Error::Stale) => Ok(false),
+            other => other,
+        }
+    }
+
+    /// Prepares a directory for a new name.
+    async fn delegate_vacancy(&self, s: &Session, dir: &Inode, name: &Bytes) -> Result<bool> {
+        if !self.delegate(s, dir).await? {
+            return Ok(false);
+        }
+        self.load_small_directory(s, dir).await?;
+        if self.find(s, dir, name).await?.0.is_some() { Err(Error::Exists) } else { Ok(true) }
+    }
+
+    /// `create` is a [`Change::Create`]. The new inode counts as looked up.
+    pub(super) async fn queue_create(&self, s: &Arc<Session>, dir: &Arc<Inode>, create: &Change) -> Result<Option<(Arc<Inode>, Attr)>> {
+        let &Change::Create { ref name, ino, kind, mode, owner, rdev, ref target, .. } = create else { return Ok(None) };
+        if !self.delegate_vacancy(s, dir, name).await? {
+            return Box::pin(self.queue_claimed_create(s, dir, create)).await;
+        }
+        let Some(_reserved) = self.reserve(dir, Amount::ONE_FILE).await? else { return Ok(None) };
+        let (inode, now) = (self.tables.looked_up(ino, kind), self.tables.now());
+        let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
+        let new = New { ino, kind, mode, owner, rdev, target };
+        let drafts = parent.draft_with_entry(s, name, kind, now).and_then(|dir| Some((rules::new_attr(&dir, &new, now).ok()?, dir)));
+        let Some((mut attr, dir_attr)) = drafts.filter(|_| parent.namespace.quota != Scope::Unknown) else {
+            drop((parent, st));
+            self.commits.forget(&[(self.tables.node_of(ino), 1)]);
+            return Ok(None);
+        };
+        attr.flags = dir_attr.flags.inherited(kind);
+        self.hold_created(&mut st, &attr, target, (dir.ino, parent.namespace.quota));
+        parent.attr = Some(dir_attr);
+        self.entries_of(&mut parent).change(name, Slot::Present(ino));
+        self.commits.enqueue(s, Some(Step { at: now, change: create.clone() }), &mut [(dir, &mut parent), (&inode, &mut st)]);
+        st.namespace.creation = st.namespace.queued;
+        Ok(Some((inode.clone(), attr)))
+    }
+
+    pub(super) fn hold_created(&self, st: &mut State, attr: &Attr, target: &Bytes, (parent, quota): (InodeId, Scope)) {
+        st.lease.grant(Grant::Excl { stamp: CREATOR_STAMP }, Use::Write);
+        (st.attr, st.namespace.private) = (Some(attr.clone()), true);
+        st.kernel.created(attr.size);
+        st.namespace.quota = quota;
+        match attr.kind {
+            Kind::Dir => self.entries_of(st).start_empty(parent),
+            Kind::Symlink => st.namespace.target = Some((target.clone(), self.tables.resident.charge(target.len()))),
+            _ => {}
+        }
+    }
+
+    pub(super) async fn queue_link(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, inode: &Arc<Inode>) -> Result<Option<Attr>> {
+        if !self.delegate_vacancy(s, dir, name).await? || !self.delegate(s, inode).await? {
+            return Ok(None);
+        }
+        let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.tables.now());
+        // The first name of an O_TMPFILE file is committed at once.
+        let drafts = parent.draft_with_entry(s, name, inode.kind, now).zip(st.draft(s, now).filter(|attr| attr.nlink > 0));
+        // Only the service can tell whether any other link crosses the border of a directory quota.
+        let has_one_scope = parent.namespace.quota == st.namespace.quota && st.namespace.quota != Scope::Unknown;
+        let Some((dir_attr, mut attr)) = drafts.filter(|_| has_one_scope) else { return Ok(None) };
+        if rules::add_link(&dir_attr, &mut attr).is_err() {
+            return Ok(None);
+        }
+        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
+        self.entries_of(&mut parent).change(name, Slot::Present(inode.ino));
+        let change = Change::Link { dir: dir.ino, name: Bytes::copy_from_slice(name), ino: inode.ino };
+        self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (inode, &mut st)]);
+        Ok(st.attr.clone())
+    }
+
+    /// `change` is the Unlink or Rmdir of `name`.
+    pub(super) async fn queue_removal(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, change: &Change) -> Result<bool> {
+        if !self.delegate(s, dir).await? {
+            return Ok(false);
+        }
+        let victim = self.find(s, dir, name).await?.0.ok_or(Error::NotFound)?;
+        if !self.delegate_victim(s, &victim).await? {
+            return Ok(false);
+        }
+        let (inode, mut parent, now) = (&victim.inode, dir.state.lock(), self.tables.now());
+        let Some(mut dir_attr) = parent.draft(s, now).filter(|_| parent.slot(name) == Slot::Present(inode.ino)) else { return Ok(false) };
+        let mut st = inode.state.lock();
+        let Some(mut attr) = st.draft(s, now).filter(|_| !st.needs_pin()) else { return Ok(false) };
+        remove_entry(&mut dir_attr, &mut attr, matches!(change, Change::Rmdir { .. }), now).map_err(from_meta)?;
+        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
+        self.entries_of(&mut parent).change(name, Slot::Absent);
+        self.commits.enqueue(s, Some(Step { at: now, change: change.clone() }), &mut [(dir, &mut parent), (inode, &mut st)]);
+        if st.data.committed_size() >= LARGE_FILE_BYTES {
+            s.queue.hurry(st.namespace.queued);
+        }
+        Ok(true)
+    }
+
+    pub(super) async fn queue_rename(
+        &self,
+        s: &Arc<Session>,
+        dir: &Arc<Inode>,
+        from: &Bytes,
+        to: &Bytes,
+        mode: RenameMode,
+    ) -> Result<bool> {
+        if mode == RenameMode::Exchange || !self.delegate(s, dir).await? {
+            return Ok(false);
+        }
+        let moved = self.find(s, dir, from).await?.0.ok_or(Error::NotFound)?;
+        let victim = self.find(s, dir, to).await?.0;
+        if rules::renaming(mode, moved.inode.ino, victim.as_ref().map(|victim| victim.inode.ino)) != Ok(Renaming::Move) {
+            return Ok(false);
+        }
+        if let Some(victim) = &victim
+            && !self.delegate_victim(s, victim).await?
+        {
+            return Ok(false);
+        }
+        if self.delegate(s, &moved.inode).await != Ok(true) {
+            return Ok(false);
+        }
+        let (moved, victim, mut parent, now) =
+            (&moved.inode, victim.as_ref().map(|victim| &victim.inode), dir.state.lock(), self.tables.now());
+        let expected = (Slot::Present(moved.ino), victim.map_or(Slot::Absent, |victim| Slot::Present(victim.ino)));
+        let Some(mut dir_attr) = parent.draft(s, now).filter(|_| (parent.slot(from), parent.slot(to)) == expected) else {
+            return Ok(false);
+        };
+        let mut st = moved.state.lock();
+        let Some(attr) = st.draft(s, now) else { return Ok(false) };
+        let mut replaced = None;
+        if let Some(victim) = victim {
+            // With hard links, a rename in another directory can lock the same two inodes in the opposite order.
+            let Some(mut st) = victim.state.try_lock().filter(|st| !st.needs_pin()) else { return Ok(false) };
+            let Some(mut attr) = st.draft(s, now) else { return Ok(false) };
+            remove_entry(&mut dir_attr, &mut attr, moved.kind == Kind::Dir, now).map_err(from_meta)?;
+            st.attr = Some(attr);
+            replaced = Some((victim, st));
+        } else {
+            rules::change_entries(&mut dir_attr, None, None, now).map_err(from_meta)?;
+        }
+        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
+        self.entries_of(&mut parent).change(from, Slot::Absent);
+        self.entries_of(&mut parent).change(to, Slot::Present(moved.ino));
+        let change = Change::Rename { dir: dir.ino, from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };
+        let mut locked = vec![(dir, &mut *parent), (moved, &mut *st)];
+        locked.extend(replaced.as_mut().map(|(victim, st)| (*victim, &mut **st)));
+        self.commits.enqueue(s, Some(Step { at: now, change }), &mut locked);
+        Ok(true)
+    }
+
+    pub(super) async fn queue_attr_change(&self, s: &Arc<Session>, inode: &Arc<Inode>, mut change: AttrChange) -> Result<Option<Attr>> {
+        if !self.delegate(s, inode).await? {
+            return Ok(None);
+        }
+        let (mut st, now) = (inode.state.lock(), self.tables.now());
+        let Some(mut attr) = st.draft(s, now) else { return Ok(None) };
+        if change.uid.or(change.gid).is_some() && inode.kind != Kind::Dir {
+            change.mode = change.mode.or(Some(without_suid(attr.mode)));
+        }
+        if change.mode.is_some() {
+            st.data.mode_was_set();
+        }
+        change.ctime.get_or_insert(now);
+        rules::set_attr(&mut attr, &change);
+        st.attr = Some(attr);
+        self.commits.enqueue(s, Some(Step { at: now, change: Change::SetAttr { ino: inode.ino, change } }), &mut [(inode, &mut st)]);
+        Ok(st.attr.clone())
+    }
+
+    /// Sets a size that cuts no committed data, so that a Publish can carry it. Returns the file's mode.
+    pub(crate) async fn queue_resize(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<Option<u32>> {
+        if !self.delegate(s, inode).await? {
+            return Ok(None);
+        }
+        let (_order, mut st) = (inode.order.lock().await, inode.state.lock());
+        if !st.may_queue(s) || size < st.data.committed_size() || st.data.has_dropped_data() {
+            return Ok(None);
+        }
+        st.resize(size, self.tables.now());
+        self.writer.touch(inode, &mut st);
+        self.commits.queue_data(s, inode, &mut st);
+        Ok(st.attr.as_ref().map(|attr| attr.mode))
+    }
+}

@@ -1,0 +1,149 @@
+//! rename, with NOREPLACE, EXCHANGE and WHITEOUT; every other flag is refused.
+//!
+//! What always holds: what takes the place of a file is there before its name is: a crash leaves the old bytes or the new, although nobody synced.
+
+use crate::inode::Inode;
+use crate::names::lookup::Found;
+use crate::names::{Names, check_name};
+use crate::tables::session::{Session, unexpected};
+use crate::types::{Caller, Error, RenameArgs, Result};
+use bytes::Bytes;
+use holdfast_objstore_proto::meta::{Command, Kind, Owner, RenameMode, Reply};
+use std::sync::Arc;
+
+impl Names {
+    pub async fn rename(&self, a: RenameArgs) -> Result<()> {
+        self.rename_leaving(None, a).await
+    }
+
+    /// RENAME_WHITEOUT, which `a.flags` leaves out. Below format level 3 it is `Invalid`, as on a filesystem without whiteouts.
+    pub async fn rename_with_whiteout(&self, caller: Caller, a: RenameArgs) -> Result<()> {
+        match self.rename_leaving(Some(Owner { uid: caller.uid, gid: caller.gid }), a).await {
+            Err(Error::NotSupported) => {
+                tracing::warn!(
+                    "RENAME_WHITEOUT, which an overlayfs upper layer needs, requires format level 3: run `holdfast admin upgrade`"
+                );
+                Err(Error::Invalid)
+            }
+            result => result,
+        }
+    }
+
+    /// `whiteout` is the owner of the whiteout to leave, if any.
+    async fn rename_leaving(&self, whiteout: Option<Owner>, a: RenameArgs) -> Result<()> {
+        self.tables.metrics().vfs_ops.inc();
+        check_name(&a.name)?;
+        check_name(&a.new_name)?;
+        let mode = match a.flags {
+            0 => RenameMode::Replace,
+            libc::RENAME_NOREPLACE => RenameMode::NoReplace,
+            libc::RENAME_EXCHANGE => RenameMode::Exchange,
+            _ => return Err(Error::Invalid),
+        };
+        let (from, to) = (self.in_dir(a.parent)?, self.in_dir(a.new_parent)?);
+        let s = self.delegations.session().await?;
+        if mode != RenameMode::NoReplace {
+            self.check_complete(&s, (&from.dir, &a.name), (&to.dir, &a.new_name)).await?;
+        }
+        if mode == RenameMode::Replace {
+            self.settle_replacement(&s, &from.dir, &to.dir, &a).await?;
+        }
+        if whiteout.is_some() || a.parent != a.new_parent || !self.queue_rename(&s, &from.dir, &a.name, &a.new_name, mode).await? {
+            self.commit_rename(&s, &from.dir, &to.dir, &a, mode, whiteout).await?;
+        }
+        self.listing_changed(&from.dir).await;
+        self.listing_changed(&to.dir).await;
+        match mode {
+            RenameMode::Exchange => self.kernel.name_moved_in((&to.dir, &a.new_name), &from.dir, from.grant, &a.name),
+            _ => from.dir.name_removed(&a.name),
+        }
+        self.kernel.name_moved_in((&from.dir, &a.name), &to.dir, to.grant, &a.new_name);
+        Ok(())
+    }
+
+    async fn commit_rename(
+        &self,
+        s: &Arc<Session>,
+        from: &Inode,
+        to: &Inode,
+        a: &RenameArgs,
+        mode: RenameMode,
+        whiteout: Option<Owner>,
+    ) -> Result<()> {
+        let (from_dir, to_dir) = (from.ino, to.ino);
+        let rename = match whiteout {
+            None => Command::Rename { from_dir, from: a.name.clone(), to_dir, to: a.new_name.clone(), mode },
+            Some(owner) => {
+                let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(s, e))?;
+                Command::RenameWithWhiteout { from_dir, from: a.name.clone(), to_dir, to: a.new_name.clone(), mode, ino, owner }
+            }
+        };
+        let (_changing, _removing) = (self.begin_change(s, &[from, to]).await?, self.delegations.begin_removal(s).await);
+        from.forget_name(&a.name);
+        to.forget_name(&a.new_name);
+        let (moved, replaced) = match self.delegations.submit(s, rename).await? {
+            Reply::Renamed { moved, replaced } => (moved, replaced),
+            other => return Err(unexpected(other)),
+        };
+        if let Some((ino, nlink)) = replaced {
+            self.links_changed(ino, Some(nlink));
+            self.fetch_ctime(s, ino).await;
+        }
+        let mut moved = Vec::from_iter(self.tables.cached_inode(moved));
+        if mode == RenameMode::Exchange
+            && let Ok((Some(other), _)) = self.find(s, from, &a.name).await
+        {
+            moved.push(other.inode.clone());
+        }
+        for inode in moved {
+            self.links_changed(inode.ino, None);
+            // A directory's listing includes its parent.
+            inode.state.lock().namespace.entries.iter_mut().for_each(|cache| cache.drop_listing());
+            self.listing_changed(&inode).await;
+            self.fetch_ctime(s, inode.ino).await;
+        }
+        Ok(())
+    }
+
+    async fn settle_replacement(&self, s: &Session, from: &Inode, to: &Inode, a: &RenameArgs) -> Result<()> {
+        if !self.tables.is_shared() && !self.writer.has_active_inodes() && self.losses.dropped_writes() == 0 {
+            return Ok(());
+        }
+        let unpublished = |found: &Found<'_>| {
+            let may_have_other_writers = self.tables.is_shared() && found.inode.kind == Kind::File;
+            let has_loss = self.losses.has_foreign_loss(&found.inode);
+            let st = found.inode.state.lock();
+            has_loss || st.has_dirty_data() || st.errors.is_unseen() || may_have_other_writers && !st.lease.is_held()
+        };
+        let Some(moved) = self.find(s, from, &a.name).await?.0.filter(unpublished) else { return Ok(()) };
+        match self.find(s, to, &a.new_name).await?.0 {
+            Some(replaced) if replaced.inode.ino != moved.inode.ino => {
+                self.commits.sync_inode(&moved.inode).await?;
+                self.delegations.flush_other_writers(&moved.inode).await?;
+                if self.losses.has_foreign_loss(&moved.inode) {
+                    tracing::warn!(inode = %moved.inode.ino, "a file that may have lost writes replaces no other until it is synced");
+                    return Err(Error::Io);
+                }
+                // An eviction may have dropped the data after the file was closed. The old file must then stay.
+                let errors = &mut moved.inode.state.lock().errors;
+                let mut seen = errors.at_open();
+                errors.check(&mut seen)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses to put an incomplete file in the place of another one. Each argument is a directory and a name.
+    async fn check_complete(&self, s: &Session, from: (&Inode, &Bytes), to: (&Inode, &Bytes)) -> Result<()> {
+        if !self.losses.has_incomplete_files() {
+            return Ok(());
+        }
+        let Some(moved) = self.find(s, from.0, from.1).await?.0 else { return Ok(()) };
+        if !self.losses.is_incomplete(&moved.inode) || self.find(s, to.0, to.1).await?.0.is_none_or(|old| old.inode.ino == moved.inode.ino)
+        {
+            return Ok(());
+        }
+        tracing::warn!(inode = %moved.inode.ino, "a file that lost writes with the previous mount cannot replace another; write it again");
+        Err(Error::Io)
+    }
+}

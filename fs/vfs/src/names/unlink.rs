@@ -1,0 +1,72 @@
+//! unlink and rmdir.
+//!
+//! What always holds: a file that is open, on whichever mount, keeps its data until its last handle goes.
+//! What it leaves out: what becomes of data that was not written when the last name went (forgotten).
+
+use crate::names::{Names, check_name};
+use crate::tables::session::{Session, unexpected};
+use crate::types::{NodeId, Result};
+use bytes::Bytes;
+use holdfast_meta_client::Use;
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Change, Reply};
+
+impl Names {
+    pub async fn unlink(&self, parent: NodeId, name: Bytes) -> Result<()> {
+        self.remove(parent, &name, Change::Unlink { dir: self.tables.ino_of(parent), name: Bytes::copy_from_slice(&name) }).await
+    }
+
+    pub async fn rmdir(&self, parent: NodeId, name: Bytes) -> Result<()> {
+        self.remove(parent, &name, Change::Rmdir { dir: self.tables.ino_of(parent), name: Bytes::copy_from_slice(&name) }).await
+    }
+
+    async fn remove(&self, parent: NodeId, name: &Bytes, change: Change) -> Result<()> {
+        self.tables.metrics().vfs_ops.inc();
+        check_name(name)?;
+        let (op, s) = (self.in_dir(parent)?, self.delegations.session().await?);
+        if !self.queue_removal(&s, &op.dir, name, &change).await? {
+            let (_changing, _removing) = (self.begin_change(&s, &[&op.dir]).await?, self.delegations.begin_removal(&s).await);
+            op.dir.forget_name(name);
+            match self.delegations.submit(&s, change.into()).await? {
+                Reply::Unlinked { ino, nlink } => {
+                    self.links_changed(ino, Some(nlink));
+                    self.fetch_ctime(&s, ino).await;
+                }
+                other => return Err(unexpected(other)),
+            }
+        }
+        op.dir.name_removed(name);
+        self.listing_changed(&op.dir).await;
+        Ok(())
+    }
+
+    /// A synchronous command has added, removed or moved a name of the inode.
+    pub(super) fn links_changed(&self, ino: InodeId, nlink: Option<u32>) {
+        let Some(inode) = self.tables.cached_inode(ino) else { return };
+        let mut st = inode.state.lock();
+        st.namespace.changed_at = self.delegations.next_change();
+        if let Some(attr) = &mut st.attr {
+            (attr.nlink, attr.ctime) = (nlink.unwrap_or(attr.nlink), attr.ctime.max(self.tables.now()));
+        }
+    }
+
+    /// Replaces the ctime that [`Self::links_changed`] estimated, because the replies to Unlink and Rename lack the committed one.
+    /// An inode with uncommitted changes keeps the estimate.
+    pub(super) async fn fetch_ctime(&self, s: &Session, ino: InodeId) {
+        let granting = self.delegations.granting();
+        let Some(inode) = self.tables.cached_inode(ino).filter(|inode| {
+            let st = inode.state.lock();
+            st.attr.is_some() && !st.is_nameless() && st.is_clean()
+        }) else {
+            return;
+        };
+        // The change is committed, so a failure here must not fail the call.
+        let Ok((attr, grant)) = s.meta.stat(ino).await else { return };
+        self.delegations.granted(s, &granting, &inode, &attr, grant, Use::Read);
+        let mut st = inode.state.lock();
+        let is_unchanged = st.is_clean() && st.is_fresh(s, &granting, grant);
+        if let Some(own) = st.attr.as_mut().filter(|own| is_unchanged && own.change <= attr.change) {
+            own.ctime = attr.ctime;
+        }
+    }
+}

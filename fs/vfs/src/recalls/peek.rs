@@ -1,0 +1,105 @@
+//! Answers a peek: commits what another client needs, while this mount's writers carry on.
+//!
+//! A holder that is not in the middle of its work answers as to a glimpse or a recall, so that the other client can cache.
+
+use crate::inode::{Inode, State};
+use crate::recalls::Recalls;
+use crate::tables::session::Session;
+use holdfast_meta_client::{Glimpsed, Grant, Recall, Wanted};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::Kind;
+use std::sync::Arc;
+
+/// A holder counts as busy for this long after a change.
+const BUSY_NS: u64 = 100_000_000;
+/// Commits of bytes that are overwritten meanwhile, before the holder gives the file up.
+const TRIES: usize = 3;
+
+impl Recalls {
+    pub(crate) async fn peek(self: Arc<Self>, generation: u64, ino: InodeId, stamp: u64, wanted: Wanted) -> Glimpsed {
+        let s = self.tables.current_session();
+        if let Some(inode) = self.tables.cached_inode(ino).filter(|_| s.generation == generation) {
+            let answer = match inode.kind {
+                Kind::Dir => s.telling(ino, self.peek_directory(&s, &inode, stamp)).await,
+                _ => s.telling(ino, self.peek_file(&s, &inode, stamp, &wanted)).await,
+            };
+            if let Some(answer) = answer {
+                return answer;
+            }
+        }
+        if wanted == Wanted::NoData {
+            return self.glimpse(generation, ino, stamp).await;
+        }
+        self.recall(generation, Recall { ino, stamp, name: None }).await;
+        Glimpsed::Returned
+    }
+
+    fn may_keep(&self, s: &Session, st: &State, stamp: u64) -> bool {
+        // While a command is unanswered, a cache may be behind what the other client is about to see.
+        let is_settled = !st.namespace.is_changing() && !st.data.is_publishing_through();
+        let is_writer = is_settled && st.lease.may_queue() && st.lease.current() == Grant::Excl { stamp };
+        !s.is_over() && (is_writer || st.lease.usable_share() == Some(stamp))
+    }
+
+    fn busy_answer(&self, inode: &Inode, st: &State, size_max: u64) -> Option<Glimpsed> {
+        let attr = st.written_attr()?;
+        let (own, number) = (st.overlay(attr, self.tables.node_of(inode.ino)), attr.number.max(st.data.last_number()));
+        Some(Glimpsed::Busy {
+            size: own.size.min(size_max),
+            mapped: own.blocks * 512,
+            mode: own.mode,
+            mtime: own.mtime,
+            ctime: own.ctime,
+            number,
+        })
+    }
+
+    async fn peek_directory(&self, s: &Session, dir: &Inode, stamp: u64) -> Option<Glimpsed> {
+        // The directory's attributes show a name from its claim on, so the reader must find it.
+        let creating = dir.state.lock().session.creating();
+        dir.until(|st| (creating.is_empty() || st.sharing().creating.is_disjoint(&creating)).then_some(())).await;
+        let began = self.delegations.next_change();
+        self.may_keep(s, &dir.state.lock(), stamp).then_some(())?;
+        s.queue.drain().await.ok()?;
+        let (mut st, now) = (dir.state.lock(), self.tables.clock.boot_ns());
+        if st.namespace.changed_after(began) {
+            st.session.busy_until_ns = now + BUSY_NS;
+        }
+        let is_busy = st.lease.share().is_some() || now < st.session.busy_until_ns;
+        self.busy_answer(dir, &st, u64::MAX).filter(|_| is_busy && self.may_keep(s, &st, stamp))
+    }
+
+    async fn peek_file(&self, s: &Arc<Session>, inode: &Arc<Inode>, stamp: u64, wanted: &Wanted) -> Option<Glimpsed> {
+        let is_shared = self.tables.is_shared();
+        let queued = {
+            let st = inode.state.lock();
+            // Only a recall makes the kernel send what a mapping has stored.
+            let is_streaming =
+                st.lease.was_recalled() && !st.kernel.may_have_pages() && self.tables.now().abs_diff(st.data.wrote_at()) < BUSY_NS;
+            let is_busy = is_shared && st.writers > 0 && (is_streaming || st.lease.share().is_some());
+            (is_busy && self.may_keep(s, &st, stamp)).then(|| st.namespace.queued())?
+        };
+        s.queue.commit_through(queued).await.ok()?;
+        for _ in 0..TRIES {
+            let (size, bytes, is_dirty) = {
+                let mut st = inode.state.lock();
+                let size = st.written_attr()?.size.max(st.append_offset());
+                let bytes = match wanted {
+                    Wanted::Bytes { range, size_min } => range.start..range.end.min(size.max(*size_min)),
+                    Wanted::NoData | Wanted::AllData => 0..0,
+                };
+                st.data.watch(bytes.clone());
+                (size, bytes.clone(), st.has_unpublished(&bytes))
+            };
+            if is_dirty || *wanted == Wanted::AllData {
+                self.commits.sync_in_order(s, inode).await.ok()?;
+            }
+            let mut st = inode.state.lock();
+            self.may_keep(s, &st, stamp).then_some(())?;
+            if st.data.end_watch(&bytes) && !st.has_unpublished(&bytes) {
+                return self.busy_answer(inode, &st, size);
+            }
+        }
+        None
+    }
+}

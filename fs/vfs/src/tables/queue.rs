@@ -1,0 +1,188 @@
+//! The changes that a session has applied under write delegations and not yet committed, in the order of their system calls.
+//!
+//! The queue's lock is taken after the locks of inodes.
+
+use crate::inode::Inode;
+use crate::types::{Error, Result};
+use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::meta::{AttrChange, BATCH_STEPS_MAX, Change, Kind, Step};
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// Operations wait while this many entries are uncommitted. It bounds memory and the time that a recall takes.
+const ENTRIES_MAX: u64 = 4 * BATCH_STEPS_MAX as u64;
+/// A batch is committed after this long without a new entry. The delay spares the data of short-lived files.
+const IDLE: Duration = Duration::from_millis(200);
+
+pub(crate) struct Entry {
+    /// `None` stands for a file's dirty data, which becomes a Publish when the batch is built.
+    pub step: Option<Step>,
+    /// Every inode that changes. The first is the step's subject.
+    pub inodes: SmallVec<[Arc<Inode>; 3]>,
+    /// The subject's [`State::attr_changes`] at the time of the entry.
+    pub writes: u64,
+    pub queued_at: Duration,
+}
+
+#[derive(Default)]
+pub struct Queue {
+    waiting: Mutex<Waiting>,
+    progress: Told<Progress>,
+    wake: Notify,
+}
+
+/// Entries are numbered from 1.
+#[derive(Default)]
+struct Waiting {
+    entries: VecDeque<Entry>,
+    last: u64,
+    /// Somebody waits for the entries up to here.
+    wanted: u64,
+    last_directory_rename: u64,
+    has_task: bool,
+}
+
+#[derive(Default, Clone, Copy)]
+struct Progress {
+    committed: u64,
+    closed: bool,
+}
+
+impl Entry {
+    /// Folds `next` into this entry if one step can do both, as with the chown, chmod and utimes of an unpacked file.
+    fn absorb(&mut self, next: &Entry) -> bool {
+        if !Arc::ptr_eq(&self.inodes[0], &next.inodes[0]) {
+            return false;
+        }
+        match (&mut self.step, &next.step) {
+            (None, None) => true,
+            (
+                Some(Step { change: Change::SetAttr { change: old, .. }, .. }),
+                Some(Step { change: Change::SetAttr { change: new, .. }, .. }),
+            ) if self.writes == next.writes => {
+                *old = AttrChange {
+                    mode: new.mode.or(old.mode),
+                    uid: new.uid.or(old.uid),
+                    gid: new.gid.or(old.gid),
+                    atime: new.atime.or(old.atime),
+                    mtime: new.mtime.or(old.mtime),
+                    ctime: new.ctime.or(old.ctime),
+                };
+                true
+            }
+            _ => false,
+        }
+    }
+}
+
+impl Waiting {
+    fn taken(&self) -> u64 {
+        self.last - self.entries.len() as u64
+    }
+
+    /// The next batch and the number of its last entry, if it is due.
+    fn take_due(&mut self, now: Duration, age_max: Duration) -> Option<(Vec<Entry>, u64)> {
+        let is_old = now >= (self.entries.front()?.queued_at + age_max).min(self.entries.back()?.queued_at + IDLE);
+        let count = self.entries.len().min(BATCH_STEPS_MAX);
+        (is_old || count == BATCH_STEPS_MAX || self.wanted > self.taken()).then(|| (self.entries.drain(..count).collect(), self.taken()))
+    }
+}
+
+/// What the committing task does next.
+pub(crate) enum Next {
+    /// These entries are due. The last has this number.
+    Commit(Vec<Entry>, u64),
+    Wait,
+    /// The queue is empty. Its next entry starts another task.
+    End,
+}
+
+impl Queue {
+    /// Returns the entry's number, and whether the caller must start the committing task.
+    pub(crate) fn push(&self, entry: Entry) -> (u64, bool) {
+        let mut waiting = self.waiting.lock();
+        if !waiting.entries.back_mut().is_some_and(|last| last.absorb(&entry)) {
+            waiting.last += 1;
+            if matches!(entry.step, Some(Step { change: Change::Rename { .. }, .. })) && entry.inodes[1].kind == Kind::Dir {
+                waiting.last_directory_rename = waiting.last;
+            }
+            waiting.entries.push_back(entry);
+        }
+        if waiting.entries.len() == BATCH_STEPS_MAX {
+            self.wake.notify_one();
+        }
+        (waiting.last, !std::mem::replace(&mut waiting.has_task, true))
+    }
+
+    pub(crate) fn next(&self, now: Duration, age_max: Duration) -> Next {
+        let mut waiting = self.waiting.lock();
+        if waiting.entries.is_empty() {
+            waiting.has_task = false;
+            return Next::End;
+        }
+        waiting.take_due(now, age_max).map_or(Next::Wait, |(entries, last)| Next::Commit(entries, last))
+    }
+
+    /// Completes when a batch may have become due.
+    pub async fn woken(&self) {
+        self.wake.notified().await;
+    }
+
+    pub fn committed(&self, last: u64) {
+        self.progress.tell(|progress| progress.committed = last);
+    }
+
+    /// Starts to commit the entries up to `number`.
+    pub fn hurry(&self, number: u64) {
+        let mut waiting = self.waiting.lock();
+        if number > waiting.wanted.max(waiting.taken()) {
+            waiting.wanted = number;
+            self.wake.notify_one();
+        }
+    }
+
+    /// Waits until the entries up to `number` are durable. `Io` if the session ends first.
+    pub async fn commit_through(&self, number: u64) -> Result<()> {
+        if number <= self.progress.get().committed {
+            return Ok(());
+        }
+        self.hurry(number);
+        self.progress.until(|now| if now.committed >= number { Some(Ok(())) } else { now.closed.then_some(Err(Error::Io)) }).await
+    }
+
+    pub async fn drain(&self) -> Result<()> {
+        let last = self.waiting.lock().last;
+        self.commit_through(last).await
+    }
+
+    pub fn is_drained(&self) -> bool {
+        let (last, progress) = (self.waiting.lock().last, self.progress.get());
+        progress.closed || progress.committed >= last
+    }
+
+    /// The path of any file may depend on these.
+    pub async fn commit_directory_renames(&self) -> Result<()> {
+        let last = self.waiting.lock().last_directory_rename;
+        self.commit_through(last).await
+    }
+
+    pub async fn wait_for_room(&self) -> Result<()> {
+        let last = self.waiting.lock().last;
+        self.commit_through(last.saturating_sub(ENTRIES_MAX)).await
+    }
+
+    /// Completes when the session has ended.
+    pub async fn closed(&self) {
+        self.progress.until(|now| now.closed.then_some(())).await;
+    }
+
+    /// The session has ended, and its uncommitted entries are lost.
+    pub fn close(&self) {
+        self.waiting.lock().entries.clear();
+        self.progress.tell(|progress| progress.closed = true);
+    }
+}

@@ -1,0 +1,133 @@
+//! One session with the metadata service.
+//!
+//! Its ids, delegations and unpublished stripes never pass to the next session.
+
+use crate::inode::Inode;
+use crate::tables::Tables;
+use crate::tables::queue::Queue;
+use crate::types::{Error, Result};
+use holdfast_meta_client::ids::IdPool;
+use holdfast_meta_client::{Meta, MetaError};
+use holdfast_objstore_proto::meta::{Command, Reply};
+use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// How long a refused command is repeated. Also the wait for a new session in a stop, and after an outage deadline.
+pub(crate) const WAIT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_millis(20);
+/// How often a recall is told that the wait goes on.
+const TELL_EVERY: Duration = Duration::from_secs(2);
+
+pub struct Session {
+    pub meta: Arc<dyn Meta>,
+    pub ids: IdPool,
+    pub queue: Queue,
+    pub id: SessionId,
+    pub epoch: SessionEpoch,
+    /// Counts this mount's sessions.
+    pub generation: u64,
+    over: AtomicBool,
+}
+
+impl Session {
+    pub fn new(meta: Arc<dyn Meta>, generation: u64) -> Self {
+        let (id, epoch) = meta.session();
+        Self { ids: IdPool::new(meta.clone()), queue: Queue::default(), meta, id, epoch, generation, over: AtomicBool::new(false) }
+    }
+
+    /// To order an operation against an eviction, ask under the inode's lock.
+    pub fn is_over(&self) -> bool {
+        self.over.load(Ordering::Acquire)
+    }
+
+    /// True for the first who ends it.
+    pub fn end(&self) -> bool {
+        let is_first = !self.over.swap(true, Ordering::AcqRel);
+        self.queue.close();
+        is_first
+    }
+
+    /// Awaits what has to do with the OSDs. Waiting for them is no reason to lose everything to a recall, which has a deadline of its own.
+    pub async fn telling<T>(&self, ino: InodeId, work: impl Future<Output = T>) -> T {
+        self.telling_while(ino, || true, work).await
+    }
+
+    /// The same, as long as `waits` says that it is the OSDs.
+    pub async fn telling_while<T>(&self, ino: InodeId, waits: impl Fn() -> bool, work: impl Future<Output = T>) -> T {
+        let mut work = std::pin::pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return done,
+                () = tokio::time::sleep(TELL_EVERY) => if waits() {
+                    self.meta.progress(ino);
+                },
+            }
+        }
+    }
+
+    /// Submits, and again while the service says so. A service that does not answer is waited for: what it was asked may have been done.
+    pub async fn submit(&self, command: Command) -> std::result::Result<Reply, MetaError> {
+        for _ in 0..WAIT.as_millis() / RETRY.as_millis() {
+            match self.meta.submit(command.clone()).await {
+                Err(MetaError::Retry(_)) => tokio::time::sleep(RETRY).await,
+                done => return done,
+            }
+        }
+        self.meta.submit(command).await
+    }
+
+    /// Waits until the metadata service knows the inode.
+    pub async fn settle(&self, inode: &Inode) -> Result<()> {
+        let creation = inode.state.lock().namespace.creation();
+        self.queue.commit_through(creation).await
+    }
+}
+
+pub(crate) fn unexpected(reply: Reply) -> Error {
+    tracing::error!(?reply, "metadata answered another command");
+    Error::Io
+}
+
+impl Tables {
+    pub fn session_id(&self) -> SessionId {
+        self.current_session().id
+    }
+
+    /// `None` without a lease.
+    pub fn lease_left(&self) -> Option<Duration> {
+        self.current_session().meta.lease_left()
+    }
+
+    /// The newest session, which may be over.
+    pub(crate) fn current_session(&self) -> Arc<Session> {
+        self.current.lock().clone()
+    }
+
+    pub(crate) fn replace_session(&self, session: Arc<Session>) {
+        *self.current.lock() = session;
+    }
+
+    /// Counts the sessions that have ended. Compare two values to learn whether an eviction came between them.
+    pub fn sessions_ended(&self) -> u64 {
+        let s = self.current_session();
+        s.generation + u64::from(s.is_over())
+    }
+
+    pub fn is_lease_lapsed(&self) -> bool {
+        self.current_session().meta.lease_left() == Some(Duration::ZERO)
+    }
+
+    /// Whether the metadata service is in another process.
+    pub fn is_leased(&self) -> bool {
+        self.leased
+    }
+
+    /// How long the kernel may keep what it is told under a grant. Not to be called under an inode's lock.
+    pub(crate) fn kernel_timeout(&self) -> Duration {
+        let left = if self.leased { self.current_session().meta.lease_left() } else { None };
+        left.map_or(self.config.valid, |left| left.min(self.config.valid))
+    }
+}

@@ -1,0 +1,119 @@
+//! Hands the service's calls to the mount.
+//!
+//! A recall that arrives before the mount exists, or after it is dropped, concerns nothing that is held. An early loss is kept.
+
+use crate::tables::session::Session;
+use crate::vfs::Vfs;
+use holdfast_meta_client::losses::LostWrites;
+use holdfast_meta_client::remote::wire::NO_INODE;
+use holdfast_meta_client::{Glimpsed, Recall, SessionEvents, Traffic, Wanted};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::InodeId;
+use parking_lot::Mutex;
+use std::future::ready;
+use std::sync::{Arc, OnceLock, Weak};
+
+#[derive(Default)]
+pub struct Events {
+    /// With the session's generation.
+    vfs: OnceLock<(Weak<Vfs>, u64)>,
+    session: OnceLock<Weak<Session>>,
+    early_losses: Mutex<Vec<LostWrites>>,
+}
+
+impl Events {
+    pub fn attach(&self, vfs: &Vfs, session: &Arc<Session>) {
+        let mut early_losses = self.early_losses.lock();
+        let _ = self.session.set(Arc::downgrade(session));
+        let _ = self.vfs.set((vfs.me.clone(), session.generation));
+        for loss in early_losses.drain(..) {
+            vfs.losses.note_foreign_loss(loss);
+        }
+    }
+
+    fn vfs(&self) -> Option<(Arc<Vfs>, u64)> {
+        let (vfs, generation) = self.vfs.get()?;
+        Some((vfs.upgrade()?, *generation))
+    }
+
+    /// `None` once the session is over.
+    fn live(&self) -> Option<(Arc<Vfs>, Arc<Session>)> {
+        Some((self.vfs()?.0, self.session.get()?.upgrade().filter(|session| !session.is_over())?))
+    }
+}
+
+impl SessionEvents for Events {
+    fn recall(&self, recall: Recall) -> BoxFuture<'static, ()> {
+        match self.vfs() {
+            Some((vfs, generation)) => Arc::clone(&vfs.recalls).recall(generation, recall),
+            None => Box::pin(ready(())),
+        }
+    }
+
+    fn glimpse(&self, ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed> {
+        match self.vfs() {
+            Some((vfs, generation)) => Box::pin(Arc::clone(&vfs.recalls).glimpse(generation, ino, stamp)),
+            None => Box::pin(ready(Glimpsed::Returned)),
+        }
+    }
+
+    fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
+        match self.vfs() {
+            Some((vfs, generation)) => Box::pin(Arc::clone(&vfs.recalls).peek(generation, ino, stamp, wanted)),
+            None => Box::pin(ready(Glimpsed::Returned)),
+        }
+    }
+
+    fn commit_all(&self) -> BoxFuture<'static, ()> {
+        let Some((vfs, s)) = self.live() else { return Box::pin(ready(())) };
+        Box::pin(async move { s.telling(NO_INODE, vfs.commits.commit_for_lock_holder(&s)).await })
+    }
+
+    fn writes_lost(&self, loss: LostWrites) -> BoxFuture<'static, ()> {
+        let mut early_losses = self.early_losses.lock();
+        if self.vfs.get().is_none() {
+            early_losses.push(loss);
+            return Box::pin(ready(()));
+        }
+        drop(early_losses);
+        let Some((vfs, s)) = self.live() else { return Box::pin(ready(())) };
+        let open = vfs.losses.note_foreign_loss(loss);
+        Box::pin(async move { vfs.delegations.detach_programs(&s, &open).await })
+    }
+
+    fn losses_received(&self, files: &[InodeId]) {
+        if let Some((vfs, _)) = self.vfs() {
+            vfs.losses.forget_foreign_losses(files);
+        }
+    }
+
+    fn files_being_written(&self) -> Option<Vec<InodeId>> {
+        if self.vfs.get().is_none() {
+            return Some(Vec::new());
+        }
+        let (vfs, s) = self.live()?;
+        // An eviction on another thread drops the dirty data, which must stay listed.
+        Some(vfs.writer.files_being_written()).filter(|_| !s.is_over())
+    }
+
+    fn evicted(&self) {
+        if let Some((vfs, generation)) = self.vfs() {
+            vfs.delegations.evicted(generation);
+        }
+    }
+
+    fn lease_lapsed(&self) {
+        if let Some((vfs, _)) = self.vfs() {
+            vfs.delegations.lease_lapsed();
+        }
+    }
+
+    fn traffic(&self) -> Traffic {
+        self.vfs().map(|(vfs, _)| vfs.tables.traffic.get()).unwrap_or_default()
+    }
+
+    fn buffered_bytes(&self) -> u64 {
+        // Small files are stored as whole copies.
+        self.vfs().map_or(0, |(vfs, _)| vfs.tables.dirty_bytes() * (u64::from(vfs.tables.code().m) + 1))
+    }
+}

@@ -1,0 +1,61 @@
+//! The forms of operations that know which thread of which program the kernel is serving.
+
+use crate::kernel::refresh::{Outdated, Waiter};
+use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenReply, Result};
+use crate::vfs::Vfs;
+
+impl Vfs {
+    /// Runs a request of `thread` that changes a name. `created` gives the new inode, if no descriptor will report its loss.
+    pub async fn authored<T>(
+        &self,
+        thread: u32,
+        change: impl Future<Output = Result<T>>,
+        created: impl FnOnce(&T) -> Option<NodeId>,
+    ) -> Result<T> {
+        self.delegations.await_lease().await?;
+        self.losses.report_to_author(thread).await?;
+        let done = change.await.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
+        if let Some(inode) = created(&done).and_then(|node| self.tables.inode(node).ok()) {
+            inode.state.lock().set_author(thread);
+        }
+        Ok(done)
+    }
+
+    /// [`Vfs::flush`] for a request of the kernel.
+    pub async fn flush_for(&self, thread: u32, id: HandleId) -> Result<()> {
+        let handle = self.tables.handle(id)?;
+        if !handle.writable() {
+            return self.commits.flush(id).await;
+        }
+        handle.inode.state.lock().set_author(thread);
+        self.commits.flush(id).await.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
+        self.losses.report_to_author(thread).await
+    }
+
+    /// [`Vfs::getattr`] for a request of the kernel, which may go on to check permissions or to use the size.
+    ///
+    /// Errors: `Stale` for a permission check that would use an old mode or owner.
+    pub async fn getattr_for(&self, caller: Caller, node: NodeId, handle: Option<HandleId>) -> Result<AttrReply> {
+        let (inode, attr) = self.names.attr_for_kernel(node, handle).await?;
+        // A seek to the end names its handle. A database finds the next free page in this way.
+        if let Some(id) = handle.filter(|id| self.tables.handle(*id).is_ok_and(|handle| handle.readable())) {
+            inode.check_readable(id).await?;
+        }
+        // The kernel uses the size only of open files, and `open_for` refreshes it.
+        let needed = Outdated::ACCESS.with(Outdated::SIZE, inode.state.lock().opens > 0);
+        let discarded = self.kernel.refresh(&inode, needed, Waiter { thread: caller.pid, has_descriptor: handle.is_some() }).await;
+        if discarded.meets(Outdated::ACCESS) && handle.is_none() && caller.uid != 0 {
+            return Err(Error::Stale);
+        }
+        Ok(self.names.attr_reply(&inode, &attr))
+    }
+
+    /// [`Vfs::open`] for a request of the kernel. Page faults and sendfile(2) use the kernel's size without asking for it.
+    pub async fn open_for(&self, caller: Caller, node: NodeId, flags: OpenFlags) -> Result<OpenReply> {
+        let (inode, mut opened) = (self.tables.inode(node)?, self.open(node, flags).await?);
+        self.losses.admit_later_program(caller.pid, &inode, &mut opened).await;
+        self.losses.report_incomplete(caller.pid, &inode, opened.handle).await;
+        self.kernel.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false }).await;
+        Ok(opened)
+    }
+}

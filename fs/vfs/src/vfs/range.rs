@@ -1,0 +1,150 @@
+//! fallocate and copy_file_range. Both publish earlier writes first, and then change only the committed extent map.
+//!
+//! The kernel holds the file's lock meanwhile, and updates its own page cache and size afterwards.
+
+use crate::data::write::FILE_BYTES_MAX;
+use crate::delegations::acquire::Mode;
+use crate::inode::Inode;
+use crate::names::quota::{Reservation, WINDOW_BYTES_MIN};
+use crate::tables::session::unexpected;
+use crate::types::{CopyArgs, Error, HandleId, NodeId, Result};
+use crate::vfs::Vfs;
+use holdfast_meta_client::Use;
+use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, RangeContent, Reply};
+use std::sync::Arc;
+
+/// A smaller copy is left to the kernel, whose buffered reads and writes do not wait for a commit.
+const SHARED_COPY_BYTES_MIN: u64 = 256 << 10;
+
+impl Vfs {
+    /// Allocation checks the free space but cannot reserve it, because every write goes to a new stripe.
+    pub async fn fallocate(&self, id: HandleId, mode: i32, offset: u64, len: u64) -> Result<()> {
+        self.tables.metrics().vfs_ops.inc();
+        let inode = self.writable_inode(id)?;
+        let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
+        let (content, allocates) = match mode & !libc::FALLOC_FL_KEEP_SIZE {
+            0 => (RangeContent::Unchanged, true),
+            libc::FALLOC_FL_ZERO_RANGE => (RangeContent::Hole, true),
+            libc::FALLOC_FL_PUNCH_HOLE if keep_size => (RangeContent::Hole, false),
+            _ => return Err(Error::NotSupported),
+        };
+        let end = offset.saturating_add(len);
+        if allocates {
+            let attr = self.delegations.current_attr(&inode).await?;
+            let stored = attr.mapped.min(attr.size.saturating_sub(offset));
+            if end > FILE_BYTES_MAX {
+                return Err(Error::FileTooLarge);
+            }
+            if len.saturating_sub(stored) > self.tables.objects.space(self.tables.code()).free {
+                return Err(Error::NoSpace);
+            }
+            if content == RangeContent::Unchanged && (keep_size || end <= attr.size) {
+                return self.names.change_attr(&inode, AttrChange { ctime: Some(self.tables.now()), ..Default::default() }).await.map(drop);
+            }
+        }
+        let len = end.min(FILE_BYTES_MAX).saturating_sub(offset);
+        self.change_range(&inode, ChangeRange { ino: inode.ino, offset, len, content, keep_size, mtime: self.tables.now() }).await.map(drop)
+    }
+
+    /// Returns the number of bytes copied. `NotSupported` makes the kernel copy the data instead.
+    pub async fn copy_file_range(&self, args: CopyArgs) -> Result<u64> {
+        self.tables.metrics().vfs_ops.inc();
+        let (source, inode) = (self.tables.handle(args.from)?, self.writable_inode(args.to)?);
+        if !source.readable() {
+            return Err(Error::BadHandle);
+        }
+        if args.len < SHARED_COPY_BYTES_MIN {
+            return Err(Error::NotSupported);
+        }
+        self.commits.sync_inode(&source.inode).await?;
+        source.inode.check_readable(args.from).await?;
+        let content = RangeContent::Copy { source: source.inode.ino, offset: args.from_offset };
+        let change =
+            ChangeRange { ino: inode.ino, offset: args.to_offset, len: args.len, content, keep_size: false, mtime: self.tables.now() };
+        self.change_range(&inode, change).await
+    }
+
+    /// If the file has set-ID bits, gives it the mode that `new_mode` computes from its mode and group.
+    pub async fn clear_set_id_bits(&self, node: NodeId, new_mode: impl FnOnce(u32, u32) -> u32) -> Result<()> {
+        let inode = self.tables.inode(node)?;
+        let attr = self.delegations.current_attr(&inode).await?;
+        let mode = if attr.mode & (libc::S_ISUID | libc::S_ISGID) == 0 { attr.mode } else { new_mode(attr.mode, attr.gid) };
+        if mode != attr.mode {
+            self.names.change_attr(&inode, AttrChange { mode: Some(mode), ctime: Some(self.tables.now()), ..Default::default() }).await?;
+            self.tables.notify.inval_inode(node, -1, 0).await;
+        }
+        Ok(())
+    }
+
+    fn writable_inode(&self, id: HandleId) -> Result<Arc<Inode>> {
+        let handle = self.tables.handle(id)?;
+        if !handle.writable() {
+            return Err(Error::BadHandle);
+        }
+        handle.check()?;
+        Ok(handle.inode.clone())
+    }
+
+    /// Returns the number of bytes changed.
+    async fn change_range(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
+        self.delegations.hold(inode, Use::Write).await?;
+        self.commits.sync_inode(inode).await?;
+        let mut done = 0;
+        while done < change.len {
+            match self.commit_range(inode, change.after(done)).await {
+                Ok(0) => break,
+                Ok(len) => done += len,
+                Err(error) => {
+                    // After an error the kernel keeps its pages, although part of the range may have changed.
+                    drop(self.kernel.uncache_after(inode, change.offset..change.offset.saturating_add(change.len)));
+                    return Err(error);
+                }
+            }
+        }
+        Ok(done)
+    }
+
+    async fn commit_range(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
+        let s = self.delegations.session().await?;
+        let _changing = self.names.begin_change(&s, &[inode]).await?;
+        let _order = inode.order.lock().await;
+        let reply = self.delegations.submit(&s, Command::ChangeRange(change)).await;
+        inode.state.lock().data.forget_map();
+        self.names.quotas.expire();
+        let (attr, len) = match reply? {
+            Reply::RangeChanged { attr, len } => (attr, len),
+            other => return Err(unexpected(other)),
+        };
+        self.delegations.learned(&s, inode, &attr);
+        // A mapping may have written meanwhile, in which case `learned` kept the old size.
+        if let Some(own) = inode.state.lock().attr.as_mut().filter(|own| own.change == attr.change) {
+            own.size = own.size.max(attr.size);
+        }
+        Ok(len)
+    }
+
+    /// Reserves the growth of a file to `end`, or without one by an append of `len`. `mode` is how the caller holds it for writing.
+    pub(super) async fn reserve_growth(&self, inode: &Arc<Inode>, mode: &Mode, end: Option<u64>, len: u64) -> Result<Reservation<'_>> {
+        let size = match (inode.state.lock(), mode) {
+            (st, _) if !st.namespace.has_quota() => return Ok(Reservation::default()),
+            (st, Mode::Held) => st.append_offset(),
+            (_, Mode::Through(attr)) => attr.size,
+        };
+        // An append must not extend the file first, so it always has to fit a window.
+        let growth = end.map_or(len.min(WINDOW_BYTES_MIN), |end| end.saturating_sub(size));
+        let mut reserved = self.names.reserve(inode, Amount::of_bytes(growth)).await;
+        if matches!((&reserved, mode, end), (Err(Error::QuotaExceeded), Mode::Through(_), Some(_))) {
+            // Another mount may have extended the file.
+            let rest = (size + growth).saturating_sub(Box::pin(self.delegations.current_attr(inode)).await?.size);
+            if rest < growth {
+                reserved = self.names.reserve(inode, Amount::of_bytes(rest)).await;
+            }
+        }
+        if let Some(reservation) = reserved? {
+            return Ok(reservation);
+        }
+        let (len, content) = (size + growth, RangeContent::Unchanged);
+        let extend = ChangeRange { ino: inode.ino, offset: 0, len, content, keep_size: false, mtime: self.tables.now() };
+        Box::pin(self.change_range(inode, extend)).await.map(|_| Reservation::default())
+    }
+}

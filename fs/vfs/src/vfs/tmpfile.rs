@@ -1,0 +1,28 @@
+//! O_TMPFILE: a file that starts as an orphan. Its handle keeps it alive until it is linked.
+
+use crate::types::{Caller, CreateReply, Error, NodeId, Result};
+use crate::vfs::Vfs;
+use holdfast_objstore_proto::meta::{Command, Owner};
+use std::time::Duration;
+
+impl Vfs {
+    pub async fn tmpfile(&self, caller: Caller, parent: NodeId, mode: u32, flags: i32) -> Result<CreateReply> {
+        self.tables.metrics().vfs_ops.inc();
+        let dir = self.names.in_dir(parent)?;
+        let owner = Owner { uid: caller.uid, gid: caller.gid };
+        loop {
+            let s = self.delegations.session().await?;
+            let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(&s, e))?;
+            s.queue.drain().await?;
+            let attr = self.delegations.submit_attr(&s, Command::CreateUnnamed { dir: dir.dir.ino, ino, mode, owner }).await?;
+            let inode = self.tables.looked_up(ino, attr.kind);
+            let opened = self.open_inode(&inode, flags & !libc::O_TRUNC, false).await;
+            match opened.inspect_err(|_| self.commits.forget(&[(self.tables.node_of(ino), 1)])) {
+                Ok(open) => return Ok(CreateReply { entry: self.names.entry_of(&inode, &attr, Duration::ZERO), open }),
+                // The reaper freed the empty file before it was opened.
+                Err(Error::Stale) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! `write`: admission, one of the routes of [`crate::data::route`], and completion.
+
+use crate::data::batch::BATCHED_WRITE_BYTES_MAX;
+use crate::data::route::{self, Conditions, Durability, Route};
+use crate::data::write::{Admitted, FILE_BYTES_MAX};
+use crate::delegations::acquire::Mode;
+use crate::handle::Handle;
+use crate::inode::Inode;
+use crate::recalls::claims::RangeClaim;
+use crate::types::{Error, Result, WriteArgs};
+use crate::vfs::Vfs;
+use holdfast_meta_client::Use;
+use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
+use std::sync::Arc;
+
+impl Vfs {
+    /// Writes all of `data` and answers its length. Errors of earlier background writes come first, once.
+    pub async fn write(&self, a: WriteArgs) -> Result<u32> {
+        self.tables.metrics().vfs_ops.inc();
+        let handle = if a.from_cache { None } else { Some(self.tables.handle(a.handle)?) };
+        let inode = match &handle {
+            Some(h) => &h.inode,
+            None => &self.tables.inode(a.node)?,
+        };
+        let _turn = match &handle {
+            // Only the last part is small. It waits for the others, but small appends may still share a stripe.
+            Some(h) if a.append && a.direct => {
+                Some(Box::pin(tokio::task::unconstrained(h.append_turn.lock())).await).filter(|_| a.data.len() > BATCHED_WRITE_BYTES_MAX)
+            }
+            _ => None,
+        };
+        let range = a.offset..a.offset.saturating_add(a.data.len() as u64);
+        let watch = (self.tables.is_shared() && handle.is_some()).then(|| inode.watch_fills(range));
+        let Some(mut write) = self.admit(&a, handle.as_deref(), inode).await? else { return Ok(0) };
+        while !self.try_write(&mut write).await? {}
+        if let (Some(watch), Some(handle)) = (watch, &handle) {
+            self.kernel.uncache_written(watch, handle, a.append).await;
+        }
+        if a.kill_suidgid && inode.state.lock().data.take_shown_suid() {
+            self.tables.notify.inval_inode(self.tables.node_of(inode.ino), -1, 0).await;
+        }
+        self.tables.count_written(write.handle, write.len);
+        Ok(write.len as u32)
+    }
+
+    /// `None` if there is nothing to write.
+    async fn admit<'a>(&self, args: &'a WriteArgs, handle: Option<&'a Handle>, inode: &'a Arc<Inode>) -> Result<Option<Admitted<'a>>> {
+        let errors = inode.state.lock().errors.seq;
+        let len = u32::try_from(args.data.len()).map_err(|_| Error::Invalid)?;
+        if let Some(h) = handle {
+            if !h.writable() {
+                return Err(Error::BadHandle);
+            }
+            self.delegations.await_lease().await?;
+            h.check()?;
+            self.writer.throttle_write(inode.ino, len).await;
+            inode.yield_to_refresh().await;
+            inode.until(|st| st.session.admits_writers().then_some(())).await;
+        }
+        if len == 0 {
+            return Ok(None);
+        }
+        let offset = (!args.append || args.from_cache).then_some(args.offset);
+        if offset.is_some_and(|at| at.saturating_add(len.into()) > FILE_BYTES_MAX) {
+            return Err(Error::FileTooLarge);
+        }
+        // The sync that will follow runs within the write. Started after the answer, it costs the thread more sleeps than it saves time.
+        let is_followed = handle.is_some_and(Handle::writes) && args.direct && args.data.len() <= INLINE_BYTES_MAX;
+        let durability = match handle {
+            Some(h) if args.sync || h.syncs() || is_followed => Durability::Now,
+            _ => Durability::Later,
+        };
+        let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
+        Ok(Some(Admitted { args, handle, inode, len: len.into(), offset, durability, errors, sent_in }))
+    }
+
+    /// What mappings dirtied before an eviction is lost like the rest: it must not come back with the next session.
+    fn check_session(&self, write: &Admitted<'_>) -> Result<()> {
+        let Some(sent_in) = write.sent_in else { return Ok(()) };
+        let is_replaced = self.tables.current_session().generation != sent_in;
+        let evicted = if is_replaced { Some(sent_in) } else { write.inode.state.lock().kernel.void_pages() };
+        evicted.map_or(Ok(()), |generation| Err(self.delegations.refuse_mapped_page(write.inode, generation)))
+    }
+
+    /// Also returns whether the write may stay on this mount. `None`: begin again.
+    async fn hold_for_write(&self, write: &Admitted<'_>) -> Result<Option<(Mode, bool)>> {
+        if let Some(attr) = self.delegations.recent_refusal(write.inode).filter(|_| write.may_use_share()) {
+            return Ok(Some((Mode::Through(attr), false)));
+        }
+        let mode = match self.delegations.hold(write.inode, Use::Write).await? {
+            Mode::Through(_) if write.is_paged() && self.tables.is_shared() => {
+                Box::pin(self.delegations.hold_for_page(write.inode, false)).await?
+            }
+            Mode::Through(attr) if write.may_use_share() && self.tables.is_shared() => {
+                return Ok(match Box::pin(self.recalls.claim_range(write.inode, write.range(), &attr)).await? {
+                    RangeClaim::Granted => Some((Mode::Through(attr), true)),
+                    RangeClaim::Refused => Some((Mode::Through(attr), false)),
+                    RangeClaim::Ended => None,
+                });
+            }
+            mode => mode,
+        };
+        let is_held = matches!(mode, Mode::Held);
+        Ok(Some((mode, is_held)))
+    }
+
+    /// False: the delegation or the count of errors has changed, begin again.
+    async fn try_write(&self, write: &mut Admitted<'_>) -> Result<bool> {
+        let Admitted { args, inode, len, .. } = *write;
+        self.check_session(write)?;
+        let Some((mode, is_delegated)) = self.hold_for_write(write).await? else { return Ok(false) };
+        // A page of a mapping lies within the file.
+        let end = if args.from_cache { Some(0) } else { write.offset.map(|at| at + len) };
+        let _reserved = self.reserve_growth(inode, &mode, end, len).await?;
+        self.delegations.await_write_lease(write.handle).await?;
+        self.check_session(write)?;
+
+        let is_tight = is_delegated && !args.from_cache && self.writer.is_tight(len);
+        if is_tight {
+            self.writer.write_back_buffered().await;
+        }
+        if is_tight || !is_delegated {
+            self.writer.yield_to_other_mounts(len).await;
+        }
+        let may_write_behind = self.tables.config.write_behind && !inode.state.lock().lease.is_recalled();
+        let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.writer.gathers(write);
+        let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
+            Route::Through => {
+                let is_written = Box::pin(self.writer.write_through(inode, write.offset, &args.data, args.kill_suidgid)).await?;
+                if is_written && (write.is_paged() || args.from_cache) {
+                    drop(self.kernel.uncache_after(inode, 0..u64::MAX));
+                }
+                return Ok(is_written);
+            }
+            Route::Buffered => self.writer.write_buffered(write).await?,
+            Route::Direct => self.writer.write_direct(write).await?,
+            Route::Behind => Box::pin(self.writer.write_behind(write)).await?,
+        };
+        if is_taken {
+            self.complete(write).await?;
+        } else {
+            let before = std::mem::replace(&mut write.errors, inode.state.lock().errors.seq);
+            write.handle.filter(|_| write.errors != before).map_or(Ok(()), Handle::check)?;
+            // Perhaps a recall that has not reached this side yet.
+            tokio::task::yield_now().await;
+        }
+        Ok(is_taken)
+    }
+
+    async fn complete(&self, write: &Admitted<'_>) -> Result<()> {
+        match (write.durability, write.handle) {
+            (Durability::Now, Some(handle)) => Box::pin(self.commits.sync_for(handle)).await?,
+            _ => self.writer.bound_pending(write.inode).await,
+        }
+        self.delegations.await_write_lease(write.handle).await
+    }
+}
