@@ -389,24 +389,24 @@ def test_the_manual(network, work):
     reader = Reader(work, "data", "mnt")
     shutil.copy(network.client_token, f"{work}/client.token")
     os.mkdir(reader.mnt)
-    mount = blocks("use/mount.md", "Turn the cache on", "sh").replace("10.0.0.1:7400", address("a"))
+    mount = blocks("use/cache.md", "Turn the cache on", "sh").replace("10.0.0.1:7400", address("a"))
     x = network.process(".", *mount.replace(" /nvme", f" {work}/nvme").split()[1:], mount=True).start()
-    reader.expect("use/mount.md", "Turn the cache on", x.output.replace(f"{work}/nvme", "/nvme"))
+    reader.expect("use/cache.md", "Turn the cache on", x.output.replace(f"{work}/nvme", "/nvme"))
     x.data = x.mnt
     write(x, [4 * MIB] * 3, "datasets/imagenet")
-    reader.follow("use/mount.md", "Warm the cache")
+    reader.follow("use/cache.md", "Warm the cache")
     x.drop_caches()
     assert len(Path(x.path("datasets/imagenet/0")).read_bytes()) == 4 * MIB
-    shown = reader.enter(blocks("use/mount.md", "Check the cache", "sh"))
-    reader.expect("use/mount.md", "Check the cache", shown.replace(f"{work}/nvme", "/nvme"))
+    shown = reader.enter(blocks("use/cache.md", "Check the cache", "sh"))
+    reader.expect("use/cache.md", "Check the cache", shown.replace(f"{work}/nvme", "/nvme"))
     x.stop()
 
-    Path(work, "mount.toml").write_text(blocks("use/mount.md", "Turn the cache on", "toml"))
+    Path(work, "mount.toml").write_text(blocks("use/cache.md", "Turn the cache on", "toml"))
     checked = run(HOLDFAST, "mount", f"{address('a')}/shared", x.mnt, "--token-file", network.client_token, "--config",
                   f"{work}/mount.toml", "--check")
     assert 'cache-size = "200G"' in checked.stdout
     os.symlink(HOLDFAST, helper := f"{work}/mount.holdfast")
-    options = blocks("use/mount.md", "Turn the cache on", "fstab").split()[3].replace("=/nvme", f"={work}/other")
+    options = blocks("use/cache.md", "Turn the cache on", "fstab").split()[3].replace("=/nvme", f"={work}/other")
     run(helper, f"{address('a')}/shared", x.mnt, "-o", options.replace("/etc/holdfast", work))
     try:
         assert (cache(x)["dir"], cache(x)["size_bytes"]) == (f"{work}/other/cache", 200 << 30)
