@@ -127,6 +127,8 @@ def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
         make_tree(Path(reader.mnt))
         # `dir/file` has a hard link outside this quota.
         reader.enter("holdfast quota set home --path dir --files 7 --data /mnt/disk1/holdfast")
+        reader.enter("holdfast bucket create design --data /mnt/disk1/holdfast")
+        make_tree(Path(work, "backup/design"))
         key, s3 = create_key(reader, "app"), reader.s3()
         s3.create_bucket(Bucket="photos")
         s3.put_bucket_versioning(Bucket="photos", VersioningConfiguration={"Status": "Enabled"})
@@ -144,6 +146,9 @@ def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
         assert os.listdir(reader.mnt) == []
         reader.follow(page, "Restore the settings")
         assert "dir" not in reader.follow(page, "Restore files")
+        reader.follow(page, "Restore another tree")
+        reader.enter("holdfast mount /mnt/disk1/holdfast /srv/design --bucket design --background")
+        check_tree(Path(work, "srv/design"))
         configure_rclone(reader, other)
         reader.follow(page, "Restore objects")
         reader.follow(page, "Restore the quotas")
