@@ -155,7 +155,7 @@ groups:
           severity: warning
         annotations:
           summary: "Much of the source of {{ $labels.bucket }} was removed or rewritten"
-          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#a-point-is-held
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#a-snapshot-is-pinned
 
       - alert: HoldfastReplicaDiffers
         expr: max by (job, bucket) (holdfast_replica_differences) > 0
