@@ -24,6 +24,7 @@ from test_snapshot_programs import mounted
 from transcripts import missing, steps
 
 MIB = 1 << 20
+PAGE = "operate/second-site.md"
 
 
 @pytest.fixture
@@ -72,14 +73,32 @@ def objects(s3, bucket):
     return {o["Key"]: (o["ETag"], o["LastModified"], s3.get_object(Bucket=bucket, Key=o["Key"])["Body"].read()) for o in listed}
 
 
+def follow_manual(site: Site, nodes: dict, prompts: list[tuple[str, str, list[str]]]) -> None:
+    for host, command, shown in prompts:
+        command = command.replace("10.0.0.1", address("a")).replace("10.1.0.1", address("b")).replace("./data", nodes[host].data)
+        output = run("bash", "-ec", command.replace("holdfast", HOLDFAST, 1), cwd=site.work, input="").stdout
+        assert not missing(shown, output), (command, output)
+
+
+@pytest.mark.full
+def test_the_manual_revokes_the_first_token_after_a_switch_back(site: Site) -> None:
+    nodes = {host: start(site, host) for host in "ab"}
+    nodes["a"].s3().put_object(Bucket="home", Key="first", Body=os.urandom(100_000))
+    follow_manual(site, nodes, steps(PAGE, "Create a replica") + steps(PAGE, "The first site is lost"))
+    demotion = [(host, command.replace("replica create", "replica demote"), shown) for host, command, shown in steps(PAGE, "Fail back")]
+    follow_manual(site, nodes, demotion + steps(PAGE, "Switch over"))
+    revocation = re.search(r"`(holdfast token revoke .*?)`", (REPO / "docs" / PAGE).read_text())[1]
+    follow_manual(site, nodes, [("a", revocation, [])])
+    assert re.findall(r"site-\w+", cli(nodes["a"], "token", "list").stdout) == ["site-b2"]
+    nodes["a"].s3().put_object(Bucket="home", Key="second", Body=os.urandom(100_000))
+    assert replica(nodes["b"], "sync", name="home")["last_round"]["data_bytes"] == 100_000
+
+
 def test_the_manual_survives_the_loss_of_the_first_site_and_fails_back(site):
     nodes = {host: start(site, host) for host in "ab"}
 
     def read(heading):
-        for host, command, shown in steps("operate/second-site.md", heading):
-            command = command.replace("10.0.0.1", address("a")).replace("10.1.0.1", address("b")).replace("./data", nodes[host].data)
-            output = run("bash", "-ec", command.replace("holdfast", HOLDFAST, 1), cwd=site.work, input="").stdout
-            assert not missing(shown, output), (command, output)
+        follow_manual(site, nodes, steps(PAGE, heading))
 
     def leave_upload(host):
         s3, where = nodes[host].s3(), {"Bucket": "home", "Key": "unfinished"}
