@@ -5,7 +5,7 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart cluster-demo k8s-demo soak test fmt test-units test-e2e toolchain build tune package image book deps check fix clean
+.PHONY: help quickstart cluster-demo k8s-demo soak test fmt test-units test-e2e toolchain build tune package image dist book deps check fix clean
 
 help:
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
@@ -14,6 +14,7 @@ help:
 	@echo "make test         lints, every feature and each kind of fault once"
 	@echo "make test-SUITE   long tests: faults, simulation, compatibility, clients, kubernetes, kernel and more (scripts/run_tests.py --help)"
 	@echo "make test-full    every suite; ARGS=--resume continues an interrupted run"
+	@echo "make dist         the files of a release with their checksums, in target/dist"
 	@echo "make book         the manual with a sidebar and search, in target/book"
 	@echo "make check        formatting and lints, looks only;  make fix edits"
 
@@ -33,6 +34,11 @@ package: build ; @packaging/build.sh "$(HOLDFAST)" target/package
 image: build
 	@scripts/deps.sh "$(VENV)" image
 	@packaging/image.py "$(HOLDFAST)" target/package
+
+dist: build
+	@scripts/deps.sh "$(VENV)" dist
+	@rm -rf target/dist
+	@packaging/dist.sh "$(HOLDFAST)" target/dist
 
 book:
 	@scripts/deps.sh "$(VENV)" book

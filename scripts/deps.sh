@@ -3,6 +3,7 @@
 #   build        gcc and protoc
 #   toolchain    build, plus clippy and rustfmt
 #   image        what `make image` copies into the image, and strip
+#   dist         image, plus the Debian packaging tools
 #   book         mdBook
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
@@ -18,7 +19,7 @@
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|kernel|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|kernel|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -127,11 +128,12 @@ if [ "$set" = sanitizers ]; then
   fi
   exit
 fi
-if wants image kubernetes kubernetes-tests clients kernel; then
+! wants dist clients || need dpkg-shlibdeps dpkg-dev
+if wants image dist kubernetes kubernetes-tests clients kernel; then
   need busybox busybox-static
   need strip binutils
   need update-ca-certificates ca-certificates
-  [ "$set" != image ] || { apt_install; exit; }
+  [[ $set != image && $set != dist ]] || { apt_install; exit; }
 fi
 
 need fio fio
@@ -174,7 +176,6 @@ if wants clients; then
   need jq jq
   need unzip unzip
   need systemd-sysusers systemd-standalone-sysusers
-  need dpkg-shlibdeps dpkg-dev
 fi
 if wants mpi; then
   need mpiexec.mpich mpich

@@ -1,16 +1,21 @@
-"""The Debian package and the tarball, unpacked outside the source tree."""
+"""The files of a release, unpacked outside the source tree."""
 import gzip
+import json
 import os
 import pathlib
 import re
 import select
+import shutil
 import signal
+import tarfile
 
 import pytest
 
-from cluster import HOLDFAST, REPO, Cluster, run
+from cluster import AWS, HOLDFAST, REPO, Cluster, run
 from loopback import Site, address, cli
 from s3_access import Authority
+from test_manual import Reader
+from transcripts import blocks
 
 
 def test_man_pages_and_completions(work):
@@ -116,3 +121,46 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
         service.stop()
     finally:
         service.destroy()
+
+
+@pytest.fixture(scope="module")
+def dist(module_work: str) -> pathlib.Path:
+    if not shutil.which("busybox"):
+        pytest.skip("needs BusyBox from `scripts/deps.sh .venv dist`")
+    out = pathlib.Path(module_work, "dist")
+    run(REPO / "packaging/dist.sh", HOLDFAST, out, timeout=480)
+    return out
+
+
+@pytest.mark.full
+def test_a_release_has_four_files_and_their_checksums(dist: pathlib.Path) -> None:
+    version = run(HOLDFAST, "--version").stdout.split()[1]
+    patterns = ["holdfast_*.deb", f"holdfast-{version}-linux-*.tar.gz", f"holdfast-image-{version}-linux-*.tar", f"holdfast-{version}.tgz"]
+    [package], [tarball], [image], [chart] = (dist.glob(pattern) for pattern in patterns)
+    names = {file.name for file in (package, tarball, image, chart)}
+    assert set(os.listdir(dist)) == names | {"SHA256SUMS"}
+    assert set(run("sha256sum", "-c", "SHA256SUMS", cwd=dist).stdout.splitlines()) == {f"{name}: OK" for name in names}
+    with tarfile.open(image) as archive:
+        assert json.load(archive.extractfile("manifest.json"))[0]["RepoTags"] == ["localhost/holdfast:latest"]
+    with tarfile.open(chart) as archive:
+        assert {"holdfast/Chart.yaml", "holdfast/values.yaml", "holdfast/templates/storage.yaml"} <= set(archive.getnames())
+    refused = run(REPO / "packaging/dist.sh", HOLDFAST, dist, check=False)
+    assert refused.returncode == 1 and "is not empty" in refused.stderr
+
+
+@pytest.mark.full
+@pytest.mark.root
+def test_the_tarball_runs_the_quick_start(dist: pathlib.Path, work: str) -> None:
+    page = "start/quick-start.md"
+    [tarball] = dist.glob("*.tar.gz")
+    shutil.copy(tarball, work)
+    reader = Reader(work, "data", "mnt", PATH=f"{os.path.dirname(AWS)}:/usr/bin:/bin")
+    try:
+        reader.env["PATH"] = reader.shell(blocks(page, "Or unpack the tarball", "sh") + 'printf %s "$PATH"')
+        reader.follow(page, "Start a cluster")
+        assert os.path.samefile(f"/proc/{reader.process.pid}/exe", f"{work}/holdfast/bin/holdfast")
+        output = reader.follow(page, "Use the mount and S3").splitlines()
+        assert "hello" in output and "health     ok" in output
+        reader.stop()
+    finally:
+        reader.destroy()
