@@ -301,9 +301,8 @@ mod tests {
             answered: Some((2 * n + 1, answer)),
             op,
         });
-        let life =
-            Life { begin: Audit::default(), events: events.collect(), end: End::PowerCut, evicted: Vec::new(), calm: true, log: (0, 0) };
-        check(&[life], &Audit { names: survivors.iter().map(|path| (*path, InodeId(*path as u64))).collect(), ..Audit::default() }).is_ok()
+        let life = Life { begin: Audit::default(), events: events.collect(), end: End::PowerCut, evicted: Vec::new() };
+        check(&life, &Audit { names: survivors.iter().map(|path| (*path, InodeId(*path as u64))).collect(), ..Audit::default() }).is_ok()
     }
 
     #[test]

@@ -15,12 +15,38 @@ use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;
 
 type EncodedReply<'a> = BoxFuture<'a, Result<Vec<u8>>>;
+type PendingReply<'a> = BoxFuture<'a, Result<Box<dyn Reply>>>;
+
+/// The reply of any call. The rights and the audit log use it, so that they are compiled once and not for each call.
+trait Reply: Send {
+    fn subject(&self) -> Option<String>;
+    /// False if the reply cannot be limited to a prefix.
+    fn filter(&mut self, prefix: &str) -> bool;
+    fn encode(&self) -> Vec<u8>;
+}
+
+struct ReplyOf<R: Call>(R::Reply);
+
+impl<R: Call> Reply for ReplyOf<R> {
+    fn subject(&self) -> Option<String> {
+        R::SUBJECT.map(|subject| subject(&self.0))
+    }
+
+    fn filter(&mut self, prefix: &str) -> bool {
+        R::FILTER.map(|filter| filter(&mut self.0, prefix)).is_some()
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        (R::REPLY.encode)(&self.0)
+    }
+}
 
 /// A [`Call`] whose request and reply are encoded.
 pub struct Method {
     pub path: &'static str,
     pub policy: fn(&[u8]) -> Result<Policy>,
-    pub(super) answer: fn(&Process, Vec<u8>) -> EncodedReply<'_>,
+    /// The future does nothing before it is awaited.
+    prepare: for<'a> fn(&'a Process, &[u8]) -> Result<(Policy, PendingReply<'a>)>,
     run_on: fn(&LocalNode, Vec<u8>) -> EncodedReply<'_>,
 }
 
@@ -58,9 +84,28 @@ impl Method {
         Method {
             path: R::PATH,
             policy: |message| Ok(admit::<R>(message)?.1),
-            answer: |process, message| Box::pin(answer::<R>(process, message)),
+            prepare: prepare::<R>,
             run_on: |node, message| Box::pin(async move { Ok((R::REPLY.encode)(&R::Place::run_on(node, admit::<R>(&message)?.0).await?)) }),
         }
+    }
+
+    /// The only way from a caller to a call.
+    pub(super) async fn answer(&self, process: &Process, message: Vec<u8>) -> Result<Vec<u8>> {
+        let (Policy { need, change, .. }, reply) = (self.prepare)(process, &message)?;
+        let (caller, name) = (&process.caller, self.path.trim_start_matches(api::SERVICE_PATH));
+        caller.check_call(self.path, &need).inspect_err(|_| audit::refused(caller, change.as_deref().unwrap_or(name)))?;
+        let entry = change.map(|change| audit::Entry::begin(caller, change));
+        let reply = reply.await;
+        if let Some(entry) = entry {
+            entry.end(reply.as_ref().map(|reply| reply.subject()));
+        }
+        let mut reply = reply?;
+        if let (Need::List, Some(prefix)) = (need, caller.prefix())
+            && !reply.filter(prefix)
+        {
+            return Err(Kind::Denied.because("permission denied: the list covers all buckets"));
+        }
+        Ok(reply.encode())
     }
 }
 
@@ -69,21 +114,10 @@ fn admit<R: Call>(message: &[u8]) -> Result<(R, Policy)> {
     request.admit().map(|policy| (request, policy))
 }
 
-/// The only way from a caller to a call.
-async fn answer<R: Call<Place: Route>>(process: &Process, message: Vec<u8>) -> Result<Vec<u8>> {
-    let (request, Policy { need, change, .. }) = admit::<R>(&message)?;
-    let (caller, name) = (&process.caller, R::PATH.trim_start_matches(api::SERVICE_PATH));
-    caller.check_call(R::PATH, &need).inspect_err(|_| audit::refused(caller, change.as_deref().unwrap_or(name)))?;
-    let entry = change.map(|change| audit::Entry::begin(caller, change));
-    let reply = R::Place::route(process, request).await;
-    if let Some(entry) = entry {
-        entry.end(reply.as_ref().map(|reply| R::SUBJECT.map(|subject| subject(reply))));
-    }
-    let mut reply = reply?;
-    if let (Need::List, Some(prefix)) = (need, caller.prefix()) {
-        R::FILTER.ok_or_else(|| Kind::Denied.because("permission denied: the list covers all buckets"))?(&mut reply, prefix);
-    }
-    Ok((R::REPLY.encode)(&reply))
+fn prepare<'a, R: Call<Place: Route>>(process: &'a Process, message: &[u8]) -> Result<(Policy, PendingReply<'a>)> {
+    let (request, policy) = admit::<R>(message)?;
+    let reply = async move { Ok(Box::new(ReplyOf::<R>(R::Place::route(process, request).await?)) as Box<dyn Reply>) };
+    Ok((policy, Box::pin(reply)))
 }
 
 /// The process that takes the call, which may be a remote mount. It is the place of calls that need the frontends or the caller.

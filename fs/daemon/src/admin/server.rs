@@ -36,10 +36,10 @@ pub(super) async fn answer(process: Process, request: HttpRequest) -> HttpRespon
 
 async fn run(process: &Process, path: &str, message: &[u8]) -> api::Result<Vec<u8>> {
     if let Ok(method) = methods::find(path) {
-        return (method.answer)(process, message.into()).await;
+        return method.answer(process, message.into()).await;
     }
     let (row, message) = released::read_on_socket(path, message)?;
-    row.reply_on_socket(&(methods::find(row.method)?.answer)(process, message).await?)
+    row.reply_on_socket(&methods::find(row.method)?.answer(process, message).await?)
 }
 
 /// Serves the sockets named after a canonical mount point and its device. An earlier mount may keep a name while it drains.

@@ -64,3 +64,22 @@ impl Delegations {
         self.recent.lock().note(ino, stamp);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recalls_are_remembered_only_while_an_answer_with_a_grant_may_be_on_its_way() {
+        let recent = Mutex::new(RecentRecalls::default());
+        recent.lock().note(InodeId(1), 9);
+        assert_eq!(recent.lock().seen(InodeId(1)), None);
+        let g = Granting::begin(&recent, 0);
+        recent.lock().note(InodeId(1), 9);
+        recent.lock().note(InodeId(1), 7);
+        assert_eq!(recent.lock().seen(InodeId(1)), Some(9));
+        assert_eq!(recent.lock().seen(InodeId(2)), None);
+        drop(g);
+        assert_eq!(recent.lock().seen(InodeId(1)), None);
+    }
+}

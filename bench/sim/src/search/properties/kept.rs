@@ -28,8 +28,13 @@ pub async fn get_object(door: &Door, bucket: &str, key: &str, version_id: Option
         Err(error) if matches!(error.code(), S3ErrorCode::NoSuchKey | S3ErrorCode::NoSuchVersion) => return Ok(Ok(None)),
         reply => reply?.output.body.expect("a GET has a body"),
     };
-    let pieces: Vec<Bytes> = body.try_collect().await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, e.to_string()))?;
-    Ok(content::read(0, &pieces.concat()).map(|cells| Some(cells.into())).map_err(|why| ("right bytes", format!("{key}: {why}"))))
+    // Each piece holds memory of the gateway until it is dropped.
+    let copied = body.try_fold(Vec::new(), async |mut bytes, piece| {
+        bytes.extend_from_slice(&piece);
+        Ok(bytes)
+    });
+    let bytes = copied.await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, e.to_string()))?;
+    Ok(content::read(0, &bytes).map(|cells| Some(cells.into())).map_err(|why| ("right bytes", format!("{key}: {why}"))))
 }
 
 /// A mount that only the simulator uses.
@@ -95,7 +100,6 @@ async fn read_mounted(run: &Run, access: &Access, bucket: &Bytes, snapshot: Opti
 async fn read_flat(run: &Run, place: Place, expected: &Tree) -> Result<Found, Broken> {
     let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
     let (bucket, mut found) = (run.model.borrow().buckets[&place].name.clone(), Found::new());
-    run.note(format_args!("the audit lists {bucket}"));
     let failed = |error: S3Error| ("Kept", format!("a request fails: {error:?}"));
     let listing =
         gateway.door.operations().list_objects_v2(request(ListObjectsV2Input { bucket: bucket.clone(), ..Default::default() })).await;
