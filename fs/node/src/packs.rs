@@ -107,7 +107,7 @@ impl PackStore for Packs {
 
     fn room_for(&self, code: Code) -> Room {
         let space = self.objects.space(code);
-        Room { total: space.total, free: space.free, own: space.free_own }
+        Room { total: space.total, free: space.free, own: space.free_own, doubtful: space.doubtful }
     }
 }
 

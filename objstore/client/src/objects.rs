@@ -41,6 +41,12 @@ pub struct UsableSpace {
     pub doubtful: u64,
 }
 
+impl UsableSpace {
+    pub fn surely_free(&self) -> u64 {
+        self.free.saturating_sub(self.doubtful)
+    }
+}
+
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// Too few OSDs are in service for any code that keeps the promise: wait, then EIO.

@@ -196,7 +196,7 @@ impl Inner {
     /// Leaves the last free space to writes that remote mounts have already acknowledged.
     pub async fn yield_to_mounts(&self, code: Code, bytes: u64) {
         let session = self.session.lock().clone();
-        wait_for_unreserved_space(&*session.meta, code, bytes, || self.objects.space(code).free).await;
+        wait_for_unreserved_space(&*session.meta, code, bytes, || self.objects.space(code).surely_free()).await;
     }
 
     pub async fn bucket(&self, session: &Session, name: &str) -> S3Result<Bucket> {

@@ -88,7 +88,7 @@ fn an_unused_command_worker_mark_or_pair_is_named() {
 fn a_failure_shrinks_to_the_steps_that_cause_it() {
     let text = "settings seed=1 hosts=1 disks=2 k=1 m=1 segment_kib=1024 segments=64 checkpoint_kib=64 day=5
         read path=1
-        write path=2 kib=70 sync=1 direct=1";
+        write path=2 kib=300 sync=1 direct=1";
     let (plan, bug) = (text.parse().unwrap(), Some(Bug::LostDelete));
     let (short, failure) = on_deep_stack(|| shrink(&plan, run(&plan, bug, false).unwrap_err(), bug, Duration::MAX));
     assert!(short.steps.len() < plan.steps.len(), "{short}");

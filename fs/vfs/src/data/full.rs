@@ -123,7 +123,7 @@ impl Writer {
     /// Leaves the last free space to writes that other mounts have already acknowledged.
     pub(crate) async fn yield_to_other_mounts(&self, len: u64) {
         let (meta, code) = (self.tables.current_session().meta.clone(), self.tables.code());
-        wait_for_unreserved_space(&*meta, code, len, || self.tables.objects.space(code).free).await;
+        wait_for_unreserved_space(&*meta, code, len, || self.tables.objects.space(code).surely_free()).await;
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.

@@ -195,7 +195,7 @@ impl PackStore for Pool {
     }
     fn room(&self) -> Room {
         let space = self.0.space(Code::new(4, 2));
-        Room { total: space.total, free: space.free, own: space.free }
+        Room { total: space.total, free: space.free, own: space.free, doubtful: 0 }
     }
 }
 

@@ -59,7 +59,9 @@ impl Facts {
             let lacks = |(shard, osd): &(u8, &OsdId)| {
                 stripe.missing >> shard & 1 == 0 && !self.held.contains_key(&(**osd, ShardKey { stripe: stripe.id, shard: *shard }))
             };
-            (0..).zip(&stripe.osds).find(lacks).map(|(shard, osd)| format!("{osd} lacks shard {shard} of {stripe:?}"))
+            let (shard, osd) = (0..).zip(&stripe.osds).find(lacks)?;
+            let found = Vec::from_iter(self.held.keys().filter(|(_, key)| key.stripe == stripe.id).map(|(osd, key)| (osd.0, key.shard)));
+            Some(format!("{osd} lacks shard {shard} of {stripe:?}; these OSDs have these shards: {found:?}"))
         })
     }
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 const POLL: Duration = Duration::from_secs(1);
 /// The operator tries the next remedy after this time.
 const REMEDY_WAIT: Duration = Duration::from_secs(45);
-const HEAL_TIME_MAX: Duration = Duration::from_secs(360);
+const HEAL_TIME_MAX: Duration = Duration::from_secs(300);
 
 pub async fn start_hosts(site: &Site) -> Result<(), Broken> {
     for host in (0..site.hosts()).filter(|host| !site.is_running(*host)) {
@@ -115,7 +115,11 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
     }
     if reasons.contains("hold") {
         run.model.borrow_mut().backups.retain(|_| number != 0);
-        for hold in run.query(number, |service| service.holds()).await?.unwrap_or_default() {
+    }
+    // Restored metadata has the holds of older backups, whose data may be gone. `admin unreadable` names them.
+    if reasons.contains("hold") || reasons.contains("lost more") {
+        let is_wanted = |id: u64| run.model.borrow().backups.iter().any(|backup| backup.hold == id);
+        for hold in run.query(number, |service| service.holds()).await?.unwrap_or_default().into_iter().filter(|hold| !is_wanted(hold.id)) {
             let _ = run.command(number, async |leader| leader.service.change_hold(HoldChange::Release { id: hold.id }).await).await?;
         }
     }
@@ -147,7 +151,8 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
         }
         let reasons = format!("{:?}; {repair:?}", shown.reasons);
         if begun.elapsed() > HEAL_TIME_MAX {
-            return Err(("Live", format!("site {} does not heal: {reasons}", run.number_of(site))));
+            let lacking = facts::Facts::gather(site).await.and_then(|facts| facts.lacking());
+            return Err(("Live", format!("site {} does not heal: {reasons}; up: {:?}; {lacking:?}", run.number_of(site), shown.up)));
         }
         if remedied.elapsed() > REMEDY_WAIT {
             try_remedies(run, site, &reasons).await?;

@@ -35,7 +35,8 @@ impl Credits {
 
     /// Takes the space of each code. The smallest counts, because a writer compares all credits with the space of its own code.
     pub fn set_rooms(&mut self, rooms: &[Room]) {
-        let pool = |room: &Room| room.free.saturating_sub((room.total / 32).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1)) / 2;
+        let floor = |room: &Room| (room.total / 32).clamp(FLOOR_BYTES.0, FLOOR_BYTES.1).max(room.doubtful + FLOOR_BYTES.0);
+        let pool = |room: &Room| room.free.saturating_sub(floor(room)) / 2;
         self.pool_bytes = rooms.iter().filter(|room| room.total > 0).map(pool).min();
     }
 
@@ -66,21 +67,28 @@ mod tests {
     #[test]
     fn the_code_with_the_least_space_sets_the_credits() {
         let mut credits = Credits::default();
-        let room = |free: u64| Room { total: 256 << 20, free, own: 0 };
+        let room = |free: u64| Room { total: 256 << 20, free, own: 0, doubtful: 0 };
         credits.set_rooms(&[room(200 << 20), room(48 << 20), Room::default()]);
         assert_eq!(credits.renew(SessionId(0), 0).own_bytes, 10 << 20);
     }
 
     #[test]
+    fn space_that_may_not_exist_gives_no_credit() {
+        let mut credits = Credits::default();
+        credits.set_rooms(&[Room { total: 256 << 20, free: 24 << 20, own: 0, doubtful: 16 << 20 }]);
+        assert_eq!(credits.renew(SessionId(0), 0).own_bytes, 0);
+    }
+
+    #[test]
     fn credits_even_out_without_ever_exceeding_the_free_space() {
         let (mut credits, mut own) = (Credits::default(), [0; 5]);
-        credits.set_rooms(&[Room { total: 256 << 20, free: 128 << 20, own: 0 }]);
+        credits.set_rooms(&[Room { total: 256 << 20, free: 128 << 20, own: 0, doubtful: 0 }]);
         for turn in 0..20 {
             own[turn % 5] = credits.renew(SessionId(turn as u64 % 5), own[turn % 5]).own_bytes;
             assert!(own.iter().sum::<u64>() <= 60 << 20);
         }
         assert_eq!(own, [10 << 20; 5]);
-        credits.set_rooms(&[Room { total: 256 << 20, free: 8 << 20, own: 0 }]);
+        credits.set_rooms(&[Room { total: 256 << 20, free: 8 << 20, own: 0, doubtful: 0 }]);
         assert_eq!(credits.renew(SessionId(0), own[0]).own_bytes, 0);
         assert_eq!(credits.for_gateway().others_bytes, 50 << 20, "the mount may not have received its new credit");
         credits.renew(SessionId(0), 0);

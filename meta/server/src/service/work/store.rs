@@ -34,6 +34,8 @@ pub struct Room {
     pub free: u64,
     /// What the packer itself may still write: with what is kept from users.
     pub own: u64,
+    /// So much of `free` may not exist.
+    pub doubtful: u64,
 }
 
 /// The object cluster, as the packer uses it.
