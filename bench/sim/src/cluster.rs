@@ -30,7 +30,6 @@ use holdfast_objstore_proto::meta::Owner;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::time::Duration;
 
 const CLUSTER: u128 = 0x51;
 
@@ -278,13 +277,7 @@ impl Running {
             dir: meta_folder(home),
             cluster: Some(CLUSTER.to_be_bytes()),
             clock: Arc::new(*clock),
-            // Devices do not hang for longer here, and evictions belong to it.
-            config: setup.meta_config(MetaConfig {
-                state,
-                snapshots,
-                recall_total: Some(Duration::from_secs(15)),
-                ..MetaConfig::default()
-            }),
+            config: setup.meta_config(MetaConfig { state, snapshots, ..MetaConfig::default() }),
             log,
         };
         let service = Service::open(deps).await.map_err(|e| format!("the metadata cannot be recovered: {e}"))?;

@@ -33,7 +33,7 @@ use std::sync::atomic::AtomicBool;
 
 pub const CLUSTER: u128 = 0x52;
 /// The first device of a host has only its metadata.
-const META_DIR: &str = "d0/meta";
+pub(super) const META_DIR: &str = "d0/meta";
 /// Empty slots for OSDs that are added later.
 const SPARE_DEVICES: usize = 2;
 

@@ -1,6 +1,6 @@
 //! The hosts and the network of one run, with an operator's actions. Hosts are numbered from 0.
 
-use super::host::{CLUSTER, Host};
+use super::host::{CLUSTER, Host, META_DIR};
 use super::{Broken, Bug, ledger, stuck};
 use crate::Failure;
 use crate::clock::SimClock;
@@ -353,6 +353,8 @@ impl World {
     pub async fn confirm(&self) -> Result<(), Broken> {
         let (host, leader) = self.wait_for("a leader", || self.leading()).await?;
         leader.manager.confirm_recovery().await.map_err(stuck)?;
+        holdfast_meta_server::superblock::confirm(&self.devices(host), std::path::Path::new(META_DIR), CLUSTER.to_be_bytes())
+            .map_err(stuck)?;
         self.host(host).process.iter().for_each(|process| process.1.unconfirmed.store(false, Ordering::Release));
         Ok(())
     }

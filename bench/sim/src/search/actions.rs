@@ -151,7 +151,7 @@ actions! {
     Degraded 5 Fault "hurt-disk" disks::hurt { site: Site, disk: Below(12), how: Below(disks::HURTS) }
     Degraded 1 Fault "wipe" disks::wipe { host: Below(4), how: Below(3) }
     Degraded 2 Alone "inspect" properties::truthful::inspect {}
-    Degraded 0 Alone "inflict" properties::inflict { hosts: Percent(50) }
+    Degraded 0 Alone "inflict" properties::inflict { hosts: Percent(50), idle: Percent(50) }
     Outages 5 Fault "power-cut" faults::power_cut { site: Site, host: Below(8), steps: OneOf(&[0, 3, 20, 150]), seconds: SECONDS, kill: Percent(25) }
     Outages 1 Fault "blackout" faults::blackout { seconds: Below(4) }
     Outages 2 Fault "partition" faults::partition { host: Below(8), how: Below(3), seconds: SECONDS }

@@ -196,7 +196,14 @@ impl Run {
     pub fn author(&self, mount: &Mount) -> Author {
         let (id, sessions) = (mount.vfs.session_id(), &mut self.model.borrow_mut().sessions);
         sessions.iter().rposition(|session| (session.id, session.process) == (id, mount.number)).unwrap_or_else(|| {
-            sessions.push(Session { id, process: mount.number, site: site_of(mount.place), has_ended: false, is_struck: false });
+            sessions.push(Session {
+                id,
+                process: mount.number,
+                site: site_of(mount.place),
+                has_ended: false,
+                is_struck: false,
+                lacked_quorum: false,
+            });
             sessions.len() - 1
         })
     }
@@ -205,9 +212,18 @@ impl Run {
     pub fn doubts(&self) -> Doubts {
         let mounts = self.clients.all();
         mounts.iter().for_each(|mount| self.note_written_pages(mount));
-        let (mut lost, mut listed) = (Lost::new(), BTreeMap::new());
+        let (mut lost, mut unordered, mut listed) = (Lost::new(), Lost::new(), BTreeMap::new());
         for (author, session) in self.model.borrow_mut().sessions.iter_mut().enumerate() {
             session.has_ended |= !mounts.iter().any(|mount| mount.number == session.process && mount.vfs.session_id() == session.id);
+            let site = self.site(session.site);
+            let has_dropped = || mounts.iter().any(|mount| mount.number == session.process && mount.vfs.dropped_writes() > 0);
+            if !session.has_ended && site.process().is_some() && site.setup.osds == 2 && !site.hurt.borrow().is_empty() && has_dropped() {
+                session.lacked_quorum = true;
+            }
+            if session.lacked_quorum {
+                lost.insert(author);
+                unordered.insert(author);
+            }
             let list = || self.site(session.site).background().map(|leader| leader.service.status().sessions).unwrap_or_default();
             if session.has_ended
                 || self.allows_errors.get() && !listed.entry(session.site).or_insert_with(list).iter().any(|s| s.id == session.id)
@@ -215,7 +231,7 @@ impl Run {
                 lost.insert(author);
             }
         }
-        Doubts { lost, now_ns: self.clock.now_ns() + SKEW_NS_MAX }
+        Doubts { lost, unordered, now_ns: self.clock.now_ns() + SKEW_NS_MAX }
     }
 
     /// The same, with the sessions that a fault of the plan may be about to end.

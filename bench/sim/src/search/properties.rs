@@ -67,6 +67,7 @@ pub async fn settle_step(run: &Run, step: &Values) -> Result<(), Broken> {
 }
 
 /// Inflicts the losses of hosts or of disks that `status` tolerates, and reads everything.
+/// With `idle`, the status must show them before any read does.
 pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
     settle(run, true).await?;
     let (site, mut rng) = (run.site(0), step.rng());
@@ -87,6 +88,9 @@ pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
         }
     }
     run.count("tolerated losses inflicted");
+    if step.is("idle") {
+        truthful::inspect(run, step).await?;
+    }
     kept::audit(run, true).await
 }
 
