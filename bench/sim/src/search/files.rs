@@ -123,6 +123,7 @@ impl<'a> User<'a> {
     /// Ends the program. The error must have a cause in the plan.
     pub fn fail(&self, what: &str, error: Error) -> Stop {
         self.run.note(format_args!("{}: {what}: {error}", self.mount.address));
+        self.run.doubts();
         if error == Error::NoSpace {
             self.doubt_stores();
         }
@@ -131,7 +132,6 @@ impl<'a> User<'a> {
 
     /// No call can refuse a store to a mapped page. A full cluster may lose it, and then reports ENOSPC to a later call.
     fn doubt_stores(&self) {
-        self.run.doubts();
         let author = Some(self.run.author(&self.mount));
         let model = &mut *self.run.model.borrow_mut();
         for change in model.tree(self.place).files.values_mut().flat_map(|file| &mut file.changes) {

@@ -59,8 +59,6 @@ pub struct Session {
     pub has_ended: bool,
     /// A fault of the plan may end it.
     pub is_struck: bool,
-    /// It has dropped writes while one of only two local OSDs was faulty. No stripe gets its quorum then, and a local write does not wait.
-    pub lacked_quorum: bool,
 }
 
 pub struct Backup {

@@ -36,6 +36,8 @@ pub struct Mount {
     pub is_shut_down: Cell<bool>,
     /// Its last sync has failed, so it may have lost changes when it was shut down.
     pub has_failed_sync: Cell<bool>,
+    /// Its count of dropped writes at the last look.
+    dropped: Cell<u64>,
 }
 
 pub struct Gateway {
@@ -133,8 +135,8 @@ impl Run {
         let (dying, runtime) = (Arc::downgrade(&vfs), tokio::runtime::Handle::current());
         access.power.on_cut(move || drop(dying.upgrade().map(|vfs| runtime.spawn(async move { vfs.shutdown().await }))));
         self.note(format_args!("client{number} mounts place {place} as {}", vfs.session_id()));
-        let (address, (kept, is_shut_down, has_failed_sync)) = (format!("client{number}"), Default::default());
-        Some(Rc::new(Mount { number, place, address, vfs, access, kernel, objects, kept, is_shut_down, has_failed_sync }))
+        let (address, (kept, is_shut_down, has_failed_sync, dropped)) = (format!("client{number}"), Default::default());
+        Some(Rc::new(Mount { number, place, address, vfs, access, kernel, objects, kept, is_shut_down, has_failed_sync, dropped }))
     }
 
     /// A program on a mount. `None` if the mount cannot start now, or a command is replacing its bucket.
@@ -196,14 +198,7 @@ impl Run {
     pub fn author(&self, mount: &Mount) -> Author {
         let (id, sessions) = (mount.vfs.session_id(), &mut self.model.borrow_mut().sessions);
         sessions.iter().rposition(|session| (session.id, session.process) == (id, mount.number)).unwrap_or_else(|| {
-            sessions.push(Session {
-                id,
-                process: mount.number,
-                site: site_of(mount.place),
-                has_ended: false,
-                is_struck: false,
-                lacked_quorum: false,
-            });
+            sessions.push(Session { id, process: mount.number, site: site_of(mount.place), has_ended: false, is_struck: false });
             sessions.len() - 1
         })
     }
@@ -211,19 +206,13 @@ impl Run {
     /// A mount learns of its eviction late, so the leader's list counts too. Without a leader, every session is in doubt.
     pub fn doubts(&self) -> Doubts {
         let mounts = self.clients.all();
-        mounts.iter().for_each(|mount| self.note_written_pages(mount));
-        let (mut lost, mut unordered, mut listed) = (Lost::new(), Lost::new(), BTreeMap::new());
+        for mount in &mounts {
+            self.note_written_pages(mount);
+            self.note_dropped_writes(mount);
+        }
+        let (mut lost, mut listed) = (Lost::new(), BTreeMap::new());
         for (author, session) in self.model.borrow_mut().sessions.iter_mut().enumerate() {
             session.has_ended |= !mounts.iter().any(|mount| mount.number == session.process && mount.vfs.session_id() == session.id);
-            let site = self.site(session.site);
-            let has_dropped = || mounts.iter().any(|mount| mount.number == session.process && mount.vfs.dropped_writes() > 0);
-            if !session.has_ended && site.process().is_some() && site.setup.osds == 2 && !site.hurt.borrow().is_empty() && has_dropped() {
-                session.lacked_quorum = true;
-            }
-            if session.lacked_quorum {
-                lost.insert(author);
-                unordered.insert(author);
-            }
             let list = || self.site(session.site).background().map(|leader| leader.service.status().sessions).unwrap_or_default();
             if session.has_ended
                 || self.allows_errors.get() && !listed.entry(session.site).or_insert_with(list).iter().any(|s| s.id == session.id)
@@ -231,7 +220,7 @@ impl Run {
                 lost.insert(author);
             }
         }
-        Doubts { lost, unordered, now_ns: self.clock.now_ns() + SKEW_NS_MAX }
+        Doubts { lost, now_ns: self.clock.now_ns() + SKEW_NS_MAX }
     }
 
     /// The same, with the sessions that a fault of the plan may be about to end.
@@ -241,6 +230,21 @@ impl Run {
             .lost
             .extend(self.model.borrow().sessions.iter().enumerate().filter(|(_, session)| session.is_struck).map(|(author, _)| author));
         doubts
+    }
+
+    /// A mount keeps no copy of what the OSDs have taken. If they then fail beyond what a write tolerates, it records a loss and goes on.
+    fn note_dropped_writes(&self, mount: &Mount) {
+        let dropped = mount.vfs.dropped_writes();
+        if mount.dropped.replace(dropped) == dropped || !self.site(site_of(mount.place)).may_drop_writes.get() {
+            return;
+        }
+        let author = Some(self.author(mount));
+        let model = &mut *self.model.borrow_mut();
+        for change in model.tree(mount.place).files.values_mut().flat_map(|file| &mut file.changes) {
+            if change.author == author && change.cover.is_none() && change.outcome == Outcome::Done {
+                change.outcome = Outcome::Unsure;
+            }
+        }
     }
 
     fn note_written_pages(&self, mount: &Mount) {

@@ -45,6 +45,8 @@ pub struct Site {
     pub is_whole: Cell<bool>,
     /// The first device of a single process was lost once, so its metadata needs a true majority of the devices.
     pub lacks_first: Cell<bool>,
+    /// OSDs have failed beyond what an unflushed write survives: one of only two, or by a power cut that the guarantees do not hide.
+    pub may_drop_writes: Cell<bool>,
     /// The hosts that a step is stopping, starting or changing.
     pub busy: RefCell<BTreeSet<usize>>,
 }
@@ -102,7 +104,7 @@ pub async fn poll<T>(time: Duration, mut condition: impl FnMut() -> Option<T>) -
 impl Site {
     pub fn new(layout: Layout, setup: Setup) -> Site {
         let (codes, (hurt, renewed, needs_restart, lacks_first, busy)) = (vec![setup.code].into(), Default::default());
-        Site { layout, setup, codes, hurt, renewed, needs_restart, is_whole: true.into(), lacks_first, busy }
+        Site { layout, setup, codes, hurt, renewed, needs_restart, is_whole: true.into(), lacks_first, may_drop_writes: false.into(), busy }
     }
 
     pub fn world(&self) -> Option<&World> {
@@ -290,7 +292,8 @@ impl Site {
 
     /// The hosts that every code survives when its shards are spread as evenly as the disks allow.
     pub fn protected_hosts(&self, codes: &[Code]) -> usize {
-        let disks = self.disks();
+        let mut disks = self.disks();
+        disks.retain(|disk| !disk.state.as_ref().is_some_and(|state| state.draining()));
         let survived = |code: &Code| {
             let mut shards = vec![0; self.hosts()];
             for _ in 0..code.n() {

@@ -36,7 +36,7 @@ pub async fn back_up(run: &Run, step: &Values) -> Result<(), Broken> {
     });
     let Ok((file, hold)) = made.await? else { return Ok(()) };
     run.with(|model, doubts| {
-        let doubts = Doubts { lost: (0..model.sessions.len()).collect(), unordered: doubts.unordered.clone(), ..*doubts };
+        let doubts = Doubts { lost: (0..model.sessions.len()).collect(), ..*doubts };
         let at_first_site = model.buckets.iter().filter(|(place, _)| site_of(**place) == 0);
         let freeze = |(place, bucket): (&usize, &Bucket)| {
             let tree = bucket.tree.with_covers_of(&before[place].tree).frozen(since, &doubts);

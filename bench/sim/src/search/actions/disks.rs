@@ -56,7 +56,10 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
     }
     run.effect_at(run.number_of(site), Feature::Degraded);
     // One OSD alone takes no writes.
-    run.allows_errors.set(run.allows_errors.get() || site.disks().len() == 2);
+    if site.disks().len() == 2 {
+        run.allows_errors.set(true);
+        site.may_drop_writes.set(true);
+    }
     // A device that hangs for long can cost a local mount its session.
     run.allows_errors.set(run.allows_errors.get() || !site.is_whole.get() || is_home || site.process().is_some() && how >= 10);
     let time = Duration::from_millis(100 + rng.below(40_000));

@@ -71,6 +71,7 @@ pub async fn power_cut(run: &Run, step: &Values) -> Result<(), Broken> {
     let host = choose_host(site, step.index("host"));
     let Some(_busy) = Busy::take(site, host).filter(|_| site.is_running(host)) else { return Ok(()) };
     begin_outage(run, site, true)?;
+    site.may_drop_writes.set(site.may_drop_writes.get() || site.world().is_some() && run.allows_errors.get());
     let power = site.devices(host).power().clone();
     power.cut_after(step.get("steps") + step.rng().below(step.get("steps") + 1));
     let _ = timeout(if step.is("steps") { STEPS_WAIT } else { Duration::ZERO }, power.gone()).await;
@@ -87,6 +88,7 @@ pub async fn blackout(run: &Run, step: &Values) -> Result<(), Broken> {
     let site = run.site(0);
     let hosts = Vec::from_iter((0..site.hosts()).filter_map(|host| Some((host, Busy::take(site, host)?))));
     begin_outage(run, site, false)?;
+    site.may_drop_writes.set(site.may_drop_writes.get() || site.world().is_some());
     for (host, _) in &hosts {
         site.stop(*host, End::PowerCut).await?;
     }

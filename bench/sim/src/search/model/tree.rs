@@ -39,8 +39,6 @@ pub type Found = BTreeMap<String, (Option<u64>, Cells)>;
 /// What decides whether a change may be missing.
 pub struct Doubts {
     pub lost: Lost,
-    /// Those of them that have dropped writes because too few OSDs were left. They have committed later changes.
-    pub unordered: Lost,
     /// The latest time that a leader's clock may show.
     pub now_ns: u64,
 }
@@ -186,7 +184,6 @@ impl Tree {
                 }
             }
         }
-        order.vanished.retain(|author, _| !doubts.unordered.contains(author));
         order.check()?;
         let (old, mut by_inode) = (std::mem::take(&mut self.names), BTreeMap::new());
         (self.files, self.is_unknown) = (BTreeMap::new(), false);

@@ -65,12 +65,13 @@ pub fn check_placements(run: &Run) -> Result<(), Broken> {
     let (model, mut known) = (run.model.borrow(), run.placements.0.borrow_mut());
     let before = std::mem::take(&mut *known);
     for bucket in model.buckets.iter().filter(|(place, _)| site_of(**place) == 0).map(|(_, bucket)| bucket).take(3) {
+        let Ok(code) = leader.service.bucket(&name(&bucket.name)).map(|bucket| bucket.code) else { continue };
         for path in bucket.tree.names.keys().step_by(1 + bucket.tree.names.len() / WATCHED_MAX) {
             let Some((ino, (change, stripes))) = placement(&leader.service, &bucket.name, path) else { continue };
             if let Some((_, old)) = before.get(&ino).filter(|(then, _)| *then == change && site.hurt.borrow().is_empty()) {
                 let copies = Vec::from_iter(stripes.iter().filter(|stripe| old.iter().all(|old| old.id != stripe.id)).cloned());
                 // Whole copies of a small file may survive more than the code promises.
-                let promised = tolerance(old).min(Some(Some(site.protected_hosts(&site.codes.borrow()))));
+                let promised = tolerance(old).min(Some(Some(site.protected_hosts(&[code]))));
                 if !copies.is_empty() && tolerance(&copies) < promised {
                     return Err(("Harmless", format!("{path} in {} has moved from {old:?} to the weaker {copies:?}", bucket.name)));
                 }
