@@ -37,7 +37,7 @@ fn fixed_seeds_keep_every_property() {
 #[test]
 #[ignore = "full: 500 plans"]
 fn fresh_seeds_keep_every_property() {
-    let _reached = must_reach(&["repair.failed", "wal.set_refused", "wal.fill_failed", "vfs.writeback_dropped"]);
+    let _reached = must_reach(&["repair.failed", "wal.set_refused", "wal.fill_failed"]);
     let campaign = Campaign { seeds: FRESH_PLANS, failures_max: 5, ..Campaign::default() };
     println!("seeds from {}", campaign.first);
     let outcome = campaign.run(&|failure| println!("{failure}"));

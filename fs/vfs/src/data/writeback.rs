@@ -460,3 +460,24 @@ impl Writer {
         self.active.lock().values().cloned().collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::pending::whole;
+    use holdfast_objstore_proto::meta::Kind;
+
+    #[test]
+    fn a_dropped_write_back_is_an_error_of_the_file() {
+        let _reached = failpoint::must_reach(&["vfs.writeback_dropped"]);
+        for is_buffered in [false, true] {
+            let inode = Arc::new(Inode::new(InodeId(1), Kind::File));
+            let departed = inode.state.lock().depart(&inode, whole(0, Bytes::from_static(b"data")), Vec::new(), is_buffered);
+            drop(departed);
+            let mut st = inode.state.lock();
+            // The writer of unbuffered data still waits, and gets the error itself.
+            assert_eq!(st.errors.check(&mut 0).is_err(), is_buffered);
+            assert!(st.data.unpublished.landed_before(st.data.unpublished.mark()));
+        }
+    }
+}

@@ -4,18 +4,18 @@ use crate::Broken;
 use crate::cluster::name;
 use crate::search::feature::Feature;
 use crate::search::model::site_of;
-use crate::search::operator::propose;
+use crate::search::operator::{propose, submit};
 use crate::search::plan::Values;
 use crate::search::run::Run;
 use holdfast_fs_node::Change;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, S3Change, StoredKey};
-use holdfast_objstore_proto::meta::{CodeChange, Command, Shape};
+use holdfast_objstore_proto::meta::{CodeChange, Command, Owner, Shape};
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
 use std::time::Duration;
 
 /// The kinds of [`configure`].
-pub const KINDS: u64 = 9;
+pub const KINDS: u64 = 10;
 const CODES: [Code; 6] = [Code::new(1, 1), Code::new(2, 1), Code::new(2, 2), Code::new(1, 2), Code::new(4, 2), Code::new(3, 1)];
 
 /// Repacks at full speed (0), pauses (1) or resumes (2).
@@ -103,6 +103,13 @@ pub async fn configure(run: &Run, step: &Values) -> Result<(), Broken> {
                     leader.change_topology(TopologyChange::OsdClass(disk.osd, class)).await?;
                 }
                 return leader.change_topology(TopologyChange::BucketClass(leader.service.bucket(&bucket)?.id, None)).await;
+            }
+            9 => {
+                let (name, owner) = (name("empty"), Owner { uid: 0, gid: 0 });
+                let create = Command::CreateBucket { name: name.clone(), shape: Shape::Flat, code: site.setup.code, owner, mode: 0o755 };
+                // An interrupted attempt may have created it.
+                let _ = submit(&leader.service, create).await;
+                return submit(&leader.service, Command::DeleteBucket { name }).await.map(drop);
             }
             _ => return leader.change_topology(TopologyChange::Zone(Default::default(), None)).await,
         };

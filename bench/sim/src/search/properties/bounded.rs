@@ -8,7 +8,7 @@ use crate::search::actions::{buckets, bulk, snapshots::SCHEDULE};
 use crate::search::model::site_of;
 use crate::search::operator::propose;
 use crate::search::run::Run;
-use crate::search::site::PATIENCE;
+use crate::search::site::{PATIENCE, Site};
 use crate::{Broken, stuck};
 use holdfast_meta_server::Service;
 use holdfast_objstore_proto::meta::{Command, HoldChange};
@@ -74,6 +74,14 @@ fn copied_bytes(service: &Service) -> u64 {
     service.rewritten_bytes() + service.metrics().compacted_chunks.get() + service.metrics().packs_written.get()
 }
 
+/// Stands in for the hourly scan, which finds the shards that a deletion has missed. Call it every two seconds.
+fn scan_now_and_then(site: &Site, begun: Instant) {
+    if let Some(leader) = site.background().filter(|_| (10..12).contains(&(begun.elapsed().as_secs() % 30))) {
+        leader.repair.scan_soon();
+        leader.repair.look_at_all();
+    }
+}
+
 pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
     let (site, deadline) = (run.site(0), Instant::now() + SETTLE_TIME_MAX);
     bulk::remove_all_ballast(run).await?;
@@ -81,9 +89,15 @@ pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
     let live = distinct_bytes(run, 0);
     // The reference state knows neither unfinished uploads nor the versions of failed requests.
     let most = FACTOR * live + run.model.borrow().unreferenced + SLACK_BYTES + 3 * facts::own_bytes(site);
+    let begun = Instant::now();
     let check = async || {
-        let stored: u64 = facts::stored(site).await.values().sum();
-        (is_known && stored > most).then(|| format!("at rest, the OSDs hold {stored} bytes of data for {live} distinct live bytes"))
+        scan_now_and_then(site, begun);
+        let (stripes, service) = (facts::stored(site).await, site.background()?.service.clone());
+        let stored: u64 = stripes.values().sum();
+        let unknown = stripes.iter().filter(|(id, _)| service.stripe_bucket(**id).is_ok_and(|bucket| bucket.is_none()));
+        let unknown = Vec::from_iter(unknown.take(12).map(|(id, len)| format!("{id} {len}")));
+        (is_known && stored > most)
+            .then(|| format!("at rest, the OSDs hold {stored} bytes for {live} distinct live bytes; without a record: {unknown:?}"))
     };
     eventually(SETTLE_TIME_MAX, check).await.map_err(|why| ("Bounded", why))?;
     loop {
@@ -125,11 +139,7 @@ pub async fn check_empty(run: &Run) -> Result<(), Broken> {
         };
         let left = Vec::from_iter(stored.iter().filter(|(id, _)| site.world().is_some() || !is_own(**id)).take(5));
         let is_excess = stored.values().sum::<u64>() > 3 * facts::own_bytes(site);
-        if begun.elapsed().as_secs() % 30 >= 10 && begun.elapsed().as_secs() % 30 < 12 {
-            // The hourly scan finds the shards that a deletion has missed.
-            leader.repair.scan_soon();
-            leader.repair.look_at_all();
-        }
+        scan_now_and_then(site, begun);
         (is_excess || !left.is_empty())
             .then(|| format!("every bucket is deleted, and {} stripes remain: {left:?}; {:?}", stored.len(), leader.service.status().stats))
     };
