@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, Cluster, run
-from losses import Rig
+from losses import Rig, paused
 from test_mounting import sandbox  # noqa: F401
 from tiers import full
 
@@ -65,11 +65,12 @@ def test_a_data_directory_mounts_on_demand_at_an_automount_point(work):
 def test_a_mount_is_found_after_its_parent_directory_was_renamed(work, kind, supervise):
     with Rig(work) as rig:
         rig.serve(kind, supervise=supervise)
-        rig.point = rig.point.parent.rename(rig.work / "moved") / "mnt"
-        if supervise:
-            # A local cluster needs its data directory at the former path, to write and to restart.
+        # A local cluster needs its data directory at the former path at any moment, for example to prepare a log segment.
+        with paused(rig.pid):
+            rig.point = rig.point.parent.rename(rig.work / "moved") / "mnt"
             Path(rig.server.work).mkdir()
             Path(rig.server.data).symlink_to(rig.work / "moved/data")
+        if supervise:
             (rig.point / "file").write_text("kept")
         rig.admin("sync")
         assert rig.status()["mounts"] == [str(rig.point)]

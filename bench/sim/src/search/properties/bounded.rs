@@ -95,7 +95,8 @@ pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
         let (stripes, service) = (facts::stored(site).await, site.background()?.service.clone());
         let stored: u64 = stripes.values().sum();
         let unknown = stripes.iter().filter(|(id, _)| service.stripe_bucket(**id).is_ok_and(|bucket| bucket.is_none()));
-        let unknown = Vec::from_iter(unknown.take(12).map(|(id, len)| format!("{id} {len}")));
+        let unknown =
+            Vec::from_iter(unknown.take(12).map(|(id, len)| format!("{id}: {len} bytes, open: {:?}", service.stripes_live(&[*id]))));
         (is_known && stored > most)
             .then(|| format!("at rest, the OSDs hold {stored} bytes for {live} distinct live bytes; without a record: {unknown:?}"))
     };
