@@ -4,8 +4,9 @@
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_client::{Objects, Result, StripeWrite, UsableSpace};
-use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
+use holdfast_objstore_client::{Objects, Result, Stream, StripeWrite, UsableSpace};
+use holdfast_objstore_proto::stripe::StripeSizes;
+use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ impl Hung {
     }
 }
 
+// A method that is left to the trait's default would hide a path of the product from the search.
+#[deny(clippy::missing_trait_methods)]
 impl Objects for Hung {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(async move {
@@ -41,6 +44,30 @@ impl Objects for Hung {
             self.awake().await;
             self.inner.flush(stripes).await
         })
+    }
+    fn flush_without_limit(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
+        Box::pin(async move {
+            self.awake().await;
+            self.inner.flush_without_limit(stripes).await
+        })
+    }
+    fn expects_return(&self) -> bool {
+        self.inner.expects_return()
+    }
+    fn stream(&self) -> Option<Stream> {
+        self.inner.stream()
+    }
+    fn stripe_sizes(&self, code: Code) -> Option<StripeSizes> {
+        self.inner.stripe_sizes(code)
+    }
+    fn has_hard_disks(&self, bucket: Option<BucketId>) -> bool {
+        self.inner.has_hard_disks(bucket)
+    }
+    fn reads_locally(&self) -> bool {
+        self.inner.reads_locally()
+    }
+    fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
+        self.inner.neighbours(stripes)
     }
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
