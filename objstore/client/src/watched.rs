@@ -216,6 +216,9 @@ impl ShardService for Watched {
     fn flush_shards(&self, tokens: Vec<FlushToken>) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
         self.watch(self.inner.flush_shards(tokens))
     }
+    fn run(&self) -> Option<OsdRun> {
+        self.inner.run()
+    }
     fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
         self.watch_write(self.inner.claim(term))
     }

@@ -269,6 +269,10 @@ pub trait ShardService: Send + Sync + 'static {
         let flush = self.flush();
         Box::pin(async move { flush.await.map(|()| Vec::new()) })
     }
+    /// `None` for an OSD that is not open in this process.
+    fn run(&self) -> Option<OsdRun> {
+        None
+    }
     /// Durably records `term` as the newest leader term. Fails if the OSD has recorded a later one. Needs format level 2.
     fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
         let _ = term;

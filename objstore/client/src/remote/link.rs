@@ -7,14 +7,14 @@ use super::Role;
 use super::channels::{Channels, Lane};
 use super::reports::Reports;
 use super::server::NOT_OPEN;
-use super::wire::{ProbeReply, Profiles, Request, Status};
+use super::wire::{ProbeReply, Profiles, Request, Runs, Status};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::shard::OsdProfile;
-use holdfast_objstore_rpc::{Channel, Error, Message, Network, Service, Target};
+use holdfast_objstore_rpc::{Appended, Channel, Error, Message, Network, Service, Target};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -51,6 +51,7 @@ struct State {
     returns: u64,
     osds: BTreeMap<OsdId, Status>,
     profiles: Profiles,
+    runs: Runs,
     channels: Channels,
 }
 
@@ -139,10 +140,13 @@ impl Link {
         self.reach.tell(|reach| if *reach == Reach::Closed { Reach::Closed } else { std::mem::replace(reach, new) })
     }
 
-    fn probe_replied(&self, (reply, profiles): (ProbeReply, Profiles)) {
+    fn probe_replied(&self, (reply, Appended(profiles), Appended(runs)): (ProbeReply, Appended<Profiles>, Appended<Runs>)) {
         {
             let mut state = self.state.lock();
             state.profiles = profiles;
+            let is_reopened = |(osd, run): &(OsdId, _)| state.runs.iter().any(|(known, before)| known == osd && before != run);
+            state.returns += u64::from(runs.iter().any(is_reopened));
+            state.runs = runs;
             state.silent_ticks = 0;
             state.osds.retain(|osd, _| reply.osds.iter().any(|(open, _)| open == osd));
         }
@@ -193,8 +197,7 @@ async fn probe(weak: &Weak<Link>, channel: &dyn Channel) -> Option<()> {
     let (reports, returns) = (if link.reach.get() == Reach::Up { link.reports.take() } else { Vec::new() }, link.returns());
     let request = Message::new(&Request::Probe { term: link.role.term(), reports: reports.clone() }, Bytes::new()).ok()?;
     drop(link);
-    let reply =
-        channel.call(request, PROBE_TIMEOUT).await.and_then(|reply| reply.value().or_else(|_| Ok((reply.value()?, Profiles::new()))));
+    let reply = channel.call(request, PROBE_TIMEOUT).await.and_then(|reply| reply.value());
     let link = weak.upgrade()?;
     match reply {
         Ok(reply) => link.probe_replied(reply),

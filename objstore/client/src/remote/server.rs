@@ -3,7 +3,7 @@
 use super::gate::Gate;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
-use super::wire::{Answer, CallReply, Op, ProbeReply, Profiles, Report, Request, Status};
+use super::wire::{Answer, CallReply, Op, ProbeReply, Profiles, Report, Request, Runs, Status};
 use crate::demand::maintenance;
 use crate::{Cluster, DownOsd};
 use bytes::Bytes;
@@ -127,7 +127,8 @@ impl ShardServer {
             Request::Probe { reports, .. } => {
                 self.accept_reports(limits, reports);
                 let profiles: Profiles = (self.osds)().iter().map(|osd| (osd.osd(), osd.profile())).collect();
-                return Message::new(&(self.probe(term), profiles), Bytes::new());
+                let runs: Runs = (self.osds)().iter().filter_map(|osd| Some((osd.osd(), osd.run()?))).collect();
+                return Message::new(&(self.probe(term), profiles, runs), Bytes::new());
             }
             Request::Call { osd, op, .. } => (osd, op),
         };

@@ -137,6 +137,9 @@ pub struct ProbeReply {
 /// Follows the [`ProbeReply`] in its message. Releases before 0.4.0 neither send nor read it.
 pub type Profiles = Vec<(OsdId, OsdProfile)>;
 
+/// Follows the [`Profiles`]. It shows that an OSD was reopened or replaced between two probes. Releases before 0.5.0 lack it.
+pub type Runs = Vec<(OsdId, OsdRun)>;
+
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Status {
     pub space: OsdSpace,

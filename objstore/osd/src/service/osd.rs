@@ -210,6 +210,10 @@ impl ShardService for Osd {
         })
     }
 
+    fn run(&self) -> Option<OsdRun> {
+        Some(self.0.this_run())
+    }
+
     fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
         Box::pin(self.0.claim_term(term))
     }

@@ -8,6 +8,10 @@ use holdfast_objstore_proto::shard::{Error, OsdRun, Result};
 use std::sync::Arc;
 
 impl Inner {
+    pub(super) fn this_run(&self) -> OsdRun {
+        OsdRun { log_id: self.superblock.log_id, epoch: self.log.epoch() }
+    }
+
     pub(super) async fn claim_term(self: &Arc<Self>, term: Term) -> Result<OsdRun> {
         self.alive()?;
         if self.state.lock().index.term < term {
@@ -26,7 +30,7 @@ impl Inner {
             return Err(self.down(format!("it follows a newer leader (term {})", st.index.term.number)));
         }
         drop(st);
-        Ok(OsdRun { log_id: self.superblock.log_id, epoch: self.log.epoch() })
+        Ok(self.this_run())
     }
 
     async fn record_term(self: &Arc<Self>, term: Term) -> Result<()> {
