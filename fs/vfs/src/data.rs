@@ -6,6 +6,7 @@ mod announce;
 mod attrs;
 pub(crate) mod batch;
 pub(crate) mod behind;
+pub(crate) mod blocks;
 mod due;
 mod extent;
 mod fragments;
@@ -25,12 +26,14 @@ pub(crate) mod route;
 mod seek;
 pub(crate) mod shared;
 mod shorten;
+mod strides;
 mod throttle;
 mod through;
 mod waits;
 pub(crate) mod write;
 mod writeback;
 
+use crate::data::blocks::Blocks;
 use crate::data::map::MapCache;
 use crate::data::pages::Pages;
 use crate::data::pending::Unpublished;
@@ -57,6 +60,7 @@ pub(crate) struct Reader {
     kernel: Arc<Kernel>,
     delegations: Arc<Delegations>,
     maps: Arc<CachedMaps>,
+    blocks: Arc<Blocks>,
     /// Bytes kept with maps.
     inlined: inline::Keeper,
     files_with_inline: Mutex<BTreeSet<InodeId>>,
@@ -64,13 +68,20 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    pub fn new(tables: &Arc<Tables>, kernel: &Arc<Kernel>, delegations: &Arc<Delegations>, maps: Arc<CachedMaps>) -> Arc<Self> {
+    pub fn new(
+        tables: &Arc<Tables>,
+        kernel: &Arc<Kernel>,
+        delegations: &Arc<Delegations>,
+        maps: Arc<CachedMaps>,
+        blocks: Arc<Blocks>,
+    ) -> Arc<Self> {
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
             tables: tables.clone(),
             kernel: kernel.clone(),
             delegations: delegations.clone(),
             maps,
+            blocks,
             inlined: Default::default(),
             files_with_inline: Mutex::default(),
             neighbours: Mutex::default(),
@@ -98,7 +109,7 @@ pub(crate) struct Writer {
     pub allowance: full::Allowance,
     early: full::EarlyPublishes,
     throttle: throttle::Throttle,
-    /// Counts the lists of the files being written.
+    /// Counts the lists of the files being written, from 1.
     lists: AtomicU64,
 }
 
@@ -126,7 +137,7 @@ impl Writer {
             allowance: Default::default(),
             early: Default::default(),
             throttle: Default::default(),
-            lists: AtomicU64::new(0),
+            lists: AtomicU64::new(1),
         })
     }
 }
@@ -253,6 +264,11 @@ impl FileData {
     /// An explicit mode replaces the one that a write left, so no Publish may clear its set-ID bits.
     pub fn mode_was_set(&mut self) {
         self.clear_suid = false;
+    }
+
+    /// Whether the latest Publish could not name every extent.
+    pub fn is_cut(&self) -> bool {
+        self.cut
     }
 
     /// Releases the writers that waited because one Publish could not name every extent.

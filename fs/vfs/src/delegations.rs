@@ -5,6 +5,7 @@
 pub(crate) mod acquire;
 mod detach;
 mod evict;
+pub(crate) mod guesses;
 mod lapse;
 pub(crate) mod lease;
 pub mod locks;
@@ -46,6 +47,7 @@ pub(crate) struct Delegations {
     /// Counts this mount's own changes.
     changes: AtomicU64,
     pins: Mutex<pin::Pins>,
+    credits: guesses::Credits,
     locks: locks::MountLocks,
     lost_locks: lost_locks::LostLocks,
     /// The ledger's record of the mount, with the id of the current session.
@@ -72,6 +74,7 @@ impl Delegations {
             recent: Mutex::default(),
             changes: AtomicU64::new(0),
             pins: Mutex::default(),
+            credits: Default::default(),
             locks: Default::default(),
             lost_locks: Default::default(),
             note,
@@ -96,6 +99,7 @@ pub(crate) struct SessionHold {
     /// Until this boot time, a peek leaves a directory delegated.
     pub busy_until_ns: u64,
     sharing: Option<Box<share::Sharing>>,
+    pub guessed: guesses::Guessed,
 }
 
 impl SessionHold {

@@ -54,7 +54,13 @@ metrics! {
     vfs_prefetched: Bytes,
     /// Reads that fell into what was read ahead.
     vfs_readahead_hits,
-    /// Recalls answered.
+    /// Reads that the mount answered from memory, for descriptors without the page cache.
+vfs_block_hits,
+/// Names, maps and write delegations that the mount fetched before a program asked for them.
+vfs_guesses,
+/// Those that a program then used.
+vfs_guesses_used,
+/// Recalls answered.
     vfs_recalls,
     /// Times the kernel was made to fetch attributes that another client had changed.
     vfs_kernel_refreshes,

@@ -11,16 +11,18 @@ mod file_handle;
 mod link;
 mod lookup;
 pub(crate) mod make;
+mod moves;
 pub(crate) mod quota;
 mod rename;
 mod snapshots;
 mod statfs;
 mod unlink;
+mod unnamed;
 mod xattr;
 mod xattr_cache;
 
 use crate::commits::Commits;
-use crate::data::Writer;
+use crate::data::{Reader, Writer};
 use crate::delegations::Delegations;
 use crate::inode::{Inode, Scope, State};
 use crate::kernel::Kernel;
@@ -42,6 +44,7 @@ pub(crate) struct Names {
     losses: Arc<Losses>,
     kernel: Arc<Kernel>,
     delegations: Arc<Delegations>,
+    reader: Arc<Reader>,
     writer: Arc<Writer>,
     commits: Arc<Commits>,
     recalls: Arc<Recalls>,
@@ -56,6 +59,7 @@ impl Names {
         losses: &Arc<Losses>,
         kernel: &Arc<Kernel>,
         delegations: &Arc<Delegations>,
+        reader: &Arc<Reader>,
         writer: &Arc<Writer>,
         commits: &Arc<Commits>,
         recalls: &Arc<Recalls>,
@@ -67,6 +71,7 @@ impl Names {
             losses: losses.clone(),
             kernel: kernel.clone(),
             delegations: delegations.clone(),
+            reader: reader.clone(),
             writer: writer.clone(),
             commits: commits.clone(),
             recalls: recalls.clone(),
@@ -86,6 +91,10 @@ pub(crate) struct InodeNames {
     queued: u64,
     /// The same for the entry that creates it.
     creation: u64,
+    /// The same for the entry that empties it. Until then, the committed map is void and nothing else may publish.
+    emptying: u64,
+    /// The first name of an unnamed file is queued. The file stays pinned until that is committed.
+    is_being_linked: bool,
     /// The last entry that changes one of its names. It is valid while `queued` is not 0.
     naming: u64,
     /// `attr_changes` when the dirty data was last given a place in the queue.
@@ -129,6 +138,7 @@ impl InodeNames {
     pub fn dequeue_through(&mut self, last: u64) -> bool {
         if self.queued <= last {
             self.queued = 0;
+            self.is_being_linked = false;
         }
         self.queued == 0
     }
@@ -137,13 +147,25 @@ impl InodeNames {
         self.creation = 0;
     }
 
+    pub fn end_emptying(&mut self) {
+        self.emptying = 0;
+    }
+
+    pub fn is_being_emptied(&self) -> bool {
+        self.emptying > 0
+    }
+
+    pub fn is_being_linked(&self) -> bool {
+        self.is_being_linked
+    }
+
     pub fn queued(&self) -> u64 {
         self.queued
     }
 
-    /// The queue entry that creates it, or 0.
-    pub fn creation(&self) -> u64 {
-        self.creation
+    /// The queue entry that creates or empties it, or 0. Until that is committed, the file has no committed data.
+    pub fn origin(&self) -> u64 {
+        self.creation.max(self.emptying)
     }
 
     /// Whether the metadata service does not know the inode yet.
@@ -190,6 +212,8 @@ impl InodeNames {
         self.xattrs.invalidate();
         self.entries = None;
         (self.queued, self.creation, self.private) = (0, 0, false);
+        self.emptying = 0;
+        self.is_being_linked = false;
     }
 }
 

@@ -234,6 +234,17 @@ pub struct ReadArgs {
     pub len: u32,
 }
 
+/// Where the kernel puts the bytes of a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReadKind {
+    /// Into its page cache.
+    Fill,
+    /// Into the caller's buffer. The mount may cache them.
+    Plain,
+    /// The same with O_DIRECT, so nobody does.
+    Direct,
+}
+
 /// write. Aligned payloads of direct writes go to the devices as they are, without a copy.
 #[derive(Debug, Clone)]
 pub struct WriteArgs {

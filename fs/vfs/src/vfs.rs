@@ -116,11 +116,11 @@ impl Vfs {
         let losses = Losses::new(&tables);
         let kernel = Kernel::new(&tables, &losses);
         let delegations = Delegations::new(&tables, &garbage, &losses, &kernel, evictions, note);
-        let reader = Reader::new(&tables, &kernel, &delegations, group.maps.clone());
+        let reader = Reader::new(&tables, &kernel, &delegations, group.maps.clone(), group.blocks.clone());
         let writer = Writer::new(&tables, &garbage, &losses, &delegations, &reader, group.writers.clone());
         let commits = Commits::new(&tables, &garbage, &losses, &kernel, &delegations, &writer);
         let recalls = Recalls::new(&tables, &garbage, &kernel, &delegations, &commits, group.recallers.clone());
-        let names = Names::new(&tables, &losses, &kernel, &delegations, &writer, &commits, &recalls, memory_bytes);
+        let names = Names::new(&tables, &losses, &kernel, &delegations, &reader, &writer, &commits, &recalls, memory_bytes);
         let vfs = Arc::new_cyclic(|me| Vfs {
             me: me.clone(),
             service,

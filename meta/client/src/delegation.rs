@@ -1,6 +1,6 @@
 //! The messages that only caching sessions use: glimpses, directory pages and the leader's limits on delegations.
 
-use crate::Grant;
+use crate::{Grant, MapPart};
 use holdfast_meta_core::lease::Using;
 pub use holdfast_meta_core::lease::{ByteRanges, CREATOR_STAMP, Claim};
 use holdfast_objstore_proto::InodeId;
@@ -103,4 +103,16 @@ pub struct Claimed {
     pub range: Range<u64>,
     /// Always false. Release 0.4.0 reads it, and the encoding is positional.
     pub has_reserved_next: bool,
+}
+
+/// Inodes in one [`Meta::prefetch`](crate::Meta::prefetch).
+pub const PREFETCH_MAX: usize = 512;
+
+/// An inode that the session holds, as it was at one moment.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Prefetched<Map = MapPart> {
+    pub attr: Attr,
+    pub grant: Grant,
+    /// Of the start of a file.
+    pub map: Option<Map>,
 }

@@ -17,7 +17,9 @@ pub mod timed;
 mod traffic;
 
 pub use credit::SpaceCredit;
-pub use delegation::{ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, Wanted};
+pub use delegation::{
+    ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, PREFETCH_MAX, Prefetched, Wanted,
+};
 pub use holdfast_meta_core::{limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use holdfast_objstore_rpc::Appended;

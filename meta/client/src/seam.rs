@@ -18,10 +18,11 @@ use crate::MapPart;
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Wanted};
-use crate::{Delegations, DirPage, DirQuery, Glimpsed, SpaceCredit};
+use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched, SpaceCredit};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection,
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -290,9 +291,18 @@ pub trait Meta: Send + Sync + 'static {
 
     /// Asks for a delegation on an inode or directory, waiting for foreign uses in progress to end. Idempotent; `Use::Write` upgrades.
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
-    /// Whether the format level has claims, [`Meta::flush`] and [`Command::Write`]. Cheap.
-    fn has_shares(&self) -> bool {
+    /// Whether the format level has the feature. Claims, [`Meta::flush`] and [`Command::Write`] need [`Feature::Shares`]. Cheap.
+    fn has(&self, _feature: Feature) -> bool {
         false
+    }
+    /// For those of `inos` that the session holds: with [`Use::Read`] the start of each file's map, and with [`Use::Write`] the write
+    /// delegation of each that nobody else uses. It recalls nothing, and may leave out any inode. Only remote sessions have it.
+    fn prefetch(&self, _inos: Vec<InodeId>, _using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// A lookup, followed by a prefetch of the map of what it has found.
+    fn lookup_with_map(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<(Looked, Option<Prefetched>)>> {
+        Box::pin(async move { Ok((self.lookup(dir, name).await?, None)) })
     }
     /// Asks for a part of an inode whose write delegation was refused.
     fn claim(&self, _ino: InodeId, _claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
@@ -314,6 +324,7 @@ pub trait Meta: Send + Sync + 'static {
     /// stamp it knows: a reply that crosses it and carries that stamp grants nothing.
     fn release(&self, inos: Vec<InodeId>);
     /// The session has a handle open on the inode: it outlives its last name until `closed` or the session's end. Counted. `Stale` if it is gone.
+    /// From format level 6 on, it may be an inode that the session has yet to create.
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>>;
     fn closed(&self, ino: InodeId);
 

@@ -29,9 +29,10 @@ impl Timed {
     pub fn of(call: &Call) -> Option<Self> {
         Some(match call {
             Call::Submit(command) => Self::of_command(command),
-            Call::Lookup { .. } => Self::Lookup,
+            Call::Lookup { .. } | Call::LookupWithMap { .. } => Self::Lookup,
             Call::Getattr(_) | Call::Stat(_) => Self::Getattr,
-            Call::Acquire(..) | Call::Claim(..) => Self::Acquire,
+            Call::Acquire(..) | Call::Claim(..) | Call::Prefetch(_, crate::Use::Write) => Self::Acquire,
+            Call::Prefetch(..) => Self::Extents,
             Call::Readdir { .. } | Call::DirPage(_) => Self::Readdir,
             Call::Extents { .. } | Call::MapPart { .. } | Call::ReadMap { .. } | Call::NextChunk { .. } => Self::Extents,
             Call::Resolve { .. } | Call::Version { .. } => Self::Resolve,

@@ -15,29 +15,39 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
         return Ok((Reply::Error(MetaError::Invalid(format!("a batch has at most {BATCH_STEPS_MAX} steps"))), Tx::new(kv)));
     }
     let (mut outcomes, mut all) = (Vec::with_capacity(steps.len()), Effects::default());
+    let mut unpublished = Vec::new();
     for step in steps {
+        if step.change.replacement().is_some_and(|file| unpublished.contains(&file)) {
+            outcomes.push(Outcome::Failed(MetaError::PublishRefused("the data of a replacement is not committed".into())));
+            break;
+        }
         // A Publish carries its own timestamps, and the age of its stripes follows the leader's clock.
         let is_publish = matches!(step.change, Change::Publish(_));
-        let shared_dir = match step.change {
-            Change::CreateClaimed { dir, dir_time, .. } => load::<Inode>(&*kv, &keys::inode(dir))?.map(|before| (dir, before, dir_time)),
-            _ => None,
+        let subject = step.change.subject();
+        let shared_dir = match step.change.dir_time() {
+            Some(time) => load::<Inode>(&*kv, &keys::inode(subject))?.map(|before| (before, time)),
+            None => None,
         };
         let (reply, mut tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into())?;
-        if let (Some((ino, before, time)), Reply::Attr(_)) = (shared_dir, &reply)
-            && let Some(mut after) = load::<Inode>(&tx, &keys::inode(ino))?
+        let has_failed = matches!(reply, Reply::Error(_));
+        if let Some((before, time)) = shared_dir.filter(|_| !has_failed)
+            && let Some(mut after) = load::<Inode>(&tx, &keys::inode(subject))?
         {
             (after.mtime, after.ctime) = if time > before.ctime { (time, time) } else { (before.mtime, before.ctime) };
-            dir::put(&mut tx, ino, &after);
+            dir::put(&mut tx, subject, &after);
         }
         commit_into(tx, &mut all)?;
-        let stop = matches!(reply, Reply::Error(_)) && step.change.changes_names();
+        if has_failed && is_publish {
+            unpublished.push(subject);
+        }
         outcomes.push(match reply {
             Reply::Attr(attr) if is_publish => Outcome::Published { mapped: attr.mapped, change: attr.change },
+            Reply::Attr(attr) if matches!(step.change, Change::CreateUnnamed { .. }) => Outcome::Orphaned(attr.ino),
             Reply::Unlinked { ino, nlink: 0 } | Reply::Renamed { replaced: Some((ino, 0)), .. } => Outcome::Orphaned(ino),
             Reply::Error(error) => Outcome::Failed(error),
             _ => Outcome::Done,
         });
-        if stop {
+        if has_failed && step.change.is_essential() {
             break;
         }
     }

@@ -5,6 +5,7 @@
 //! The stamps of an inode grow, and one stamp names one unbroken hold. A session never waits for a callback to itself.
 //! The caller supplies the time, runs the callbacks and wakes the requests that wait.
 
+mod names;
 mod ranges;
 mod row;
 mod shares;
@@ -182,9 +183,11 @@ impl Table {
     pub fn admit_batch(&mut self, session: SessionId, steps: &[Step]) -> MetaResult<()> {
         for step in steps {
             let subject = step.change.subject();
+            let is_writer = |ino| self.rows.get(&ino).and_then(Row::writer) == Some(session);
             let is_permitted = match &step.change {
-                Change::CreateClaimed { name, .. } => self.change(subject, |row| row.admit_create(session, name)),
-                _ => self.rows.get(&subject).and_then(Row::writer) == Some(session),
+                Change::Move { to_dir, .. } => is_writer(subject) && is_writer(*to_dir),
+                change if change.dir_time().is_none() => is_writer(subject),
+                change => self.change(subject, |row| change.claimed_names().all(|(name, _)| row.admit_name(session, name))),
             };
             if !is_permitted {
                 return Err(MetaError::Invalid(format!("a batch changes {subject} without a write delegation")));

@@ -25,6 +25,7 @@ mod losses;
 mod open;
 mod opens;
 mod outage;
+mod prefetch;
 mod protection;
 mod quota;
 mod reads;

@@ -66,6 +66,11 @@ pub enum Feature {
     ReplicaResults,
     /// A cluster with an S3 store shows there within seconds that it is running.
     StoreHeartbeats,
+    /// A batch carries moves, replacements, unnamed files, truncations, extended attributes and removals of claimed names.
+    /// A session may open an inode that it has yet to create.
+    QueuedMoves,
+    /// A mount asks for the maps or the write delegations of many files at once.
+    Prefetches,
 }
 
 impl Feature {
@@ -76,7 +81,7 @@ impl Feature {
             | DeviceIdentity | ScopedTokens | S3Identities | TreeObjects | StoredCopies | LinksWithinQuotas | Replication => {
                 FormatLevel::V5
             }
-            ReplicaResults | StoreHeartbeats => FormatLevel::V6,
+            ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
         }
     }
 }

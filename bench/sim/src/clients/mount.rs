@@ -78,7 +78,13 @@ impl Mount {
                 65..67 => self.read(file).await,
                 67 => self.truncate(file).await,
                 68..75 => self.look(path, false).await,
-                75..87 => self.unlink(path).await,
+                75..82 => self.unlink(path).await,
+                82..87 => {
+                    let other = any_path(&mut self.rng).max(1);
+                    if other != path {
+                        self.rename(path, other).await;
+                    }
+                }
                 _ => {
                     self.create(path).await;
                     if self.open.last().is_some_and(|new| new.handle != file.handle) {

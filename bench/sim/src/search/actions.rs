@@ -15,6 +15,7 @@ pub mod replicas;
 mod settings;
 mod shared;
 pub mod snapshots;
+mod walks;
 
 use super::feature::Feature;
 use super::plan::Values;
@@ -96,7 +97,10 @@ const SECONDS: Draw = OneOf(&[0, 1, 4, 8, 20, 40]);
 actions! {
     Files 14 Call "write" files::write { mount: MOUNT, path: Path, kib: Kib, sync: Percent(30), direct: Percent(25) }
     Files 6 Call "update" files::update { mount: MOUNT, path: Path, count: OneOf(&[1, 3, 12]), sync: Percent(30) }
-    Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib }
+    Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib, far: Percent(30) }
+    Files 2 Call "write-unnamed" files::write_unnamed { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 0, 1, 5]), link: Percent(60) }
+    Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }
+    Files 2 Call "walk" walks::walk { mount: MOUNT, dir: Below(5), how: Below(4) }
     Files 7 Call "read" files::read { mount: MOUNT, path: Path }
     Files 2 Call "truncate" files::truncate { mount: MOUNT, path: Path, kib: Kib }
     Files 3 Call "unlink" files::unlink { mount: MOUNT, path: Path }

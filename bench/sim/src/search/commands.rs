@@ -58,7 +58,7 @@ commands! {
 }
 
 changes! {
-    Change: Create Link Unlink Rmdir Rename SetAttr Publish CreateClaimed;
+    Change: Create Link Unlink Rmdir Rename SetAttr Publish CreateClaimed Move UnlinkClaimed RenameClaimed CreateUnnamed Empty SetXattr;
     BucketChange: Clone Delete Rename Step CloneAsTree;
     CodeChange: Begin DefaultChosen Home Bucket Reencoded;
     HoldChange: Begin Seal Complete Release Purge GiveWay NameFile;

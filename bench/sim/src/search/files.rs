@@ -250,6 +250,29 @@ impl<'a> User<'a> {
         if self.target(path)? == Some(file) { Ok((open, claimed)) } else { Err(Stop::Skipped) }
     }
 
+    /// A file from O_TMPFILE, in the directory of `path`.
+    pub async fn open_unnamed(&self, path: &str) -> Done<(Open, Claimed<'a>)> {
+        let parent = self.parent(path).await?.0;
+        let file = self.run.model.borrow_mut().new_file(self.place, Cells::default());
+        let claimed = self.claim_file(file)?;
+        match self.call(self.vfs().tmpfile(CALLER, parent, 0o644, libc::O_RDWR)).await {
+            Ok(made) => Ok((self.opened(path, file, made.entry.attr.node, made.open.handle), claimed)),
+            Err(Error::NotFound | Error::Stale) => Err(Stop::Skipped),
+            Err(error) => Err(self.fail("O_TMPFILE", error)),
+        }
+    }
+
+    /// Gives such a file its path.
+    pub async fn link_unnamed(&self, open: &Open) -> Done {
+        if self.target(&open.path)?.is_some() {
+            self.unlink(&open.path).await?;
+        }
+        let _name = self.claim_name(&open.path)?;
+        let (parent, last) = self.parent(&open.path).await?;
+        let link = async { self.vfs().link(open.node, parent, name(last)).await.map(|_| self.vfs().forget(&[(open.node, 1)])) };
+        self.rebind("link", &[(&open.path, Some(open.file))], link).await
+    }
+
     /// A name that is absent is judged, and ends the program.
     async fn open_node(&self, path: &str, parent: NodeId, last: &str, flags: OpenFlags) -> Done<(NodeId, HandleId)> {
         let open = async {

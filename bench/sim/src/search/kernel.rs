@@ -2,6 +2,7 @@
 
 use crate::content::{self, CELL, WriteId};
 use bytes::Bytes;
+use holdfast_fs_vfs::ReadKind;
 use holdfast_fs_vfs::{HandleId, KernelNotify, NodeId, ReadArgs, Result, Vfs, WriteArgs};
 use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
@@ -47,8 +48,10 @@ impl Kernel {
         let invalidations = || self.0.state.lock().invalidations.get(&node).copied();
         for _ in 0..3 {
             let before = invalidations();
-            let bytes =
-                vfs.read_for(ReadArgs { node, handle, offset: (page * PAGE_BYTES) as u64, len: PAGE_BYTES as u32 }, true).await?.concat();
+            let bytes = vfs
+                .read_for(ReadArgs { node, handle, offset: (page * PAGE_BYTES) as u64, len: PAGE_BYTES as u32 }, ReadKind::Fill)
+                .await?
+                .concat();
             if invalidations() == before {
                 return Ok(Some(bytes).filter(|bytes| bytes.len() == PAGE_BYTES));
             }

@@ -23,7 +23,7 @@ use crate::flags;
 use crate::metrics::Metrics;
 use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
-use holdfast_fs_vfs::{self as fs, Caller, HandleId, NodeId, OpenFlags, ReadArgs, RenameArgs, Vfs, WriteArgs};
+use holdfast_fs_vfs::{self as fs, Caller, HandleId, NodeId, OpenFlags, ReadArgs, ReadKind, RenameArgs, Vfs, WriteArgs};
 use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -172,8 +172,12 @@ impl VfsAdapter {
     fn read(&self, o: op::Read) -> Answer<'_> {
         let args = ReadArgs { node: node(o.ino), handle: handle(o.handle), offset: o.offset, len: o.size };
         // The kernel names a lock owner only in reads that bypass the page cache.
-        let fills_cache = o.lock_owner.is_none();
-        later(async move { reply(self.vfs.read_for(args, fills_cache).await, |parts| Reply::Data(Parts::from_vec(parts))) })
+        let kind = match o.lock_owner {
+            None => ReadKind::Fill,
+            Some(_) if o.flags & libc::O_DIRECT != 0 => ReadKind::Direct,
+            Some(_) => ReadKind::Plain,
+        };
+        later(async move { reply(self.vfs.read_for(args, kind).await, |parts| Reply::Data(Parts::from_vec(parts))) })
     }
 
     fn write(&self, o: op::Write) -> Answer<'_> {

@@ -3,6 +3,7 @@
 //! Small files travel inside the batch, or share stripes.
 //! A file whose data meets any error takes the single-file path of `publish` afterwards,
 //! which retries it or reports the loss. Its name is committed in either case.
+//! A rename that replaces a file waits for that path. If the data is lost, the rename and the rest of the queue are lost with it.
 
 use crate::commits::Commits;
 use crate::data::publish::Snapshot;
@@ -12,7 +13,7 @@ use crate::tables::queue::Entry;
 use crate::tables::session::Session;
 use futures::future::join_all;
 use holdfast_meta_client::{MetaError, MetaResult};
-use holdfast_objstore_proto::meta::{Attr, Change, Command, Kind, Outcome, Reply, Step};
+use holdfast_objstore_proto::meta::{Attr, BATCH_STEPS_MAX, Change, Command, Kind, Outcome, Reply, Step};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,20 +25,44 @@ type Inodes = BTreeMap<InodeId, Arc<Inode>>;
 
 type Snapshots = BTreeMap<InodeId, Snapshot>;
 
+/// What the outcome of a step needs of it.
+struct Summary {
+    ino: InodeId,
+    created: Option<InodeId>,
+    is_essential: bool,
+    is_replacement: bool,
+    empties: bool,
+}
+
+impl Summary {
+    fn of(change: &Change) -> Self {
+        Self {
+            ino: change.subject(),
+            created: change.created(),
+            is_essential: change.is_essential(),
+            is_replacement: change.replacement().is_some(),
+            empties: matches!(change, Change::Empty { .. }),
+        }
+    }
+}
+
 impl Commits {
     /// `last` is the number of the last entry. An error means that names are lost.
     pub(super) async fn commit_entries(&self, s: &Arc<Session>, entries: Vec<Entry>, last: u64) -> MetaResult<()> {
         let by_number = |inode: &Arc<Inode>| (inode.ino, inode.clone());
         let inodes: Inodes = entries.iter().flat_map(|entry| &entry.inodes).map(by_number).collect();
-        let files: Inodes = entries.iter().map(|entry| &entry.inodes[0]).filter(|inode| inode.kind == Kind::File).map(by_number).collect();
-        let mut dirty: Inodes = entries.iter().filter(|entry| entry.step.is_none()).map(|entry| by_number(&entry.inodes[0])).collect();
-        // The data of a file that this batch deletes may never be needed.
-        dirty.retain(|_, inode| {
-            let st = inode.state.lock();
-            !st.is_nameless() || st.namespace.queued() > last
-        });
-        let in_order =
-            entries.iter().filter(|entry| entry.step.is_none()).filter_map(|entry| dirty.get(&entry.inodes[0].ino).cloned()).collect();
+        let subjects = entries.iter().map(|entry| entry.replacement().unwrap_or(&entry.inodes[0]));
+        let files: Inodes = subjects.filter(|inode| inode.kind == Kind::File).map(by_number).collect();
+        let mut dirty: Inodes = entries.iter().filter_map(Entry::written_file).map(by_number).collect();
+        // The data of a file that this batch deletes may never be needed. A replacement can end the batch before that deletion.
+        if entries.iter().all(|entry| entry.replacement().is_none()) {
+            dirty.retain(|_, inode| {
+                let st = inode.state.lock();
+                !st.is_nameless() || st.namespace.queued() > last
+            });
+        }
+        self.delegations.pin_nameless(s, inodes.values()).await;
+        let in_order = entries.iter().filter_map(|entry| dirty.get(&entry.written_file()?.ino).cloned()).collect();
         let mut shared = Box::pin(self.writer.write_shared(s, in_order)).await;
         let (unshared, order) = self.write_and_lock(s, &dirty, &files, &mut shared).await;
         let mut snapshots: Snapshots = unshared.values().filter_map(|file| Some((file.ino, self.writer.snapshot_now(s, file)?))).collect();
@@ -45,13 +70,18 @@ impl Commits {
         publishes.extend(shared.publishes().map(|publish| (publish.ino, Step { at: self.tables.now(), change: Change::Publish(publish) })));
         let mut steps = Vec::with_capacity(entries.len());
         for entry in entries {
-            steps.extend(match entry.step {
-                Some(step) => Some(keep_later_writes(step, &entry.inodes[0], entry.writes)),
-                None => publishes.remove(&entry.inodes[0].ino),
-            });
+            steps.extend(entry.written_file().and_then(|file| publishes.remove(&file.ino)));
+            steps.extend(entry.step.map(|step| keep_later_writes(step, &entry.inodes[0], entry.writes)));
         }
-        for steps in split(steps) {
-            self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await?;
+        while let Some(first) = steps.first() {
+            if let Some(ino) = first.change.replacement() {
+                Box::pin(self.finish_replacement(s, &inodes[&ino], &mut snapshots, &mut shared)).await?;
+            }
+            let is_ready =
+                |ino, is_carried| is_whole(&inodes[&ino]) && (is_carried || !snapshots.contains_key(&ino) && !shared.contains(ino));
+            let rest = steps.split_off(command_len(&steps, is_ready));
+            steps = self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await?;
+            steps.extend(rest);
         }
         let refused = Box::pin(self.writer.finish_shared(s, shared)).await;
         snapshots.extend(refused.iter().filter_map(|file| Some((file.ino, self.writer.snapshot_now(s, file)?))));
@@ -105,7 +135,28 @@ impl Commits {
         steps
     }
 
-    /// Removes the snapshots that it has published.
+    /// Publishes what the steps so far have left of a file that is about to replace another one. The caller holds its order.
+    async fn finish_replacement(&self, s: &Arc<Session>, file: &Inode, snapshots: &mut Snapshots, shared: &mut Shared) -> MetaResult<()> {
+        let mut snapshot = snapshots.remove(&file.ino);
+        if let Some(flight) = shared.take_flight(file.ino) {
+            self.writer.fly_all(s, vec![flight]).await;
+            snapshot = self.writer.snapshot_now(s, file);
+        }
+        let rest = || {
+            let is_cut = file.state.lock().data.is_cut();
+            if is_cut { self.writer.snapshot_now(s, file) } else { None }
+        };
+        let mut is_published = true;
+        while let Some(snapshot) = snapshot.take().or_else(rest) {
+            is_published &= self.writer.publish_one(s, file, snapshot).await.is_ok();
+        }
+        if !is_published || s.is_over() || file.state.lock().data.has_dropped_data() {
+            return Err(MetaError::Failed(format!("{} has lost data, so it replaces no other file", file.ino)));
+        }
+        Ok(())
+    }
+
+    /// Removes the snapshots that it has published. Returns the steps from a replacement on whose Publish was refused.
     async fn submit_batch(
         &self,
         s: &Session,
@@ -113,19 +164,26 @@ impl Commits {
         inodes: &Inodes,
         snapshots: &mut Snapshots,
         shared: &mut Shared,
-    ) -> MetaResult<()> {
-        let summary: Vec<_> =
-            steps.iter().map(|step| (step.change.subject(), step.change.created(), step.change.changes_names())).collect();
+    ) -> MetaResult<Vec<Step>> {
+        let summary = Vec::from_iter(steps.iter().map(|step| Summary::of(&step.change)));
+        let first_replacement = steps.iter().position(|step| step.change.replacement().is_some()).unwrap_or(steps.len());
+        let mut spare = steps[first_replacement..].to_vec();
         self.tables.metrics().vfs_batches.inc();
         let Reply::Batch(outcomes) = s.submit(Command::Batch(steps)).await? else {
             return Err(MetaError::Failed("unexpected reply to a batch".into()));
         };
-        for ((ino, created, changes_names), outcome) in summary.into_iter().zip(outcomes) {
+        for (index, (Summary { ino, created, is_essential, is_replacement, empties }, outcome)) in
+            summary.into_iter().zip(outcomes).enumerate()
+        {
             match outcome {
-                Outcome::Failed(error) if changes_names => return Err(error),
+                Outcome::Failed(MetaError::PublishRefused(_)) if is_replacement && index > 0 => {
+                    return Ok(spare.split_off(index - first_replacement));
+                }
+                Outcome::Failed(error) if is_essential => return Err(error),
                 // A failed Publish keeps its snapshot. A SetAttr fails only if the inode has been freed.
-                Outcome::Failed(_) | Outcome::Orphaned(_) => {}
-                Outcome::Done => created.iter().for_each(|ino| inodes[ino].state.lock().namespace.end_creation()),
+                Outcome::Failed(_) => {}
+                Outcome::Done if empties => inodes[&ino].state.lock().namespace.end_emptying(),
+                Outcome::Done | Outcome::Orphaned(_) => created.iter().for_each(|ino| inodes[ino].state.lock().namespace.end_creation()),
                 Outcome::Published { mapped, change } => {
                     let own = inodes[&ino].state.lock().attr.clone();
                     if let (Some(snapshot), Some(own)) = (snapshots.remove(&ino).or_else(|| shared.published(ino)), own) {
@@ -134,13 +192,17 @@ impl Commits {
                 }
             }
         }
-        Ok(())
+        Ok(Vec::new())
     }
 
     fn dequeued(&self, s: &Session, inode: &Arc<Inode>, last: u64, was_written: bool) {
         let forgotten = {
             let mut st = inode.state.lock();
+            let was_being_linked = st.namespace.is_being_linked();
             if !s.is_over() && st.namespace.dequeue_through(last) {
+                if was_being_linked {
+                    self.delegations.unpin(inode, &mut st);
+                }
                 if was_written && st.writers == 0 {
                     // One Publish may not have held all extents.
                     st.note_close(self.tables.clock.boot_ns());
@@ -172,6 +234,7 @@ fn keep_later_writes(mut step: Step, subject: &Inode, writes: u64) -> Step {
 fn encoded_bytes(step: &Step) -> usize {
     640 + match &step.change {
         Change::Create { target, .. } | Change::CreateClaimed { target, .. } => target.len(),
+        Change::SetXattr(change) => change.value.as_ref().map_or(0, |value| value.len()),
         Change::Publish(publish) => {
             let stripes: usize = publish.stripes.iter().map(|stripe| 64 + 3 * stripe.osds.len()).sum();
             40 * publish.extents.len() + stripes + publish.inline.iter().map(|inline| 32 + inline.data.len()).sum::<usize>()
@@ -180,17 +243,24 @@ fn encoded_bytes(step: &Step) -> usize {
     }
 }
 
-fn split(steps: Vec<Step>) -> Vec<Vec<Step>> {
-    let (mut commands, mut bytes) = (Vec::<Vec<Step>>::new(), 0);
-    for step in steps {
-        bytes += encoded_bytes(&step);
-        match commands.last_mut() {
-            Some(command) if bytes <= COMMAND_BYTES_MAX => command.push(step),
-            _ => {
-                bytes = encoded_bytes(&step);
-                commands.push(vec![step]);
-            }
+/// Whether the file's latest snapshot has all of its data.
+fn is_whole(file: &Inode) -> bool {
+    let st = file.state.lock();
+    !st.data.is_cut() && !st.data.has_dropped_data()
+}
+
+/// The number of steps that go into the next command. It ends before a replacement whose data may be incomplete at that point.
+/// `is_ready` gets the file, and whether the command carries its Publish.
+fn command_len(steps: &[Step], is_ready: impl Fn(InodeId, bool) -> bool) -> usize {
+    let mut bytes = 0;
+    for (index, step) in steps.iter().enumerate() {
+        bytes += encoded_bytes(step);
+        let is_carried =
+            |ino| steps[..index].iter().rev().any(|step| matches!(&step.change, Change::Publish(publish) if publish.ino == ino));
+        let waits = step.change.replacement().is_some_and(|ino| !is_ready(ino, is_carried(ino)));
+        if index > 0 && (waits || bytes > COMMAND_BYTES_MAX || index == BATCH_STEPS_MAX) {
+            return index;
         }
     }
-    commands
+    steps.len()
 }

@@ -1,7 +1,7 @@
 //! Keeps the leader informed of the files that this mount may be writing, so that it can report them if the session ends.
 //!
 //! Heartbeats carry a list of them. The leader adds the files that were acquired, created or published since the previous list.
-//! That leaves one case: a file is opened for writing again, under a delegation from before that list.
+//! That leaves one case: a file is opened for writing again, under a delegation from before that list or from a guess.
 
 use crate::data::Writer;
 use crate::inode::Inode;

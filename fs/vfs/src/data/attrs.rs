@@ -1,7 +1,7 @@
 //! The attributes that writes change, and how they are merged with committed ones.
 
 use crate::inode::{State, without_suid};
-use holdfast_objstore_proto::meta::{Attr, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, InodeFlags, TimeNs};
 
 impl State {
     pub fn has_dirty_data(&self) -> bool {
@@ -15,7 +15,8 @@ impl State {
     /// Takes what a Publish determines. The other attributes may have queued changes.
     pub fn absorb_published(&mut self, attr: &Attr) {
         let Some(own) = self.attr.as_mut().or_else(|| self.session.shared_attr_mut()) else { return };
-        (own.number, own.mapped, own.flags, own.change) = (attr.number, attr.mapped, attr.flags, own.change.max(attr.change));
+        (own.number, own.mapped, own.change) = (attr.number, attr.mapped, own.change.max(attr.change));
+        own.flags = own.flags.without(InodeFlags::CAPABILITY);
         (self.data.committed_size, self.data.resized_to) = (attr.size, 0);
         // The Publish was already sent when a loss cut its extents here.
         if self.data.shortened.is_some_and(|end| end < attr.size) {
@@ -69,6 +70,21 @@ impl State {
                 (self.data.clear_suid, self.data.suid_shown) = (true, true);
             }
         }
+    }
+
+    /// Empties a clean file, as a queued truncation with the returned number will.
+    pub fn empty(&mut self, now: TimeNs) -> Option<u64> {
+        let attr = self.attr.as_mut()?;
+        attr.number += 1;
+        attr.size = 0;
+        attr.mapped = 0;
+        attr.mtime = now;
+        attr.ctime = attr.ctime.max(now);
+        self.data.will_change(0..u64::MAX);
+        self.data.map.forget();
+        self.data.committed_size = 0;
+        self.data.emptied = true;
+        Some(attr.number)
     }
 
     /// Sets a size that cuts no committed data. The next Publish carries it.

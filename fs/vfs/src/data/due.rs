@@ -30,9 +30,9 @@ impl State {
             && (self.take_due_close(now) || self.data.unpublished_since.is_none_or(|since| now.saturating_sub(since) >= age_ns))
     }
 
-    /// Whether the file was emptied and written again. Its old contents are gone, so the new ones are due at the close.
+    /// Whether the file was emptied and written again. Once its old contents are gone, the new ones are due at the close.
     pub(crate) fn take_replacement(&mut self) -> bool {
-        self.has_dirty_data() && std::mem::take(&mut self.data.emptied)
+        self.has_dirty_data() && std::mem::take(&mut self.data.emptied) && !self.namespace.is_being_emptied()
     }
 }
 

@@ -208,9 +208,9 @@ impl Writer {
         let landed: Vec<Arc<Inode>> = active
             .into_iter()
             .filter(|i| {
-                // The batch that creates a file may be the one that waits for space.
+                // The batch that creates or empties a file may be the one that waits for space.
                 let st = i.state.lock();
-                !st.data.unpublished.pending.is_empty() && !st.namespace.is_being_created()
+                !st.data.unpublished.pending.is_empty() && st.namespace.origin() == 0
             })
             .collect();
         if landed.is_empty() {

@@ -4,6 +4,7 @@
 //! Spans name their stripe by its slot in a table of the file, so a stripe's record is held once.
 
 pub(crate) mod eviction;
+mod guesses;
 mod loads;
 mod stripes;
 

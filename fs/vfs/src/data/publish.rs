@@ -77,7 +77,14 @@ impl Writer {
             let st = inode.state.lock();
             (st.data.unpublished.landed, st.data.attr_changes)
         };
-        let _order = inode.order.lock().await;
+        let _order = loop {
+            let order = inode.order.lock().await;
+            if !inode.state.lock().namespace.is_being_emptied() {
+                break order;
+            }
+            drop(order);
+            s.settle(inode).await?;
+        };
         let mut result = Ok(());
         let ended = loop {
             match self.snapshot(s, inode, &mut landed, changes) {

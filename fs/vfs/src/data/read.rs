@@ -3,20 +3,21 @@
 //! What always holds: a read sees every write that returned before it; the layers are looked at in one critical section; stripes are read without any
 //! lock; what the devices no longer hold makes the map be read again, until it leads to the same failure twice.
 
-use crate::data::Reader;
 use crate::data::fragments::{is_fragmented, worth_prefetching};
 use crate::data::map::chunks_of;
 use crate::data::outage::ReadWait;
 use crate::data::readahead::{Advice, Fetch};
 use crate::data::write::FILE_BYTES_MAX;
+use crate::data::{Reader, blocks};
 use crate::delegations::acquire::Mode;
+use crate::delegations::guesses::Want;
 use crate::error;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
-use crate::types::{Error, ReadArgs, Result};
+use crate::types::{Error, ReadArgs, ReadKind, Result};
 use bytes::Bytes;
 use holdfast_meta_client::{MapPart, Use};
-use holdfast_objstore_base::{exec, failpoint};
+use holdfast_objstore_base::{BoxFuture, exec, failpoint};
 use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::gather::gather;
 use holdfast_objstore_proto::meta::MappedExtent;
@@ -57,7 +58,7 @@ fn may_have_moved(failed: &mut Vec<StripeId>, stripe: StripeId) -> bool {
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
 
 /// `len` zero bytes in shared pieces.
-fn zeroes(mut len: u64, out: &mut Vec<Bytes>) {
+pub(super) fn zeroes(mut len: u64, out: &mut Vec<Bytes>) {
     while len > 0 {
         let n = len.min(ZEROES.len() as u64);
         out.push(Bytes::from_static(&ZEROES[..n as usize]));
@@ -78,11 +79,12 @@ impl Drop for Reading<'_> {
 impl Reader {
     /// Up to `len` bytes from `offset`, fewer only at the end of the file, in pieces.
     pub async fn read(&self, a: ReadArgs) -> Result<Vec<Bytes>> {
-        self.read_for(a, false).await
+        self.read_for(a, ReadKind::Plain).await
     }
 
-    /// Like `read`, for a request that fills the kernel's page cache if `fills_cache`.
-    pub async fn read_for(&self, a: ReadArgs, fills_cache: bool) -> Result<Vec<Bytes>> {
+    /// Like `read`, for any request of the kernel.
+    pub async fn read_for(&self, a: ReadArgs, kind: ReadKind) -> Result<Vec<Bytes>> {
+        let fills_cache = kind == ReadKind::Fill;
         self.tables.metrics().vfs_ops.inc();
         // SQLite reads its mapped index before it asks for a lock. A failed fault would kill the program, which an error does not.
         let faulting = if fills_cache { self.delegations.detached_handle(a.handle).filter(|handle| !handle.is_paged()) } else { None };
@@ -94,6 +96,8 @@ impl Reader {
         let inode = &handle.inode;
         inode.until(|st| st.session.admits_readers().then_some(())).await;
         let range = a.offset..a.offset.saturating_add(a.len as u64);
+        let is_uncached = kind != ReadKind::Plain || handle.is_paged() || handle.flags & libc::O_DIRECT != 0;
+        let keeps_blocks = !is_uncached && u64::from(a.len) <= blocks::READ_BYTES_MAX;
         let mut is_size_checked = false;
         loop {
             // A page that a writable mapping may dirty is read only under a grant that foreign readers recall.
@@ -122,7 +126,7 @@ impl Reader {
                     let _uncache = fills_cache.then(|| self.kernel.uncache_after(inode, range.clone()));
                     self.read_through(&handle, range.clone()).await?
                 }
-                Mode::Held => match self.read_held(&handle, range.clone()).await? {
+                Mode::Held => match self.read_held(&handle, range.clone(), keeps_blocks).await? {
                     Some(data) => data,
                     None => continue,
                 },
@@ -163,16 +167,25 @@ impl Reader {
     }
 
     /// `None`: the grant went away, begin again.
-    async fn read_held(&self, handle: &Handle, range: Range<u64>) -> Result<Option<Vec<Bytes>>> {
+    async fn read_held(&self, handle: &Handle, range: Range<u64>, keeps_blocks: bool) -> Result<Option<Vec<Bytes>>> {
         let inode = &handle.inode;
         let _reading = {
             let mut st = inode.state.lock();
             if !st.lease.is_held() {
                 return Ok(None);
             }
-            st.data.reading += 1;
-
             st.kept_meanwhile(&range);
+            if range.start == 0 {
+                self.delegations.note_use(&mut st, Want::Map);
+            }
+            if keeps_blocks
+                && let Layers::Ready(sources) = st.layers(range.clone())
+                && let Some(data) = self.blocks.get(&sources)
+            {
+                self.tables.metrics().vfs_block_hits.inc();
+                return Ok(Some(data));
+            }
+            st.data.reading += 1;
             Reading(inode)
         };
         let (ahead, fetch) = self.advise(handle, &range);
@@ -202,6 +215,15 @@ impl Reader {
             // It begins when this read waits for its own bytes.
             let inode = inode.clone();
             exec::spawn_nearby(&self.tables.runtime, async move { me.prefetch(&inode, ahead.prefetch).await });
+        } else if let Fetch::Strides(strides) = fetch
+            && let Some(me) = self.me.upgrade()
+        {
+            let inode = inode.clone();
+            exec::spawn_nearby(&self.tables.runtime, async move {
+                for range in strides.ranges() {
+                    me.prefetch(&inode, range).await;
+                }
+            });
         }
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         let began_ns = ahead.hit.then(|| self.tables.clock.boot_ns());
@@ -210,7 +232,7 @@ impl Reader {
             if ahead.is_sequential && is_fragmented(&sources) {
                 self.report_fragments(handle, range.start);
             }
-            match self.fetch(sources).await {
+            match self.fetch(sources, keeps_blocks).await {
                 Ok(data) => break data,
                 // Repair may have moved or rewritten it since the map was read.
                 Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {
@@ -258,14 +280,14 @@ impl Reader {
     }
 
     /// Reads the pieces, several stripes at once.
-    async fn fetch(&self, sources: Sources) -> std::result::Result<Vec<Bytes>, objects::Error> {
+    async fn fetch(&self, sources: Sources, keeps_blocks: bool) -> std::result::Result<Vec<Bytes>, objects::Error> {
         if let [Source::Stripe(stripe, range)] = &sources[..] {
-            return self.tables.objects.read(stripe, range.clone()).await;
+            return self.read_stripe(stripe, range.clone(), keeps_blocks).await;
         }
         let stripes: Vec<_> =
             sources.iter().filter_map(|s| if let Source::Stripe(m, r) = s { Some((m, r.clone())) } else { None }).collect();
         // Otherwise each read of a lone request would poll for its own completion before the next one starts.
-        let reads = exec::side_by_side(gather(&stripes, READ_DEPTH, |stripe, range| self.tables.objects.read(stripe, range)));
+        let reads = exec::side_by_side(gather(&stripes, READ_DEPTH, |stripe, range| self.read_stripe(stripe, range, keeps_blocks)));
         let mut read = Box::pin(reads).await.into_iter();
         let mut out = Vec::new();
         for source in &sources {
@@ -276,6 +298,16 @@ impl Reader {
             }
         }
         Ok(out)
+    }
+
+    fn read_stripe<'a>(
+        &'a self,
+        stripe: &'a Arc<StripeMeta>,
+        range: Range<u32>,
+        keeps_blocks: bool,
+    ) -> BoxFuture<'a, objects::Result<Vec<Bytes>>> {
+        let objects = &*self.tables.objects;
+        if keeps_blocks { Box::pin(self.blocks.read(objects, stripe, range)) } else { objects.read(stripe, range) }
     }
 
     /// Asks for the stripes of `range`.
@@ -312,7 +344,7 @@ impl Reader {
             } else {
                 self.prefetch_sources(committed(&extents, ahead.clone()));
             }
-            match self.fetch(committed(&extents, range)).await {
+            match self.fetch(committed(&extents, range), false).await {
                 Ok(data) => return Ok(data),
                 Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {}
                 Err(e) if self.may_read_again(&e, &mut wait).await => {}
@@ -390,8 +422,8 @@ impl State {
             cover.lay(|r| self.data.unpublished.pending.overlaps(r).map(placed));
         }
         // A truncation under way: metadata's map may still have what is beyond it.
-        // A file whose creation is queued has no map yet.
-        let end = if self.namespace.is_being_created() { 0 } else { self.data.truncating.unwrap_or(u64::MAX) };
+        // A file whose creation or emptying is queued has no map.
+        let end = if self.namespace.origin() > 0 { 0 } else { self.data.truncating.unwrap_or(u64::MAX) };
         if !cover.left.iter().all(|left| self.data.map.knows(left.start..left.end.min(end))) {
             return Layers::MapNeeded;
         }

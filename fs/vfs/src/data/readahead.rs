@@ -7,10 +7,14 @@
 //!
 //! A long run of reads on hard disks, or one that mostly waits for other slow devices, becomes a [`Stream`] with a longer window.
 //! With fast devices a long window would only push the data out of the processor's cache.
+//!
+//! A reader that alternates between places, such as the columns of a table, continues each of its runs. They share the window.
 
+use crate::data::strides::{Ahead, Strides};
 use crate::data::waits::{SAMPLE_BYTES, Waits};
 use holdfast_objstore_client::{Objects, Stream};
 use holdfast_objstore_proto::BucketId;
+use std::collections::VecDeque;
 use std::ops::Range;
 
 const WINDOW_MIN: u64 = 512 << 10;
@@ -21,6 +25,19 @@ const SLACK: u64 = 2 << 20;
 const PART_BYTES_MIN: u64 = (1 << 20) - 4096;
 /// The window over a disk cache. That of an S3 store would outgrow the processor's cache and the spare buffers.
 const LOCAL_READAHEAD_BYTES_MAX: u64 = 16 << 20;
+
+/// The runs that a reader can alternate between.
+const PAUSED_RUNS_MAX: usize = 16;
+
+/// The fields of [`Readahead`] with the same names, for a run that the reader has left.
+#[derive(Debug, Clone, Copy)]
+struct PausedRun {
+    next: u64,
+    streak: u32,
+    window: u64,
+    ahead: u64,
+    start: u64,
+}
 
 #[derive(Debug, Default)]
 pub struct Readahead {
@@ -43,6 +60,9 @@ pub struct Readahead {
     run_bytes: u64,
     /// It replaces the window.
     pub stream: Option<Stream>,
+    /// The oldest comes first.
+    paused: VecDeque<PausedRun>,
+    strides: Strides,
 }
 
 /// How the bytes ahead of a read are fetched.
@@ -55,6 +75,8 @@ pub enum Fetch {
     RestOfCall,
     /// In the background.
     Window,
+    /// In the background too, for a reader that is not sequential.
+    Strides(Ahead),
 }
 
 /// What follows from a read.
@@ -73,7 +95,14 @@ impl Readahead {
     pub fn plan(&mut self, read: &Range<u64>, window_max: u64, objects: &dyn Objects, bucket: BucketId) -> (Advice, Fetch) {
         let is_local = objects.reads_locally();
         let window_max = if is_local { window_max.min(LOCAL_READAHEAD_BYTES_MAX) } else { window_max };
-        let mut advice = self.read(read.start, read.end - read.start, window_max);
+        let is_resumed = self.resume(read.start);
+        if let Some(due) = self.strides.read(read, SLACK, window_max).filter(|_| !is_resumed) {
+            self.begin_run(read.start, read.end);
+            let advice = Advice { hit: false, is_sequential: false, prefetch: read.end..read.end };
+            return (advice, due.map_or(Fetch::Nothing, Fetch::Strides));
+        }
+        let runs = if is_resumed { 1 + self.paused.iter().filter(|run| run.window > 0).count() as u64 } else { 1 };
+        let mut advice = self.read(read.start, read.end - read.start, (window_max / runs).max(WINDOW_MIN.min(window_max)));
         if is_local {
             self.stream = None;
         } else if self.stream.is_none() && self.is_stream(|| objects.has_hard_disks(Some(bucket))) {
@@ -89,6 +118,29 @@ impl Readahead {
             None => Fetch::Window,
         };
         (advice, fetch)
+    }
+
+    /// Pauses the current run, and begins one with the read of `offset..end`.
+    fn begin_run(&mut self, offset: u64, end: u64) {
+        let mut paused = std::mem::take(&mut self.paused);
+        if paused.len() == PAUSED_RUNS_MAX {
+            paused.pop_front();
+        }
+        if self.next > 0 {
+            paused.push_back(PausedRun { next: self.next, streak: self.streak, window: self.window, ahead: self.ahead, start: self.start });
+        }
+        *self = Self { next: end, start: offset, paused, strides: std::mem::take(&mut self.strides), ..Self::default() };
+    }
+
+    /// Continues the paused run that ends exactly at `offset`, unless the current run is near.
+    fn resume(&mut self, offset: u64) -> bool {
+        let position = self.paused.iter().position(|run| run.next == offset).filter(|_| offset.abs_diff(self.next) > SLACK);
+        let Some(run) = position.and_then(|position| self.paused.remove(position)) else { return false };
+        self.begin_run(run.start, run.next);
+        self.streak = run.streak;
+        self.window = run.window;
+        self.ahead = run.ahead;
+        true
     }
 
     /// Records how long a read within the window took.
@@ -113,7 +165,9 @@ impl Readahead {
             let run = self.next - self.start;
             let is_cut_call = len >= PART_BYTES_MIN && run == self.last_run && run > len && run <= window_max;
             let ahead = if is_cut_call { offset + run } else { 0 };
-            *self = Self { next: end, start: offset, last_run: run, ahead, ..Self::default() };
+            self.begin_run(offset, end);
+            self.last_run = run;
+            self.ahead = ahead;
             return Advice { hit: false, is_sequential: false, prefetch: if is_cut_call { offset..ahead } else { end..end } };
         }
         let hit = end <= self.ahead;
@@ -159,6 +213,19 @@ mod tests {
         for i in 0..64u64 {
             let a = r.read((i * 7919 % 64) << 24, 4096, 8 << 20);
             assert!(a.prefetch.is_empty());
+        }
+    }
+
+    #[test]
+    fn a_reader_of_eight_columns_is_ahead_in_each() {
+        let mut r = Readahead::default();
+        for row in 0..64u64 {
+            for column in 0..8u64 {
+                let offset = (column << 26) + (row << 16);
+                assert_eq!(r.resume(offset), row > 0);
+                let advice = r.read(offset, 1 << 16, 2 << 20);
+                assert!(advice.hit == (row > 2) && advice.prefetch.end <= offset + (3 << 20), "row {row}: {advice:?}");
+            }
         }
     }
 

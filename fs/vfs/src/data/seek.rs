@@ -68,7 +68,7 @@ impl Reader {
     async fn next_data(&self, inode: &Inode, at: u64) -> Result<Option<u64>> {
         // First, since what is published meanwhile is found in the map.
         let unpublished = inode.state.lock().first_unpublished(at);
-        if inode.state.lock().namespace.is_being_created() {
+        if inode.state.lock().namespace.origin() > 0 {
             return Ok(unpublished);
         }
         let s = self.delegations.session().await?;

@@ -86,6 +86,12 @@ impl Shared {
         })
     }
 
+    /// Takes out a file whose Publish was refused.
+    pub fn take_flight(&mut self, ino: InodeId) -> Option<Departed> {
+        self.snapshots.remove(&ino);
+        self.members.remove(&ino).map(|member| member.flight)
+    }
+
     /// Ends the flight of a file that the batch has published, and returns what was published.
     pub fn published(&mut self, ino: InodeId) -> Option<Snapshot> {
         let mut member = self.members.remove(&ino)?;

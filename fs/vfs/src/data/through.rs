@@ -9,6 +9,7 @@ use crate::tables::session::unexpected;
 use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::{MetaError, Use};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::{ANY_NUMBER, CHUNK_BYTES, Command, Extent, Inline, Publish, Reply, WriteMode};
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, STRIPE_BYTES_MAX};
@@ -42,7 +43,7 @@ impl Writer {
             return Err(Error::Io);
         }
         s.queue.drain().await?;
-        let (len, is_one_command) = (data.len() as u64, s.meta.has_shares());
+        let (len, is_one_command) = (data.len() as u64, s.meta.has(Feature::Shares));
         let _order = if is_one_command { None } else { Some(inode.order.lock().await) };
         let publish = |number, at: u64| {
             let (extents, now) = (extents_over(at, bare.iter().chain(&stripes)), self.tables.now());

@@ -28,7 +28,14 @@ pub(crate) enum Mode {
 }
 
 /// An unanswered request for the write delegation.
-struct Acquiring<'a>(&'a Inode);
+pub(super) struct Acquiring<'a>(&'a Inode);
+
+impl<'a> Acquiring<'a> {
+    pub fn begin(inode: &'a Inode) -> Self {
+        inode.state.lock().lease.begin_acquire();
+        Self(inode)
+    }
+}
 
 impl Drop for Acquiring<'_> {
     fn drop(&mut self) {
@@ -165,10 +172,7 @@ impl Delegations {
     }
 
     pub(crate) async fn request(&self, s: &Session, inode: &Inode, using: Use) -> Result<Mode> {
-        let _acquiring = (using.held() == Use::Write).then(|| {
-            inode.state.lock().lease.begin_acquire();
-            Acquiring(inode)
-        });
+        let _acquiring = (using.held() == Use::Write).then(|| Acquiring::begin(inode));
         s.settle(inode).await?;
         let granting = self.granting();
         let (attr, grant) = s.meta.acquire(inode.ino, using).await.map_err(|e| self.meta_error(s, e))?;

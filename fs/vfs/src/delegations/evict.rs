@@ -52,6 +52,7 @@ impl Delegations {
             }
             self.garbage.bury(st.discard());
             st.note_if_synced();
+            self.unpin(&inode, &mut st);
             st.lease.reset();
             self.kernel.note_held(&inode, &mut st);
             st.session = SessionHold::default();

@@ -1,7 +1,7 @@
 //! Tells the metadata service which files are open, so that they outlive their last name.
 //!
 //! No other client can unlink a file that this mount holds. Its open is therefore reported only before the delegation is returned,
-//! or before this mount removes a name that may be the file's.
+//! or before this mount commits a change that may leave the file without a name.
 
 use crate::delegations::Delegations;
 use crate::inode::{Inode, State};
@@ -32,7 +32,16 @@ impl Drop for Removing<'_> {
 
 impl State {
     pub(crate) fn needs_pin(&self) -> bool {
-        self.opens > 0 && self.session.pinned.is_none()
+        self.is_in_use() && self.session.pinned.is_none()
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.opens > 0 || self.namespace.is_being_linked()
+    }
+
+    /// Whether the reaper cannot have freed the file, although it has no name.
+    pub(crate) fn is_kept_open(&self) -> bool {
+        self.opens > 0 && (self.session.pinned.is_some() || self.namespace.is_being_created())
     }
 }
 
@@ -40,9 +49,10 @@ impl Delegations {
     /// False if the caller has to pin the file now. In the service's own process that costs nothing once the file exists there.
     pub(crate) fn defer_pin(&self, inode: &Arc<Inode>) -> bool {
         let (st, mut pins) = (inode.state.lock(), self.pins.lock());
+        // The commit that leaves a file without a name pins it, if it has been open ever since that change.
         let defer = st.needs_pin()
             && st.lease.may_cache()
-            && !st.is_nameless()
+            && (!st.is_nameless() || st.opens > 1 && st.namespace.queued() > 0)
             && pins.removals == 0
             && (self.tables.leased || st.namespace.is_being_created());
         if defer {
@@ -72,8 +82,19 @@ impl Delegations {
         Ok(())
     }
 
-    /// The file's last handle is closed.
+    /// Pins the open files that a batch may leave without a name. Call it before the batch is submitted.
+    pub(crate) async fn pin_nameless(&self, s: &Arc<Session>, inodes: impl Iterator<Item = &Arc<Inode>>) {
+        let is_at_risk = |st: &State| st.needs_pin() && (st.is_nameless() || st.namespace.is_being_linked());
+        let reports = Vec::from_iter(inodes.filter(|inode| is_at_risk(&inode.state.lock())).map(|inode| self.report_open(s, inode)));
+        // A pin fails if the file is already gone, or together with the session.
+        join_all(reports).await;
+    }
+
+    /// Ends the pin, unless the file is still in use.
     pub(crate) fn unpin(&self, inode: &Inode, st: &mut State) {
+        if st.is_in_use() {
+            return;
+        }
         self.pins.lock().deferred.remove(&inode.ino);
         if let Some(s) = st.session.pinned.take().and_then(|s| s.upgrade()) {
             s.meta.closed(inode.ino);

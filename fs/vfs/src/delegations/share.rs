@@ -8,6 +8,7 @@ use crate::inode::{Inode, State};
 use crate::types::Result;
 use bytes::Bytes;
 use holdfast_meta_client::{ByteRanges, MetaError, Use};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Attr;
 use std::collections::{BTreeSet, HashMap};
@@ -23,7 +24,7 @@ pub(crate) struct Sharing {
     /// Until when writes do not ask, and the attributes of the refusal.
     pub refused: Option<(Duration, Attr)>,
     pub backoffs: u32,
-    /// The new inodes of creates between their claim and their place in the queue.
+    /// The inodes of changes of names between their claim and their place in the queue.
     pub creating: BTreeSet<InodeId>,
 }
 
@@ -32,7 +33,7 @@ pub(crate) struct Share {
     pub attr: Attr,
     pub ranges: ByteRanges,
     pub claimed_at: Duration,
-    /// Recently queued creates. An entry holds while its inode is being created.
+    /// The names that queued changes have added recently. An entry holds while its inode is being created.
     pub names: HashMap<Bytes, InodeId>,
 }
 
@@ -98,7 +99,7 @@ impl Delegations {
         if inode.state.lock().lease.is_held() {
             return Ok(());
         }
-        if s.meta.has_shares()
+        if s.meta.has(Feature::Shares)
             && let Ok(flushed) = tokio::time::timeout(FLUSH_WAIT, s.meta.flush(inode.ino)).await
         {
             return flushed.map_err(|e| self.meta_error(&s, e));

@@ -1,19 +1,28 @@
-//! Creates in a contended directory. The mount claims the name at the leader, and queues the rest as in its own directory.
+//! Creates, removals and renames in a contended directory. The mount claims the names at the leader, and queues the rest as in its own directory.
 
-use crate::inode::{Inode, Scope};
+use crate::inode::{Inode, Scope, State};
 use crate::names::Names;
+use crate::names::delegated::hurry_if_large;
 use crate::names::lookup::Found;
 use crate::tables::session::Session;
-use crate::types::Result;
+use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::Claim;
 use holdfast_meta_client::rules::{self, New};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, Attr, BATCH_STEPS_MAX, Change, Kind, Step};
 use std::sync::Arc;
 
 /// Delays the answers to peeks of the directory while it lives.
 struct Creating<'a>(&'a Inode, InodeId);
+
+impl<'a> Creating<'a> {
+    fn begin(dir: &'a Inode, ino: InodeId) -> Self {
+        dir.state.lock().sharing().creating.insert(ino);
+        Self(dir, ino)
+    }
+}
 
 impl Drop for Creating<'_> {
     fn drop(&mut self) {
@@ -22,7 +31,24 @@ impl Drop for Creating<'_> {
     }
 }
 
+impl State {
+    fn note_claimed(&mut self, name: &Bytes, ino: Option<InodeId>) {
+        let Some(share) = self.share_mut() else { return };
+        if share.names.len() >= BATCH_STEPS_MAX {
+            share.names.clear();
+        }
+        match ino {
+            Some(ino) => share.names.insert(name.clone(), ino),
+            None => share.names.remove(name),
+        };
+    }
+}
+
 impl Names {
+    fn may_claim(&self, s: &Session, dir: &Inode, feature: Feature) -> bool {
+        self.tables.is_shared() && s.meta.has(feature) && self.commits.is_queueing(s) && !dir.state.lock().lease.is_held()
+    }
+
     /// Like `queue_create`, without the directory's delegation.
     pub(super) async fn queue_claimed_create(
         &self,
@@ -31,11 +57,10 @@ impl Names {
         create: &Change,
     ) -> Result<Option<(Arc<Inode>, Attr)>> {
         let &Change::Create { ref name, ino, kind, .. } = create else { return Ok(None) };
-        if !self.tables.is_shared() || !s.meta.has_shares() || !self.commits.is_queueing(s) || dir.state.lock().lease.is_held() {
+        if !self.may_claim(s, dir, Feature::Shares) {
             return Ok(None);
         }
-        dir.state.lock().sharing().creating.insert(ino);
-        let creating = Creating(dir, ino);
+        let creating = Creating::begin(dir, ino);
         let Some((stamp, dir_attr)) =
             self.recalls.claim(s, dir, Claim::Name { name: name.clone(), ino, is_dir: kind == Kind::Dir, next: None }).await?
         else {
@@ -71,16 +96,69 @@ impl Names {
             return Ok(None);
         }
         self.hold_created(&mut st, &attr, &target, (dir.ino, parent.namespace.quota));
-        if let Some(share) = parent.share_mut() {
-            if share.names.len() >= BATCH_STEPS_MAX {
-                share.names.clear();
-            }
-            share.names.insert(name.clone(), ino);
-        }
+        parent.note_claimed(&name, Some(ino));
         let change = Change::CreateClaimed { dir: dir.ino, name, ino, kind, mode, owner, rdev, target, dir_time: dir_attr.mtime };
         self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
         Ok(Some((inode.clone(), attr)))
+    }
+
+    /// Queues an unlink, or with `new_name` a rename to an unused name. False if it has to be a command.
+    pub(super) async fn queue_claimed_removal(
+        &self,
+        s: &Arc<Session>,
+        dir: &Arc<Inode>,
+        name: &Bytes,
+        new_name: Option<&Bytes>,
+    ) -> Result<bool> {
+        if !self.may_claim(s, dir, Feature::QueuedMoves) {
+            return Ok(false);
+        }
+        let found = self.find(s, dir, name).await?.0.ok_or(Error::NotFound)?;
+        if found.inode.kind == Kind::Dir || !self.delegate_victim(s, &found).await? {
+            return Ok(false);
+        }
+        let ino = found.inode.ino;
+        let name = Bytes::copy_from_slice(name);
+        let new_name = new_name.map(|name| Bytes::copy_from_slice(name));
+        let claim = match new_name.clone() {
+            Some(to) => Claim::Rename { from: name.clone(), to, ino },
+            None => Claim::Removal { name: name.clone(), ino },
+        };
+        let creating = Creating::begin(dir, ino);
+        let Some((stamp, dir_attr)) = self.recalls.claim(s, dir, claim).await? else { return Ok(false) };
+        let change = match new_name {
+            Some(to) => Change::RenameClaimed { dir: dir.ino, from: name, to, dir_time: dir_attr.mtime },
+            None => Change::UnlinkClaimed { dir: dir.ino, name, dir_time: dir_attr.mtime },
+        };
+        let is_queued =
+            self.delegations.await_lease().await.is_ok() && self.queue_removal_under_claim(s, (dir, stamp), &found.inode, change);
+        drop(creating);
+        if !is_queued {
+            self.recalls.return_share(s, dir, stamp).await;
+        }
+        Ok(is_queued)
+    }
+
+    fn queue_removal_under_claim(&self, s: &Arc<Session>, (dir, stamp): (&Arc<Inode>, u64), inode: &Arc<Inode>, change: Change) -> bool {
+        let is_queueing = self.commits.is_queueing(s);
+        let is_unlink = matches!(change, Change::UnlinkClaimed { .. });
+        let now = self.tables.now();
+        let mut parent = dir.state.lock();
+        let mut st = inode.state.lock();
+        let Some(mut attr) = st.draft(s, now).filter(|_| is_queueing && parent.lease.usable_share() == Some(stamp)) else { return false };
+        if is_unlink && rules::drop_link(&mut attr).is_err() {
+            return false;
+        }
+        st.attr = Some(attr);
+        for (name, is_present) in change.claimed_names() {
+            parent.note_claimed(name, is_present.then_some(inode.ino));
+        }
+        self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (inode, &mut st)]);
+        if is_unlink {
+            hurry_if_large(s, &st);
+        }
+        true
     }
 
     /// The inode of a create that is still queued. Asking the leader would commit it.

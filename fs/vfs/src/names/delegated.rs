@@ -4,6 +4,7 @@
 //! A directory is locked before its children.
 
 use crate::delegations::Delegations;
+use crate::delegations::guesses::Want;
 use crate::error::from_meta;
 use crate::inode::{Inode, Scope, State, without_suid};
 use crate::names::Names;
@@ -12,14 +13,15 @@ use crate::names::lookup::Found;
 use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use bytes::Bytes;
-use holdfast_meta_client::rules::{self, New, Renaming};
+use holdfast_meta_client::rules::{self, New};
 use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, RenameMode, Step, TimeNs};
+use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, Step, TimeNs};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
-/// Deleting a file of this size starts a commit, so that its space is freed without delay.
+/// Deleting or emptying a file of this size starts a commit, so that its space is freed without delay.
 const LARGE_FILE_BYTES: u64 = 4 << 20;
 
 impl State {
@@ -30,13 +32,18 @@ impl State {
         plain && self.lease.may_buffer() && self.namespace.changing == 0 && !self.data.is_publishing_through()
     }
 
-    fn may_queue(&self, s: &Session) -> bool {
+    pub(super) fn may_queue(&self, s: &Session) -> bool {
         !s.is_over() && self.lease.may_queue() && self.is_delegated()
     }
 
     /// A copy of the attributes with the `ctime` of a change at `now`, if changes may be queued. It is stored once every rule has passed.
-    fn draft(&self, s: &Session, now: TimeNs) -> Option<Attr> {
+    pub(super) fn draft(&self, s: &Session, now: TimeNs) -> Option<Attr> {
         self.attr.as_ref().filter(|_| self.may_queue(s)).map(|attr| Attr { ctime: attr.ctime.max(now), ..attr.clone() })
+    }
+
+    /// The same for an inode that is about to lose a name. From format level 6 on, the commit pins it if it is open.
+    pub(super) fn draft_of_victim(&self, s: &Session, now: TimeNs) -> Option<Attr> {
+        self.draft(s, now).filter(|_| !self.needs_pin() || s.meta.has(Feature::QueuedMoves))
     }
 
     /// The draft of a directory that has gained an entry.
@@ -53,6 +60,13 @@ fn remove_entry(dir: &mut Attr, victim: &mut Attr, expects_dir: bool, now: TimeN
     rules::check_removal(victim, expects_dir)?;
     rules::change_entries(dir, Some(victim.kind), None, now)?;
     rules::drop_link(victim)
+}
+
+/// Call it when the removal of a name of the file has been queued.
+pub(super) fn hurry_if_large(s: &Session, st: &State) {
+    if st.data.committed_size() >= LARGE_FILE_BYTES {
+        s.queue.hurry(st.namespace.queued);
+    }
 }
 
 /// A synchronous command is changing these inodes. Nothing about them is queued or cached meanwhile.
@@ -96,16 +110,17 @@ impl Names {
     }
 
     /// Tries once to get the write delegation. It never waits for a recall, which may need the directory lock that the caller holds.
-    async fn delegate(&self, s: &Session, inode: &Inode) -> Result<bool> {
+    pub(super) async fn delegate(&self, s: &Session, inode: &Inode) -> Result<bool> {
         if !self.commits.is_queueing(s) {
             return Ok(false);
         }
         s.queue.wait_for_room().await?;
-        if inode
-            .until(|st| (!st.lease.is_glimpsed()).then(|| !st.may_queue(s) && !st.lease.is_recalled() && st.lease.share().is_none()))
-            .await
-        {
-            self.delegations.request(s, inode, Use::Write).await?;
+        let must_ask = |st: &mut State| {
+            self.delegations.note_use(st, Want::Write);
+            !st.may_queue(s) && !st.lease.is_recalled() && st.lease.share().is_none()
+        };
+        if inode.until(|st| (!st.lease.is_glimpsed()).then(|| must_ask(st))).await {
+            self.delegations.request_write(s, inode).await?;
         }
         self.delegations.await_lease().await?;
         // The waits above can outlast the leader's term.
@@ -113,9 +128,9 @@ impl Names {
     }
 
     /// Prepares an inode for the loss of a name.
-    async fn delegate_victim(&self, s: &Arc<Session>, victim: &Found<'_>) -> Result<bool> {
+    pub(super) async fn delegate_victim(&self, s: &Arc<Session>, victim: &Found<'_>) -> Result<bool> {
         match self.delegate(s, &victim.inode).await {
-            Ok(true) => Ok(self.delegations.pin(s, &victim.inode).await.is_ok()),
+            Ok(true) => Ok(s.meta.has(Feature::QueuedMoves) || self.delegations.pin(s, &victim.inode).await.is_ok()),
             Err(Error::Stale) => Ok(false),
             other => other,
         }
@@ -149,7 +164,7 @@ impl Names {
         attr.flags = dir_attr.flags.inherited(kind);
         self.hold_created(&mut st, &attr, target, (dir.ino, parent.namespace.quota));
         parent.attr = Some(dir_attr);
-        self.entries_of(&mut parent).change(name, Slot::Present(ino));
+        self.entries_of(&mut parent).put(name, &inode);
         self.commits.enqueue(s, Some(Step { at: now, change: create.clone() }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
         Ok(Some((inode.clone(), attr)))
@@ -172,8 +187,10 @@ impl Names {
             return Ok(None);
         }
         let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.tables.now());
-        // The first name of an O_TMPFILE file is committed at once.
-        let drafts = parent.draft_with_entry(s, name, inode.kind, now).zip(st.draft(s, now).filter(|attr| attr.nlink > 0));
+        // The reaper may have freed an unnamed file that is not open.
+        let is_first_name = st.is_nameless();
+        let is_kept = !is_first_name || s.meta.has(Feature::QueuedMoves) && st.is_kept_open();
+        let drafts = parent.draft_with_entry(s, name, inode.kind, now).zip(st.draft(s, now).filter(|_| is_kept));
         // Only the service can tell whether any other link crosses the border of a directory quota.
         let has_one_scope = parent.namespace.quota == st.namespace.quota && st.namespace.quota != Scope::Unknown;
         let Some((dir_attr, mut attr)) = drafts.filter(|_| has_one_scope) else { return Ok(None) };
@@ -181,8 +198,14 @@ impl Names {
             return Ok(None);
         }
         (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
-        self.entries_of(&mut parent).change(name, Slot::Present(inode.ino));
-        let change = Change::Link { dir: dir.ino, name: Bytes::copy_from_slice(name), ino: inode.ino };
+        if is_first_name {
+            st.namespace.is_being_linked = true;
+            // Programs use O_TMPFILE so that the file is complete when it appears.
+            self.commits.queue_data(s, inode, &mut st);
+        }
+        let name = Bytes::copy_from_slice(name);
+        self.entries_of(&mut parent).put(&name, inode);
+        let change = Change::Link { dir: dir.ino, name, ino: inode.ino };
         self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (inode, &mut st)]);
         Ok(st.attr.clone())
     }
@@ -190,7 +213,7 @@ impl Names {
     /// `change` is the Unlink or Rmdir of `name`.
     pub(super) async fn queue_removal(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, change: &Change) -> Result<bool> {
         if !self.delegate(s, dir).await? {
-            return Ok(false);
+            return Ok(matches!(change, Change::Unlink { .. }) && Box::pin(self.queue_claimed_removal(s, dir, name, None)).await?);
         }
         let victim = self.find(s, dir, name).await?.0.ok_or(Error::NotFound)?;
         if !self.delegate_victim(s, &victim).await? {
@@ -199,67 +222,12 @@ impl Names {
         let (inode, mut parent, now) = (&victim.inode, dir.state.lock(), self.tables.now());
         let Some(mut dir_attr) = parent.draft(s, now).filter(|_| parent.slot(name) == Slot::Present(inode.ino)) else { return Ok(false) };
         let mut st = inode.state.lock();
-        let Some(mut attr) = st.draft(s, now).filter(|_| !st.needs_pin()) else { return Ok(false) };
+        let Some(mut attr) = st.draft_of_victim(s, now) else { return Ok(false) };
         remove_entry(&mut dir_attr, &mut attr, matches!(change, Change::Rmdir { .. }), now).map_err(from_meta)?;
         (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
-        self.entries_of(&mut parent).change(name, Slot::Absent);
+        self.entries_of(&mut parent).remove(name);
         self.commits.enqueue(s, Some(Step { at: now, change: change.clone() }), &mut [(dir, &mut parent), (inode, &mut st)]);
-        if st.data.committed_size() >= LARGE_FILE_BYTES {
-            s.queue.hurry(st.namespace.queued);
-        }
-        Ok(true)
-    }
-
-    pub(super) async fn queue_rename(
-        &self,
-        s: &Arc<Session>,
-        dir: &Arc<Inode>,
-        from: &Bytes,
-        to: &Bytes,
-        mode: RenameMode,
-    ) -> Result<bool> {
-        if mode == RenameMode::Exchange || !self.delegate(s, dir).await? {
-            return Ok(false);
-        }
-        let moved = self.find(s, dir, from).await?.0.ok_or(Error::NotFound)?;
-        let victim = self.find(s, dir, to).await?.0;
-        if rules::renaming(mode, moved.inode.ino, victim.as_ref().map(|victim| victim.inode.ino)) != Ok(Renaming::Move) {
-            return Ok(false);
-        }
-        if let Some(victim) = &victim
-            && !self.delegate_victim(s, victim).await?
-        {
-            return Ok(false);
-        }
-        if self.delegate(s, &moved.inode).await != Ok(true) {
-            return Ok(false);
-        }
-        let (moved, victim, mut parent, now) =
-            (&moved.inode, victim.as_ref().map(|victim| &victim.inode), dir.state.lock(), self.tables.now());
-        let expected = (Slot::Present(moved.ino), victim.map_or(Slot::Absent, |victim| Slot::Present(victim.ino)));
-        let Some(mut dir_attr) = parent.draft(s, now).filter(|_| (parent.slot(from), parent.slot(to)) == expected) else {
-            return Ok(false);
-        };
-        let mut st = moved.state.lock();
-        let Some(attr) = st.draft(s, now) else { return Ok(false) };
-        let mut replaced = None;
-        if let Some(victim) = victim {
-            // With hard links, a rename in another directory can lock the same two inodes in the opposite order.
-            let Some(mut st) = victim.state.try_lock().filter(|st| !st.needs_pin()) else { return Ok(false) };
-            let Some(mut attr) = st.draft(s, now) else { return Ok(false) };
-            remove_entry(&mut dir_attr, &mut attr, moved.kind == Kind::Dir, now).map_err(from_meta)?;
-            st.attr = Some(attr);
-            replaced = Some((victim, st));
-        } else {
-            rules::change_entries(&mut dir_attr, None, None, now).map_err(from_meta)?;
-        }
-        (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
-        self.entries_of(&mut parent).change(from, Slot::Absent);
-        self.entries_of(&mut parent).change(to, Slot::Present(moved.ino));
-        let change = Change::Rename { dir: dir.ino, from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };
-        let mut locked = vec![(dir, &mut *parent), (moved, &mut *st)];
-        locked.extend(replaced.as_mut().map(|(victim, st)| (*victim, &mut **st)));
-        self.commits.enqueue(s, Some(Step { at: now, change }), &mut locked);
+        hurry_if_large(s, &st);
         Ok(true)
     }
 
@@ -282,18 +250,52 @@ impl Names {
         Ok(st.attr.clone())
     }
 
-    /// Sets a size that cuts no committed data, so that a Publish can carry it. Returns the file's mode.
+    /// Sets a size that cuts no committed data, so that a Publish can carry it, or empties a small file. Returns the file's mode.
     pub(crate) async fn queue_resize(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<Option<u32>> {
         if !self.delegate(s, inode).await? {
             return Ok(None);
         }
+        // Emptying a file ends these, which only a committed change may do.
+        let has_loss = size == 0 && (self.losses.has_foreign_loss(inode) || self.losses.is_incomplete(inode));
         let (_order, mut st) = (inode.order.lock().await, inode.state.lock());
-        if !st.may_queue(s) || size < st.data.committed_size() || st.data.has_dropped_data() {
+        if !st.may_queue(s) || st.data.has_dropped_data() {
             return Ok(None);
         }
-        st.resize(size, self.tables.now());
-        self.writer.touch(inode, &mut st);
-        self.commits.queue_data(s, inode, &mut st);
+        let is_small = st.data.committed_size() < LARGE_FILE_BYTES;
+        let is_at_rest = st.is_clean() && !st.is_nameless() && !has_loss && !st.errors.is_pending();
+        if size >= st.data.committed_size() {
+            self.resize(s, inode, &mut st, size);
+        } else if size == 0 && is_small && is_at_rest && s.meta.has(Feature::QueuedMoves) {
+            let now = self.tables.now();
+            let Some(number) = st.empty(now) else { return Ok(None) };
+            self.commits.enqueue(
+                s,
+                Some(Step { at: now, change: Change::Empty { ino: inode.ino, number, mtime: now } }),
+                &mut [(inode, &mut st)],
+            );
+            st.namespace.emptying = st.namespace.queued;
+        } else {
+            return Ok(None);
+        }
         Ok(st.attr.as_ref().map(|attr| attr.mode))
+    }
+
+    /// Makes the file at least `size` bytes long.
+    pub(crate) async fn queue_growth(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<bool> {
+        if !self.delegate(s, inode).await? {
+            return Ok(false);
+        }
+        let (_order, mut st) = (inode.order.lock().await, inode.state.lock());
+        let is_possible = st.may_queue(s) && !st.data.has_dropped_data() && size >= st.append_offset().max(st.data.committed_size());
+        if is_possible {
+            self.resize(s, inode, &mut st, size);
+        }
+        Ok(is_possible)
+    }
+
+    fn resize(&self, s: &Arc<Session>, inode: &Arc<Inode>, st: &mut State, size: u64) {
+        st.resize(size, self.tables.now());
+        self.writer.touch(inode, st);
+        self.commits.queue_data(s, inode, st);
     }
 }

@@ -1,8 +1,10 @@
 //! The names and the listing of a directory, cached under its delegation.
 //!
 //! Every name with a queued change is in the cache, so the metadata service can answer for all others.
-//! Only the service assigns cookies. A change therefore drops the listing, and the next readdir first commits the queue.
+//! A short listing follows queued changes, by the rules of `meta/core`'s `dir`. The cookie of a new name is known only in a directory
+//! that this mount has created. Any other change drops the listing, and the next readdir first commits the queue.
 
+use crate::delegations::guesses::Want;
 use crate::inode::{Inode, State};
 use crate::names::Names;
 use crate::tables::resident::Charge;
@@ -21,6 +23,8 @@ const CACHED_PAGE: usize = 512;
 const PAGE: usize = 128;
 /// A directory of up to this size is read whole before its first queued create. New names then need no lookup.
 const PRELOAD_MAX: u64 = 2048;
+/// A longer listing is dropped at a change, because each change searches it.
+const EDITED_MAX: usize = 1024;
 /// An estimate of what a name needs in the map and in the listing, beyond its bytes.
 const NAME_BYTES: usize = 192;
 
@@ -36,6 +40,8 @@ pub struct DirCache {
     /// The state of names that are not in the map. It is `Absent` once all entries are known.
     others: Slot,
     listing: Option<Listing>,
+    /// The first entries have come with their attributes: so many, up to this cookie.
+    described: (u64, u64),
     charge: Charge,
 }
 
@@ -44,25 +50,71 @@ struct Listing {
     parent: InodeId,
     entries: Vec<DirEntry>,
     is_whole: bool,
+    next_cookie: Option<u64>,
+}
+
+impl Listing {
+    fn position(&self, name: &Bytes) -> Option<usize> {
+        self.entries.iter().position(|entry| entry.name == *name)
+    }
+
+    /// An entry that replaces another takes its cookie.
+    fn put(&mut self, name: &Bytes, inode: &Inode, replaces: bool) -> Option<()> {
+        let entry = |cookie| DirEntry { name: name.clone(), cookie, kind: inode.kind, ino: inode.ino };
+        if replaces {
+            let position = self.position(name)?;
+            self.entries[position] = entry(self.entries[position].cookie);
+        } else {
+            let cookie = self.next_cookie?;
+            self.next_cookie = Some(cookie + 1);
+            self.entries.push(entry(cookie));
+        }
+        Some(())
+    }
 }
 
 impl DirCache {
     pub fn start_empty(&mut self, parent: InodeId) {
-        (self.others, self.listing) = (Slot::Absent, Some(Listing { parent, entries: Vec::new(), is_whole: true }));
+        self.others = Slot::Absent;
+        self.listing = Some(Listing { parent, entries: Vec::new(), is_whole: true, next_cookie: Some(FIRST_COOKIE + 1) });
     }
 
     pub fn learn(&mut self, name: &[u8], slot: Slot) {
+        self.set(name, slot, || Bytes::copy_from_slice(name));
+    }
+
+    fn set(&mut self, name: &[u8], slot: Slot, owned: impl FnOnce() -> Bytes) {
         let bytes = NAME_BYTES + 2 * name.len();
         if slot == self.others {
             self.charge.shrink(self.names.remove(name).map_or(0, |_| bytes));
-        } else if self.names.insert(Bytes::copy_from_slice(name), slot).is_none() {
+        } else if self.names.insert(owned(), slot).is_none() {
             self.charge.grow(bytes);
         }
     }
 
-    pub fn change(&mut self, name: &[u8], slot: Slot) {
-        self.drop_listing();
-        self.learn(name, slot);
+    fn edit_listing(&mut self, edit: impl FnOnce(&mut Listing) -> Option<()>) {
+        if self.listing.as_mut().filter(|listing| listing.is_whole && listing.entries.len() < EDITED_MAX).and_then(edit).is_none() {
+            self.drop_listing();
+        }
+    }
+
+    /// A queued change gives `name` to `inode`. The name is kept, so it must not be part of a request's buffer.
+    pub fn put(&mut self, name: &Bytes, inode: &Inode) {
+        let replaces = matches!(self.names.get(name), Some(Slot::Present(_)));
+        self.edit_listing(|listing| listing.put(name, inode, replaces));
+        self.set(name, Slot::Present(inode.ino), || name.clone());
+    }
+
+    pub fn remove(&mut self, name: &Bytes) {
+        self.edit_listing(|listing| listing.position(name).map(|position| _ = listing.entries.remove(position)));
+        self.learn(name, Slot::Absent);
+    }
+
+    /// A rename to an unused name of the same directory keeps the entry's cookie.
+    pub fn rename(&mut self, from: &Bytes, to: &Bytes, inode: &Inode) {
+        self.edit_listing(|listing| listing.position(from).map(|position| listing.entries[position].name = to.clone()));
+        self.learn(from, Slot::Absent);
+        self.set(to, Slot::Present(inode.ino), || to.clone());
     }
 
     pub fn drop_listing(&mut self) {
@@ -75,7 +127,7 @@ impl DirCache {
 
     fn extend(&mut self, page: &DirPage) {
         page.entries.iter().for_each(|entry| self.learn(&entry.name, Slot::Present(entry.ino)));
-        let listing = self.listing.get_or_insert(Listing { parent: page.parent, entries: Vec::new(), is_whole: false });
+        let listing = self.listing.get_or_insert(Listing { parent: page.parent, entries: Vec::new(), is_whole: false, next_cookie: None });
         listing.entries.extend_from_slice(&page.entries);
         if page.is_last {
             (listing.is_whole, self.others) = (true, Slot::Absent);
@@ -103,9 +155,12 @@ impl State {
 
     /// Whether a page after this cookie would continue the cached listing.
     fn continues_listing(&self, after: u64, bytes_max: usize) -> bool {
-        let (listed_to, bytes) =
-            self.namespace.entries.as_ref().map_or((FIRST_COOKIE, 0), |cache| (cache.listed_to(), cache.charge.bytes()));
-        after == listed_to && bytes.max(self.size() as usize * NAME_BYTES) < bytes_max
+        after == self.namespace.entries.as_ref().map_or(FIRST_COOKIE, |cache| cache.listed_to()) && self.fits_in(bytes_max)
+    }
+
+    /// Whether all names of the directory may be cached.
+    fn fits_in(&self, bytes_max: usize) -> bool {
+        self.namespace.entries.as_ref().map_or(0, |cache| cache.charge.bytes()).max(self.size() as usize * NAME_BYTES) < bytes_max
     }
 }
 
@@ -113,7 +168,8 @@ impl Inode {
     /// A synchronous command is about to change `name`.
     pub(crate) fn forget_name(&self, name: &[u8]) {
         if let Some(cache) = &mut self.state.lock().namespace.entries {
-            cache.change(name, Slot::Unknown);
+            cache.drop_listing();
+            cache.learn(name, Slot::Unknown);
         }
     }
 }
@@ -122,7 +178,13 @@ impl Names {
     /// Only while the directory is held.
     pub(super) fn entries_of<'a>(&self, st: &'a mut State) -> &'a mut DirCache {
         st.namespace.entries.get_or_insert_with(|| {
-            Box::new(DirCache { names: HashMap::new(), others: Slot::Unknown, listing: None, charge: self.tables.resident.charge(0) })
+            Box::new(DirCache {
+                names: HashMap::new(),
+                others: Slot::Unknown,
+                listing: None,
+                described: (0, FIRST_COOKIE),
+                charge: self.tables.resident.charge(0),
+            })
         })
     }
 
@@ -157,34 +219,67 @@ impl Names {
         Ok(())
     }
 
+    /// After a few misses, loads the next entries with their attributes, if the credit covers a page or the rest of the directory.
+    pub(super) async fn guess_entries(&self, s: &Session, dir: &Inode) -> Result<()> {
+        let credit = self.delegations.note_miss(Want::Name) as u64;
+        let after = {
+            let st = dir.state.lock();
+            let (count, after) = st.namespace.entries.as_ref().map_or((0, FIRST_COOKIE), |cache| cache.described);
+            let page_len = st.size().saturating_sub(count).min(CACHED_PAGE as u64);
+            if st.namespace.queued > 0 || !(2..=credit).contains(&page_len) || !st.fits_in(self.directory_bytes_max()) {
+                return Ok(());
+            }
+            after
+        };
+        let page = self.fetch_page(s, dir, DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE, with_children: true }).await?;
+        for inode in page.entries.iter().filter_map(|entry| self.tables.cached_inode(entry.ino)) {
+            self.delegations.note_guess(&mut inode.state.lock(), Want::Name);
+        }
+        Ok(())
+    }
+
     /// The entries above a cookie. The page's grant says whether the kernel may cache them.
     pub(super) async fn page(&self, s: &Session, dir: &Inode, after: u64, with_children: bool) -> Result<DirPage> {
-        let granting = self.delegations.granting();
-        let (queued, entries_max) = {
+        let entries_max = {
             let st = dir.state.lock();
             if let Some(page) = st.cached_page(after) {
                 return Ok(page);
             }
-            (st.namespace.queued, if st.continues_listing(after, self.directory_bytes_max()) { CACHED_PAGE } else { PAGE })
+            if st.continues_listing(after, self.directory_bytes_max()) { CACHED_PAGE } else { PAGE }
         };
+        self.fetch_page(s, dir, DirQuery { dir: dir.ino, after, entries_max, with_children }).await
+    }
+
+    async fn fetch_page(&self, s: &Session, dir: &Inode, query: DirQuery) -> Result<DirPage> {
+        let granting = self.delegations.granting();
+        let queued = dir.state.lock().namespace.queued;
         s.queue.commit_through(queued).await?;
-        let mut page = s
-            .meta
-            .dir_page(DirQuery { dir: dir.ino, after, entries_max, with_children })
-            .await
-            .map_err(|e| self.delegations.meta_error(s, e))?;
-        for (attr, grant) in std::mem::take(&mut page.children) {
+        let mut page = s.meta.dir_page(query).await.map_err(|e| self.delegations.meta_error(s, e))?;
+        let children = std::mem::take(&mut page.children);
+        for ((attr, grant), (next, _)) in children.iter().zip(children.iter().cycle().skip(1)) {
             let child = self.tables.looked_up(attr.ino, attr.kind);
-            self.delegations.granted(s, &granting, &child, &attr, grant, Use::Read);
+            self.delegations.granted(s, &granting, &child, attr, *grant, Use::Read);
+            let mut st = child.state.lock();
+            st.session.guessed.next = Some(next.ino);
             // It stays cached for the lookup that usually follows.
-            child.state.lock().remove_lookups(1);
+            st.remove_lookups(1);
         }
         let mut st = dir.state.lock();
         self.delegations.accept_grant(s, dir, &mut st, page.grant, Use::Read);
         if !st.is_fresh(s, &granting, page.grant) {
             page.grant = Grant::Through;
-        } else if st.continues_listing(after, self.directory_bytes_max()) {
+            return Ok(page);
+        }
+        let continues_listing = st.continues_listing(query.after, self.directory_bytes_max());
+        let is_described = query.with_children && st.fits_in(self.directory_bytes_max());
+        if continues_listing {
             self.entries_of(&mut st).extend(&page);
+        } else if is_described {
+            page.entries.iter().for_each(|entry| self.entries_of(&mut st).learn(&entry.name, Slot::Present(entry.ino)));
+        }
+        if let Some(cache) = st.namespace.entries.as_mut().filter(|cache| is_described && cache.described.1 == query.after) {
+            let count = if page.is_last { u64::MAX } else { cache.described.0.saturating_add(page.entries.len() as u64) };
+            cache.described = (count, page.entries.last().map_or(query.after, |last| last.cookie));
         }
         Ok(page)
     }

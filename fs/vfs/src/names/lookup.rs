@@ -1,5 +1,6 @@
 //! lookup: one name in a directory.
 
+use crate::delegations::guesses::Want;
 use crate::delegations::recent::Granting;
 use crate::inode::Inode;
 use crate::kernel::refresh::{Outdated, Waiter};
@@ -67,8 +68,12 @@ impl Names {
             let found = self.find_by_number(&s, ino).await.map_err(|e| self.delegations.meta_error(&s, e))?;
             return Ok(LookupReply::Found(found.into_reply(Duration::ZERO)));
         }
+        if self.tables.leased && self.is_miss(&op.dir, &name) {
+            Box::pin(self.guess_entries(&s, &op.dir)).await?;
+        }
         Ok(match self.find(&s, &op.dir, &name).await? {
             (Some(found), grant) => {
+                self.delegations.note_use(&mut found.inode.state.lock(), Want::Name);
                 if found.has_outdated_size_in_use() {
                     Box::pin(self.kernel.refresh(&found.inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false })).await;
                 }
@@ -106,8 +111,17 @@ impl Names {
                 }
             }
         }
-        let looked = s.meta.lookup(dir.ino, name.clone()).await.map_err(|e| self.delegations.meta_error(s, e))?;
+        let looked = if self.delegations.expects_read(s) {
+            s.meta.lookup_with_map(dir.ino, name.clone()).await
+        } else {
+            s.meta.lookup(dir.ino, name.clone()).await.map(|looked| (looked, None))
+        };
+        let (looked, file) = looked.map_err(|e| self.delegations.meta_error(s, e))?;
         let found = looked.entry.map(|entry| self.found(s, &granting, entry.attr, looked.grant));
+        if let Some((found, file)) = found.as_ref().zip(file) {
+            self.delegations.note_guess(&mut found.inode.state.lock(), Want::Map);
+            self.reader.accept_maps(s, &granting, [file]);
+        }
         let mut st = dir.state.lock();
         self.delegations.accept_grant(s, dir, &mut st, looked.dir_grant, Use::Read);
         if !st.is_fresh(s, &granting, looked.dir_grant) {
@@ -115,6 +129,22 @@ impl Names {
         }
         self.entries_of(&mut st).learn(name, found.as_ref().map_or(Slot::Absent, |found| Slot::Present(found.inode.ino)));
         Ok((found, looked.dir_grant))
+    }
+
+    /// Whether the mount holds the directory, and yet has to ask the leader about the name.
+    fn is_miss(&self, dir: &Inode, name: &Bytes) -> bool {
+        let slot = {
+            let st = dir.state.lock();
+            if !st.lease.may_cache() {
+                return false;
+            }
+            st.slot(name)
+        };
+        match slot {
+            Slot::Absent => false,
+            Slot::Present(ino) => self.tables.cached_inode(ino).is_none(),
+            Slot::Unknown => true,
+        }
     }
 
     pub(super) fn find_cached(&self, ino: InodeId) -> Option<Found<'_>> {

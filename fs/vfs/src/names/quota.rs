@@ -164,15 +164,8 @@ impl Names {
         loop {
             let s = self.delegations.session().await?;
             let (committed, asked_ns) = (self.quotas.committed(), self.tables.clock.boot_ns());
-            let grant = inode.state.lock().lease.current();
-            let view = self.quota_view(&s, inode).await.map_err(|e| self.delegations.meta_error(&s, e))?;
-            let project = view.directory.map_or(ProjectId::NONE, |(project, _)| project);
+            let (view, project) = self.learn_scope(&s, inode).await?;
             let scope = Scope::Known(project);
-            // The quotas may have changed before a newer delegation.
-            {
-                let mut st = inode.state.lock();
-                st.namespace.quota = if st.lease.current() == grant { scope } else { st.namespace.quota };
-            }
             for (id, usage) in view.accounts() {
                 let mut allowances = self.quotas.allowances.lock();
                 let (allowance, window) = (allowances.entry(id).or_default(), window(&usage));
@@ -197,6 +190,19 @@ impl Names {
             s.telling(inode.ino, self.commit_acknowledged(&s, project)).await?;
             has_committed = true;
         }
+    }
+
+    /// Asks which quotas apply to the inode, and keeps that for its delegation.
+    pub(super) async fn learn_scope(&self, s: &Session, inode: &Inode) -> Result<(QuotaView, ProjectId)> {
+        let grant = inode.state.lock().lease.current();
+        let view = self.quota_view(s, inode).await.map_err(|e| self.delegations.meta_error(s, e))?;
+        let project = view.directory.map_or(ProjectId::NONE, |(project, _)| project);
+        let mut st = inode.state.lock();
+        // The quotas may have changed before a newer delegation.
+        if st.lease.current() == grant {
+            st.namespace.quota = Scope::Known(project);
+        }
+        Ok((view, project))
     }
 
     pub(super) async fn quota_view(&self, s: &Session, inode: &Inode) -> MetaResult<QuotaView> {

@@ -4,10 +4,11 @@
 
 use crate::inode::Inode;
 use crate::names::lookup::Found;
+use crate::names::moves::{Place, Rename};
 use crate::names::{Names, check_name};
 use crate::tables::session::{Session, unexpected};
 use crate::types::{Caller, Error, RenameArgs, Result};
-use bytes::Bytes;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Kind, Owner, RenameMode, Reply};
 use std::sync::Arc;
 
@@ -42,14 +43,11 @@ impl Names {
         };
         let (from, to) = (self.in_dir(a.parent)?, self.in_dir(a.new_parent)?);
         let s = self.delegations.session().await?;
-        if mode != RenameMode::NoReplace {
-            self.check_complete(&s, (&from.dir, &a.name), (&to.dir, &a.new_name)).await?;
-        }
-        if mode == RenameMode::Replace {
-            self.settle_replacement(&s, &from.dir, &to.dir, &a).await?;
-        }
-        if whiteout.is_some() || a.parent != a.new_parent || !self.queue_rename(&s, &from.dir, &a.name, &a.new_name, mode).await? {
-            self.commit_rename(&s, &from.dir, &to.dir, &a, mode, whiteout).await?;
+        let is_plain = whiteout.is_none() && mode != RenameMode::Exchange;
+        let is_shared_dir = a.parent == a.new_parent && from.dir.state.lock().lease.usable_share().is_some();
+        if !(is_plain && is_shared_dir && Box::pin(self.queue_claimed_removal(&s, &from.dir, &a.name, Some(&a.new_name))).await?) {
+            let (source, target) = (Place { dir: &from.dir, name: &a.name }, Place { dir: &to.dir, name: &a.new_name });
+            self.queue_or_commit_rename(&s, Rename { from: source, to: target, mode, follows_data: false }, whiteout).await?;
         }
         self.listing_changed(&from.dir).await;
         self.listing_changed(&to.dir).await;
@@ -61,26 +59,42 @@ impl Names {
         Ok(())
     }
 
-    async fn commit_rename(
-        &self,
-        s: &Arc<Session>,
-        from: &Inode,
-        to: &Inode,
-        a: &RenameArgs,
-        mode: RenameMode,
-        whiteout: Option<Owner>,
-    ) -> Result<()> {
+    async fn queue_or_commit_rename(&self, s: &Arc<Session>, rename: Rename<'_>, whiteout: Option<Owner>) -> Result<()> {
+        let Rename { from, to, mode, .. } = rename;
+        if mode != RenameMode::NoReplace {
+            self.check_complete(s, from, to).await?;
+        }
+        if mode == RenameMode::Replace
+            && let Some(moved) = self.unsettled_replacement(s, from, to).await?
+        {
+            let may_follow = whiteout.is_none()
+                && s.meta.has(Feature::QueuedMoves)
+                && !self.losses.has_foreign_loss(&moved.inode)
+                && moved.inode.state.lock().may_replace_in_order();
+            if may_follow && self.queue_rename(s, Rename { follows_data: true, ..rename }).await? {
+                return Ok(());
+            }
+            self.settle_replacement(&moved.inode).await?;
+        }
+        if whiteout.is_none() && self.queue_rename(s, rename).await? {
+            return Ok(());
+        }
+        self.commit_rename(s, rename, whiteout).await
+    }
+
+    async fn commit_rename(&self, s: &Arc<Session>, rename: Rename<'_>, whiteout: Option<Owner>) -> Result<()> {
+        let Rename { from: Place { dir: from, name }, to: Place { dir: to, name: new_name }, mode, .. } = rename;
         let (from_dir, to_dir) = (from.ino, to.ino);
         let rename = match whiteout {
-            None => Command::Rename { from_dir, from: a.name.clone(), to_dir, to: a.new_name.clone(), mode },
+            None => Command::Rename { from_dir, from: name.clone(), to_dir, to: new_name.clone(), mode },
             Some(owner) => {
                 let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(s, e))?;
-                Command::RenameWithWhiteout { from_dir, from: a.name.clone(), to_dir, to: a.new_name.clone(), mode, ino, owner }
+                Command::RenameWithWhiteout { from_dir, from: name.clone(), to_dir, to: new_name.clone(), mode, ino, owner }
             }
         };
-        let (_changing, _removing) = (self.begin_change(s, &[from, to]).await?, self.delegations.begin_removal(s).await);
-        from.forget_name(&a.name);
-        to.forget_name(&a.new_name);
+        let (_changing, _removing) = (self.begin_change(s, &[&**from, &**to]).await?, self.delegations.begin_removal(s).await);
+        from.forget_name(name);
+        to.forget_name(new_name);
         let (moved, replaced) = match self.delegations.submit(s, rename).await? {
             Reply::Renamed { moved, replaced } => (moved, replaced),
             other => return Err(unexpected(other)),
@@ -91,7 +105,7 @@ impl Names {
         }
         let mut moved = Vec::from_iter(self.tables.cached_inode(moved));
         if mode == RenameMode::Exchange
-            && let Ok((Some(other), _)) = self.find(s, from, &a.name).await
+            && let Ok((Some(other), _)) = self.find(s, from, name).await
         {
             moved.push(other.inode.clone());
         }
@@ -105,9 +119,10 @@ impl Names {
         Ok(())
     }
 
-    async fn settle_replacement(&self, s: &Session, from: &Inode, to: &Inode, a: &RenameArgs) -> Result<()> {
+    /// The moved file, if it replaces another one and may have data that is uncommitted or lost.
+    async fn unsettled_replacement(&self, s: &Session, from: Place<'_>, to: Place<'_>) -> Result<Option<Found<'_>>> {
         if !self.tables.is_shared() && !self.writer.has_active_inodes() && self.losses.dropped_writes() == 0 {
-            return Ok(());
+            return Ok(None);
         }
         let unpublished = |found: &Found<'_>| {
             let may_have_other_writers = self.tables.is_shared() && found.inode.kind == Kind::File;
@@ -115,31 +130,32 @@ impl Names {
             let st = found.inode.state.lock();
             has_loss || st.has_dirty_data() || st.errors.is_unseen() || may_have_other_writers && !st.lease.is_held()
         };
-        let Some(moved) = self.find(s, from, &a.name).await?.0.filter(unpublished) else { return Ok(()) };
-        match self.find(s, to, &a.new_name).await?.0 {
-            Some(replaced) if replaced.inode.ino != moved.inode.ino => {
-                self.commits.sync_inode(&moved.inode).await?;
-                self.delegations.flush_other_writers(&moved.inode).await?;
-                if self.losses.has_foreign_loss(&moved.inode) {
-                    tracing::warn!(inode = %moved.inode.ino, "a file that may have lost writes replaces no other until it is synced");
-                    return Err(Error::Io);
-                }
-                // An eviction may have dropped the data after the file was closed. The old file must then stay.
-                let errors = &mut moved.inode.state.lock().errors;
-                let mut seen = errors.at_open();
-                errors.check(&mut seen)
-            }
-            _ => Ok(()),
-        }
+        let Some(moved) = self.find(s, from.dir, from.name).await?.0.filter(unpublished) else { return Ok(None) };
+        let replaces = self.find(s, to.dir, to.name).await?.0.is_some_and(|replaced| replaced.inode.ino != moved.inode.ino);
+        Ok(replaces.then_some(moved))
     }
 
-    /// Refuses to put an incomplete file in the place of another one. Each argument is a directory and a name.
-    async fn check_complete(&self, s: &Session, from: (&Inode, &Bytes), to: (&Inode, &Bytes)) -> Result<()> {
+    async fn settle_replacement(&self, moved: &Arc<Inode>) -> Result<()> {
+        self.commits.sync_inode(moved).await?;
+        self.delegations.flush_other_writers(moved).await?;
+        if self.losses.has_foreign_loss(moved) {
+            tracing::warn!(inode = %moved.ino, "a file that may have lost writes replaces no other until it is synced");
+            return Err(Error::Io);
+        }
+        // An eviction may have dropped the data after the file was closed. The old file must then stay.
+        let errors = &mut moved.state.lock().errors;
+        let mut seen = errors.at_open();
+        errors.check(&mut seen)
+    }
+
+    /// Refuses to put an incomplete file in the place of another one.
+    async fn check_complete(&self, s: &Session, from: Place<'_>, to: Place<'_>) -> Result<()> {
         if !self.losses.has_incomplete_files() {
             return Ok(());
         }
-        let Some(moved) = self.find(s, from.0, from.1).await?.0 else { return Ok(()) };
-        if !self.losses.is_incomplete(&moved.inode) || self.find(s, to.0, to.1).await?.0.is_none_or(|old| old.inode.ino == moved.inode.ino)
+        let Some(moved) = self.find(s, from.dir, from.name).await?.0 else { return Ok(()) };
+        if !self.losses.is_incomplete(&moved.inode)
+            || self.find(s, to.dir, to.name).await?.0.is_none_or(|old| old.inode.ino == moved.inode.ino)
         {
             return Ok(());
         }

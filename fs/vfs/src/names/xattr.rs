@@ -1,14 +1,19 @@
-//! Extended attributes and POSIX ACLs. Changes are committed before they return.
+//! Extended attributes and POSIX ACLs. Changes of ACLs, capabilities and long values are committed before they return.
 
 use crate::inode::Inode;
 use crate::names::Names;
+use crate::tables::session::Session;
 use crate::types::{Error, NodeId, Result, SetXattrArgs};
 use bytes::Bytes;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
-    Acl, Attr, AttrChange, Command, InodeFlags, SetXattr, XATTR_ACCESS_ACL, XATTR_CAPABILITY, XATTR_DEFAULT_ACL, XattrCondition, xattr_flag,
+    Acl, Attr, AttrChange, Change, Command, InodeFlags, SetXattr, Step, XATTR_ACCESS_ACL, XATTR_CAPABILITY, XATTR_DEFAULT_ACL,
+    XattrCondition, xattr_flag,
 };
 use std::sync::Arc;
 
+/// It bounds the memory of a full queue at 16 MiB.
+const QUEUED_BYTES_MAX: usize = 4096;
 const TRUSTED: &[u8] = b"trusted.";
 const NAMESPACES: [&[u8]; 3] = [b"user.", b"security.", TRUSTED];
 
@@ -104,8 +109,40 @@ impl Names {
         self.delegations.current_attr(inode).await
     }
 
+    /// False if the change has to be a command, which also reports any refusal.
+    async fn queue_xattr(&self, s: &Arc<Session>, inode: &Arc<Inode>, change: &SetXattr) -> Result<bool> {
+        let is_plain = xattr_flag(&change.name) == InodeFlags::OTHER_XATTRS
+            && change.value.as_ref().is_none_or(|value| value.len() <= QUEUED_BYTES_MAX);
+        if !is_plain || !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, inode).await? {
+            return Ok(false);
+        }
+        if inode.state.lock().known_xattrs().is_none() {
+            self.xattrs(inode).await?;
+        }
+        // Copies, because the queue would keep the whole request buffer alive.
+        let change =
+            SetXattr { name: Bytes::copy_from_slice(&change.name), value: change.value.as_deref().map(Bytes::copy_from_slice), ..*change };
+        let now = self.tables.now();
+        let mut st = inode.state.lock();
+        let changed =
+            st.known_xattrs().and_then(|xattrs| xattrs.changed(&change).ok()).filter(|xattrs| xattrs.validate(inode.kind).is_ok());
+        let Some((mut attr, xattrs)) = st.draft(s, now).filter(|attr| attr.nlink > 0).zip(changed) else { return Ok(false) };
+        attr.flags = attr.flags.without(InodeFlags::OTHER_XATTRS);
+        if xattrs.flags().intersects(InodeFlags::OTHER_XATTRS) {
+            attr.flags = attr.flags.with(InodeFlags::OTHER_XATTRS);
+        }
+        st.attr = Some(attr);
+        st.namespace.xattrs.invalidate();
+        self.cache_xattrs(&mut st.namespace.xattrs, Arc::new(xattrs));
+        self.commits.enqueue(s, Some(Step { at: now, change: Change::SetXattr(change) }), &mut [(inode, &mut st)]);
+        Ok(true)
+    }
+
     async fn change_xattr(&self, inode: &Arc<Inode>, change: SetXattr) -> Result<()> {
         let s = self.delegations.session().await?;
+        if self.queue_xattr(&s, inode, &change).await? {
+            return Ok(());
+        }
         let _changing = self.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
         let result = self.delegations.submit_attr(&s, Command::SetXattr(change)).await;

@@ -1,6 +1,6 @@
 //! Caches an inode's extended attributes for the life of its delegation. Inode flags answer most questions without this cache.
 
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::names::Names;
 use crate::types::Result;
 use holdfast_meta_client::Grant;
@@ -35,18 +35,29 @@ impl XattrCache {
     }
 }
 
+impl State {
+    /// The attributes with all queued changes, if they need no request.
+    pub(super) fn known_xattrs(&self) -> Option<Xattrs> {
+        if !self.attr.as_ref()?.flags.intersects(InodeFlags::XATTRS) {
+            return Some(Xattrs::default());
+        }
+        self.namespace.xattrs.entry.as_ref().map(|(xattrs, _)| Xattrs::clone(xattrs))
+    }
+}
+
 impl Names {
     /// The result may include attributes that the inode's flags no longer show.
     pub(super) async fn xattrs(&self, inode: &Inode) -> Result<Arc<Xattrs>> {
         let s = self.delegations.session().await?;
-        let (grant, epoch) = {
+        let (grant, epoch, queued) = {
             let st = inode.state.lock();
             match &st.namespace.xattrs.entry {
                 Some((xattrs, _)) if st.lease.is_held() => return Ok(xattrs.clone()),
-                _ => (st.lease.current(), st.namespace.xattrs.epoch),
+                // Only a writer has queued changes of them.
+                _ => (st.lease.current(), st.namespace.xattrs.epoch, if st.lease.may_buffer() { st.namespace.queued } else { 0 }),
             }
         };
-        s.settle(inode).await?;
+        s.queue.commit_through(queued).await?;
         let xattrs = Arc::new(s.meta.xattrs(inode.ino).await.map_err(|e| self.delegations.meta_error(&s, e))?);
         let mut st = inode.state.lock();
         if grant != Grant::Through && st.namespace.xattrs.epoch == epoch {
@@ -70,7 +81,7 @@ impl Names {
         }
     }
 
-    fn cache_xattrs(&self, cache: &mut XattrCache, xattrs: Arc<Xattrs>) {
+    pub(super) fn cache_xattrs(&self, cache: &mut XattrCache, xattrs: Arc<Xattrs>) {
         let bytes = MAP_BYTES + xattrs.0.iter().map(|(name, value)| ENTRY_BYTES + name.len() + value.len()).sum::<usize>();
         cache.entry = self.xattr_capacity.clone().try_acquire_many_owned(bytes as u32).ok().map(|permit| (xattrs, permit));
     }

@@ -21,7 +21,7 @@ const IDLE: Duration = Duration::from_millis(200);
 pub(crate) struct Entry {
     /// `None` stands for a file's dirty data, which becomes a Publish when the batch is built.
     pub step: Option<Step>,
-    /// Every inode that changes. The first is the step's subject.
+    /// Every inode that changes. The first is the step's subject, and in a rename the second is what moves.
     pub inodes: SmallVec<[Arc<Inode>; 3]>,
     /// The subject's [`State::attr_changes`] at the time of the entry.
     pub writes: u64,
@@ -53,6 +53,16 @@ struct Progress {
 }
 
 impl Entry {
+    /// The file that replaces another one. Its data must be committed first.
+    pub fn replacement(&self) -> Option<&Arc<Inode>> {
+        self.step.as_ref()?.change.replacement().map(|_| &self.inodes[1])
+    }
+
+    /// The file whose dirty data has its place here.
+    pub fn written_file(&self) -> Option<&Arc<Inode>> {
+        if self.step.is_none() { Some(&self.inodes[0]) } else { self.replacement() }
+    }
+
     /// Folds `next` into this entry if one step can do both, as with the chown, chmod and utimes of an unpacked file.
     fn absorb(&mut self, next: &Entry) -> bool {
         if !Arc::ptr_eq(&self.inodes[0], &next.inodes[0]) {

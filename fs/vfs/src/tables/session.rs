@@ -79,10 +79,10 @@ impl Session {
         self.meta.submit(command).await
     }
 
-    /// Waits until the metadata service knows the inode.
+    /// Waits until the metadata service knows the inode, and that it has been emptied.
     pub async fn settle(&self, inode: &Inode) -> Result<()> {
-        let creation = inode.state.lock().namespace.creation();
-        self.queue.commit_through(creation).await
+        let origin = inode.state.lock().namespace.origin();
+        self.queue.commit_through(origin).await
     }
 }
 

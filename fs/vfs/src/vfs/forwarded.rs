@@ -4,8 +4,8 @@ use crate::delegations::locks::{LockArgs, LockReply};
 use crate::loss::Loss;
 use crate::metrics::Metrics;
 use crate::types::{
-    AttrReply, Caller, DirItem, EntryReply, Error, HandleId, KernelFeatures, LookupReply, MknodArgs, NodeId, ReadArgs, RenameArgs, Result,
-    Seek, SetXattrArgs, StatFs,
+    AttrReply, Caller, DirItem, EntryReply, Error, HandleId, KernelFeatures, LookupReply, MknodArgs, NodeId, ReadArgs, ReadKind,
+    RenameArgs, Result, Seek, SetXattrArgs, StatFs,
 };
 use crate::vfs::Vfs;
 use bytes::Bytes;
@@ -166,8 +166,8 @@ impl Vfs {
         self.reader.read(a).await
     }
 
-    pub async fn read_for(&self, a: ReadArgs, fills_cache: bool) -> Result<Vec<Bytes>> {
-        self.reader.read_for(a, fills_cache).await
+    pub async fn read_for(&self, a: ReadArgs, kind: ReadKind) -> Result<Vec<Bytes>> {
+        self.reader.read_for(a, kind).await
     }
 
     pub async fn lseek(&self, id: HandleId, offset: u64, seek: Seek) -> Result<u64> {

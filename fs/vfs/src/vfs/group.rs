@@ -1,7 +1,8 @@
-//! The mounts of one process. They share one allowance for dirty data, one for extent maps, and one set of metrics.
+//! The mounts of one process. They share one allowance for dirty data, the caches of extent maps and blocks, and one set of metrics.
 
 use crate::budget::DirtyBudget;
 use crate::data::Writer;
+use crate::data::blocks::Blocks;
 use crate::data::map::eviction::CachedMaps;
 use crate::metrics::Metrics;
 use crate::recalls::Recalls;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 pub struct MountGroup {
     pub(crate) budget: DirtyBudget,
     pub(crate) maps: Arc<CachedMaps>,
+    pub(crate) blocks: Arc<Blocks>,
     pub metrics: Arc<Metrics>,
     pub(crate) mounts: Peers<Vfs>,
     pub(crate) tables: Peers<Tables>,
@@ -32,6 +34,7 @@ impl fmt::Debug for MountGroup {
 impl MountGroup {
     pub fn new(budget: Budget) -> Arc<Self> {
         Arc::new(Self {
+            blocks: Arc::new(Blocks::new(budget.clone())),
             budget: DirtyBudget::new(budget),
             maps: Arc::default(),
             metrics: Arc::default(),

@@ -13,6 +13,7 @@ use crate::types::{
 use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::Use;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,7 +59,8 @@ impl Vfs {
             }
             // Pages need a delegation, so a reader with pages would take the file from its writer again and again.
             let is_contended = inode.state.lock().session.is_contended();
-            let follows_writer = is_contended && !writes && self.tables.is_shared() && s.meta.has_shares() && !s.meta.delegations().crowded;
+            let follows_writer =
+                is_contended && !writes && self.tables.is_shared() && s.meta.has(Feature::Shares) && !s.meta.delegations().crowded;
             let mode = self.delegations.hold(inode, if writes { Use::Write } else { Use::Read }).await?;
             let handle = self.tables.handle(id)?;
             // Without a lease, the kernel does not revalidate before a read. It could then show a page that a peer has overwritten.

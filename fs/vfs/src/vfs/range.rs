@@ -41,6 +41,12 @@ impl Vfs {
             if content == RangeContent::Unchanged && (keep_size || end <= attr.size) {
                 return self.names.change_attr(&inode, AttrChange { ctime: Some(self.tables.now()), ..Default::default() }).await.map(drop);
             }
+            if content == RangeContent::Unchanged {
+                let _reserved = self.reserve_growth(&inode, &self.delegations.hold(&inode, Use::Write).await?, Some(end), 0).await?;
+                if self.names.queue_growth(&self.delegations.session().await?, &inode, end).await? {
+                    return Ok(());
+                }
+            }
         }
         let len = end.min(FILE_BYTES_MAX).saturating_sub(offset);
         self.change_range(&inode, ChangeRange { ino: inode.ino, offset, len, content, keep_size, mtime: self.tables.now() }).await.map(drop)

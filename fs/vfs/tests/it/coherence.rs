@@ -333,7 +333,7 @@ async fn pages_that_a_cached_handle_reads_without_a_grant_do_not_stay_in_the_ker
     slow.deny(true);
     m.kernel.notes.lock().clear();
     let fill = holdfast_fs_vfs::ReadArgs { node: f.0, handle: f.1, offset: 10, len: 50 };
-    assert_eq!(soon(m.read_for(fill, true)).await.unwrap().concat(), [1; 50]);
+    assert_eq!(soon(m.read_for(fill, holdfast_fs_vfs::ReadKind::Fill)).await.unwrap().concat(), [1; 50]);
     assert!(m.getattr(f.0, None).await.unwrap().attr_valid.is_zero());
     soon(async {
         while !m.kernel.notes.lock().contains(&Note::Inode(f.0, 10, 50)) {

@@ -43,7 +43,7 @@ async fn a_page_of_a_contended_file_is_invalidated_before_the_next_write_returns
     let (a, read, b, written) = open_on_both(&rig).await;
     // The clock stands still, so the file is contended from the second round on.
     for round in 0..6u8 {
-        soon(a.read_for(ReadArgs { node: read.0, handle: read.1, offset: 0, len: 4096 }, true)).await.unwrap();
+        soon(a.read_for(ReadArgs { node: read.0, handle: read.1, offset: 0, len: 4096 }, holdfast_fs_vfs::ReadKind::Fill)).await.unwrap();
         tokio::task::yield_now().await;
         a.kernel.notes.lock().clear();
         b.put(written, 0, vec![round]).await;

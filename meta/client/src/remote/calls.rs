@@ -4,7 +4,7 @@ use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
 use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Claim, Claimed};
+use crate::{Claim, Claimed, Prefetched};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -141,7 +141,7 @@ impl Meta for Remote {
 
     fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
         Box::pin(async move {
-            if self.has_shares() {
+            if self.has(Feature::Shares) {
                 let request = Call::ReadMap { ino, range: range.clone(), ahead };
                 let (start, page) = call!(self.0, request, Answer::MapPart(start, page) => (start, page)).await?;
                 if start <= range.start && range.end <= page.end {
@@ -152,8 +152,21 @@ impl Meta for Remote {
         })
     }
 
-    fn has_shares(&self) -> bool {
-        self.0.level.has(Feature::Shares)
+    fn has(&self, feature: Feature) -> bool {
+        self.0.level.has(feature)
+    }
+    fn prefetch(&self, inos: Vec<InodeId>, using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
+        Box::pin(async move {
+            let files = call!(self.0, Call::Prefetch(inos, using), Answer::Prefetched(files) => files).await?;
+            files.into_iter().map(|file| file.decode()).collect()
+        })
+    }
+    fn lookup_with_map(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<(Looked, Option<Prefetched>)>> {
+        Box::pin(async move {
+            let (looked, file) =
+                call!(self.0, Call::LookupWithMap { dir, name }, Answer::LookedWithMap(looked, file) => (looked, file)).await?;
+            Ok((looked, file.map(|file| file.decode()).transpose()?))
+        })
     }
 
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {

@@ -312,7 +312,10 @@ impl State {
     /// Records the grants and the throttling in an answer.
     fn accept(&mut self, call: &Call, answer: &mut Answer) {
         match (call, answer) {
-            (Call::Lookup { dir, .. }, Answer::Looked(looked)) => {
+            (Call::Prefetch(_, using), Answer::Prefetched(files)) => {
+                files.iter_mut().for_each(|file| self.holdings.accept(file.attr.ino, &mut file.grant, using.held()));
+            }
+            (Call::Lookup { dir, .. }, Answer::Looked(looked)) | (Call::LookupWithMap { dir, .. }, Answer::LookedWithMap(looked, _)) => {
                 self.holdings.accept(*dir, &mut looked.dir_grant, Use::Read);
                 if let Some(entry) = &looked.entry {
                     self.holdings.accept(entry.ino, &mut looked.grant, Use::Read);

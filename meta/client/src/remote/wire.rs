@@ -5,14 +5,14 @@
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Appended, Claim, Claimed, Wanted};
+use crate::{Appended, Claim, Claimed, MapPart, Prefetched, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView, Reply,
-    StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
+    Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
@@ -263,6 +263,8 @@ pub enum Call {
     Claim(InodeId, Claim),
     ReadMap { ino: InodeId, range: std::ops::Range<u64>, ahead: u64 },
     Flush(InodeId),
+    Prefetch(Vec<InodeId>, Use),
+    LookupWithMap { dir: InodeId, name: Name },
 }
 
 impl Call {
@@ -271,7 +273,9 @@ impl Call {
         match self {
             Self::Submit(command) => command.level(),
             Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. } => FormatLevel::V3,
-            Self::Claim(..) | Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
+            Self::Claim(_, claim) => claim.feature().level(),
+            Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
+            Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -310,6 +314,26 @@ pub enum Answer {
     MapPart(u64, ExtentPage),
     Claimed(Claimed),
     Flushed,
+    Prefetched(Vec<Prefetched<ExtentPage>>),
+    LookedWithMap(Looked, Option<Box<Prefetched<ExtentPage>>>),
+}
+
+impl Prefetched {
+    pub fn encode(self) -> Prefetched<ExtentPage> {
+        let map = self.map.map(|part| ExtentPage::new(part.file_size, part.extents, part.range));
+        Prefetched { attr: self.attr, grant: self.grant, map }
+    }
+}
+
+impl Prefetched<ExtentPage> {
+    pub fn decode(self) -> MetaResult<Prefetched> {
+        let map = match self.map {
+            Some(page) if page.end > CHUNK_BYTES => return Err(MetaError::Failed("the leader sent too long a map".into())),
+            Some(page) => Some(MapPart { file_size: page.file_size, range: 0..page.end, extents: page.decode()? }),
+            None => None,
+        };
+        Ok(Prefetched { attr: self.attr, grant: self.grant, map })
+    }
 }
 
 /// Part of an extent map. Each stripe record and its inline bytes are sent once.

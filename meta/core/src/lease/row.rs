@@ -147,6 +147,21 @@ impl Row {
         Answer::Granted { stamp }
     }
 
+    /// The hold under which `session` may cache now.
+    pub fn usable_hold(&self, session: SessionId) -> Option<&Hold> {
+        self.hold(session).filter(|hold| hold.using != Using::Share && !hold.called)
+    }
+
+    /// Makes the only holder the writer, unless anybody else wants the inode. Returns the stamp. Nobody is called back.
+    pub fn upgrade_if_alone(&mut self, session: SessionId) -> Option<u64> {
+        let stamp = self.usable_hold(session)?.stamp;
+        if self.holds.len() > 1 || self.pending + self.proposed + self.traversals > 0 {
+            return None;
+        }
+        self.holds[0] = Hold::new(session, Using::Write, stamp);
+        Some(stamp)
+    }
+
     pub(super) fn call_others(&mut self, asker: SessionId, ask: Ask) -> Answer {
         let mut called = Vec::new();
         for hold in self.holds.iter_mut().filter(|hold| hold.session != asker && !hold.called) {

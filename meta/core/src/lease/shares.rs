@@ -4,11 +4,13 @@
 //! claims, so it conflicts with everything. A share is foreign to every request, also to those of its own session.
 //! `docs/dev/SHARES.md` describes the protocol.
 
+use super::names::ClaimedNames;
 use super::{Answer, Ask, ByteRanges, Hold, Row, Using};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, Name, TimeNs};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -23,6 +25,28 @@ pub enum Claim {
     Bytes { range: Range<u64>, ahead: u64 },
     /// The session is about to give this unused name to the new inode `ino`. Release 0.4.0 sends `next`, which is ignored.
     Name { name: Name, ino: InodeId, is_dir: bool, next: Option<Name> },
+    /// The session is about to remove this name of `ino`, which is no directory. Needs format level 6.
+    Removal { name: Name, ino: InodeId },
+    /// The same for a rename to an unused name.
+    Rename { from: Name, to: Name, ino: InodeId },
+}
+
+impl Claim {
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
+        let names = match self {
+            Self::Bytes { .. } => [None, None],
+            Self::Name { name, .. } | Self::Removal { name, .. } => [Some(name), None],
+            Self::Rename { from, to, .. } => [Some(from), Some(to)],
+        };
+        names.into_iter().flatten()
+    }
+
+    pub fn feature(&self) -> Feature {
+        match self {
+            Self::Bytes { .. } | Self::Name { .. } => Feature::Shares,
+            Self::Removal { .. } | Self::Rename { .. } => Feature::QueuedMoves,
+        }
+    }
 }
 
 /// What a request needs of a shared inode.
@@ -49,23 +73,19 @@ struct Claims {
     bytes: ByteRanges,
     /// Of the latest write that went to the log.
     number: u64,
-    /// The new inode, and whether it is a directory.
-    names: BTreeMap<Name, (InodeId, bool)>,
-    subdirectories: u32,
-    /// The names of the batch that is in the log.
-    committing: BTreeSet<Name>,
+    names: ClaimedNames,
 }
 
 impl Claims {
     fn count(&self) -> usize {
-        self.bytes.count() + self.names.len()
+        self.bytes.count() + self.names.count()
     }
 
     fn meet(&self, part: Part<'_>) -> bool {
         match part {
             Part::All => true,
             Part::Bytes(range) => self.bytes.overlaps(range),
-            Part::Name(name) => self.names.contains_key(name),
+            Part::Name(name) => self.names.inode(name).is_some(),
         }
     }
 }
@@ -136,7 +156,7 @@ impl Row {
     }
 
     /// Decides a claim and records the result. `new_stamp` is `None` while no claim may be granted.
-    /// The caller has checked that a claimed name is unused, and that no command in the log uses it.
+    /// The caller has checked that a new name is unused, that an old one leads to its inode, and that no command in the log uses either.
     pub fn claim(&mut self, session: SessionId, claim: &Claim, new_stamp: Option<u64>, now_ns: u64) -> Answer {
         let own = self.hold(session).copied();
         if own.is_some_and(|own| own.using != Using::Share) {
@@ -173,46 +193,36 @@ impl Row {
     }
 
     fn is_sole_owner(&self, session: SessionId, claim: &Claim) -> bool {
-        let range;
-        let part = match claim {
-            Claim::Bytes { range: asked, .. } => {
-                range = self.claimed_range(session, asked.start).unwrap_or(asked.clone());
-                Part::Bytes(&range)
-            }
-            Claim::Name { name, .. } => Part::Name(name),
+        let range = match claim {
+            Claim::Bytes { range: asked, .. } => self.claimed_range(session, asked.start).or(Some(asked.clone())),
+            _ => None,
         };
-        self.all_claims().all(|(owner, claims)| *owner == session || !claims.meet(part))
+        let mut parts = claim.names().map(Part::Name).chain(range.as_ref().map(Part::Bytes));
+        parts.all(|part| self.all_claims().all(|(owner, claims)| *owner == session || !claims.meet(part)))
     }
 
     fn conflict(&mut self, session: SessionId, claim: &Claim) -> Option<Answer> {
-        match claim {
-            Claim::Bytes { range, .. } => {
-                let mut rivals = self.owners(Part::Bytes(range));
-                rivals.retain(|rival| rival.session != session);
-                (!rivals.is_empty()).then(|| self.recall(&rivals))
-            }
-            Claim::Name { name, ino, is_dir, .. } => {
-                let (owner, claimed) = self.all_claims().find_map(|(owner, claims)| Some((*owner, *claims.names.get(name)?)))?;
-                let is_resent = owner == session && claimed == (*ino, *is_dir);
-                (!is_resent).then_some(Answer::Through)
-            }
+        if let Claim::Bytes { range, .. } = claim {
+            let mut rivals = self.owners(Part::Bytes(range));
+            rivals.retain(|rival| rival.session != session);
+            return (!rivals.is_empty()).then(|| self.recall(&rivals));
         }
+        let is_free = self.is_sole_owner(session, claim) && self.claims(session).is_none_or(|claims| claims.names.accepts(claim));
+        if is_free { None } else { Some(Answer::Through) }
     }
 
     fn record(&mut self, session: SessionId, claim: &Claim) {
-        match claim {
-            Claim::Bytes { range, ahead } => {
-                let others = self.all_claims().filter(|(owner, _)| **owner != session);
-                let end =
-                    others.filter_map(|(_, claims)| claims.bytes.next_start(range.end)).fold(range.end.saturating_add(*ahead), u64::min);
-                self.shares_mut().claims.entry(session).or_default().bytes.insert(range.start..end);
-            }
-            Claim::Name { name, ino, is_dir, .. } => {
-                let claims = self.shares_mut().claims.entry(session).or_default();
-                let is_new = claims.names.insert(Name::copy_from_slice(name), (*ino, *is_dir)).is_none();
-                claims.subdirectories += u32::from(is_new && *is_dir);
-            }
-        }
+        let Claim::Bytes { range, ahead } = claim else {
+            return self.shares_mut().claims.entry(session).or_default().names.record(claim);
+        };
+        let others = self.all_claims().filter(|(owner, _)| **owner != session);
+        let end = others.filter_map(|(_, claims)| claims.bytes.next_start(range.end)).fold(range.end.saturating_add(*ahead), u64::min);
+        self.shares_mut().claims.entry(session).or_default().bytes.insert(range.start..end);
+    }
+
+    /// The inode for which the session has claimed a name.
+    pub fn claimed_inode(&self, session: SessionId, name: &Name) -> Option<InodeId> {
+        self.claims(session)?.names.inode(name)
     }
 
     pub fn claimed_range(&self, session: SessionId, offset: u64) -> Option<Range<u64>> {
@@ -238,27 +248,22 @@ impl Row {
         self.has_share(session)
     }
 
-    /// False if the session may not commit a queued create of this name.
-    pub fn admit_create(&mut self, session: SessionId, name: &Name) -> bool {
-        if !self.has_share(session) {
-            return false;
-        }
-        let Some(claims) = self.shares_mut().claims.get_mut(&session) else { return true };
-        let Some((name, _)) = claims.names.get_key_value(name) else { return false };
-        claims.committing.insert(name.clone());
-        true
+    /// False if the session may not commit a queued change of this name.
+    pub fn admit_name(&mut self, session: SessionId, name: &Name) -> bool {
+        self.has_share(session) && self.shares_mut().claims.get_mut(&session).is_none_or(|claims| claims.names.begin_commit(name))
     }
 
-    /// Ends the claims of the batches that are applied. A batch applies as a whole, so one name tells.
-    pub fn settle_names<E>(&mut self, mut exists: impl FnMut(&Name) -> Result<bool, E>) -> Result<(), E> {
-        for claims in self.shares.iter_mut().flat_map(|shares| Arc::make_mut(shares).claims.values_mut()) {
-            if claims.committing.first().map_or(Ok(false), &mut exists)? {
-                for name in std::mem::take(&mut claims.committing) {
-                    claims.subdirectories -= claims.names.remove(&name).map_or(0, |(_, is_dir)| is_dir.into());
-                }
-            }
+    /// Notes which claimed names the committed directory has. `change` is its count of changes.
+    pub fn settle_names<E>(&mut self, change: u64, mut exists: impl FnMut(&Name) -> Result<bool, E>) -> Result<(), E> {
+        let mut all = self.shares.iter_mut().flat_map(|shares| Arc::make_mut(shares).claims.values_mut());
+        all.try_for_each(|claims| claims.names.settle(change, &mut exists))
+    }
+
+    /// Ends the claims whose last change a batch has `applied`. Call [`Self::settle_names`] first.
+    pub fn end_names<'a>(&mut self, session: SessionId, applied: impl Iterator<Item = (&'a Name, bool)>) {
+        if let Some(claims) = self.shares.as_mut().and_then(|shares| Arc::make_mut(shares).claims.get_mut(&session)) {
+            claims.names.end_commit(applied);
         }
-        Ok(())
     }
 
     /// The directory's times after a granted claim of a name. They differ from all earlier ones.
@@ -271,8 +276,8 @@ impl Row {
     /// A directory's attributes with the claimed names. Call [`Self::settle_names`] on the same state first.
     pub fn with_claimed_names(&self, mut dir: Attr) -> Attr {
         for (_, claims) in self.all_claims() {
-            dir.size += claims.names.len() as u64;
-            dir.nlink += claims.subdirectories;
+            dir.size = dir.size.saturating_add_signed(claims.names.size);
+            dir.nlink = dir.nlink.saturating_add_signed(claims.names.links);
         }
         if let Some(shares) = self.shares.as_ref().filter(|shares| shares.changed > dir.ctime) {
             (dir.mtime, dir.ctime) = (shares.changed, shares.changed);

@@ -1,7 +1,7 @@
 //! How the service treats each command that a session submits.
 
 use super::work::Leaves;
-use holdfast_objstore_proto::meta::{Command, RangeContent, Sender, VersionChange};
+use holdfast_objstore_proto::meta::{Change, Command, RangeContent, Sender, VersionChange};
 
 #[derive(Clone, Copy)]
 pub(super) struct Class {
@@ -32,6 +32,7 @@ impl Class {
             C::DeleteObject { .. } => by_path(Orphans),
 
             // Neither is a Batch, because the mount has acknowledged its steps.
+            C::Batch(steps) if steps.iter().any(|step| matches!(step.change, Change::Empty { .. })) => by_inode(Orphans),
             C::Batch(_) => by_inode(Stripes),
             C::CreateUnnamed { .. } => by_inode(Nothing).growing(true),
             C::SetXattr(change) => by_inode(Nothing).growing(change.value.is_some()),

@@ -1,6 +1,7 @@
 //! Which rows each request reads, so that another thread can load them when they are not cached.
 
 use super::core::Core;
+use super::prefetch::START_BYTES;
 use crate::state::Preloaded;
 use crate::state::Unlocked;
 use holdfast_meta_core::KvRead;
@@ -23,6 +24,8 @@ pub(super) enum Rows<'a> {
     Directory { dir: InodeId, after: u64, max: usize },
     Extents { ino: InodeId, from: u32, to: u32 },
     MapPart { ino: InodeId, chunk: u32, bytes: &'a std::ops::Range<u32> },
+    FileStarts(&'a [InodeId]),
+    Inodes(&'a [InodeId]),
     Object(BucketId, &'a Name),
     Version(BucketId, &'a Name, Option<VersionId>),
     Listing(BucketId, &'a ListQuery),
@@ -47,6 +50,14 @@ impl Rows<'_> {
             Rows::MapPart { ino, chunk, bytes } => {
                 let bytes = bytes.clone();
                 unused(move |kv| read::map_part(kv, ino, chunk, bytes, &|id| kv.staged(id)))
+            }
+            Rows::FileStarts(inos) => {
+                let inos = inos.to_vec();
+                unused(move |kv| inos.into_iter().for_each(|ino| drop(read::map_part(kv, ino, 0, 0..START_BYTES, &|id| kv.staged(id)))))
+            }
+            Rows::Inodes(inos) => {
+                let inos = inos.to_vec();
+                unused(move |kv| inos.into_iter().for_each(|ino| drop(read::getattr(kv, ino))))
             }
             Rows::Object(bucket, key) => {
                 let key = key.clone();

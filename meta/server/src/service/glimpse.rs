@@ -108,7 +108,7 @@ impl Attempt<'_> {
     /// Call it before [`Self::attr`]. The claims of a directory tell its attributes without a callback.
     pub fn attributes(&mut self, kv: &Layers, committed: &Attr) -> Result<(), StateError> {
         if committed.kind == Kind::Dir && self.inspect(committed.ino, |row| row.is_shared() && !row.has_unknown_claims()) {
-            return super::shares::settle_names(kv, &mut self.grants.lock(), committed.ino);
+            return super::shares::settle_names(kv, &mut self.grants.lock(), committed);
         }
         self.glimpse(committed.ino, Part::All, Some(Wanted::NoData));
         Ok(())

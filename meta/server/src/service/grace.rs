@@ -31,6 +31,10 @@ impl Grace {
         });
     }
 
+    pub fn is_active(&self) -> bool {
+        self.active.load(Ordering::Acquire)
+    }
+
     /// Only before the service starts to serve.
     pub fn wait_for(&self, session: SessionId, scope: CacheScope) {
         self.change(|sessions| _ = sessions.insert(session, scope));
@@ -69,7 +73,7 @@ pub(super) enum Subject<'a> {
 
 impl Core {
     pub(super) async fn pass_grace(&self, asker: Option<SessionId>, subject: Subject<'_>) -> MetaResult<()> {
-        if !self.grace.active.load(Ordering::Acquire) {
+        if !self.grace.is_active() {
             return Ok(());
         }
         let buckets = self.buckets_at_risk(asker, subject)?;

@@ -153,9 +153,7 @@ impl Rows {
     }
 
     pub(crate) fn claim(&mut self, ino: InodeId, session: SessionId, claim: &Claim, now_ns: u64) -> Result<Grant, Blocked> {
-        if let Claim::Name { name, .. } = claim
-            && self.names.contains(&(ino, name.clone()))
-        {
+        if claim.names().any(|name| self.names.contains(&(ino, name.clone()))) {
             return Ok(Grant::Through);
         }
         self.carry_out(ino, None, |table| table.claim(ino, session, claim, now_ns))

@@ -10,8 +10,10 @@ use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_meta_client::{Claim, Claimed};
 use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
+use holdfast_meta_core::read::InodeOwner;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, QuotaTarget,
     QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -110,8 +112,8 @@ impl Meta for Local {
         self.timed(Timed::Extents, self.core.read_map(&self.session, ino, range, ahead))
     }
 
-    fn has_shares(&self) -> bool {
-        self.core.has_shares()
+    fn has(&self, feature: Feature) -> bool {
+        self.core.config.level.has(feature)
     }
 
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
@@ -235,8 +237,12 @@ impl Core {
     pub(super) fn opened(&self, session: &Session, ino: InodeId) -> MetaResult<()> {
         self.admits(session)?;
         self.view_applied(|kv| {
-            let found = holdfast_meta_core::read::getattr(kv, ino)?;
-            Ok(found.and_then(|_| self.opens.open(ino, session.id).then_some(()).ok_or(MetaError::Stale)))
+            let mut found = holdfast_meta_core::read::getattr(kv, ino)?.map(drop);
+            // The batch that creates the inode may leave it without a name, so the handle must be counted first.
+            if found.is_err() && holdfast_meta_core::read::inode_owner(kv, ino)? == InodeOwner::Session(session.id) {
+                found = Ok(());
+            }
+            Ok(found.and_then(|()| self.opens.open(ino, session.id).then_some(()).ok_or(MetaError::Stale)))
         })?;
         if session.is_over() {
             // Its end may have passed by before the handle was counted.

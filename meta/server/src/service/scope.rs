@@ -7,14 +7,14 @@ use super::Service;
 use super::core::Core;
 use super::session::Session;
 use super::work::is_system_name;
-use holdfast_meta_client::Use;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode};
 use holdfast_meta_client::remote::wire::{Caching, Call, Notice, Tenure};
+use holdfast_meta_client::{PREFETCH_MAX, Use};
 use holdfast_meta_core::read::{self, InodeOwner};
 use holdfast_meta_core::{KvRead, StateError, bucket, cluster_map};
 use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
 use holdfast_objstore_proto::meta::{
-    BATCH_STEPS_MAX, Bucket, Change, Command, MetaError, MetaResult, Name, Publish, RangeContent, Sender, SessionOwner, Shape,
+    BATCH_STEPS_MAX, Bucket, Change, Command, MetaError, MetaResult, Name, Publish, RangeContent, Sender, SessionOwner, SetXattr, Shape,
 };
 use holdfast_objstore_proto::scope::{Permit, Question, Scope};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId, StripeId, StripeMeta};
@@ -132,13 +132,22 @@ impl Check<'_> {
         self.inode(lock.owner.ino, Need::Read)
     }
 
+    /// Hidden attributes hold the S3 settings of a bucket, such as its policy.
+    fn xattr(&self, change: &SetXattr) -> Verdict {
+        require(!change.is_hidden()).and_then(|()| self.writes(&[change.ino]))
+    }
+
     fn change(&self, change: &Change) -> Verdict {
         match change {
-            Change::Create { dir, ino, .. } | Change::CreateClaimed { dir, ino, .. } | Change::Link { dir, ino, .. } => {
-                self.writes(&[*dir, *ino])
-            }
+            Change::Create { dir, ino, .. }
+            | Change::CreateUnnamed { dir, ino, .. }
+            | Change::CreateClaimed { dir, ino, .. }
+            | Change::Link { dir, ino, .. } => self.writes(&[*dir, *ino]),
             Change::Unlink { dir, .. } | Change::Rmdir { dir, .. } | Change::Rename { dir, .. } => self.writes(&[*dir]),
-            Change::SetAttr { ino, .. } => self.writes(&[*ino]),
+            Change::UnlinkClaimed { dir, .. } | Change::RenameClaimed { dir, .. } => self.writes(&[*dir]),
+            Change::Move { from_dir, to_dir, .. } => self.writes(&[*from_dir, *to_dir]),
+            Change::SetAttr { ino, .. } | Change::Empty { ino, .. } => self.writes(&[*ino]),
+            Change::SetXattr(change) => self.xattr(change),
             Change::Publish(publish) => self.publish(publish),
         }
     }
@@ -153,8 +162,7 @@ impl Check<'_> {
             C::Rename { from_dir, to_dir, .. } => self.writes(&[*from_dir, *to_dir]),
             C::RenameWithWhiteout { from_dir, to_dir, ino, .. } => self.writes(&[*from_dir, *to_dir, *ino]),
             C::SetAttr { ino, .. } | C::Truncate { ino, .. } => self.writes(&[*ino]),
-            // Hidden attributes hold the S3 settings of a bucket, such as its policy.
-            C::SetXattr(change) => require(!change.is_hidden()).and_then(|()| self.writes(&[change.ino])),
+            C::SetXattr(change) => self.xattr(change),
             C::Publish(publish) | C::Write(_, publish) => self.publish(publish),
             C::DiscardStripes { stripes } => self.stripes(stripes),
             C::ChangeRange(change) => self.writes(&[change.ino]).and_then(|()| match change.content {
@@ -176,6 +184,7 @@ impl Check<'_> {
             // Its predecessor must have the same token, and each lock and claim is checked when it runs.
             Call::TakeOver(_) => Ok(()),
             Call::Lookup { dir: ino, .. }
+            | Call::LookupWithMap { dir: ino, .. }
             | Call::Readdir { dir: ino, .. }
             | Call::Extents { ino, .. }
             | Call::MapPart { ino, .. }
@@ -188,6 +197,9 @@ impl Check<'_> {
             | Call::Parent(ino)
             | Call::Xattrs(ino) => self.inode(*ino, Need::Read),
             Call::Claim(ino, _) => self.inode(*ino, Need::Write),
+            Call::Prefetch(inos, using) => {
+                require(inos.len() <= PREFETCH_MAX).and_then(|()| inos.iter().try_for_each(|ino| self.inode(*ino, (*using).into())))
+            }
             Call::DirPage(query) => self.inode(query.dir, Need::Read),
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),
             Call::TestLock(test) => self.bucket(test.bucket).and_then(|()| self.inode(test.lock.owner.ino, Need::Read)),

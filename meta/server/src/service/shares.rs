@@ -10,7 +10,7 @@ use holdfast_meta_client::{Claim, Claimed, Grant, MapPart};
 use holdfast_meta_core::limits::{FILE_BYTES_MAX, LINKS_MAX};
 use holdfast_meta_core::{StateError, quota, read, rules};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, SnapshotTag};
+use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, Name, Outcome, Reply, SnapshotTag, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -21,24 +21,48 @@ const CLAIM_TRIES: u32 = 16;
 const MAP_BYTES_MAX: u64 = 128 * CHUNK_BYTES;
 const SET_ID_BITS: u32 = 0o6000;
 
-pub(super) fn settle_names(kv: &Layers, rows: &mut grants::Rows, dir: InodeId) -> Result<(), StateError> {
-    rows.change(dir, |row| row.settle_names(|name| Ok(matches!(read::lookup(kv, dir, name)?, Ok(Some(_))))))
+pub(super) fn settle_names(kv: &Layers, rows: &mut grants::Rows, dir: &Attr) -> Result<(), StateError> {
+    rows.change(dir.ino, |row| row.settle_names(dir.change, |name| Ok(matches!(read::lookup(kv, dir.ino, name)?, Ok(Some(_))))))
+}
+
+/// The claimed names that the steps of a batch change.
+pub(super) struct ClaimedSteps(BTreeMap<InodeId, Vec<(usize, Name, bool)>>);
+
+impl ClaimedSteps {
+    pub fn of(steps: &[Step]) -> Self {
+        let mut dirs = BTreeMap::<_, Vec<_>>::new();
+        for (index, step) in steps.iter().enumerate() {
+            for (name, is_present) in step.change.claimed_names() {
+                dirs.entry(step.change.subject()).or_default().push((index, name.clone(), is_present));
+            }
+        }
+        Self(dirs)
+    }
 }
 
 /// Whether the commit of the claimed change is certain to succeed, and changes nothing that other shares rely on.
-fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim) -> Result<bool, StateError> {
+fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim, claimed_inode: impl Fn(&Name) -> Option<InodeId>) -> Result<bool, StateError> {
     if SnapshotTag::of_inode(attr.ino).is_some() {
         return Ok(false);
     }
+    let takes_names = attr.kind == Kind::Dir && (1..LINKS_MAX / 2).contains(&attr.nlink);
+    let is_unused = |name: &Name| -> Result<bool, StateError> {
+        Ok(rules::check_name(name).is_ok() && matches!(read::lookup(kv, attr.ino, name)?, Ok(None)))
+    };
+    let leads_to = |name: &Name, ino: InodeId| -> Result<bool, StateError> {
+        if let Some(claimed) = claimed_inode(name) {
+            return Ok(claimed == ino);
+        }
+        Ok(matches!(read::lookup(kv, attr.ino, name)?, Ok(Some(entry)) if entry.ino == ino && entry.attr.kind != Kind::Dir))
+    };
     Ok(match claim {
         Claim::Bytes { range, .. } => {
             let is_privileged = attr.mode & SET_ID_BITS != 0 || attr.flags.intersects(InodeFlags::CAPABILITY);
             attr.kind == Kind::File && !range.is_empty() && !is_privileged
         }
-        Claim::Name { name, .. } => {
-            let takes_names = attr.kind == Kind::Dir && (1..LINKS_MAX / 2).contains(&attr.nlink);
-            takes_names && rules::check_name(name).is_ok() && matches!(read::lookup(kv, attr.ino, name)?, Ok(None))
-        }
+        Claim::Name { name, .. } => takes_names && is_unused(name)?,
+        Claim::Removal { name, ino } => takes_names && leads_to(name, *ino)?,
+        Claim::Rename { from, to, ino } => takes_names && leads_to(from, *ino)? && is_unused(to)?,
     })
 }
 
@@ -48,8 +72,8 @@ impl Core {
     }
 
     pub(super) async fn claim(self: &Arc<Self>, session: &Session, ino: InodeId, claim: Claim) -> MetaResult<Claimed> {
-        let cold = if let Claim::Name { name, .. } = &claim { Rows::Entry(ino, name) } else { Rows::Inode(ino) };
-        let mut tries = if session.caching && self.has_shares() { CLAIM_TRIES } else { 0 };
+        let cold = claim.names().last().map_or(Rows::Inode(ino), |name| Rows::Entry(ino, name));
+        let mut tries = if session.caching && self.config.level.has(claim.feature()) { CLAIM_TRIES } else { 0 };
         self.look(session, Subject::Directory(ino), cold, |kv, grants, now_ns| {
             let mut claimed = match read::getattr(kv, ino)? {
                 Ok(attr) => Claimed { grant: Grant::Through, attr, range: 0..0, has_reserved_next: false },
@@ -58,12 +82,13 @@ impl Core {
             if quota::is_limited(kv, claimed.attr.bucket)? {
                 claimed.attr.flags = claimed.attr.flags.with(InodeFlags::QUOTA);
             }
-            let is_possible = tries > 0 && is_claimable(kv, &claimed.attr, &claim)?;
             let mut rows = grants.lock();
+            let is_possible =
+                tries > 0 && is_claimable(kv, &claimed.attr, &claim, |name| rows.table().row(ino).claimed_inode(session.id, name))?;
             if !is_possible || rows.frozen.contains(&claimed.attr.bucket) {
                 return Ok(Ok(Ok(claimed)));
             }
-            settle_names(kv, &mut rows, ino)?;
+            settle_names(kv, &mut rows, &claimed.attr)?;
             claimed.grant = match rows.claim(ino, session.id, &claim, now_ns) {
                 Ok(Grant::Through) => return Ok(Ok(Ok(claimed))),
                 Ok(grant) => grant,
@@ -77,7 +102,7 @@ impl Core {
             self.metrics.claims.inc();
             rows.change(ino, |row| match &claim {
                 Claim::Bytes { range, .. } => claimed.range = row.claimed_range(session.id, range.start).unwrap_or_default(),
-                Claim::Name { .. } => {
+                Claim::Name { .. } | Claim::Removal { .. } | Claim::Rename { .. } => {
                     row.advance_time(&claimed.attr, super::work::retention::now(self));
                     claimed.attr = row.with_claimed_names(claimed.attr.clone());
                 }
@@ -85,6 +110,23 @@ impl Core {
             Ok(Ok(Ok(claimed)))
         })
         .await
+    }
+
+    /// Ends the claims that a batch has fulfilled. `reply` is its reply.
+    pub(super) fn end_claims(&self, session: SessionId, steps: ClaimedSteps, reply: &Reply) -> MetaResult<()> {
+        let is_applied =
+            |index: usize| matches!(reply, Reply::Batch(outcomes) if !matches!(outcomes.get(index), None | Some(Outcome::Failed(_))));
+        for (dir, names) in steps.0 {
+            self.view_applied(|kv| {
+                let Ok(attr) = read::getattr(kv, dir)? else { return Ok(Ok(())) };
+                let mut rows = self.grants.lock();
+                settle_names(kv, &mut rows, &attr)?;
+                let applied = names.iter().filter(|(index, ..)| is_applied(*index)).map(|(_, name, is_present)| (name, *is_present));
+                rows.change(dir, |row| row.end_names(session, applied));
+                Ok(Ok(()))
+            })?;
+        }
+        Ok(())
     }
 
     pub(super) async fn read_map(self: &Arc<Self>, session: &Session, ino: InodeId, range: Range<u64>, ahead: u64) -> MetaResult<MapPart> {

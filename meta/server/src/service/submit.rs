@@ -12,6 +12,7 @@ use super::core::{Core, state_error};
 use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
+use super::shares::ClaimedSteps;
 use super::work::{PartialWrites, is_bulk_write, is_system_name};
 use crate::state::inline_of;
 use futures::future::join_all;
@@ -20,9 +21,9 @@ use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{Touch, TouchKind, format_level, read, touches, traced};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Change, WriteMode};
+use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request, TimeNs};
-use std::collections::BTreeSet;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -164,8 +165,7 @@ impl Core {
         let created = command.steps().iter().filter_map(|step| step.change.created());
         session.writes.note(created.chain(command.publishes().map(|publish| publish.ino)));
         let is_bulk = is_bulk_write(&command);
-        let claimed_names = command.steps().iter().filter(|step| matches!(step.change, Change::CreateClaimed { .. }));
-        let shared_dirs = BTreeSet::from_iter(claimed_names.map(|step| step.change.subject()));
+        let claimed_steps = ClaimedSteps::of(command.steps());
         let append = if let Command::Write(WriteMode::Append, append) = &command { Some(Box::new(append.clone())) } else { None };
         let mut partial_writes: Vec<_> =
             command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
@@ -177,9 +177,7 @@ impl Core {
         let missed = watch.map_or_else(Vec::new, |w| missed(w.touched(), &marked.marked));
         drop(marked);
         let reply = reply?;
-        for dir in shared_dirs {
-            self.view_applied(|kv| super::shares::settle_names(kv, &mut self.grants.lock(), dir).map(Ok))?;
-        }
+        self.end_claims(session.id, claimed_steps, &reply)?;
         if let (Some(append), Reply::Attr(attr)) = (append, &reply) {
             let offset = attr.size.saturating_sub(append.size);
             partial_writes = vec![PartialWrites::of(&append.shifted(offset), self.config.compaction.fragments_min)];

@@ -1,7 +1,8 @@
 //! Batches: changes that a mount has applied under write delegations and commits later, in order.
 
-use super::{AttrChange, Command, Kind, MetaError, Name, Owner, Publish, RenameMode, TimeNs};
+use super::{AttrChange, Command, Kind, MetaError, Name, Owner, Publish, RenameMode, SetXattr, TimeNs};
 use crate::InodeId;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use serde::{Deserialize, Serialize};
 
 pub const BATCH_STEPS_MAX: usize = 1024;
@@ -63,29 +64,112 @@ pub enum Change {
         target: Name,
         dir_time: TimeNs,
     },
+    /// A rename of anything but a directory, within one directory or between two. It and the following need format level 6.
+    Move {
+        from_dir: InodeId,
+        from: Name,
+        to_dir: InodeId,
+        to: Name,
+        /// The moved file, if it replaces another one and has uncommitted data. The batch ends here if a Publish of it has failed.
+        replacement: Option<InodeId>,
+    },
+    /// An Unlink under a claim of its name.
+    UnlinkClaimed {
+        dir: InodeId,
+        name: Name,
+        dir_time: TimeNs,
+    },
+    /// A Rename to an unused name, under a claim of both names.
+    RenameClaimed {
+        dir: InodeId,
+        from: Name,
+        to: Name,
+        dir_time: TimeNs,
+    },
+    CreateUnnamed {
+        dir: InodeId,
+        ino: InodeId,
+        mode: u32,
+        owner: Owner,
+    },
+    /// A truncation to the size 0.
+    Empty {
+        ino: InodeId,
+        number: u64,
+        mtime: TimeNs,
+    },
+    SetXattr(SetXattr),
 }
 
 impl Change {
-    /// The inode whose write delegation permits the change.
+    /// The inode whose write delegation or share permits the change. A Move also needs its `to_dir`.
     pub fn subject(&self) -> InodeId {
         match self {
             Self::Create { dir, .. }
             | Self::CreateClaimed { dir, .. }
+            | Self::CreateUnnamed { dir, .. }
             | Self::Link { dir, .. }
             | Self::Unlink { dir, .. }
+            | Self::UnlinkClaimed { dir, .. }
             | Self::Rmdir { dir, .. }
-            | Self::Rename { dir, .. } => *dir,
-            Self::SetAttr { ino, .. } | Self::Publish(Publish { ino, .. }) => *ino,
+            | Self::Rename { dir, .. }
+            | Self::RenameClaimed { dir, .. }
+            | Self::Move { from_dir: dir, .. } => *dir,
+            Self::SetAttr { ino, .. } | Self::Empty { ino, .. } => *ino,
+            Self::Publish(Publish { ino, .. }) | Self::SetXattr(SetXattr { ino, .. }) => *ino,
         }
     }
 
     pub fn created(&self) -> Option<InodeId> {
-        if let Self::Create { ino, .. } | Self::CreateClaimed { ino, .. } = self { Some(*ino) } else { None }
+        match self {
+            Self::Create { ino, .. } | Self::CreateClaimed { ino, .. } | Self::CreateUnnamed { ino, .. } => Some(*ino),
+            _ => None,
+        }
     }
 
-    /// Later steps may depend on a change of names, so its failure ends the batch.
+    pub fn replacement(&self) -> Option<InodeId> {
+        if let Self::Move { replacement, .. } = self { *replacement } else { None }
+    }
+
     pub fn changes_names(&self) -> bool {
+        !matches!(self, Self::SetAttr { .. } | Self::Publish(_) | Self::Empty { .. } | Self::SetXattr(_))
+    }
+
+    /// Later steps may depend on the change, so its failure ends the batch.
+    pub fn is_essential(&self) -> bool {
         !matches!(self, Self::SetAttr { .. } | Self::Publish(_))
+    }
+
+    /// The time to which a change under a share advances its directory.
+    pub fn dir_time(&self) -> Option<TimeNs> {
+        match self {
+            Self::CreateClaimed { dir_time, .. } | Self::UnlinkClaimed { dir_time, .. } | Self::RenameClaimed { dir_time, .. } => {
+                Some(*dir_time)
+            }
+            _ => None,
+        }
+    }
+
+    /// The names that a change under a share has claimed, and whether each exists afterwards.
+    pub fn claimed_names(&self) -> impl Iterator<Item = (&Name, bool)> {
+        let (removed, added) = match self {
+            Self::CreateClaimed { name, .. } => (None, Some(name)),
+            Self::UnlinkClaimed { name, .. } => (Some(name), None),
+            Self::RenameClaimed { from, to, .. } => (Some(from), Some(to)),
+            _ => (None, None),
+        };
+        removed.map(|name| (name, false)).into_iter().chain(added.map(|name| (name, true)))
+    }
+
+    /// The lowest format level whose releases can decode the change.
+    pub fn level(&self) -> FormatLevel {
+        match self {
+            Self::Create { .. } | Self::Link { .. } | Self::Unlink { .. } | Self::Rmdir { .. } | Self::Rename { .. } => FormatLevel::V2,
+            Self::SetAttr { .. } | Self::Publish(_) => FormatLevel::V2,
+            Self::CreateClaimed { .. } => Feature::Shares.level(),
+            Self::Move { .. } | Self::UnlinkClaimed { .. } | Self::RenameClaimed { .. } => Feature::QueuedMoves.level(),
+            Self::CreateUnnamed { .. } | Self::Empty { .. } | Self::SetXattr(_) => Feature::QueuedMoves.level(),
+        }
     }
 }
 
@@ -97,9 +181,15 @@ impl From<Change> for Command {
                 Self::Create { dir, name, ino, kind, mode, owner, rdev, target }
             }
             Change::Link { dir, name, ino } => Self::Link { dir, name, ino },
-            Change::Unlink { dir, name } => Self::Unlink { dir, name },
+            Change::Unlink { dir, name } | Change::UnlinkClaimed { dir, name, .. } => Self::Unlink { dir, name },
             Change::Rmdir { dir, name } => Self::Rmdir { dir, name },
-            Change::Rename { dir, from, to } => Self::Rename { from_dir: dir, from, to_dir: dir, to, mode: RenameMode::Replace },
+            Change::Move { from_dir, from, to_dir, to, .. } => Self::Rename { from_dir, from, to_dir, to, mode: RenameMode::Replace },
+            Change::CreateUnnamed { dir, ino, mode, owner } => Self::CreateUnnamed { dir, ino, mode, owner },
+            Change::Empty { ino, number, mtime } => Self::Truncate { ino, number, size: 0, mtime },
+            Change::SetXattr(change) => Self::SetXattr(change),
+            Change::Rename { dir, from, to } | Change::RenameClaimed { dir, from, to, .. } => {
+                Self::Rename { from_dir: dir, from, to_dir: dir, to, mode: RenameMode::Replace }
+            }
             Change::SetAttr { ino, change } => Self::SetAttr { ino, change },
             Change::Publish(publish) => Self::Publish(publish),
         }
@@ -127,7 +217,7 @@ pub enum Outcome {
         mapped: u64,
         change: u64,
     },
-    /// The step removed the last name of this inode.
+    /// The step removed the last name of this inode, or created it without one.
     Orphaned(InodeId),
     Failed(MetaError),
 }

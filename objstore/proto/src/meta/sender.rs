@@ -31,11 +31,11 @@ impl Command {
         match self {
             C::DiscardStripes { stripes } if !stripes.iter().all(|stripe| stripe.is_external()) => (Mount, L::V3),
             C::Write(..) | C::Truncate { number: super::ANY_NUMBER, .. } => (Mount, L::V5),
-            C::Batch(steps) if steps.iter().any(|step| matches!(step.change, super::Change::CreateClaimed { .. })) => (Mount, L::V5),
+            C::Batch(steps) => (Mount, steps.iter().map(|step| step.change.level()).max().unwrap_or(L::V2)),
             C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. } | C::Publish(_) => (Mount, L::V1),
             C::Create { .. } | C::Link { .. } | C::Unlink { .. } | C::Rmdir { .. } | C::Rename { .. } => (Mount, L::V1),
             C::SetAttr { .. } | C::Truncate { .. } => (Mount, L::V1),
-            C::Batch(_) | C::CreateUnnamed { .. } | C::SetXattr(_) | C::ChangeRange(_) => (Mount, L::V2),
+            C::CreateUnnamed { .. } | C::SetXattr(_) | C::ChangeRange(_) => (Mount, L::V2),
             C::RenameWithWhiteout { .. } => (Mount, L::V3),
 
             C::CreateBucket { code, .. } if code.needs_level_3() => (Unscoped, L::V3),

@@ -3,7 +3,7 @@
 use super::path;
 use crate::Broken;
 use crate::cluster::name;
-use crate::search::files::{CALLER, Done, Stop, User};
+use crate::search::files::{CALLER, Done, Open, Stop, User, find};
 use crate::search::plan::Values;
 use crate::search::run::Run;
 use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
@@ -38,14 +38,48 @@ pub async fn write(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| write_file(user, &path(step.get("path")), step.index("kib"), flags, step.is("sync")).await).await
 }
 
-/// Writes a temporary file, and renames it over the real one.
+/// Writes a temporary file, with `far` in another directory, and renames it over the real one.
 pub async fn save(run: &Run, step: &Values) -> Result<(), Broken> {
-    let (real, temporary) = (path(step.get("path")), format!("{}.tmp", path(step.get("path"))));
+    let real = path(step.get("path"));
+    let temporary = format!("{}.tmp", if step.is("far") { path(step.get("path") + 3) } else { real.clone() });
     on_mount(run, step, async |user| {
         write_file(user, &temporary, step.index("kib"), 0, false).await?;
         user.rename(&temporary, &real, false).await
     })
     .await
+}
+
+/// Writes a file from O_TMPFILE, and keeps it open for a while. It may then get a name.
+pub async fn write_unnamed(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (open, _claimed) = user.open_unnamed(&format!("{}.linked", path(step.get("path")))).await?;
+        write_and_keep(user, &open, step).await?;
+        if step.is("link") {
+            user.link_unnamed(&open).await?;
+        }
+        user.close(&open).await
+    })
+    .await
+}
+
+pub async fn unlink_open(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (open, _claimed) = user.open(&path(step.get("path")), true).await?;
+        user.unlink(&open.path).await?;
+        write_and_keep(user, &open, step).await?;
+        user.close(&open).await
+    })
+    .await
+}
+
+/// The reaper frees a file without a name within seconds, unless it is pinned.
+async fn write_and_keep(user: &User<'_>, open: &Open, step: &Values) -> Done {
+    user.write(open, 0, 2 * step.index("kib"), 0).await?;
+    tokio::time::sleep(Duration::from_secs(step.get("seconds"))).await;
+    if step.get("seconds") > 1 {
+        user.fsync(open).await?;
+    }
+    user.reread(open).await
 }
 
 pub async fn update(run: &Run, step: &Values) -> Result<(), Broken> {
@@ -117,7 +151,7 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
         let (parent, vfs, mut rng) = (user.parent("misc/").await?.0, user.vfs(), step.rng());
         for _ in 0..12 {
-            let ([entry, other], kind) = ([(); 2].map(|()| name(["p", "q", "r"][rng.below(3) as usize])), rng.below(9));
+            let ([entry, other], kind) = ([(); 2].map(|()| name(["p", "q", "r"][rng.below(3) as usize])), rng.below(12));
             let call = async {
                 let rename = RenameArgs { parent, name: entry.clone(), new_parent: parent, new_name: other.clone(), flags: 0 };
                 let make = |kind| MknodArgs { parent, name: entry.clone(), kind, mode: 0o755, rdev: 0 };
@@ -129,6 +163,20 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
                     4 => vfs.rename_with_whiteout(CALLER, rename).await,
                     5 => vfs.rename(RenameArgs { flags: libc::RENAME_EXCHANGE, ..rename }).await,
                     6 => vfs.setattr(CALLER, parent, SetAttrArgs { mode: Some(0o775), ..SetAttrArgs::default() }).await.map(drop),
+                    9 | 10 => {
+                        // Two mounts can try to move two directories into each other.
+                        let inner = find(vfs, parent, ["p", "q"][rng.below(2) as usize]).await?.ok_or(Error::NotFound)?;
+                        let moved = vfs.rename(if kind == 9 {
+                            RenameArgs { new_parent: inner, ..rename }
+                        } else {
+                            RenameArgs { parent: inner, ..rename }
+                        });
+                        moved.await.or_else(|error| if error == Error::Invalid { Ok(()) } else { Err(error) })
+                    }
+                    11 => vfs
+                        .removexattr(parent, name("user.x"))
+                        .await
+                        .or_else(|error| if error == Error::NoAttribute { Ok(()) } else { Err(error) }),
                     7 => {
                         vfs.setxattr(
                             parent,

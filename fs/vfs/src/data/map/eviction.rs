@@ -3,10 +3,12 @@
 //! Chunks leave in the order in which they came, but one that was read since its last turn gets another round.
 
 use crate::data::Reader;
+use crate::data::extent::ExtentTree;
 use crate::data::map::MapCache;
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::tables::Tables;
 use crate::types::Result;
+use holdfast_meta_client::MapPart;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
@@ -95,9 +97,12 @@ impl CachedMaps {
 }
 
 impl Reader {
-    /// Reads at least `range` of the map into the cache, unless the map is invalidated meanwhile.
+    /// Reads `range` of the map, or at least its start, into the cache, unless the map is invalidated meanwhile.
     pub(in crate::data) async fn load_map(&self, inode: &Arc<Inode>, range: Range<u64>) -> Result<()> {
         let (s, maps) = (self.delegations.session().await?, &self.maps);
+        if self.tables.leased && range.start == 0 && Box::pin(self.load_with_guesses(&s, inode)).await? {
+            return Ok(());
+        }
         let unit = if maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3 { WARMING_BYTES } else { 1 };
         let range = range.start / unit * unit..range.end.next_multiple_of(unit);
         let (epoch, load) = {
@@ -111,14 +116,18 @@ impl Reader {
         let mut st = inode.state.lock();
         let published = st.data.map.loads.end(load);
         if st.data.map.epoch == epoch && st.lease.is_held() && !s.is_over() {
-            st.data.map.load(part, &published, maps, &self.inlined, |chunk| {
-                let ticket = maps.tickets.fetch_add(1, Relaxed);
-                maps.order.lock().push_back(Queued { mount: Arc::downgrade(&self.tables), ino: inode.ino, chunk, ticket });
-                ticket
-            });
-            self.note_inline(inode.ino, &st.data.map);
+            self.keep_map(inode.ino, &mut st, part, &published);
         }
         Ok(())
+    }
+
+    pub(super) fn keep_map(&self, ino: InodeId, st: &mut State, part: MapPart, published: &ExtentTree) {
+        st.data.map.load(part, published, &self.maps, &self.inlined, |chunk| {
+            let ticket = self.maps.tickets.fetch_add(1, Relaxed);
+            self.maps.order.lock().push_back(Queued { mount: Arc::downgrade(&self.tables), ino, chunk, ticket });
+            ticket
+        });
+        self.note_inline(ino, &st.data.map);
     }
 
     /// Call it when extents were added to a map.

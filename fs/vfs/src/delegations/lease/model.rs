@@ -34,6 +34,8 @@ enum Message {
     },
     Recall(u64),
     Glimpse(u64),
+    /// A guessed request for the write delegation.
+    Guess,
     /// The holder finishes a callback.
     Yield(u64),
     EndGlimpse(u64),
@@ -99,6 +101,10 @@ impl World {
         let mount = &mut self.mounts[who.min(1)];
         let next = match message {
             Message::Request { ask, floor } => return self.serve(who, ask, floor),
+            Message::Guess => {
+                let stamp = self.row.upgrade_if_alone(SessionId(who as u64));
+                Message::Reply { write: true, stamp, version: self.committed }
+            }
             Message::Answer(stamp, keeps) => return self.row.answered(SessionId(who as u64), stamp, keeps),
             Message::Apply => {
                 self.row.proposed -= 1;
@@ -156,7 +162,7 @@ impl World {
             if let Message::Reply { stamp, .. } = message {
                 *stamp = None;
             }
-            matches!(message, Message::Request { .. } | Message::Reply { .. } | Message::Yield(_))
+            matches!(message, Message::Request { .. } | Message::Guess | Message::Reply { .. } | Message::Yield(_))
         });
     }
 
@@ -190,6 +196,15 @@ impl World {
             }));
         }
         for (who, mount) in self.mounts.iter().enumerate() {
+            if mount.lease.may_cache() && !mount.lease.may_buffer() && self.requests < requests_max {
+                all.push(self.after(|w| {
+                    w.requests += 1;
+                    w.messages.push((who, Message::Guess));
+                    if bug != Some(Bug::ShareDuringUpgrade) {
+                        w.mounts[who].lease.begin_acquire();
+                    }
+                }));
+            }
             if mount.lease.may_queue() && !self.has_queued {
                 all.push(self.after(|w| {
                     w.newest += 1;

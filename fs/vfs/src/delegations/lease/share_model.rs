@@ -1,7 +1,7 @@
 //! Explores every interleaving of the protocol of shares for one inode with two parts, two mounts and a gateway.
 //!
 //! The leader's [`Row`] and the holder's [`Lease`] are the shipped state machines. A part is a byte or a name, and its contents are a
-//! version number. A name can be created once. Messages arrive in any order, and the leader fails over once.
+//! version number. A name can be created once, and the first can then be removed. Messages arrive in any order, and the leader fails over once.
 
 use crate::delegations::lease::{Granted, Lease};
 use holdfast_meta_client::{Claim, Grant};
@@ -24,6 +24,7 @@ enum Bug {
     CacheBesideShares,
     FreeNameBeforeCommit,
     ClaimBesideWholeChange,
+    RemoveWithoutClaim,
 }
 
 #[derive(Clone, Copy)]
@@ -39,6 +40,8 @@ enum Message {
         stamp: u64,
         parts: [bool; 2],
     },
+    ClaimRemoval,
+    ClaimedRemoval(u64),
     /// A write or create without a claim, of the first part.
     Command,
     /// A truncation or rmdir, and its commit.
@@ -68,6 +71,7 @@ struct Mount {
     lease: Lease,
     claimed: [bool; 2],
     dirty: [Option<u8>; 2],
+    may_remove: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -85,6 +89,13 @@ struct World {
 
 fn name(part: usize) -> Name {
     Name::from(["a", "b"][part])
+}
+
+/// The version of a name that was created and removed.
+const REMOVED: u8 = 2;
+
+fn inode(who: usize) -> InodeId {
+    InodeId(who as u64)
 }
 
 impl World {
@@ -112,10 +123,10 @@ impl World {
         for part in 0..2 {
             let Some(version) = self.mounts[who].dirty[part].take() else { continue };
             let session = SessionId(who as u64);
-            let is_admitted = if rules.names { self.row.admit_create(session, &name(part)) } else { self.row.admit_write(session, 0) };
+            let is_admitted = if rules.names { self.row.admit_name(session, &name(part)) } else { self.row.admit_write(session, 0) };
             self.require(is_admitted && version > self.committed[part], "a commit is refused or out of order");
             self.committed[part] = version;
-            self.row.settle_names(|_| Ok::<_, ()>(true)).expect("no row is read");
+            self.row.end_names(session, [(&name(part), version != REMOVED)].into_iter());
         }
     }
 
@@ -123,7 +134,9 @@ impl World {
         let (session, at) = (SessionId(who as u64), part as u64);
         let claim = match rules.names {
             true if self.committed[part] > 0 => return,
-            true => Claim::Name { name: name(part), ino: InodeId(self.stamp), is_dir: false, next: None },
+            // A new create has a new inode, so it is no repetition of the claim.
+            true if self.row.claimed_inode(session, &name(part)).is_some() => return,
+            true => Claim::Name { name: name(part), ino: inode(who), is_dir: false, next: None },
             false => Claim::Bytes { range: at..at + 1, ahead: 1 },
         };
         self.stamp += 1;
@@ -136,12 +149,31 @@ impl World {
             self.waits(&answer, (who, Message::Claim(part)));
             return;
         };
-        if rules.bug == Some(Bug::FreeNameBeforeCommit) && self.row.admit_create(session, &name(part)) {
-            self.row.settle_names(|_| Ok::<_, ()>(true)).expect("no row is read");
+        if rules.bug == Some(Bug::FreeNameBeforeCommit) {
+            self.row.end_names(session, [(&name(part), true)].into_iter());
         }
         let range = self.row.claimed_range(session, at).unwrap_or(at..at + 1);
         let parts = [range.contains(&0), range.contains(&1) || rules.bug == Some(Bug::AheadIgnoresOwner)];
         self.messages.push((who, Message::Claimed { stamp, parts }));
+    }
+
+    fn claim_removal(&mut self, who: usize) {
+        let session = SessionId(who as u64);
+        if self.row.claimed_inode(session, &name(0)).is_none() && self.committed[0] != 1 {
+            return;
+        }
+        let answer = self.row.claim(session, &Claim::Removal { name: name(0), ino: inode(who) }, Some(self.stamp + 1), 0);
+        if let Answer::Granted { stamp } = answer {
+            self.stamp = self.stamp.max(stamp);
+            self.messages.push((who, Message::ClaimedRemoval(stamp)));
+        }
+        self.waits(&answer, (who, Message::ClaimRemoval));
+    }
+
+    fn remove(&mut self, who: usize) {
+        self.newest[0] = REMOVED;
+        self.mounts[who].dirty[0] = Some(REMOVED);
+        self.mounts[who].may_remove = false;
     }
 
     fn serve(&mut self, message: Message, rules: Rules) {
@@ -152,7 +184,12 @@ impl World {
             Message::Command => {
                 let answer = if rules.bug == Some(Bug::CommandIgnoresOwner) { Answer::Through } else { self.row.vacate(part) };
                 let exists = rules.names && self.committed[0] > 0;
-                if !self.waits(&answer, request) && !exists {
+                if self.waits(&answer, request) {
+                    return;
+                }
+                if exists {
+                    self.require(self.committed[0] == self.newest[0], "a command missed a removal");
+                } else {
                     self.committed[0] = self.change(0, rules);
                 }
             }
@@ -186,6 +223,11 @@ impl World {
         let Some(mount) = self.mounts.get_mut(who) else { return self.serve(message, rules) };
         let next = match message {
             Message::Claim(part) => return self.claim(who, part, rules),
+            Message::ClaimRemoval => return self.claim_removal(who),
+            Message::ClaimedRemoval(stamp) => {
+                mount.may_remove = mount.lease.grant_share(Grant::Excl { stamp }) != Granted::No;
+                return;
+            }
             Message::Claimed { stamp, parts } => {
                 if mount.lease.grant_share(Grant::Excl { stamp }) != Granted::No {
                     mount.claimed = [0, 1].map(|part| mount.claimed[part] || parts[part]);
@@ -217,6 +259,7 @@ impl World {
                 if mount.lease.share() == Some(stamp) {
                     mount.lease.end_share();
                     mount.claimed = [false; 2];
+                    mount.may_remove = false;
                     if rules.bug != Some(Bug::ReturnWithoutCommit) {
                         self.commit(who, rules);
                     }
@@ -238,7 +281,10 @@ impl World {
             if let Message::Peek { floor, .. } | Message::Peeked { floor, .. } = sent.1 {
                 *sent = (GATEWAY, Message::Read { floor });
             }
-            !matches!(sent.1, Message::Claimed { .. } | Message::Recall(_) | Message::Returned(_) | Message::ApplyAll)
+            !matches!(
+                sent.1,
+                Message::Claimed { .. } | Message::ClaimedRemoval(_) | Message::Recall(_) | Message::Returned(_) | Message::ApplyAll
+            )
         });
     }
 
@@ -270,7 +316,18 @@ impl World {
             }));
         }
         for (who, mount) in self.mounts.iter().enumerate() {
+            // A mount knows of its own create, and of one that is committed.
+            let sees_name = rules.names && self.newest[0] == 1 && (self.committed[0] == 1 || mount.dirty[0].is_some());
+            if sees_name && self.requests < requests_max {
+                all.push(self.after(|w| {
+                    w.requests += 1;
+                    w.messages.push((who, Message::ClaimRemoval));
+                }));
+            }
             let Some(stamp) = mount.lease.usable_share() else { continue };
+            if sees_name && (mount.may_remove || rules.bug == Some(Bug::RemoveWithoutClaim)) {
+                all.push(self.after(|w| w.remove(who)));
+            }
             for part in (0..2).filter(|part| mount.claimed[*part]) {
                 all.push(self.after(|w| (w.mounts[who].dirty[part], w.mounts[who].claimed[part]) = (Some(w.change(part, rules)), false)));
             }
@@ -323,8 +380,8 @@ fn each_broken_rule_of_shares_is_caught() {
         CacheBesideShares,
         ClaimBesideWholeChange,
     ];
-    for (names, special) in [(false, AheadIgnoresOwner), (true, FreeNameBeforeCommit)] {
-        for bug in common.into_iter().chain([special]) {
+    for (names, special) in [(false, &[AheadIgnoresOwner][..]), (true, &[FreeNameBeforeCommit, RemoveWithoutClaim])] {
+        for bug in common.into_iter().chain(special.iter().copied()) {
             assert!(explore(2, Rules { names, bug: Some(bug) }).is_err(), "{bug:?}, names: {names}");
         }
     }

@@ -3,8 +3,8 @@
 use super::Lease;
 use crate::service::core::Core;
 use crate::service::session::Session;
-use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
+use holdfast_meta_client::{MapPart, Prefetched};
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, ListItem, ListPage, MetaError, MetaResult, Reply};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
@@ -35,6 +35,13 @@ impl Core {
             }
             Call::TakeOver(takeover) => self.take_over_leased(s, takeover).await.map(Answer::Inherited),
             Call::Lookup { dir, name } => self.lookup(s, dir, &name).await.map(Answer::Looked),
+            Call::LookupWithMap { dir, name } => {
+                let (looked, file) = self.lookup_with_map(s, dir, &name).await?;
+                Ok(Answer::LookedWithMap(looked, file.map(|file| Box::new(file.encode()))))
+            }
+            Call::Prefetch(inos, using) => {
+                Ok(Answer::Prefetched(self.prefetch(s, &inos, using).await?.into_iter().map(Prefetched::encode).collect()))
+            }
             Call::Getattr(ino) => self.getattr(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Acquire(ino, using) => self.acquire(s, ino, using).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Xattrs(ino) => self.xattrs(s, ino).await.map(Answer::Xattrs),
