@@ -90,6 +90,7 @@ pub struct Cluster {
     /// Writes that wait for room are let through one after the other.
     turn: tokio::sync::Mutex<()>,
     progress: pace::Progress,
+    stall: pace::Stall,
     refusals: pace::Refusals,
     /// Bytes of writes that were let through and are not answered yet.
     writing: Arc<AtomicU64>,
@@ -151,6 +152,7 @@ impl Cluster {
             missed: delete::Missed::default(),
             turn: tokio::sync::Mutex::default(),
             progress: pace::Progress::default(),
+            stall: pace::Stall::default(),
             refusals: pace::Refusals::default(),
             writing: Arc::default(),
             readers: readers::Readers::default(),

@@ -12,6 +12,7 @@ mod permission;
 mod ranges;
 mod read_only;
 mod repeat;
+mod system_call;
 mod translate;
 mod xattrs;
 
@@ -260,6 +261,12 @@ impl VfsAdapter {
                 })
             }),
             Op::Getattr(o) => later(async move {
+                if vfs.is_shared_directory(node(o.ino))
+                    && Box::pin(system_call::is_on_names(c.pid)).await
+                    && let Some(r) = vfs.access_under_share(node(o.ino))
+                {
+                    return Reply::Attr(attr(&r.attr), r.attr_valid);
+                }
                 reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
             }),
             Op::Setattr(o) => later(async move {

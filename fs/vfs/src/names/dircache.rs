@@ -23,6 +23,8 @@ const CACHED_PAGE: usize = 512;
 const PAGE: usize = 128;
 /// A directory of up to this size is read whole before its first queued create. New names then need no lookup.
 const PRELOAD_MAX: u64 = 2048;
+/// A guessed page that leaves entries over may lack the wanted name. It is then a further request, so it must not be short.
+const GUESSED_PAGE_MIN: u64 = 32;
 /// A longer listing is dropped at a change, because each change searches it.
 const EDITED_MAX: usize = 1024;
 /// An estimate of what a name needs in the map and in the listing, beyond its bytes.
@@ -219,19 +221,22 @@ impl Names {
         Ok(())
     }
 
-    /// After a few misses, loads the next entries with their attributes, if the credit covers a page or the rest of the directory.
+    /// After a few misses, loads the next entries with their attributes, as far as the credit goes.
     pub(super) async fn guess_entries(&self, s: &Session, dir: &Inode) -> Result<()> {
-        let credit = self.delegations.note_miss(Want::Name) as u64;
+        let credit = self.delegations.note_miss(Want::Name);
         let after = {
             let st = dir.state.lock();
             let (count, after) = st.namespace.entries.as_ref().map_or((0, FIRST_COOKIE), |cache| cache.described);
-            let page_len = st.size().saturating_sub(count).min(CACHED_PAGE as u64);
-            if st.namespace.queued > 0 || !(2..=credit).contains(&page_len) || !st.fits_in(self.directory_bytes_max()) {
+            let rest = st.size().saturating_sub(count);
+            if st.namespace.queued > 0 || rest < 2 || rest.min(GUESSED_PAGE_MIN) > credit as u64 || !st.fits_in(self.directory_bytes_max())
+            {
                 return Ok(());
             }
             after
         };
-        let page = self.fetch_page(s, dir, DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE, with_children: true }).await?;
+        let page = self
+            .fetch_page(s, dir, DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE.min(credit + 1), with_children: true })
+            .await?;
         for inode in page.entries.iter().filter_map(|entry| self.tables.cached_inode(entry.ino)) {
             self.delegations.note_guess(&mut inode.state.lock(), Want::Name);
         }

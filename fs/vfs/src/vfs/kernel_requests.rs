@@ -3,6 +3,7 @@
 use crate::kernel::refresh::{Outdated, Waiter};
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenReply, Result};
 use crate::vfs::Vfs;
+use holdfast_objstore_proto::meta::{InodeFlags, Kind};
 
 impl Vfs {
     /// Runs a request of `thread` that changes a name. `created` gives the new inode, if no descriptor will report its loss.
@@ -48,6 +49,26 @@ impl Vfs {
             return Err(Error::Stale);
         }
         Ok(self.names.attr_reply(&inode, &attr))
+    }
+
+    /// Whether [`Vfs::access_under_share`] may have an answer.
+    pub fn is_shared_directory(&self, node: NodeId) -> bool {
+        let inode = self.tables.cached_inode(self.tables.ino_of(node));
+        inode.is_some_and(|inode| inode.kind == Kind::Dir && inode.state.lock().lease.usable_share().is_some())
+    }
+
+    /// Attributes of a shared directory that are good only for a permission check. A change of its mode or owner would recall the share,
+    /// but its size and times may be stale.
+    pub fn access_under_share(&self, node: NodeId) -> Option<AttrReply> {
+        let inode = self.tables.cached_inode(self.tables.ino_of(node))?;
+        let attr = {
+            let mut st = inode.state.lock();
+            let attr = st.lease.usable_share().and(st.shared_attr()).filter(|attr| !attr.flags.intersects(InodeFlags::ACCESS_ACL))?.clone();
+            st.kernel.observe_attrs(&attr);
+            (!st.kernel.has_outdated_access() && !st.kernel.is_access_unrefreshed()).then_some(attr)?
+        };
+        let is_current = !self.tables.is_lease_lapsed() && !self.tables.current_session().is_over() && !self.losses.is_stopped();
+        is_current.then(|| self.names.attr_reply(&inode, &attr))
     }
 
     /// [`Vfs::open`] for a request of the kernel. Page faults and sendfile(2) use the kernel's size without asking for it.

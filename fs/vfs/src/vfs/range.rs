@@ -35,7 +35,9 @@ impl Vfs {
             if end > FILE_BYTES_MAX {
                 return Err(Error::FileTooLarge);
             }
-            if len.saturating_sub(stored) > self.tables.objects.space(self.tables.code()).free {
+            // While too few OSDs are in service, the space is unknown.
+            let space = self.tables.objects.space(self.tables.code());
+            if space.total > 0 && len.saturating_sub(stored) > space.free {
                 return Err(Error::NoSpace);
             }
             if content == RangeContent::Unchanged && (keep_size || end <= attr.size) {

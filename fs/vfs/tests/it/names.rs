@@ -111,6 +111,8 @@ async fn what_takes_the_place_of_a_file_is_published_before_its_name_and_after_a
     m.fsync(f.1, false).await.unwrap();
     let before = publishes();
     m.resize(f.0, 0).await;
+    // Until the truncation is committed, a crash keeps the old contents.
+    m.fsyncdir(ROOT).await.unwrap();
     // As a shell closes what it has made a copy of.
     m.flush(f.1).await.unwrap();
     m.put(f, 0, vec![2; 10]).await;

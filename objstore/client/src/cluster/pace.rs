@@ -72,6 +72,32 @@ impl Progress {
     }
 }
 
+/// What was expected back when a wait last ran out. Further writes do not wait for the same again.
+#[derive(Default)]
+pub(crate) struct Stall(Mutex<Option<Expected>>);
+
+#[derive(Clone, Copy)]
+struct Expected {
+    pending: u64,
+    worn: u64,
+    rewritten: u64,
+}
+
+impl Expected {
+    fn of(returning: &dyn Returning) -> Self {
+        Self { pending: returning.pending(), worn: returning.worn(), rewritten: returning.rewritten() }
+    }
+}
+
+impl Stall {
+    /// Whether nothing more has been retired or rewritten since.
+    fn lasts(&self, now: Expected) -> bool {
+        let mut stall = self.0.lock();
+        *stall = stall.filter(|then| now.pending <= then.pending && now.worn <= then.worn && now.rewritten == then.rewritten).map(|_| now);
+        stall.is_some()
+    }
+}
+
 impl Cluster {
     /// Who is asked before a write is refused for want of room. Only the first counts.
     pub fn set_returning(&self, returning: Arc<dyn Returning>) {
@@ -121,7 +147,11 @@ impl Cluster {
         if now < until && wait.deletes != deletes {
             return true;
         }
-        if now >= until || returning.pending() == 0 && (write.background || returning.worn() == 0) {
+        let expected = Expected::of(&**returning);
+        if now >= until {
+            *self.stall.0.lock() = Some(expected);
+        }
+        if self.stall.lasts(expected) || expected.pending == 0 && (write.background || expected.worn == 0) {
             return false;
         }
         let mut deleted = std::pin::pin!(self.deleted.notified());

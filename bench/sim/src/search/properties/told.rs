@@ -1,6 +1,5 @@
 //! Told: every error and every eviction has a cause in the plan.
 
-use super::facts;
 use crate::Broken;
 use crate::search::model::{Place, site_of};
 use crate::search::mounts::Mount;
@@ -46,10 +45,7 @@ pub fn may_be_full(run: &Run, site: usize) -> bool {
 pub fn explain(run: &Run, place: Place, refusal: Refusal, what: &str) -> Result<(), Broken> {
     let has_cause = match refusal {
         Refusal::Failure => run.allows_errors.get(),
-        // One OSD alone has no usable space, which `fallocate` checks.
-        Refusal::Space => {
-            may_be_full(run, site_of(place)) || facts::working_disks(run.site(site_of(place))).len() == 1 && run.allows_errors.get()
-        }
+        Refusal::Space => may_be_full(run, site_of(place)),
         Refusal::Quota => run.model.borrow().buckets.get(&place).is_some_and(|bucket| bucket.has_quota),
         Refusal::Other => false,
     };

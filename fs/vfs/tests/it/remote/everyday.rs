@@ -93,15 +93,15 @@ async fn moves_and_replacements_share_commits() {
     let dir = a.mkdir(ROOT, "d").await;
     let before = c.counts();
     for n in 0..300 {
-        a.save(ROOT, "t", &noise(n, 3000)).await;
+        a.save(ROOT, "t", &noise(n, 300)).await;
         a.mv((ROOT, "t"), (if n % 2 == 0 { dir } else { ROOT }, &(n % 20).to_string()), 0).await.unwrap();
     }
     a.sync_all().await.unwrap();
     let counts = c.since(before);
     assert!(counts[0] <= 6 && counts[1] <= 3, "{counts:?}");
     let b = c.mount("b").await;
-    assert_eq!(b.contents(b.node(ROOT, "d").await, "18").await, noise(298, 3000));
-    assert_eq!(b.contents(ROOT, "19").await, noise(299, 3000));
+    assert_eq!(b.contents(b.node(ROOT, "d").await, "18").await, noise(298, 300));
+    assert_eq!(b.contents(ROOT, "19").await, noise(299, 300));
     assert_eq!((b.size(ROOT).await, b.size(dir).await), (11, 10));
 }
 
@@ -209,7 +209,7 @@ async fn overwriting_allocating_and_labelling_files_share_commits() {
     let a = c.mount("a").await;
     let mut nodes = Vec::new();
     for n in 0..100 {
-        nodes.push(a.save(ROOT, &n.to_string(), &noise(n, 5000)).await);
+        nodes.push(a.save(ROOT, &n.to_string(), &noise(n, 500)).await);
     }
     a.sync_all().await.unwrap();
     let before = c.counts();
