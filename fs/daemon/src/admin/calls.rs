@@ -42,6 +42,7 @@ async fn get_activity(_: api::GetActivityRequest, Process { control, .. }: &Proc
 call!(api::DropCachesRequest, Process, drop_caches, |_| Need::Full.setting("drop the caches"));
 async fn drop_caches(_: api::DropCachesRequest, process: &Process) -> Result<api::Done> {
     process.control.parts().backend.objects.drop_caches();
+    process.control.mounts().iter().for_each(|mount| mount.vfs.drop_blocks());
     Ok(api::Done {})
 }
 

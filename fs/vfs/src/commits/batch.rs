@@ -182,7 +182,12 @@ impl Commits {
                 Outcome::Failed(error) if is_essential => return Err(error),
                 // A failed Publish keeps its snapshot. A SetAttr fails only if the inode has been freed.
                 Outcome::Failed(_) => {}
-                Outcome::Done if empties => inodes[&ino].state.lock().namespace.end_emptying(),
+                Outcome::Done if empties => {
+                    let mut st = inodes[&ino].state.lock();
+                    st.namespace.end_emptying();
+                    // The old contents are gone. If the file has been closed meanwhile, the new ones are due.
+                    s.queue.hurry(st.namespace.queued());
+                }
                 Outcome::Done | Outcome::Orphaned(_) => created.iter().for_each(|ino| inodes[ino].state.lock().namespace.end_creation()),
                 Outcome::Published { mapped, change } => {
                     let own = inodes[&ino].state.lock().attr.clone();

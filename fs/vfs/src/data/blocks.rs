@@ -46,6 +46,10 @@ impl Blocks {
         Self { cache: Cache::with(capacity as usize, capacity, UnitWeighter, Default::default(), Default::default()), budget }
     }
 
+    pub fn clear(&self) {
+        self.cache.clear();
+    }
+
     /// The bytes of all `sources`, if none has to be read.
     pub(super) fn get(&self, sources: &Sources) -> Option<Vec<Bytes>> {
         let mut pieces = Vec::new();

@@ -141,6 +141,11 @@ impl Reader {
         }
     }
 
+    /// Empties the cache of small reads, which the mounts of a process share.
+    pub fn drop_blocks(&self) {
+        self.blocks.clear();
+    }
+
     fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, Fetch) {
         handle.readahead.lock().plan(range, self.tables.config.readahead_bytes_max, &*self.tables.objects, self.tables.bucket.id)
     }

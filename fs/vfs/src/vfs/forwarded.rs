@@ -166,6 +166,10 @@ impl Vfs {
         self.reader.read(a).await
     }
 
+    pub fn drop_blocks(&self) {
+        self.reader.drop_blocks();
+    }
+
     pub async fn read_for(&self, a: ReadArgs, kind: ReadKind) -> Result<Vec<Bytes>> {
         self.reader.read_for(a, kind).await
     }
