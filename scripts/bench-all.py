@@ -41,12 +41,13 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
 from jobs import harddisks, sharing, updated
 from jobs.common import Holdfast, Report
-from jobs.peers import Clusters, CodedMinio, juicefs, program, remote_mount, seaweedfs
-from jobs.results import Rounds, results
+from jobs.peers import CodedMinio, juicefs, measured_round_trip, program, seaweedfs
+from jobs.results import Rounds, read_results, results
+from jobs.setups import COLUMNS, is_healthy, on_loopback
 
 # Importing `jobs` has put tests/e2e on the path.
 from cluster import HOLDFAST, REPO, run, wait_for
-from multihost import PATIENCE
+from multihost import PATIENCE, Lab, Node
 from s3_servers import BUCKET
 
 PRESETS = ["full", "short", "tiny"]
@@ -87,6 +88,20 @@ HARD_DISK_JOBS = {
 FILESYSTEMS = {"JuiceFS": juicefs, "SeaweedFS": seaweedfs}
 
 
+class Clusters(Lab):
+    """Several clusters on one bridge. The methods of `Lab` act on the latest one."""
+
+    earlier_hosts = 0
+
+    @property
+    def nodes(self) -> list[Node]:
+        return [host for host in self.hosts[self.earlier_hosts :] if isinstance(host, Node)]
+
+    def add(self, binary: str) -> list[Node]:
+        self.binary, self.earlier_hosts = binary, len(self.hosts)
+        return self.cluster()
+
+
 @dataclass
 class Part:
     name: str
@@ -114,7 +129,7 @@ class Part:
                 child.terminate()
                 child.wait()
         if report.exists():
-            self.save(json.loads(report.read_text().replace(str(self.work), "DIR")))
+            self.save(read_results(self.work))
         if child.returncode:
             raise RuntimeError(f"holdfast bench exited with {child.returncode}")
 
@@ -150,10 +165,10 @@ class Part:
         self.save(results({job: (title, "% of raw") for job, title in HARD_DISK_JOBS.items()}, rounds, notes))
 
     def updated(self) -> None:
-        self.save(self.job(updated, sharing.COLUMNS, self.settings()))
+        self.save(self.job(updated, COLUMNS, self.settings()))
 
     def sharing(self) -> None:
-        self.save(self.job(sharing, sharing.COLUMNS, self.settings()))
+        self.save(self.job(sharing, COLUMNS, self.settings()))
 
     def builds(self, own: str) -> dict[str, str]:
         """The binary of each Holdfast column."""
@@ -199,7 +214,7 @@ class Part:
             client, leader = lab.mount(name, start=False), lab.leader()
             client.namespace.prefix = prefix
             client.start()
-            wait_for("a healthy cluster", lambda leader=leader: leader.status()["health"] == "ok", PATIENCE)
+            wait_for("a healthy cluster", lambda leader=leader: is_healthy(leader), PATIENCE)
             flags += [f"--pid={name}={host.process.pid}" for host in (*nodes, client)]
             if name == "mount":
                 flags += [f"--data={leader.data}", f"--mount={client.mnt}"]
@@ -222,13 +237,22 @@ class Part:
             flags += [f"{name}={url}", f"--credentials={name}={keys}", f"--pid={name}={pid}", f"--server-data={name}={data}"]
         self.bench("s3", "--keep", *flags)
 
+    def remote_peer(self) -> str:
+        """The relay adds less than --link-ms, by the time that it takes itself."""
+        probe = self.work / "probe"
+        overhead_ms = 1e3 * measured_round_trip(probe, f"{self.args.link_ms}ms") - self.args.link_ms
+        added = f"{max(self.args.link_ms - overhead_ms, 0):.3f}ms"
+        measured_ms = 1e3 * measured_round_trip(probe, added)
+        self.notes.append(f"remote reaches a one-node cluster through a TCP relay with a measured round trip of {measured_ms:.2f} ms.")
+        servers = self.servers.enter_context(on_loopback(self.work / "remote", "4+2", hosts=1, round_trip=added))
+        return f"--peer=remote={servers.mount}"
+
     def meta(self) -> None:
         peers = self.other_peers()
         if self.args.baseline:
             peers += self.holdfast_peer("baseline", "4+2", self.args.baseline)
         if "remote" not in self.args.without:
-            self.notes.append(self.servers.enter_context(remote_mount(self.work / "remote", self.args.link_ms / 1e3)))
-            peers.append(f"--peer=remote={self.work}/remote/client/mnt")
+            peers.append(self.remote_peer())
         self.bench("meta", self.work, "--code=4+2", *peers)
 
 

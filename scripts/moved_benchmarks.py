@@ -1,4 +1,4 @@
-"""Importing this replaces a benchmark script of release 1b00535 with the job that succeeded it."""
+"""Importing this replaces a released benchmark script with the job that succeeded it."""
 
 import argparse
 import json
@@ -17,12 +17,15 @@ WITH_BINARY = {
     "repair-rate": "rebuild --hosts=1 --mib=2048 --size-kib=4096 --load=idle",
     "write-amplification": "overwrite --codes=1+0,4+2 --device-mib=768 --file-mib=256 --block-kib=4,64,1024 --passes=1",
 }
-JOBS = WITH_BINARY | {"cluster-bench": "hosts", "store-bench": "store", "write-path": ""}
+JOBS = WITH_BINARY | {"cluster-bench": "hosts", "replica-bench": "replica", "store-bench": "store", "write-path": ""}
 
 script = Path(sys.argv[0]).stem
-arguments = [word.removeprefix("--dir=") for word in sys.argv[1:] if word != "--dir"]
+directory_flag = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+directory_flag.add_argument("--dir", nargs=1, default=[])
+given, arguments = directory_flag.parse_known_args()
 if script in WITH_BINARY and arguments and not arguments[0].startswith("-"):
     os.environ["HOLDFAST"] = os.path.abspath(arguments.pop(0))
+arguments[:0] = given.dir
 if script == "checkpoint-latency" and arguments and not arguments[0].startswith("-"):
     os.makedirs(arguments[0], exist_ok=True)
     arguments[1:] = [f"--{flag}={value}" for flag, value in zip(["seconds", "creators"], arguments[1:], strict=False)]

@@ -98,6 +98,25 @@ def test_the_largefile_job_reads_from_the_devices(work, setup):
 
 
 @pytest.mark.full
+def test_the_sustained_job_reports_its_rate_over_time(work):
+    report = job("sustained", work, "--mib", 8, "--seconds", 1, "--idle", 0)
+    assert len(report["iops_by_fifth"]) == 5 and report["aged_read_mib_s"] > 0 and report["peak_disk_per_coded_byte"] >= 1
+
+
+@pytest.mark.full
+def test_the_overwrite_job_counts_every_written_byte(work):
+    [row] = job("overwrite", work, "--device-mib", 256, "--file-mib", 8, "--block-kib", 64, "--passes", 2)
+    assert 1 <= row["burst_bytes_per_byte"] <= row["settled_bytes_per_byte"], row
+
+
+@pytest.mark.full
+def test_a_released_script_runs_the_replica_job(work):
+    lines = run(REPO / "scripts/replica-bench.py", "--files", 20, "--jobs", "rename", "--dir", work).stdout.splitlines()
+    assert [(step["step"], step["met"]) for step in map(json.loads, lines)] == [("built 20 files", None), ("the tree renamed", True)]
+    assert os.listdir(work) == []
+
+
+@pytest.mark.full
 def test_the_cliffs_job_compares_a_rate_for_each_limit(work):
     rows = job("cliffs", work, "--shrink", 100)
     assert len({name.partition("/")[0] for name, row in rows.items() if row.get("percent")}) == 8, rows

@@ -12,9 +12,9 @@ import sys
 import tempfile
 from pathlib import Path
 
-# Each is a module with `flags(parser)` and `measure(work, args)`.
+# Each is a module with `flags(parser)` and `measure(work, args)`. That returns the report, or `None` if it has printed its own.
 JOBS = "files rebuild hosts voter store cache sustained overwrite checkpoints snapshots quotas restarts counts datapath layouts".split()
-JOBS += ["cliffs", "harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing"]
+JOBS += ["cliffs", "harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing", "replica"]
 
 
 def main() -> None:
@@ -36,10 +36,11 @@ def main() -> None:
         parser.error("mounts, loop devices and network namespaces need root")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="holdfast-bench.", dir=args.directory.resolve()) as work:
-        report = json.dumps(args.measure(Path(work), args), indent=2)
-    print(report)
-    if args.json:
-        print(report, file=args.json, flush=True)
+        report = args.measure(Path(work), args)
+    if report is None:
+        return
+    for output in filter(None, [sys.stdout, args.json]):
+        print(json.dumps(report, indent=2), file=output, flush=True)
 
 
 if __name__ == "__main__":

@@ -15,12 +15,10 @@ before each pass. The systems take turns, and the percentages compare medians.
 import argparse
 import contextlib
 import json
-import mmap
 import multiprocessing
 import os
 import random
 import shutil
-import statistics
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -29,18 +27,19 @@ from multiprocessing.pool import Pool
 from pathlib import Path
 
 from cluster import HOLDFAST, Cluster, drop_kernel_caches, run, wait_for
-from s3_servers import BUCKET, Minio
+from s3_servers import Minio
 
-from .common import MIB, Holdfast, Report, positive
-from .peers import juicefs_on, program
-from .store import delayed
+from .common import MIB, Holdfast, Report, percent, positive
+from .disks import evict
+from .peers import juicefs_on, juicefs_storage, program
+from .store import delayed, on_store
+from .workloads import NOISE, read_noise, write_noise
 
 LATENCY_MS = 20
 SMALL_BYTES = 100 << 10
 READERS = 16
 # A process flushes its history file a second after startup, and its settings after two.
 STARTUP_SECONDS = 3
-CONTENT = os.urandom(MIB)
 
 
 @dataclass
@@ -54,24 +53,17 @@ def small_files(mount: Path, count: int) -> list[Path]:
 
 
 def write_small(path: Path) -> None:
-    path.write_bytes(CONTENT[:SMALL_BYTES])
+    path.write_bytes(NOISE[:SMALL_BYTES])
 
 
 def read_small(path: Path) -> None:
     with open(path, "rb", buffering=0) as file:
-        if file.read(MIB) != CONTENT[:SMALL_BYTES]:
+        if file.read(MIB) != NOISE[:SMALL_BYTES]:
             raise RuntimeError(f"{path} has wrong data")
 
 
-def write_large(mount: Path, mib: int) -> None:
-    with open(mount / "large", "wb", buffering=0) as file:
-        for _ in range(mib):
-            file.write(CONTENT)
-        os.fsync(file.fileno())
-
-
 def fill(mount: Path, pool: Pool, args: argparse.Namespace) -> None:
-    write_large(mount, args.mib)
+    write_noise(mount / "large", args.mib)
     files = small_files(mount, args.files)
     for directory in {file.parent for file in files}:
         directory.mkdir(parents=True)
@@ -79,15 +71,7 @@ def fill(mount: Path, pool: Pool, args: argparse.Namespace) -> None:
 
 
 def sequential(mount: Path, flags: int = 0) -> float:
-    """MiB per second."""
-    buffer, size = mmap.mmap(-1, MIB), (mount / "large").stat().st_size
-    start = time.monotonic()
-    with open(os.open(mount / "large", os.O_RDONLY | flags), "rb", buffering=0) as file:
-        received = sum(iter(lambda: file.readinto(buffer) or 0, 0))
-    seconds = time.monotonic() - start
-    if received != size or buffer[:] != CONTENT:
-        raise SystemExit(f"{mount} returned wrong data")
-    return size / MIB / seconds
+    return read_noise(mount / "large", (mount / "large").stat().st_size // MIB, flags)
 
 
 def small(mount: Path, count: int, pool: Pool | None = None) -> float:
@@ -101,25 +85,8 @@ def small(mount: Path, count: int, pool: Pool | None = None) -> float:
     return count / (time.monotonic() - start)
 
 
-def drop_pages(directory: Path) -> None:
-    for file in filter(Path.is_file, directory.rglob("*")):
-        with open(file, "rb") as opened:
-            os.fdatasync(opened.fileno())
-            os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
 def cache_status(cluster: Cluster) -> Report:
     return dict(json.loads(run(HOLDFAST, "cache", "status", cluster.mnt, "--json").stdout))
-
-
-def on_store(minio: Minio, endpoint: str, home: Path, args: argparse.Namespace, *options: str) -> Holdfast:
-    cluster = Holdfast(home, "1+0", *minio.flags(home.name, endpoint), "--memory", args.memory, *options)
-    cluster.osds = cluster.code = None
-    return cluster
-
-
-def percent(part: list[int], whole: list[int]) -> int:
-    return round(100 * statistics.median(part) / statistics.median(whole))
 
 
 def cold(cached: Holdfast, uncached: Holdfast, cache_dir: Path, rounds: int, pause: float) -> Report:
@@ -150,7 +117,7 @@ def warm(systems: dict[str, System], job: Callable[[Path], float], rounds: int) 
 def juicefs_systems(mount: Path, cache_dir: Path) -> dict[str, System]:
     def on_disk() -> None:
         drop_kernel_caches(str(mount))
-        drop_pages(cache_dir)
+        evict(cache_dir)
 
     def in_memory() -> None:
         drop_kernel_caches(str(mount))
@@ -181,20 +148,19 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
         minio = stack.enter_context(Minio(work))
         endpoint = stack.enter_context(delayed(minio, LATENCY_MS))
         cache_flags = ["--cache-dir", str(own_cache), "--cache-size", f"{cache_mib}M"]
-        cached = stack.enter_context(on_store(minio, endpoint, work / "cached", args, *cache_flags))
+        cached = stack.enter_context(on_store(minio, work / "cached", endpoint, args.memory, *cache_flags))
         fill(Path(cached.mnt), pool, args)
         cached.sync()
-        with on_store(minio, endpoint, work / "uncached", args) as uncached:
-            write_large(Path(uncached.mnt), args.mib)
+        with on_store(minio, work / "uncached", endpoint, args.memory) as uncached:
+            write_noise(uncached.path("large"), args.mib)
             # MinIO does not flush, and its writeback would compete with the cache's.
             run("sync", "--file-system", work)
             for name, pause in [("cold", STARTUP_SECONDS), ("cold_at_startup", 0)]:
                 report[name] = cold(cached, uncached, own_cache, args.rounds, pause)
 
         local = stack.enter_context(Holdfast(work / "local", "1+0", "--memory", args.memory))
-        storage = ["--storage", "minio", "--bucket", f"{endpoint}/{BUCKET}", "--access-key", minio.key, "--secret-key", minio.secret]
         peer_flags = ["--cache-dir", str(peer_cache), "--cache-size", str(cache_mib), "--free-space-ratio", "0.01"]
-        report["peer"] = stack.enter_context(juicefs_on(work / "juicefs", *storage, cache=peer_flags))
+        report["peer"] = stack.enter_context(juicefs_on(work / "juicefs", *juicefs_storage(minio, endpoint), cache=peer_flags))
         for mount in (Path(local.mnt), peer):
             fill(mount, pool, args)
         local.sync()

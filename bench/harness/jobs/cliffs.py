@@ -14,7 +14,6 @@ transfers    S3 clients with objects of 4 MiB
 """
 
 import argparse
-import json
 import mmap
 import os
 import random
@@ -27,10 +26,12 @@ from typing import NamedTuple
 
 from cluster import run
 
-from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, fio, listed, matching, positive
-from .files import Files, forget_files, seconds
-from .setups import Build, Servers, serving
+from .common import LIMIT_SECONDS, MIB, Holdfast, Report, add_list_flag, counter, positive, seconds
+from .files import Files, forget_files
+from .results import read_results
+from .setups import Servers, serving
 from .table import Table
+from .workloads import LargeFiles
 
 Figures = dict[str, float]
 
@@ -38,17 +39,13 @@ Figures = dict[str, float]
 SMALL_TABLES = ["--memory", "64M", "--meta-cache", "256M"]
 # With less, the buffers would not hold a few full stripes.
 SMALL_BUFFERS = ["--memory", "256M"]
-STREAM = ["--bs=1m", "--ioengine=psync", "--thread"]
-WRITE = [*STREAM, "--rw=write", "--direct=0", "--end_fsync=1"]
 DATA_MIB = 2400
 SHARD_BYTES = 4 * MIB
 STATS = 20_000
 
 
 def create(servers: Servers, files: Files) -> Figures:
-    server = servers.processes[0]
-    elapsed = seconds(files.create) + seconds(lambda: server.run(server.binary, "admin", "sync", servers.mount, timeout=LIMIT_SECONDS))
-    return {"creates_per_s": files.count / elapsed}
+    return {"creates_per_s": files.count / (seconds(files.create) + seconds(servers.sync))}
 
 
 def stat_rate(files: Files, numbers: Sequence[int]) -> float:
@@ -63,17 +60,17 @@ def use_files(servers: Servers, count: int, shrink: int) -> Figures:
 
 
 def inodes(home: Path, count: int, shrink: int) -> Figures:
-    with serving(home, "1+0", Build(), mount_flags=SMALL_TABLES) as servers:
+    with serving(home, "1+0", mount_flags=SMALL_TABLES) as servers:
         return use_files(servers, count, shrink)
 
 
 def delegations(home: Path, count: int, shrink: int) -> Figures:
-    with serving(home, "remote", Build(), mount_flags=["--memory", "2G"], node_flags=SMALL_TABLES) as servers:
+    with serving(home, "remote", mount_flags=["--memory", "2G"], node_flags=SMALL_TABLES) as servers:
         return use_files(servers, count, shrink)
 
 
 def names(home: Path, count: int, shrink: int) -> Figures:
-    with serving(home, "1+0", Build(), mount_flags=SMALL_TABLES) as servers:
+    with serving(home, "1+0", mount_flags=SMALL_TABLES) as servers:
         files = Files(str(servers.mount), count // shrink)
         figures = create(servers, files)
         for figure in ("listed_per_s", "listed_again_per_s"):
@@ -102,26 +99,28 @@ def stream_bytes(streams: int, shrink: int) -> int:
 
 def writers(home: Path, count: int, shrink: int) -> Figures:
     with Holdfast(home, "4+2", *SMALL_BUFFERS) as cluster:
-        done = fio(cluster.path("file$jobnum"), stream_bytes(count, shrink), *WRITE, f"--numjobs={count}")
+        done = LargeFiles(Path(cluster.mnt), stream_bytes(count, shrink), count).run("write-buffered", "--thread")
         stripes = counter(cluster, "vfs_stripes_written")
-        return {"mib_per_s": done["bw_bytes"] / MIB, "mib_per_stripe": done["io_bytes"] / MIB / max(stripes, 1)}
+        return {"mib_per_s": done.mib_s, "mib_per_stripe": done.user_bytes / MIB / max(stripes, 1)}
 
 
 def readers(home: Path, count: int, shrink: int) -> Figures:
     with Holdfast(home, "4+2", *SMALL_BUFFERS) as cluster:
-        file, size = cluster.path("file"), stream_bytes(count, shrink)
-        fio(file, size * count, *WRITE)
+        size = stream_bytes(count, shrink)
+        file = LargeFiles(Path(cluster.mnt), size * count)
+        file.run("write-buffered")
         cluster.drop_caches()
         before = counter(cluster, "disk_read_bytes")
-        done = fio(file, size, *STREAM, "--rw=read", f"--numjobs={count}", f"--offset_increment={size}")
-        return {"mib_per_s": done["bw_bytes"] / MIB, "amplification": (counter(cluster, "disk_read_bytes") - before) / done["io_bytes"]}
+        regions = [f"--filename_format={file.first}", f"--size={size}", f"--numjobs={count}", f"--offset_increment={size}"]
+        done = file.run("read-1m", "--thread", *regions)
+        return {"mib_per_s": done.mib_s, "amplification": (counter(cluster, "disk_read_bytes") - before) / done.user_bytes}
 
 
-def read_each_shard(cluster: Holdfast, size: int) -> Figures:
-    offsets = [start + random.randrange(0, SHARD_BYTES, 4096) for start in range(0, size - SHARD_BYTES + 1, SHARD_BYTES)]
+def read_each_shard(cluster: Holdfast, large: LargeFiles) -> Figures:
+    offsets = [start + random.randrange(0, SHARD_BYTES, 4096) for start in range(0, large.size - SHARD_BYTES + 1, SHARD_BYTES)]
     random.shuffle(offsets)
     before = counter(cluster, "disk_reads")
-    with mmap.mmap(-1, 4096) as buffer, open(os.open(cluster.path("file"), os.O_RDONLY | os.O_DIRECT), "rb", 0) as file:
+    with mmap.mmap(-1, 4096) as buffer, open(os.open(large.first, os.O_RDONLY | os.O_DIRECT), "rb", 0) as file:
         start = time.monotonic()
         for offset in offsets:
             os.preadv(file.fileno(), [buffer], offset)
@@ -131,13 +130,14 @@ def read_each_shard(cluster: Holdfast, size: int) -> Figures:
 
 def headers(home: Path, uncached_percent: int, shrink: int) -> Figures:
     with Holdfast(home, "4+2") as cluster:
-        size, rounds = stream_bytes(1, shrink), []
-        fio(cluster.path("file"), size, *WRITE)
+        file = LargeFiles(Path(cluster.mnt), stream_bytes(1, shrink))
+        file.run("write-buffered")
+        rounds = []
         for _ in range(5):
             cluster.restart()
             if not uncached_percent:
-                read_each_shard(cluster, size)
-            rounds.append(read_each_shard(cluster, size))
+                read_each_shard(cluster, file)
+            rounds.append(read_each_shard(cluster, file))
         return {figure: statistics.median(row[figure] for row in rounds) for figure in rounds[0]}
 
 
@@ -147,7 +147,7 @@ def transfers(home: Path, count: int, shrink: int) -> Figures:
         jobs = "--job put-4m --job get-4m --rounds 1 --unsigned-payload --keep".split()
         sizes = f"--clients {count} --runtime {max(4 // shrink, 1)}s --objects {4000 // shrink}".split()
         run(cluster.binary, "bench", "s3", *target, *jobs, *sizes, env=cluster.s3_env, timeout=LIMIT_SECONDS)
-    rows = json.loads((home / "report/results.json").read_text())["rows"]
+    rows = read_results(home)["rows"]
     return {f"{row['job'].removesuffix('-4m')}s_per_s": row["columns"][0]["stats"]["median"] for row in rows}
 
 
@@ -170,8 +170,7 @@ CLIFFS = {
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    limit = matching("|".join(CLIFFS), f"one of {', '.join(CLIFFS)}")
-    parser.add_argument("--limits", type=listed(limit), default=",".join(CLIFFS), help="default: %(default)s")
+    add_list_flag(parser, "--limits", CLIFFS)
     parser.add_argument("--shrink", type=positive, choices=[1, 10, 100], default=1, help="divides the files and bytes, for a smoke test")
 
 

@@ -1,30 +1,33 @@
-"""What the jobs share: a cluster in one process, fio, and the types of flags."""
+"""What the jobs share: a Holdfast process, its counters, timing, and the types of flags."""
 
 import argparse
 import contextlib
-import json
 import os
 import re
 import signal
+import statistics
+import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Self
 
-from cluster import HOLDFAST, Cluster, run
+from cluster import HOLDFAST, Cluster, run, wait_for
 from multihost import Node
 
 MIB = 1 << 20
 # The longest wait for a start, for background work and for fio. Millions of files need many minutes.
 LIMIT_SECONDS = 7200
-SEQUENTIAL = ["--bs=1m", "--iodepth=4"]
-FIRST_WRITE = ["--rw=write", "--end_fsync=1", *SEQUENTIAL]
 
 Report = dict[str, Any]
 
 
 class Holdfast(Cluster):
-    """A cluster in `work/data` with one OSD for each shard, mounted on `work/mnt`. It runs during its `with` block."""
+    """A cluster in `work/data` with one OSD for each shard, mounted on `work/mnt`. It runs during its `with` block.
+
+    Without a code, only `options` say where the data goes. With `meta_apart`, the metadata is in `work/meta` and not with an OSD.
+    """
 
     # As on a host of `multihost`, which runs the command in its network namespace.
     run = staticmethod(run)
@@ -33,14 +36,22 @@ class Holdfast(Cluster):
     # Ctrl-C then stops the clients first.
     launcher = ["setsid"]
 
-    def __init__(self, work: Path, code: str, *options: str, binary: str = HOLDFAST, **settings: Any) -> None:
-        super().__init__(work, shards(code), code, options=options, **{"s3": False} | settings)
+    def __init__(
+        self, work: Path, code: str | None, *options: str, binary: str = HOLDFAST, meta_apart: bool = False, **settings: Any
+    ) -> None:
+        super().__init__(work, shards(code) if code else None, code, options=options, **{"s3": False} | settings)
         work.mkdir(parents=True, exist_ok=True)
         self.binary = os.path.abspath(binary)
+        if meta_apart:
+            self.data = str(work / "meta")
+            self.options.append(f"--meta={self.data}")
+
+    def arguments(self) -> list[str]:
+        return super().command()[1:]
 
     def command(self) -> list[str]:
         # The cluster also ends if the job is killed.
-        return [*self.launcher, "setpriv", "--pdeathsig", "TERM", self.binary, *super().command()[1:]]
+        return [*self.launcher, "setpriv", "--pdeathsig", "TERM", self.binary, *self.arguments()]
 
     def __enter__(self) -> Self:
         try:
@@ -56,6 +67,35 @@ class Holdfast(Cluster):
 
 def shards(code: str) -> int:
     return sum(map(int, code.split("+")))
+
+
+def stored_per_byte(code: str) -> float:
+    return shards(code) / int(code.partition("+")[0])
+
+
+def seconds(work: Callable[[], object]) -> float:
+    start = time.monotonic()
+    work()
+    return time.monotonic() - start
+
+
+def percent(part: Sequence[float], whole: Sequence[float]) -> int:
+    """Compares the medians."""
+    return round(100 * statistics.median(part) / statistics.median(whole))
+
+
+@contextlib.contextmanager
+def beside(threads: int, work: Callable[[int, threading.Event], Any]) -> Iterator[list[Any]]:
+    """Runs `work(thread, stop)` on each thread, and sets `stop` when the block ends. The list then has the results."""
+    stop = threading.Event()
+    results: list[Any] = []
+    with ThreadPoolExecutor(max(threads, 1)) as pool:
+        tasks = [pool.submit(work, thread, stop) for thread in range(threads)]
+        try:
+            yield results
+        finally:
+            stop.set()
+    results.extend(task.result() for task in tasks)
 
 
 @contextlib.contextmanager
@@ -83,23 +123,20 @@ def cpu_seconds(node: Any) -> float:
     return time.clock_gettime(~node.process.pid << 3 | 2)
 
 
+def wait_until_idle(nodes: Sequence[Any], interval_s: float, limit_s: float = LIMIT_SECONDS) -> None:
+    """Waits for an interval in which the processes use less than a tenth of a core."""
+
+    def is_idle() -> bool:
+        before = sum(map(cpu_seconds, nodes))
+        time.sleep(interval_s)
+        return sum(map(cpu_seconds, nodes)) - before < interval_s / 10
+
+    wait_for("idle servers", is_idle, limit_s)
+
+
 def memory_mib(cluster: Cluster, field: str = "VmHWM") -> int:
     """The peak resident memory of the process, or with `VmRSS` the current one."""
     return int(Path(f"/proc/{cluster.process.pid}/status").read_text().partition(f"{field}:")[2].split()[0]) >> 10
-
-
-def fio_job(file: str | Path, size: int, *options: str) -> Report:
-    """Runs one job with direct I/O, and returns its report. `$jobnum` in `file` numbers the workers."""
-    common = "--output-format=json --name=job --direct=1 --ioengine=libaio --fallocate=none --group_reporting".split()
-    name = f"--filename_format={file}" if "$jobnum" in str(file) else "--filename=" + str(file).replace(":", "\\:")
-    output = run("fio", *common, name, f"--size={size}", *options, timeout=LIMIT_SECONDS).stdout
-    return json.loads(output)["jobs"][0]
-
-
-def fio(file: str | Path, size: int, *options: str) -> Report:
-    """The statistics of the job's writes, or else of its reads."""
-    job = fio_job(file, size, *options)
-    return job["write"] if job["write"]["total_ios"] else job["read"]
 
 
 def matching(pattern: str, expected: str) -> Callable[[str], str]:
@@ -117,6 +154,12 @@ def positive(text: str) -> int:
 
 def listed(item: Callable[[str], Any]) -> Callable[[str], list[Any]]:
     return lambda text: [item(part.strip()) for part in text.split(",")]
+
+
+def add_list_flag(parser: argparse.ArgumentParser, flag: str, names: Collection[str], default: str | None = None) -> None:
+    """A flag that takes some of `names`, separated by commas. Without a default it selects all."""
+    name = matching("|".join(map(re.escape, names)), f"one of {', '.join(names)}")
+    parser.add_argument(flag, type=listed(name), default=default or ",".join(names), help=f"of {', '.join(names)} (default: %(default)s)")
 
 
 def regex(text: str) -> re.Pattern[str]:

@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from .common import MIB, Report, listed, matching, positive, regex
+from .common import MIB, Report, add_list_flag, positive, regex
 from .disks import memory_disks
 from .events import Unavailable
 from .probe import Probe
@@ -39,8 +39,7 @@ COLUMNS = "fuse calls polls sleeps handoffs allocations reads read_kib writes wr
 
 def flags(parser: argparse.ArgumentParser) -> None:
     add_builds_flag(parser)
-    setup = matching("|".join(SETUPS).replace("+", r"\+"), f"one of {', '.join(SETUPS)}")
-    parser.add_argument("--setups", type=listed(setup), default="1+0,4+2,member,hosts", help="default: %(default)s")
+    add_list_flag(parser, "--setups", SETUPS, "1+0,4+2,member,hosts")
     parser.add_argument("--jobs", metavar="REGEX", type=regex, default="", help=f"selects among {', '.join(OPERATIONS)}")
     parser.add_argument("--mib", type=positive, default=128, help="file size; a job makes at most one pass (default: %(default)s)")
     parser.add_argument("--allocations", action="store_true", help="also count allocations, which slows the servers")

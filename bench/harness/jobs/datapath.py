@@ -90,7 +90,7 @@ def new_cluster(work: Path, group: Group, build: Build, args: argparse.Namespace
         disks = stack.enter_context(memory_disks(home, group.disks)) if group.disks else []
         servers = stack.enter_context(serving(home, group.code, replace(build, options=group.options + build.options), disks))
         yield Turns(servers, args)
-        servers.processes[0].kill()
+        servers.client.kill()
 
 
 def interleave(work: Path, group: Group, builds: list[Build], args: argparse.Namespace) -> dict[str, list[list[Figures]]]:

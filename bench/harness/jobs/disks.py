@@ -4,12 +4,14 @@ import contextlib
 import os
 import struct
 import tempfile
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
 from cluster import HOLDFAST, filesystem, run
 
+from .common import beside
 from .peers import server
 
 # The images are sparse. At this size an OSD uses its largest segments, as on a real disk.
@@ -103,6 +105,20 @@ def traffic(disk: Path) -> dict[str, float]:
 def allocated_bytes(directory: Path) -> int:
     """The space of the files below `directory`. Their owner may delete them meanwhile."""
     return int(run("du", "-sxB1", directory, check=False).stdout.split()[0])
+
+
+@contextlib.contextmanager
+def space_samples(directory: Path, interval_s: float) -> Iterator[list[int]]:
+    """Samples the allocated bytes before, during and after the block."""
+    samples = [allocated_bytes(directory)]
+
+    def sample(_: int, stop: threading.Event) -> None:
+        while not stop.wait(interval_s):
+            samples.append(allocated_bytes(directory))
+
+    with beside(1, sample):
+        yield samples
+    samples.append(allocated_bytes(directory))
 
 
 def evict(directory: Path) -> None:

@@ -28,7 +28,7 @@ from cluster import drop_kernel_caches, wait_for
 from multihost import Lab, Node
 
 from .background import Background
-from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, listed, memory_mib, positive
+from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, cpu_seconds, listed, memory_mib, positive, seconds, wait_until_idle
 
 THREADS = 32
 PROCESSES = 4
@@ -106,26 +106,10 @@ class Files:
             raise SystemExit(f"listed {seen} of {count} files")
 
 
-def seconds(work: Callable[[], object]) -> float:
-    start = time.monotonic()
-    work()
-    return time.monotonic() - start
-
-
-def cpu_seconds(cluster: Holdfast) -> float:
-    return time.clock_gettime(~cluster.process.pid << 3 | 2)  # what clock_getcpuclockid returns on Linux
-
-
 def forget_files(cluster: Holdfast) -> None:
     """Empties the kernel's caches, and waits until the server has handled the FORGET of every inode."""
-
-    def is_idle() -> bool:
-        before = cpu_seconds(cluster)
-        time.sleep(0.2)
-        return cpu_seconds(cluster) - before < 0.02
-
     drop_kernel_caches(cluster.mnt)
-    wait_for("an idle server", is_idle, LIMIT_SECONDS)
+    wait_until_idle([cluster], 0.2)
 
 
 def read_latency(path: str, files: Files, lookups: Sequence[int]) -> Report:

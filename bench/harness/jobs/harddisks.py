@@ -14,33 +14,29 @@ repaired meanwhile, and whether that work `outlasted` the readers. The rebuild f
 """
 
 import argparse
-import configparser
 import contextlib
 import http.client
-import json
 import mmap
 import os
 import random
-import signal
 import tempfile
 import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import boto3
-from botocore.config import Config
-
-from cluster import HOLDFAST, drop_kernel_caches, run, wait_for
+from cluster import drop_kernel_caches, run, wait_for
 
 from . import peers
-from .common import LIMIT_SECONDS, MIB, Report, erasure_code, listed, matching, positive, regex, shards
+from .common import LIMIT_SECONDS, MIB, Report, add_list_flag, erasure_code, positive, regex, stored_per_byte
 from .disks import JOURNALED_MKFS, Device, emulated_device, evict, mounted, queue_setting
-from .layouts import DISKS, three_nodes
-from .setups import build
+from .layouts import DISKS
+from .setups import BUCKET, Servers, add_build_flag, on_loopback, one_process
 from .table import Table
+from .workloads import NOISE
 
-SYSTEMS = ["one", "dirs", "hosts", "juicefs", "plain"]
+HOLDFAST_SYSTEMS = ["one", "dirs", "hosts"]
+SYSTEMS = [*HOLDFAST_SYSTEMS, "juicefs", "plain"]
 DISK_MIB = 16 << 10
 BYTES_PER_SECOND = 180_000_000
 SEEK_SECONDS = 0.008
@@ -66,7 +62,7 @@ JOBS = {
 }
 # The command that starts the background work of a job.
 BESIDE = {"read-many-scrubbing": ["scrub", "--deep", "--detach"], "read-many-rebuilding": ["disk", "replace", "1", "--yes"]}
-ONLY_ON = {job: ["one", "dirs", "hosts"] for job in ["download-many", "scrub", *BESIDE]} | {"read-many-degraded": ["hosts"]}
+ONLY_ON = {job: HOLDFAST_SYSTEMS for job in ["download-many", "scrub", *BESIDE]} | {"read-many-degraded": ["hosts"]}
 # A block device in service cannot be replaced by itself.
 ONLY_ON["read-many-rebuilding"] = ["dirs"]
 
@@ -77,17 +73,15 @@ class System:
     def __init__(self, name: str, home: Path, args: argparse.Namespace, stack: contextlib.ExitStack) -> None:
         self.name, self.home, self.args, self.stack = name, home, args, stack
         self.dirs: list[Path] = []
-        self.command: list[str] = []
-        self.node_pids: list[int] = []
         self.devices = [self._add_disk(number) for number in range(DISKS)]
         self.roots = self.dirs if name == "plain" else [home / "client/mnt"]
-        self.gateway = f"127.0.0.1:{peers.free_port(stack)}"
         if name == "juicefs":
             stack.enter_context(peers.coded_juicefs(home, self.dirs, "--buffer-size", "1024"))
-        elif name != "plain":
-            self._prepare_holdfast()
-        self.client = stack.enter_context(contextlib.ExitStack())
-        self.empty_caches()
+        elif name in HOLDFAST_SYSTEMS:
+            self.servers = stack.enter_context(self._holdfast())
+            self.node = self.servers.nodes[0]
+        if name not in HOLDFAST_SYSTEMS:
+            self.empty_caches()
 
     def _add_disk(self, number: int) -> Device:
         seek, enter = SEEK_SECONDS * self.args.slow, self.stack.enter_context
@@ -102,22 +96,18 @@ class System:
             self.dirs[-1].mkdir()
         return device
 
-    def _prepare_holdfast(self) -> None:
-        binary, code, data = self.args.build.binary, self.args.code, self.home / "meta0"
-        places = [str(place) for place in self.dirs or [device.path for device in self.devices]]
+    def _holdfast(self) -> contextlib.AbstractContextManager[Servers]:
+        build = self.args.build
+        places = self.dirs or [device.path for device in self.devices]
+        flags = [] if self.dirs else ["--format-devices"]
         if self.name == "hosts":
-            nodes = [[*places[2 * node : 2 * node + 2], f"--meta={self.home}/meta{node}", "--format-devices"] for node in range(3)]
-            nodes[0] += ["--s3", self.gateway]
-            self.command, self.node_pids = self.stack.enter_context(three_nodes(self.home, binary, data, nodes, code))
-        else:
-            self.command = [binary, "up", *places, f"--meta={data}", "--code", code, "--s3", self.gateway, "--mount", "mnt"]
-            self.command += [] if self.dirs else ["--format-devices"]
-        self.command += [f"-o{option}" for option in self.args.build.options]
+            return on_loopback(self.home, self.args.code, *flags, build=build, disks=places, meta_apart=True, s3=True)
+        flags += build.mount_flags
+        return one_process(self.home / "client", self.args.code, *flags, binary=build.binary, dirs=places, meta_apart=True, s3=True)
 
     def empty_caches(self) -> None:
-        if self.command:
-            self.client.close()
-            self.client.enter_context(peers.server(self.home / "client", *self.command))
+        if self.name in HOLDFAST_SYSTEMS:
+            self.servers.client.restart()
             return
         if self.name == "juicefs":
             drop_kernel_caches(self.roots[0])
@@ -126,23 +116,13 @@ class System:
             evict(directory)
 
     def signed_paths(self, keys: Iterable[str]) -> list[str]:
-        credentials, endpoint = configparser.ConfigParser(), f"http://{self.gateway}"
-        credentials.read(self.home / "meta0/credentials")
-        secrets = {name: credentials["default"][name] for name in ("aws_access_key_id", "aws_secret_access_key")}
-        config = Config(signature_version="s3v4", s3={"addressing_style": "path"}, defaults_mode="standard")
-        s3 = boto3.client("s3", endpoint_url=endpoint, region_name="us-east-1", config=config, **secrets)
-        bucket = "bench" if self.name == "hosts" else "home"
-        return [s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}).removeprefix(endpoint) for key in keys]
-
-    def admin(self, *words: str) -> str:
-        return str(run(self.args.build.binary, *words, "--data", self.home / "meta0", timeout=LIMIT_SECONDS).stdout)
-
-    def status(self) -> Report:
-        return dict(json.loads(self.admin("status", "--json")))
+        s3 = self.node.s3(signature_version="s3v4", defaults_mode="standard")
+        bucket = BUCKET if self.name == "hosts" else "home"
+        return [s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}).removeprefix(self.node.endpoint) for key in keys]
 
     def background(self) -> tuple[bool, int]:
         """Whether a scrub or a rebuild is in progress, and the bytes of the running scrub and of all repairs."""
-        status = self.status()
+        status = self.node.status()
         scrub, repair = status["scrub"]["running"], status["repair"]
         return bool(scrub) or repair["state"] != "idle", repair["repaired_bytes"] + (scrub["bytes"] if scrub else 0)
 
@@ -170,13 +150,13 @@ class Load:
     def __init__(self, system: System, args: argparse.Namespace) -> None:
         self.system, self.args = system, args
         self.rate, self.seek = BYTES_PER_SECOND / args.slow, SEEK_SECONDS * args.slow
-        self.overhead = {"plain": 1, "juicefs": 1.5}.get(system.name, shards(args.code) / int(args.code.partition("+")[0]))
+        self.overhead = {"plain": 1, "juicefs": 1.5}.get(system.name, stored_per_byte(args.code))
         self.sizes = {"one": args.mib * MIB, "photo": PHOTO_BYTES}
         self.sizes |= {name: max(args.mib // args.streams // parts, 1) * MIB for name, parts in [("many", 1), ("mixed", 1), ("direct", 2)]}
         # Direct writes need an aligned buffer.
         self.noise = mmap.mmap(-1, MIB)
-        self.noise.write(os.urandom(MIB))
-        self.urls = system.signed_paths(f"many{number}" for number in range(args.streams)) if system.command else []
+        self.noise.write(NOISE)
+        self.urls: list[str] = []
 
     def run(self, job: str) -> float:
         streams, photos = self.args.streams, self.args.photos
@@ -205,8 +185,8 @@ class Load:
         )
 
     def scrub(self) -> float:
-        self.system.admin("scrub", "--deep")
-        return float(self.system.status()["scrub"]["deep"]["bytes"] / self.rate)
+        self.system.node.cli("scrub", "--deep", timeout=LIMIT_SECONDS)
+        return float(self.system.node.status()["scrub"]["deep"]["bytes"] / self.rate)
 
     def stagger(self, number: int) -> float:
         """Readers in lockstep would follow the order in which their files were written."""
@@ -237,7 +217,8 @@ class Load:
             return self.consume(file.readinto, self.sizes[name])
 
     def download(self, number: int) -> float:
-        with contextlib.closing(http.client.HTTPConnection(self.system.gateway, timeout=LIMIT_SECONDS)) as connection:
+        gateway = self.system.node.endpoint.removeprefix("http://")
+        with contextlib.closing(http.client.HTTPConnection(gateway, timeout=LIMIT_SECONDS)) as connection:
             connection.request("GET", self.urls[number])
             response = connection.getresponse()
             if response.status != 200:
@@ -256,14 +237,17 @@ class Load:
 def observe(system: System, load: Load, job: str) -> dict[str, float]:
     if JOBS[job]:
         system.empty_caches()
+    if job == "download-many":
+        # A signature covers the gateway's port, which changes with a restart.
+        load.urls = system.signed_paths(f"many{number}" for number in range(load.args.streams))
     if job.endswith("-degraded"):
-        os.kill(system.node_pids[-1], signal.SIGKILL)
+        system.servers.nodes[-1].kill()
         # A commit waits for the election, if that node was the leader.
         with load.path("marker", 0).open("wb") as marker:
             os.fsync(marker)
     system.settle()
     if job in BESIDE:
-        system.admin(*BESIDE[job])
+        system.node.cli(*BESIDE[job], timeout=LIMIT_SECONDS)
         _, bytes_before = system.background()
     before, start = system.counters(), time.monotonic()
     least = load.run(job)
@@ -286,9 +270,8 @@ def observe(system: System, load: Load, job: str) -> dict[str, float]:
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    system = matching("|".join(SYSTEMS), f"one of {', '.join(SYSTEMS)}")
-    parser.add_argument("--systems", type=listed(system), default="one", help="default: %(default)s")
-    parser.add_argument("--binary", dest="build", metavar="FILE[,OPTION...]", type=build, default=HOLDFAST, help="the binary to measure")
+    add_list_flag(parser, "--systems", SYSTEMS, "one")
+    add_build_flag(parser)
     parser.add_argument("--jobs", metavar="REGEX", type=regex, default="", help=f"selects among {', '.join(JOBS)}")
     parser.add_argument("--slow", type=positive, default=1, help="slows the disks by this factor; `hosts` needs 3 on two cores")
     parser.add_argument("--mib", type=positive, default=1536, help="size of a job; each disk takes as much memory (default: %(default)s)")

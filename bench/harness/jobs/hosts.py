@@ -16,17 +16,15 @@ import time
 from pathlib import Path
 
 from cluster import HOLDFAST, run, wait_for
-from multihost import PATIENCE, Host, Lab, Mount, Node
+from multihost import PATIENCE, Host, Lab, Mount
 
-from .common import LIMIT_SECONDS, MIB, SEQUENTIAL, Report, fio, positive
+from .common import LIMIT_SECONDS, MIB, Report, positive
 from .files import Files
+from .setups import is_healthy
+from .workloads import FOUR_IN_FLIGHT, LargeFiles
 
 # Python has no API for TLS 1.3 cipher suites. This selects the one that Holdfast uses.
 OPENSSL_CONF = "openssl_conf=init\n[init]\nssl_conf=ssl\n[ssl]\nsystem_default=tls\n[tls]\nCiphersuites=TLS_AES_128_GCM_SHA256\n"
-
-
-def wait_until_healthy(node: Node) -> None:
-    wait_for("repair", lambda: (status := node.status())["health"] == "ok" and status["repair"]["state"] == "idle", PATIENCE)
 
 
 def lose_leader(lab: Lab, mount: Mount, fault: str) -> Report:
@@ -44,7 +42,7 @@ def lose_leader(lab: Lab, mount: Mount, fault: str) -> Report:
         report[f"{name}_s"] = round(max(later - earlier for earlier, later in itertools.pairwise(times)), 2)
         report[f"{name}_errors"] = len(writer.errors())
     end()
-    wait_until_healthy(leader)
+    wait_for("repair", lambda: is_healthy(leader), PATIENCE)
     return report
 
 
@@ -66,7 +64,8 @@ def lose_mount(lab: Lab, survivor: Mount) -> Report:
 
 
 def failover(lab: Lab, args: argparse.Namespace) -> Report:
-    wait_until_healthy(lab.cluster()[0])
+    first = lab.cluster()[0]
+    wait_for("a healthy cluster", lambda: is_healthy(first), PATIENCE)
     mount = lab.mount("x")
     if args.files:
         Files(mount.path("files"), args.files, 1000).create()
@@ -76,10 +75,6 @@ def failover(lab: Lab, args: argparse.Namespace) -> Report:
         rounds = [lose_leader(lab, mount, fault) for _ in range(args.rounds)]
         report[f"leader_{fault}"] = {key: [result[key] for result in rounds] for key in rounds[0]}
     return report | {"dead_mount": lose_mount(lab, mount)}
-
-
-def fio_mib_s(path: str, direction: str, mib: int) -> int:
-    return fio(path, mib * MIB, f"--rw={direction}", "--end_fsync=1", *SEQUENTIAL)["bw_bytes"] // MIB
 
 
 def start_tls_sender(host: Host) -> list[str]:
@@ -102,11 +97,12 @@ def throughput(lab: Lab, args: argparse.Namespace) -> Report:
         tls = json.loads(mount.run(*receiver, args.mib).stdout)
         rates = {"tls": tls["mib_s"]}
         # Files stay until the end, because freeing their space would compete with the next job.
-        for name, path in {"raw": f"{lab.work}/raw{number}", "mount": mount.path(f"file{number}")}.items():
-            rates[f"{name}_write"] = fio_mib_s(path, "write", args.mib)
+        for name, directory in {"raw": lab.work, "mount": mount.mnt}.items():
+            file = LargeFiles(Path(directory), args.mib * MIB, name=f"round{number}-")
+            rates[f"{name}_write"] = int(file.run("write-1m", *FOUR_IN_FLIGHT).mib_s)
             mount.run(HOLDFAST, "admin", "drop-caches", mount.mnt)
             node.cli("admin", "drop-caches")
-            rates[f"{name}_read"] = fio_mib_s(path, "read", args.mib)
+            rates[f"{name}_read"] = int(file.run("read-1m", *FOUR_IN_FLIGHT).mib_s)
         rounds.append(rates)
     samples = {key: [rates[key] for rates in rounds] for key in rounds[0]}
     median = {key: statistics.median(values) for key, values in samples.items()}

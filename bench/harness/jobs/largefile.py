@@ -9,15 +9,12 @@ import argparse
 import time
 from pathlib import Path
 
-from .common import MIB, Report, counters, fio_job, memory_mib, positive
+from .common import MIB, Report, counters, memory_mib, positive
 from .disks import allocated_bytes
-from .setups import Build, Servers, serving
+from .setups import Servers, serving
 from .table import Table
+from .workloads import LargeFiles
 
-READ = ["--rw=randread", "--iodepth=32"]
-LONE_READ = ["--rw=randread", "--ioengine=psync"]
-WRITE = ["--rw=randwrite", "--iodepth=32", "--end_fsync=1"]
-MIX = ["--rw=randrw", "--rwmixread=70", "--iodepth=32"]
 COUNTERS = ["vfs_map_reads", "disk_reads", "disk_read_bytes", "disk_write_bytes"]
 
 
@@ -30,51 +27,49 @@ def flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--mixes", type=positive, default=0, help="final steps with 70 %% reads, each twice as long as the updates")
 
 
-def random_io(servers: Servers, name: str, options: list[str], seconds: float) -> dict[str, float]:
-    path, before = servers.mount / name, counters(servers.processes, COUNTERS)
-    timed = ["--bs=4k", "--randrepeat=0", "--norandommap", "--time_based", f"--runtime={round(seconds * 1000)}ms"]
-    job = fio_job(path, path.stat().st_size, *timed, *options)
-    sides = [job[side] for side in ("read", "write") if job[side]["total_ios"]]
-    operations = sum(side["total_ios"] for side in sides)
-    map_reads, reads, *moved = ((value - before[key]) / operations for key, value in counters(servers.processes, COUNTERS).items())
+def random_io(servers: Servers, file: LargeFiles, workload: str, seconds: float) -> dict[str, float]:
+    before = counters(servers.processes, COUNTERS)
+    done = file.run_for(workload, seconds, "--randrepeat=0", "--norandommap")
+    map_reads, reads, *moved = ((value - before[key]) / done.operations for key, value in counters(servers.processes, COUNTERS).items())
     return {
-        "iops": round(sum(side["iops"] for side in sides)),
-        "p99_us": max(side["clat_ns"]["percentile"]["99.000000"] for side in sides) // 1000,
+        "iops": round(done.per_s),
+        "p99_us": done.latency_ns(99) // 1000,
         "map_reads": round(map_reads, 2),
         "device_reads": round(reads, 2),
         "device_kib": round(sum(moved) / 1024, 1),
-        "resident_mib": memory_mib(servers.processes[0], "VmRSS"),
+        "resident_mib": memory_mib(servers.client, "VmRSS"),
+        "disk_mib": sum(allocated_bytes(node.data) for node in servers.nodes) // MIB,
+        "metadata_mib": allocated_bytes(Path(servers.nodes[0].data, "meta")) // MIB,
     }
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    def step(name: str, label: str, options: list[str], seconds: float) -> None:
-        row = report[f"{name}/{label}"] = random_io(servers, name, options, seconds * scale)
-        nodes = [Path(node.data) for node in servers.processes[1:] or servers.processes]
-        row["disk_mib"] = sum(map(allocated_bytes, nodes)) // MIB
-        row["metadata_mib"] = allocated_bytes(nodes[0] / "meta") // MIB
-        table.add(f"{name}/{label}", row)
+    def step(file: LargeFiles, label: str, workload: str, seconds: float) -> None:
+        row = report[f"{file.name}/{label}"] = random_io(servers, file, workload, seconds * scale)
+        table.add(f"{file.name}/{label}", row)
 
     report: Report = {}
-    scale, sizes = args.seconds / 30, {"small": min(256, args.mib), "large": args.mib}
+    scale = args.seconds / 30
     table = Table(24, ["iops", "p99_us", "map_reads", "device_reads", "device_kib", "resident_mib", "disk_mib", "metadata_mib"], [])
-    with serving(work, args.setup, Build(), mount_flags=["--memory", args.memory]) as servers:
-        for name, mib in sizes.items():
-            fio_job(servers.mount / name, mib * MIB, "--rw=write", "--bs=1m", "--ioengine=psync", "--end_fsync=1")
-        servers.processes[0].restart()
+    with serving(work, args.setup, mount_flags=["--memory", args.memory]) as servers:
+        small = LargeFiles(servers.mount, min(256, args.mib) * MIB, name="small")
+        large = LargeFiles(servers.mount, args.mib * MIB)
+        for file in (small, large):
+            file.run("write-1m")
+        servers.client.restart()
         time.sleep(5 * scale)
-        for name in sizes:
-            step(name, "cold-read", READ, 3)
-            if name == "large":
-                random_io(servers, name, READ, 10 * scale)
-            step(name, "read", READ, 5)
-            step(name, "lone-read", LONE_READ, 3)
-        for name in sizes:
-            step(name, "write", WRITE, args.update_seconds / scale if args.update_seconds and name == "large" else 30)
-            step(name, "read-after-writes", READ, 5)
+        for file in (small, large):
+            step(file, "cold-read", "read-4k-qd32", 3)
+            if file is large:
+                random_io(servers, file, "read-4k-qd32", 10 * scale)
+            step(file, "read", "read-4k-qd32", 5)
+            step(file, "lone-read", "read-4k", 3)
+        for file in (small, large):
+            step(file, "write", "write-4k-qd32", args.update_seconds / scale if args.update_seconds and file is large else 30)
+            step(file, "read-after-writes", "read-4k-qd32", 5)
         time.sleep(30 * scale)
-        random_io(servers, "large", READ, 20 * scale)
-        step("large", "read-later", READ, 5)
+        random_io(servers, large, "read-4k-qd32", 20 * scale)
+        step(large, "read-later", "read-4k-qd32", 5)
         for number in range(args.mixes):
-            step("large", f"mix-{number + 1}", MIX, 60)
+            step(large, f"mix-{number + 1}", "mixed-4k-qd32", 60)
     return report

@@ -13,8 +13,6 @@ The figures are operations per second, as the median over the rounds.
 
 import argparse
 import contextlib
-import json
-import os
 import shutil
 import statistics
 import subprocess
@@ -23,12 +21,10 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from cluster import HOLDFAST, run, wait_for
-from s3_servers import reserve_port
-
 from . import peers
-from .common import MIB, Report, listed, matching, positive
+from .common import MIB, Report, add_list_flag, positive
 from .disks import emulated_disks
+from .setups import on_loopback, one_process
 from .table import Table
 from .workloads import LargeFiles
 
@@ -40,41 +36,13 @@ TIMED = ["read-128k", "read-4k", "read-4k-qd32", "write-4k-sync", "write-4k-qd32
 
 @contextlib.contextmanager
 def one(home: Path, disks: list[Path]) -> Iterator[str]:
-    with peers.server(home / "client", os.path.abspath(HOLDFAST), "up", *disks, "--code", "4+2", "--mount", "mnt"):
+    with one_process(home / "client", "4+2", dirs=disks):
         yield "Holdfast runs as one process at 4+2."
 
 
 @contextlib.contextmanager
-def three_nodes(
-    home: Path, binary: str, data: Path, arguments: list[list[str]], code: str, round_trip: str | None = None
-) -> Iterator[tuple[list[str], list[int]]]:
-    """Runs a node for each list of arguments. `data` belongs to the first. Yields the command of a mount, and the process ids."""
-    token, pids = home / "token", []
-
-    def admin(*words: str) -> str:
-        return str(run(binary, *words, "--data", data).stdout)
-
-    token.touch(0o600)
-    with contextlib.ExitStack() as stack:
-        addresses = [f"127.0.0.1:{stack.enter_context(reserve_port()).getsockname()[1]}" for _ in range(3)]
-        for number, address in enumerate(addresses):
-            join = ["--join", addresses[0], "--token-file", str(token)] if number else ["--init"]
-            flags = ["--host", f"host{number}", "--listen", address, *join]
-            if round_trip:
-                addresses[number] = stack.enter_context(peers.delayed(home / f"relay{number}", address, round_trip))
-                flags += ["--advertise", addresses[number]]
-            pids.append(stack.enter_context(peers.server(home / f"node{number}", binary, "up", *arguments[number], *flags)))
-            token.write_text(admin("cluster", "token"))
-        wait_for("three voters", lambda: sum(node["voter"] for node in json.loads(admin("status", "--json"))["nodes"]) == 3, 120)
-        admin("bucket", "create", "bench", "--code", code)
-        token.write_text(admin("cluster", "token", "--client"))
-        yield [binary, "mount", f"{','.join(addresses)}/bench", "mnt", "--token-file", str(token)], pids
-
-
-@contextlib.contextmanager
 def hosts(home: Path, disks: list[Path]) -> Iterator[str]:
-    pairs = [[str(disk) for disk in disks[first : first + 2]] for first in range(0, DISKS, 2)]
-    with three_nodes(home, os.path.abspath(HOLDFAST), disks[0], pairs, "4+2") as (mount, _), peers.server(home / "client", *mount):
+    with on_loopback(home, "4+2", disks=disks):
         yield "Holdfast runs as three nodes at 4+2 and a remote mount."
 
 
@@ -87,8 +55,7 @@ SYSTEMS: dict[str, Callable[[Path, list[Path]], contextlib.AbstractContextManage
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    system = matching("|".join(SYSTEMS), f"one of {', '.join(SYSTEMS)}")
-    parser.add_argument("--systems", type=listed(system), default=",".join(SYSTEMS), help="default: %(default)s")
+    add_list_flag(parser, "--systems", SYSTEMS)
     parser.add_argument("--volume", metavar="LIMITS", default="cloud,bps=60M", help="as for `bench ceiling` (default: %(default)s)")
     parser.add_argument("--mib", type=positive, default=512, help="size of the file (default: %(default)s)")
     parser.add_argument("--seconds", type=positive, default=2, help="length of a random job (default: %(default)s)")

@@ -6,35 +6,37 @@ The counts include the metadata, but not what ext4 adds. The job fails on ENOSPC
 
 import argparse
 import contextlib
-import os
 import tempfile
 from pathlib import Path
 
 from cluster import filesystem, wait_for
 
-from .background import Background
-from .common import FIRST_WRITE, MIB, Holdfast, Report, counter, erasure_code, fio, listed, positive, shards
+from .common import MIB, Report, counter, erasure_code, listed, positive, shards
+from .setups import Servers, one_process
+from .workloads import FOUR_IN_FLIGHT, LargeFiles
 
 
-def overwrite(cluster: Holdfast, args: argparse.Namespace) -> list[Report]:
+def overwrite(servers: Servers, args: argparse.Namespace) -> list[Report]:
     def written() -> float:
         return counter(cluster, "disk_write_bytes")
 
-    room, path, rows = cluster.status()["space"]["usable_free"], cluster.path("file"), []
+    cluster = servers.client
+    room, rows = cluster.status()["space"]["usable_free"], []
     size = args.file_mib * MIB if args.file_mib else room * 4 // 5 // (4 * MIB) * (4 * MIB)
-    fio(path, size, *FIRST_WRITE)
-    background = Background([cluster])
+    file = LargeFiles(servers.mount, size)
+    file.run("write-1m", *FOUR_IN_FLIGHT)
     for kib in args.block_kib:
-        background.wait()
-        before, user = written(), 0
+        servers.background.wait()
+        before = written()
+        user = args.passes * (size - size % (kib << 10))
         for seed in range(1, args.passes + 1):
-            job = ["--rw=randwrite", f"--bs={kib}k", "--iodepth=4", f"--randseed={seed}", f"--verify_pattern={seed}", "--verify=pattern"]
-            user += fio(path, size, *job, "--end_fsync=1", "--verify_state_save=0", f"--do_verify={int(seed == args.passes)}")["io_bytes"]
+            verify = ["--verify=pattern", f"--verify_pattern={seed}", "--verify_state_save=0", f"--do_verify={int(seed == args.passes)}"]
+            file.run("write-4k", f"--bs={kib}k", f"--randseed={seed}", *FOUR_IN_FLIGHT, *verify)
         row = {"code": cluster.code, "percent_full": round(100 * size / room), "block_kib": kib}
         row["burst_bytes_per_byte"] = round((written() - before) / user, 2)
-        background.wait()
+        servers.background.wait()
         rows.append(row | {"settled_bytes_per_byte": round((written() - before) / user, 2)})
-    os.unlink(path)
+    file.first.unlink()
     wait_for("the space to return", lambda: (space := cluster.status()["space"])["live"] == 0 and space["usable_free"] >= room * 0.95, 120)
     return rows
 
@@ -52,5 +54,5 @@ def measure(work: Path, args: argparse.Namespace) -> list[Report]:
     for code in args.codes:
         with tempfile.TemporaryDirectory(dir=work) as home, contextlib.ExitStack() as stack:
             dirs = [stack.enter_context(filesystem(home, args.device_mib, f"device{n}")) + "/data" for n in range(shards(code))]
-            rows += overwrite(stack.enter_context(Holdfast(Path(home), code, dirs=dirs)), args)
+            rows += overwrite(stack.enter_context(one_process(Path(home), code, dirs=dirs)), args)
     return rows

@@ -1,23 +1,19 @@
-"""The servers that scripts/bench-all.py and the job `layouts` measure. Each listens on loopback and ends with its `with` block."""
+"""The systems that Holdfast is compared with, and a slow link. Each server listens on loopback and ends with its `with` block."""
 
 import contextlib
 import os
-import queue
 import shutil
 import socket
 import statistics
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from cluster import HOLDFAST, run, wait_for
-from multihost import Lab, Node
 from s3_servers import BUCKET, Minio, reserve_port
 
-from .common import Holdfast
+from .common import seconds
 
 
 def program(name: str) -> str:
@@ -71,12 +67,15 @@ def juicefs(home: Path, others: Sequence[Path] = ()) -> Iterator[str]:
         yield f"{name} uses Redis with a synced log, and one copy in local files that it does not flush, with no disk cache."
 
 
+def juicefs_storage(minio: Minio, endpoint: str) -> list[str]:
+    return ["--storage", "minio", "--bucket", f"{endpoint}/{BUCKET}", "--access-key", minio.key, "--secret-key", minio.secret]
+
+
 @contextlib.contextmanager
 def coded_juicefs(home: Path, disks: list[Path], *flags: str) -> Iterator[str]:
     """The same on MinIO with six disks."""
     with CodedMinio(home, disks) as minio:
-        storage = ["--storage", "minio", "--bucket", f"{minio.endpoint}/{BUCKET}", "--access-key", minio.key, "--secret-key", minio.secret]
-        with juicefs_on(home, *storage, cache=["--cache-size", "0", *flags]) as name:
+        with juicefs_on(home, *juicefs_storage(minio, minio.endpoint), cache=["--cache-size", "0", *flags]) as name:
             yield f"{name} uses Redis with a synced log, and MinIO at 4+2, with no disk cache."
 
 
@@ -145,98 +144,21 @@ class CodedMinio(Minio):
         return [*command[:-1], *self.disks], env | {"MINIO_STORAGE_CLASS_STANDARD": "EC:2", "MINIO_CI_CD": "1"}
 
 
-class Clusters(Lab):
-    """Several clusters on one bridge. The methods of `Lab` act on the latest one."""
-
-    earlier_hosts = 0
-
-    @property
-    def nodes(self) -> list[Node]:
-        return [host for host in self.hosts[self.earlier_hosts :] if isinstance(host, Node)]
-
-    def add(self, binary: str) -> list[Node]:
-        self.binary, self.earlier_hosts = binary, len(self.hosts)
-        return self.cluster()
-
-
-def forward(source: socket.socket, sink: socket.socket, delay: float) -> None:
-    """Copies one direction of a connection in the background. Data in flight does not hold up later data."""
-    in_flight: queue.Queue[tuple[float, bytes]] = queue.Queue(256)
-
-    def receive() -> None:
-        with contextlib.suppress(OSError):
-            while data := source.recv(1 << 16):
-                in_flight.put((time.monotonic() + delay, data))
-        in_flight.put((0, b""))
-
-    def send() -> None:
-        with contextlib.suppress(OSError):
-            for due, data in iter(in_flight.get, (0, b"")):
-                if (wait := due - time.monotonic()) > 0:
-                    time.sleep(wait)
-                sink.sendall(data)
-            sink.shutdown(socket.SHUT_WR)
-
-    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    for task in (receive, send):
-        threading.Thread(target=task, daemon=True).start()
-
-
 @contextlib.contextmanager
-def relay(port: int, delay: float) -> Iterator[int]:
-    """Yields a port that leads to `port`, with `delay` seconds in each direction. It needs no netem in the kernel."""
-
-    def accept() -> None:
-        with contextlib.suppress(OSError):
-            while True:
-                near = listener.accept()[0]
-                try:
-                    far = socket.create_connection(("127.0.0.1", port))
-                except ConnectionError:
-                    near.close()
-                else:
-                    forward(near, far, delay)
-                    forward(far, near, delay)
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        threading.Thread(target=accept, daemon=True).start()
-        try:
-            yield listener.getsockname()[1]
-        finally:
-            listener.shutdown(socket.SHUT_RDWR)
+def delayed(home: Path, port: int, round_trip: str, *flags: str) -> Iterator[int]:
+    """Yields a loopback port that leads to `port`, with the time `round_trip` added. It needs no netem in the kernel."""
+    with server(home, os.path.abspath(HOLDFAST), "bench", "relay", str(port), round_trip, *flags):
+        yield int((home / "log").read_text().split()[-2].rpartition(":")[2])
 
 
-@contextlib.contextmanager
-def delayed(home: Path, address: str, added: str) -> Iterator[str]:
-    """Yields an address that leads to a loopback address, with `added` on each round trip. Unlike `relay`, it keeps up with bulk data."""
-    with server(home, os.path.abspath(HOLDFAST), "bench", "relay", address.rpartition(":")[2], added):
-        yield (home / "log").read_text().split()[-2]
+def measured_round_trip(home: Path, added: str) -> float:
+    """The median round trip through `delayed`, in seconds."""
 
+    def ping() -> None:
+        near.sendall(b"x")
+        far.sendall(far.recv(1))
+        near.recv(1)
 
-def round_trip(delay: float) -> float:
-    """The median round trip through a relay, in seconds."""
-    times = []
-    with socket.create_server(("127.0.0.1", 0)) as listener, relay(listener.getsockname()[1], delay) as port:
+    with socket.create_server(("127.0.0.1", 0)) as listener, delayed(home, listener.getsockname()[1], added) as port:
         with socket.create_connection(("127.0.0.1", port)) as near, listener.accept()[0] as far:
-            for _ in range(101):
-                start = time.monotonic()
-                near.sendall(b"x")
-                far.sendall(far.recv(1))
-                near.recv(1)
-                times.append(time.monotonic() - start)
-    return statistics.median(times)
-
-
-@contextlib.contextmanager
-def remote_mount(home: Path, link_seconds: float) -> Iterator[str]:
-    """Mounts a one-node cluster on `home/client/mnt`, over a link with the given round trip. Yields a description."""
-    overhead = round_trip(link_seconds / 2) - link_seconds
-    delay = max(link_seconds - overhead, 0) / 2
-    description = f"remote reaches a one-node cluster through a TCP relay with a measured round trip of {round_trip(delay) * 1e3:.2f} ms."
-    with reserve_port() as holder, relay(port := holder.getsockname()[1], delay) as delayed:
-        with Holdfast(home / "node", "4+2", "--init", "--listen", f"127.0.0.1:{port}", "--advertise", f"127.0.0.1:{delayed}", mount=False):
-            token = home / "token"
-            token.touch(0o600)
-            token.write_text(run(HOLDFAST, "cluster", "token", "--client", "--data", home / "node/data").stdout)
-            with server(home / "client", os.path.abspath(HOLDFAST), "mount", f"127.0.0.1:{delayed}/home", "mnt", "--token-file", token):
-                yield description
+            return statistics.median(seconds(ping) for _ in range(101))

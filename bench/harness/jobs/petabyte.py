@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 
 from . import small_cluster
-from .common import Report, listed, matching, positive
+from .common import Report, add_list_flag, positive
 
 SIMULATOR = Path(__file__).resolve().parents[3] / "target/ci/holdfast-bench-sim"
 # A scrub reads 80 MiB of each stripe, and a rebuild 64 MiB of a fifth of them.
@@ -25,8 +25,7 @@ KEEP_MEMORY = {"MALLOC_MMAP_MAX_": "0", "MALLOC_TRIM_THRESHOLD_": str(8 << 30)}
 
 def flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--simulator", metavar="FILE", type=Path, default=SIMULATOR, help="default: the build of the tests")
-    part = matching("|".join(PARTS), f"some of {', '.join(PARTS)}")
-    parser.add_argument("--parts", type=listed(part), default=",".join(SIZES), help=f"of {', '.join(PARTS)} (default: all but the first)")
+    add_list_flag(parser, "--parts", PARTS, ",".join(SIZES))
     parser.add_argument("--shrink", type=positive, default=1, help="divides the disks at startup, and the samples of stripes")
 
 

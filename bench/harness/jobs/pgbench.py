@@ -21,9 +21,9 @@ from pathlib import Path
 
 from cluster import run
 
-from . import peers
-from .common import LIMIT_SECONDS, MIB, Holdfast, Report, erasure_code, listed, matching, positive
+from .common import LIMIT_SECONDS, MIB, Report, add_list_flag, erasure_code, positive
 from .disks import evict
+from .setups import filesystem
 from .table import Table
 
 SYSTEMS = ["plain", "holdfast", "juicefs"]
@@ -31,8 +31,7 @@ USER = "nobody"
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    system = matching("|".join(SYSTEMS), f"one of {', '.join(SYSTEMS)}")
-    parser.add_argument("--systems", type=listed(system), default=",".join(SYSTEMS), help="default: %(default)s")
+    add_list_flag(parser, "--systems", SYSTEMS)
     parser.add_argument("--scale", type=positive, default=350, help="about 15 MiB each (default: %(default)s)")
     parser.add_argument("--clients", type=positive, default=16, help="default: %(default)s")
     parser.add_argument("--seconds", type=positive, default=60, help="length of each run (default: %(default)s)")
@@ -59,18 +58,6 @@ class Postgres:
             yield
         finally:
             self.run("pg_ctl", "-t", LIMIT_SECONDS, "stop")
-
-
-@contextlib.contextmanager
-def filesystem(name: str, home: Path, code: str) -> Iterator[Path]:
-    if name == "holdfast":
-        with Holdfast(home, code) as cluster:
-            yield Path(cluster.mnt)
-    elif name == "juicefs":
-        with peers.juicefs(home):
-            yield home / "client/mnt"
-    else:
-        yield home
 
 
 def load(work: Path, scale: int) -> int:
@@ -108,8 +95,8 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     work.chmod(0o711)
     size: dict[str, float] = {"database_mib": load(work, args.scale) // MIB}
     for name in args.systems:
-        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), args.code) as root:
+        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), args.code) as system:
             os.chmod(home, 0o711)
-            systems[name] = size | rates(work, root, Path(home), args)
+            systems[name] = size | rates(work, system.mount, Path(home), args)
         table.add(name, systems[name])
     return {"scale": args.scale, "clients": args.clients, "seconds": args.seconds, "systems": systems}

@@ -75,7 +75,7 @@ class Probe(Events):
 
     def trace_allocations(self) -> None:
         """Each allocation then traps into the kernel, which disturbs the counts that depend on timing."""
-        self.add_functions("allocations", self.servers.processes[0].binary, ALLOCATORS, self.servers.threads())
+        self.add_functions("allocations", self.servers.client.binary, ALLOCATORS, self.servers.threads())
 
     def count(self, workload: Callable[[], Done]) -> dict[str, float]:
         """The counts per operation while the workload runs."""

@@ -6,15 +6,13 @@ an older binary and --baseline-only for the cost of counting.
 """
 
 import argparse
-import io
-import os
 import shutil
 import statistics
-import tarfile
 from collections.abc import Callable
 from pathlib import Path
 
-from .common import FIRST_WRITE, HOLDFAST, Holdfast, Report, cpu_seconds, fio, positive, run
+from .common import Holdfast, Report, cpu_seconds, positive, run
+from .workloads import FOUR_IN_FLIGHT, LargeFiles, write_archive
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
@@ -26,16 +24,12 @@ def flags(parser: argparse.ArgumentParser) -> None:
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    archive, size = work / "files.tar", args.mib << 20
-    with tarfile.open(archive, "w") as tar:
-        for number in range(args.files):
-            member = tarfile.TarInfo(f"{number // 50}/{number}")
-            member.size = 4096
-            tar.addfile(member, io.BytesIO(bytes(member.size)))
-    workloads: dict[str, Callable[[str], object]] = {
-        "untar": lambda top: run("tar", "-xf", archive, "-C", top),
-        "seq-write": lambda top: fio(f"{top}/file", size, *FIRST_WRITE),
-        "rand-write": lambda top: fio(f"{top}/file", size, "--rw=randwrite", "--bs=4k", "--iodepth=16", f"--io_size={size // 4}"),
+    archive = write_archive(work / "files.tar", [4096] * args.files, 50)
+    file = LargeFiles(work / "cluster/mnt/team", args.mib << 20)
+    workloads: dict[str, Callable[[], object]] = {
+        "untar": lambda: run("tar", "-xf", archive, "-C", file.directory),
+        "seq-write": lambda: file.run("write-1m", *FOUR_IN_FLIGHT),
+        "rand-write": lambda: file.run("write-4k-qd32", "--iodepth=16", "--end_fsync=0", f"--io_size={file.size // 4}"),
     }
     limits = ["--bytes", args.limit, "--files", str(max(500_000, 2 * args.files))]
     variants = [False] if args.baseline_only else [False, True]
@@ -43,12 +37,12 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     for number in range(args.rounds):
         for is_limited in variants[:: -1 if number % 2 else 1]:
             with Holdfast(work / "cluster", "4+2") as cluster:
-                os.mkdir(cluster.path("team"))
+                file.directory.mkdir()
                 for path in ("/", "team") if is_limited else ():
-                    run(HOLDFAST, "quota", "set", "home", "--path", path, *limits, "--data", cluster.data)
+                    cluster.cli("quota", "set", "home", "--path", path, *limits)
                 for name, workload in workloads.items():
                     before = cpu_seconds(cluster)
-                    workload(cluster.path("team"))
+                    workload()
                     cluster.sync()
                     seconds[name, is_limited].append(round(cpu_seconds(cluster) - before, 3))
             shutil.rmtree(work / "cluster")

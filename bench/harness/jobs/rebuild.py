@@ -19,16 +19,13 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
-from cluster import HOLDFAST, wait_for
-from multihost import Lab
+from cluster import wait_for
 
-from .background import Background
-from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, listed, matching, positive, shards
+from .common import LIMIT_SECONDS, MIB, Report, beside, counter, listed, matching, positive, shards
 from .files import Files
+from .setups import Servers, in_namespaces, one_process
 
 # The threads of each load.
 LOADS = {"idle": 0, "trickle": 1, "read": 8, "write": 8}
@@ -38,9 +35,9 @@ ALONE_SECONDS = 3
 @contextlib.contextmanager
 def client(load: str, files: Files, size: int) -> Iterator[Report]:
     """Runs a load during the block. Afterwards the report has its rates."""
-    done, start, block = threading.Event(), time.monotonic(), 4096 if load == "trickle" else size
+    start, block = time.monotonic(), 4096 if load == "trickle" else size
 
-    def work(thread: int) -> int:
+    def work(thread: int, done: threading.Event) -> int:
         buffer = mmap.mmap(-1, block)
         buffer.write(os.urandom(block))
         for count in itertools.count():
@@ -54,17 +51,13 @@ def client(load: str, files: Files, size: int) -> Iterator[Report]:
         return count
 
     report: Report = {}
-    with ThreadPoolExecutor(max(LOADS.values())) as pool:
-        counts = pool.map(work, range(LOADS[load]))
-        try:
-            yield report
-        finally:
-            done.set()
-        rate = sum(counts) / (time.monotonic() - start)
+    with beside(LOADS[load], work) as counts:
+        yield report
+    rate = sum(counts) / (time.monotonic() - start)
     report |= {"per_s": round(rate, 1), "mib_s": round(rate * block / MIB, 1)}
 
 
-def rebuild(nodes: list[Any], mount: Any, files: Files, size: int, load: str) -> Report:
+def rebuild(servers: Servers, files: Files, size: int, load: str) -> Report:
     def osd(status: Report) -> Report:
         return next(osd for osd in status["osds"] if osd["id"] == "osd.1")
 
@@ -76,27 +69,26 @@ def rebuild(nodes: list[Any], mount: Any, files: Files, size: int, load: str) ->
         return sum(counter(node, f"repair_{unit}") for node in nodes)
 
     def drop_caches() -> None:
-        Background(nodes).wait()
-        if mount not in nodes:
-            mount.run(HOLDFAST, "admin", "drop-caches", mount.mnt)
-        for node in nodes:
-            node.run(HOLDFAST, "admin", "drop-caches", "--data", node.data)
+        servers.background.wait()
+        for process in servers.processes:
+            process.cli("admin", "drop-caches")
 
+    nodes = servers.nodes
     wait_for("a healthy cluster", whole, LIMIT_SECONDS)
     drop_caches()
     with client(load, files, size) as alone:
         time.sleep(ALONE_SECONDS if LOADS[load] else 0)
     drop_caches()
     shard_mib, before, bytes_before = osd(nodes[0].status())["live"] / MIB, repaired(), repaired("bytes")
-    with client(load, files, size) as beside:
+    with client(load, files, size) as during:
         start = time.monotonic()
-        nodes[0].run(HOLDFAST, "admin", "osd", "replace", "1", "--data", nodes[0].data)
+        nodes[0].cli("admin", "osd", "replace", "1")
         # Health is still `ok` until repair has noticed the empty OSD.
         wait_for("the rebuild", lambda: whole() and repaired() > before, LIMIT_SECONDS)
         seconds = time.monotonic() - start
     report = {"load": load, "seconds": round(seconds, 2), "stripes": int(repaired() - before), "shard_mib": round(shard_mib, 1)}
     report["data_mib"] = round((repaired("bytes") - bytes_before) / MIB, 1)
-    return report | {"shard_mib_s": round(shard_mib / seconds, 1), "client_alone": alone, "client": beside}
+    return report | {"shard_mib_s": round(shard_mib / seconds, 1), "client_alone": alone, "client": during}
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
@@ -114,15 +106,11 @@ def measure(work: Path, args: argparse.Namespace) -> list[Report]:
         raise SystemExit("--size-kib must be a multiple of 4 that fits in --mib, and --hosts must divide the number of shards")
     for code in args.codes:
         with tempfile.TemporaryDirectory(dir=work) as home, contextlib.ExitStack() as stack:
-            if args.hosts == 1:
-                nodes = [mount := stack.enter_context(Holdfast(Path(home), code))]
-            else:
-                lab = stack.enter_context(Lab(home))
-                nodes = lab.cluster([f"host{number}" for number in range(args.hosts)], shards(code) // args.hosts, code)
-                mount = lab.mount("client")
-            files = Files(mount.mnt, args.mib * MIB // size, 1000)
+            setup = one_process(Path(home), code) if args.hosts == 1 else in_namespaces(Path(home), args.hosts, code)
+            servers = stack.enter_context(setup)
+            files = Files(str(servers.mount), args.mib * MIB // size, 1000)
             files.create()
             files.in_parallel(lambda path: Path(path).write_bytes(os.urandom(size)))
-            mount.run(HOLDFAST, "admin", "sync", mount.mnt, timeout=LIMIT_SECONDS)
-            rows += [{"code": code, "hosts": args.hosts} | rebuild(nodes, mount, files, size, load) for load in args.load]
+            servers.sync()
+            rows += [{"code": code, "hosts": args.hosts} | rebuild(servers, files, size, load) for load in args.load]
     return rows

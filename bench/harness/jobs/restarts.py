@@ -5,23 +5,19 @@ each restart. The remote mount belongs to three nodes at 4+2.
 """
 
 import argparse
-import contextlib
 import os
 import resource
 import statistics
 import subprocess
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from multihost import Lab
-
-from .common import Holdfast, Report, positive
+from .common import Report, positive
 from .counts import prepare
 from .disks import memory_disks
 from .probe import Probe
-from .setups import RemoteMount, Servers
+from .setups import in_namespaces, one_process
 
 COUNTS = ("fuse", "calls", "writes", "flushes")
 JOBS = ["read-4k-qd32", "create", "stat", "write-4k-sync"]
@@ -36,25 +32,17 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     report: Report = {}
-    for kind in ("local", "remote"):
-        with supervised(work / kind, kind) as server:
-            pauses = measure_pauses(server, args.files, args.rounds)
+    setups = {
+        "local": one_process(work / "local", "4+2", "--supervise"),
+        "remote": in_namespaces(work / "remote", 3, "4+2", mount_flags=["--supervise"]),
+    }
+    for kind, setup in setups.items():
+        with setup as servers:
+            pauses = measure_pauses(servers.client, args.files, args.rounds)
+            servers.client.stop()
         report[kind] = {"pause_ms": pauses, "median_ms": statistics.median(pauses)}
     report["counts"] = {name: counts(work / name, *options) for name, options in (("plain", []), ("supervised", ["--supervise"]))}
     return report
-
-
-@contextlib.contextmanager
-def supervised(work: Path, kind: str) -> Iterator[Any]:
-    if kind == "local":
-        with Holdfast(work, "4+2", "--supervise") as cluster:
-            yield cluster
-        return
-    with Lab(work) as lab:
-        nodes = lab.cluster()
-        mount = RemoteMount(lab, "client", "shared", nodes[0].token("--client"), nodes, ["--supervise"]).start()
-        yield mount
-        mount.stop()
 
 
 def measure_pauses(server: Any, files: int, rounds: int) -> list[int]:
@@ -93,8 +81,7 @@ def measure_pauses(server: Any, files: int, rounds: int) -> list[int]:
 
 def counts(work: Path, *options: str) -> Report:
     work.mkdir()
-    with memory_disks(work, 1) as [disk], Holdfast(disk, "1+0", "-o", "nocolocate", *options) as cluster:
-        servers = Servers([cluster])
+    with memory_disks(work, 1) as [disk], one_process(disk, "1+0", "-o", "nocolocate", *options) as servers:
         with Probe(servers, disk) as probe:
             probe.trace(("fuse", "calls", "polls", "writes"))
             found = ((job, probe.count(workload)) for job, workload in prepare(servers, JOBS, 64 << 20))

@@ -1,9 +1,11 @@
-"""Puts the rounds of a job into the form of results.json that scripts/bench-docs.py reads."""
+"""The results.json that scripts/bench-docs.py reads: from `holdfast bench`, or from the rounds of a job."""
 
+import json
 import os
 import platform
 import statistics
 import time
+from pathlib import Path
 
 from cluster import HOLDFAST, run
 
@@ -11,6 +13,11 @@ from .common import Report
 
 # The figure of each round, by column and job.
 Rounds = dict[str, dict[str, list[float]]]
+
+
+def read_results(work: Path) -> Report:
+    """Reads what `holdfast bench` wrote to `work/report`, without the temporary path."""
+    return dict(json.loads((work / "report/results.json").read_text().replace(str(work), "DIR")))
 
 
 def results(jobs: dict[str, tuple[str, str]], rounds: Rounds, notes: list[str], file_bytes: int = 0, **settings: str) -> Report:

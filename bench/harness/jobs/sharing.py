@@ -9,7 +9,6 @@ juicefs   mounts of one JuiceFS; it needs `scripts/bench-deps.sh .venv`
 
 import argparse
 import contextlib
-import json
 import subprocess
 import sys
 from pathlib import Path
@@ -17,17 +16,14 @@ from pathlib import Path
 from cluster import HOLDFAST
 
 from . import peers
-from .common import Report, listed, matching, positive
-from .layouts import three_nodes
-from .setups import build
-
-COLUMNS = {"raw": "raw", "holdfast": "Holdfast", "juicefs": "JuiceFS"}
+from .common import Report, add_list_flag, listed, positive
+from .results import read_results
+from .setups import COLUMNS, add_build_flag, on_loopback
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    system = matching("|".join(COLUMNS), f"one of {', '.join(COLUMNS)}")
-    parser.add_argument("--systems", type=listed(system), default="holdfast", help="default: %(default)s")
-    parser.add_argument("--binary", dest="build", metavar="FILE[,OPTION...]", type=build, default=HOLDFAST, help="the binary to measure")
+    add_list_flag(parser, "--systems", COLUMNS, "holdfast")
+    add_build_flag(parser)
     parser.add_argument("--mounts", type=positive, default=2, help="default: %(default)s")
     parser.add_argument("--round-trip", metavar="TIME", help="added to each connection to a Holdfast node, such as 1ms")
     parser.add_argument("--jobs", type=listed(str), default=[], help="names, separated by commas (default: all)")
@@ -38,18 +34,14 @@ def flags(parser: argparse.ArgumentParser) -> None:
 def start(system: str, home: Path, args: argparse.Namespace, stack: contextlib.ExitStack) -> tuple[list[Path], Path, str]:
     """Returns the mount points, a directory with the server's data, and a description."""
     home.mkdir()
-    clients = [home / f"client{number or ''}" for number in range(args.mounts)]
-    points = [client / "mnt" for client in clients]
     if system == "raw":
         return [home] * args.mounts, home, "raw is one local directory with as many writers."
     if system == "juicefs":
-        return points, home / "objects", stack.enter_context(peers.juicefs(home, clients[1:]))
-    nodes = [[f"{home}/data{number}", "--osds=2"] for number in range(3)]
-    mount, _ = stack.enter_context(three_nodes(home, args.build.binary, home / "data0", nodes, "4+2", args.round_trip))
-    for client in clients:
-        stack.enter_context(peers.server(client, *mount, *(f"-o{option}" for option in args.build.options)))
+        clients = [home / f"client{number or ''}" for number in range(args.mounts)]
+        return [client / "mnt" for client in clients], home / "objects", stack.enter_context(peers.juicefs(home, clients[1:]))
+    servers = stack.enter_context(on_loopback(home, "4+2", build=args.build, mounts=args.mounts, round_trip=args.round_trip))
     delay = f" Only its round trips have {args.round_trip} added." if args.round_trip else ""
-    return points, home / "data0", f"Holdfast has three nodes at 4+2 on one disk.{delay}"
+    return servers.mounts, servers.nodes[0].data, f"Holdfast has three nodes at 4+2 on one disk.{delay}"
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
@@ -62,6 +54,6 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
             command += [*(f"{COLUMNS[system]}={point}" for point in points), f"--server-data={COLUMNS[system]}={data}"]
             notes.append(note)
         subprocess.run(command, stdout=sys.stderr, check=True)
-    results: Report = json.loads((work / "report/results.json").read_text().replace(str(work), "DIR"))
+    results = read_results(work)
     results["environment"]["notes"][:0] = notes
     return results

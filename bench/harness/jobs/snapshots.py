@@ -5,17 +5,16 @@ noise of the host and each pays for its own background work. One takes a snapsho
 """
 
 import argparse
-import io
 import itertools
 import shutil
 import statistics
-import tarfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from .common import HOLDFAST, Holdfast, Report, fio, paused, positive, run
+from .common import Holdfast, Report, paused, positive, run, seconds
+from .workloads import LargeFiles, write_archive
 
 ARCHIVE_FILES = 1000
 TURN_SECONDS = 2
@@ -33,16 +32,14 @@ def flags(parser: argparse.ArgumentParser) -> None:
 def take_snapshot(cluster: Holdfast, name: str) -> float:
     """Waits for the writer to start. Returns the seconds that the command took."""
     time.sleep(TURN_SECONDS / 3)
-    start = time.monotonic()
-    run(HOLDFAST, "snapshot", "create", "home", name, "--data", cluster.data)
-    return round(time.monotonic() - start, 3)
+    return round(seconds(lambda: cluster.cli("snapshot", "create", "home", name)), 3)
 
 
 def compare(home: Path, workload: Workload, args: argparse.Namespace) -> Report:
     without, with_snapshots, taken = [], [], []
     with Holdfast(home / "plain", "4+2") as plain, Holdfast(home / "snapshots", "4+2") as other, ThreadPoolExecutor() as pool:
         for cluster in (plain, other):
-            fio(cluster.path("file"), args.mib << 20, "--rw=write", "--bs=1M", "--end_fsync=1")
+            LargeFiles(Path(cluster.mnt), args.mib << 20).run("write-1m")
         for elapsed in range(0, args.seconds, TURN_SECONDS):
             with paused(other):
                 without.append(workload(plain))
@@ -56,12 +53,8 @@ def compare(home: Path, workload: Workload, args: argparse.Namespace) -> Report:
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    archive, names = work / "files.tar", itertools.count()
-    with tarfile.open(archive, "w") as tar:
-        for number in range(ARCHIVE_FILES):
-            member = tarfile.TarInfo(f"{number // 50}/{number}")
-            member.size = 4096
-            tar.addfile(member, io.BytesIO(bytes(member.size)))
+    archive = write_archive(work / "files.tar", [4096] * ARCHIVE_FILES, 50)
+    names = itertools.count()
 
     def untar(cluster: Holdfast) -> float:
         start, rounds = time.monotonic(), 0
@@ -70,9 +63,9 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
             rounds += 1
         return rounds * ARCHIVE_FILES / (time.monotonic() - start)
 
-    def overwrite(*options: str) -> Workload:
-        timed = ["--time_based", f"--runtime={TURN_SECONDS}", "--iodepth=16", "--randrepeat=0"]
-        return lambda cluster: float(fio(cluster.path("file"), args.mib << 20, *timed, *options)["iops"])
+    def overwrite(workload: str) -> Workload:
+        options = ["--ioengine=libaio", "--iodepth=16", "--randrepeat=0", "--end_fsync=0"]
+        return lambda cluster: LargeFiles(Path(cluster.mnt), args.mib << 20).run_for(workload, TURN_SECONDS, *options).per_s
 
-    workloads = {"seq-write": overwrite("--rw=write", "--bs=1M"), "rand-write": overwrite("--rw=randwrite", "--bs=4k"), "untar": untar}
+    workloads = {"seq-write": overwrite("write-1m"), "rand-write": overwrite("write-4k"), "untar": untar}
     return {name: compare(work / name, workload, args) for name, workload in workloads.items()}

@@ -9,14 +9,10 @@ import argparse
 import contextlib
 import fcntl
 import http.client
-import io
-import mmap
 import multiprocessing
 import os
 import random
 import socket
-import statistics
-import tarfile
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -24,10 +20,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
-from cluster import Cluster, run, wait_for
+from cluster import run, wait_for
 from s3_servers import BUCKET, Minio
 
-from .common import MIB, Report, memory_mib, positive
+from .common import MIB, Holdfast, Report, memory_mib, percent, positive
+from .workloads import read_noise, write_archive, write_noise
 
 # The part size of the aws cli, with more connections than its 10.
 PART_BYTES = 8 * MIB
@@ -85,7 +82,7 @@ def delayed(server: Minio, latency_ms: int) -> Iterator[str]:
 
 
 def direct(server: Minio, endpoint: str, method: str, size: int) -> float:
-    """Transfers `size` bytes and returns the seconds taken."""
+    """Transfers `size` bytes. Returns MiB per second."""
     sign = partial(server.connect(endpoint).generate_presigned_url, f"{method.lower()}_object")
     paths = iter([sign({"Bucket": BUCKET, "Key": f"direct/{n}"}).removeprefix(endpoint) for n in range(size // PART_BYTES)])
 
@@ -103,92 +100,70 @@ def direct(server: Minio, endpoint: str, method: str, size: int) -> float:
     start = time.monotonic()
     with ThreadPoolExecutor(CONNECTIONS) as pool:
         list(pool.map(transfer, buffers))
-    return time.monotonic() - start
+    return size / MIB / (time.monotonic() - start)
 
 
-def write_file(cluster: Cluster, size: int) -> float:
-    block, start = PART[:MIB], time.monotonic()
-    with open(cluster.path("file"), "wb") as file:
-        for _ in range(size // MIB):
-            file.write(block)
-        file.flush()
-        os.fsync(file.fileno())
-    return time.monotonic() - start
+def write_file(cluster: Holdfast, mib: int) -> float:
+    return write_noise(cluster.path("file"), mib)
 
 
-def read_file(cluster: Cluster, size: int, flags: int = 0) -> float:
+def read_file(cluster: Holdfast, mib: int, flags: int = 0) -> float:
     cluster.drop_caches()
-    buffer, start = mmap.mmap(-1, MIB), time.monotonic()
-    with open(os.open(cluster.path("file"), os.O_RDONLY | flags), "rb", buffering=0) as file:
-        received = sum(iter(lambda: file.readinto(buffer) or 0, 0))
-    if received != size or buffer[:] != PART[:MIB]:
-        raise SystemExit("the mount returned wrong data")
-    return time.monotonic() - start
+    return read_noise(cluster.path("file"), mib, flags)
 
 
-@contextlib.contextmanager
-def mounted(server: Minio, work: Path, endpoint: str, args: argparse.Namespace, encrypt: bool = False) -> Iterator[Cluster]:
+def on_store(server: Minio, work: Path, endpoint: str, memory: str, *options: str, encrypt: bool = False) -> Holdfast:
     """A new cluster whose prefix is the name of `work`."""
-    options = ["--memory", args.memory]
-    if args.encrypt or encrypt:
+    if encrypt:
         key = work.with_suffix(".key")
         key.touch(0o600)
         key.write_text(os.urandom(32).hex())
-        options += ["--store-key-file", str(key)]
-    cluster = server.cluster(work, work.name, *options, endpoint=endpoint, s3=False)
-    try:
-        yield cluster.start()
-    finally:
-        cluster.destroy()
+        options += ("--store-key-file", str(key))
+    return Holdfast(work, None, *server.flags(work.name, endpoint), "--memory", memory, *options)
 
 
-def compare(size: int, rounds: list[tuple[float, float]]) -> Report:
-    baseline, mount = ([round(size / MIB / seconds, 1) for seconds in side] for side in zip(*rounds, strict=True))
-    return {"direct_mib_s": baseline, "mount_mib_s": mount, "percent": round(100 * statistics.median(mount) / statistics.median(baseline))}
+def compare(rounds: list[tuple[float, float]]) -> Report:
+    baseline, mount = ([round(rate, 1) for rate in side] for side in zip(*rounds, strict=True))
+    return {"direct_mib_s": baseline, "mount_mib_s": mount, "percent": percent(mount, baseline)}
 
 
 def sequential(server: Minio, work: Path, latency_ms: int, args: argparse.Namespace) -> Report:
     size, writes, reads, uncached = args.mib * MIB, [], [], []
-    with delayed(server, latency_ms) as endpoint, mounted(server, work, endpoint, args) as cluster:
+    with delayed(server, latency_ms) as endpoint, on_store(server, work, endpoint, args.memory, encrypt=args.encrypt) as cluster:
         for _ in range(args.rounds):
-            writes.append((direct(server, endpoint, "PUT", size), write_file(cluster, size)))
-            reads.append((direct(server, endpoint, "GET", size), read_file(cluster, size)))
-            uncached.append((reads[-1][0], read_file(cluster, size, os.O_DIRECT)))
+            writes.append((direct(server, endpoint, "PUT", size), write_file(cluster, args.mib)))
+            reads.append((direct(server, endpoint, "GET", size), read_file(cluster, args.mib)))
+            uncached.append((reads[-1][0], read_file(cluster, args.mib, os.O_DIRECT)))
             os.unlink(cluster.path("file"))
             direct(server, server.endpoint, "DELETE", size)
             wait_for("the objects to be deleted", lambda: not server.keys(f"{work.name}/data"))
-        return {"write": compare(size, writes), "read": compare(size, reads), "read_o_direct": compare(size, uncached),
+        return {"write": compare(writes), "read": compare(reads), "read_o_direct": compare(uncached),
                 "peak_rss_mib": memory_mib(cluster), "requests": cluster.status()["store"]["requests"]}
 
 
 def encryption(server: Minio, work: Path, args: argparse.Namespace) -> Report:
     """The rates of a plain and an encrypted store, which take turns."""
-    size, names = args.mib * MIB, ["plain", "encrypted"]
+    names = ["plain", "encrypted"]
     uncached = partial(read_file, flags=os.O_DIRECT)
-    jobs: dict[str, Callable[[Cluster, int], float]] = {"write": write_file, "read": read_file, "read_o_direct": uncached}
+    jobs: dict[str, Callable[[Holdfast, int], float]] = {"write": write_file, "read": read_file, "read_o_direct": uncached}
     rates: dict[str, dict[str, list[int]]] = {job: {name: [] for name in names} for job in jobs}
-    with contextlib.ExitStack() as stack:
-        clusters = {name: stack.enter_context(mounted(server, work / name, server.endpoint, args, name == "encrypted")) for name in names}
+    clusters = {name: on_store(server, work / name, server.endpoint, args.memory, encrypt=name == "encrypted") for name in names}
+    with clusters["plain"], clusters["encrypted"]:
         for number in range(args.rounds):
             for job, transfer in jobs.items():
                 for name in names[:: -1 if number % 2 else 1]:
-                    rates[job][name].append(round(args.mib / transfer(clusters[name], size)))
+                    rates[job][name].append(round(transfer(clusters[name], args.mib)))
             for cluster in clusters.values():
                 os.unlink(cluster.path("file"))
             wait_for("the objects to be deleted", lambda: not any(server.keys(f"{name}/data") for name in names))
-    percent = {job: round(100 * statistics.median(both["encrypted"]) / statistics.median(both["plain"])) for job, both in rates.items()}
-    return {"mib_s": rates, "percent": percent}
+    return {"mib_s": rates, "percent": {job: percent(both["encrypted"], both["plain"]) for job, both in rates.items()}}
 
 
 def small_files(server: Minio, work: Path, args: argparse.Namespace) -> Report:
     """Unpacks files of 1 byte to 32 KiB."""
-    sizes, path = random.Random(1), work.with_suffix(".tar")
-    with tarfile.open(path, "w") as archive:
-        for n in range(args.files):
-            info = tarfile.TarInfo(f"{n // 100}/{n}")
-            info.size = sizes.randint(1, 32 << 10)
-            archive.addfile(info, io.BytesIO(PART))
-    with mounted(server, work, server.endpoint, args) as cluster:
+    sizes = random.Random(1)
+    path = write_archive(work.with_suffix(".tar"), (sizes.randint(1, 32 << 10) for _ in range(args.files)), 100)
+    with on_store(server, work, server.endpoint, args.memory, encrypt=args.encrypt) as cluster:
         start = time.monotonic()
         run("tar", "-xf", path, "-C", cluster.mnt, timeout=1800)
         cluster.sync()

@@ -3,22 +3,24 @@
 import argparse
 import statistics
 import time
-from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
-from .common import FIRST_WRITE, MIB, SEQUENTIAL, Holdfast, Report, erasure_code, fio, memory_mib, positive, shards
-from .disks import allocated_bytes
+from .common import MIB, Report, erasure_code, memory_mib, positive, stored_per_byte
+from .disks import allocated_bytes, space_samples
+from .setups import Servers, one_process
+from .workloads import FOUR_IN_FLIGHT, LargeFiles
 
-RANDOM_WRITES = "--rw=randwrite --bs=4k --iodepth=32 --randrepeat=0 --time_based".split()
+# The rate leaves out the final sync.
+OVERWRITES = ["--randrepeat=0", "--end_fsync=0"]
 
 
-def cold_read_mib_s(cluster: Holdfast, size: int) -> int:
+def cold_read_mib_s(servers: Servers, file: LargeFiles) -> int:
     """The median of seven passes of at most two seconds."""
     rates = []
     for _ in range(7):
-        cluster.drop_caches()
-        rates.append(fio(cluster.path("file"), size, "--rw=read", "--runtime=2", *SEQUENTIAL)["bw_bytes"] // MIB)
-    return statistics.median(rates)
+        servers.drop_caches()
+        rates.append(int(file.run("read-1m", "--runtime=2", *FOUR_IN_FLIGHT).mib_s))
+    return statistics.median_low(rates)
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
@@ -30,29 +32,25 @@ def flags(parser: argparse.ArgumentParser) -> None:
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    def disk_per_coded_byte() -> float:
-        used = allocated_bytes(work / "data")
-        return round(used / (size * shards(args.code) / int(args.code.partition("+")[0])), 2)
-
-    size, raw_size = args.mib * MIB, min(args.mib, 2048) * MIB
+    coded_bytes = args.mib * MIB * stored_per_byte(args.code)
+    raw = LargeFiles(work, min(args.mib, 2048) * MIB)
     report: Report = {"code": args.code, "file_mib": args.mib}
-    report["raw_first_write_mib_s"] = fio(work / "raw", raw_size, *FIRST_WRITE)["bw_bytes"] // MIB
-    report["raw_iops"] = round(fio(work / "raw", raw_size, *RANDOM_WRITES, f"--runtime={min(args.seconds, 5)}")["iops"])
-    (work / "raw").unlink()
-    with ThreadPoolExecutor() as pool, Holdfast(work, args.code) as cluster:
-        report["first_write_mib_s"] = fio(cluster.path("file"), size, *FIRST_WRITE)["bw_bytes"] // MIB
-        report["fresh_read_mib_s"] = cold_read_mib_s(cluster, size)
-        options = [f"--runtime={args.seconds}", f"--write_iops_log={work}/rate", f"--log_avg_msec={args.seconds * 1000 // 50}"]
-        job, peak = pool.submit(fio, cluster.path("file"), size, *RANDOM_WRITES, *options, *["--norandommap"] * args.norandommap), 0.0
-        while wait([job], timeout=1).not_done:
-            peak = max(peak, disk_per_coded_byte())
-        result = job.result()
+    report["raw_first_write_mib_s"] = int(raw.run("write-1m", *FOUR_IN_FLIGHT).mib_s)
+    report["raw_iops"] = round(raw.run_for("write-4k-qd32", min(args.seconds, 5), *OVERWRITES).per_s)
+    raw.first.unlink()
+    with one_process(work, args.code) as servers:
+        file = LargeFiles(servers.mount, args.mib * MIB)
+        report["first_write_mib_s"] = int(file.run("write-1m", *FOUR_IN_FLIGHT).mib_s)
+        report["fresh_read_mib_s"] = cold_read_mib_s(servers, file)
+        log = [f"--write_iops_log={work}/rate", f"--log_avg_msec={args.seconds * 1000 // 50}"]
+        with space_samples(work / "data", 1) as space:
+            done = file.run_for("write-4k-qd32", args.seconds, *OVERWRITES, *log, *["--norandommap"] * args.norandommap)
         samples = [int(line.split(",")[1]) for line in (work / "rate_iops.1.log").read_text().splitlines()]
-        report["iops"] = round(result["iops"])
+        report["iops"] = round(done.per_s)
         report["iops_by_fifth"] = [round(statistics.mean(samples[i * len(samples) // 5 : (i + 1) * len(samples) // 5])) for i in range(5)]
-        report["latency_ms"] = {f"p{p}": round(result["clat_ns"]["percentile"][f"{p:.6f}"] / 1e6, 2) for p in (50, 99, 99.9)}
-        report["latency_ms"]["max"] = round(result["clat_ns"]["max"] / 1e6)
-        report["peak_disk_per_coded_byte"] = peak
+        report["latency_ms"] = {f"p{p}": round(done.latency_ns(p) / 1e6, 2) for p in (50, 99, 99.9)}
+        report["latency_ms"]["max"] = round(done.latencies[0]["max"] / 1e6)
+        report["peak_disk_per_coded_byte"] = round(max(space) / coded_bytes, 2)
         time.sleep(max(args.idle, 0))
-        report["idle_disk_per_coded_byte"] = disk_per_coded_byte()
-        return report | {"aged_read_mib_s": cold_read_mib_s(cluster, size), "peak_resident_mib": memory_mib(cluster)}
+        report["idle_disk_per_coded_byte"] = round(allocated_bytes(work / "data") / coded_bytes, 2)
+        return report | {"aged_read_mib_s": cold_read_mib_s(servers, file), "peak_resident_mib": memory_mib(servers.client)}

@@ -3,15 +3,13 @@
 import argparse
 import contextlib
 import subprocess
-import threading
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cluster import drop_kernel_caches
 
 from .common import MIB, counters, cpu_seconds
-from .disks import allocated_bytes
+from .disks import space_samples
 from .setups import Servers
 from .workloads import NEED_SMALL_FILES, Done, LargeFiles, on_small_files
 
@@ -30,25 +28,6 @@ def busy_loops(count: int) -> Iterator[None]:
             loop = stack.enter_context(subprocess.Popen(["setpriv", "--pdeathsig", "KILL", "sh", "-c", "while :; do :; done"]))
             stack.callback(loop.kill)
         yield
-
-
-@contextlib.contextmanager
-def space_samples(directory: Path) -> Iterator[list[int]]:
-    """Samples the allocated bytes before, during and after the block."""
-    samples, stop = [allocated_bytes(directory)], threading.Event()
-
-    def sample() -> None:
-        while not stop.wait(SPACE_SAMPLE_SECONDS):
-            samples.append(allocated_bytes(directory))
-
-    with ThreadPoolExecutor(1) as pool:
-        sampler = pool.submit(sample)
-        try:
-            yield samples
-        finally:
-            stop.set()
-        sampler.result()
-    samples.append(allocated_bytes(directory))
 
 
 def thread_seconds(servers: Servers) -> dict[int, float]:
@@ -102,7 +81,7 @@ class Turns:
         files = self._large_files("write-1m")
         fresh = self._observe(lambda: files.run("read-1m"))
         random = self._run_for(files, "read-4k-qd32", self.args.seconds)
-        with space_samples(Path(self.servers.processes[0].data)) as space:
+        with space_samples(Path(self.servers.client.data), SPACE_SAMPLE_SECONDS) as space:
             overwrites = self._run_for(files, "write-4k-qd32", self.args.sustain)
             at_once = self._observe(lambda: files.run("read-1m"))
             background_s = self.servers.settle()
@@ -121,7 +100,7 @@ class Turns:
         return self.files
 
     def _run_for(self, files: LargeFiles, workload: str, seconds: float) -> Figures:
-        return self._observe(lambda: files.run(workload, "--time_based", f"--runtime={round(seconds * 1000)}ms"))
+        return self._observe(lambda: files.run_for(workload, seconds))
 
     def _observe(self, workload: Callable[[], Done]) -> Figures:
         processes = self.servers.processes
@@ -133,9 +112,9 @@ class Turns:
         disk_bytes = sum(counters(processes, DISK_BYTES).values()) - disk_before
         busiest = max(seconds - threads_before.get(thread, 0) for thread, seconds in threads.items())
         figures = {
-            "per_s": done.operations / done.seconds,
+            "per_s": done.per_s,
             "cpu_us": 1e6 * cpu / done.operations,
             "thread_percent": 100 * busiest / cpu,
             "disk_kib": disk_bytes / 1024 / done.operations,
         }
-        return figures | ({"mib_s": done.user_bytes / MIB / done.seconds} if done.user_bytes else {})
+        return figures | ({"mib_s": done.mib_s} if done.user_bytes else {})

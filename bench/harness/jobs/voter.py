@@ -15,15 +15,14 @@ import statistics
 import threading
 import time
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cluster import run
 from multihost import S3_PORT, Lab, Node
 from signer import Signer, sha
 
-from .common import Holdfast, Report, memory_mib, positive
-from .files import Files, add_voters, first_node, seconds
+from .common import Holdfast, Report, beside, memory_mib, positive, seconds
+from .files import Files, add_voters, first_node
 
 WRITERS = 16
 TC = shutil.which("tc", path=os.environ.get("PATH", "") + ":/usr/sbin:/sbin") or "tc"
@@ -33,11 +32,11 @@ TC = shutil.which("tc", path=os.environ.get("PATH", "") + ":/usr/sbin:/sbin") or
 def puts(node: Node, per_second: int, size: int) -> Iterator[Report]:
     """Stores new objects at a fixed rate. The report is filled when the block ends."""
     node.s3().create_bucket(Bucket="load")
-    body, numbers, stop, start = os.urandom(size), itertools.count(), threading.Event(), time.monotonic()
+    body, numbers, start = os.urandom(size), itertools.count(), time.monotonic()
 
     took: list[float] = []
 
-    def write(_: int) -> list[int]:
+    def write(_: int, stop: threading.Event) -> list[int]:
         statuses = []
         with contextlib.closing(http.client.HTTPConnection(node.ip, S3_PORT)) as connection:
             connection.sock = node.namespace.connect(node.ip, S3_PORT)
@@ -53,13 +52,9 @@ def puts(node: Node, per_second: int, size: int) -> Iterator[Report]:
         return statuses
 
     report: Report = {}
-    with ThreadPoolExecutor(WRITERS) as pool:
-        results = pool.map(write, range(WRITERS))
-        try:
-            yield report
-        finally:
-            stop.set()
-        statuses = list(itertools.chain.from_iterable(results))
+    with beside(WRITERS, write) as results:
+        yield report
+    statuses = list(itertools.chain.from_iterable(results))
     stored = statuses.count(200)
     report.update(per_s=round(stored / (time.monotonic() - start)), errors=len(statuses) - stored)
     report.update(p50_ms=round(statistics.median(took) * 1e3, 1), max_ms=round(max(took) * 1e3))

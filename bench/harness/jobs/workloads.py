@@ -1,14 +1,21 @@
-"""The client's side of the jobs `counts` and `datapath`."""
+"""The client's side of the jobs: large files, small files and archives."""
 
+import io
+import json
+import mmap
 import os
+import tarfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from .common import fio
+from cluster import run
+
+from .common import LIMIT_SECONDS, MIB, Report
 
 DEEP = "--ioengine=libaio --iodepth=32"
+FOUR_IN_FLIGHT = ["--ioengine=libaio", "--iodepth=4"]
 # fio's options beyond direct I/O at depth 1. Every write job includes the sync that makes it durable.
 FIO = {
     "read-4k": "--rw=randread --bs=4k",
@@ -22,7 +29,10 @@ FIO = {
     "write-4k-sync": "--rw=randwrite --bs=4k --fdatasync=1",
     "write-4k": "--rw=randwrite --bs=4k --end_fsync=1",
     "write-4k-qd32": f"--rw=randwrite --bs=4k {DEEP} --end_fsync=1",
+    "mixed-4k-qd32": f"--rw=randrw --rwmixread=70 --bs=4k {DEEP}",
 }
+FIO_COMMON = "--output-format=json --name=job --direct=1 --ioengine=psync --invalidate=0 --fallocate=none --group_reporting".split()
+NOISE = os.urandom(MIB)
 SMALL_FILE = bytes(range(256)) * 16
 
 
@@ -30,20 +40,80 @@ class Done(NamedTuple):
     operations: float
     seconds: float
     user_bytes: int = 0
+    # fio's statistics of the completion latency, for the reads and for the writes.
+    latencies: tuple[Report, ...] = ()
+
+    @property
+    def per_s(self) -> float:
+        return self.operations / self.seconds
+
+    @property
+    def mib_s(self) -> float:
+        return self.user_bytes / MIB / self.seconds
+
+    def latency_ns(self, percentile: float) -> int:
+        return max(side["percentile"][f"{percentile:.6f}"] for side in self.latencies)
 
 
 class LargeFiles(NamedTuple):
-    """One file of `size` bytes for each stream."""
+    """One file of `size` bytes for each stream. Every job that runs fio is a preset of this workload."""
 
-    mount: Path
+    directory: Path
     size: int
     streams: int = 1
+    name: str = "large"
 
-    def run(self, workload: str, *limits: str) -> Done:
-        """Without `limits`, it makes one pass over the files."""
-        options = ["--ioengine=psync", "--invalidate=0", f"--numjobs={self.streams}", *FIO[workload].split(), *limits]
-        result = fio(self.mount / "large$jobnum", self.size, *options)
-        return Done(result["total_ios"], max(result["runtime"], 1) / 1000, result["io_bytes"])
+    @property
+    def first(self) -> Path:
+        return self.directory / f"{self.name}0"
+
+    def run(self, workload: str, *options: str) -> Done:
+        """Makes one pass over the files. `options` add to those of the workload, or replace them."""
+        files = [f"--filename_format={self.directory}/{self.name}$jobnum", f"--size={self.size}", f"--numjobs={self.streams}"]
+        output = run("fio", *FIO_COMMON, *files, *FIO[workload].split(), *options, timeout=LIMIT_SECONDS).stdout
+        job = json.loads(output)["jobs"][0]
+        sides = [job[side] for side in ("read", "write") if job[side]["total_ios"]]
+        return Done(
+            operations=sum(side["total_ios"] for side in sides),
+            seconds=max(1, *(side["runtime"] for side in sides)) / 1000,
+            user_bytes=sum(side["io_bytes"] for side in sides),
+            latencies=tuple(side["clat_ns"] for side in sides),
+        )
+
+    def run_for(self, workload: str, seconds: float, *options: str) -> Done:
+        return self.run(workload, "--time_based", f"--runtime={round(seconds * 1000)}ms", *options)
+
+
+def write_noise(path: Path | str, mib: int) -> float:
+    """Writes a file through the page cache, and syncs it. Returns MiB per second."""
+    start = time.monotonic()
+    with open(path, "wb", buffering=0) as file:
+        for _ in range(mib):
+            file.write(NOISE)
+        os.fsync(file)
+    return mib / (time.monotonic() - start)
+
+
+def read_noise(path: Path | str, mib: int, flags: int = 0) -> float:
+    """Reads and checks a file of `write_noise`. Returns MiB per second."""
+    buffer = mmap.mmap(-1, MIB)
+    start = time.monotonic()
+    with open(os.open(path, os.O_RDONLY | flags), "rb", buffering=0) as file:
+        received = sum(iter(lambda: file.readinto(buffer) or 0, 0))
+    seconds = time.monotonic() - start
+    if received != mib * MIB or buffer[:] != NOISE:
+        raise SystemExit(f"{path} has wrong data")
+    return mib / seconds
+
+
+def write_archive(path: Path, sizes: Iterable[int], per_directory: int) -> Path:
+    """A tar archive with one file for each size."""
+    with tarfile.open(path, "w") as archive:
+        for number, size in enumerate(sizes):
+            member = tarfile.TarInfo(f"{number // per_directory}/{number}")
+            member.size = size
+            archive.addfile(member, io.BytesIO(NOISE))
+    return path
 
 
 def idle(seconds: float) -> Done:

@@ -30,7 +30,7 @@ pub fn start(name: &str, dirs: &[PathBuf], round_trip: Duration, options: Cluste
     let (mut nodes, mut addresses) = (Vec::new(), Vec::<String>::new());
     for (number, own) in data.chunks(dirs.len() / HOSTS).enumerate() {
         let listen = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-        let advertised = if round_trip.is_zero() { listen } else { relay::start(listen, round_trip)? };
+        let advertised = if round_trip.is_zero() { listen } else { relay::start(listen, round_trip, None)? };
         let mut up = Command::new(&common.binary);
         up.arg("up").args(own).args([
             &memory,

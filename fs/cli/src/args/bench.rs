@@ -7,6 +7,7 @@ use holdfast_bench_harness::{Address, Limits, Named};
 use holdfast_objstore_base::units::{MIB, parse_size};
 use holdfast_objstore_proto::Code;
 use std::fmt::Display;
+use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
@@ -38,6 +39,8 @@ pub enum Bench {
         port: u16,
         #[arg(value_parser = holdfast_bench_harness::short_time)]
         round_trip: Duration,
+        #[arg(long)]
+        bytes_per_second: Option<NonZeroU64>,
     },
 }
 

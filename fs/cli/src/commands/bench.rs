@@ -13,6 +13,7 @@ use holdfast_objstore_host::{credentials, devices};
 use holdfast_objstore_proto::Code;
 use std::io::{Read, Write};
 use std::net::Ipv4Addr;
+use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -29,7 +30,7 @@ pub fn run(command: Bench) -> anyhow::Result<()> {
         Bench::Compare(args) => compare(*args),
         Bench::Render { results } => harness::render_beside(&results),
         Bench::Serve(args) => crate::alone(serve::run(args)),
-        Bench::Relay { port, round_trip } => relay(port, round_trip),
+        Bench::Relay { port, round_trip, bytes_per_second } => relay(port, round_trip, bytes_per_second),
     }
 }
 
@@ -182,8 +183,8 @@ fn sharing(args: Sharing) -> anyhow::Result<()> {
 }
 
 /// Runs until a signal ends the process.
-fn relay(port: u16, round_trip: Duration) -> anyhow::Result<()> {
-    let address = harness::start_relay((Ipv4Addr::LOCALHOST, port).into(), round_trip)?;
+fn relay(port: u16, round_trip: Duration, bytes_per_second: Option<NonZeroU64>) -> anyhow::Result<()> {
+    let address = harness::start_relay((Ipv4Addr::LOCALHOST, port).into(), round_trip, bytes_per_second)?;
     writeln!(std::io::stdout(), "{address}\nready")?;
     loop {
         std::thread::park();
