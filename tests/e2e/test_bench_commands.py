@@ -208,6 +208,35 @@ def test_meta_measures_every_step_on_every_target(work, place):
     assert list(bench(work, "meta", place, *flags[2:], "--job", "find", "--job", "stat")[1]) == ["stat", "find"]
 
 
+def test_everyday_jobs_count_the_requests_of_a_cold_mount(work, place):
+    environment, rows = bench(work, "meta", place, *"--code 1+0 --files 40 --entries 42 --rounds 2 --settle 0 --job everyday".split())
+    assert len(rows) == 12 and all(column["stats"]["min"] > 0 for row in rows.values() for column in row["columns"].values())
+    assert all([name for name, column in row["columns"].items() if "commands_per_op" in column] == ["mount"] for row in rows.values())
+    mount = {job: row["columns"]["mount"] for job, row in rows.items()}
+    assert all(column["leader_reads_per_op"] > 0 for job, column in mount.items() if job.startswith("cold-")), mount
+    assert all(mount[job]["commands_per_op"] > 0 for job in ["move-files", "replace-files", "cold-link-tree", "cold-chown"]), mount
+    assert [note.split(",")[0] for note in environment["notes"] if "warm" in note] == ["On dir"]
+    assert "| mount commands/op | mount reads/op |" in Path(work, "report/report.md").read_text()
+    assert "cold-grep" in refusal("meta", place, "--job", "cold-gerp")
+
+
+@pytest.mark.full
+def test_a_remote_mount_counts_its_own_requests_and_admits_a_warm_start(work, lab):
+    lab.cluster("a", 1, "1+0")
+    mount = lab.mount("x")
+
+    def measure(*launcher):
+        flags = ["--peer", f"x={mount.mnt}", *"--quick --entries 42 --rounds 1 --job cold-chown".split(), "--out", f"{work}/report"]
+        mount.run(*launcher, HOLDFAST, "bench", "meta", work, *flags)
+        results = json.loads(Path(work, "report/results.json").read_text())
+        return results["rows"][0]["columns"][-1], " ".join(results["environment"]["notes"])
+
+    cold, notes = measure()
+    assert cold["commands_per_op"] > 0 and "x counted its own requests" in notes and "On x" not in notes
+    warm, notes = measure("setpriv", "--bounding-set=-sys_admin")
+    assert warm["leader_reads_per_op"] < cold["leader_reads_per_op"] and "On x, the cold jobs ran with warm metadata" in notes
+
+
 def test_s3_measures_two_endpoints_and_deletes_only_its_objects(work, cluster):
     s3, keys = cluster.s3(), f"{cluster.data}/credentials"
     s3.create_bucket(Bucket="plain")

@@ -129,3 +129,12 @@ def test_the_pgbench_job_runs_both_scripts(work):
     os.chmod(work, 0o755)
     rows = job("pgbench", work, "--systems", "plain,holdfast", "--scale", 1, "--seconds", 1, "--clients", 2)["systems"]
     assert len(rows) == 2 and all(row["database_mib"] >= 15 and min(row.values()) > 0 for row in rows.values()), rows
+
+
+@pytest.mark.full
+def test_the_everyday_job_counts_on_the_nodes_of_both_clusters(work):
+    report = job("everyday", work, "--files", 40, "--entries", 42, "--rounds", 1, "--settle", 0)
+    assert len(report["slowdown"]) == 12 and min(report["slowdown"].values()) > 0
+    walk = next(row for row in report["rows"] if row["job"] == "cold-grep")
+    assert [column["name"] for column in walk["columns"] if column.get("leader_reads_per_op")] == ["remote", "delayed"]
+    assert not [note for note in report["environment"]["notes"] if "own requests" in note or "partly warm" in note]

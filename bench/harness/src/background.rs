@@ -93,7 +93,7 @@ impl Background {
 }
 
 /// The sum of the counters `names` over their labels.
-fn total(metrics: &str, names: &[&str]) -> u64 {
+pub fn total(metrics: &str, names: &[&str]) -> u64 {
     let selected = metrics.lines().filter(|line| line.split(['{', ' ']).next().is_some_and(|name| names.contains(&name)));
     selected.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum()
 }

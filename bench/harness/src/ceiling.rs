@@ -147,7 +147,7 @@ impl Run<'_> {
     fn running(self, data: &Path, mount: &Path, raw: &[PathBuf]) -> anyhow::Result<Vec<Cell>> {
         place::check_mounted(mount)?;
         let common = &self.session.common;
-        let daemon = Daemon::connect(&common.binary, mount, Some(data), &common.stop)?;
+        let daemon = Daemon::connect(&common.binary, mount, &[data.into()], &common.stop)?;
         let status = daemon.cluster_status().clone();
         let target = Target::directory("mount", mount, common)?.served_by(daemon);
         if self.ladder.jobs.iter().any(|job| job.kind == Kind::FirstWrite) {

@@ -1,5 +1,6 @@
 //! Collects the samples of one job on all targets, and reduces them to a row of the results.
 
+use crate::daemon::Requests;
 use crate::machine;
 use crate::pressure::{Pressure, Snapshot};
 use crate::results::{Column, Latency, Row, Stats, Timeline, median_of};
@@ -22,6 +23,7 @@ pub struct Sample {
     pub timeline: Option<Timeline>,
     pub client_cpu_us: Option<f64>,
     pub pressure: Option<Pressure>,
+    pub requests: Option<Requests>,
 }
 
 impl Sample {
@@ -61,6 +63,10 @@ impl Series {
         let per_byte = |pick: fn(&Sample) -> Option<u64>| {
             self.median(|sample| Some(100.0 * pick(sample)? as f64 / sample.bytes as f64)).map(|percent| percent.round() / 100.0)
         };
+        // Four decimals, because one command can serve thousands of files.
+        let per_op = |pick: fn(Requests) -> u64| {
+            self.median(|sample| Some(1e3 * pick(sample.requests?) as f64 / sample.ops as f64)).map(|x| (10.0 * x).round() / 1e4)
+        };
         Column {
             name: self.name.clone(),
             stats: Stats::of(&self.rounds().iter().map(|sample| sample.value).collect::<Vec<_>>()),
@@ -72,6 +78,8 @@ impl Series {
             bytes_per_seek: self.median(|sample| Some((sample.device_bytes? / sample.seeks?.max(1)) as f64)),
             client_cpu_us_per_op: self.median(|sample| Some(sample.client_cpu_us? / sample.ops as f64)),
             server_cpu_us_per_op: self.median(|sample| Some(sample.pressure.as_ref()?.daemon_us? / sample.ops as f64)),
+            commands_per_op: per_op(|requests| requests.commands),
+            leader_reads_per_op: per_op(|requests| requests.reads),
         }
     }
 }
@@ -138,6 +146,7 @@ mod tests {
                 bytes: 400,
                 device_bytes: Some(604),
                 seeks: Some(4),
+                requests: Some(Requests { commands: 1, reads: 60 }),
                 pressure: Some(pressure),
                 ..Sample::default()
             };
@@ -148,6 +157,7 @@ mod tests {
         assert_eq!(b.stats, Some(Stats { median: 600.0, min: 300.0, max: 600.0 }));
         assert_eq!([b.percent, b.server_cpu_us_per_op, b.device_bytes_per_byte], [60.0, 30.0, 1.51].map(Some));
         assert_eq!(b.bytes_per_seek, Some(151.0));
+        assert_eq!([b.commands_per_op, b.leader_reads_per_op], [0.0333, 2.0].map(Some));
         assert_eq!(row.flagged_rounds, [2]);
     }
 }

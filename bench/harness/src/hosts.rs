@@ -9,7 +9,7 @@ use crate::target::Target;
 use anyhow::ensure;
 use serde_json::Value;
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -56,7 +56,7 @@ pub fn start(name: &str, dirs: &[PathBuf], round_trip: Duration, options: Cluste
     let mut mount = Command::new(&common.binary);
     mount.args(["mount", &format!("{}/{BUCKET}", addresses.join(","))]).arg(&point).args([&memory, "--token-file"]).arg(token);
     let server = Server::start(&mut mount, &work.path.join("log"), &common.stop)?;
-    let daemon = Daemon::connect(&common.binary, &point, Some(Path::new(&data[0])), &common.stop)?;
+    let daemon = Daemon::connect(&common.binary, &point, &data[..1], &common.stop)?;
     let servers = nodes.iter().chain([&server]).map(Server::pid).collect();
     scratch.push(work);
     Ok(Target::of_hosts(name, &point, server, nodes, scratch).served_by(daemon).with_servers(servers))

@@ -1,6 +1,11 @@
 //! `holdfast bench meta`: metadata operations from one client, in several directories in turns.
 //!
 //! A round runs the steps in order and leaves the directories empty. A step that was not selected runs only if another needs it.
+//! The [`everyday`] jobs run only if they are selected, after the last round of the steps.
+
+mod cold;
+mod everyday;
+mod programs;
 
 use crate::cell::{Cell, Sample, rotation};
 use crate::options::{ClusterOptions, Common, Named, check_unique, select};
@@ -12,6 +17,7 @@ use crate::target::{Target, evict};
 use crate::tree::{Tree, git, tool};
 use crate::{drive, machine};
 use anyhow::{Context, ensure};
+use everyday::{Everyday, Input};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
@@ -26,7 +32,7 @@ pub struct MetaOptions {
     /// Local directories in which peers store their data.
     pub peer_data: Vec<Named<PathBuf>>,
     pub jobs: Vec<String>,
-    /// Empty files to create. A fifth as many are written and synced.
+    /// Empty files to create. A fifth as many are written and synced. The everyday jobs scale with it too.
     pub files: u64,
     /// Files and directories in the archive.
     pub entries: u64,
@@ -73,7 +79,11 @@ impl Step {
 }
 
 pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
-    let selected = select(STEPS.to_vec(), &options.jobs, |(name, _)| name)?;
+    let names = STEPS.iter().map(|(name, _)| *name).chain([everyday::ALL]).chain(everyday::JOBS.iter().map(|job| job.name));
+    select(names.collect(), &options.jobs, |name| name)?;
+    let is_named = |name: &str| options.jobs.iter().any(|job| job == name);
+    let selected: Vec<_> = STEPS.into_iter().filter(|(name, _)| options.jobs.is_empty() || is_named(name)).collect();
+    let everyday: Vec<_> = everyday::JOBS.iter().filter(|job| is_named(everyday::ALL) || is_named(job.name)).collect();
     let runs = |step: Step| selected.iter().any(|(_, selected)| selected.needs(step));
     let mut session = Session::start(common)?;
     session.setting("files", options.files);
@@ -82,7 +92,8 @@ pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
     session.note("Only create-fsync waits for durability. The other times end when the last call returns.");
     let targets = targets(&mut session, &options)?;
     let stop = session.common.stop.clone();
-    let tree = runs(Step::Untar).then(|| Tree::generate(options.entries, &stop)).transpose()?;
+    let needs_tree = runs(Step::Untar) || everyday.iter().any(|job| job.input == Input::Tree);
+    let tree = needs_tree.then(|| Tree::generate(options.entries, &stop)).transpose()?;
     tree.iter().filter(|_| runs(Step::GitStatus)).try_for_each(|tree| tree.commit(&stop))?;
     targets[0].settle(options.settle, &mut session)?;
     let empty = if runs(Step::Create) { options.files } else { 0 };
@@ -90,7 +101,7 @@ pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
     let load = Load { empty, synced, entries: options.entries, tree, disk: options.dir.clone(), stop };
     let mut cells: Vec<(Step, Cell)> =
         STEPS.iter().filter(|(_, step)| runs(*step)).map(|&(name, step)| (step, load.cell(name, step))).collect();
-    session.progress.plan((cells.len() * targets.len()) as f64 * f64::from(session.common.rounds));
+    session.progress.plan(((cells.len() + everyday.len()) * targets.len()) as f64 * f64::from(session.common.rounds));
     for round in 0..session.common.rounds {
         for (step, cell) in &mut cells {
             for target in rotation(round, targets.len()).map(|i| &targets[i]) {
@@ -105,7 +116,9 @@ pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
         }
     }
     cells.retain(|(step, _)| selected.iter().any(|(_, selected)| selected == step));
-    session.finish(Benchmark::Meta, cells.into_iter().map(|(_, cell)| cell.finish()).collect())
+    let mut rows: Vec<Row> = cells.into_iter().map(|(_, cell)| cell.finish()).collect();
+    rows.extend(Everyday { jobs: everyday, options: &options, tree: load.tree.as_ref() }.measure(&mut session, &targets)?);
+    session.finish(Benchmark::Meta, rows)
 }
 
 fn targets(session: &mut Session, options: &MetaOptions) -> anyhow::Result<Vec<Target>> {

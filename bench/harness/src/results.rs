@@ -177,6 +177,10 @@ pub struct Column {
     pub bytes_per_seek: Option<f64>,
     pub client_cpu_us_per_op: Option<f64>,
     pub server_cpu_us_per_op: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commands_per_op: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader_reads_per_op: Option<f64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

@@ -1,5 +1,6 @@
 //! The places that jobs run in. A target owns its scratch directories and its server.
 
+use crate::background::Background;
 use crate::daemon::Daemon;
 use crate::machine;
 use crate::options::{ClusterOptions, Common, Named, check_data, values_of};
@@ -46,7 +47,7 @@ impl Target {
         target.scratch.push(scratch);
         if machine::mount_of(&target.path)?.fs_type.starts_with("fuse") {
             target.servers = None;
-            if let Ok(daemon) = Daemon::connect(&common.binary, &target.path, None, &common.stop) {
+            if let Ok(daemon) = Daemon::connect(&common.binary, &target.path, &[], &common.stop) {
                 target = target.served_by(daemon);
             }
         }
@@ -59,9 +60,11 @@ impl Target {
         let mut targets = Vec::new();
         for Named { name, value } in peers {
             let mut target = Target { backing: values_of(data, name), ..Target::directory(name, value, common)? };
-            // For a remote Holdfast mount, only a node knows the pending background work.
-            if let (Some(_), Some(node)) = (&target.daemon, target.backing.first())
-                && let Ok(daemon) = Daemon::connect(&common.binary, &target.path, Some(node), &common.stop)
+            // For a remote Holdfast mount, only the nodes know the pending background work and the leader's counters.
+            let is_node = |dir: &&PathBuf| Background::in_directory(&common.binary, dir, &common.stop).is_some();
+            let nodes: Vec<PathBuf> = target.backing.iter().filter(is_node).cloned().collect();
+            if target.daemon.is_some()
+                && let Ok(daemon) = Daemon::connect(&common.binary, &target.path, &nodes, &common.stop)
             {
                 target = target.served_by(daemon);
             }
@@ -116,7 +119,7 @@ impl Target {
         }
         command.arg(format!("--code={}+{}", options.k, options.m)).arg(format!("--memory={}", options.memory_bytes));
         let server = Server::start(command.args(["--s3=127.0.0.1:0", "--mount"]).arg(&path), &first.path.join("log"), &common.stop)?;
-        let daemon = Daemon::connect(&common.binary, &path, Some(&data), &common.stop)?;
+        let daemon = Daemon::connect(&common.binary, &path, std::slice::from_ref(&data), &common.stop)?;
         Ok(Target { data, server: Some(server), scratch, ..Target::at(name, &path) }.served_by(daemon))
     }
 

@@ -31,6 +31,8 @@ pub struct Tree {
     pub repository: PathBuf,
     /// The total size of the files.
     pub bytes: u64,
+    /// Their paths in the archive, sorted by directory and name.
+    pub files: Vec<PathBuf>,
     scratch: Scratch,
 }
 
@@ -39,6 +41,7 @@ impl Tree {
         let scratch = Scratch::make(&std::env::temp_dir())?;
         let mut dirs = vec![scratch.dir("tree")?];
         let mut bytes = 0;
+        let mut files = Vec::new();
         for entry in 1..entries {
             stop.check()?;
             let last = dirs.len() - 1;
@@ -47,15 +50,18 @@ impl Tree {
                 std::fs::create_dir(&dirs[last + 1])?;
             } else {
                 let line = format!("int value_{entry} = {entry};\n");
-                let mut file = File::create(dirs[last].join(format!("source{entry}.c")))?;
+                let path = dirs[last].join(format!("source{entry}.c"));
+                let mut file = File::create(&path)?;
+                files.push(path.strip_prefix(&scratch.path)?.to_path_buf());
                 file.write_all(line.repeat(FILE_BYTES[entry as usize % FILE_BYTES.len()] / line.len()).as_bytes())?;
                 bytes += file.metadata()?.len();
                 // git would read files that are as new as its index.
                 file.set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;
             }
         }
+        files.sort_by(|a, b| (a.parent(), a).cmp(&(b.parent(), b)));
         stop.run(tool("tar", &scratch.path).args(["--sort=name", "-cf", "tree.tar", "tree"]), Duration::MAX)?;
-        Ok(Tree { archive: scratch.path.join("tree.tar"), repository: dirs[0].join(".git"), bytes, scratch })
+        Ok(Tree { archive: scratch.path.join("tree.tar"), repository: dirs[0].join(".git"), bytes, files, scratch })
     }
 
     pub fn commit(&self, stop: &Stop) -> anyhow::Result<()> {

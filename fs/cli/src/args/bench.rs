@@ -189,7 +189,7 @@ pub struct S3 {
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast bench meta /var/tmp --code 4+2 --out report/\n  holdfast bench meta /var/tmp --peer nfs=/mnt/nfs --peer holdfast=./mnt"
+    after_help = "Examples:\n  holdfast bench meta /var/tmp --code 4+2 --out report/\n  holdfast bench meta /var/tmp --peer nfs=/mnt/nfs --peer holdfast=./mnt\n  holdfast bench meta /var/tmp --peer holdfast=./mnt --job everyday"
 )]
 pub struct Meta {
     /// A directory on any filesystem. With --code, a temporary cluster in it is measured too
@@ -201,13 +201,13 @@ pub struct Meta {
     /// Add a column for a directory on another mounted filesystem; can be repeated
     #[arg(long = "peer", value_name = "NAME=DIR", value_parser = peer)]
     pub peers: Vec<Named<PathBuf>>,
-    /// The local directory in which a peer stores its data. It is evicted from the page cache before read-tree
+    /// The local directory in which a peer stores its data. It is evicted from the page cache before cold jobs. Repeat it for each Holdfast node
     #[arg(long, value_name = "NAME=DIR", value_parser = peer)]
     pub peer_data: Vec<Named<PathBuf>>,
-    /// Report only create, stat, create-fsync, remove-files, untar, read-tree, find, git-status or remove-tree; can be repeated
+    /// Report only create, stat, create-fsync, remove-files, untar, read-tree, find, git-status or remove-tree; can be repeated. `everyday` selects twelve further jobs, which also run by name, such as move-files or cold-grep
     #[arg(long = "job", value_name = "NAME")]
     pub jobs: Vec<String>,
-    /// Empty files to create. A fifth as many are written and synced [default: 10000]
+    /// Empty files to create. A fifth as many are written and synced. It also scales the everyday jobs [default: 10000]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
     pub files: Option<u32>,
     /// Files and directories in the archive [default: 8820]
