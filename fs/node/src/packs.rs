@@ -28,6 +28,11 @@ impl Packs {
     }
 }
 
+/// An OSD that is out counts as leaving, although it may return.
+fn is_unwritable(osd: &Usage) -> bool {
+    osd.leaving || !osd.responsive || osd.space.free < STRIPE_BYTES_MAX.into()
+}
+
 impl PackStore for Packs {
     fn write(&self, w: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
         Box::pin(async move {
@@ -85,8 +90,12 @@ impl PackStore for Packs {
     }
 
     fn unwritable_osds(&self) -> Vec<OsdId> {
-        let is_unwritable = |osd: &Usage| !osd.leaving && (!osd.responsive || osd.space.free < STRIPE_BYTES_MAX.into());
         self.objects.usage().into_iter().filter(is_unwritable).map(|osd| osd.osd).collect()
+    }
+
+    fn is_only_shrinking(&self) -> bool {
+        let unwritable = Vec::from_iter(self.objects.usage().into_iter().filter(is_unwritable));
+        !unwritable.is_empty() && unwritable.iter().all(|osd| osd.leaving)
     }
 
     fn redundancy(&self, stripes: &[&StripeMeta]) -> Vec<Redundancy> {

@@ -203,7 +203,7 @@ pub(crate) fn project_of_key(kv: &(impl KvRead + ?Sized), bucket: BucketId, key:
     }
 }
 
-/// A rename between two directories must stay within a limited tree, or outside all of them. Mounts never queue such a rename.
+/// A rename between two directories must stay within a limited tree, or outside all of them. Mounts check that with [`view`].
 pub(crate) fn check_move(tx: &Tx, from: (InodeId, &Inode), to: (InodeId, &Inode)) -> Done<()> {
     let stays = from.0 == to.0 || enclosing(tx, from.0, from.1)? == enclosing(tx, to.0, to.1)?;
     if stays { Ok(()) } else { Err(MetaError::CrossesQuota.into()) }

@@ -17,8 +17,8 @@ use std::sync::Arc;
 
 /// OSDs read whole blocks of this size anyway.
 const BLOCK_BYTES: u32 = 4096;
-/// A block with its entry.
-const CHARGED_BYTES: u64 = BLOCK_BYTES as u64 + 256;
+/// A block with its entry. The budget counts whole pages, so only the block is charged.
+const ENTRY_BYTES: u64 = BLOCK_BYTES as u64 + 256;
 /// Twice the largest page of SQLite. A longer read is part of a scan, and copying it would cost more than it saves.
 pub(super) const READ_BYTES_MAX: u64 = 128 << 10;
 /// Dirty data may take half of the budget, so this leaves a quarter to read-ahead.
@@ -42,7 +42,7 @@ fn block_starts(range: &Range<u32>) -> impl Iterator<Item = u32> + use<> {
 
 impl Blocks {
     pub fn new(budget: Budget) -> Self {
-        let capacity = (budget.bytes_max() / BUDGET_PARTS / CHARGED_BYTES).max(1);
+        let capacity = (budget.bytes_max() / BUDGET_PARTS / ENTRY_BYTES).max(1);
         Self { cache: Cache::with(capacity as usize, capacity, UnitWeighter, Default::default(), Default::default()), budget }
     }
 
@@ -80,7 +80,7 @@ impl Blocks {
         let first = range.start / BLOCK_BYTES * BLOCK_BYTES;
         let read = objects.read(stripe, first..range.end.next_multiple_of(BLOCK_BYTES).min(stripe.len)).await?;
         for start in block_starts(&range) {
-            let Some(charge) = self.budget.try_charge(CHARGED_BYTES) else { break };
+            let Some(charge) = self.budget.try_charge(BLOCK_BYTES.into()) else { break };
             // A copy, because a piece may be part of a much larger buffer.
             let mut data = BytesMut::with_capacity(BLOCK_BYTES as usize);
             slice(&read, (start - first) as usize, BLOCK_BYTES as usize).iter().for_each(|piece| data.extend_from_slice(piece));

@@ -113,6 +113,7 @@ impl Writer {
                 let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.tables.code()));
                 beyond_credit.max(user_bytes(credit.others_bytes, self.tables.code()))
             });
+            tracing::trace!(?space, buffered, withheld, "the mount looks at the free space");
             let doubtful = space.doubtful.saturating_sub(kept(space.total));
             // Each other mount of the process may buffer its own share of the rest before it looks again.
             let (taken, mounts) = (buffered.saturating_add(withheld).saturating_add(doubtful), self.writers.members().len().max(1) as u64);

@@ -166,7 +166,11 @@ impl Writer {
                     self.tables.metrics().vfs_budget_waits.inc();
                     let _waiting = self.tables.budget.waiters.count(1);
                     self.press(false);
-                    Some(self.tables.budget.charge(need, || self.tables.objects.drop_caches()).await)
+                    let drop_caches = || {
+                        self.reader.drop_blocks();
+                        self.tables.objects.drop_caches();
+                    };
+                    Some(self.tables.budget.charge(need, drop_caches).await)
                 }
             };
             charged = need;

@@ -1,11 +1,12 @@
 //! Reads of usage and quotas.
 
-use super::{Account, account, directory_at, is_counting, project_of, project_of_key};
+use use holdfast_objstore_proto::{BucketId, InodeId};;
+use super::{Account, account, directory_at, enclosing, is_counting, project_of, project_of_key};
 use crate::fail::{broken, split};
-use crate::record::{Inode, UploadRecord, decode, load};
+use crate::record::{Body, Inode, UploadRecord, decode, load};
 use crate::usage::census;
 use crate::{KvRead, StateError, bucket, dir, keys, kv};
-use holdfast_objstore_proto::BucketId;
+
 use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, ProjectId, QuotaTarget, QuotaView, RangeContent};
 
 /// What the leader has to do next.
@@ -54,6 +55,15 @@ pub fn project_at(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<Meta
     }))
 }
 
+/// A directory belongs to its tree's quota before the count has reached it. Mounts rely on that when they queue a move.
+fn project_of_inode(kv: &dyn KvRead, ino: InodeId) -> Result<ProjectId, StateError> {
+    let Some(inode) = load::<Inode>(kv, &keys::inode(ino))? else { return Ok(ProjectId::NONE) };
+    if inode.nlink == 0 || !matches!(inode.body, Body::Dir { .. }) {
+        return project_of(kv, &inode);
+    }
+    split(enclosing(kv, ino, &inode))?.or_else(|_| project_of(kv, &inode))
+}
+
 /// A target that does not exist in the bucket has only the bucket's quota.
 pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<QuotaView, StateError> {
     let Some(whole) = account(kv, bucket, ProjectId::NONE)? else { return Ok(QuotaView::default()) };
@@ -61,9 +71,7 @@ pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<Q
         QuotaTarget::Key(key) => project_of_key(kv, bucket, key)?,
         QuotaTarget::Inode(_) | QuotaTarget::Project(_) if whole.projects == 0 => (ProjectId::NONE, None),
         QuotaTarget::Project(project) => (*project, None),
-        QuotaTarget::Inode(ino) => {
-            (load::<Inode>(kv, &keys::inode(*ino))?.map_or(Ok(ProjectId::NONE), |inode| project_of(kv, &inode))?, None)
-        }
+        QuotaTarget::Inode(ino) => (project_of_inode(kv, *ino)?, None),
     };
     let directory = if project.is_none() { None } else { account(kv, bucket, project)?.map(|account| (project, account.usage)) };
     Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false })

@@ -210,7 +210,7 @@ fn a_large_tree_is_counted_in_steps_while_its_names_move() {
     let late = w.dir(top, "late");
     w.many_files(late, 3);
     w.limit("top", 0, 1 << 20);
-    assert_eq!(w.used_below(top), Some((512, 512)));
+    assert_eq!([top, late, root].map(|dir| w.used_below(dir)), [Some((512, 512)), Some((512, 512)), None]);
     // The first takes a cookie that the count has passed. The others leave a directory that it has not reached.
     assert!(matches!(w.run(moving(top, "many1099", top, "many0")), Reply::Renamed { .. }));
     assert!(matches!(w.run(moving(late, "many0", top, "up")), Reply::Renamed { .. }));

@@ -8,6 +8,7 @@ use holdfast_fs_vfs::{DirItem, Error, NodeId, ROOT, ReadArgs, ReadKind, RenameAr
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::XattrCondition;
+use holdfast_objstore_rpc::sim::Faults;
 use tokio::time::sleep;
 
 /// Too long to travel inside a command.
@@ -368,4 +369,29 @@ async fn renames_and_removals_in_a_shared_directory_wait_for_no_commit() {
         assert!(matches!(moved, (Ok(()), Err(Error::Exists)) | (Err(Error::Exists), Ok(()))), "{moved:?}");
     }
     assert_eq!((a.entries(ROOT).await.len(), b.size(ROOT).await), (116, 116));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_that_races_with_an_emptying_brings_no_old_bytes_back() {
+    let c = Cluster::new(1).await;
+    c.tree(20).await;
+    c.net.set_faults(Faults { delay_max: SECOND / 50, ..Faults::default() });
+    let mount = c.mount("a").await;
+    for dir in 0..10 {
+        let dir = mount.node(ROOT, &dir.to_string()).await;
+        for (index, (_, name, node)) in mount.entries(dir).await.into_iter().enumerate() {
+            let file = (node, mount.open_as(node, libc::O_RDWR).await);
+            // The change of mode takes the write delegation, so that the truncation is queued at once.
+            mount.setattr(WHO, node, SetAttrArgs { mode: Some(0o600), ..SetAttrArgs::default() }).await.unwrap();
+            let empty = async {
+                sleep(SECOND / 1000 * (index as u32 % 3)).await;
+                mount.resize(node, 0).await;
+            };
+            join(mount.get(file, 0, 2), empty).await;
+            mount.resize(node, 2).await;
+            mount.fsync(file.1, false).await.unwrap();
+            assert_eq!(mount.get(file, 0, 2).await, [0, 0], "{name}");
+            mount.close(file).await;
+        }
+    }
 }

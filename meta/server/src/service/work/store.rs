@@ -94,9 +94,14 @@ pub trait PackStore: Send + Sync + 'static {
         1.0
     }
 
-    /// The members that take no new shards because they are down or full, in order.
+    /// The members that take no new shards because they are down, out, full or drained, in order.
     fn unwritable_osds(&self) -> Vec<OsdId> {
         Vec::new()
+    }
+
+    /// Whether there are unwritable OSDs, and all of them are out or drained.
+    fn is_only_shrinking(&self) -> bool {
+        false
     }
 
     /// That of each stripe once every OSD is back.

@@ -56,9 +56,14 @@ impl Rewriter {
         }
     }
 
-    /// A full cluster must be freed even during an outage, or no write succeeds.
     fn keeps_redundancy(&self, job: &Job) -> bool {
-        job.purpose != Purpose::Reclaim || !is_short(&self.store.room())
+        match job.purpose {
+            // A full cluster must be freed even during an outage, or no write succeeds.
+            Purpose::Reclaim => !is_short(&self.store.room()),
+            // The removal of an OSD may wait for the change to a narrower code.
+            Purpose::Shorten => !self.store.is_only_shrinking(),
+            _ => true,
+        }
     }
 
     /// Returns whether the job has lost anything. `earlier_bytes` are those of the jobs that run with it.
