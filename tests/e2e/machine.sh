@@ -1,4 +1,4 @@
-# Functions for test_services.py. They run in the private mount, PID, UTS and network namespaces of one machine.
+# Functions for machines.py. They run in the private mount, PID, UTS and network namespaces of one machine.
 # MACHINES has a directory for each machine.
 
 # boot NAME: gives the machine its own system directories and two disks, and keeps its namespaces alive.
@@ -6,7 +6,7 @@ boot() {
   local own=$MACHINES/$1 name
   # Copies of other tests' mounts would keep those filesystems alive.
   findmnt -rno TARGET,FSTYPE | grep -E 'holdfast-test[.]|[.]holdfast$' | cut -d' ' -f1 | tac | xargs -r umount -lc || true
-  for name in usr etc var/lib var/log var/cache; do
+  for name in usr etc var/backups var/lib var/log var/cache; do
     mkdir -p "$own/upper/$name" "$own/scratch/$name"
     mount -t overlay overlay -o "lowerdir=/$name,upperdir=$own/upper/$name,workdir=$own/scratch/$name" "/$name"
   done

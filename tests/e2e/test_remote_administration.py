@@ -45,7 +45,8 @@ COMMANDS = [
         "admin unreadable", "meta holds", "meta check", "node ok-to-stop {dead}", "info / --bucket k8s-data", "cluster export"]),
     *((row, ONLY_FULL) for row in [
         "bucket clone web-data k8s-taken{n}", "bucket rename k8s-taken{n} web-taken{n}", "bucket rename web-taken{n} k8s-taken{n}",
-        "bucket set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data", "key delete old{n}",
+        "bucket set k8s-data --code 2+1 --yes", "key create new{n} --bucket k8s-data",
+        "key set old{n} --read-only", "key delete old{n}",
         "token create all{n} --client", "token create all{n} --client --read-only", "token revoke {admin_token}",
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
         "cluster export --with-secrets", "cluster import {work}/settings.json", "cluster set --new-buckets tree --disks-encrypted",
@@ -61,13 +62,14 @@ COMMANDS = [
     *((f"replica {verb} web-data", ONLY_FULL) for verb in ["sync", "pause", "resume", "set", "release"]),
     *((f"replica {verb} k8s-data --from {address('z')}/home --token-file {{work}}/1.token", ONLY_FULL) for verb in ["create", "demote"]),
     ("token create site{n} --replica --bucket k8s-data", ONLY_FULL),
+    ("token create keys{n} --replica --bucket k8s-data --with-keys", ONLY_FULL),
     *((row, NOBODY) for row in [
-        "token create node{n}", "token create more{n} --admin",
+        "token create node{n}", "token create more{n} --admin", "key set --root --new-secret",
         "token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
 ]
 # The cluster may refuse these for its own reasons, such as a host that is down.
 MAY_BE_UNSAFE = ("node ok-to-stop", "node rebuild", "cluster voters", "meta snapshot", "replica", "disk")
-NEEDS_OWN_DISKS = {"up", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
+NEEDS_OWN_DISKS = {"up", "init", "join", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
                    "cache warm", "cache status"}
 NEEDS_NO_CLUSTER = ("alias", "version", "bench", "csi", "generate", "token inspect")
 

@@ -75,14 +75,15 @@ def objects(s3, bucket):
 
 def follow_manual(site: Site, nodes: dict, prompts: list[tuple[str, str, list[str]]]) -> None:
     for host, command, shown in prompts:
-        command = command.replace("10.0.0.1", address("a")).replace("10.1.0.1", address("b")).replace("./data", nodes[host].data)
-        output = run("bash", "-ec", command.replace("holdfast", HOLDFAST, 1), cwd=site.work, input="").stdout
+        command = command.replace("10.0.0.1", address("a")).replace("10.1.0.1", address("b")).replace("holdfast", HOLDFAST, 1)
+        output = run("bash", "-ec", command, cwd=site.work, input="", env={**os.environ, "HOLDFAST_DATA": nodes[host].data}).stdout
         assert not missing(shown, output), (command, output)
 
 
 @pytest.mark.full
 def test_the_manual_revokes_the_first_token_after_a_switch_back(site: Site) -> None:
     nodes = {host: start(site, host) for host in "ab"}
+    cli(nodes["a"], "bucket", "create", "shared")
     nodes["a"].s3().put_object(Bucket="home", Key="first", Body=os.urandom(100_000))
     follow_manual(site, nodes, steps(PAGE, "Create a replica") + steps(PAGE, "The first site is lost"))
     demotion = [(host, command.replace("replica create", "replica demote"), shown) for host, command, shown in steps(PAGE, "Fail back")]
@@ -96,6 +97,7 @@ def test_the_manual_revokes_the_first_token_after_a_switch_back(site: Site) -> N
 
 def test_the_manual_survives_the_loss_of_the_first_site_and_fails_back(site):
     nodes = {host: start(site, host) for host in "ab"}
+    cli(nodes["a"], "bucket", "create", "shared")
 
     def read(heading):
         follow_manual(site, nodes, steps(PAGE, heading))

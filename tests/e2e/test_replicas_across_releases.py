@@ -84,3 +84,19 @@ def test_a_promoted_site_does_not_follow_an_older_primary_of_the_earlier_release
         new.follow("demote", old)
         assert "older primary" in new.cli("replica", "sync", "home", check=False).stderr
         assert list(objects(new.s3, "home")) == ["newer"]
+
+
+@pytest.mark.full
+def test_keys_and_lists_of_buckets_need_the_newer_release_at_both_sites(work):
+    with Site(work) as site:
+        old, new = Peer(site, "a", require_release(RELEASE_5)), Peer(site, "b", HOLDFAST)
+        every_bucket = "--all", "--from", address("a"), "--token-file", old.token
+        assert "name each bucket" in new.cli("replica", "create", *every_bucket, check=False).stderr
+        new.follow("create", old)
+        new.cli("replica", "sync", "--all")
+        assert "no copy of the source's S3 keys" in new.cli("replica", "promote", "--all", "--with-keys", check=False).stderr
+        new.cli("replica", "promote", "--all", "--with-settings")
+        new.put("after the failover")
+        new.token.write_text(new.cli("token", "create", "keys", "--replica", "--bucket", "home", "--with-keys").stdout)
+        old.follow("demote", new)
+        assert old.catch_up(new) == 300_000

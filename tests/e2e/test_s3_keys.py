@@ -248,9 +248,11 @@ def test_keys_are_recovered_from_etcd_and_a_store(work):
         c = site.process().start()
         key = create_key(c)
         client(c, key).put_object(Bucket="home", Key="kept", Body=b"data")
+        root = json.loads(key_command(c, "set", "--root", "--new-secret", "--json").stdout)
         c.kill()
         shutil.rmtree(c.data)
         assert client(c.start(), key).get_object(Bucket="home", Key="kept")["Body"].read() == b"data"
+        assert c.keys == (root["access_key"], root["secret_key"])
 
 
 @pytest.mark.root

@@ -9,6 +9,7 @@ mod cluster;
 mod config;
 pub mod csi;
 mod data_dir;
+mod discovery;
 mod disk;
 pub mod duration;
 mod etcd;
@@ -22,6 +23,7 @@ mod removal;
 pub mod replica;
 mod s3;
 mod settings;
+pub mod setup;
 pub mod snapshot;
 pub mod spelling;
 mod store;
@@ -34,15 +36,16 @@ pub use admin::Admin;
 pub use bucket::{Fs, Info};
 pub use cache::Cache;
 pub use cluster::{Cluster, Network, Node};
-pub use config::{config_text, key_of, with_config};
+pub use config::{NODE_CONFIG, config_text, key_of, with_config};
 pub use data_dir::{DataDir, Of, Target, announce_cluster, local};
 pub use disk::AdminOsd;
 pub use help::{UsageError, parse};
-pub use key::Key;
+pub use key::{Key, SetKey};
 pub use meta::{AdminMeta, Dump};
 pub use mount::Mount;
 pub use observe::{Clients, Evict, Status, Top};
 pub use removal::Removal;
+pub use settings::parse_config;
 pub use supervise::{Restart, SuperviseFlags};
 pub use up::Up;
 
@@ -70,6 +73,12 @@ pub struct Cli {
 pub enum Command {
     /// Create or open a cluster and run it in the foreground
     Up(Box<Up>),
+    /// Found a cluster of several hosts, and set up this host's service
+    #[command(mut_args = setup::shorten, after_help = setup::INIT_HELP)]
+    Init(Box<Up>),
+    /// Add this host to a cluster, and set up its service
+    #[command(mut_args = setup::shorten, after_help = setup::JOIN_HELP)]
+    Join(Box<setup::Join>),
     /// Mount a bucket of a local or networked cluster
     Mount(Box<Mount>),
     /// Show the health, space, nodes, OSDs and buckets of a running cluster
@@ -100,7 +109,7 @@ pub enum Command {
     #[command(subcommand, after_help = "Example:\n  holdfast cache warm ./mnt/datasets/imagenet")]
     Cache(Cache),
 
-    /// Create, list and delete S3 access keys
+    /// Create, list, change and delete S3 access keys
     #[command(subcommand, after_help = "Example:\n  holdfast key create reports --read-only --bucket home --data ./data")]
     Key(Key),
     /// Create, list and revoke the tokens of nodes, mounts and administrators

@@ -59,6 +59,8 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
     let leaves_work_behind = matches!(
         cli.command,
         Command::Up(_)
+            | Command::Init(_)
+            | Command::Join(_)
             | Command::Mount(_)
             | Command::Csi(_)
             | Command::Cluster(Cluster::Recover { .. })
@@ -73,6 +75,8 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
     match cli.command {
         Command::Up(a) if a.check => commands::up::check(*a, arguments),
         Command::Up(a) => commands::up::run(*a),
+        Command::Init(a) => commands::setup::run(*a, None, arguments),
+        Command::Join(a) => commands::setup::run(a.flags, Some(a.nodes.all), arguments),
         Command::Mount(a) if a.check => commands::mount::check(*a, arguments),
         Command::Mount(a) => commands::mount::run(*a),
         Command::Cluster(a) => alone(commands::cluster::run(a)),

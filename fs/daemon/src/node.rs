@@ -7,6 +7,7 @@ pub mod call;
 pub(crate) mod data;
 pub(crate) mod debt;
 mod directories;
+pub(crate) mod failover;
 pub mod forward;
 pub(crate) mod health;
 mod hold_guard;
@@ -95,6 +96,7 @@ pub(crate) struct LocalNode {
     osds: Arc<OsdManager>,
     pub images: Arc<Images>,
     pub rates: rates::History,
+    pub root: keys::root::Root,
     /// Once the metadata's state has failed: what is to be done.
     way_out: OnceLock<String>,
 }
@@ -110,7 +112,7 @@ impl LocalNode {
         let osds = OsdManager::new(&storage.layout, storage.osds.clone(), storage.roots.clone(), mode.clone());
         let (registry, data, io_engine) = (Mutex::new(registry), Handle::current(), real::runtime::io_engine());
         let (images, rates, way_out) = Default::default();
-        let node = Arc::new(LocalNode { storage, mode, registry, data, io_engine, osds, images, rates, way_out });
+        let node = Arc::new(LocalNode { storage, mode, registry, data, io_engine, osds, images, rates, root: Default::default(), way_out });
         node.mode.start(&node);
         node.osds.start(late);
         node

@@ -172,6 +172,7 @@ fn run<F: Foreground>(
     let sealing = if layout.member.is_none() { sealing::recover(&layout, &disk, etcd.as_ref())? } else { None };
     let member = candidate.map(|candidate| candidate.into_plan(&mut layout, &disk, &keys)).transpose()?;
     let stored = member.as_ref().and_then(|plan| plan.stored(&layout));
+    let root_key_writer = etcd.as_ref().and_then(|plan| plan.root_key_writer(&layout, sealing.clone()));
     let external = etcd.map(|plan| plan.finish(&layout, &keys, sealing.clone(), stored)).transpose()?;
     let sealing = member.as_ref().map(|plan| plan.file.sealing.clone()).or(sealing);
     recovery_report.iter().flatten().for_each(|line| foreground.say(line));
@@ -197,7 +198,7 @@ fn run<F: Foreground>(
             };
             Ok(LocalNode::start(storage, mode, late, registry))
         });
-        let s3 = S3 { plan: s3, keys, metrics: Metrics::default(), gateway: None };
+        let s3 = S3 { plan: s3, metrics: Metrics::default(), gateway: None };
         let mut process = Process::new(data.await?, monitor, sealing, s3, supervisor.clone(), options.loss);
         *opening = None;
         process.startup_report().iter().for_each(|line| foreground.say(line));
@@ -211,9 +212,14 @@ fn run<F: Foreground>(
                 process.serve_admin()?;
                 tokio::select! {
                     biased;
-                    joined = process.wait_for_cluster(member) => joined?,
+                    joined = process.wait_for_cluster(member, &keys) => joined?,
                     () = foreground.signalled() => return Ok(()),
                 }
+            } else {
+                node.root.start(None, &keys).await?;
+            }
+            if let Some(writer) = root_key_writer {
+                node.root.recovery.get_or_init(|| writer);
             }
 
             // 7. Start the disk cache, the backups, the mount and the gateway. The admin socket of a single process comes last.
@@ -367,15 +373,14 @@ impl Process {
     }
 
     /// Cancel-safe.
-    async fn wait_for_cluster(&mut self, member: &Member) -> Outcome {
+    async fn wait_for_cluster(&mut self, member: &Member, local_keys: &Credentials) -> Outcome {
         let storage = &self.data.node.storage;
-        self.s3.keys = tokio::select! {
+        tokio::select! {
             why = member.removed() => bail!("{why}"),
             why = storage.witness.refused() => bail!("{why}"),
             why = etcd::log_stopped(&storage.layout, self.data.node.mode.metadata()) => bail!("{why}"),
-            keys = meet_leader(&storage.layout, member, &self.s3.keys) => keys?,
-        };
-        Ok(())
+            met = meet_leader(&self.data.node, member, local_keys) => met,
+        }
     }
 
     async fn start_gateway(&mut self) -> Outcome {
@@ -408,7 +413,7 @@ impl Process {
             let Some(member) = node.mode.member() else { return pending().await };
             tokio::select! {
                 why = member.removed() => tracing::warn!("{why}"),
-                () = self.s3.track_keys(control, member) => {}
+                () = track_root_key(node, member) => {}
             }
         };
         tokio::select! {
@@ -466,8 +471,9 @@ async fn watch_osds(node: Arc<LocalNode>) -> Outcome {
     }
 }
 
-/// The steps of a member's startup that need a leader. Returns the cluster's S3 keys.
-async fn meet_leader(layout: &Layout, member: &Member, local_keys: &Credentials) -> anyhow::Result<Credentials> {
+/// The steps of a member's startup that need a leader.
+async fn meet_leader(node: &LocalNode, member: &Member, local_keys: &Credentials) -> Outcome {
+    let layout = &node.storage.layout;
     let advice = if layout.backends.etcd.is_some() { etcd::LEADER_NEEDS } else { "; a majority of the voters must be running" };
     let attempt = async || {
         let ready = timeout(WAITING_NOTICE_INTERVAL, member.node.ready()).await;
@@ -478,8 +484,7 @@ async fn meet_leader(layout: &Layout, member: &Member, local_keys: &Credentials)
         if member.node.client().level().has(Feature::Topology) {
             crate::node::topology::announce_zone(member).await;
         }
-        member.publish_edited_keys(local_keys).await?;
-        member.current_keys().await
+        node.root.start(Some(member), local_keys).await
     };
     loop {
         match attempt().await {
@@ -490,10 +495,26 @@ async fn meet_leader(layout: &Layout, member: &Member, local_keys: &Credentials)
     }
 }
 
-/// The S3 keys and the gateway that uses them.
+/// Follows the cluster's root key. Never returns.
+async fn track_root_key(node: &LocalNode, member: &Member) {
+    let worker = node.storage.osds.workers.enter("s3-keys", "checks");
+    let mut checked = MapVersion::default();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        worker.advance(1);
+        let version = member.map().version;
+        if version != checked {
+            match node.root.follow(member).await {
+                Ok(()) => checked = version,
+                Err(e) => worker.warn(format!("cannot update the S3 keys: {e:#}")),
+            }
+        }
+    }
+}
+
+/// The gateway, which a refused restart starts again.
 struct S3 {
     plan: Option<gateway::Plan>,
-    keys: Credentials,
     metrics: Metrics,
     gateway: Option<Gateway>,
 }
@@ -501,7 +522,7 @@ struct S3 {
 impl S3 {
     async fn start(&mut self, control: &control::Cluster) -> Outcome {
         if let Some(plan) = self.plan.as_ref().filter(|_| self.gateway.is_none()) {
-            let keys = Keys::new(self.keys.access_key.clone(), self.keys.secret_key.clone(), control.keyring.clone());
+            let keys = Keys::new(control.node.root.accepted.clone(), control.keyring.clone());
             self.gateway = Some(gateway::start(plan, keys, self.metrics.clone(), &control.mounts, &control.node).await?);
         }
         Ok(())
@@ -513,30 +534,5 @@ impl S3 {
             Some(gateway) => timeout(GATEWAY_STOP_TIMEOUT, gateway.stop()).await.unwrap_or(Ok(())),
             None => Ok(()),
         }
-    }
-
-    /// Restarts the gateway on its open socket whenever the cluster's keys change. Never returns.
-    async fn track_keys(&mut self, control: &control::Cluster, member: &Member) {
-        let (worker, mut checked) = (control.node.storage.osds.workers.enter("s3-keys", "checks"), MapVersion::default());
-        loop {
-            sleep(POLL_INTERVAL).await;
-            worker.advance(1);
-            let version = member.map().version;
-            if version != checked {
-                match self.update_keys(control, member).await {
-                    Ok(()) => checked = version,
-                    Err(e) => worker.warn(format!("cannot update the S3 keys: {e:#}")),
-                }
-            }
-        }
-    }
-
-    async fn update_keys(&mut self, control: &control::Cluster, member: &Member) -> Outcome {
-        let keys = member.current_keys().await?;
-        if keys != self.keys {
-            self.keys = keys;
-            self.stop(&control.node).await?;
-        }
-        self.start(control).await
     }
 }

@@ -4,12 +4,17 @@ use crate::fail::{Done, invalid};
 use crate::record::{decode, encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, format_level, keys};
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, StoredKey};
+use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, StoredKey};
 use holdfast_objstore_proto::meta::{MetaError, Name, Reply};
+use serde::{Deserialize, Serialize};
 use std::ops::ControlFlow;
 
 const ID_BYTES_MAX: usize = 128;
+
+/// When an operator last changed a key, in wall-clock nanoseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct KeyChanged(u64);
 
 fn row(id: &str) -> Vec<u8> {
     [&[keys::ACCESS_KEY], id.as_bytes()].concat()
@@ -17,6 +22,15 @@ fn row(id: &str) -> Vec<u8> {
 
 fn policy_row(id: &str) -> Vec<u8> {
     [&[keys::KEY_POLICY], id.as_bytes()].concat()
+}
+
+fn change_row(id: &str) -> Vec<u8> {
+    [&[keys::KEY_CHANGED], id.as_bytes()].concat()
+}
+
+pub fn key_rows(kv: &dyn KvRead, id: &str) -> Result<Option<KeyRows>, StateError> {
+    let Some(stored) = access_key(kv, id)? else { return Ok(None) };
+    Ok(Some(KeyRows { stored, policy: key_policy(kv, id)?, changed_ns: load(kv, &change_row(id))?.map_or(0, |KeyChanged(ns)| ns) }))
 }
 
 pub fn key_policy(kv: &dyn KvRead, id: &str) -> Result<Option<KeyPolicy>, StateError> {
@@ -62,12 +76,28 @@ pub(crate) fn create(tx: &mut Tx, stored: &StoredKey, policy: Option<&KeyPolicy>
     Ok(Reply::Done)
 }
 
+pub(crate) fn replace(tx: &mut Tx, old: Option<&KeyRows>, new: &KeyRows) -> Done<Reply> {
+    format_level(tx)?.require(Feature::KeyChanges)?;
+    let id = &new.stored.key.id;
+    let current = key_rows(tx, id)?;
+    if current.as_ref() != old && current.as_ref() != Some(new) {
+        return Err(MetaError::Stale.into());
+    }
+    delete(tx, id)?;
+    if new.changed_ns > 0 {
+        tx.put(change_row(id), encode(&KeyChanged(new.changed_ns)));
+    }
+    create(tx, &new.stored, new.policy.as_ref())
+}
+
 pub(crate) fn delete(tx: &mut Tx, id: &str) -> Done<Reply> {
-    if access_key(tx, id)?.is_some() {
-        tx.delete(row(id));
-        if key_policy(tx, id)?.is_some() {
-            tx.delete(policy_row(id));
-        }
+    let Some(rows) = key_rows(tx, id)? else { return Ok(Reply::Done) };
+    tx.delete(row(id));
+    if rows.policy.is_some() {
+        tx.delete(policy_row(id));
+    }
+    if rows.changed_ns > 0 {
+        tx.delete(change_row(id));
     }
     Ok(Reply::Done)
 }

@@ -156,6 +156,8 @@ families! {
     ACCESS_KEY "access-key" [Name] of::<StoredKey>;
     KEY_POLICY "key-policy" [Name] of::<KeyPolicy>;
     S3_SETTINGS "s3-settings" [] of::<S3Settings>;
+    KEY_CHANGED "key-changed" [Name] of::<crate::access_keys::KeyChanged>;
+    COPIED_KEYS "copied-keys" [U32("bucket")] of::<holdfast_objstore_proto::access::CopiedKeys>;
     REPAIR_SHARE "repair-share" [] of::<u8>;
     PROTECTION "protection-totals" [] of::<crate::snapshot::Totals>;
     SNAPSHOT "snapshot" [U32("bucket"), U64("inverted")] of::<Snapshot>;

@@ -65,6 +65,8 @@ pub(crate) const UNCONFIRMED: u8 = 0x77;
 pub(crate) const ACCESS_KEY: u8 = 0x78;
 pub(crate) const KEY_POLICY: u8 = 0x79;
 pub(crate) const S3_SETTINGS: u8 = 0x7a;
+pub(crate) const KEY_CHANGED: u8 = 0x7b;
+pub(crate) const COPIED_KEYS: u8 = 0x7c;
 pub(crate) const REPAIR_SHARE: u8 = 0x7d;
 pub(crate) const PROTECTION: u8 = 0x90;
 pub(crate) const SNAPSHOT: u8 = 0x91;
@@ -159,6 +161,8 @@ pub(crate) const FAMILIES: &[u8] = &[
     ACCESS_KEY,
     KEY_POLICY,
     S3_SETTINGS,
+    KEY_CHANGED,
+    COPIED_KEYS,
     REPAIR_SHARE,
     PROTECTION,
     SNAPSHOT,

@@ -69,7 +69,7 @@ mod touch;
 #[cfg(test)]
 mod tests;
 
-pub use access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy};
+pub use access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy, key_rows};
 pub use apply::{apply, apply_with};
 pub use check::check;
 pub use cluster::{cluster_map, cluster_secrets};

@@ -92,6 +92,8 @@ records! {
     Xattrs => "extended attributes",
     StoredKey => "access key",
     KeyPolicy => "key policy",
+    crate::access_keys::KeyChanged => "key change",
+    holdfast_objstore_proto::access::CopiedKeys => "copied keys",
     S3Settings => "S3 settings",
     crate::snapshot::Totals => "protection totals",
     crate::snapshot::Snapshot => "snapshot",

@@ -83,9 +83,9 @@ conditions! {
     Degraded MetadataDeviceHangs(dir: String, seconds: u64)
         "{dir}, which holds the metadata database, has not answered for {seconds} s: changes will block until it does"
         or "{dir}, which keeps the metadata's state, has not answered for {seconds} s: sooner or later every change waits for it";
-    Ok RecoveryUnconfirmed() "the metadata was recovered: unreferenced data is kept until `holdfast admin meta confirm`";
+    Ok RecoveryUnconfirmed() "the metadata was recovered: unreferenced data is kept until `holdfast meta confirm`";
     Ok MetadataUnconfirmed()
-        "the metadata may be stale (restored from a backup or an older log): unreferenced data is kept until `holdfast admin meta confirm`"
+        "the metadata may be stale (restored from a backup or an older log): unreferenced data is kept until `holdfast meta confirm`"
         or "the metadata is from before (a backup, or a log that may not be the newest): nothing is deleted that it does not know until `holdfast admin meta confirm`";
     Degraded BackendUnavailable(text: String) "{text}";
     Degraded MountStopped(text: String) "{text}";
@@ -142,6 +142,7 @@ conditions! {
     Warning ReplicaDiffers(bucket: String, count: u64)
         "the replica {bucket} differed from its source in {count} items; run `holdfast replica verify {bucket} --deep`";
     Warning ReplicaUnverified(bucket: String) "the verification of the replica {bucket} is overdue";
+    Note BucketsNotReplicated(names: String) "no replica token covers these new buckets, so no other site copies them: {names}";
     Warning LimitOutgrown(text: String) "{text}";
     Warning TokensNearlyFull(count: usize, listed: usize, limit: usize)
         "{count} tokens name {listed} buckets, and the limit of each number is {limit}; revoke unused ones from `holdfast token list`";

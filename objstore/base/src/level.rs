@@ -62,6 +62,8 @@ pub enum Feature {
     /// A hard link into a directory quota in which the file has a name already.
     LinksWithinQuotas,
     Replication,
+    /// Changes of an S3 key, and a replica's copy of its source's keys.
+    KeyChanges,
     /// A replica's quota limits the result of a round, and a demoted replica follows its source past legal holds.
     ReplicaResults,
     /// A cluster with an S3 store shows there within seconds that it is running.
@@ -76,7 +78,7 @@ impl Feature {
             | DeviceIdentity | ScopedTokens | S3Identities | TreeObjects | StoredCopies | LinksWithinQuotas | Replication => {
                 FormatLevel::V5
             }
-            ReplicaResults | StoreHeartbeats => FormatLevel::V6,
+            KeyChanges | ReplicaResults | StoreHeartbeats => FormatLevel::V6,
         }
     }
 }

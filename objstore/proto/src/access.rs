@@ -1,5 +1,6 @@
 //! The S3 access keys that `holdfast key create` makes, and the S3 settings of the whole cluster.
 
+use crate::BucketId;
 use crate::cluster::Secret;
 use crate::meta::Shape;
 use serde::{Deserialize, Serialize};
@@ -46,6 +47,25 @@ pub struct KeyPolicy {
     pub boundary: Option<String>,
 }
 
+/// Everything that is stored about one key.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeyRows {
+    pub stored: StoredKey,
+    pub policy: Option<KeyPolicy>,
+    /// When an operator last changed the key, at any site. Zero if nobody has.
+    pub changed_ns: u64,
+}
+
+/// A replica's copy of the keys of its source. No gateway accepts them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedKeys {
+    /// Encrypted with this cluster's sealing key.
+    pub sealed: Secret,
+    pub count: u32,
+    /// When a round first found these keys at the source.
+    pub received_ns: u64,
+}
+
 /// AWS and MinIO read the same policy differently. `docs/reference/s3-access.md` lists the differences.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -75,4 +95,11 @@ pub enum S3Change {
     CreateKey(Box<StoredKey>, KeyPolicy),
     NewBuckets(Shape),
     DisksEncrypted(bool),
+    /// Fails with `Stale` unless the key equals `old` or `new`. Needs format level 6.
+    ReplaceKey {
+        old: Option<Box<KeyRows>>,
+        new: Box<KeyRows>,
+    },
+    /// Stores or drops the copy of a replica. Needs format level 6.
+    CopyKeys(BucketId, Option<CopiedKeys>),
 }

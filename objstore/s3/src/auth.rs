@@ -5,7 +5,7 @@ use crate::policy::Policy;
 use crate::sts::token::{self, Claims};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::access::{AccessKey, Dialect, KeyPolicy};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,9 +29,23 @@ pub trait KeyStore: Send + Sync {
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>>;
 }
 
+/// Clones share the key, so a change reaches a running gateway.
+#[derive(Clone, Default)]
+pub struct RootKey(Arc<RwLock<Option<Caller>>>);
+
+impl RootKey {
+    pub fn set(&self, access_key: String, secret_key: String) {
+        *self.0.write() = Some(Caller::root(access_key, secret_key));
+    }
+
+    fn with_id(&self, id: &str) -> Option<Caller> {
+        self.0.read().as_ref().filter(|root| root.access_key() == Some(id)).cloned()
+    }
+}
+
 #[derive(Clone)]
 pub struct Keys {
-    root: Caller,
+    root: RootKey,
     store: Arc<dyn KeyStore>,
     parsed: Arc<Mutex<ParsedPolicies>>,
 }
@@ -48,14 +62,14 @@ fn unavailable(why: String) -> S3Error {
 }
 
 impl Keys {
-    pub fn new(root_access_key: String, root_secret_key: String, store: Arc<dyn KeyStore>) -> Self {
-        Self { root: Caller::root(root_access_key, root_secret_key), store, parsed: Arc::default() }
+    pub fn new(root: RootKey, store: Arc<dyn KeyStore>) -> Self {
+        Self { root, store, parsed: Arc::default() }
     }
 
     /// The holder of a permanent key.
     pub(crate) async fn find(&self, id: &str) -> S3Result<Caller> {
-        if self.root.access_key() == Some(id) {
-            return Ok(self.root.clone());
+        if let Some(root) = self.root.with_id(id) {
+            return Ok(root);
         }
         let record = self.store.find(id).await.map_err(unavailable)?.ok_or_else(|| s3_error!(InvalidAccessKeyId))?;
         Ok(Caller::with_key(record, |text, dialect| self.parse(text, dialect)))

@@ -57,7 +57,7 @@ mod versioning;
 mod waiting;
 
 pub use access_log::AccessLog;
-pub use auth::{KeyRecord, KeyStore, Keys};
+pub use auth::{KeyRecord, KeyStore, Keys, RootKey};
 pub use door::{Config, Door, request};
 pub use metrics::Metrics;
 pub use network::Network;

@@ -71,7 +71,7 @@ changes! {
     SnapshotChange: Create Delete Purge Schedule CreateBeforeRestore;
     TopologyChange: Zone OsdClass BucketClass;
     VersionChange: Delete Header Retention LegalHold;
-    S3Change: CreateKey NewBuckets DisksEncrypted;
+    S3Change: CreateKey NewBuckets DisksEncrypted ReplaceKey CopyKeys;
     WriteMode: Claimed At Append;
     RangeContent: Unchanged Hole Copy;
 }

@@ -8,6 +8,7 @@ use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use holdfast_meta_server::{Service, Source};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::replication::{PointId, ReplicaConfig};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -68,6 +69,10 @@ impl Source for Link {
         let (reply, replied) = oneshot::channel();
         let _ = self.sender.unbounded_send((self.source, request, reply));
         Box::pin(async { replied.await.unwrap_or_else(|_| Err("the run is over".into())) })
+    }
+
+    fn keys(&self, _: Option<CopiedKeys>) -> BoxFuture<'_, Result<Option<CopiedKeys>, String>> {
+        Box::pin(async { Ok(Some(CopiedKeys::default())) })
     }
 }
 

@@ -16,6 +16,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The file that the unit `holdfast-node` reads.
+pub const NODE_CONFIG: &str = "/etc/holdfast/node.toml";
 
 /// A command line, extended by the settings of its configuration file.
 pub fn with_config(mut arguments: Vec<OsString>) -> anyhow::Result<Vec<OsString>> {
@@ -59,6 +61,10 @@ pub fn key_of(arg: &Arg) -> String {
     arg.get_id().as_str().replace('_', "-")
 }
 
+pub(super) fn normal_key(written: &str) -> String {
+    written.trim_start_matches('-').to_ascii_lowercase().replace('_', "-")
+}
+
 static TEXT: OnceLock<String> = OnceLock::new();
 
 /// The contents of the configuration file, once it is read.
@@ -66,10 +72,7 @@ pub fn config_text() -> Option<String> {
     TEXT.get().cloned()
 }
 
-fn read_text(path: &Path) -> anyhow::Result<String> {
-    if let Ok(text) = std::env::var(CONFIG_VARIABLE) {
-        return Ok(text);
-    }
+pub(super) fn read_text(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     let size = std::fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
     ensure!((size as u64) < FILE_BYTES_MAX, "the file is too large for a configuration");
@@ -78,12 +81,12 @@ fn read_text(path: &Path) -> anyhow::Result<String> {
 }
 
 fn read_settings(path: &Path, known: &[&Arg]) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
-    let text = read_text(path)?;
+    let text = std::env::var(CONFIG_VARIABLE).or_else(|_| read_text(path))?;
     TEXT.get_or_init(|| text.clone());
     let keys: Vec<String> = known.iter().map(|arg| key_of(arg)).collect();
     let mut settings = BTreeMap::new();
     for (written, values) in parse_config(&text).map_err(anyhow::Error::msg)? {
-        let key = written.trim_start_matches('-').to_ascii_lowercase().replace('_', "-");
+        let key = normal_key(&written);
         ensure!(keys.contains(&key), "unknown setting '{written}'; the settings are {}", keys.join(", "));
         ensure!(settings.insert(key, values).is_none(), "{written} is set twice");
     }

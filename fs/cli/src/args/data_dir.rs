@@ -1,8 +1,10 @@
 //! How a command finds its cluster: by a data directory, or by the addresses of nodes and an admin token.
+//! `discovery` takes over if neither an argument nor a variable names it.
 //!
 //! The variables are not declared with clap's `env`, because they would then conflict with the arguments that replace them.
 
 use super::UsageError;
+use super::discovery;
 use super::settings::node_address;
 use clap::Args;
 use holdfast_fs_daemon::admin::client::{Client, data_directory};
@@ -21,7 +23,7 @@ const NO_CLUSTER: &str = "name the cluster: --data DIR on one of its hosts, or -
 // For commands with other positional arguments.
 #[derive(Args)]
 pub struct Of {
-    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
+    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA, or found on this host]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "token_file"])]
     data: Option<PathBuf>,
     #[command(flatten)]
@@ -31,7 +33,7 @@ pub struct Of {
 // For commands without another positional argument.
 #[derive(Args)]
 pub struct DataDir {
-    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
+    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA, or found on this host]
     #[arg(value_name = "DIR", conflicts_with_all = ["data", "cluster"])]
     dir: Option<PathBuf>,
     /// The same as DIR
@@ -54,7 +56,7 @@ pub struct OfMount {
 // For commands whose --token-file belongs to another cluster.
 #[derive(Args)]
 pub struct OfTarget {
-    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
+    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA, or found on this host]
     #[arg(long, value_name = "DIR", conflicts_with_all = ["cluster", "admin_token_file"])]
     data: Option<PathBuf>,
     /// Administer the cluster over the network, through these nodes or by a name from `holdfast alias` [default: $HOLDFAST_CLUSTER]
@@ -68,8 +70,8 @@ pub struct OfTarget {
 // For commands that need a node's own disks.
 #[derive(Args)]
 pub struct LocalDir {
-    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA]
-    #[arg(value_name = "DIR", required = variable(DATA_VARIABLE).is_none(), conflicts_with = "data")]
+    /// Any data directory or mount point of the cluster [default: $HOLDFAST_DATA, or found on this host]
+    #[arg(value_name = "DIR", conflicts_with = "data")]
     dir: Option<PathBuf>,
     /// The same as DIR
     #[arg(long, value_name = "DIR")]
@@ -104,21 +106,21 @@ static SELECTED: OnceLock<Selected> = OnceLock::new();
 
 struct Selected {
     place: String,
-    /// The variable that has named it, if no argument has.
-    variable: Option<&'static str>,
+    /// The variable, the file or the directory that has led to it, if no argument has.
+    origin: Option<&'static str>,
 }
 
 /// Names the cluster before a destructive step. A script that names it in its arguments is not told.
 pub fn announce_cluster(asks: bool) {
     match SELECTED.get() {
-        Some(Selected { place, variable: Some(variable) }) => eprintln!("cluster: {place} (from {variable})"),
+        Some(Selected { place, origin: Some(origin) }) => eprintln!("cluster: {place} (from {origin})"),
         Some(Selected { place, .. }) if asks => eprintln!("cluster: {place}"),
         _ => {}
     }
 }
 
 /// The id of the cluster behind a data directory or a local mount. A device that hangs must not delay a remote command for long.
-fn cluster_of(dir: &Path) -> Option<String> {
+pub(super) fn cluster_of(dir: &Path) -> Option<String> {
     let read = |disk: &RealDisk, dir: &Path| layout::read(disk, &data_directory(dir)).ok().flatten();
     Some(silent::ask(&RealDisk::new(), &[dir.into()], Duration::from_secs(3), read).pop()?.1?.cluster)
 }
@@ -130,7 +132,7 @@ impl Target {
             Target::Remote { addresses, token_file } => Client::by_addresses(addresses.all.clone(), token_file.as_deref()).await?,
         };
         if let Some(dir) = variable(DATA_VARIABLE).map(PathBuf::from)
-            && SELECTED.get().is_some_and(|selected| selected.variable == Some(CLUSTER_VARIABLE))
+            && SELECTED.get().is_some_and(|selected| selected.origin == Some(CLUSTER_VARIABLE))
             && cluster_of(&dir) != Some(client.cluster_id().await?)
         {
             let dir = dir.display();
@@ -185,57 +187,69 @@ impl OfMount {
     pub fn target(&self, mount: Option<&Path>) -> anyhow::Result<Target> {
         let is_remote = self.remote.cluster.is_some() || self.remote.token_file.is_some();
         let dir = self.data.clone().or(mount.filter(|_| !is_remote).map(PathBuf::from));
-        anyhow::ensure!(
-            dir.is_some() || is_remote || is_in_environment(),
-            "name the cluster with --data, or with --cluster and --token-file"
-        );
-        self.remote.select(dir)
+        match self.remote.select(dir) {
+            // This is no usage error, because the path may be the mistake.
+            Err(error) if error.is::<UsageError>() => anyhow::bail!("name the cluster with --data, or with --cluster and --token-file"),
+            selected => selected,
+        }
     }
 }
 
 impl LocalDir {
-    pub fn path(self) -> PathBuf {
-        local(self.dir.or(self.data).or_else(|| variable(DATA_VARIABLE).map(PathBuf::from)).unwrap_or_default())
+    pub fn path(self) -> anyhow::Result<PathBuf> {
+        local(self.dir.or(self.data).or_else(|| variable(DATA_VARIABLE).map(PathBuf::from)))
     }
 }
 
-/// Selects the cluster of a command that works only on a data directory.
-pub fn local(dir: PathBuf) -> PathBuf {
-    let is_default = variable(DATA_VARIABLE).is_some_and(|default| default == dir);
-    if is_default && variable(CLUSTER_VARIABLE).is_some() {
+/// Selects the cluster of a command that works only on a data directory. `dir` comes from an argument or from `HOLDFAST_DATA`.
+pub fn local(dir: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+    let is_default = variable(DATA_VARIABLE).map(PathBuf::from) == dir;
+    let names_another = variable(CLUSTER_VARIABLE).is_some();
+    let (dir, origin) = match dir {
+        Some(dir) => (dir, is_default.then_some(DATA_VARIABLE)),
+        None if names_another => anyhow::bail!(UsageError("this command needs --data DIR, because it cannot use HOLDFAST_CLUSTER")),
+        None => {
+            let found = discovery::find()?.ok_or(UsageError("name a data directory of the cluster with --data DIR"))?;
+            (found.dir, Some(found.origin))
+        }
+    };
+    if is_default && names_another {
         eprintln!("warning: this command works on the directory {}, so {CLUSTER_VARIABLE} is ignored", dir.display());
     }
-    SELECTED.get_or_init(|| Selected { place: dir.display().to_string(), variable: is_default.then_some(DATA_VARIABLE) });
-    dir
+    SELECTED.get_or_init(|| Selected { place: dir.display().to_string(), origin });
+    Ok(dir)
 }
 
 impl RemoteFlags {
     fn select(&self, dir: Option<PathBuf>) -> anyhow::Result<Target> {
-        let is_typed = dir.is_some() || self.cluster.is_some();
-        let target = self.choose(dir)?;
-        let variable = (!is_typed).then_some(if target.dir().is_some() { DATA_VARIABLE } else { CLUSTER_VARIABLE });
-        SELECTED.get_or_init(|| Selected { place: target.to_string(), variable });
+        let (target, origin) = self.choose(dir)?;
+        SELECTED.get_or_init(|| Selected { place: target.to_string(), origin });
         Ok(target)
     }
 
-    /// Arguments come first, then `HOLDFAST_CLUSTER`, then `HOLDFAST_DATA`.
-    fn choose(&self, dir: Option<PathBuf>) -> anyhow::Result<Target> {
+    /// Arguments come first, then `HOLDFAST_CLUSTER`, then `HOLDFAST_DATA`, then what is found on this machine.
+    fn choose(&self, dir: Option<PathBuf>) -> anyhow::Result<(Target, Option<&'static str>)> {
         let remote = |typed: Addresses| {
             let (of_alias, token_file) = super::alias::find(&typed.text)?.unzip();
-            Ok(Target::Remote { addresses: of_alias.unwrap_or(typed), token_file: self.token_file.clone().or(token_file) })
+            anyhow::Ok(Target::Remote { addresses: of_alias.unwrap_or(typed), token_file: self.token_file.clone().or(token_file) })
         };
         match (dir, &self.cluster, variable(CLUSTER_VARIABLE)) {
             (Some(dir), ..) if self.token_file.is_some() => {
                 anyhow::bail!("--token-file does not apply to the directory {0}; if those are nodes, write --cluster {0}", dir.display())
             }
-            (Some(dir), ..) => Ok(Target::Local(dir)),
-            (None, Some(addresses), _) => remote(addresses.clone()),
+            (Some(dir), ..) => Ok((Target::Local(dir), None)),
+            (None, Some(addresses), _) => Ok((remote(addresses.clone())?, None)),
             (None, None, Some(text)) => {
-                remote(addresses(&text.to_string_lossy()).map_err(|why| anyhow::anyhow!("{CLUSTER_VARIABLE}: {why}"))?)
+                let addresses = addresses(&text.to_string_lossy()).map_err(|why| anyhow::anyhow!("{CLUSTER_VARIABLE}: {why}"))?;
+                Ok((remote(addresses)?, Some(CLUSTER_VARIABLE)))
             }
             // The local socket would ignore the token's limits.
             (None, None, None) if self.token_file.is_some() => anyhow::bail!("--token-file needs --cluster or {CLUSTER_VARIABLE}"),
-            (None, None, None) => Ok(Target::Local(variable(DATA_VARIABLE).ok_or(UsageError(NO_CLUSTER))?.into())),
+            (None, None, None) if let Some(dir) = variable(DATA_VARIABLE) => Ok((Target::Local(dir.into()), Some(DATA_VARIABLE))),
+            (None, None, None) => {
+                let found = discovery::find()?.ok_or(UsageError(NO_CLUSTER))?;
+                Ok((Target::Local(found.dir), Some(found.origin)))
+            }
         }
     }
 }
@@ -253,8 +267,4 @@ pub(super) fn addresses(text: &str) -> Result<Addresses, String> {
 
 fn variable(name: &str) -> Option<std::ffi::OsString> {
     std::env::var_os(name).filter(|value| !value.is_empty())
-}
-
-fn is_in_environment() -> bool {
-    variable(DATA_VARIABLE).or_else(|| variable(CLUSTER_VARIABLE)).is_some()
 }

@@ -38,9 +38,9 @@ pub enum AdminOsd {
         /// Only report what would be erased
         #[arg(long)]
         dry_run: bool,
-        /// Any data directory or mount point of the cluster
+        /// Any data directory or mount point of the cluster [default: found on this host]
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
-        data: PathBuf,
+        data: Option<PathBuf>,
     },
     /// Set the device class of OSDs, in place of the detected one
     #[command(after_help = "Example:\n  holdfast disk set 4 5 --class hdd --data ./data")]

@@ -1,7 +1,7 @@
 //! The arguments of `holdfast key`.
 
 use super::{DataDir, Of, Removal};
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 use holdfast_fs_daemon::api::CreateKeyRequest;
 use std::path::PathBuf;
 
@@ -31,6 +31,11 @@ pub enum Key {
         #[command(flatten)]
         of: Of,
     },
+    /// Change the rights or the secret of a key. Its id and all other rights stay
+    #[command(
+        after_help = "Examples:\n  holdfast key set reports --read-write --bucket home --data ./data\n  holdfast key set alice --new-secret --data ./data > alice.credentials\n  holdfast key set --root --new-secret --data ./data"
+    )]
+    Set(Box<SetKey>),
     /// List the created keys, without their secrets. The root key is in the credentials file
     #[command(after_help = "Example:\n  holdfast key list --data ./data")]
     List {
@@ -50,6 +55,53 @@ pub enum Key {
         #[command(flatten)]
         of: Of,
     },
+}
+
+#[derive(Args)]
+#[command(
+    group = ArgGroup::new("rights")
+        .args(["read_only", "read_write", "bucket", "no_bucket", "all_buckets", "policy", "uid", "gid", "umask"])
+        .multiple(true),
+    mut_args = without_default
+)]
+pub struct SetKey {
+    /// The access key id, or the key's name
+    #[arg(required_unless_present = "root")]
+    pub key: Option<String>,
+    #[command(flatten)]
+    pub permissions: PermissionFlags,
+    /// Allow writes too
+    #[arg(long, alias = "readwrite", conflicts_with = "read_only")]
+    pub read_write: bool,
+    /// Allow all buckets
+    #[arg(long, conflicts_with_all = ["bucket", "no_bucket"])]
+    pub all_buckets: bool,
+    /// Allow only what the identity policy in this JSON file allows
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["bucket", "no_bucket", "all_buckets"])]
+    pub policy: Option<PathBuf>,
+    /// Whose rules the policy follows, if that changes
+    #[arg(long, value_name = "NAME", requires = "policy", value_parser = ["aws", "minio"], ignore_case = true)]
+    pub dialect: Option<String>,
+    /// Replace the secret, and print the key as an AWS credentials file. Its presigned URLs and temporary keys stop working
+    #[arg(long, required_unless_present = "rights")]
+    pub new_secret: bool,
+    /// With --new-secret, on a node: change the root key
+    #[arg(long, conflicts_with_all = ["key", "rights"])]
+    pub root: bool,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+    #[command(flatten)]
+    pub of: Of,
+}
+
+/// A right that `key set` does not name stays, so the defaults of `key create` do not apply.
+fn without_default(arg: clap::Arg) -> clap::Arg {
+    if !["bucket", "uid", "gid", "umask"].contains(&arg.get_id().as_str()) {
+        return arg;
+    }
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    arg.help(help.split(" [default").next().unwrap_or_default().to_string())
 }
 
 #[derive(Args)]

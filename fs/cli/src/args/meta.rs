@@ -57,9 +57,9 @@ pub enum AdminMeta {
     Restore {
         /// A file written by `holdfast meta backup`
         file: PathBuf,
-        /// Any data directory or mount point of the cluster
+        /// Any data directory or mount point of the cluster [default: found on this host]
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
-        data: PathBuf,
+        data: Option<PathBuf>,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

@@ -1,6 +1,6 @@
 //! The arguments of `holdfast replica`.
 
-use super::data_dir::{OfTarget, addresses};
+use super::data_dir::{Addresses, OfTarget, addresses};
 use super::duration::{Period, period};
 use super::snapshot::{OfBucket, bucket};
 use super::{Of, Removal};
@@ -14,6 +14,8 @@ pub enum Replica {
         after_help = "Example:\n  holdfast replica create home --from 10.0.0.1/home \\\n    --token-file site-b.token --every 5m --keep 7d --data ./copy"
     )]
     Create {
+        #[command(flatten)]
+        which: OneOrAll,
         #[command(flatten)]
         options: Options,
         /// The erasure code of the copy [default: this cluster's]
@@ -36,7 +38,7 @@ pub enum Replica {
     #[command(after_help = "Example:\n  holdfast replica sync home --data ./copy")]
     Sync {
         #[command(flatten)]
-        of: OfBucket,
+        which: Selection,
         /// Compare everything, after the source was restored or recreated. Existing points stay
         #[arg(long)]
         resync: bool,
@@ -58,7 +60,13 @@ pub enum Replica {
     },
     /// Change the source, the token, the schedule or the limit. What is not given stays as it is
     #[command(after_help = "Example:\n  holdfast replica set home --limit 50M --data ./copy")]
-    Set(Options),
+    Set {
+        /// The bucket in this cluster
+        #[arg(value_parser = bucket)]
+        bucket: String,
+        #[command(flatten)]
+        options: Options,
+    },
     /// Stop scheduled rounds and the expiry of points
     #[command(after_help = "Example:\n  holdfast replica pause home --data ./copy")]
     Pause(OfBucket),
@@ -74,16 +82,21 @@ pub enum Replica {
         removal: Removal,
     },
     /// Stop following the source, and allow writes. The source need not be reachable
-    #[command(after_help = "Example:\n  holdfast replica promote home --with-settings --data ./copy")]
+    #[command(
+        after_help = "Examples:\n  holdfast replica promote home --with-settings --data ./copy\n  holdfast replica promote --all --with-settings --with-keys --data ./copy"
+    )]
     Promote {
         #[command(flatten)]
-        of: OfBucket,
+        which: Selection,
         /// An earlier point from `holdfast snapshot list` [default: the newest]
-        #[arg(long, value_name = "POINT")]
+        #[arg(long, value_name = "POINT", conflicts_with_all = ["all", "with_keys"])]
         at: Option<String>,
         /// Also apply the source's policy, ACLs, CORS rules, lifecycle rules and quotas
         #[arg(long)]
         with_settings: bool,
+        /// Also activate the source's S3 keys of the last round, for the promoted buckets only
+        #[arg(long)]
+        with_keys: bool,
         /// Promote it even though the other site has newer writes that a round could still copy
         #[arg(long)]
         force: bool,
@@ -95,18 +108,48 @@ pub enum Replica {
     #[command(after_help = "Example:\n  holdfast replica demote home --from 10.1.0.1/home \\\n    --token-file site-a.token --data ./data")]
     Demote {
         #[command(flatten)]
+        which: OneOrAll,
+        #[command(flatten)]
         options: Options,
         /// Follow the other site even if it is an older primary, which lacks this bucket's writes
         #[arg(long)]
         force: bool,
     },
+    /// Only points to `holdfast bucket delete`
+    #[command(hide = true, aliases = ["remove", "rm"])]
+    Delete {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        _words: Vec<String>,
+    },
+}
+
+#[derive(Args)]
+pub struct OneOrAll {
+    /// The bucket in this cluster
+    #[arg(value_parser = bucket, required_unless_present = "all")]
+    pub bucket: Option<String>,
+    /// Every bucket that the token names. All are checked first, and the command can be repeated
+    #[arg(long, conflicts_with = "bucket")]
+    all: bool,
+}
+
+#[derive(Args)]
+pub struct Selection {
+    /// The replicas
+    #[arg(value_name = "BUCKET", value_parser = bucket, required_unless_present = "all")]
+    pub buckets: Vec<String>,
+    /// Every replica of one source. All are checked first, and the command can be repeated
+    #[arg(long, conflicts_with = "buckets")]
+    pub all: bool,
+    /// With --all: a node of that source, if this cluster has several sources
+    #[arg(long, value_name = "HOST[:PORT]", value_parser = addresses, conflicts_with = "buckets")]
+    pub from: Option<Addresses>,
+    #[command(flatten)]
+    pub cluster: Of,
 }
 
 #[derive(Args)]
 pub struct Options {
-    /// The bucket in this cluster
-    #[arg(value_parser = bucket)]
-    pub bucket: String,
     /// Nodes of the source cluster, and its bucket if that has another name
     #[arg(long, value_name = "HOST[:PORT],.../BUCKET", value_parser = source)]
     pub from: Option<Source>,

@@ -101,6 +101,9 @@ pub struct NewToken {
     /// Create a token with which another cluster copies the buckets of --bucket. It can do nothing else
     #[arg(long, groups = ["kind", "of_buckets"], requires = "bucket", conflicts_with_all = ["prefix", "mounts_only"])]
     pub replica: bool,
+    /// With --replica: also copy the S3 keys with their secrets, except the root key
+    #[arg(long, requires = "replica", conflicts_with_all = ["client", "admin"])]
+    pub with_keys: bool,
     /// With --client or --replica: allow only this bucket, which must exist. Repeat the flag or use commas for several [default: all buckets]
     #[arg(long, alias = "buckets", value_name = "NAME", value_delimiter = ',', value_parser = bucket_name)]
     #[arg(requires = "of_buckets", conflicts_with = "admin")]

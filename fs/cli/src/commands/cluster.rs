@@ -56,7 +56,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
         }
         Cluster::Voters { count, yes, of } => voters(of.connect().await?, count, yes).await,
         // Recovery blocks and runs its own runtime.
-        Cluster::Recover { yes, dry_run, data } => tokio::task::spawn_blocking(move || recover(&data.path(), yes, dry_run)).await?,
+        Cluster::Recover { yes, dry_run, data } => tokio::task::spawn_blocking(move || recover(&data.path()?, yes, dry_run)).await?,
     }
 }
 
@@ -194,6 +194,6 @@ fn recover(data: &Path, yes: bool, dry_run: bool) -> anyhow::Result<()> {
     }
     prompt::confirm("recover", yes)?;
     println!("recovered up to command {}", recovery.run()?);
-    println!("next: start this node, then the other survivors; check the data; run `holdfast admin meta confirm`; remove the lost nodes");
+    println!("next: start this node, then the other survivors; check the data; run `holdfast meta confirm`; remove the lost nodes");
     Ok(())
 }

@@ -1,12 +1,13 @@
-//! `holdfast key …`: creates, lists and deletes S3 access keys.
+//! `holdfast key …`: creates, lists, changes and deletes S3 access keys.
 
 mod file;
 
 use super::token::make_output_private;
-use crate::args::Key;
+use crate::args::{Key, SetKey};
 use crate::input;
 use crate::table::{or_dash, print_json};
 use anyhow::{anyhow, ensure};
+use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::keys::policy;
 use holdfast_objstore_host::credentials::REGION;
@@ -28,9 +29,7 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
                 // A call of its own, because an older node would ignore new fields and create a key with all rights.
                 client.call(request).await?.key.unwrap_or_default()
             };
-            if let Err(e) = make_output_private() {
-                tracing::warn!("other users may be able to read the key: {e}");
-            }
+            protect_output();
             if json {
                 print_json(&key)?
             } else if import.is_some() {
@@ -38,13 +37,9 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
             } else {
                 print_credentials(&key)
             }
-            // The key exists now, so a failure to list the buckets is no error.
-            if let Some(named) = &key.buckets
-                && let Ok(existing) = client.call(api::ListBucketsRequest {}).await
-            {
-                note_missing_buckets(&named.names, &existing.buckets);
-            }
+            note_missing_buckets(&mut client, &key).await;
         }
+        Key::Set(flags) => set(*flags).await?,
         Key::List { data, json } => {
             let keys = data.connect().await?.call(api::ListKeysRequest {}).await?.keys;
             if json { print_json(&keys)? } else { print_table(keys) }
@@ -59,6 +54,51 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
     Ok(())
 }
 
+async fn set(flags: SetKey) -> anyhow::Result<()> {
+    let SetKey { key, permissions, read_write, all_buckets, policy, dialect, new_secret, json, of, .. } = flags;
+    let mut policy = policy.map(|path| read_policy(&path, dialect.as_deref())).transpose()?;
+    if let Some(policy) = policy.as_mut().filter(|policy| dialect.is_none() && policy.dialect == "aws") {
+        // A plain document says nothing about its dialect, so the key's stays.
+        policy.dialect.clear();
+    }
+    let api::CreateKeyRequest { read_only, buckets, uid, gid, umask, .. } = permissions.request(String::new());
+    let read_only = (read_only || read_write).then_some(read_only);
+    let names_buckets = buckets.is_some();
+    let mut client = of.connect().await?;
+    let changed = match key {
+        Some(key) => client.call(api::SetKeyRequest { key, read_only, buckets, all_buckets, policy, uid, gid, umask, new_secret }).await?,
+        None => renew_root_secret(&mut client).await?,
+    };
+    if new_secret {
+        protect_output();
+    }
+    if json {
+        print_json(&changed)?;
+    } else if new_secret {
+        print_credentials(&changed);
+    } else {
+        print_table(vec![changed.clone()]);
+    }
+    if names_buckets {
+        note_missing_buckets(&mut client, &changed).await;
+    }
+    Ok(())
+}
+
+async fn renew_root_secret(client: &mut Client) -> anyhow::Result<api::Key> {
+    let reply = client.call(api::RenewRootSecretRequest {}).await?;
+    for host in &reply.unconfirmed_nodes {
+        eprintln!("warning: {host} has not confirmed the change; if it runs, it accepts the former secret until it hears from the leader");
+    }
+    Ok(reply.key.unwrap_or_default())
+}
+
+fn protect_output() {
+    if let Err(e) = make_output_private() {
+        tracing::warn!("other users may be able to read the key: {e}");
+    }
+}
+
 fn read_policy(path: &Path, dialect: Option<&str>) -> anyhow::Result<api::KeyPolicy> {
     let read = policy::read_file(&input::read(path)?, dialect.map(policy::dialect).transpose()?);
     let read = read.map_err(|why| anyhow!("the policy in {} is refused: {why}", path.display()))?;
@@ -68,8 +108,11 @@ fn read_policy(path: &Path, dialect: Option<&str>) -> anyhow::Result<api::KeyPol
     Ok(read.into())
 }
 
-fn note_missing_buckets(named: &[String], existing: &[api::Bucket]) {
-    for name in named.iter().filter(|name| existing.iter().all(|bucket| bucket.name != **name)) {
+/// The key is stored already, so a failure to list the buckets is no error.
+async fn note_missing_buckets(client: &mut Client, key: &api::Key) {
+    let Some(named) = &key.buckets else { return };
+    let Ok(existing) = client.call(api::ListBucketsRequest {}).await else { return };
+    for name in named.names.iter().filter(|name| existing.buckets.iter().all(|bucket| bucket.name != **name)) {
         eprintln!("note: there is no bucket {}; the key applies to it once it is created", crate::table::printable(name));
     }
 }

@@ -38,12 +38,13 @@ pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
         AdminMeta::Snapshot { data } => snapshot(data.connect().await?).await,
         AdminMeta::Check { data, json } => check(data.target()?, json).await,
         AdminMeta::Confirm { force, removal, data } => confirm(data.connect().await?, force, removal).await,
-        AdminMeta::Restore { file, data, dry_run: true, .. } if let Ok(client) = Client::by_data(&data).await => {
-            report_losses(file, &data_directory(&data), client).await
-        }
-        // Its work blocks, and brings its own runtime.
         AdminMeta::Restore { file, data, yes, dry_run } => {
-            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&crate::args::local(data)), yes, dry_run)).await?
+            let data = crate::args::local(data)?;
+            if dry_run && let Ok(client) = Client::by_data(&data).await {
+                return report_losses(file, &data_directory(&data), client).await;
+            }
+            // Its work blocks, and brings its own runtime.
+            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&data), yes, dry_run)).await?
         }
     }
 }
@@ -329,7 +330,7 @@ fn restore(file: &Path, data: &Path, yes: bool, dry_run: bool) -> anyhow::Result
         println!("the credentials were missing: new ones are in {}", layout.credentials().display());
     }
     println!("restored {} records up to command {}, incarnation {}", done.rows, done.applied, done.incarnation);
-    println!("unreferenced data is kept until you run `holdfast admin meta confirm --data {}`", data.display());
+    println!("unreferenced data is kept until you run `holdfast meta confirm --data {}`", data.display());
     Ok(())
 }
 

@@ -22,6 +22,7 @@ pub mod replica;
 mod restore_losses;
 pub mod scrub;
 pub mod sessions;
+pub mod setup;
 pub mod snapshot;
 pub mod status;
 pub mod token;

@@ -25,7 +25,7 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
             change(of.target()?, Change::Replace(osd), dir.as_deref(), Removal { dry_run, yes }).await
         }
         AdminOsd::Add { dir, format_devices: yes, dry_run, data } => {
-            change(Target::Local(crate::args::local(data)), Change::Add, Some(&dir), Removal { dry_run, yes }).await
+            change(Target::Local(crate::args::local(data)?), Change::Add, Some(&dir), Removal { dry_run, yes }).await
         }
         AdminOsd::Remove { osd, removal, of } => change(of.target()?, Change::Remove(osd), None, removal).await,
         AdminOsd::Set { osds, class, of } => {

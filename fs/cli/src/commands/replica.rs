@@ -1,8 +1,10 @@
 //! `holdfast replica …`: creates, watches, verifies and promotes copies of other clusters' buckets.
 
+mod several;
+
 use crate::args::UsageError;
 use crate::args::duration::{Period, counted, in_words};
-use crate::args::replica::{Options, Replica};
+use crate::args::replica::{OneOrAll, Options, Replica, Selection};
 use crate::args::snapshot::OfBucket;
 use crate::output::{human, span, when};
 use crate::prompt::Asking;
@@ -18,29 +20,37 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 pub async fn run(command: Replica) -> anyhow::Result<()> {
     match command {
-        Replica::Create { options, code } => {
-            let (bucket, code) = (options.bucket.clone(), code.unwrap_or_default());
-            let request = api::CreateReplicaRequest { bucket, code, options: Some(with_source(&options)?) };
+        Replica::Create { which: OneOrAll { bucket: None, .. }, options, code } => {
+            let request = api::CreateReplicasRequest { code: code.unwrap_or_default(), options: Some(with_source(&options, None)?) };
+            several::report_followed(&options.of.connect().await?.call(request).await?)?;
+        }
+        Replica::Create { which: OneOrAll { bucket: Some(bucket), .. }, options, code } => {
+            let source = with_source(&options, Some(&bucket))?;
+            let request = api::CreateReplicaRequest { bucket, code: code.unwrap_or_default(), options: Some(source) };
             let replica = options.of.connect().await?.call(request).await?;
             println!("created the replica {} of {}\n{}", replica.bucket, replica.source, schedule(&replica));
         }
-        Replica::Demote { options, force } => {
-            let request = api::DemoteBucketRequest { bucket: options.bucket.clone(), options: Some(with_source(&options)?), force };
-            let snapshot = options.of.connect().await?.call(request).await?.snapshot;
-            println!("{} is read-only, and follows the other site once that is promoted", options.bucket);
-            println!("the snapshot {snapshot} keeps any changes that the other site does not get");
+        Replica::Demote { which: OneOrAll { bucket: None, .. }, options, force } => {
+            let request = api::DemoteBucketsRequest { options: Some(with_source(&options, None)?), force };
+            several::report_followed(&options.of.connect().await?.call(request).await?)?;
         }
-        Replica::Set(options) => {
-            let request = api::SetReplicaRequest { bucket: options.bucket.clone(), options: Some(given(&options)?) };
+        Replica::Demote { which: OneOrAll { bucket: Some(bucket), .. }, options, force } => {
+            let request = api::DemoteBucketRequest { bucket: bucket.clone(), options: Some(with_source(&options, Some(&bucket))?), force };
+            report_demotion(&bucket, &options.of.connect().await?.call(request).await?.snapshot);
+        }
+        Replica::Set { bucket, options } => {
+            let request = api::SetReplicaRequest { bucket, options: Some(given(&options)?) };
             print!("{}", details(&options.of.connect().await?.call(request).await?));
         }
+        Replica::Delete { .. } => bail!(UsageError("a replica is a bucket; remove it with `holdfast bucket delete NAME --recursive`")),
         Replica::Pause(of) => set_paused(of, true).await?,
         Replica::Resume(of) => set_paused(of, false).await?,
         Replica::Status { bucket: Some(bucket), of, json } => {
             print(&of.connect().await?.call(api::GetReplicaRequest { bucket }).await?, json, details)?;
         }
         Replica::Status { bucket: None, of, json } => print(&of.connect().await?.call(api::ListReplicasRequest {}).await?, json, overview)?,
-        Replica::Sync { of, resync, json } => sync(of, resync, json).await?,
+        Replica::Sync { which, resync, json } if which.buckets.len() == 1 => sync(which, resync, json).await?,
+        Replica::Sync { which, resync, json } => several::sync(which, resync, json).await?,
         Replica::Verify { of, deep, json } => verify(of, deep, json).await?,
         Replica::Release { of, removal } => {
             let mut client = of.cluster.connect().await?;
@@ -53,16 +63,29 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
                 println!("no point of {} is held any more", of.bucket);
             }
         }
-        Replica::Promote { of, at, with_settings, force, json } => {
-            let request = api::PromoteReplicaRequest { bucket: of.bucket.clone(), point: at, with_settings, force };
-            let reply = of.cluster.connect().await?.call(request).await?;
+        Replica::Promote { which, at, with_settings, with_keys: false, force, json } if which.buckets.len() == 1 => {
+            let bucket = &which.buckets[0];
+            let request = api::PromoteReplicaRequest { bucket: bucket.clone(), point: at, with_settings, force };
+            let reply = which.cluster.connect().await?.call(request).await?;
             reply.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
-            let age = span(reply.age_s.unsigned_abs());
-            let summary = format!("promoted {} at {}, which has the source's state of {age} ago", of.bucket, reply.point);
+            let summary = promotion(bucket, &reply.point, reply.age_s);
             print(&reply, json, |_| format!("{summary}\nit takes writes now; mount it again where it is mounted\n"))?;
+        }
+        Replica::Promote { which, at, with_settings, with_keys, force, json } => {
+            ensure!(at.is_none(), UsageError("each bucket has its own points, so --at takes one bucket"));
+            several::promote(which, api::PromoteReplicasRequest { buckets: Vec::new(), with_settings, with_keys, force }, json).await?;
         }
     }
     Ok(())
+}
+
+fn promotion(bucket: &str, point: &str, age_s: i64) -> String {
+    format!("promoted {bucket} at {point}, which has the source's state of {} ago", span(age_s.unsigned_abs()))
+}
+
+fn report_demotion(bucket: &str, snapshot: &str) {
+    println!("{bucket} is read-only, and follows the other site once that is promoted");
+    println!("the snapshot {snapshot} keeps any changes that the other site does not get");
 }
 
 fn print<Reply: serde::Serialize>(reply: &Reply, json: bool, for_people: impl Fn(&Reply) -> String) -> anyhow::Result<()> {
@@ -73,11 +96,12 @@ fn print<Reply: serde::Serialize>(reply: &Reply, json: bool, for_people: impl Fn
     Ok(())
 }
 
-fn with_source(options: &Options) -> anyhow::Result<api::ReplicaOptions> {
+/// `bucket` is `None` for `--all`.
+fn with_source(options: &Options, bucket: Option<&str>) -> anyhow::Result<api::ReplicaOptions> {
     let hint = "name the source with --from HOST/BUCKET and --token-file FILE; `holdfast token create --replica` there makes the token";
     ensure!(options.from.is_some() && options.token_file.is_some(), UsageError(hint));
     let given = given(options)?;
-    Ok(api::ReplicaOptions { source_bucket: given.source_bucket.or(Some(options.bucket.clone())), ..given })
+    Ok(api::ReplicaOptions { source_bucket: given.source_bucket.or(bucket.map(String::from)), ..given })
 }
 
 fn given(options: &Options) -> anyhow::Result<api::ReplicaOptions> {
@@ -109,6 +133,7 @@ async fn set_paused(of: OfBucket, is_paused: bool) -> anyhow::Result<()> {
 /// Polls until `is_done`, and shows the progress on a terminal.
 async fn watch(client: &mut Client, bucket: &str, is_done: impl Fn(&api::Replica) -> bool) -> anyhow::Result<api::Replica> {
     let (started, shows_progress) = (Instant::now(), std::io::stderr().is_terminal());
+    let mut first_seen = None;
     loop {
         tokio::time::sleep((started.elapsed() / 20).clamp(Duration::from_millis(2), Duration::from_millis(250))).await;
         let replica = client.call(api::GetReplicaRequest { bucket: bucket.into() }).await;
@@ -120,18 +145,36 @@ async fn watch(client: &mut Client, bucket: &str, is_done: impl Fn(&api::Replica
             api::Replica { failure: Some(why), .. } => bail!("{}", printable(&why)),
             replica if replica.state == "promoted" => bail!("{bucket} was promoted meanwhile"),
             replica if replica.state == "paused" && replica.verifying.is_none() => bail!("{bucket} was paused meanwhile"),
-            replica if shows_progress => eprint!("{}", activity(&replica)),
+            replica if shows_progress => eprint!("{}{}", activity(&replica), time_left(&replica, &mut first_seen).unwrap_or_default()),
             _ => {}
         }
     }
 }
 
-async fn sync(of: OfBucket, resync: bool, json: bool) -> anyhow::Result<()> {
-    let mut client = of.cluster.connect().await?;
-    let before = client.call(api::SyncReplicaRequest { bucket: of.bucket.clone(), resync }).await?;
-    let after = watch(&mut client, &of.bucket, |replica| replica.completed >= before.requested).await?;
+/// By the rate since the first call. Only a full copy knows its size.
+fn time_left(replica: &api::Replica, first_seen: &mut Option<(Instant, u64)>) -> Option<String> {
+    let copied = replica.round.as_ref()?.data_bytes;
+    let (since, copied_then) = *first_seen.get_or_insert((Instant::now(), copied));
+    let progress = copied.checked_sub(copied_then).filter(|bytes| *bytes > 0)?;
+    let rest = replica.round_bytes_max?.saturating_sub(copied);
+    let seconds = since.elapsed().as_secs_f64() * rest as f64 / progress as f64;
+    Some(format!("; up to {} and {} left", human(rest), span(seconds as u64)))
+}
+
+async fn sync(which: Selection, resync: bool, json: bool) -> anyhow::Result<()> {
+    let mut client = which.cluster.connect().await?;
+    let before = client.call(api::SyncReplicaRequest { bucket: which.buckets[0].clone(), resync }).await?;
+    let after = end_of_round(&mut client, &before).await?;
+    print(&after, json, |after| round_summary(&before, after))
+}
+
+async fn end_of_round(client: &mut Client, before: &api::Replica) -> anyhow::Result<api::Replica> {
+    watch(client, &before.bucket, |replica| replica.completed >= before.requested).await
+}
+
+fn round_summary(before: &api::Replica, after: &api::Replica) -> String {
     let copied = after.last_round.as_ref().filter(|_| after.point != before.point).map_or("nothing has changed".into(), traffic);
-    print(&after, json, |after| format!("{} is up to date at {}: {copied}\n", after.bucket, or_dash(after.point.as_ref())))
+    format!("{} is up to date at {}: {copied}\n", after.bucket, or_dash(after.point.as_ref()))
 }
 
 async fn verify(of: OfBucket, deep: bool, json: bool) -> anyhow::Result<()> {
@@ -188,6 +231,7 @@ fn details(replica: &api::Replica) -> String {
         ("point", replica.point.clone()),
         ("lag", lag(replica)),
         ("last round", replica.last_round.as_ref().map(traffic)),
+        ("S3 keys", replica.copied_keys.map(|count| format!("{count}, inactive until `holdfast replica promote --with-keys`"))),
         ("verified", Some(verified(replica) + &found)),
         ("schedule", Some(schedule(replica))),
         ("limit", (replica.bytes_per_s > 0).then(|| human(replica.bytes_per_s) + "/s")),

@@ -55,7 +55,12 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
         let buckets = new.bucket.map(FromIterator::from_iter);
         client.call(api::CreateClientTokenRequest { name, buckets, read_only, lifetime_ms: lifetime.map(milliseconds) }).await?
     } else if new.replica {
-        client.call(api::CreateReplicaTokenRequest { name, buckets: new.bucket.unwrap_or_default(), lifetime_ms }).await?
+        let buckets = new.bucket.unwrap_or_default();
+        if new.with_keys {
+            client.call(api::CreateReplicaTokenWithKeysRequest { name, buckets, lifetime_ms }).await?
+        } else {
+            client.call(api::CreateReplicaTokenRequest { name, buckets, lifetime_ms }).await?
+        }
     } else if new.mounts_only {
         client.call(api::CreateMountsOnlyTokenRequest { name, prefix: prefix.unwrap_or_default(), lifetime_ms }).await?
     } else if new.admin {
@@ -68,6 +73,7 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
     }
     println!("{}", created.token);
     let (kind, rights) = match (new.client, new.admin) {
+        _ if new.with_keys => ("replica", "another cluster can copy its buckets, and gets the secrets of all S3 keys"),
         _ if new.replica => ("replica", "another cluster can copy its buckets"),
         (true, _) => ("client", "it can mount"),
         (_, true) => ("admin", "it works with --cluster"),

@@ -52,7 +52,7 @@ fn once_again(variables: &[(&str, &str)]) -> anyhow::Error {
     anyhow::Error::from(program.exec()).context("the automatic restart failed; start holdfast again")
 }
 
-fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
+pub(super) fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
     let cache = args.cache.options(&mut args.options)?;
     let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, etcd, .. } = args;
     let (roles, store) = (network.roles(), store.options());

@@ -10,7 +10,8 @@
 //! | An OSD path, which lets the node write anywhere | Local only |
 //! | An unscoped client token, which can replace metadata snapshots | The caller gets a scoped one |
 //! | A metadata backup | It holds secrets only sealed or hashed. It has the contents of small files, so it needs full rights |
-//! | An S3 key, whose buckets need not exist | It needs full rights |
+//! | An S3 key, whose buckets need not exist, or a replica token that copies the keys | It needs full rights |
+//! | The secret of the root key | Local only |
 
 use crate::api::{self, Error, Kind, Rpc};
 use crate::node::call::Need;
@@ -33,6 +34,8 @@ pub struct TokenHolder {
     pub is_mounts_only: bool,
     /// The buckets of a replica token, which allows nothing else. The leader compares their ids.
     pub replicated: Option<BTreeMap<String, u32>>,
+    /// A replica token that also reveals the S3 keys.
+    pub copies_keys: bool,
     pub address: IpAddr,
     /// At least as new as the check of the token. For a revocation, its scopes have the present names of their buckets.
     pub map: Arc<ClusterMap>,
@@ -70,6 +73,8 @@ impl TokenHolder {
             Need::Replicate(bucket) => {
                 Err(format!("permission denied: this needs a token from `holdfast token create --replica --bucket {bucket}`"))
             }
+            Need::ReplicaToken if self.replicated.is_some() => Ok(()),
+            Need::ReplicaToken => Err("permission denied: this needs a token from `holdfast token create --replica`".into()),
             _ if self.replicated.is_some() => Err("permission denied: the token can only replicate its buckets".into()),
             Need::List => Ok(()),
             Need::ReadBuckets(names) => self.check_buckets(names),

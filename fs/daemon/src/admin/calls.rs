@@ -9,6 +9,7 @@ use crate::frontends::mount::added::{Added, MountCommand};
 use crate::frontends::mount::{self, Mount};
 use crate::node::buckets::{self, DescribeBucket, DescribeBuckets};
 use crate::node::call::{Need, call};
+use crate::node::keys::permissions;
 use crate::node::member::tokens;
 use crate::node::released::SyncRequest;
 use crate::node::{osds, setting, status};
@@ -17,7 +18,6 @@ use crate::storage::osds::{Change, settle};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::Objects;
-use holdfast_objstore_proto::access::Permissions;
 use holdfast_objstore_proto::cluster::{TokenId, TokenKind};
 use holdfast_objstore_proto::meta::Command;
 use serde_json::json;
@@ -209,12 +209,21 @@ async fn reveal_keys(_: api::RevealKeysRequest, process: &Process) -> Result<api
     Ok(api::ListKeysReply { keys: process.cluster()?.keyring.reveal().await? })
 }
 
-fn permissions(r: &api::CreateKeyRequest) -> Result<Permissions> {
-    // The kernel reserves the highest id.
-    api::require(![r.uid, r.gid].contains(&Some(u32::MAX)), "4294967295 is not a user or group id")?;
-    api::require(r.umask.is_none_or(|umask| umask <= 0o777), "a umask is at most 777 in octal")?;
-    let buckets = r.buckets.as_ref().map(|buckets| buckets.names.iter().cloned().collect());
-    Ok(Permissions { read_only: r.read_only, buckets, uid: r.uid, gid: r.gid, umask: r.umask })
+// It needs the rights of a creation, so a token gives a key nothing that it could not give a new one.
+call!(
+    api::SetKeyRequest,
+    Process,
+    set_key,
+    |r| {
+        let policy = if r.policy.is_some() { " and a new policy" } else { "" };
+        let mut shown = json!(api::SetKeyRequest { policy: None, ..r.clone() });
+        shown.as_object_mut().expect("a message is an object").retain(|field, value| field != "key" && !value.is_null());
+        Need::Full.changing(format!("change an S3 key with {shown}{policy}"))
+    },
+    subject = key_id
+);
+async fn set_key(r: api::SetKeyRequest, process: &Process) -> Result<api::Key> {
+    Ok(process.cluster()?.keyring.set(r).await?)
 }
 
 call!(api::ListKeysRequest, Process, list_keys, |_| Need::ReadCluster.reading());

@@ -9,7 +9,7 @@ use super::{audit, methods, server};
 use crate::api::{self, Rpc};
 use crate::node::member::Member;
 use crate::node::member::grpc::Peer;
-use crate::node::member::tokens::{expiry_warning, replicated_ids};
+use crate::node::member::tokens::{copies_keys, expiry_warning, replicated_ids};
 use crate::unary::{self, HttpRequest, HttpResponse};
 use holdfast_objstore_proto::cluster::TokenEntry;
 use holdfast_objstore_rpc::token::Token;
@@ -67,7 +67,11 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
         };
         let warning = expiry_warning(token.id, &entry).and_then(|warning| HeaderValue::try_from(warning.to_string()).ok());
         let (is_mounts_only, replicated) = (entry.is_mounts_only(), entry.replicated_buckets().map(replicated_ids));
-        Ok::<_, Status>((TokenHolder { id: token.id, is_mounts_only, replicated, name: entry.name, rights, address, map }, warning))
+        let copies_keys = copies_keys(&entry);
+        Ok::<_, Status>((
+            TokenHolder { id: token.id, is_mounts_only, replicated, copies_keys, name: entry.name, rights, address, map },
+            warning,
+        ))
     };
     match holder.await {
         Ok((holder, warning)) => {

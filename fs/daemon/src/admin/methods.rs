@@ -7,9 +7,9 @@ use crate::api::{self, Kind, Result};
 use crate::frontends::mount::added::MountCommand;
 use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
-use crate::node::keys::table;
+use crate::node::keys::{copies, root, table};
 use crate::node::released::{NOT_A_NODE, SyncRequest, UNKNOWN_REQUEST};
-use crate::node::{LocalNode, buckets, member, osds, rates, replicas, s3_settings, setting, status, topology};
+use crate::node::{LocalNode, buckets, failover, member, osds, rates, replicas, s3_settings, setting, status, topology};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;
@@ -61,6 +61,8 @@ pub static UNPUBLISHED: &[Method] = methods! {
     buckets::DescribeBucket, buckets::DescribeBuckets, buckets::ListBucketNames, setting::ChangeCode, topology::SetZone,
     osds::ReplaceOwnOsd, osds::ScanOsd, rates::GetRates, status::GetClusterStatus, status::clocks::GetClock,
     replicas::AttachReplica, replicas::ConfigureReplica, replicas::Demote, replicas::ForceDemotion, replicas::ServeReplica,
+    failover::CheckFollowing, failover::CheckPromotions, failover::FinishPromotion, copies::GetCopiedKeys, copies::DropCopiedKeys,
+    table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
 };

@@ -10,6 +10,7 @@ mod calls;
 pub mod client;
 pub(crate) mod cluster_port;
 pub(crate) mod control;
+mod failover;
 pub mod methods;
 pub(crate) mod metrics;
 pub(crate) mod monitor;

@@ -1,18 +1,20 @@
 //! The network between a replica and its source, and the replica calls that need the caller's token or the sealing key.
 
 use super::access::Caller;
+use super::audit;
 use super::client::remote::Remote;
 use super::control::Cluster;
 use super::methods::Process;
 use crate::api::{self, Kind, Result, Rpc};
 use crate::node::call::{Metadata, Need, Place, call};
-use crate::node::keys::Keyring;
+use crate::node::keys::{Keyring, copies};
 use crate::node::replicas::{AttachReplica, ConfigureReplica, Demote, ForceDemotion, Options, ServeReplica};
 use crate::unary;
 use bytes::Bytes;
 use holdfast_meta_server::{Source, Sources};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::real::random_bytes;
+use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::replication::{PointId, ReplicaConfig};
 use holdfast_objstore_rpc::token::Token;
@@ -25,7 +27,7 @@ use tonic::transport::Channel;
 
 /// How soon a new leader starts to replicate.
 const LEADER_POLL: Duration = Duration::from_secs(1);
-const ADDRESSES_MAX: usize = 32;
+pub(super) const ADDRESSES_MAX: usize = 32;
 
 /// Gives each metadata service that leads in this process its way to other clusters. Connections run on the calling thread.
 pub fn attach(control: &Arc<Cluster>) {
@@ -63,9 +65,10 @@ impl Sources for Network {
             // A node that answers may still be cut off from its leader, so the attempts start at different ones.
             let (mut addresses, bucket) = (config.addresses.clone(), config.source_bucket.clone());
             addresses.rotate_left(random() as usize % config.addresses.len().max(1));
+            let keyring = self.keyring.clone();
             let connected = self.runtime.spawn(async move {
                 let mut remote = Remote::new(addresses, token);
-                Ok(Arc::new(Connection { channel: remote.channel().await?, remote, bucket }) as Arc<dyn Source>)
+                Ok(Arc::new(Connection { channel: remote.channel().await?, remote, bucket, keyring }) as Arc<dyn Source>)
             });
             connected.await.map_err(|_| "the node is stopping")?
         })
@@ -80,20 +83,65 @@ struct Connection {
     remote: Remote,
     channel: Channel,
     bucket: String,
+    keyring: Weak<Keyring>,
+}
+
+impl Connection {
+    /// `None` if the source's release lacks the method.
+    async fn ask(&self, path: &'static str, message: Vec<u8>) -> Result<Option<Bytes>, String> {
+        let request = self.remote.request(message, false).map_err(|error| error.to_string())?;
+        match unary::call(self.channel.clone(), path, request).await {
+            Ok(reply) => Ok(Some(reply)),
+            Err(status) if unary::is_disconnect(&status) => Err("the connection was lost".into()),
+            Err(status) if status.code() == tonic::Code::Unimplemented => Ok(None),
+            Err(status) => Err(status.message().into()),
+        }
+    }
 }
 
 impl Source for Connection {
     fn call(&self, message: Vec<u8>) -> BoxFuture<'_, Result<Bytes, String>> {
         Box::pin(async move {
             let message = api::ReplicateRequest { bucket: self.bucket.clone(), message }.encode_to_vec();
-            let request = self.remote.request(message, false).map_err(|error| error.to_string())?;
-            match unary::call(self.channel.clone(), api::ReplicateRequest::PATH, request).await {
-                Ok(reply) => api::ReplicateReply::decode(reply).map(|reply| reply.message).map_err(|error| error.to_string()),
-                Err(status) if unary::is_disconnect(&status) => Err("the connection was lost".into()),
-                Err(status) => Err(status.message().into()),
-            }
+            let reply = self.ask(api::ReplicateRequest::PATH, message).await?.ok_or("its release cannot replicate")?;
+            api::ReplicateReply::decode(reply).map(|reply| reply.message).map_err(|error| error.to_string())
         })
     }
+
+    fn keys(&self, stored: Option<CopiedKeys>) -> BoxFuture<'_, Result<Option<CopiedKeys>, String>> {
+        Box::pin(async move {
+            let keyring = || self.keyring.upgrade().ok_or("the node is stopping");
+            let known = stored.as_ref().and_then(|copy| keyring().ok()?.open_copy(copy));
+            let known = known.filter(|copy| copy.cluster == self.remote.cluster());
+            let digest = known.map(|copy| copies::digest(&copy.keys)).unwrap_or_default();
+            let message = api::ReplicateKeysRequest { bucket: self.bucket.clone(), digest }.encode_to_vec();
+            let Some(reply) = self.ask(api::ReplicateKeysRequest::PATH, message).await? else { return Ok(None) };
+            let reply = api::ReplicateKeysReply::decode(reply).map_err(|error| error.to_string())?;
+            let Some(keys) = reply.keys else { return Ok(stored.filter(|_| reply.allowed)) };
+            let keyring = keyring()?;
+            keyring.seal_copy(self.remote.cluster(), &keys).await.map(Some).map_err(|error| format!("{error:#}"))
+        })
+    }
+}
+
+call!(api::ReplicateBucketsRequest, Process, list_buckets, |_| Need::ReplicaToken.reading());
+async fn list_buckets(_: api::ReplicateBucketsRequest, process: &Process) -> Result<api::BucketNames> {
+    let Caller::Token(holder) = &process.caller else { return Err(Kind::Denied.because("replication needs a replica token")) };
+    Ok(holder.replicated.iter().flatten().map(|(name, _)| name.clone()).collect())
+}
+
+// Every round asks, so only an answer with secrets is logged.
+call!(api::ReplicateKeysRequest, Process, send_keys, |r| Need::Replicate(r.bucket.clone()).reading());
+async fn send_keys(r: api::ReplicateKeysRequest, process: &Process) -> Result<api::ReplicateKeysReply> {
+    if !matches!(&process.caller, Caller::Token(holder) if holder.copies_keys) {
+        return Ok(api::ReplicateKeysReply { allowed: false, keys: None });
+    }
+    let keys = process.cluster()?.keyring.for_replicas().await?;
+    if copies::digest(&keys) == r.digest {
+        return Ok(api::ReplicateKeysReply { allowed: true, keys: None });
+    }
+    audit::Entry::begin(&process.caller, format!("copy the secrets of all S3 keys for the replica of {:?}", r.bucket)).end(Ok(None));
+    Ok(api::ReplicateKeysReply { allowed: true, keys: Some(keys) })
 }
 
 call!(api::ReplicateRequest, Process, replicate, |r| Need::Replicate(r.bucket.clone()).reading());
@@ -107,13 +155,13 @@ async fn replicate(r: api::ReplicateRequest, process: &Process) -> Result<api::R
 }
 
 /// For the audit log.
-fn without_token(options: &Option<api::ReplicaOptions>) -> serde_json::Value {
+pub(super) fn without_token(options: &Option<api::ReplicaOptions>) -> serde_json::Value {
     let options = options.clone().unwrap_or_default();
     serde_json::json!(api::ReplicaOptions { token: options.token.as_ref().map(|_| "(secret)".into()), ..options })
 }
 
 /// `bucket` is the replica's name.
-async fn sealed(options: Option<api::ReplicaOptions>, bucket: &str, cluster: &Cluster) -> Result<Options> {
+pub(super) async fn sealed(options: Option<api::ReplicaOptions>, bucket: &str, cluster: &Cluster) -> Result<Options> {
     start_worker(cluster);
     let mut given = options.unwrap_or_default();
     api::require(given.addresses.len() <= ADDRESSES_MAX, "name at most 32 nodes of the source")?;

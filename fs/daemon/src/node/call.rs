@@ -121,6 +121,8 @@ pub enum Need {
     Revoke(TokenId),
     /// A replica token that names this bucket.
     Replicate(String),
+    /// Any replica token.
+    ReplicaToken,
     /// Any token without a prefix.
     ReadCluster,
     /// A token without limits.

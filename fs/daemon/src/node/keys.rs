@@ -1,16 +1,21 @@
 //! S3 access keys: the `holdfast key` commands, and the gateway's lookup.
 //!
 //! A single process reads a key from the metadata for every request. A member asks the leader and then trusts the answer for
-//! [`LEASE`], counted from before it asked. A deletion waits out that lease, so it needs no answer from any gateway.
+//! [`LEASE`], counted from before it asked. A change or a deletion waits out that lease, so it needs no answer from any gateway.
 
+mod activation;
+mod change;
+pub(crate) mod copies;
 mod import;
 pub mod policy;
+mod portable;
+pub(crate) mod root;
 pub(crate) mod table;
 
 use super::{LocalNode, check_name};
 use crate::api::{self, Kind};
 use crate::storage::{format, sealing};
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
@@ -93,24 +98,28 @@ impl Keyring {
         tokio::task::spawn_blocking(move || sealing::store(&osds.layout(), osds.disk(), &key).map(|()| key)).await?
     }
 
-    pub async fn delete(&self, wanted: &str) -> anyhow::Result<api::Key> {
+    /// Finds a key by its id, or else by a name that only one key has.
+    async fn named(&self, wanted: &str) -> anyhow::Result<AccessKey> {
         let mut keys = table::list(&self.node).await?;
         let is_id = keys.iter().any(|key| key.id == wanted);
         keys.retain(|key| !wanted.is_empty() && wanted == if is_id { &key.id } else { &key.name });
-        let key = match &keys[..] {
-            [key] => key,
-            // The argument is not repeated, because it may be a secret.
-            [] => {
-                let why = "no key has this id or name; see `holdfast key list`. The root key can only be replaced, in the credentials file";
-                bail!(Kind::NotFound.because(why))
-            }
-            _ => bail!("{} keys are named {wanted}; give an id from `holdfast key list`", keys.len()),
-        };
+        ensure!(keys.len() <= 1, "{} keys are named {wanted}; give an id from `holdfast key list`", keys.len());
+        // The argument is not repeated, because it may be a secret.
+        let why = "no key has this id or name; see `holdfast key list`. For the root key, run `holdfast key set --root --new-secret`";
+        Ok(keys.pop().ok_or_else(|| Kind::NotFound.because(why))?)
+    }
+
+    pub async fn delete(&self, wanted: &str) -> anyhow::Result<api::Key> {
+        let key = self.named(wanted).await?;
         table::send(&self.node, table::DeleteStoredKey { id: key.id.clone() }).await?;
+        self.wait_for_gateways().await;
+        Ok(describe(&key, None))
+    }
+
+    async fn wait_for_gateways(&self) {
         if self.node.mode.member().is_some() {
             sleep(REVOCATION_WAIT).await;
         }
-        Ok(describe(key, None))
     }
 
     async fn fetch(&self, id: &str) -> anyhow::Result<Option<Arc<KeyRecord>>> {
@@ -159,6 +168,14 @@ impl KeyStore for Keyring {
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         self.sealing.get()?.open(sealed).ok()
     }
+}
+
+pub(crate) fn permissions(r: &api::CreateKeyRequest) -> api::Result<Permissions> {
+    // The kernel reserves the highest id.
+    api::require(![r.uid, r.gid].contains(&Some(u32::MAX)), "4294967295 is not a user or group id")?;
+    api::require(r.umask.is_none_or(|umask| umask <= 0o777), "a umask is at most 777 in octal")?;
+    let buckets = r.buckets.as_ref().map(|buckets| buckets.names.iter().cloned().collect());
+    Ok(Permissions { read_only: r.read_only, buckets, uid: r.uid, gid: r.gid, umask: r.umask })
 }
 
 fn new_key(id: String, name: &str, permissions: Permissions) -> anyhow::Result<AccessKey> {

@@ -34,7 +34,7 @@ use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_client::remote::{RemoteCluster, Role, ShardServer};
 use holdfast_objstore_client::{Cluster, Config, Site};
-use holdfast_objstore_host::credentials::{self, Credentials};
+use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
@@ -178,10 +178,15 @@ impl Member {
     /// Makes `keys` the cluster's S3 keys if they come from an edit of the local `credentials` file.
     pub async fn publish_edited_keys(&self, keys: &Credentials) -> anyhow::Result<()> {
         if self.machine.file.lock().keys != *keys {
-            self.node.change(holdfast_fs_node::Change::SetS3Keys(files::seal(&self.sealing, keys)?)).await?;
+            self.publish_keys(keys).await?;
             tracing::info!("the edited S3 keys replace the former keys on every gateway");
             self.machine.update_identity(|file| file.keys = keys.clone()).await?;
         }
+        Ok(())
+    }
+
+    pub async fn publish_keys(&self, keys: &Credentials) -> anyhow::Result<()> {
+        self.node.change(holdfast_fs_node::Change::SetS3Keys(files::seal(&self.sealing, keys)?)).await?;
         Ok(())
     }
 
@@ -199,12 +204,7 @@ impl Member {
     /// The `credentials` file comes first. In the other order, a crash would make the former keys look like an edit.
     async fn store_keys(&self, keys: Credentials) -> anyhow::Result<()> {
         let (osds, new) = (self.machine.osds.clone(), keys.clone());
-        let stored = tokio::task::spawn_blocking(move || {
-            let (layout, disk) = (osds.layout(), osds.disk());
-            credentials::store(disk, &layout.credentials(), &new)?;
-            credentials::spread(disk, &layout.credentials(), &layout.present_dirs(disk))
-        });
-        stored.await??;
+        tokio::task::spawn_blocking(move || super::keys::root::store_files(&osds, &new)).await??;
         self.machine.update_identity(|file| file.keys = keys).await
     }
 

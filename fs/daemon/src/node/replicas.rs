@@ -2,23 +2,25 @@
 
 use super::buckets::{explain, name, new_code, shape_name, text};
 use super::call::{Leader, Metadata, Need, call, internal_call};
+use super::member::tokens::replicated_ids;
 use super::{LocalNode, Status, check_name};
 use crate::api::{self, Kind, Result};
 use bytes::Bytes;
 use holdfast_fs_node::Condition;
 use holdfast_meta_client::MetaError;
-use holdfast_meta_core::replication::{Goal, Traffic};
+use holdfast_meta_core::replication::{Goal, Traffic, copied_keys};
 use holdfast_meta_server::{ReplicaStatus, Service};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::cluster::Secret;
+use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_proto::meta::{Command, DAY_NS, Shape, TimeNs};
 use holdfast_objstore_proto::replication::{ReplicaConfig, ReplicationChange, Verification};
 use holdfast_objstore_s3::{private_attributes, renamed_policy};
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 const MILLISECOND_NS: TimeNs = 1_000_000;
@@ -27,6 +29,7 @@ const SECOND_NS: TimeNs = 1_000_000_000;
 const LAG_GRACE_S: i64 = 900;
 /// After this time a listing shows the remaining pins without their sizes.
 const MEASURE_MAX: Duration = Duration::from_secs(5);
+const NAMED_BUCKETS_MAX: usize = 20;
 
 /// The options of a request, whose token is sealed.
 #[derive(Clone, serde::Serialize, serde::Deserialize)]
@@ -36,7 +39,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    fn over(self, old: ReplicaConfig) -> ReplicaConfig {
+    pub(super) fn over(self, old: ReplicaConfig) -> ReplicaConfig {
         let nanos = |ms: Option<u64>, old| ms.map_or(old, |ms| TimeNs::try_from(ms).unwrap_or(TimeNs::MAX).saturating_mul(MILLISECOND_NS));
         let given = self.given;
         ReplicaConfig {
@@ -53,17 +56,17 @@ impl Options {
     }
 }
 
-fn defaults() -> ReplicaConfig {
+pub(super) fn defaults() -> ReplicaConfig {
     let month = 30 * DAY_NS;
     ReplicaConfig { every_ns: 300 * SECOND_NS, keep_ns: 2 * DAY_NS, keep_daily_ns: month, verify_every_ns: month, ..Default::default() }
 }
 
-fn about<'a>(service: &'a Service, bucket: &'a str) -> impl Fn(MetaError) -> api::Error + Copy + 'a {
+pub(super) fn about<'a>(service: &'a Service, bucket: &'a str) -> impl Fn(MetaError) -> api::Error + Copy + 'a {
     move |error| explain(error, service, bucket, &[])
 }
 
 /// The source's shape, which an existing bucket must have too.
-async fn check_source(service: &Service, bucket: &str, config: &ReplicaConfig) -> Result<Shape> {
+pub(super) async fn check_source(service: &Service, bucket: &str, config: &ReplicaConfig) -> Result<Shape> {
     service.format_level()?.require(Feature::Replication)?;
     let shape = service.source_shape(config).await.map_err(about(service, bucket))?;
     match service.bucket(&name(bucket)) {
@@ -72,6 +75,17 @@ async fn check_source(service: &Service, bucket: &str, config: &ReplicaConfig) -
         }
         _ => service.check_token(&name(bucket), config).await.map(|()| shape).map_err(about(service, bucket)),
     }
+}
+
+pub(super) fn not_empty(bucket: &str) -> api::Error {
+    let hint = "if the source was promoted from a replica of it, use `holdfast replica demote`";
+    Kind::Exists.because(format!("the bucket {bucket} already exists, and is not empty; {hint}"))
+}
+
+/// The source's policy, for the replica's name.
+pub(super) fn policy_for(bucket: &str, policy: &[u8], source_bucket: &[u8]) -> Result<Bytes, String> {
+    let renamed = renamed_policy(&text(policy), &text(source_bucket), bucket).map(Bytes::from);
+    renamed.map_err(|why| format!("the source's policy does not fit this bucket ({why}); promote it without --with-settings"))
 }
 
 internal_call!(AttachReplica { bucket: String, code: String, options: Options } => protobuf api::Replica, Leader, attach);
@@ -90,7 +104,7 @@ async fn attach(AttachReplica { bucket, code, options }: AttachReplica, node: &L
     }
     let attached = node.as_leader(|service| async move {
         match service.attach_replica(&name(&bucket), config, private_attributes()).await {
-            Err(MetaError::BucketNotEmpty) => Err(Kind::Exists.because(format!("the bucket {bucket} already exists, and is not empty"))),
+            Err(MetaError::BucketNotEmpty) => Err(not_empty(&bucket)),
             Err(error) => Err(about(&service, &bucket)(error)),
             Ok(()) => get(api::GetReplicaRequest { bucket }, &service).await,
         }
@@ -115,7 +129,7 @@ async fn force_demotion(ForceDemotion { bucket, options }: ForceDemotion, servic
 }
 
 /// A bucket that was a replica before keeps its retention.
-async fn demoted_config(service: &Service, bucket: &str, options: Options) -> Result<ReplicaConfig> {
+pub(super) async fn demoted_config(service: &Service, bucket: &str, options: Options) -> Result<ReplicaConfig> {
     let former = service.replica_status(&name(bucket)).map_or_else(|_| defaults(), |status| status.replica.config);
     let config = options.over(ReplicaConfig { is_paused: false, ..former });
     check_source(service, bucket, &config).await?;
@@ -167,10 +181,7 @@ call!(api::PromoteReplicaRequest, Metadata, promote, |r| {
     need.changing(format!("promote the replica {:?}{at}{with}{force}", r.bucket))
 });
 async fn promote(r: api::PromoteReplicaRequest, service: &Service) -> Result<api::PromoteReplicaReply> {
-    let rewrite = |policy: &[u8], source: &[u8]| match renamed_policy(&text(policy), &text(source), &r.bucket) {
-        Ok(policy) => Ok(Bytes::from(policy)),
-        Err(why) => Err(format!("the source's policy does not fit this bucket ({why}); promote it without --with-settings")),
-    };
+    let rewrite = |policy: &[u8], source: &[u8]| policy_for(&r.bucket, policy, source);
     let (bucket, at) = (name(&r.bucket), r.point.as_deref().map(name));
     let is_chosen = r.force || at.is_some();
     let warnings = if is_chosen { Vec::new() } else { service.check_promotion(&bucket).await.map_err(about(service, &r.bucket))? };
@@ -185,7 +196,9 @@ async fn promote(r: api::PromoteReplicaRequest, service: &Service) -> Result<api
 
 call!(api::GetReplicaRequest, Metadata, get, |r| Need::read(&r.bucket).reading());
 async fn get(r: api::GetReplicaRequest, service: &Service) -> Result<api::Replica> {
-    service.replica_status(&name(&r.bucket)).map(describe).map_err(about(service, &r.bucket))
+    let status = service.replica_status(&name(&r.bucket)).map_err(about(service, &r.bucket))?;
+    let copied_keys = service.read(|kv| copied_keys(kv, status.replica.bucket))?.map(|copy| copy.count);
+    Ok(api::Replica { copied_keys, ..describe(status) })
 }
 
 call!(
@@ -268,6 +281,11 @@ fn describe(ReplicaStatus { bucket, replica, round, held, as_of, failure }: Repl
         held_points: held.iter().map(|point| text(point)).collect(),
         verifying: replica.verifying.map(verification),
         verified: replica.verified.map(verification),
+        copied_keys: None,
+        round_bytes_max: match goal {
+            Some(Goal::Pull { base: None, contents, .. }) => contents.map(|contents| contents.bytes),
+            _ => None,
+        },
     }
 }
 
@@ -295,6 +313,22 @@ pub(super) fn add_status(status: &mut Status, service: &Service) {
         ];
         status.verdict.add("", conditions.into_iter().flatten());
     }
+}
+
+/// Names the buckets that are newer than the first replica token, and that no token covers. A replica needs no further copy.
+pub(super) fn add_uncovered_buckets(status: &mut Status, service: &Service, map: &ClusterMap) {
+    let tokens = Vec::from_iter(map.tokens.values().filter_map(|token| Some((token.created_ns, token.replicated_buckets()?))));
+    let Some(first_ns) = tokens.iter().map(|(created_ns, _)| *created_ns).min() else { return };
+    let covered = BTreeSet::from_iter(tokens.iter().flat_map(|(_, buckets)| replicated_ids(buckets).into_values()));
+    let mut buckets = service.all_buckets().unwrap_or_default();
+    buckets.retain(|bucket| bucket.created.unsigned_abs() > first_ns && !covered.contains(&bucket.id.0));
+    let mut names = Vec::from_iter(buckets.iter().map(|bucket| text(&bucket.name)));
+    names.retain(|name| !name.starts_with('.') && status.replicas.iter().all(|replica| replica.bucket != *name));
+    if names.len() > NAMED_BUCKETS_MAX {
+        let rest = names.split_off(NAMED_BUCKETS_MAX).len();
+        names.push(format!("and {rest} more"));
+    }
+    status.verdict.add("", (!names.is_empty()).then(|| Condition::BucketsNotReplicated(names.join(", "))));
 }
 
 pub(crate) fn register_metrics(registry: &mut Registry, replicas: &[api::Replica]) {

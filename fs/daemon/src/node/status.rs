@@ -143,6 +143,9 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
         encryption::add_status(&mut status, r, &leading.service).await;
         super::replicas::add_status(&mut status, &leading.service);
+        if let Some(member) = r.mode.member() {
+            super::replicas::add_uncovered_buckets(&mut status, &leading.service, &member.map());
+        }
         status.quotas = Some(quota::fullest(&leading.service));
         status.repack = leading.service.repack_status().map(super::repacking::describe).ok();
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();

@@ -21,6 +21,11 @@ pub(crate) async fn retry<F: Future<Output = MetaResult<()>>>(mut attempt: impl 
 
 /// Call this before any check whose result could expire. The service itself refuses a bucket that is still mounted.
 pub(super) async fn wait(service: &Service, bucket: &str) {
+    let _ = check(service, bucket).await;
+}
+
+/// Fails with `BucketInUse` if the bucket stays mounted.
+pub(super) async fn check(service: &Service, bucket: &str) -> MetaResult<()> {
     let is_mounted = || service.clients().iter().any(|client| client.bucket.as_ref().is_some_and(|mounted| mounted == bucket));
-    let _ = retry(|| std::future::ready(if is_mounted() { Err(MetaError::BucketInUse) } else { Ok(()) })).await;
+    retry(|| std::future::ready(if is_mounted() { Err(MetaError::BucketInUse) } else { Ok(()) })).await
 }

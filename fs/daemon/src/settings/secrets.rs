@@ -64,7 +64,7 @@ pub(crate) fn warn_if_ignored(current: &Credentials) {
     match root_key() {
         Ok(preset) if preset.as_ref().is_none_or(|preset| preset == current) => {}
         Ok(_) => tracing::warn!(
-            "{ACCESS_KEY} and {SECRET_KEY} apply only to a new cluster and are ignored; to change the root key, edit the credentials file"
+            "{ACCESS_KEY} and {SECRET_KEY} apply only to a new cluster and are ignored; to change the root key, run `holdfast key set --root --new-secret`"
         ),
         Err(e) => tracing::warn!("the root key in the environment is ignored: {e:#}"),
     }

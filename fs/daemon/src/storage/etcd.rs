@@ -42,6 +42,9 @@ pub(crate) struct StoredNode {
     pub file: NodeFile,
 }
 
+/// Replaces the root key that a recovery would use. Blocks.
+pub(crate) type RootKeyWriter = Arc<dyn Fn(&Credentials) -> anyhow::Result<()> + Send + Sync>;
+
 impl Plan {
     /// Compares the prefix with the directories, and gives empty directories the id of an existing cluster. Writes nothing. Blocks.
     pub fn examine(
@@ -148,6 +151,20 @@ impl Plan {
         }
         let stored = self.etcd.secrets().map_err(|e| self.refusal(e))?;
         Ok(Some(stored.iter().find_map(|bytes| files::decode::<Secrets>(bytes).ok()?.sealing).unwrap_or_else(SealingKey::generate)))
+    }
+
+    /// `None` unless a single process can be recovered from etcd. A member finds its root key in the metadata.
+    pub fn root_key_writer(&self, layout: &Layout, sealing: Option<SealingKey>) -> Option<RootKeyWriter> {
+        if self.identity.store.is_none() || layout.member.is_some() {
+            return None;
+        }
+        let etcd = self.etcd.clone();
+        let identity = self.identity.clone();
+        let node = layout.node();
+        Some(Arc::new(move |keys: &Credentials| {
+            let secrets = files::encode(&Secrets { keys: keys.clone(), node: None, sealing: sealing.clone() })?;
+            etcd.store_secrets(&identity, node, &secrets).context("cannot store the root key in etcd")
+        }))
     }
 
     /// Stores the secrets that a recovery needs, and returns the log for the metadata service. Blocks.

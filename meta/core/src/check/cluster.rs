@@ -17,6 +17,12 @@ pub(super) fn check(report: &mut Report) {
         let id = String::from_utf8_lossy(&id);
         report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || format!("the deleted access key {id} has a policy"));
     }
+    for (id, _) in report.all::<crate::access_keys::KeyChanged>(keys::KEY_CHANGED) {
+        let id = String::from_utf8_lossy(&id);
+        report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || {
+            format!("the deleted access key {id} has a time of change")
+        });
+    }
     report.all::<S3Settings>(keys::S3_SETTINGS);
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);

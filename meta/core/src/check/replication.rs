@@ -5,6 +5,7 @@ use crate::keys;
 use crate::replication::files::{LocalFile, local_key};
 use crate::replication::{Goal, Pins, Point, Replica, Round, Site};
 use crate::snapshot::{Snapshot, keys_of};
+use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::replication::{BucketSettings, FileId};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,6 +45,10 @@ pub(super) fn check(r: &mut Report) {
     for (bucket, number) in needed.into_iter().filter(|point| !points.contains(point)) {
         r.say(format!("the replication of {bucket} needs snapshot {number}, which is no point"));
     }
+    r.each(keys::COPIED_KEYS, |r, key, _: CopiedKeys| {
+        let exists = r.has(&keys::bucket(bucket_of(key)));
+        r.expect(exists, || format!("{} has copied keys and does not exist", bucket_of(key)));
+    });
     r.count::<BucketSettings>(keys::SOURCE_SETTINGS);
     files(r);
 }

@@ -10,8 +10,12 @@ use crate::snapshot::Snapshot;
 use crate::snapshot::view::View;
 use crate::tx::Tx;
 use crate::versions::{self, Settings};
-use crate::{KvRead, StateError, bucket, dir, keys, quota, xattr};
-use holdfast_objstore_proto::meta::{DAY_NS, Kind, MetaError, MetaResult, Name, ProtectionChange, TimeNs, XATTR_HIDDEN_PREFIX, Xattrs};
+use crate::{KvRead, StateError, bucket, dir, format_level, keys, quota, xattr};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::access::CopiedKeys;
+use holdfast_objstore_proto::meta::{
+    DAY_NS, Kind, MetaError, MetaResult, Name, ProtectionChange, Reply, TimeNs, XATTR_HIDDEN_PREFIX, Xattrs,
+};
 use holdfast_objstore_proto::replication::{Asked, BucketSettings, PointId, ReplicaConfig, Verification};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
@@ -270,12 +274,30 @@ pub fn own_settings(kv: &dyn KvRead, bucket: BucketId) -> Result<MetaResult<Buck
     }))
 }
 
+/// The copy outlasts a promotion, until its keys are activated.
+pub fn copied_keys(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<CopiedKeys>, StateError> {
+    load(kv, &bucket_key(keys::COPIED_KEYS, bucket))
+}
+
+pub(crate) fn store_copied_keys(tx: &mut Tx, bucket: BucketId, copy: Option<&CopiedKeys>) -> Done<Reply> {
+    format_level(tx)?.require(Feature::KeyChanges)?;
+    let key = bucket_key(keys::COPIED_KEYS, bucket);
+    match copy {
+        Some(copy) => {
+            active(tx, bucket)?;
+            tx.put(key, encode(copy));
+        }
+        None => tx.delete(key),
+    }
+    Ok(Reply::Done)
+}
+
 /// The rows of points and files go with their snapshots and inodes.
 pub(crate) fn bucket_deleted(tx: &mut Tx, bucket: BucketId) -> Done<()> {
     if Site::of(tx, bucket)?.is_none() {
         return Ok(());
     }
-    for family in [keys::SITE, keys::REPLICA, keys::ROUND, keys::PINS] {
+    for family in [keys::SITE, keys::REPLICA, keys::ROUND, keys::PINS, keys::COPIED_KEYS] {
         let prefix = bucket_key(family, bucket);
         rows(tx, &prefix, &keys::end_of(&prefix), usize::MAX)?.into_iter().for_each(|(key, _)| tx.delete(key));
     }

@@ -1,8 +1,9 @@
 //! The commands for access keys.
 
 use super::world::World;
-use crate::{access_key, access_keys, check};
-use holdfast_objstore_proto::access::{AccessKey, StoredKey};
+use crate::{access_key, access_keys, check, key_rows};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, S3Change, StoredKey};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply};
 
@@ -19,4 +20,22 @@ fn only_the_service_changes_keys_and_it_may_repeat_a_command() {
     assert!(check(&w.kv).is_empty());
     assert_eq!([w.serve(delete()), w.serve(delete())], [Reply::Done, Reply::Done]);
     assert!(access_keys(&w.kv).unwrap().is_empty());
+}
+
+#[test]
+fn a_replacement_never_undoes_another_change_or_a_deletion() {
+    let stored = StoredKey { key: AccessKey { id: "ID".into(), ..AccessKey::default() }, ..StoredKey::default() };
+    let rows = |changed_ns| KeyRows { stored: stored.clone(), policy: (changed_ns == 1).then(KeyPolicy::default), changed_ns };
+    let replace =
+        |old: Option<u64>, new| Command::S3(S3Change::ReplaceKey { old: old.map(|old| Box::new(rows(old))), new: Box::new(rows(new)) });
+    assert!(matches!(World::at_level(FormatLevel::V5).serve(replace(None, 1)), Reply::Error(_)));
+    let mut w = World::at_level(FormatLevel::V6);
+    for (old, new) in [(None, 1), (Some(1), 2), (Some(1), 2)] {
+        assert_eq!(w.serve(replace(old, new)), Reply::Done);
+    }
+    assert_eq!(w.serve(replace(Some(1), 3)), Reply::Error(MetaError::Stale));
+    assert_eq!(key_rows(&w.kv, "ID").unwrap(), Some(rows(2)));
+    assert_eq!(w.serve(Command::DeleteAccessKey { id: "ID".into() }), Reply::Done);
+    assert_eq!(w.serve(replace(Some(2), 3)), Reply::Error(MetaError::Stale));
+    assert!(check(&w.kv).is_empty());
 }

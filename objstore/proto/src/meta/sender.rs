@@ -53,6 +53,7 @@ impl Command {
             C::RaiseFormatLevel { .. } | C::UpdateMap(_) | C::CreateAccessKey(_) | C::DeleteAccessKey { .. } => (Service, L::V2),
             C::ReapOrphans { .. } | C::SetRepairShare(_) | C::RecordScan(_) | C::ChangeCodes(_) | C::SetUnconfirmed(_) => (Service, L::V3),
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
+            C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),
             C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
             C::Bucket(_) => (Service, L::V4),
             C::SetOutagePolicy(_) | C::ChangeTopology(_) => (Service, L::V5),

@@ -9,7 +9,7 @@ use crate::search::plan::Values;
 use crate::search::run::Run;
 use holdfast_fs_node::Change;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, S3Change, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, S3Change, StoredKey};
 use holdfast_objstore_proto::meta::{CodeChange, Command, Owner, Shape};
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
 use std::time::Duration;
@@ -95,7 +95,11 @@ pub async fn configure(run: &Run, step: &Values) -> Result<(), Broken> {
         let commands = match step.get("what") {
             3 => vec![Command::SetRepairShare(10 + step.get("seed") as u8 % 80)],
             4 => vec![Command::CreateAccessKey(key.clone()), Command::DeleteAccessKey { id: key.key.id.clone() }],
-            5 => vec![Command::S3(S3Change::CreateKey(key.clone(), KeyPolicy::default()))],
+            5 => {
+                let rows = |changed_ns| Box::new(KeyRows { stored: (*key).clone(), policy: Some(KeyPolicy::default()), changed_ns });
+                let replace = S3Change::ReplaceKey { old: Some(rows(0)), new: rows(1) };
+                vec![Command::S3(S3Change::CreateKey(key.clone(), KeyPolicy::default())), Command::S3(replace)]
+            }
             6 => vec![Command::S3(S3Change::NewBuckets(Shape::Flat)), Command::S3(S3Change::DisksEncrypted(true))],
             7 => {
                 // Every disk gets the class, so a bucket that asks for it keeps all of them.

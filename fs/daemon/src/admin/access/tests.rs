@@ -32,6 +32,7 @@ fn holder(prefix: Option<&str>, read_only: bool) -> Caller {
         rights,
         is_mounts_only: false,
         replicated: None,
+        copies_keys: false,
         address: [127, 0, 0, 1].into(),
         map: Arc::new(map),
     })
@@ -71,7 +72,16 @@ fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
     let allowed = methods_where(|policy| full.check(&policy.need).is_ok());
     assert_eq!(
         Vec::from_iter(all.difference(&allowed).copied()),
-        ["AddOsd", "CreateAdminToken", "CreateMountsOnlyToken", "CreateNodeToken", "Replicate"]
+        [
+            "AddOsd",
+            "CreateAdminToken",
+            "CreateMountsOnlyToken",
+            "CreateNodeToken",
+            "RenewRootSecret",
+            "Replicate",
+            "ReplicateBuckets",
+            "ReplicateKeys"
+        ]
     );
     let elsewhere = api::ReplaceOsdRequest { osd: 1, path: Some("/x".into()), format: false };
     assert!(!allows(&full, elsewhere));
@@ -85,7 +95,7 @@ fn a_read_only_token_has_only_methods_that_read_and_every_other_method_is_logged
     let reader = holder(None, true);
     assert_eq!(methods_where(|policy| reader.check(&policy.need).is_ok()), reading);
     let unlogged = methods_where(|policy| policy.change.is_none());
-    assert_eq!(Vec::from_iter(unlogged.difference(&reading).copied()), ["ReadBackup", "Replicate"]);
+    assert_eq!(Vec::from_iter(unlogged.difference(&reading).copied()), ["ReadBackup", "Replicate", "ReplicateBuckets", "ReplicateKeys"]);
 }
 
 #[test]
@@ -153,6 +163,9 @@ fn a_name_cannot_forge_a_line_of_the_audit_log() {
 fn a_replica_token_only_replicates_its_buckets() {
     let Caller::Token(token) = holder(None, true) else { unreachable!() };
     let caller = Caller::Token(TokenHolder { replicated: Some([("web-a".to_owned(), 1)].into()), ..token });
-    assert_eq!(Vec::from_iter(methods_where(|policy| caller.check(&policy.need).is_ok())), ["Replicate"]);
+    assert_eq!(
+        Vec::from_iter(methods_where(|policy| caller.check(&policy.need).is_ok())),
+        ["Replicate", "ReplicateBuckets", "ReplicateKeys"]
+    );
     assert!(!allows(&caller, api::ReplicateRequest { bucket: "web-ab".into(), message: Vec::new() }));
 }

@@ -43,7 +43,7 @@ impl Keyring {
         Ok(api::ImportKeyReply { key: Some(key), existed: false })
     }
 
-    async fn check_pair(&self, Credentials { access_key, secret_key }: &Credentials) -> anyhow::Result<()> {
+    pub(super) async fn check_pair(&self, Credentials { access_key, secret_key }: &Credentials) -> anyhow::Result<()> {
         let rule = "an access key id has 3 to 128 letters, digits and -_.@+, is not `anonymous` and does not begin with HFTMP0";
         api::require(is_valid_id(access_key), rule)?;
         let is_secret = (SECRET_KEY_BYTES_MIN..=1024).contains(&secret_key.len()) && !secret_key.contains(char::is_control);

@@ -3,10 +3,11 @@
 use crate::api::Result;
 use crate::node::LocalNode;
 use crate::node::call::{Call, Metadata, internal_call};
-use holdfast_meta_core::{KvRead, StateError, access_key, access_keys, key_policy};
+use holdfast_meta_client::MetaError;
+use holdfast_meta_core::{KvRead, StateError, access_key, access_keys, key_policy, key_rows};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, S3Change, StoredKey};
+use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, KeyRows, S3Change, StoredKey};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::Command;
 use std::time::Duration;
@@ -48,6 +49,15 @@ pub(super) async fn all_rows(r: &LocalNode) -> anyhow::Result<Vec<Row>> {
     let mut all = Vec::new();
     for keys in list(r).await?.chunks(ROWS_PER_CALL) {
         all.extend(rows(r, keys.iter().map(|key| key.id.clone()).collect()).await?);
+    }
+    Ok(all)
+}
+
+/// Like [`all_rows`], with the times of change. It needs format level 6.
+pub(super) async fn all_changeable(r: &LocalNode) -> anyhow::Result<Vec<KeyRows>> {
+    let mut all = Vec::new();
+    for keys in list(r).await?.chunks(ROWS_PER_CALL) {
+        all.extend(send(r, GetChangeableKeys { ids: keys.iter().map(|key| key.id.clone()).collect() }).await?);
     }
     Ok(all)
 }
@@ -105,4 +115,22 @@ async fn store_with_policy(r: StoreKeyWithPolicy, service: &Service) -> Result<(
 internal_call!(DeleteStoredKey { id: String } => postcard (), Metadata, delete);
 async fn delete(r: DeleteStoredKey, service: &Service) -> Result<()> {
     Ok(service.propose(Command::DeleteAccessKey { id: r.id }).await.map(drop)?)
+}
+
+internal_call!(GetChangeableKeys { ids: Vec<String> } => postcard Vec<KeyRows>, Metadata, read_changeable);
+async fn read_changeable(r: GetChangeableKeys, service: &Service) -> Result<Vec<KeyRows>> {
+    Ok(service.read(|kv| r.ids.iter().filter_map(|id| key_rows(kv, id).transpose()).collect())?)
+}
+
+internal_call!(
+    /// Replies false if the key was changed or deleted since `old` was read.
+    ReplaceStoredKey { old: Option<KeyRows>, new: KeyRows } => postcard bool, Metadata, replace
+);
+async fn replace(r: ReplaceStoredKey, service: &Service) -> Result<bool> {
+    // An older voter could not decode the command.
+    service.format_level()?.require(Feature::KeyChanges)?;
+    match service.propose(Command::S3(S3Change::ReplaceKey { old: r.old.map(Box::new), new: Box::new(r.new) })).await {
+        Err(MetaError::Stale) => Ok(false),
+        other => Ok(other.map(|_| true)?),
+    }
 }

@@ -73,31 +73,59 @@ async fn create_for_mounts(r: api::CreateMountsOnlyTokenRequest, node: &LocalNod
     member.create_token(TokenKind::MountsOnly(rights), r.name, lifetime(r.lifetime_ms)?).await
 }
 
+fn replica_policy(name: &str, reach: String, lifetime_ms: u64) -> Result<Policy> {
+    Ok(Need::Full.changing(format!("create the replica token {name:?} on {reach} for {}", format_duration(lifetime(lifetime_ms)?))))
+}
+
 call!(
     api::CreateReplicaTokenRequest,
     AnyNode,
     create_for_replica,
-    |r| {
-        let lifetime = format_duration(lifetime(r.lifetime_ms)?);
-        Need::Full.changing(format!("create the replica token {:?} on {:?} for {lifetime}", r.name, r.buckets))
-    },
+    |r| replica_policy(&r.name, format!("{:?}", r.buckets), r.lifetime_ms)?,
     subject = subject
 );
 async fn create_for_replica(r: api::CreateReplicaTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
     let member = node.member()?;
-    api::require((1..=SCOPE_BUCKETS_MAX).contains(&r.buckets.len()), "a replica token names 1 to 64 buckets")?;
+    let buckets = replicated_buckets(&r.buckets, member).await?;
+    member.create_token(TokenKind::Replica(buckets), r.name, lifetime(r.lifetime_ms)?).await
+}
+
+call!(
+    api::CreateReplicaTokenWithKeysRequest,
+    AnyNode,
+    create_with_keys,
+    |r| replica_policy(&r.name, format!("{:?} and all S3 keys", r.buckets), r.lifetime_ms)?,
+    subject = subject
+);
+async fn create_with_keys(r: api::CreateReplicaTokenWithKeysRequest, node: &LocalNode) -> Result<api::NewToken> {
+    let member = node.member()?;
+    let mut entries = replicated_buckets(&r.buckets, member).await?;
+    member.node.client().level().require(Feature::KeyChanges)?;
+    entries.push(KEYS_ENTRY.into());
+    member.create_token(TokenKind::Replica(entries), r.name, lifetime(r.lifetime_ms)?).await
+}
+
+/// Stands among the buckets of a replica token that also copies the S3 keys.
+const KEYS_ENTRY: &str = "+keys";
+
+pub(crate) fn copies_keys(token: &TokenEntry) -> bool {
+    token.replicated_buckets().is_some_and(|entries| entries.iter().any(|entry| entry == KEYS_ENTRY))
+}
+
+async fn replicated_buckets(names: &[String], member: &Member) -> Result<Vec<String>> {
+    api::require((1..=SCOPE_BUCKETS_MAX).contains(&names.len()), "a replica token names 1 to 64 buckets")?;
     member.node.report().await?;
     member.node.client().level().require(Feature::ScopedTokens)?;
     let existing: Vec<(u32, String)> = member.forward(To::Leader, ListBucketNames {}).await?;
     let mut buckets = Vec::new();
-    for name in &r.buckets {
+    for name in names {
         // The cluster's own buckets start with a dot.
         let Some((id, _)) = existing.iter().find(|(_, known)| known == name && !name.starts_with('.')) else {
             return Err(api::Kind::NotFound.because(format!("there is no bucket {name}")));
         };
         buckets.push(format!("{name}#{id}"));
     }
-    member.create_token(TokenKind::Replica(buckets), r.name, lifetime(r.lifetime_ms)?).await
+    Ok(buckets)
 }
 
 /// A replica token stores each bucket as `NAME#ID`, so that it does not cover another bucket that takes the name.
@@ -223,7 +251,8 @@ pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {
         }
         TokenKind::Replica(buckets) => {
             let names = Vec::from_iter(replicated_ids(buckets).into_keys());
-            Some(api::Scope { read_only: true, summary: format!("replica:{}", names.join(",")), ..Default::default() })
+            let keys = if copies_keys(token) { KEYS_ENTRY } else { "" };
+            Some(api::Scope { read_only: true, summary: format!("replica:{}{keys}", names.join(",")), ..Default::default() })
         }
         TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => {
             let mounts_only = token.is_mounts_only().then_some(true);

@@ -26,6 +26,7 @@ use holdfast_meta_core::{cluster_map, format_level};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::{BoxFuture, exec};
+use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, SnapshotTag, TimeNs};
 use holdfast_objstore_proto::replication::{PointId, Position, ReplicaConfig, ReplicationChange};
@@ -63,6 +64,11 @@ pub trait Sources: Send + Sync + 'static {
 pub trait Source: Send + Sync + 'static {
     /// Returns what [`Service::serve_replica`](crate::Service::serve_replica) answers there. Calls may overlap, repeat and be dropped.
     fn call(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Bytes, String>>;
+
+    /// The S3 keys of that cluster, or `None` if the token does not cover them. Returns `stored` if they have not changed.
+    fn keys(&self, _stored: Option<CopiedKeys>) -> BoxFuture<'_, Result<Option<CopiedKeys>, String>> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 #[derive(Default)]

@@ -7,9 +7,12 @@ use super::data::UNREADABLE;
 use super::pull::NOT_STORED;
 use super::roles::TOKEN_IN_USE;
 use super::source::BASES_MAX;
-use super::wire::{Answer, Begin, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
+use super::wire::{Answer, Begin, CALL_TIMEOUT, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
 use super::{Source, stopped, verify};
+use holdfast_meta_core::format_level;
 use holdfast_meta_core::replication::{self, Comparison, Goal, Point, Replica, Role, Round, Stage};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::access::S3Change;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, TimeNs};
 use holdfast_objstore_proto::replication::{Asked, Content, PointId, ReceivedPage, Record, ReplicationChange};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -220,6 +223,7 @@ impl Turn {
             // The end of a failback drops every pin that covers its base.
             self.renew_holds().await?;
         }
+        self.copy_keys(&*source).await?;
         let asked = Asked { at: started - age.min(started).max(0), request: replica.requests };
         let is_current = base.is_some() && offer.point == shown.id;
         match base.map(|base| base.snapshot.number) {
@@ -229,6 +233,21 @@ impl Turn {
         }
         *core.work.replication.slot(bucket).asked.lock() = Some(started);
         Ok(is_current)
+    }
+
+    /// It runs before the round is stored, so a complete round never has older keys than data.
+    async fn copy_keys(&self, source: &dyn Source) -> MetaResult<()> {
+        if !self.core.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::KeyChanges) {
+            return Ok(());
+        }
+        let stored = self.core.view_applied(|kv| replication::copied_keys(kv, self.bucket).map(Ok))?;
+        let answer = tokio::time::timeout(CALL_TIMEOUT, source.keys(stored.clone())).await;
+        let answer = answer.unwrap_or_else(|_| Err("it does not answer".into()));
+        let current = answer.or_else(|why| stopped(format!("cannot copy the source's S3 keys: {why:.500}")))?;
+        if current != stored {
+            self.core.propose_own(Command::S3(S3Change::CopyKeys(self.bucket, current))).await?;
+        }
+        Ok(())
     }
 
     /// A step that needs no source. A rollback shares the data of its point, so it works in a full cluster.

@@ -22,7 +22,7 @@ use std::time::Duration;
 /// A page's data and its byte ranges, or the settings of a bucket with the most quotas.
 const REPLY_BYTES_MAX: usize = 8 << 20;
 /// A source may wait for a dead mount, and a slow link needs minutes for the pages in flight.
-const CALL_TIMEOUT: Duration = Duration::from_secs(900);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Every release refuses a request that it does not know with these words.
 const UNKNOWN_REQUEST: &str = "the request is malformed, or comes from a newer release";
 

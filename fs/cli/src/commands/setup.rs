@@ -1,0 +1,166 @@
+//! `holdfast init` and `holdfast join`: a node's first startup, and the files that its service needs afterwards.
+//!
+//! The files are written last, and no existing one is replaced. They never allow a founding, a join or a format, so a host that
+//! has lost its disks waits for its operator. An interrupted command can be repeated.
+
+mod account;
+mod first_startup;
+mod sandbox;
+
+use crate::args::{NODE_CONFIG, Up, UsageError, parse_config, with_config};
+use crate::prompt::Asking;
+use account::Account;
+use anyhow::{Context, bail, ensure};
+use holdfast_fs_daemon::node::read_any_token;
+use holdfast_fs_daemon::process;
+use holdfast_fs_daemon::settings::Options;
+use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::{layout, lock};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+const DROP_IN: &str = "/etc/systemd/system/holdfast-node.service.d/disks.conf";
+const HEADER: &str = "# The settings of the unit holdfast-node. Every flag of holdfast-up(1) is a setting.\n";
+/// These apply to the first startup only. The stored `join` comes from `nodes`.
+const NOT_STORED: [&str; 5] = ["init", "join", "nodes", "token-file", "format-devices"];
+
+/// `seeds` is `None` for `init`.
+pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> anyhow::Result<()> {
+    check_flags(&args, seeds.is_some())?;
+    args.network.init = seeds.is_none();
+    args.network.join = seeds.clone().unwrap_or_default();
+    let only_checks = args.check;
+    let format_devices = args.format_devices;
+    let token = if seeds.is_some() { read_any_token(args.network.token_file.as_deref())? } else { None };
+    let options = super::up::options(args, Asking::Never)?;
+    let mut settings = stored_settings(arguments)?;
+    let places = Places::of(&options);
+    sandbox::check_visible(&paths_in(&settings)?)?;
+    let drop_in = sandbox::drop_in(&places);
+    check_existing_files(&settings, &drop_in, &places, seeds.is_some())?;
+    let verdict = check_startup(options, &places)?;
+    settings.extend(seeds.as_ref().map(|seeds| format!("join = {}\n", serde_json::json!(seeds))));
+    if only_checks {
+        print!("{}", settings.concat());
+        eprintln!("{verdict}");
+        return Ok(());
+    }
+
+    let account = Account::of_service(places.has_devices)?;
+    // The service must be able to read the new files, and to pass through the new directories.
+    nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    places.data.iter().chain(&places.other).try_for_each(|dir| account.take_directory(dir))?;
+    let mut flags = Vec::from_iter(format_devices.then_some("--format-devices"));
+    flags.extend(seeds.is_none().then_some("--init"));
+    // The startup is too short for a backup.
+    let without_backups = String::from_iter(settings.iter().filter(|line| !line.starts_with("meta-backup-")).cloned());
+    first_startup::run(&account, &without_backups, &flags, token.map(|(token, _)| token.encode()))?;
+    write_new(Path::new(DROP_IN), &drop_in)?;
+    write_new(Path::new(NODE_CONFIG), &format!("{HEADER}{}", settings.concat()))?;
+    println!("next: systemctl enable --now holdfast-node");
+    Ok(())
+}
+
+fn check_flags(args: &Up, joins: bool) -> anyhow::Result<()> {
+    let refusals = [
+        (args.mount.is_some(), "the unit holdfast-node cannot mount; leave out --mount, and use the unit holdfast-mount@"),
+        (args.supervision.supervise, "--supervise is for a process with a mount; leave it out"),
+        (args.recover || args.accept_stale, "--recover and --accept-stale are for one startup; pass them to `holdfast up`"),
+        (joins && args.network.init, "`holdfast join` founds no cluster; leave out --init"),
+        (!joins && (!args.network.join.is_empty() || args.network.token_file.is_some()), "to join a cluster, run `holdfast join`"),
+    ];
+    refusals.into_iter().find(|(applies, _)| *applies).map_or(Ok(()), |(_, why)| Err(UsageError(why).into()))
+}
+
+/// The directories in which the node writes.
+struct Places {
+    data: Vec<PathBuf>,
+    /// For backups, the cache and the access log.
+    other: Vec<PathBuf>,
+    has_devices: bool,
+}
+
+impl Places {
+    fn of(options: &Options) -> Places {
+        let (devices, data): (Vec<_>, Vec<_>) =
+            options.meta.iter().chain(&options.dirs).map(|dir| resolved(dir)).partition(|path| path.starts_with("/dev"));
+        let mut other = Vec::from_iter(options.backups.iter().map(|backups| resolved(&backups.dir)));
+        other.extend(options.cache.iter().map(|cache| resolved(&cache.dir)));
+        other.extend(options.gateway.access_log.iter().filter_map(|file| resolved(file).parent().map(PathBuf::from)));
+        // The directories of a member record its devices.
+        Places { data, other, has_devices: !devices.is_empty() || options.dirs.is_empty() }
+    }
+}
+
+/// The absolute path without symbolic links. Its end need not exist.
+fn resolved(path: &Path) -> PathBuf {
+    let path = std::path::absolute(path).unwrap_or_else(|_| path.into());
+    let real = |part: &Path| Some(part.canonicalize().ok()?.join(path.strip_prefix(part).ok()?).components().collect());
+    path.ancestors().find_map(real).unwrap_or_else(|| path.clone())
+}
+
+/// One line for each flag that was given, with absolute paths.
+fn stored_settings(arguments: &[OsString]) -> anyhow::Result<Vec<String>> {
+    let all = super::check::settings(arguments)?;
+    let is_stored = |line: &&str| !line.starts_with('#') && line.split_once(" = ").is_some_and(|(key, _)| !NOT_STORED.contains(&key));
+    Ok(all.split_inclusive('\n').filter(is_stored).map(String::from).collect())
+}
+
+fn paths_in(settings: &[String]) -> anyhow::Result<Vec<PathBuf>> {
+    let values = parse_config(&settings.concat()).map_err(anyhow::Error::msg)?.into_iter().flat_map(|(_, values)| values);
+    let paths = Vec::from_iter(values.filter(|value| value.starts_with('/')));
+    if let Some(path) = paths.iter().find(|path| path.contains(|c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER)) {
+        bail!("the path {path:?} has a character that {NODE_CONFIG} cannot hold; nothing was changed");
+    }
+    Ok(paths.iter().map(|path| resolved(Path::new(path))).collect())
+}
+
+/// An existing configuration must have the same settings, apart from the nodes to join.
+fn check_existing_files(settings: &[String], drop_in: &str, places: &Places, joins: bool) -> anyhow::Result<()> {
+    if !Path::new(NODE_CONFIG).exists() {
+        let differs = std::fs::read(DROP_IN).is_ok_and(|existing| existing != drop_in.as_bytes());
+        ensure!(!differs, "{DROP_IN} exists with other settings; move it away first; nothing was changed");
+        return Ok(());
+    }
+    let was_formed = places.data.iter().any(|dir| dir.join(layout::FILE).exists());
+    ensure!(
+        joins || was_formed,
+        "{NODE_CONFIG} exists, so this host was a node. Run `holdfast join` to add it to its cluster again, or move that file away to \
+         found another one; nothing was changed"
+    );
+    let existing = stored_settings(&with_config(["holdfast", "up", "--config", NODE_CONFIG].map(OsString::from).into())?)?;
+    let [existing, wanted] = [&existing[..], settings].map(BTreeSet::from_iter);
+    let keys = BTreeSet::from_iter(existing.symmetric_difference(&wanted).filter_map(|line| line.split(' ').next()));
+    ensure!(
+        keys.is_empty(),
+        "{NODE_CONFIG} exists with other values of {}; pass it with --config, or move it away; nothing was changed",
+        Vec::from_iter(keys).join(", ")
+    );
+    Ok(())
+}
+
+/// Refuses what the startup would refuse, before any directory changes its owner.
+fn check_startup(mut options: Options, places: &Places) -> anyhow::Result<String> {
+    if let Some(dir) = places.data.iter().find(|dir| lock::is_held(dir)) {
+        bail!("{} is in use by a running holdfast process; nothing was changed", dir.display());
+    }
+    // A missing directory for backups is created later.
+    if let Some(backups) = &mut options.backups {
+        backups.dir = resolved(&backups.dir).ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("/")).into();
+    }
+    process::check(&options)
+}
+
+fn write_new(path: &Path, text: &str) -> anyhow::Result<()> {
+    if path.exists() {
+        println!("kept {}", path.display());
+        return Ok(());
+    }
+    path.parent().map_or(Ok(()), std::fs::create_dir_all).with_context(|| format!("cannot create the directory of {}", path.display()))?;
+    let written = RealDisk::new().write_small(path, text.as_bytes(), 0o644);
+    written.with_context(|| format!("cannot write {}; repeat the command once that is possible", path.display()))?;
+    println!("wrote {}", path.display());
+    Ok(())
+}

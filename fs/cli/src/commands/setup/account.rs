@@ -1,0 +1,50 @@
+//! The user of the unit `holdfast-node`, and the directories that it gets.
+
+use anyhow::{Context, ensure};
+use holdfast_objstore_host::layout;
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use std::fs::Permissions;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::path::Path;
+use std::process::Command;
+
+#[derive(Clone)]
+pub struct Account {
+    pub uid: Uid,
+    pub gid: Gid,
+    pub groups: Vec<Gid>,
+}
+
+impl Account {
+    pub fn of_service(has_devices: bool) -> anyhow::Result<Account> {
+        ensure!(Uid::effective().is_root(), "run this command as root, because it sets up a system service; nothing was changed");
+        let missing = "there is no user holdfast; install the package, or run `systemd-sysusers holdfast.conf`; nothing was changed";
+        let user = User::from_name("holdfast")?.context(missing)?;
+        let mut groups = getgrouplist(c"holdfast", user.gid)?;
+        if has_devices {
+            groups.push(Group::from_name("disk")?.context("block devices need the group disk; nothing was changed")?.gid);
+        }
+        Ok(Account { uid: user.uid, gid: user.gid, groups })
+    }
+
+    /// Takes a directory that is missing or empty, or that holds a node. Any other one may be shared, and keeps its owner.
+    pub fn take_directory(&self, dir: &Path) -> anyhow::Result<()> {
+        self.take(dir).with_context(|| format!("cannot give {} to the user holdfast", dir.display()))
+    }
+
+    fn take(&self, dir: &Path) -> anyhow::Result<()> {
+        std::fs::create_dir_all(dir)?;
+        if dir.join(layout::FILE).exists() {
+            // The disk may come from a system with other ids. chown(1) follows no link, even one that appears while it runs.
+            let owner = format!("+{}:+{}", self.uid, self.gid);
+            let status = Command::new("chown").args(["-R", "-h", &owner]).arg(dir).status()?;
+            ensure!(status.success(), "chown ended with {status}");
+        } else if std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
+            chown(dir, Some(self.uid.as_raw()), Some(self.gid.as_raw()))?;
+            std::fs::set_permissions(dir, Permissions::from_mode(0o700))?;
+        } else if dir.metadata()?.uid() != self.uid.as_raw() {
+            eprintln!("warning: {} is not empty, so it keeps its owner; the user holdfast must be able to write there", dir.display());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! `holdfast key set`. One command replaces the key, so no request finds it missing or half changed.
+
+use super::{Keyring, describe, new_key, permissions, table};
+use crate::api::{self, Kind};
+use crate::storage::format;
+use anyhow::bail;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_proto::access::{KeyPolicy, KeyRows};
+use holdfast_objstore_proto::cluster::Secret;
+
+/// Each failed attempt means that another change of the same key has succeeded.
+const ATTEMPTS_MAX: usize = 8;
+
+impl Keyring {
+    pub async fn set(&self, request: api::SetKeyRequest) -> anyhow::Result<api::Key> {
+        self.node.storage.layout.level.require(Feature::KeyChanges)?;
+        let id = self.named(request.key.trim()).await?.id;
+        let secret_key = request.new_secret.then(|| format::new_keys().secret_key);
+        for _ in 0..ATTEMPTS_MAX {
+            let old = table::send(&self.node, table::GetChangeableKeys { ids: vec![id.clone()] }).await?.pop();
+            let old = old.ok_or_else(|| Kind::NotFound.because(format!("the key {id} has just been deleted")))?;
+            let mut new = with_rights(&old, &request)?;
+            if let Some(secret) = &secret_key {
+                new.stored.sealed_secret = Secret(self.sealing_key().await?.seal(secret.as_bytes()));
+            }
+            // The former time may come from the clock of another site.
+            new.changed_ns = RealClock.wall_ns().max(old.changed_ns.saturating_add(1));
+            if table::send(&self.node, table::ReplaceStoredKey { old: Some(old), new: new.clone() }).await? {
+                self.wait_for_gateways().await;
+                return Ok(api::Key { secret_key, ..describe(&new.stored.key, new.policy) });
+            }
+        }
+        bail!(Kind::Unavailable.because(format!("others keep changing the key {id}; try again")))
+    }
+}
+
+/// The result passes the checks of a new key.
+fn with_rights(old: &KeyRows, request: &api::SetKeyRequest) -> anyhow::Result<KeyRows> {
+    let choices = [request.buckets.is_some(), request.all_buckets, request.policy.is_some()];
+    api::require(choices.iter().filter(|is_chosen| **is_chosen).count() <= 1, "a key has either buckets or a policy")?;
+    let had = &old.stored.key.permissions;
+    let (buckets, policy) = match (&request.buckets, &request.policy) {
+        (Some(buckets), _) => (Some(buckets.clone()), None),
+        (_, Some(policy)) => (Some(api::BucketNames::default()), Some(in_place_of(old.policy.clone(), policy.clone())?)),
+        _ if request.all_buckets => (None, None),
+        _ => (had.buckets.clone().map(FromIterator::from_iter), old.policy.clone()),
+    };
+    let settings = api::CreateKeyRequest {
+        name: String::new(),
+        read_only: request.read_only.unwrap_or(had.read_only),
+        buckets,
+        uid: request.uid.or(had.uid),
+        gid: request.gid.or(had.gid),
+        umask: request.umask.or(had.umask),
+    };
+    let mut stored = old.stored.clone();
+    stored.key.permissions = new_key(String::new(), "", permissions(&settings)?)?.permissions;
+    Ok(KeyRows { stored, policy, changed_ns: old.changed_ns })
+}
+
+fn in_place_of(old: Option<KeyPolicy>, new: api::KeyPolicy) -> api::Result<KeyPolicy> {
+    let old = old.map(api::KeyPolicy::from).unwrap_or_default();
+    let dialect = if new.dialect.is_empty() { old.dialect } else { new.dialect };
+    api::KeyPolicy { document: new.document, dialect, boundary: new.boundary.or(old.boundary) }.try_into()
+}

@@ -1,0 +1,92 @@
+//! The S3 keys that a source sends, and the sealed copy that each of its replicas stores.
+//!
+//! ```text
+//! "holdfast-keys-1\n" · the source's cluster id, u128 big-endian · the protobuf message SourceKeys
+//! ```
+//!
+//! The first line keeps a copy from passing for another sealed value. Nothing in a copy is checked before its activation.
+
+use super::portable::PortableKey;
+use super::{Keyring, table};
+use crate::api::{self, Result};
+use crate::node::buckets::name;
+use crate::node::call::{Metadata, internal_call};
+use anyhow::{Context, ensure};
+use holdfast_meta_core::replication::copied_keys;
+use holdfast_meta_server::Service;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_proto::access::{CopiedKeys, S3Change};
+use holdfast_objstore_proto::cluster::Secret;
+use holdfast_objstore_proto::meta::Command;
+use holdfast_objstore_s3::KeyStore;
+use prost::Message;
+use sha2::{Digest, Sha256};
+
+const FIRST_LINE: &[u8] = b"holdfast-keys-1\n";
+/// A copy is one command of the metadata log, which takes 4 MiB.
+const BYTES_MAX: usize = 3 << 20;
+
+/// An opened copy. It holds secrets, so it has no `Debug`.
+pub(crate) struct OpenCopy {
+    pub cluster: u128,
+    pub keys: api::SourceKeys,
+    pub received_ns: u64,
+}
+
+pub(crate) fn digest(keys: &api::SourceKeys) -> Vec<u8> {
+    Sha256::digest(keys.encode_to_vec()).to_vec()
+}
+
+fn check_size(keys: &api::SourceKeys) -> anyhow::Result<()> {
+    let limit = BYTES_MAX >> 20;
+    ensure!(keys.encoded_len() <= BYTES_MAX, "the keys and their policies exceed {limit} MiB; use a token without --with-keys");
+    Ok(())
+}
+
+impl Keyring {
+    /// Leaves out the keys that a lost sealing key has made unusable.
+    pub async fn for_replicas(&self) -> anyhow::Result<api::SourceKeys> {
+        let mut keys = api::SourceKeys::default();
+        for rows in table::all_changeable(&self.node).await? {
+            if let Some(secret) = self.secret(&rows.stored) {
+                keys.keys.push(PortableKey::of(rows, secret).into());
+            }
+        }
+        check_size(&keys).map(|()| keys)
+    }
+
+    pub async fn seal_copy(&self, cluster: u128, keys: &api::SourceKeys) -> anyhow::Result<CopiedKeys> {
+        check_size(keys)?;
+        let plaintext = [FIRST_LINE, &cluster.to_be_bytes()[..], &keys.encode_to_vec()[..]].concat();
+        let sealed = Secret(self.sealing_key().await?.seal(&plaintext));
+        Ok(CopiedKeys { sealed, count: keys.keys.len() as u32, received_ns: RealClock.wall_ns() })
+    }
+
+    /// `None` if it was sealed with a key that is lost.
+    pub fn open_copy(&self, copy: &CopiedKeys) -> Option<OpenCopy> {
+        let plaintext = self.open(&copy.sealed.0)?;
+        let (cluster, keys) = plaintext.strip_prefix(FIRST_LINE)?.split_first_chunk()?;
+        Some(OpenCopy { cluster: u128::from_be_bytes(*cluster), keys: Message::decode(keys).ok()?, received_ns: copy.received_ns })
+    }
+
+    pub async fn copy_of(&self, bucket: &str) -> anyhow::Result<Option<OpenCopy>> {
+        let Some(copy) = table::send(&self.node, GetCopiedKeys { bucket: bucket.into() }).await? else { return Ok(None) };
+        let lost = || format!("the copied keys of {bucket} were sealed with a key that is lost; promote without --with-keys");
+        self.open_copy(&copy).with_context(lost).map(Some)
+    }
+}
+
+internal_call!(GetCopiedKeys { bucket: String } => postcard Option<CopiedKeys>, Metadata, read);
+async fn read(r: GetCopiedKeys, service: &Service) -> Result<Option<CopiedKeys>> {
+    let bucket = service.bucket(&name(&r.bucket))?.id;
+    Ok(service.read(|kv| copied_keys(kv, bucket))?)
+}
+
+internal_call!(DropCopiedKeys { bucket: String } => postcard (), Metadata, discard);
+async fn discard(r: DropCopiedKeys, service: &Service) -> Result<()> {
+    service.format_level()?.require(Feature::KeyChanges)?;
+    let bucket = service.bucket(&name(&r.bucket))?.id;
+    Ok(service.propose(Command::S3(S3Change::CopyKeys(bucket, None))).await.map(drop)?)
+}
