@@ -264,7 +264,7 @@ def test_a_damaged_state_that_no_snapshot_covers_is_left_for_a_backup(work):
             state = os.path.join(c.data, "meta", "state.redb")
             rot(state, "head")
             r = run(*c.command(), check=False, env=c.env)
-            assert r.returncode != 0 and "too old" in r.stderr and "admin meta restore FILE" in r.stderr, r.stderr
+            assert r.returncode != 0 and "too old" in r.stderr and "meta restore FILE" in r.stderr, r.stderr
             assert os.path.exists(state)
             run(HOLDFAST, "admin", "meta", "restore", os.path.join(work, "kept"), "--data", c.data, "--yes")
             c.start()

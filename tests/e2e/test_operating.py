@@ -146,7 +146,7 @@ def test_a_recovered_cluster_returns_to_three_voters(site, way):
     # The next leader also keeps the shards of "newer" until the confirmation.
     c.stop()
     status = status_when(a, lambda status: status["leader"] != 3 and status["reconcile"]["unconfirmed"] > 0)
-    assert any("admin meta confirm" in reason for reason in status["reasons"])
+    assert any("meta confirm" in reason for reason in status["reasons"])
     assert get(b) == BODY
     put(b, "after")
     c.start()

@@ -52,7 +52,7 @@ def test_restore_and_recover_refuse_while_another_voter_runs(site):
     b.stop()
     for command in (["admin", "meta", "restore", site.work / "backup"], ["cluster", "recover"]):
         refused = cli(b, *command, "--yes", check=False)
-        assert refused.returncode == 1 and "other voters are running: a (" in refused.stderr and "cluster remove" in refused.stderr
+        assert refused.returncode == 1 and "other voters are running: a (" in refused.stderr and "node remove" in refused.stderr
     verify(b.start().s3(), [0])
     assert voters(status_when(c)) == ["a", "b", "c"]
 
@@ -194,7 +194,7 @@ def test_a_restored_backup_is_complete_and_its_osds_stay_until_the_confirmation(
     meta(c, "restore", site.work / "backup", "--yes")
     c.start()
     for command in ("remove", "replace"):
-        assert "admin meta confirm" in cli(c, "admin", "osd", command, 1, check=False).stderr
+        assert "meta confirm" in cli(c, "admin", "osd", command, 1, check=False).stderr
     meta(c, "confirm")
     assert c.status()["backups"]["newest_ns"] and c.metrics()["holdfast_meta_backup_timestamp_seconds"] > 0
 
@@ -304,9 +304,9 @@ def test_a_backup_is_restored_after_every_voter_has_lost_its_metadata(site):
     shutil.rmtree(f"{b.data}/meta")
     with open(f"{a.data}/meta/state.redb", "r+b") as database:
         database.write(bytes(MIB))
-    assert "admin meta restore" in a.refusal()
+    assert "meta restore" in a.refusal()
     waited = run("timeout", "--preserve-status", "5", *c.command())
-    assert "admin meta restore" in waited.stderr and not os.path.exists(f"{c.data}/meta")
+    assert "meta restore" in waited.stderr and not os.path.exists(f"{c.data}/meta")
 
     restore_on(b, site.work / "backup")
     start_together(a, c)

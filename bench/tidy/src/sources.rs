@@ -54,3 +54,25 @@ fn shipped_code_does_not_unwrap() {
         }
     }
 }
+
+#[test]
+fn messages_use_the_current_names_of_commands() {
+    let older = [
+        "fs ",
+        "admin osd",
+        "admin meta ",
+        "admin scrub",
+        "admin clients",
+        "admin locks",
+        "admin evict",
+        "cluster token",
+        "cluster remove",
+    ];
+    for (path, text) in sources().filter(|(path, _)| !is_test(path) && !path.starts_with("bench/")) {
+        for (n, line) in shipped(&text).lines().enumerate() {
+            // The JSON status keeps the released sentences that follow `or`, and an older command still has its usage line.
+            let is_exempt = ["//", "or \"", "override_usage"].iter().any(|start| line.trim_start().starts_with(start));
+            assert!(is_exempt || !older.iter().any(|words| line.contains(&format!("holdfast {words}"))), "{path}:{}: {line}", n + 1);
+        }
+    }
+}

@@ -60,7 +60,7 @@ pub fn refuse(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
 }
 
 /// The advice for a node that has lost its identity.
-pub(crate) const REJOIN: &str = "run `holdfast cluster remove` for this node on another one, then join again with empty directories";
+pub(crate) const REJOIN: &str = "run `holdfast node remove` for this node on another one, then join again with empty directories";
 
 fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     if let Some(lost) = layout.lost_home().filter(|_| !mirrors::several(layout, disk)) {
@@ -79,7 +79,7 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     let meta = layout.meta_dir();
     let way = match mirrors::several(layout, disk) {
         true => "move it away and start again: the database is then rebuilt from the OSDs and the copies of the log".to_string(),
-        false => format!("restore a backup: holdfast admin meta restore FILE --data {}", layout.home().display()),
+        false => format!("restore a backup: holdfast meta restore FILE --data {}", layout.home().display()),
     };
     match superblock::inspect(disk, &meta)? {
         // What lies there of the metadata is of a former time, or a copy of the log.
@@ -88,12 +88,12 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         Found::Ready(_) => bail!("{} belongs to another cluster; nothing was changed", meta.display()),
         Found::Nothing => bail!(
             "{} is missing or empty: it keeps the cluster's metadata; nothing was changed. Bring it back, or restore a backup: \
-             holdfast admin meta restore FILE --data {}",
+             holdfast meta restore FILE --data {}",
             meta.display(),
             layout.home().display()
         ),
         Found::HalfFormatted(_) => bail!(
-            "{} was left incomplete by an interrupted restore: run it again (holdfast admin meta restore FILE --data {}); nothing \
+            "{} was left incomplete by an interrupted restore: run it again (holdfast meta restore FILE --data {}); nothing \
              was changed",
             meta.display(),
             layout.home().display()
@@ -185,7 +185,7 @@ pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String 
         return format!("; stop this node, move {} away, and start it while the other voters run", layout.meta_dir().display());
     }
     let dir = layout.meta_dir();
-    let backup = format!("restore a backup: holdfast admin meta restore FILE --data {}", layout.home().display());
+    let backup = format!("restore a backup: holdfast meta restore FILE --data {}", layout.home().display());
     if !mirrors::several(layout, disk) {
         return format!("; {backup}");
     }
@@ -294,7 +294,7 @@ async fn open_metadata<T>(
                 let kept = superblock::given_up(&*given_up, &dir).map_or(String::new(), |path| {
                     format!("; {} is the last discarded database: renamed to state.redb, it may still be partly readable", path.display())
                 });
-                format!("; as a last resort, restore a backup: holdfast admin meta restore FILE --data {}{kept}", layout.home().display())
+                format!("; as a last resort, restore a backup: holdfast meta restore FILE --data {}{kept}", layout.home().display())
             }
             _ => String::new(),
         };

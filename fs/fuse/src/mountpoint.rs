@@ -31,7 +31,7 @@ pub enum MountError {
     Dead(PathBuf),
     #[error("/dev/fuse is missing: load the kernel module 'fuse', or give the container the device")]
     NoDevice,
-    #[error("not permitted to mount on {}: mounting needs access to it and to /dev/fuse, and root also needs CAP_SYS_ADMIN", .0.display())]
+    #[error("not permitted to mount on {}: mounting needs access to it and to /dev/fuse{}, and root also needs CAP_SYS_ADMIN", .0.display(), device_mode())]
     NotPermitted(PathBuf),
     #[error("the kernel speaks FUSE {major}.{minor}; at least 7.31 is needed")]
     OldKernel { major: u32, minor: u32 },
@@ -39,6 +39,11 @@ pub enum MountError {
     NoSyncfs(String),
     #[error("mounting on {} failed: {error}", .path.display())]
     Io { path: PathBuf, error: io::Error },
+}
+
+fn device_mode() -> String {
+    use std::os::unix::fs::MetadataExt;
+    std::fs::metadata("/dev/fuse").map_or(String::new(), |device| format!(" (mode {:o}, owner {})", device.mode() & 0o777, device.uid()))
 }
 
 /// How an unmount ended.

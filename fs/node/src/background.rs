@@ -110,7 +110,7 @@ impl Background {
                         tracing::info!(stripes, "found shards that had moved since the metadata was saved");
                         repair.look_at_all();
                     }
-                    Err(error) => tracing::warn!(%error, "the search for moved shards failed; `holdfast admin meta confirm` repeats it"),
+                    Err(error) => tracing::warn!(%error, "the search for moved shards failed; `holdfast meta confirm` repeats it"),
                 }
             }));
         }

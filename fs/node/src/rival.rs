@@ -117,6 +117,6 @@ pub(crate) async fn give_way(map: &ClusterMap, leader: NodeId, incarnation: u32,
 fn explain(found: &str) -> String {
     format!(
         "{found}. To keep that cluster's changes, join this host again with an empty directory and remove the old node with `holdfast \
-         cluster remove`. To discard them, stop all other voters, run `holdfast cluster recover` here, and start this node first"
+         node remove`. To discard them, stop all other voters, run `holdfast cluster recover` here, and start this node first"
     )
 }

@@ -47,7 +47,7 @@ pub fn is_unconfirmed(kv: &dyn KvRead) -> Result<bool, StateError> {
 
 pub(crate) fn set_unconfirmed(tx: &mut Tx, unconfirmed: bool) -> Done<Reply> {
     if format_level(tx)? < FormatLevel::V3 {
-        return invalid("unconfirmed metadata is replicated only at format level 3: run holdfast admin meta confirm");
+        return invalid("unconfirmed metadata is replicated only at format level 3: run holdfast meta confirm");
     }
     match unconfirmed {
         true => tx.put(vec![keys::UNCONFIRMED], bytes::Bytes::new()),

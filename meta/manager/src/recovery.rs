@@ -53,7 +53,7 @@ pub(crate) fn assign_after_skip<T>(map: &mut ClusterMap, assign: impl FnOnce(&mu
 
 /// Why a working OSD may not be removed or replaced before a restore is confirmed.
 pub fn unconfirmed_refusal(osd: OsdId) -> String {
-    format!("{osd} may hold data that the restored metadata does not know; run `holdfast admin meta confirm` first; nothing was changed")
+    format!("{osd} may hold data that the restored metadata does not know; run `holdfast meta confirm` first; nothing was changed")
 }
 
 impl Manager {
@@ -75,7 +75,7 @@ impl Manager {
     /// Why no id may be assigned now. The skip would shut out a node that may have the shards of unreadable stripes.
     pub(crate) async fn obstacle_to_new_ids(&self) -> Result<Option<Error>> {
         const WHY: &str = "some recovered data is unreadable, and may be on a node that a new member would shut out; \
-                           first start all surviving nodes, or run holdfast admin meta confirm";
+                           first start all surviving nodes, or run holdfast meta confirm";
         let map = self.store.map();
         if !self.owes_skip(&map)? {
             return Ok(None);

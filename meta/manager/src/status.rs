@@ -262,7 +262,7 @@ impl Manager {
         if !external && chosen.len() > voters.len() {
             let (now, goal, waiting) = (voters.len(), chosen.len(), list(chosen.difference(&voters)));
             let blocked = self.deps.unconfirmed.load(Ordering::Acquire) && !self.replicates_unconfirmed().unwrap_or(true);
-            let until = if blocked { "until `holdfast admin meta confirm`" } else { "yet" };
+            let until = if blocked { "until `holdfast meta confirm`" } else { "yet" };
             status.add(Condition::VotersMissing(now, goal, waiting, until));
         }
         status.tolerance.metadata = match voters.len() {

@@ -101,10 +101,10 @@ fn genuine<'a>(map: &'a ClusterMap, secrets: &Secrets, id: TokenId, hash: &[u8])
 pub fn verify_admin(map: &ClusterMap, secrets: &Secrets, id: TokenId, hash: &[u8], now_ns: u64) -> Result<TokenEntry, String> {
     let token = genuine(map, secrets, id, hash).ok_or(UNKNOWN)?;
     if token.admin_rights().is_none() {
-        return Err("only an admin token can administer the cluster; create one with holdfast cluster token create --admin".into());
+        return Err("only an admin token can administer the cluster; create one with holdfast token create --admin".into());
     }
     if token.expires_ns.is_none_or(|end| end <= now_ns) {
-        return Err("the token has expired; create another on a node with holdfast cluster token create --admin".into());
+        return Err("the token has expired; create another on a node with holdfast token create --admin".into());
     }
     Ok(token.clone())
 }
@@ -116,11 +116,11 @@ pub(crate) fn verify<'a>(map: &'a ClusterMap, secrets: &Secrets, id: TokenId, ha
         Some(token) if token.admin_rights().is_some() => refused("an admin token can neither join a node nor mount"),
         Some(token) if token.kind == kind => Ok(token),
         Some(token) if kind == TokenKind::Client && token.has_expired() => {
-            refused("the token has expired; create another with holdfast cluster token --client")
+            refused("the token has expired; create another with holdfast token create --client")
         }
         Some(token) if kind == TokenKind::Client && token.scope().is_some() => Ok(token),
-        Some(_) if kind == TokenKind::Node => refused("a client token cannot join a node; create a node token with holdfast cluster token"),
-        Some(_) => refused("a node token cannot mount; create a client token with holdfast cluster token --client"),
+        Some(_) if kind == TokenKind::Node => refused("a client token cannot join a node; create a node token with holdfast token create"),
+        Some(_) => refused("a node token cannot mount; create a client token with holdfast token create --client"),
     }
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn verify_join(map: &ClusterMap, secrets: &Secrets, join: &crate::Joi
     let token = verify(map, secrets, join.token, &join.hash, TokenKind::Node)?;
     let begun = map.nodes.values().any(|node| node.join_key == join.key && node.state == NodeState::Joining);
     if !begun && token.expires_ns.is_some_and(|end| end <= now_ns) {
-        return refused("the token has expired; create another with holdfast cluster token");
+        return refused("the token has expired; create another with holdfast token create");
     }
     Ok(())
 }

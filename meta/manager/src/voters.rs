@@ -172,7 +172,7 @@ impl Manager {
             return refused("a cluster has 1, 3 or 5 voters");
         }
         if count > 1 && !self.others_may_lead().await? {
-            return refused("the recovered metadata is unconfirmed: run holdfast admin meta confirm first");
+            return refused("the recovered metadata is unconfirmed: run holdfast meta confirm first");
         }
         let set = self.store.update(|map, _| {
             let able =

@@ -37,7 +37,7 @@ pub fn check(disk: &RealDisk, layout: &Layout) -> anyhow::Result<()> {
     ensure!(
         absent.is_empty(),
         "cannot read {FILE} in {absent}; an upgrade needs every directory and device. \
-         Bring them back, or replace or remove them (holdfast admin osd --help)"
+         Bring them back, or replace or remove them (holdfast disk --help)"
     );
     Ok(())
 }

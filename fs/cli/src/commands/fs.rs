@@ -1,5 +1,6 @@
 //! `holdfast fs …`: buckets that are filesystems, each with a code of its own.
 
+mod details;
 pub mod jobs;
 
 use crate::args::Fs;
@@ -59,12 +60,15 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             Ok(())
         }
         Fs::Info { of, json } => {
-            let bucket = find(&mut of.cluster.connect().await?, &of.bucket).await?;
+            let mut client = of.cluster.connect().await?;
+            let bucket = find(&mut client, &of.bucket).await?;
             if json {
                 return print_json(&bucket);
             }
             bucket.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
             print!("{}", table(vec![bucket]));
+            // A token with a prefix cannot read these.
+            print!("{}", details::describe(&mut client, &of.bucket).await.unwrap_or_default());
             Ok(())
         }
         Fs::List { data, json } => {
@@ -85,7 +89,7 @@ async fn find(client: &mut Client, name: &str) -> anyhow::Result<Bucket> {
 fn deletion_losses(Bucket { name, bytes, .. }: &Bucket) -> anyhow::Result<Vec<String>> {
     ensure!(bytes.unwrap_or(0) == 0, "the bucket {name} is not empty");
     Ok(vec![format!(
-        "the bucket {name} is deleted with its settings, quotas and schedules, unless it has files or snapshots or is mounted"
+        "this would delete the bucket {name} with its settings, quotas and schedules, unless it has files or snapshots or is mounted"
     )])
 }
 

@@ -86,7 +86,7 @@ fn sentence(found: &BTreeMap<Key, Slow>, conditions: Vec<String>) -> (String, bo
             causes.push(item)
         }
         if *op == "setlkw" {
-            causes.push("a file lock, which `holdfast admin locks` shows".into());
+            causes.push("a file lock, which `holdfast client locks` shows".into());
         }
     }
     let waits = if causes.is_empty() { String::new() } else { format!("; waiting for: {}", list(&causes)) };

@@ -149,7 +149,7 @@ pub(super) fn add_status(status: &mut super::Status, Protection { totals, newest
     let is_short = status.space.state.is_short();
     let holders = [
         ("snapshots", totals.snapshot_bytes, "`holdfast snapshot delete`"),
-        ("metadata backups", totals.hold_bytes, "`holdfast admin meta release`"),
+        ("metadata backups", totals.hold_bytes, "`holdfast meta release`"),
     ];
     let held = holders.into_iter().filter(|(_, bytes, _)| is_short && *bytes > 0);
     let held = held.map(|(who, bytes, how)| Condition::SpaceHeld(who, bytes.div_ceil(1 << 20), how));

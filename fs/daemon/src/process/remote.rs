@@ -159,13 +159,13 @@ impl Connection {
             cache.start(token.cluster, memory, &budget, store.as_ref(), &client.objects()).await?.register(&mut registry);
         }
         metrics::register_release(&mut registry);
-        let create_hint = format!("create it on a node: holdfast fs create {bucket}");
+        let create_hint = format!("create it on a node: holdfast bucket create {bucket}");
         let mut config = store::vfs_config(store.as_ref(), shares, limits);
         config.is_scoped = is_scoped;
         // Nodes serve a scoped token only with a map that has it.
         let entry = client.map().tokens.get(&token.id).cloned();
         let is_too_late = entry.as_ref().and_then(last_moments).is_some_and(|moments| moments.contains(&RealClock.wall_ns()));
-        ensure!(!is_too_late, "the token is about to expire; create another with holdfast cluster token --client");
+        ensure!(!is_too_late, "the token is about to expire; create another with holdfast token create --client");
         if let Some(scope) = entry.as_ref().and_then(TokenEntry::scope) {
             if scope.buckets.is_some() {
                 let names = data.handle.spawn(visible_buckets(client.meta())).await?.context("cannot list the token's buckets")?;
@@ -315,7 +315,7 @@ impl RemoteMount {
             why = self.backend.recovery.exit_due() => bail!("{why}"),
             why = self.client.expelled() => bail!("{why} ({token})"),
             () = wind_down_before_expiry(self.token.as_ref(), wind_down) => {
-                bail!("this client's token is about to expire ({token}); create another with holdfast cluster token --client")
+                bail!("this client's token is about to expire ({token}); create another with holdfast token create --client")
             }
         }
     }

@@ -87,7 +87,7 @@ pub fn examine(
         keep_apart(&holdfast_fs_fuse::check_mountpoint(m)?, &layout, disk)?;
         if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
             bail!(
-                "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast fs create`",
+                "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast bucket create`",
                 args.bucket
             );
         }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 pub(crate) const RESTART: &str = "restart this node while the other voters run, and it copies the metadata from them";
 pub(super) const IF_MOST_ARE_LOST: &str = "If most voters have lost their metadata, keep all directories and run `holdfast cluster recover` \
-    on one that has it, or else `holdfast admin meta restore`";
+    on one that has it, or else `holdfast meta restore`";
 
 /// Beside the directory `meta` of a replica that has replaced another: the version of the map that announced it.
 pub(super) const VERSION: &str = "replica.version";
@@ -79,10 +79,7 @@ pub fn obstacle(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<Strin
     let lost = format!("{} is missing or empty, damaged or outdated", layout.lost_home().unwrap_or(layout.home()).join("meta").display());
     let has_other_voters =
         files::load_map(layout, disk).is_some_and(|map| map.nodes.iter().any(|(id, node)| node.voter && *id != layout.node()));
-    ensure!(
-        has_other_voters,
-        "{lost}, and no other voter is known; bring it back, or run `holdfast admin meta restore`; nothing was changed"
-    );
+    ensure!(has_other_voters, "{lost}, and no other voter is known; bring it back, or run `holdfast meta restore`; nothing was changed");
     Ok(Some(format!(
         "waiting for a leader to copy the metadata from: {lost}. Bring it back, or start the other voters. {IF_MOST_ARE_LOST}"
     )))

@@ -66,7 +66,7 @@ pub fn refuse_beside_voters(layout: &Layout, disk: &RealDisk) -> anyhow::Result<
     ensure!(
         running.is_empty(),
         "other voters are running: {}. This command would discard their changes too. If only this node's metadata is damaged, join this \
-         host again with an empty directory and remove the old node with `holdfast cluster remove`. To take the whole cluster back, stop \
+         host again with an empty directory and remove the old node with `holdfast node remove`. To take the whole cluster back, stop \
          all voters first; nothing was changed",
         running.join(", ")
     );

@@ -73,7 +73,7 @@ pub async fn rebuild(layout: &Layout, disk: &Arc<RealDisk>, packs: &Packs, roots
     let copies = mirrors::config(layout, &**disk, false);
     let Some(Span { last, .. }) = raft::span(&shared, &copies).await else {
         bail!(
-            "{lost}; no copy of the metadata log can be read elsewhere: bring it back and start again, or restore a backup with `holdfast admin meta restore`; nothing was changed"
+            "{lost}; no copy of the metadata log can be read elsewhere: bring it back and start again, or restore a backup with `holdfast meta restore`; nothing was changed"
         );
     };
     let (dir, cluster, blocking) = (layout.meta_dir(), layout.cluster.to_be_bytes(), log::Config::wal().blocking);

@@ -180,7 +180,7 @@ impl Single {
             let code = self.widest();
             ensure!(
                 left >= code.n(),
-                "{left} OSDs would be left to write to, and the code {code} needs {}; add one first (holdfast admin osd add); \
+                "{left} OSDs would be left to write to, and the code {code} needs {}; add one first (holdfast disk add); \
                  nothing was changed",
                 code.n()
             );
@@ -189,7 +189,7 @@ impl Single {
                 self.osds.list().iter().filter(|s| s.id != id && s.failure().is_none() && !s.draining()).map(|s| s.space().free).sum();
             ensure!(
                 has == 0 || room > has + has / ROOM_MORE_PARTS,
-                "{id} holds {} MiB, and the others have space for {} MiB; delete data or add an OSD first (holdfast admin osd \
+                "{id} holds {} MiB, and the others have space for {} MiB; delete data or add an OSD first (holdfast disk \
                  add); nothing was changed",
                 has / MIB,
                 room / MIB
@@ -234,7 +234,7 @@ impl Single {
         );
         ensure!(
             named.stripes == 0,
-            "{} stripes have a shard on {id}; move them first (holdfast admin osd drain {}); nothing was changed",
+            "{} stripes have a shard on {id}; move them first (holdfast disk drain {}); nothing was changed",
             named.stripes,
             id.0
         );
@@ -303,7 +303,7 @@ impl Single {
         let named = self.named(id, &silent).await?;
         ensure!(
             named.bare == 0 || state.failure().is_some(),
-            "{id} is needed: {} of its stripes are in buckets without parity; move them first (holdfast admin osd drain {}); \
+            "{id} is needed: {} of its stripes are in buckets without parity; move them first (holdfast disk drain {}); \
              nothing was changed",
             named.bare,
             id.0

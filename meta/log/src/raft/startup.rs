@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const GENERATIONS_FROM_S: u64 = 1_577_836_800;
 
 pub const STALE_VOTER: &str = "this node shares the metadata with other voters, so it cannot start from an older log or with --accept-stale: \
-    remove it with `holdfast cluster remove` and join it again, or run `holdfast cluster recover` if the majority is lost";
+    remove it with `holdfast node remove` and join it again, or run `holdfast cluster recover` if the majority is lost";
 
 /// The members in a state's `tail`.
 pub fn members_of_tail(tail: &[u8]) -> Result<Vec<NodeId>> {

@@ -431,7 +431,7 @@ impl Wal {
                 Command::Ack(upto) => self.acknowledge(upto),
                 Command::Propose(set) => {
                     self.metrics.mirror_set_changes.inc();
-                    tracing::info!(epoch = %set.epoch, members = ?set.members, "copies of the metadata log that count");
+                    tracing::debug!(epoch = %set.epoch, members = ?set.members, "copies of the metadata log that count");
                     tokio::spawn(self.clone().propose(set));
                 }
                 Command::Fill(place) => drop(tokio::spawn(self.clone().fill(place))),

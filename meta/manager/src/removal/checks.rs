@@ -54,7 +54,7 @@ impl Manager {
         match count {
             0 => Ok(()),
             _ => refused(format!(
-                "{count} stripes have a shard on {}; run holdfast admin osd drain and wait until status calls it drained. Nothing was changed",
+                "{count} stripes have a shard on {}; run holdfast disk drain and wait until status calls it drained. Nothing was changed",
                 list(osds)
             )),
         }

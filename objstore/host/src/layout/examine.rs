@@ -192,7 +192,7 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
         );
         tracing::warn!(
             "{} is not one of this cluster's data directories and is not used: leave it out, or add it after startup: holdfast \
-             admin osd add {}",
+             disk add {}",
             dir.display(),
             dir.display()
         );

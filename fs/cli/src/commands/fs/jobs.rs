@@ -72,13 +72,13 @@ pub async fn delete(
 fn losses(request: &api::DeleteBucketRecursivelyRequest, plan: &api::PlanBucketDeletionReply) -> Vec<String> {
     let name = &request.name;
     if plan.unfinished_clone {
-        return vec![format!("the unfinished clone {name} is deleted")];
+        return vec![format!("this would delete the unfinished clone {name}")];
     }
     let contents = match plan.files.zip(plan.bytes) {
         Some((files, bytes)) => format!("{} in {}", human(bytes), counted(files, "file or directory", "files and directories")),
         None => "all its files".into(),
     };
-    let mut lines = vec![format!("the bucket {name} is deleted with {contents}")];
+    let mut lines = vec![format!("this would delete the bucket {name} with {contents}")];
     lines.extend((plan.snapshots > 0).then(|| format!("it loses {}", counted(plan.snapshots, "snapshot", "snapshots"))));
     let fate = if request.keep_keys { "keeps its access to any later bucket named" } else { "no longer lists" };
     lines.extend(plan.keys.iter().map(|key| format!("the S3 key {key} {fate} {name}")));

@@ -15,7 +15,8 @@ const TEMPORARY: &str = "it is temporary or expires, and an imported key would n
 
 /// Reads an AWS credentials file, MinIO's JSON, or a key from `key create --json` or `cluster export`. `asked` holds the flags.
 pub fn import_request(path: &Path, asked: api::ImportKeyRequest) -> anyhow::Result<api::ImportKeyRequest> {
-    request(&input::read_lossy(path)?, asked).with_context(|| format!("{} has no usable key", path.display()))
+    let formats = "an AWS credentials file, MinIO's JSON, or the output of `key create --json`";
+    request(&input::read_lossy(path)?, asked).with_context(|| format!("{} has no usable key (as {formats})", path.display()))
 }
 
 fn request(text: &str, asked: api::ImportKeyRequest) -> anyhow::Result<api::ImportKeyRequest> {

@@ -99,7 +99,7 @@ impl Mounts {
     /// Serves `--mount`. The caller stops it.
     pub async fn start_first(&self, options: MountOptions, bucket: String) -> anyhow::Result<Server> {
         let source = self.source.clone();
-        let create_hint = format!("start without --bucket and create it: holdfast fs create {bucket} --data {source}");
+        let create_hint = format!("start without --bucket and create it: holdfast bucket create {bucket} --data {source}");
         let server = Server::start(
             Plan { id: 0, cluster: self.osds.layout().cluster, options, bucket, source, label: None, create_hint, token: None },
             &self.backend,
@@ -200,7 +200,7 @@ async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> any
     let mut admission = mounts.admission.lock().await;
     ensure!(!admission.closed, "`holdfast up` is stopping");
     ensure!(mounts.list().len() < MOUNTS_MAX, "one process serves at most {MOUNTS_MAX} mounts");
-    let create_hint = format!("create it: holdfast fs create {} --data {}", new.bucket, mounts.source);
+    let create_hint = format!("create it: holdfast bucket create {} --data {}", new.bucket, mounts.source);
     admission.last_id += 1;
     let (id, source) = (admission.last_id, mounts.source.clone());
     let plan =

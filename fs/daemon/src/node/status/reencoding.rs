@@ -27,6 +27,6 @@ fn state(leading: &Background, newest_hold: Option<u64>) -> String {
         (None, _) => "is in progress".into(),
         (Some(Obstacle::Space), _) => "waits for 5 % of free space, with some on every OSD that the new code needs".into(),
         (Some(Obstacle::Osds(code)), _) => format!("waits for the {} OSDs that the code {code} needs", code.n()),
-        (Some(Obstacle::Unconfirmed), _) => "waits for `holdfast admin meta confirm`".into(),
+        (Some(Obstacle::Unconfirmed), _) => "waits for `holdfast meta confirm`".into(),
     }
 }

@@ -6,9 +6,12 @@ use crate::api;
 use crate::node::buckets;
 use anyhow::{Context, ensure};
 use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
+use holdfast_objstore_base::units::parse_size;
 use holdfast_objstore_proto::meta::Shape;
 use holdfast_objstore_s3::{BucketSettings, PolicyJson};
-use serde::{Deserialize, Serialize};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 pub const VERSION: u32 = 1;
@@ -39,6 +42,7 @@ pub struct BucketEntry {
 #[serde(deny_unknown_fields)]
 pub struct QuotaEntry {
     pub path: String,
+    #[serde(default, deserialize_with = "size")]
     pub bytes: Option<u64>,
     pub files: Option<u64>,
 }
@@ -74,6 +78,14 @@ pub struct PolicyEntry {
     pub dialect: String,
     pub document: PolicyJson,
     pub boundary: Option<PolicyJson>,
+}
+
+/// A number of bytes, or a text such as "20G".
+fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    match Value::deserialize(deserializer)? {
+        Value::String(text) => parse_size(&text).map(Some).map_err(D::Error::custom),
+        other => serde_json::from_value(other).map_err(D::Error::custom),
+    }
 }
 
 impl SettingsFile {
@@ -156,5 +168,18 @@ impl KeyEntry {
             policy,
             dry_run: false,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::QuotaEntry;
+
+    #[test]
+    fn a_quota_takes_a_number_or_a_size_with_a_unit() {
+        let bytes = |text: &str| serde_json::from_str::<QuotaEntry>(&format!(r#"{{"path": "/"{text}}}"#)).ok().map(|quota| quota.bytes);
+        assert_eq!([r#", "bytes": "20G""#, r#", "bytes": 7"#].map(bytes), [Some(Some(20 << 30)), Some(Some(7))]);
+        assert_eq!(["", r#", "bytes": null"#].map(bytes), [Some(None); 2]);
+        assert_eq!([r#", "bytes": "much""#, r#", "bytes": -1"#].map(bytes), [None; 2]);
     }
 }

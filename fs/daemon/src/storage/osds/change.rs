@@ -140,12 +140,12 @@ impl OsdManager {
             let (osd, path) = (there.id, there.path.display());
             ensure!(
                 there.failure().is_none(),
-                "{osd} in {path} is out of service: replace it (holdfast admin osd replace {}); nothing was changed",
+                "{osd} in {path} is out of service: replace it (holdfast disk replace {}); nothing was changed",
                 osd.0
             );
             ensure!(
                 !there.draining(),
-                "{osd} in {path} is being drained: to keep it, cancel the drain (holdfast admin osd drain {} --cancel); nothing \
+                "{osd} in {path} is being drained: to keep it, cancel the drain (holdfast disk drain {} --cancel); nothing \
                  was changed",
                 osd.0
             );

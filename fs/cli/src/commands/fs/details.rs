@@ -1,0 +1,28 @@
+//! What `holdfast bucket info` shows below the bucket's row.
+
+use crate::args::duration::in_words;
+use crate::table::printable;
+use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::api;
+use serde_json::Value;
+use std::time::Duration;
+
+pub async fn describe(client: &mut Client, bucket: &str) -> anyhow::Result<String> {
+    let settings: Value = serde_json::from_str(&client.call(api::GetBucketSettingsRequest { name: bucket.into() }).await?.json)?;
+    let keys = client.call(api::ListKeysRequest {}).await?.keys;
+    let covers = |key: &&api::Key| key.buckets.as_ref().is_none_or(|buckets| buckets.names.iter().any(|name| name == bucket));
+    let label = |key: &api::Key| if key.name.is_empty() { key.access_key.clone() } else { key.name.clone() };
+    let mut names = Vec::from_iter(keys.iter().filter(covers).map(label));
+    names.extend(keys.iter().any(|key| key.policy.is_some()).then(|| "perhaps keys with a policy".to_string()));
+    let words = |seconds: &Value| in_words(Duration::from_secs(seconds.as_u64().unwrap_or(0)));
+    let schedule = |entry: &Value| format!("every {} for {}", words(&entry["every_seconds"]), words(&entry["keep_seconds"]));
+    let schedules = Vec::from_iter(settings["schedules"].as_array().into_iter().flatten().map(schedule));
+    let lines = [
+        ("keys", names.join(", ")),
+        ("policy", if settings["s3"]["policy"].is_null() { String::new() } else { "set; `holdfast cluster export` shows it".into() }),
+        ("versioning", settings["s3"]["versioning"].as_str().unwrap_or("off").to_lowercase()),
+        ("schedules", schedules.join(", ")),
+    ];
+    let line = |(name, value): (&str, String)| format!("{name:<11}{}\n", if value.is_empty() { "none".into() } else { printable(&value) });
+    Ok(format!("\n{}", lines.map(line).concat()))
+}
