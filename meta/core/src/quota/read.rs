@@ -1,6 +1,5 @@
 //! Reads of usage and quotas.
 
-use use holdfast_objstore_proto::{BucketId, InodeId};;
 use super::{Account, account, directory_at, enclosing, is_counting, project_of, project_of_key};
 use crate::fail::{broken, split};
 use crate::record::{Body, Inode, UploadRecord, decode, load};
@@ -8,6 +7,7 @@ use crate::usage::census;
 use crate::{KvRead, StateError, bucket, dir, keys, kv};
 
 use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, ProjectId, QuotaTarget, QuotaView, RangeContent};
+use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// What the leader has to do next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
