@@ -83,6 +83,8 @@ check: toolchain
 fix: toolchain
 	$(CARGO) clippy --workspace --all-targets --fix --allow-dirty
 	$(CARGO) fmt
+	@scripts/deps.sh "$(VENV)" test
+	"$(VENV)/javascript-lint/node_modules/.bin/biome" check --write fs/daemon/src/admin
 
 clean:
 	$(CARGO) clean

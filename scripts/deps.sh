@@ -56,9 +56,10 @@ pip_install() {
   echo "$*" > "$stamp"
 }
 
-# npm_install PACKAGE@VERSION...
+# npm_install DIRECTORY PACKAGE@VERSION...
 npm_install() {
-  local prefix=$venv/javascript
+  local prefix=$venv/$1
+  shift
   [ "$(cat "$prefix/.holdfast" 2>/dev/null)" != "$*" ] || return 0
   echo "installing into $prefix: $*"
   mkdir -p "$prefix"
@@ -160,6 +161,7 @@ if [ "$set" != quickstart ]; then
   need getfattr attr
   need rsync rsync
   need mkfs.btrfs btrfs-progs
+  need npm npm
   need openssl openssl
   need rclone rclone
   need restic restic
@@ -172,7 +174,6 @@ if wants clients; then
   need chromium chromium
   need runc runc
   need umoci umoci
-  need npm npm
   need jq jq
   need unzip unzip
   need systemd-sysusers systemd-standalone-sysusers
@@ -197,6 +198,7 @@ pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8
 # Without root, the tests that need etcd are skipped if it cannot be downloaded.
 [ "$set" = quickstart ] || unpack etcd etcdctl etcd-server etcd-client || [ "$(id -u)" != 0 ]
 [ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0
+[ "$set" = quickstart ] || ! command -v npm >/dev/null || npm_install javascript-lint @biomejs/biome@2.6.12 typescript@7.1.2
 # moto's `server` extra would add the libraries of every other AWS service.
 [ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.0.5 werkzeug==3.1.9
 [ "$set" = quickstart ] || pip_install .holdfast-grpc grpcio==1.85.1 grpcio-tools==1.85.1 protobuf==7.36.2
@@ -206,7 +208,7 @@ if wants clients; then
   pip_install .holdfast-arrow pyarrow==26.0.1
   pip_install .holdfast-barman barman==3.19.1 psycopg2-binary==2.9.13
   conda_install mc mc minio-client=2025.08.13.08.35.41
-  ! command -v npm >/dev/null || npm_install @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
+  ! command -v npm >/dev/null || npm_install javascript @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
   conda_install compose docker-compose docker-compose=5.5.1
   conda_install terraform tofu opentofu=1.11.5 terraform-provider-aws=6.46.0
 fi

@@ -21,8 +21,8 @@ trap finish EXIT
 say() { printf '\n== %s\n' "$*"; }
 
 mkdir "$work/mnt"
-say "holdfast up ./data --osds 6 --code 4+2 --mount ./mnt --s3 127.0.0.1:0"
-"$holdfast" up "$work/data" --osds 6 --code 4+2 --mount "$work/mnt" --s3 127.0.0.1:0 > "$work/up.log" 2>&1 &
+say "holdfast up ./data --osds 6 --code 4+2 --mount ./mnt --s3 127.0.0.1:0 --console 127.0.0.1:0"
+"$holdfast" up "$work/data" --osds 6 --code 4+2 --mount "$work/mnt" --s3 127.0.0.1:0 --console 127.0.0.1:0 > "$work/up.log" 2>&1 &
 pid=$!
 for _ in $(seq 600); do
   grep -qx ready "$work/up.log" && break
@@ -48,7 +48,7 @@ cp "$work/mnt/big.bin" "$work/mnt/from-the-mount.bin"
 "$aws" --endpoint-url "$endpoint" s3 cp --no-progress s3://home/from-the-mount.bin "$work/back.bin"
 cmp "$work/big.bin" "$work/back.bin"
 echo "both doors agree"
-rm -f "$work/mnt/big.bin" "$work/mnt/from-the-mount.bin"
+echo "This file was written through the mount." > "$work/mnt/hello.txt"
 
 say "holdfast status --data ./data"
 "$holdfast" status --data "$work/data"
@@ -62,12 +62,15 @@ mkdir -p "$here/report"
 echo "the report is in report/: results.json, report.md, report.html"
 
 if [ "${KEEP:-}" = 1 ]; then
+  link=$("$holdfast" console --bucket home --data "$work/data" 2>/dev/null)
   trap - EXIT
   cat <<EOF
 
 It keeps running (pid $pid).
   mount        $work/mnt
   S3           $endpoint   (AWS_SHARED_CREDENTIALS_FILE=$work/data/credentials)
+  console      $link
+               The link works once, within a minute. For another: $holdfast console --data $work/data
   stop it      kill $pid; then rm -rf $work
 EOF
 fi

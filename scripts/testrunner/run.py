@@ -18,8 +18,9 @@ from .selection import Selection, unfinished
 from .suites import DEFAULT, Suite, Test
 
 PYTEST = [f"{VENV}/bin/python", "-m", "pytest", "-q", "-c", "tests/pytest.ini", "-p", "testrunner.pytest_plugin"]
-PYTHON_LINT = Test("lint::python", command=("scripts/lint-python.sh", str(VENV)))
-LINTS = [Test("lint::rustfmt", command=(CARGO, "fmt", "--all", "--check")), PYTHON_LINT]
+# Their tools come from scripts/deps.sh.
+SCRIPT_LINTS = [Test(f"lint::{language}", command=(f"scripts/lint-{language}.sh", str(VENV))) for language in ("python", "javascript")]
+LINTS = [Test("lint::rustfmt", command=(CARGO, "fmt", "--all", "--check")), *SCRIPT_LINTS]
 RUST_CHECKS = [
     Test("doctests", is_long=True, command=(CARGO, "test", "--doc", "--no-fail-fast", "--workspace", *cargo.OPTIONS)),
     *(Test(f"sanitizers::{kind}", is_long=True, command=("tests/sanitizers/run.sh", kind)) for kind in ("address", "thread")),
@@ -87,7 +88,7 @@ class Run:
     def pytest_tests(self) -> list[Test]:
         selection, listing = self.selection, self.logs / "collected.json"
         paths = selection.pytest_paths()
-        if paths or (selection.only != "units" and selection.includes(PYTHON_LINT, DEFAULT)):
+        if paths or (selection.only != "units" and any(selection.includes(lint, DEFAULT) for lint in SCRIPT_LINTS)):
             self.install("test")
         if paths:
             with self.stage("collection"):

@@ -58,6 +58,7 @@ LONG = [
     Suite("clients-minio", e2e("s3_minio"), workers=2, tools=("clients", "minio")),
     Suite("clients-s3", e2e("s3"), tools=("clients", "minio")),
     Suite("clients-tools", e2e("exports prometheus status_page package image config snapshot"), workers=2, tools=("clients",)),
+    Suite("clients-console", e2e("console"), workers=2, tools=("clients",)),
     Suite("clients-manual", e2e("book services"), workers=1, tools=("clients",)),
     Suite("clients-mpi", e2e("mpi"), workers=1, tools=("mpi",)),
     Suite("benchmarks", e2e("bench cluster_scripts protection_costs"), workers=2),

@@ -1,4 +1,4 @@
-"""Headless Chromium, driven through its debugging pipe. It can resolve only 127.0.0.1."""
+"""Headless Chromium, driven through its debugging pipe. It can resolve only 127.0.0.1, which also has the name console.test."""
 import base64
 import itertools
 import json
@@ -11,7 +11,8 @@ from cluster import run, wait_for
 from tiers import IS_ROOT
 
 FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-sync",
-         "--disable-component-update", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
+         "--disable-component-update", "--no-proxy-server",
+         "--host-resolver-rules=MAP console.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
          *(["--no-sandbox"] if IS_ROOT else [])]
 
 

@@ -27,7 +27,7 @@ def pods(objects):
 
 
 @pytest.mark.parametrize("values", [
-    "storage.replicas=1", "storage.replicas=5,storage.antiAffinity=preferred", "storage.devices.count=2", EXTERNAL,
+    "storage.replicas=1", "storage.replicas=5,storage.antiAffinity=preferred", "storage.devices.count=2,console.enabled=true", EXTERNAL,
     "driver.snapshots=true,driver.cache.hostPath=/nvme,monitoring.podMonitor=true,monitoring.labels.release=prometheus",
     "driver.mounter.resources.limits.memory=2147483648,storage.memory=1.5gb,driver.keepDeleted=0,image.repository=r:5000/a/b",
     "storageClass.parameters.code=4+2,storageClass.parameters.outageTimeout=24h,storage.resources=null,storage.extraArgs={--code,2+1}",
@@ -82,6 +82,16 @@ def test_values_reach_their_objects():
     assert objects["StorageClass", "holdfast"]["parameters"] == {"uid": "1000000", "mode": "0770"}
     assert objects["PrometheusRule", "holdfast-alerts"]["spec"] == yaml.safe_load(rules.read_text())
     assert yaml.safe_load((k8s_cluster.CHART / "Chart.yaml").read_text())["appVersion"] == run(HOLDFAST, "--version").stdout.split()[1]
+
+
+def test_the_console_is_off_unless_it_is_enabled():
+    assert "console" not in helm("template").stdout
+    objects = render("--set", "console.enabled=true")
+    node = pods(objects)["holdfast"]["containers"][0]
+    assert "--console=0.0.0.0:9001" in node["args"] and {"name": "console", "containerPort": 9001} in node["ports"]
+    service = objects["Service", "holdfast-console"]["spec"]
+    assert service["selector"] == objects["Service", "holdfast-s3"]["spec"]["selector"] and service["ports"][0]["targetPort"] == "console"
+    assert "sets itself" in helm("template", "--set", "console.enabled=true,storage.extraArgs={--console=80}", check=False).stderr
 
 
 def test_the_chart_is_a_subchart_with_a_condition(tmp_path):

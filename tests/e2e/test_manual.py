@@ -53,6 +53,7 @@ class Reader(Cluster):
 
     def localize(self, text):
         text = re.sub(r" /(mnt/|srv/|backup\b|dev/sd)", rf" {self.work}/\1", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        text = text.replace("--console 127.0.0.1:9001", "--console 127.0.0.1:0")
         assert "/dev/sd" not in text.replace(f"{self.work}/dev/", ""), "an example would format a real disk"
         return text.replace("http://127.0.0.1:9000", str(self.endpoint))
 
@@ -129,6 +130,9 @@ def test_getting_started(work):
         reader.follow("start/quick-start.md", "Start a cluster")
         output = reader.follow("start/quick-start.md", "Use the mount and S3").splitlines()
         assert "hello" in output and "health     ok" in output
+        assert "/_console/#link=" in reader.follow("start/quick-start.md", "See the files in a browser")
+        reader.stop()
+        assert "/_console/#link=" in reader.follow("use/console.md", "Open it")
         reader.stop()
     finally:
         reader.destroy()

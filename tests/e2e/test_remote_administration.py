@@ -62,7 +62,7 @@ COMMANDS = [
     *((f"replica {verb} k8s-data --from {address('z')}/home --token-file {{work}}/1.token", ONLY_FULL) for verb in ["create", "demote"]),
     ("token create site{n} --replica --bucket k8s-data", ONLY_FULL),
     *((row, NOBODY) for row in [
-        "token create node{n}", "token create more{n} --admin",
+        "console", "token create node{n}", "token create more{n} --admin",
         "token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
 ]
 # The cluster may refuse these for its own reasons, such as a host that is down.

@@ -7,7 +7,7 @@ mod duration;
 mod settings;
 
 use holdfast_fs_csi::parse;
-use holdfast_fs_daemon::admin::methods;
+use holdfast_fs_daemon::admin::{console, methods};
 use holdfast_fs_daemon::node::{forward, released};
 use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::fuzzing::Target;
@@ -156,6 +156,7 @@ fn admin_requests() -> Vec<Vec<u8>> {
 
 fn admin_request(bytes: &[u8]) {
     methods::PUBLISHED.iter().chain(methods::UNPUBLISHED).for_each(|method| drop((method.policy)(bytes)));
+    console::json::METHODS.iter().for_each(|method| drop((method.request)(bytes)));
     if let Ok((_, data)) = forward::split_line(bytes) {
         assert!(bytes.ends_with(data));
     }

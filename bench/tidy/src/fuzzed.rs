@@ -100,6 +100,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/daemon/src/node/upkeep.rs", &["scrub_state"]),
     ("fs/daemon/src/storage/files.rs", &["member_file"]),
     ("fs/daemon/src/node/forward.rs", &["admin_request"]),
+    ("fs/daemon/src/admin/console/json.rs", &["admin_request"]),
     ("fs/daemon/src/unary.rs", &["admin_request"]),
     ("fs/daemon/src/node/released.rs", &["admin_request"]),
     ("fs/daemon/src/api/method.rs", &["admin_request"]),

@@ -7,6 +7,7 @@ pub mod bucket;
 mod cache;
 mod cluster;
 mod config;
+mod console;
 pub mod csi;
 mod data_dir;
 mod disk;
@@ -35,6 +36,7 @@ pub use bucket::{Fs, Info};
 pub use cache::Cache;
 pub use cluster::{Cluster, Network, Node};
 pub use config::{config_text, key_of, with_config};
+pub use console::Console;
 pub use data_dir::{DataDir, Of, Target, announce_cluster, local};
 pub use disk::AdminOsd;
 pub use help::{UsageError, parse};
@@ -76,6 +78,8 @@ pub enum Command {
     Status(Status),
     /// Watch the operations, latencies, busiest files and clients of a process
     Top(Top),
+    /// Print a link that signs a browser in to the console
+    Console(Console),
 
     /// Create, list, clone, rename and delete buckets
     #[command(

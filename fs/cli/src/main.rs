@@ -78,6 +78,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Cluster(a) => alone(commands::cluster::run(a)),
         Command::Status(a) => alone(commands::status::run(a)),
         Command::Top(a) => alone(commands::top::run(a)),
+        Command::Console(a) => alone(commands::console::run(a)),
         Command::Info(a) => alone(commands::info::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
         Command::Snapshot(a) => alone(commands::snapshot::run(a)),

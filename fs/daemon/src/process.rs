@@ -11,7 +11,7 @@ pub use check::{check, check_restart, usable_mount_point};
 
 use crate::admin::control::Control;
 use crate::admin::monitor::{self, Monitor};
-use crate::admin::{activity, cluster_port, control, methods, metrics, page, server, slow, socket};
+use crate::admin::{activity, cluster_port, console, control, methods, metrics, page, server, slow, socket};
 use crate::frontends::gateway::{self, Gateway};
 use crate::frontends::mount::added::Mounts;
 use crate::frontends::{Backend, mount};
@@ -325,7 +325,14 @@ impl Process {
         if let Some(store) = storage.store.clone().filter(|store| mode.member().is_some() && store.config().wrapping_key.is_some()) {
             tasks.spawn(crate::storage::marker::keep_current(store, storage.osds.clone()));
         }
-        let control = Arc::new(control::Cluster { node, mounts, keyring, s3_url: Arc::default(), s3_metrics: s3.metrics.clone() });
+        let control = Arc::new(control::Cluster {
+            node,
+            mounts,
+            keyring,
+            s3_url: Arc::default(),
+            s3_metrics: s3.metrics.clone(),
+            console: Arc::default(),
+        });
         let observed = control.clone();
         tasks.spawn(async move { slow::log_slow_operations(observed.parts()).await });
         tasks.spawn(crate::node::status::watch_backlogs(control.node.clone()));
@@ -348,8 +355,9 @@ impl Process {
 
     fn frontends_report(&self) -> Vec<String> {
         let s3 = self.control.s3_url.get().map(|url| format!("s3: {url}"));
+        let console = self.control.console.url.get().map(|url| format!("console: {url}"));
         let cache = cache::startup_line(&self.data.node.mode.objects());
-        cache.into_iter().chain(s3).chain(self.mount.iter().flat_map(|server| server.mount.startup_report())).collect()
+        cache.into_iter().chain(s3).chain(console).chain(self.mount.iter().flat_map(|server| server.mount.startup_report())).collect()
     }
 
     fn serve_admin(&mut self) -> Outcome {
@@ -384,6 +392,9 @@ impl Process {
         self.s3.plan.iter().for_each(|plan| plan.register_metrics(&mut self.data.node.registry.lock()));
         self.s3.start(&self.control).await?;
         self.control.s3_url.get_or_init(|| url);
+        if let Some(url) = self.s3.plan.as_ref().and_then(|plan| plan.console_url.clone()) {
+            self.control.console.url.get_or_init(|| url);
+        }
         Ok(())
     }
 
@@ -502,7 +513,8 @@ impl S3 {
     async fn start(&mut self, control: &control::Cluster) -> Outcome {
         if let Some(plan) = self.plan.as_ref().filter(|_| self.gateway.is_none()) {
             let keys = Keys::new(self.keys.access_key.clone(), self.keys.secret_key.clone(), control.keyring.clone());
-            self.gateway = Some(gateway::start(plan, keys, self.metrics.clone(), &control.mounts, &control.node).await?);
+            self.gateway =
+                Some(gateway::start(plan, keys, console::handler(control), self.metrics.clone(), &control.mounts, &control.node).await?);
         }
         Ok(())
     }

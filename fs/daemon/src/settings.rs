@@ -88,6 +88,7 @@ pub struct GatewayOptions {
     pub domains: Vec<String>,
     pub trusted_proxies: Vec<Network>,
     pub upload_expiry: Option<Duration>,
+    pub console: Option<SocketAddr>,
 }
 
 /// The `--store*` flags.

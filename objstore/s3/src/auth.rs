@@ -31,7 +31,7 @@ pub trait KeyStore: Send + Sync {
 
 #[derive(Clone)]
 pub struct Keys {
-    root: Caller,
+    pub(crate) root: Caller,
     store: Arc<dyn KeyStore>,
     parsed: Arc<Mutex<ParsedPolicies>>,
 }

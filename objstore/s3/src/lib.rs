@@ -59,6 +59,7 @@ mod waiting;
 pub use access_log::AccessLog;
 pub use auth::{KeyRecord, KeyStore, Keys};
 pub use door::{Config, Door, request};
+pub use http::console::{Console, ConsoleCall};
 pub use metrics::Metrics;
 pub use network::Network;
 pub use operator::OperatorSettings;

@@ -7,6 +7,7 @@ use crate::auth::Keys;
 use crate::door::Door;
 use crate::http::Frontend;
 use crate::http::client::Client;
+use crate::http::console::{self, Console};
 use crate::http::socket::Socket;
 use crate::network::Network;
 use futures::FutureExt;
@@ -66,22 +67,41 @@ struct Shared {
 /// A bound address that does not serve yet.
 pub struct Server {
     listener: TcpListener,
+    console: Option<(TcpListener, Arc<dyn Console>)>,
 }
 
 /// Takes the address. Needs a runtime: call it on the one that will serve.
 pub fn bind(socket: std::net::TcpListener) -> std::io::Result<Server> {
+    Ok(Server { listener: listen(socket)?, console: None })
+}
+
+fn listen(socket: std::net::TcpListener) -> std::io::Result<TcpListener> {
     socket.set_nonblocking(true)?;
     // With a short backlog a burst of clients makes the next one wait for a retransmission. The kernel caps this at somaxconn.
     // SAFETY: the descriptor belongs to `socket`, and `listen` takes no pointers.
     if unsafe { libc::listen(socket.as_raw_fd(), libc::c_int::MAX) } != 0 {
         return Err(std::io::Error::last_os_error());
     }
-    Ok(Server { listener: TcpListener::from_std(socket)? })
+    TcpListener::from_std(socket)
 }
 
 impl Server {
     pub fn address(&self) -> std::io::Result<SocketAddr> {
         self.listener.local_addr()
+    }
+
+    /// Adds the console's port. It shares the certificate, the limits, the trusted proxies and the access log.
+    pub fn with_console(self, socket: std::net::TcpListener, console: Arc<dyn Console>) -> std::io::Result<Server> {
+        Ok(Server { console: Some((listen(socket)?, console)), ..self })
+    }
+
+    /// The next connection, with the console if it is to that port. Cancel-safe.
+    async fn next_connection(&self) -> std::io::Result<(TcpStream, Option<Arc<dyn Console>>)> {
+        let Some((listener, console)) = &self.console else { return Ok((self.listener.accept().await?.0, None)) };
+        tokio::select! {
+            accepted = self.listener.accept() => Ok((accepted?.0, None)),
+            accepted = listener.accept() => Ok((accepted?.0, Some(console.clone()))),
+        }
     }
 
     /// Serves until `stop` completes, then lets requests in flight end and closes the session.
@@ -103,9 +123,9 @@ impl Server {
                 slot = slots.clone().acquire_owned() => slot.expect("the semaphore is never closed"),
                 () = &mut stop => break,
             };
-            let stream = tokio::select! {
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, _)) => stream,
+            let (stream, console) = tokio::select! {
+                accepted = self.next_connection() => match accepted {
+                    Ok(accepted) => accepted,
                     Err(e) => {
                         // Out of descriptors, or a client gone before it was accepted: neither ends the door.
                         tracing::warn!("S3 accept: {e}");
@@ -121,13 +141,13 @@ impl Server {
             let worker = workers.iter().min_by_key(|worker| Arc::strong_count(worker)).expect("this thread is a worker");
             let (stream, shared, closing, held) = (stream.into_std(), shared.clone(), closing.subscribe(), (slot, worker.clone()));
             worker.spawn(async move {
-                if let Err(e) = async { shared.serve_connection(TcpStream::from_std(stream?)?, closing).await }.await {
+                if let Err(e) = async { shared.serve_connection(TcpStream::from_std(stream?)?, console, closing).await }.await {
                     tracing::debug!("S3 connection: {e}");
                 }
                 drop(held);
             });
         }
-        drop(self.listener);
+        drop(self);
         if let Some(expiry) = expiry {
             expiry.abort();
         }
@@ -165,7 +185,12 @@ fn notice_dead_peers(stream: &TcpStream) -> std::io::Result<()> {
 }
 
 impl Shared {
-    async fn serve_connection(&self, stream: TcpStream, mut closing: watch::Receiver<()>) -> std::io::Result<()> {
+    async fn serve_connection(
+        &self,
+        stream: TcpStream,
+        console: Option<Arc<dyn Console>>,
+        mut closing: watch::Receiver<()>,
+    ) -> std::io::Result<()> {
         let (peer, door) = (stream.peer_addr()?, &self.door.0);
         let accept = Box::pin(Socket::accept(stream, self.tls.as_ref(), door.metrics.connections.clone(), door.budget.bytes_max() / 8));
         let mut socket = tokio::select! {
@@ -173,20 +198,30 @@ impl Shared {
             socket = tokio::time::timeout(HEADERS_TIMEOUT, accept) => socket??,
             _ = closing.changed() => return Ok(()),
         };
-        let result = self.serve_requests(&mut socket, peer, closing).await;
+        let result = self.serve_requests(&mut socket, peer, console.as_ref(), closing).await;
         socket.close().await;
         result.map_err(std::io::Error::other)
     }
 
     /// Answers requests until the client leaves. Once `closing` changes, only the request in flight is finished.
-    async fn serve_requests(&self, socket: &mut Socket, peer: SocketAddr, mut closing: watch::Receiver<()>) -> hyper::Result<()> {
+    async fn serve_requests(
+        &self,
+        socket: &mut Socket,
+        peer: SocketAddr,
+        console: Option<&Arc<dyn Console>>,
+        mut closing: watch::Receiver<()>,
+    ) -> hyper::Result<()> {
         let mut http = http1::Builder::new();
         http.timer(TokioTimer::new()).header_read_timeout(HEADERS_TIMEOUT).max_buf_size(256 << 10).max_headers(HEADERS_MAX);
         let peer = Client::of_connection(peer.ip(), socket.tls_version);
         let service = hyper::service::service_fn(|mut request: Request<Incoming>| {
             let client = peer.of_request(&self.trusted_proxies, request.headers());
             let entry = self.access_log.as_ref().map(|log| log.begin(&mut request, client.as_ref().unwrap_or(&peer).address));
-            self.frontend.answer(request, client).map(move |response| Ok::<_, Infallible>(Logged::wrap(response, entry))).boxed()
+            let logged = move |response| Ok::<_, Infallible>(Logged::wrap(response, entry));
+            match console {
+                None => self.frontend.answer(request, client).map(logged).boxed(),
+                Some(console) => console::answer(&self.frontend, console, request, client).map(logged).boxed(),
+            }
         });
         let mut connection = std::pin::pin!(http.serve_connection(TokioIo::new(socket), service));
         tokio::select! {

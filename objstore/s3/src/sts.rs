@@ -23,6 +23,19 @@ pub struct AssumeRole {
     policy: Option<String>,
 }
 
+impl Keys {
+    /// A temporary key with the root key's rights, for the holder of a console link.
+    pub async fn temporary_root_key(&self) -> Result<serde_json::Value, String> {
+        let issued = AssumeRole { seconds: SECONDS_MAX, policy: None }.run(self, &self.root).await;
+        let issued = issued.map_err(|error| error.message().unwrap_or_default().to_string())?;
+        let key = issued.credentials.expect("AssumeRole returns a key");
+        let expires_s = time::OffsetDateTime::from(key.expiration).unix_timestamp();
+        Ok(
+            serde_json::json!({ "id": key.access_key_id, "secret": key.secret_access_key, "token": key.session_token, "expires_s": expires_s }),
+        )
+    }
+}
+
 pub fn invalid(why: String) -> S3Error {
     error::custom("ValidationError", 400, why)
 }

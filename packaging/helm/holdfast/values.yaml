@@ -52,6 +52,10 @@ s3:
   # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, as the root key of a new cluster. Empty to generate one.
   existingSecret: ""
 
+# The browser console, on port 9001 of every node and of a Service. Sign-in needs HTTPS or `kubectl port-forward`.
+console:
+  enabled: false
+
 # With storage.enabled=false: the cluster that the driver uses.
 external:
   addresses: []

@@ -9,13 +9,14 @@ use std::ffi::OsString;
 const GROUPS: [(&str, &str); 5] = [("up", "Basic"), ("bucket", "Data"), ("key", "Access"), ("disk", "Maintenance"), ("csi", "Other")];
 
 /// The flags that `up -h` and `mount -h` show.
-const COMMON_FLAGS: [&str; 14] = [
+const COMMON_FLAGS: [&str; 15] = [
     "osds",
     "code",
     "mount",
     "bucket",
     "options",
     "s3",
+    "console",
     "memory",
     "metrics",
     "config",

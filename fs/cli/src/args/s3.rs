@@ -2,14 +2,19 @@
 
 use super::duration::{Period, in_words, period};
 use super::settings::domain;
+use super::values::address;
 use crate::prompt::Asking;
 use clap::Args;
 use holdfast_fs_daemon::settings::{GatewayOptions, Network};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 #[derive(Args)]
 #[command(next_help_heading = "S3 gateway")]
 pub struct GatewayFlags {
+    /// Serve the browser console on a second port. A port alone listens on 127.0.0.1. Sign-in needs HTTPS or localhost
+    #[arg(long, value_name = "[ADDRESS:]PORT", requires = "s3", value_parser = address)]
+    console: Option<SocketAddr>,
     /// Serve HTTPS with this PEM certificate chain. Changes to the file take effect without a restart
     #[arg(long, value_name = "FILE", requires_all = ["s3", "tls_key"])]
     tls_cert: Option<PathBuf>,
@@ -46,6 +51,7 @@ impl GatewayFlags {
             domains: self.s3_domain,
             trusted_proxies: self.s3_trusted_proxy,
             upload_expiry,
+            console: self.console,
         })
     }
 }

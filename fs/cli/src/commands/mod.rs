@@ -6,6 +6,7 @@ pub mod bench;
 pub mod cache;
 mod check;
 pub mod cluster;
+pub mod console;
 pub mod csi;
 pub mod dump;
 pub mod fs;

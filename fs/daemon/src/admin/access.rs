@@ -24,6 +24,8 @@ pub enum Caller {
     /// The process's user or root.
     Local(Option<UCred>),
     Token(TokenHolder),
+    /// A browser at this address that has redeemed a console link. It has the rights of a token without limits.
+    Link(IpAddr),
 }
 
 pub struct TokenHolder {
@@ -54,8 +56,13 @@ impl Caller {
     }
 
     fn check(&self, need: &Need) -> Result<(), Error> {
-        let Caller::Token(holder) = self else { return Ok(()) };
-        holder.check(need).map_err(|why| Kind::Denied.because(why))
+        match self {
+            Caller::Token(holder) => holder.check(need).map_err(|why| Kind::Denied.because(why)),
+            Caller::Link(_) if matches!(need, Need::Local(_) | Need::Replicate(_)) => {
+                Err(Kind::Denied.because("permission denied: no console link allows this"))
+            }
+            Caller::Local(_) | Caller::Link(_) => Ok(()),
+        }
     }
 
     pub fn prefix(&self) -> Option<&str> {

@@ -162,7 +162,7 @@ call!(api::CreateClientTokenRequest, Process, create_client_token, |r| tokens::c
 /// Only a local caller gets an unscoped token, because its holder can change metadata snapshots.
 async fn create_client_token(r: api::CreateClientTokenRequest, process: &Process) -> Result<api::NewToken> {
     let node = &process.cluster()?.node;
-    if r.buckets.is_some() || r.read_only || r.lifetime_ms.is_some() || matches!(process.caller, Caller::Token(_)) {
+    if r.buckets.is_some() || r.read_only || r.lifetime_ms.is_some() || !matches!(process.caller, Caller::Local(_)) {
         return node.call(tokens::CreateScopedToken(r)).await;
     }
     node.member()?.create_token(TokenKind::Client, r.name, Default::default()).await

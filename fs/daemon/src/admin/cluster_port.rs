@@ -13,6 +13,7 @@ use crate::node::member::tokens::{expiry_warning, replicated_ids};
 use crate::unary::{self, HttpRequest, HttpResponse};
 use holdfast_objstore_proto::cluster::TokenEntry;
 use holdfast_objstore_rpc::token::Token;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -57,17 +58,11 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
     let needs_leader = !(WITHOUT_LEADER.contains(&path) && request.headers().contains_key(api::WITHOUT_LEADER));
     let (token, is_revocation) = (bearer(&request), path == api::RevokeTokenRequest::PATH);
     let holder = async {
-        let token = token?;
-        let entry = check(member, &token, needs_leader).await?;
-        let rights = entry.admin_rights().ok_or_else(|| Status::unauthenticated("this is not an admin token"))?.clone();
-        let map = if is_revocation {
-            Arc::new(member.map_with_present_names().await.map_err(|error| Status::unavailable(error.to_string()))?)
-        } else {
-            member.map()
-        };
-        let warning = expiry_warning(token.id, &entry).and_then(|warning| HeaderValue::try_from(warning.to_string()).ok());
-        let (is_mounts_only, replicated) = (entry.is_mounts_only(), entry.replicated_buckets().map(replicated_ids));
-        Ok::<_, Status>((TokenHolder { id: token.id, is_mounts_only, replicated, name: entry.name, rights, address, map }, warning))
+        let (mut holder, warning) = identify(member, &token?, address, needs_leader).await?;
+        if is_revocation {
+            holder.map = Arc::new(member.map_with_present_names().await.map_err(|error| Status::unavailable(error.to_string()))?);
+        }
+        Ok::<_, Status>((holder, warning.and_then(|warning| HeaderValue::try_from(warning).ok())))
     };
     match holder.await {
         Ok((holder, warning)) => {
@@ -85,6 +80,21 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
             status.into_http()
         }
     }
+}
+
+/// The holder of an admin token, and a warning if the token expires soon.
+pub(super) async fn identify(
+    member: &Member,
+    token: &Token,
+    address: IpAddr,
+    needs_leader: bool,
+) -> Result<(TokenHolder, Option<String>), Status> {
+    let entry = check(member, token, needs_leader).await?;
+    let rights = entry.admin_rights().ok_or_else(|| Status::unauthenticated("this is not an admin token"))?.clone();
+    let warning = expiry_warning(token.id, &entry).map(|warning| warning.to_string());
+    let is_mounts_only = entry.is_mounts_only();
+    let replicated = entry.replicated_buckets().map(replicated_ids);
+    Ok((TokenHolder { id: token.id, is_mounts_only, replicated, name: entry.name, rights, address, map: member.map() }, warning))
 }
 
 fn bearer(request: &HttpRequest) -> Result<Token, Status> {

@@ -37,6 +37,7 @@ pub struct Cluster {
     /// Set once the gateway serves.
     pub s3_url: Arc<OnceLock<String>>,
     pub s3_metrics: holdfast_objstore_s3::Metrics,
+    pub console: Arc<super::console::State>,
 }
 
 impl Control for Cluster {

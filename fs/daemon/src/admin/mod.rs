@@ -9,6 +9,7 @@ pub mod backups;
 mod calls;
 pub mod client;
 pub(crate) mod cluster_port;
+pub mod console;
 pub(crate) mod control;
 pub mod methods;
 pub(crate) mod metrics;

@@ -13,7 +13,7 @@ use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_host::credentials::REGION;
-use holdfast_objstore_s3::{AccessLog, Config, Door, Keys, Metrics, ServerOptions, bind};
+use holdfast_objstore_s3::{AccessLog, Config, Console, Door, Keys, Metrics, ServerOptions, bind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -32,8 +32,10 @@ const MEMORY_PER_THREAD: u64 = 64 << 20;
 /// The socket and the files of a gateway. They outlive its restarts.
 pub(crate) struct Plan {
     pub url: String,
+    pub console_url: Option<String>,
     options: GatewayOptions,
     socket: TcpListener,
+    console_socket: Option<TcpListener>,
     tls: Option<tls::Tls>,
     access_log: Option<AccessLog>,
 }
@@ -60,9 +62,20 @@ impl Plan {
             checked => checked?,
         };
         let socket = TcpListener::bind(address).with_context(|| format!("cannot serve S3 on {address}"))?;
-        let url = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, socket.local_addr()?);
+        let bind_console = |address| TcpListener::bind(address).with_context(|| format!("cannot serve the console on {address}"));
+        let console_socket = options.console.map(bind_console).transpose()?;
+        let scheme = if tls.is_some() { "https" } else { "http" };
+        let url_of = |socket: &TcpListener| socket.local_addr().map(|address| format!("{scheme}://{address}"));
         let open = |path: &Path| if is_successor { Ok(AccessLog::start(path)?) } else { open_access_log(path) };
-        Ok(Plan { url, options: options.clone(), socket, tls, access_log: options.access_log.as_deref().map(open).transpose()? })
+        Ok(Plan {
+            url: url_of(&socket)?,
+            console_url: console_socket.as_ref().map(url_of).transpose()?,
+            options: options.clone(),
+            socket,
+            console_socket,
+            tls,
+            access_log: options.access_log.as_deref().map(open).transpose()?,
+        })
     }
 
     pub fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {
@@ -91,7 +104,14 @@ pub(crate) struct Gateway {
 }
 
 /// Starts serving; returns when requests are answered.
-pub(crate) async fn start(plan: &Plan, keys: Keys, metrics: Metrics, mounts: &Mounts, node: &Arc<LocalNode>) -> anyhow::Result<Gateway> {
+pub(crate) async fn start(
+    plan: &Plan,
+    keys: Keys,
+    console: Arc<dyn Console>,
+    metrics: Metrics,
+    mounts: &Mounts,
+    node: &Arc<LocalNode>,
+) -> anyhow::Result<Gateway> {
     let (storage, node) = (&node.storage, node.clone());
     let (layout, shares, limits, osds) = (&storage.layout, storage.shares, storage.limits, &storage.osds);
     plan.tls.iter().for_each(|tls| osds.workers.add(&tls.worker));
@@ -108,6 +128,7 @@ pub(crate) async fn start(plan: &Plan, keys: Keys, metrics: Metrics, mounts: &Mo
     };
     let budget = Budget::new(shares.bodies);
     let (socket, threads) = (plan.socket.try_clone()?, plan.threads(shares.memory));
+    let console_socket = plan.console_socket.as_ref().map(TcpListener::try_clone).transpose()?;
     let workers = futures::future::try_join_all((1..threads).map(|_| Thread::start("s3"))).await?;
     let options = ServerOptions {
         keys,
@@ -124,7 +145,10 @@ pub(crate) async fn start(plan: &Plan, keys: Keys, metrics: Metrics, mounts: &Mo
     let (end, over) = oneshot::channel();
     let thread = real::runtime::spawn_thread("s3", move || async move {
         let opened = async {
-            let server = bind(socket)?;
+            let mut server = bind(socket)?;
+            if let Some(socket) = console_socket {
+                server = server.with_console(socket, console)?;
+            }
             let door = Door::open(service, objects, budget, config, metrics).await?;
             door.track_operator_settings(node);
             if let Some(cluster) = cluster {

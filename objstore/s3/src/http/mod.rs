@@ -9,6 +9,7 @@ pub mod address;
 mod authenticate;
 pub mod chunked;
 pub mod client;
+pub mod console;
 mod cross_origin;
 mod document;
 pub mod form;
@@ -89,15 +90,16 @@ impl Frontend {
     async fn route(&self, request: Request<Incoming>, client: S3Result<Client>) -> S3Result<Response<Body>> {
         let (mut head, body) = request.into_parts();
         head.extensions.insert(Channel::new(client?, &head.headers));
-        address::note_host_bucket(&mut head, &self.domains)?;
+        let is_console = head.extensions.get::<console::OnConsolePort>().is_some();
+        address::note_host_bucket(&mut head, if is_console { &[] } else { &self.domains })?;
         if health::is_check(&head) {
             return Ok(Box::pin(health::answer(&self.door.0, &head)).await);
         }
         if head.method == Method::OPTIONS {
             return Box::pin(cross_origin::preflight(&self.door.0, &head)).await;
         }
-        let cors =
-            if head.headers.contains_key(ORIGIN) { Box::pin(cross_origin::response_headers(&self.door.0, &head)).await? } else { None };
+        let uses_cors = head.headers.contains_key(ORIGIN) && !is_console;
+        let cors = if uses_cors { Box::pin(cross_origin::response_headers(&self.door.0, &head)).await? } else { None };
         // A script can read an error only if the error has the CORS headers too.
         let mut response = self.dispatch(head, body).await.unwrap_or_else(response::from_error);
         if let Some(cors) = cors {

@@ -18,6 +18,7 @@
 {{- $own := list "--host" "--advertise" "--listen" "--s3" "--metrics" "--init" "--token-file" }}
 {{- $own = concat $own (compact (list (and $storage.memory "--memory") (ternary "--osds" "--format-devices" (not $storage.devices.count)))) }}
 {{- $own = concat $own (compact (list (and $storage.zoneLabel "--zone"))) }}
+{{- $own = concat $own (compact (list (and (.Values.console).enabled "--console"))) }}
 {{- range $storage.extraArgs }}
 {{- if has (regexFind "^[^= ]*" .) $own }}
 {{- fail (printf "storage.extraArgs has %s, which the chart sets itself" .) }}

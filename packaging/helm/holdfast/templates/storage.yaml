@@ -118,6 +118,9 @@ spec:
             - --advertise=$(POD).{{ include "holdfast.domain" . }}:7400
             - --listen=0.0.0.0:7400
             - --s3=0.0.0.0:9000
+            {{- if (.Values.console).enabled }}
+            - --console=0.0.0.0:9001
+            {{- end }}
             - --metrics=0.0.0.0:9400
             {{- with $storage.memory }}
             - --memory={{ . }}
@@ -134,6 +137,9 @@ spec:
           ports:
             - {name: cluster, containerPort: 7400}
             - {name: s3, containerPort: 9000}
+            {{- if (.Values.console).enabled }}
+            - {name: console, containerPort: 9001}
+            {{- end }}
             - {name: metrics, containerPort: 9400}
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}

@@ -71,8 +71,9 @@ fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
     let allowed = methods_where(|policy| full.check(&policy.need).is_ok());
     assert_eq!(
         Vec::from_iter(all.difference(&allowed).copied()),
-        ["AddOsd", "CreateAdminToken", "CreateMountsOnlyToken", "CreateNodeToken", "Replicate"]
+        ["AddOsd", "CreateAdminToken", "CreateConsoleLink", "CreateMountsOnlyToken", "CreateNodeToken", "Replicate"]
     );
+    assert_eq!(methods_where(|policy| Caller::Link([127, 0, 0, 1].into()).check(&policy.need).is_ok()), allowed);
     let elsewhere = api::ReplaceOsdRequest { osd: 1, path: Some("/x".into()), format: false };
     assert!(!allows(&full, elsewhere));
     assert!(!allows(&full, crate::node::status::GetClusterStatus {}));

@@ -1,9 +1,58 @@
-// Polls status.json and draws it. Text from the server enters the page only as text nodes.
-"use strict";
+// Draws the status, on the status page and in the console. Text from the server enters the page only as text nodes.
+
+/**
+ * The document of page.rs.
+ * @typedef {object} Status
+ * @property {{health: string, release: string, node: ?number, code: ?string, bucket: ?string}} process
+ * @property {string[]} reasons
+ * @property {string[]} warnings
+ * @property {{usable_total: number, usable_used: number, usable_free: number, unreachable_osds?: number}} space
+ * @property {?Record<string, Tolerance>} tolerance
+ * @property {?Record<string, number>} zone_tolerance
+ * @property {Repair} repair
+ * @property {{id: number, host: string, state: string, voter: boolean, leader: boolean, release: string, zone: ?string}[]} nodes
+ * @property {{id: string, host: ?string, state: string, used: number, free: number, total: number, device_class: ?string}[]} osds
+ * @property {(Usage & {name: string, code: string, shape: string})[]} buckets
+ * @property {(Usage & {bucket: string})[]} directory_quotas
+ * @property {?{count: number, held_bytes: number, overdue_schedules: number}} snapshots
+ * @property {?{count: number, held_bytes: number, newest_ns: ?number}} backups
+ * @property {{bucket: string, state: string, synced_ns: ?number, verified_ns: ?number}[]} replicas
+ * @property {{deep: ?Scrub, light: ?Scrub, running: ?{depth: string, stripes: number}, total: number, unverified_age_s: ?number}} scrub
+ * @property {{count: number, busiest: Client[]}} clients
+ * @property {{steps_max: number, step_s: number, missing_nodes: number, samples: Record<string, (number | null)[]>[]}} rates
+ * @property {number} now_ns
+ */
+/** @typedef {{hosts: number, disks: number}} Tolerance */
+/** @typedef {{ended_ns: number, stripes: number, faults: number}} Scrub */
+/** @typedef {{bytes: ?number, files: ?number, quota: ?{bytes: ?number, files: ?number}}} Usage */
+/** @typedef {Record<"session" | "kind" | "host" | "bucket", ?string> & Record<"calls_per_s" | `${"read" | "written"}_bytes_per_s`, ?number>} Client */
+/** @typedef {Record<"walked" | "walk_total" | "queued" | "queued_bytes" | "repaired_bytes" | "rate_bytes_s" | "waiting" | "lost", number>} Counts */
+/** @typedef {Counts & {state: string, eta_s: ?number}} Repair */
+/** @typedef {(largest: number) => [number[], (value: number) => number]} Scale */
 
 const POLL_MS = 2000;
+/** @type {Record<string, string>} */
 const TONES = { ok: "good", up: "good", failed: "bad", lost: "bad", down: "bad", out: "bad" };
+const CARDS = [
+  ["capacity", "third", "Capacity"],
+  ["tolerance", "third", "Further failures survived"],
+  ["repair", "third", "Repair"],
+  ["throughput", "half", "Throughput"],
+  ["latency", "half", "Latency"],
+  ["snapshots", "third", "Snapshots"],
+  ["backups", "third", "Last metadata backup"],
+  ["scrub", "third", "Last scrub"],
+  ["buckets", "wide", "Buckets and quotas"],
+  ["replicas", "wide", "Replicas"],
+  ["nodes", "half", "Hosts"],
+  ["osds", "half", "Disks"],
+  ["clients", "wide", "Clients"],
+];
 
+/** @param {string} id */
+const byId = (id) => /** @type {HTMLElement} */ (document.getElementById(id));
+
+/** @type {(tag: string, className: string, ...children: (Node | string)[]) => HTMLElement} */
 function element(tag, className, ...children) {
   const node = document.createElement(tag);
   node.className = className;
@@ -11,29 +60,36 @@ function element(tag, className, ...children) {
   return node;
 }
 
-function shape(tag, attributes, ...children) {
+/** @type {(tag: string, attributes: Record<string, string | number>, ...children: (Node | string)[]) => SVGElement} */
+export function shape(tag, attributes, ...children) {
   const node = document.createElementNS("http://www.w3.org/2000/svg", tag);
-  Object.entries(attributes).forEach(([name, value]) => node.setAttribute(name, value));
+  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, String(value));
   node.append(...children);
   return node;
 }
 
 // Fills a card, or hides it if there is nothing to show.
+/** @type {(id: string, content: ?unknown[]) => void} */
 function card(id, content) {
-  const section = document.getElementById(id);
+  const section = byId(id);
   section.hidden = !content;
-  section.lastElementChild.replaceChildren(...(content || []).filter(Boolean));
+  section.lastElementChild?.replaceChildren(...(content || []).filter((part) => part instanceof Node));
 }
 
-function bytes(count) {
+/** @param {number} count */
+export function bytes(count) {
   const unit = Math.min(5, Math.floor(Math.log2(Math.max(count, 1)) / 10));
   return `${+(count / 1024 ** unit).toFixed(unit ? 1 : 0)} ${["B", "KiB", "MiB", "GiB", "TiB", "PiB"][unit]}`;
 }
 
+/** @param {number} us */
 const duration = (us) => (us < 1e3 ? `${+us.toFixed(1)} µs` : us < 1e6 ? `${+(us / 1e3).toFixed(2)} ms` : `${+(us / 1e6).toFixed(2)} s`);
+/** @param {string} name */
 const state = (name) => element("span", TONES[name] || "warn", name);
-const counted = (count, noun) => `${count} ${noun}${count === 1 ? "" : "s"}`;
+/** @type {(count: number, noun: string) => string} */
+export const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 
+/** @type {(part: number, whole: number, warns?: boolean) => HTMLElement} */
 function bar(part, whole, warns) {
   const fill = element("div", "");
   fill.style.width = `${whole ? Math.min(100, (100 * part) / whole) : 0}%`;
@@ -41,26 +97,32 @@ function bar(part, whole, warns) {
 }
 
 // As in df, space that is reserved or that other programs use counts on neither side.
+/** @type {(used: number, free: number) => HTMLElement} */
 const usage = (used, free) => bar(used, used + free, true);
 
+/** @type {(head: string[], rows: (Node | string | number | null)[][]) => ?HTMLElement[]} */
 function table(head, rows) {
-  const row = (tag, cells) => element("tr", "", ...cells.map((cell) => element(tag, "", cell ?? "–")));
+  /** @type {(tag: string, cells: typeof rows[0]) => Node} */
+  const row = (tag, cells) => element("tr", "", ...cells.map((cell) => element(tag, "", cell instanceof Node ? cell : `${cell ?? "–"}`)));
   return rows.length ? [element("table", "", row("th", head), ...rows.map((cells) => row("td", cells)))] : null;
 }
 
+/** @type {(nowNs: number, thenNs: number) => string} */
 const ago = (nowNs, thenNs) => `${span(Math.max(0, (nowNs - thenNs) / 1e9))} ago`;
 
+/** @param {number} seconds */
 function span(seconds) {
   const [size, unit] = seconds < 120 ? [1, "s"] : seconds < 7200 ? [60, "min"] : seconds < 172800 ? [3600, "h"] : [86400, "days"];
   return `${Math.floor(seconds / size)} ${unit}`;
 }
 
 // `scale` maps the largest value to the grid lines, from the bottom up, and to a function from a value to a height between 0 and 1.
+/** @type {(id: string, title: string, rates: Status["rates"], names: string[], format: (value: number) => string, scale: Scale) => void} */
 function chart(id, title, rates, names, format, scale) {
   const [left, right, top, bottom] = [78, 530, 10, 160];
-  const [grid, height] = scale(Math.max(0, ...rates.samples.flatMap((sample) => sample[id])));
-  const x = (age) => right - ((right - left) * age) / (rates.steps_max - 1);
-  const y = (value) => bottom - (bottom - top) * height(value);
+  const [grid, height] = scale(Math.max(0, ...rates.samples.flatMap((sample) => sample[id].map(Number))));
+  const x = (/** @type {number} */ age) => right - ((right - left) * age) / (rates.steps_max - 1);
+  const y = (/** @type {number} */ value) => bottom - (bottom - top) * height(value);
   const minutes = (rates.steps_max * rates.step_s) / 60;
   const svg = shape("svg", { viewBox: "0 0 540 184", role: "img", "aria-label": `${id} over the last ${minutes} minutes` });
   for (const value of grid) {
@@ -70,29 +132,32 @@ function chart(id, title, rates, names, format, scale) {
   svg.append(shape("text", { x: left, y: 178 }, `${minutes} min ago`), shape("text", { x: right, y: 178, "text-anchor": "end" }, "now"));
   const legend = names.map((name, series) => {
     const values = rates.samples.map((sample) => sample[id][series]);
+    /** @type {(value: ?number, age: number) => string} */
     const step = (value, age) => (value === null ? "" : `${age && values[age - 1] !== null ? "L" : "M"}${x(age)} ${y(value)}h0`);
     svg.append(shape("path", { class: `s${series}`, d: values.map(step).join("") }));
     const newest = values[0] ?? null;
     return element("span", "", element("b", `s${series}`, "● "), `${name} ${newest === null ? "–" : format(newest)}`);
   });
   const missing = rates.missing_nodes > 0 && element("p", "warn", `Without ${counted(rates.missing_nodes, "node")} that sent no rates`);
-  document.querySelector(`#${id} h2`).textContent = title;
+  byId(id).firstElementChild?.replaceChildren(title);
   card(id, [svg, element("div", "legend", ...legend), missing]);
 }
 
+/** @type {Scale} */
 function linear(largest) {
   const max = 2 ** Math.ceil(Math.log2(Math.max(largest, 1 << 20)));
   return [[0, max / 2, max], (value) => value / max];
 }
 
+/** @type {Scale} */
 function logarithmic(largest) {
   const decades = Math.ceil(Math.log10(Math.max(largest, 1e4))) - 1;
   return [Array.from({ length: decades + 1 }, (_, i) => 10 ** (i + 1)), (value) => (Math.log10(value) - 1) / decades];
 }
 
+/** @param {Repair} r */
 function repair(r) {
-  const [unit, seconds] = r.eta_s < 120 ? ["s", 1] : r.eta_s < 7200 ? ["min", 60] : ["h", 3600];
-  const eta = r.eta_s === null ? "" : `, about ${Math.round(r.eta_s / seconds)} ${unit}`;
+  const eta = r.eta_s === null ? "" : `, about ${span(r.eta_s)}`;
   return [
     element("p", "figure", r.state),
     r.state === "walking" && bar(r.walked, r.walk_total),
@@ -105,68 +170,95 @@ function repair(r) {
   ];
 }
 
+/** @type {(tolerance: Status["tolerance"], zones: Status["zone_tolerance"], hasHosts: boolean, hasDisks: boolean) => void} */
 function drawTolerance(tolerance, zones, hasHosts, hasDisks) {
   const kinds = tolerance ? Object.entries(tolerance).filter(([name]) => hasDisks || name !== "data") : [];
+  /** @param {Tolerance} of */
   const tone = ({ hosts, disks }) => (disks === 0 ? "bad" : hasHosts && hosts === 0 ? "warn" : "good");
+  /** @param {Tolerance} of */
   const survives = ({ hosts, disks }) => (hasHosts ? `${counted(hosts, "host")} or ` : "") + counted(disks, "disk");
-  const row = ([name, of]) => element("p", "", element("span", `figure ${tone(of)}`, survives(of)), element("span", "muted", ` for ${name}`));
+  /** @param {[string, Tolerance]} kind */
+  const row = ([name, of]) =>
+    element("p", "", element("span", `figure ${tone(of)}`, survives(of)), element("span", "muted", ` for ${name}`));
   const worst = ["bad", "warn"].find((wanted) => kinds.some(([, of]) => tone(of) === wanted));
   const exposed = kinds.filter(([, of]) => tone(of) === worst).map(([name]) => name);
-  const warning = worst && element("p", worst, `⚠ Losing one ${worst === "bad" ? "disk" : "host"} can make the ${exposed.join(" and ")} unavailable`);
+  const warning =
+    worst && element("p", worst, `⚠ Losing one ${worst === "bad" ? "disk" : "host"} can make the ${exposed.join(" and ")} unavailable`);
+  /** @param {[string, Tolerance]} kind */
   const zoneRow = ([name]) => zones && element("p", zones[name] ? "muted" : "warn", `The ${name} can lose ${counted(zones[name], "zone")}`);
   card("tolerance", tolerance && [...kinds.map(row), ...kinds.map(zoneRow), warning]);
-  document.getElementById("tolerance").classList.toggle("exposed", worst === "bad");
+  byId("tolerance").classList.toggle("exposed", worst === "bad");
 }
 
+/** @param {Pick<Status, "snapshots" | "backups" | "scrub" | "now_ns">} status */
 function drawProtection({ snapshots, backups, scrub, now_ns: now }) {
-  card("snapshots", snapshots && [
-    element("p", "figure", snapshots.count ? counted(snapshots.count, "snapshot") : "none"),
-    snapshots.count > 0 && element("p", "muted", `holding ${bytes(snapshots.held_bytes)}`),
-    snapshots.overdue_schedules > 0 && element("p", "warn", `Overdue: ${counted(snapshots.overdue_schedules, "schedule")}`),
-  ]);
-  card("backups", backups && [
-    backups.newest_ns ? element("p", "figure", ago(now, backups.newest_ns)) : element("p", "figure warn", "none"),
-    element("p", "muted", backups.count ? `${counted(backups.count, "backup")}, holding ${bytes(backups.held_bytes)}` : "No backup holds its data"),
-  ]);
-  const ended = ["deep", "light"].filter((depth) => scrub[depth]).sort((a, b) => scrub[b].ended_ns - scrub[a].ended_ns);
-  const result = (depth) => {
-    const { ended_ns, stripes, faults } = scrub[depth];
-    return element("p", faults ? "warn" : "muted", `${depth}, ${ago(now, ended_ns)}: ${counted(stripes, "stripe")}, ${counted(faults, "fault")}`);
-  };
-  card("scrub", snapshots && [
-    element("p", "figure", ended.length ? ago(now, scrub[ended[0]].ended_ns) : "none yet"),
-    ...ended.map(result),
-    scrub.unverified_age_s != null &&
-      element("p", scrub.unverified_age_s > 60 * 86400 ? "warn" : "muted", `Oldest unverified data: ${span(scrub.unverified_age_s)}`),
-    scrub.running && bar(scrub.running.stripes, scrub.total),
-    scrub.running && element("p", "muted", `A ${scrub.running.depth} scrub is running`),
-  ]);
+  card(
+    "snapshots",
+    snapshots && [
+      element("p", "figure", snapshots.count ? counted(snapshots.count, "snapshot") : "none"),
+      snapshots.count > 0 && element("p", "muted", `holding ${bytes(snapshots.held_bytes)}`),
+      snapshots.overdue_schedules > 0 && element("p", "warn", `Overdue: ${counted(snapshots.overdue_schedules, "schedule")}`),
+    ],
+  );
+  card(
+    "backups",
+    backups && [
+      backups.newest_ns ? element("p", "figure", ago(now, backups.newest_ns)) : element("p", "figure warn", "none"),
+      element(
+        "p",
+        "muted",
+        backups.count ? `${counted(backups.count, "backup")}, holding ${bytes(backups.held_bytes)}` : "No backup holds its data",
+      ),
+    ],
+  );
+  const ended = Object.entries({ deep: scrub.deep, light: scrub.light }).flatMap(([depth, last]) => (last ? [{ depth, ...last }] : []));
+  ended.sort((a, b) => b.ended_ns - a.ended_ns);
+  /** @param {typeof ended[0]} last */
+  const result = ({ depth, ended_ns, stripes, faults }) =>
+    element("p", faults ? "warn" : "muted", `${depth}, ${ago(now, ended_ns)}: ${counted(stripes, "stripe")}, ${counted(faults, "fault")}`);
+  card(
+    "scrub",
+    snapshots && [
+      element("p", "figure", ended.length ? ago(now, ended[0].ended_ns) : "none yet"),
+      ...ended.map(result),
+      typeof scrub.unverified_age_s === "number" &&
+        element("p", scrub.unverified_age_s > 60 * 86400 ? "warn" : "muted", `Oldest unverified data: ${span(scrub.unverified_age_s)}`),
+      scrub.running && bar(scrub.running.stripes, scrub.total),
+      scrub.running && element("p", "muted", `A ${scrub.running.depth} scrub is running`),
+    ],
+  );
 }
 
 // The cells for the usage and the quota of a bucket or a directory. The bar shows the limit that is nearer.
-function usageCells({ bytes: used, files, quota }) {
+/** @type {(usage: Usage) => [?string, ?number, ?string, Node | string]} */
+export function usageCells({ bytes: used, files, quota }) {
   const limits = [quota?.bytes && bytes(quota.bytes), quota?.files && counted(quota.files, "file")].filter(Boolean);
-  const fill = Math.max(quota?.bytes ? used / quota.bytes : 0, quota?.files ? files / quota.files : 0);
+  const fill = Math.max(quota?.bytes ? (used ?? 0) / quota.bytes : 0, quota?.files ? (files ?? 0) / quota.files : 0);
   return [used === null ? null : bytes(used), files, limits.join(", ") || null, limits.length ? bar(fill, 1, true) : ""];
 }
 
+/** @param {Status["clients"]} clients */
 function drawClients({ count, busiest }) {
-  const rate = (value) => (value === null ? null : `${bytes(value)}/s`);
+  const rate = (/** @type {?number} */ value) => (value === null ? null : `${bytes(value)}/s`);
+  /** @param {Client} c */
   const row = (c) => [c.session, c.kind, c.host, c.bucket, c.calls_per_s, rate(c.read_bytes_per_s), rate(c.written_bytes_per_s)];
   const rows = table(["Session", "Kind", "Host", "Bucket", "Calls/s", "Read", "Written"], busiest.map(row));
   card("clients", rows && [...rows, count > busiest.length && element("p", "muted", `and ${count - busiest.length} more`)]);
 }
 
+/** @param {Status} status */
 function draw({ process, reasons, warnings, space, tolerance, nodes, osds, buckets, ...rest }) {
   const { health } = process;
-  Object.assign(document.getElementById("health"), { textContent: health, className: `badge ${TONES[health] || "warn"}` });
+  Object.assign(byId("health"), { textContent: health, className: `badge ${TONES[health] || "warn"}` });
   document.title = `Holdfast: ${health}`;
   const host = nodes.find((node) => node.id === process.node)?.host;
   const about = [host && `host ${host}`, process.bucket && `mount of ${process.bucket}`, process.code && `code ${process.code}`];
-  document.getElementById("process").textContent = [...about, `release ${process.release}`].filter(Boolean).join(" · ");
+  byId("process").textContent = [...about, `release ${process.release}`].filter(Boolean).join(" · ");
 
-  const list = document.getElementById("reasons");
-  list.replaceChildren(...[...reasons, ...warnings.map((text) => `Warning: ${text}`)].map((text) => element("li", "", text)));
+  const list = byId("reasons");
+  const lost = osds.filter((osd) => osd.state === "lost");
+  const remedies = lost.map(({ id }) => `To rebuild ${id} on a new disk, run on its host: holdfast disk replace ${id.slice(4)} PATH`);
+  list.replaceChildren(...[...reasons, ...remedies, ...warnings.map((text) => `Warning: ${text}`)].map((text) => element("li", "", text)));
   list.hidden = !list.children.length;
 
   const { usable_total: total, usable_used: used, usable_free: free } = space;
@@ -176,9 +268,9 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
     usage(used, free),
     element("p", "muted", `${bytes(used)} used of ${bytes(total)}${stale}`),
   ]);
-  document.getElementById("capacity").className = tolerance ? "card third" : "card wide";
+  byId("capacity").className = tolerance ? "card third" : "card wide";
   drawTolerance(tolerance, rest.zone_tolerance, nodes.length > 0, osds.length > 0);
-  card("repair", rest.repair.state && repair(rest.repair));
+  card("repair", rest.repair.state ? repair(rest.repair) : null);
 
   const [whose, where] = process.bucket ? ["this mount", ""] : ["the cluster", nodes.length > 1 ? " on the slowest host" : ""];
   const series = ["Read", "Written", ...(process.bucket ? [] : ["OSDs read", "OSDs written"])];
@@ -186,39 +278,83 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
   chart("latency", `Latency, 99th percentile${where}`, rest.rates, ["FUSE", "S3", "Metadata", "OSDs"], duration, logarithmic);
   drawProtection(rest);
   drawClients(rest.clients);
-  const since = (ns) => (ns ? ago(rest.now_ns, ns) : "never");
+  const since = (/** @type {?number} */ ns) => (ns ? ago(rest.now_ns, ns) : "never");
+  /** @param {typeof rest.replicas[0]} r */
   const replica = (r) => [r.bucket, r.state === "stopped" ? state(r.state) : r.state, since(r.synced_ns), since(r.verified_ns)];
   card("replicas", table(["Bucket", "State", "Up to date", "Verified"], rest.replicas.map(replica)));
 
+  /** @param {typeof nodes[0]} node */
   const vote = (node) => (node.leader ? "leader" : node.voter ? "voter" : null);
+  /** @param {typeof nodes[0]} node */
   const place = (node) => (node.zone ? `${node.host} (${node.zone})` : node.host);
-  card("nodes", table(["Node", "Host", "State", "Vote", "Release"], nodes.map((n) => [n.id, place(n), state(n.state), vote(n), n.release])));
+  card(
+    "nodes",
+    table(
+      ["Node", "Host", "State", "Vote", "Release"],
+      nodes.map((n) => [n.id, place(n), state(n.state), vote(n), n.release]),
+    ),
+  );
   const ofBuckets = buckets.map((b) => [b.name, b.code, b.shape, ...usageCells(b)]);
-  const ofDirectories = rest.directory_quotas.map((q) => [element("span", "muted", `a directory in ${q.bucket}`), "", "", ...usageCells(q)]);
+  const ofDirectories = rest.directory_quotas.map((q) => [
+    element("span", "muted", `a directory in ${q.bucket}`),
+    "",
+    "",
+    ...usageCells(q),
+  ]);
   card("buckets", table(["Name", "Code", "Shape", "Used", "Files", "Quota", "Fill"], [...ofBuckets, ...ofDirectories]));
+  /** @param {typeof osds[0]} o */
   const fill = (o) => (o.total ? [bytes(o.used), bytes(o.free), usage(o.used, o.free)] : [null, null, ""]);
   const hasClasses = osds.some((o) => o.device_class && o.device_class !== "ssd");
+  /** @param {typeof osds[0]} o */
   const label = (o) => (hasClasses && o.device_class ? `${o.id} (${o.device_class})` : o.id);
-  card("osds", table(["OSD", "Host", "State", "Used", "Free", "Fill"], osds.map((o) => [label(o), o.host, state(o.state), ...fill(o)])));
-  document.getElementById("osds").className = nodes.length ? "card half" : "card wide";
+  card(
+    "osds",
+    table(
+      ["OSD", "Host", "State", "Used", "Free", "Fill"],
+      osds.map((o) => [label(o), o.host, state(o.state), ...fill(o)]),
+    ),
+  );
+  byId("osds").className = nodes.length ? "card half" : "card wide";
 }
 
-async function poll() {
-  let problem = "";
-  try {
-    const response = await fetch("status.json", { cache: "no-store", signal: AbortSignal.timeout(14000) });
-    if (response.ok) draw(await response.json());
-    else problem = await response.text();
-  } catch (error) {
-    problem = error.message;
-  }
-  if (problem) {
-    Object.assign(document.getElementById("health"), { textContent: "unknown", className: "badge muted" });
-    document.title = "Holdfast: no answer";
-  }
-  Object.assign(document.getElementById("stale"), { hidden: !problem, textContent: problem && `No current status: ${problem}` });
-  document.querySelector("main").className = problem ? "stale" : "";
-  setTimeout(poll, POLL_MS);
+/**
+ * Builds the view in `root`, and keeps it current until `root` leaves the page.
+ * @param {HTMLElement} root
+ * @param {string} heading
+ * @param {() => Promise<Status>} load
+ */
+export async function watch(root, heading, load) {
+  const named = (/** @type {string} */ id, /** @type {HTMLElement} */ node) => Object.assign(node, { id });
+  const badge = Object.assign(element("span", "badge", "loading"), { id: "health", role: "status" });
+  const stale = Object.assign(element("p", ""), { id: "stale", role: "alert", hidden: true });
+  const cards = element("div", "cards", named("reasons", element("ul", "card wide")));
+  for (const [id, width, title] of CARDS)
+    cards.append(named(id, element("section", `card ${width}`, element("h2", "", title), element("div", ""))));
+  for (const child of cards.children) child.toggleAttribute("hidden", true);
+  root.append(element("header", "", element("h1", "", heading), badge, named("process", element("span", "muted"))), stale, cards);
+  do {
+    let problem = "";
+    try {
+      const status = await load();
+      if (root.isConnected) draw(status);
+    } catch (error) {
+      problem = error instanceof Error ? error.message : String(error);
+    }
+    if (problem && root.isConnected) {
+      Object.assign(badge, { textContent: "unknown", className: "badge muted" });
+      document.title = "Holdfast: no answer";
+    }
+    Object.assign(stale, { hidden: !problem, textContent: problem && `No current status: ${problem}` });
+    cards.classList.toggle("stale", problem !== "");
+    await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  } while (root.isConnected);
 }
 
-poll();
+async function fetchStatus() {
+  const response = await fetch("status.json", { cache: "no-store", signal: AbortSignal.timeout(14000) });
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+const page = document.getElementById("status-page");
+if (page) void watch(page, "Holdfast", fetchStatus);

@@ -1,0 +1,105 @@
+//! Sign-in links, and the admin credentials that they buy. The process keeps only their hashes, and only in memory.
+
+use crate::admin::methods::Process;
+use crate::api::{self, Result};
+use crate::node::call::{Need, call};
+use holdfast_objstore_base::dump::hex;
+use holdfast_objstore_base::real::random_bytes;
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use std::collections::VecDeque;
+use std::time::{Duration, SystemTime};
+use tokio::time::Instant;
+
+/// Beyond this number, the oldest secret ends early.
+const SECRETS_MAX: usize = 256;
+
+call!(api::CreateConsoleLinkRequest, Process, create, |_| Need::Local("the link has all rights").changing("create a console link"));
+async fn create(_: api::CreateConsoleLinkRequest, process: &Process) -> Result<api::ConsoleLink> {
+    let console = &process.cluster()?.console;
+    let url = console.url.get().ok_or("this process serves no console; start it with --s3 9000 --console 9001")?;
+    Ok(api::ConsoleLink { url: url.clone(), secret: console.links.issue(Grant::Link) })
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Grant {
+    /// It is accepted once.
+    Link,
+    Credential,
+}
+
+impl Grant {
+    pub fn prefix(self) -> &'static str {
+        match self {
+            Grant::Link => "",
+            Grant::Credential => "holdfast-console-",
+        }
+    }
+
+    fn lifetime(self) -> Duration {
+        Duration::from_secs(if self == Grant::Link { 60 } else { 3600 })
+    }
+}
+
+struct Secret {
+    grant: Grant,
+    /// The time of a comparison tells at most about this hash, which does not lead to the secret.
+    hash: [u8; 32],
+    /// The first clock stands still while the machine is suspended, and the second can be set back. Either ends the secret.
+    end: (Instant, SystemTime),
+}
+
+#[derive(Default)]
+pub(super) struct Links(Mutex<VecDeque<Secret>>);
+
+impl Links {
+    pub fn issue(&self, grant: Grant) -> String {
+        let mut random = [0; 32];
+        random_bytes(&mut random);
+        let text = format!("{}{}", grant.prefix(), hex(&random));
+        let end = (Instant::now() + grant.lifetime(), SystemTime::now() + grant.lifetime());
+        let mut secrets = self.0.lock();
+        secrets.truncate(SECRETS_MAX - 1);
+        secrets.push_front(Secret { grant, hash: Sha256::digest(&text).into(), end });
+        text
+    }
+
+    pub fn accepts(&self, grant: Grant, text: &str) -> bool {
+        let hash: [u8; 32] = Sha256::digest(text).into();
+        let mut secrets = self.0.lock();
+        secrets.retain(|secret| Instant::now() < secret.end.0 && SystemTime::now() < secret.end.1);
+        let Some(index) = secrets.iter().position(|secret| secret.grant == grant && secret.hash == hash) else { return false };
+        if grant == Grant::Link {
+            secrets.remove(index);
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::advance;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_works_once_within_a_minute_and_a_credential_for_an_hour() {
+        let links = Links::default();
+        let [used, late, credential] = [Grant::Link, Grant::Link, Grant::Credential].map(|grant| links.issue(grant));
+        assert!(!links.accepts(Grant::Credential, &used) && !links.accepts(Grant::Link, &credential));
+        advance(Duration::from_secs(59)).await;
+        assert_eq!([links.accepts(Grant::Link, &used), links.accepts(Grant::Link, &used)], [true, false]);
+        advance(Duration::from_secs(1)).await;
+        assert!(!links.accepts(Grant::Link, &late) && links.accepts(Grant::Credential, &credential));
+        advance(Duration::from_secs(3539)).await;
+        assert!(links.accepts(Grant::Credential, &credential));
+        advance(Duration::from_secs(1)).await;
+        assert!(!links.accepts(Grant::Credential, &credential));
+    }
+
+    #[test]
+    fn the_oldest_secret_makes_way() {
+        let links = Links::default();
+        let issued = Vec::from_iter((0..=SECRETS_MAX).map(|_| links.issue(Grant::Link)));
+        assert_eq!([&issued[0], &issued[1]].map(|link| links.accepts(Grant::Link, link)), [false, true]);
+    }
+}

@@ -1,0 +1,37 @@
+// The client of the administration API. It never repeats a change.
+
+import { end, session } from "./session.js";
+
+const TIMEOUT_MS = 30_000;
+
+/** The change may or may not have happened. */
+export class UnknownResult extends Error {
+  /** @param {string} why */
+  constructor(why) {
+    super(`The result is unknown, because ${why}. The change may still take effect. Look at the list before you try again.`);
+  }
+}
+
+/** @type {(method: string, request: object, bearer: string, isChange?: boolean) => Promise<any>} */
+export async function post(method, request, bearer, isChange = false) {
+  const headers = new Headers({ authorization: `Bearer ${bearer}`, "content-type": "application/json" });
+  // The browser may send a request twice, and the server runs each id once.
+  if (isChange) headers.set("holdfast-call", crypto.randomUUID());
+  const options = { method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const response = await fetch(`api/${method}`, options).catch(() => null);
+  const reply = await response?.json().catch(() => null);
+  if (reply && response?.ok) return reply;
+  // An answer without a kind comes from a proxy.
+  const kind = reply?.kind ?? "Unavailable";
+  const message = reply?.kind ? reply.message : "the server did not answer";
+  if (kind === "Unavailable" && isChange) throw new UnknownResult(message);
+  if (kind === "Unauthenticated" && bearer === session.admin?.bearer) end("admin", message);
+  if (kind === "Denied") throw new Error(`${message}. Sign in with another token, or with a link from \`holdfast console\``);
+  if (kind === "Unavailable" || kind === "NotStarted") throw new Error(`${message}. Try again, or look at \`holdfast status\``);
+  throw new Error(message);
+}
+
+/** @type {(method: string, request?: object) => Promise<any>} */
+export const read = (method, request = {}) => post(method, request, session.admin?.bearer ?? "");
+/** @type {(method: string, request: object) => Promise<any>} */
+export const change = (method, request) => post(method, request, session.admin?.bearer ?? "", true);

@@ -1,0 +1,138 @@
+// The administration of S3 keys. A secret is shown once, when its key is created.
+
+import { change, read } from "./admin.js";
+import { ask, dialog } from "./dialogs.js";
+import { button, copyable, empty, field, h, heading, icon, iconButton, input, notify, refresh, select, table } from "./dom.js";
+import { commandLine, dateOf, parsePlace, printable } from "./values.js";
+
+/** @typedef {{access_key: string, name: string, created_ns: number, read_only: boolean, buckets: ?string[], policy?: {document: string}}} Key */
+
+const REACHES = [
+  ["buckets", "Some buckets"],
+  ["all", "All buckets"],
+  ["policy", "What a policy allows"],
+];
+const EXAMPLE = `{
+  "Version": "2012-10-17",
+  "Statement": [{
+    "Effect": "Allow",
+    "Action": ["s3:ListBucket", "s3:GetObject"],
+    "Resource": [
+      "arn:aws:s3:::home",
+      "arn:aws:s3:::home/*"
+    ]
+  }]
+}`;
+
+/** @param {Key & {secret_key: string}} key */
+function showSecret({ access_key, secret_key }) {
+  const body = [
+    h("p", "", "Copy the secret key now. The console cannot show it again."),
+    copyable("Access key", access_key),
+    copyable("Secret key", secret_key),
+    copyable(
+      "As an AWS credentials file",
+      `[default]\naws_access_key_id = ${access_key}\naws_secret_access_key = ${secret_key}\nregion = us-east-1\n`,
+    ),
+  ];
+  const shown = dialog("The key is ready", body, [button("Done", () => shown.close(), "primary")]);
+}
+
+async function createKey() {
+  const name = input("name", { required: true });
+  const reach = select("reach", REACHES);
+  const buckets = input("buckets", { placeholder: "home, photos" });
+  const policy = h("textarea", { name: "policy", rows: 8, spellcheck: false, value: EXAMPLE });
+  const dialect = select("dialect", [
+    ["aws", "AWS"],
+    ["minio", "MinIO"],
+  ]);
+  const readOnly = input("read-only", { type: "checkbox" });
+  const bucketFields = field("Buckets", buckets, "Separate several with commas. They need not exist yet.");
+  const policyFields = h("div", { hidden: true }, field("Identity policy", policy), field("Written for", dialect));
+  reach.onchange = () => {
+    bucketFields.hidden = reach.value !== "buckets";
+    policyFields.hidden = reach.value !== "policy";
+  };
+  const named = () => (reach.value === "buckets" ? buckets.value.split(/[\s,;]+/).filter(Boolean) : null);
+  const names = () => named()?.map((text) => text.replace(/^s3:\/\/|\/$/g, "")) ?? null;
+  const command = () =>
+    commandLine("key create", [name.value.trim() || "NAME"], {
+      bucket: reach.value === "buckets" && (names()?.join() || "BUCKET"),
+      policy: reach.value === "policy" && "policy.json",
+      dialect: reach.value === "policy" && dialect.value === "minio" && "minio",
+      "read-only": readOnly.checked,
+    });
+  const submit = async () => {
+    const settings = { name: name.value.trim(), read_only: readOnly.checked, buckets: names() };
+    if (settings.buckets?.length === 0) throw new Error("Name at least one bucket, or choose another kind of access");
+    if (settings.buckets?.some((bucket) => parsePlace(bucket).prefix))
+      throw new Error("Name whole buckets here. Access to one folder needs a policy");
+    if (reach.value !== "policy") return change("CreateKey", settings);
+    return (await change("ImportKey", { settings, policy: { document: policy.value, dialect: dialect.value } })).key;
+  };
+  const body = [
+    field("Name", name),
+    field("Access to", reach),
+    bucketFields,
+    policyFields,
+    h("label", "check", readOnly, "Allow only reads and listings"),
+    h(
+      "p",
+      "muted",
+      "S3 ignores file modes and owners. The key reaches every file that its access covers, even one that is private on a mount.",
+    ),
+  ];
+  const key = await ask({ title: "Create a key", body, action: "Create", command, submit });
+  if (!key) return;
+  refresh();
+  showSecret(key);
+}
+
+/** @param {Key} key */
+async function deleteKey({ access_key, name }) {
+  const isDeleted = await ask({
+    title: `Delete the key ${name || access_key}?`,
+    body: [h("p", "", "Programs that use it stop working for good. So do its console sessions and its shared links. No file is deleted.")],
+    action: "Delete",
+    isDestructive: true,
+    command: () => commandLine("key delete", [access_key]),
+    submit: () => change("DeleteKey", { key: access_key }),
+  });
+  if (!isDeleted) return;
+  notify(`Deleted the key ${name || access_key}.`);
+  refresh();
+}
+
+/** @param {Key} key */
+function accessOf({ name, buckets, policy, read_only }) {
+  const showPolicy = () => {
+    const text = JSON.stringify(JSON.parse(policy?.document ?? ""), null, 2);
+    const shown = dialog(`The policy of ${name}`, [copyable("Identity policy", text)], [button("Close", () => shown.close())]);
+  };
+  const reach = policy ? button("Policy", showPolicy, "link") : buckets ? buckets.join(", ") || "No bucket" : "All buckets";
+  return h("span", "", reach, " ", read_only && h("span", "tag", "read-only"));
+}
+
+/** @param {HTMLElement} root */
+export async function keysPage(root) {
+  root.append(heading("Keys", button("Create key", createKey, "primary", "plus")));
+  /** @type {{keys: Key[]}} */
+  const { keys } = await read("ListKeys");
+  const rows = keys.map((key) => [
+    h("div", "name", icon("key"), h("div", "", h("bdi", "", printable(key.name)), h("small", "", h("code", "", key.access_key)))),
+    accessOf(key),
+    dateOf(key.created_ns / 1e6),
+    h(
+      "div",
+      "tools",
+      iconButton("trash", `Delete ${key.name || key.access_key}`, () => deleteKey(key)),
+    ),
+  ]);
+  const absence = empty(
+    "key",
+    "No keys yet",
+    "Give each person and program its own key. The root key is in the file `credentials` of the data directory.",
+  );
+  root.append(h("div", "panel", rows.length ? table(["Name|grow", "Access|wraps", "Created|optional", ""], rows) : absence));
+}

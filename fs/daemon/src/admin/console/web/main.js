@@ -1,0 +1,92 @@
+// The frame of the console, and the choice of the page by the URL's fragment.
+
+import { read } from "./admin.js";
+import { bucketPage, bucketsPage } from "./buckets.js";
+import { ask } from "./dialogs.js";
+import { button, empty, h, messageOf, present, refresh } from "./dom.js";
+import { bucketListPage, folderPage } from "./files.js";
+import { keysPage } from "./keys.js";
+import { session, setKey } from "./session.js";
+import { redeem, signInPage } from "./sign-in.js";
+import { watch } from "./status.js";
+import { cancelUploads, isUploading } from "./uploads.js";
+import { filesLink } from "./values.js";
+
+/** `show` gets the parts of the path after the page's name. @type {Record<string, Page>} */
+const PAGES = {
+  files: {
+    title: "Files",
+    needs: "key",
+    show: (root, [name, ...rest]) => (name ? folderPage(root, name, rest.join("/")) : bucketListPage(root)),
+  },
+  buckets: { title: "Buckets", needs: "admin", show: (root, [name]) => (name ? bucketPage(root, name) : bucketsPage(root)) },
+  keys: { title: "Keys", needs: "admin", show: keysPage },
+  status: { title: "Status", needs: "admin", show: (root) => void watch(root, "Status", () => read("GetStatusPage")) },
+};
+/** @typedef {{title: string, needs: "key" | "admin", show: (root: HTMLElement, path: string[]) => unknown}} Page */
+
+/** @param {string} selector */
+const part = (selector) => /** @type {HTMLElement} */ (document.querySelector(selector));
+
+async function signOut() {
+  const body = [h("p", "", "Signing out cancels the uploads that are still running.")];
+  if (isUploading() && !(await ask({ title: "Sign out?", body, action: "Sign out", isDestructive: true, submit: cancelUploads }))) return;
+  setKey(null);
+  session.admin = null;
+  // A new document keeps nothing of this one.
+  location.replace(location.pathname);
+}
+
+/** @param {string} current */
+function drawFrame(current) {
+  const labels = present([session.key?.label, session.admin?.label]);
+  const links = Object.entries(PAGES).map(([name, { title }]) =>
+    h("a", { href: `#/${name}`, ariaCurrent: name === current ? "page" : null }, title),
+  );
+  part("nav").replaceChildren(...(labels.length ? links : []));
+  part("#account").replaceChildren(...(labels.length ? [h("span", "muted", labels.join(" · ")), button("Sign out", signOut)] : []));
+}
+
+async function show() {
+  if (location.hash.startsWith("#link=")) {
+    const link = new URLSearchParams(location.hash.slice(1));
+    const bucket = link.get("bucket");
+    history.replaceState(null, "", bucket ? filesLink(bucket) : "#/files");
+    if (isSecureContext) await redeem(link.get("link") ?? "");
+  }
+  const [asked, ...path] = location.hash.split("/").slice(1);
+  const name = Object.hasOwn(PAGES, asked) ? asked : session.admin && !session.key ? "buckets" : "files";
+  const page = PAGES[name];
+  // A page that is still loading when the user leaves it draws into a detached element.
+  const root = h("div", { className: "page", ariaBusy: "true" });
+  part("main").replaceChildren(root);
+  drawFrame(name);
+  document.title = `${session[page.needs] ? page.title : "Sign in"} · Holdfast`;
+  try {
+    if (session[page.needs]) await page.show(root, path.map(decodeURIComponent));
+    else signInPage(root);
+  } catch (error) {
+    root.append(
+      h(
+        "div",
+        { className: "panel", role: "alert" },
+        empty("warning", "This page cannot be shown", messageOf(error), button("Try again", refresh)),
+      ),
+    );
+  }
+  root.ariaBusy = "false";
+  const title = root.querySelector("h1");
+  if (title && (document.activeElement === document.body || document.activeElement?.closest("#top"))) {
+    title.tabIndex = -1;
+    title.focus({ preventScroll: true });
+  }
+}
+
+addEventListener("hashchange", () => {
+  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  void show();
+});
+addEventListener("refresh", show);
+// A file that is dropped beside a folder's page would replace the console.
+for (const type of ["dragover", "drop"]) addEventListener(type, (event) => event.preventDefault());
+void show();
