@@ -64,7 +64,7 @@ COMMANDS = [
     ("token create site{n} --replica --bucket k8s-data", ONLY_FULL),
     ("token create keys{n} --replica --bucket k8s-data --with-keys", ONLY_FULL),
     *((row, NOBODY) for row in [
-        "token create node{n}", "token create more{n} --admin", "key set --root --new-secret",
+        "console", "token create node{n}", "token create more{n} --admin", "key set --root --new-secret",
         "token create less{n} --admin --prefix k8s-x --read-only --expires 1m"]),
 ]
 # The cluster may refuse these for its own reasons, such as a host that is down.

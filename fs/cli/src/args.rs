@@ -7,6 +7,7 @@ pub mod bucket;
 mod cache;
 mod cluster;
 mod config;
+mod console;
 pub mod csi;
 mod data_dir;
 mod discovery;
@@ -37,6 +38,7 @@ pub use bucket::{Fs, Info};
 pub use cache::Cache;
 pub use cluster::{Cluster, Network, Node};
 pub use config::{NODE_CONFIG, config_text, key_of, with_config};
+pub use console::Console;
 pub use data_dir::{DataDir, Of, Target, announce_cluster, local};
 pub use disk::AdminOsd;
 pub use help::{UsageError, parse};
@@ -85,6 +87,8 @@ pub enum Command {
     Status(Status),
     /// Watch the operations, latencies, busiest files and clients of a process
     Top(Top),
+    /// Print a link that signs a browser in to the console
+    Console(Console),
 
     /// Create, list, clone, rename and delete buckets
     #[command(

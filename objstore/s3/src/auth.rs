@@ -38,6 +38,10 @@ impl RootKey {
         *self.0.write() = Some(Caller::root(access_key, secret_key));
     }
 
+    pub(crate) fn caller(&self) -> Option<Caller> {
+        self.0.read().clone()
+    }
+
     fn with_id(&self, id: &str) -> Option<Caller> {
         self.0.read().as_ref().filter(|root| root.access_key() == Some(id)).cloned()
     }
@@ -45,7 +49,7 @@ impl RootKey {
 
 #[derive(Clone)]
 pub struct Keys {
-    root: RootKey,
+    pub(crate) root: RootKey,
     store: Arc<dyn KeyStore>,
     parsed: Arc<Mutex<ParsedPolicies>>,
 }

@@ -63,7 +63,7 @@ pub struct Readahead {
     /// It replaces the window.
     pub stream: Option<Stream>,
     /// The oldest comes first.
-        paused: VecDeque<PausedRun>,
+    paused: VecDeque<PausedRun>,
     /// Jumps in a row that led to the end of a paused run.
     returns: u32,
     strides: Strides,

@@ -5,7 +5,6 @@ use crate::fail::{broken, split};
 use crate::record::{Body, Inode, UploadRecord, decode, load};
 use crate::usage::census;
 use crate::{KvRead, StateError, bucket, dir, keys, kv};
-
 use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, ProjectId, QuotaTarget, QuotaView, RangeContent};
 use holdfast_objstore_proto::{BucketId, InodeId};
 

@@ -75,6 +75,7 @@ fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
         [
             "AddOsd",
             "CreateAdminToken",
+            "CreateConsoleLink",
             "CreateMountsOnlyToken",
             "CreateNodeToken",
             "RenewRootSecret",
@@ -83,6 +84,7 @@ fn a_full_token_has_every_method_except_those_that_lead_to_the_ca_key() {
             "ReplicateKeys"
         ]
     );
+    assert_eq!(methods_where(|policy| Caller::Link([127, 0, 0, 1].into()).check(&policy.need).is_ok()), allowed);
     let elsewhere = api::ReplaceOsdRequest { osd: 1, path: Some("/x".into()), format: false };
     assert!(!allows(&full, elsewhere));
     assert!(!allows(&full, crate::node::status::GetClusterStatus {}));
