@@ -62,13 +62,27 @@ class Page(Browser):
         return self
 
     def until(self, expression):
+        def value():
+            try:
+                return self.evaluate(expression)
+            except AssertionError as error:
+                # A new document has replaced the one that was asked.
+                if "navigated" not in str(error):
+                    raise
+
         try:
-            return wait_for(expression, lambda: self.evaluate(expression), DEADLINE)
+            return wait_for(expression, value, DEADLINE)
         except AssertionError as error:
             raise AssertionError(f"{error}\nfaults: {self.evaluate('window.faults')}\n{self.text('body')[:2000]}") from None
 
     def loaded(self):
         self.until("document.querySelector('.page')?.ariaBusy === 'false'")
+
+    def reload(self):
+        self.evaluate("window.isOld = true")
+        self.call("Page.reload")
+        self.until("!window.isOld")
+        self.loaded()
 
     def go(self, *path):
         self.evaluate(f"""document.querySelector('.page').ariaBusy = 'true';

@@ -149,7 +149,7 @@ def test_a_token_stays_in_memory_and_its_revocation_applies_at_once(site, a, pag
     token = site.token(a, "create", "brief", "--admin").read_text().strip()
     page.sign_in(a.console, token=token)
     assert page.evaluate("[sessionStorage.length, localStorage.length, document.cookie]") == [0, 0, ""]
-    page.call("Page.reload")
+    page.reload()
     page.sees("Sign in to Holdfast")
     page.sign_in(a.console, token=token)
     cli(a, "token", "revoke", *[each["id"] for each in ask(a, "token", "list") if each["name"] == "brief"])

@@ -180,7 +180,7 @@ def test_signing_out_forgets_the_key_and_only_deleting_it_ends_its_links(c, page
     stored = "JSON.stringify([sessionStorage, localStorage, document.cookie, [...document.querySelectorAll('input')].map((i) => i.value)])"
     assert "HFTMP0" in page.evaluate(stored) and key[1] not in page.evaluate(stored)
     url, _ = shared_link(page, "file")
-    page.call("Page.reload")
+    page.reload()
     page.click("Sign out")
     page.sees("Sign in to Holdfast")
     assert "HFTMP0" not in page.evaluate(stored) and request(url)[0] == 200
@@ -464,5 +464,5 @@ def test_everything_on_the_way_to_a_deletion_works_by_keyboard(c, page, bucket):
     page.press("Enter")
     page.until("labelled('typed') !== undefined")
     use("Delete file", "Delete")
-    page.sees("Deleted file")
+    page.sees("Deleted file.", "#notices")
     assert list(bucket.contents()) == ["dir/typed/"]
