@@ -184,9 +184,7 @@ impl Commits {
                 Outcome::Failed(_) => {}
                 Outcome::Done if empties => {
                     let mut st = inodes[&ino].state.lock();
-                    st.namespace.end_emptying();
-                    // A reader may have loaded the old map since the truncation.
-                    st.data.map.forget();
+                    st.note_emptied();
                     // The old contents are gone. If the file has been closed meanwhile, the new ones are due.
                     s.queue.hurry(st.namespace.queued());
                 }

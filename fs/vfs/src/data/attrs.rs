@@ -72,6 +72,12 @@ impl State {
         }
     }
 
+    /// The queued truncation is committed. A reader may have loaded the old map until now.
+    pub fn note_emptied(&mut self) {
+        self.namespace.end_emptying();
+        self.data.map.forget();
+    }
+
     /// Empties a clean file, as a queued truncation with the returned number will.
     pub fn empty(&mut self, now: TimeNs) -> Option<u64> {
         let attr = self.attr.as_mut()?;

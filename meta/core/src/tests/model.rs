@@ -555,7 +555,7 @@ fn random_commands_agree_with_the_reference() {
         return;
     }
     let mut done: BTreeMap<String, u32> = BTreeMap::new();
-    for seed in 0..10 {
+    for seed in 0..25 {
         println!("MODEL_SEED={seed}");
         play(seed, 440).1.into_iter().for_each(|(what, n)| *done.entry(what).or_default() += n);
     }

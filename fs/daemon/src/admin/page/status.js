@@ -188,6 +188,7 @@ function drawTolerance(tolerance, zones, hasHosts, hasDisks) {
   const zoneRow = ([name]) => zones && element("p", zones[name] ? "muted" : "warn", `The ${name} can lose ${counted(zones[name], "zone")}`);
   card("tolerance", tolerance && [...kinds.map(row), ...kinds.map(zoneRow), warning]);
   byId("tolerance").classList.toggle("exposed", worst === "bad");
+  if (worst) byId("health").classList.replace("good", "warn");
 }
 
 /** @param {Pick<Status, "snapshots" | "backups" | "scrub" | "now_ns">} status */
