@@ -129,6 +129,14 @@ def test_the_console_is_off_by_default_and_needs_its_own_port(c, work):
     assert "cannot serve the console on" in taken.stderr and not os.path.exists(f"{work}/new")
 
 
+def test_a_new_root_secret_ends_links_and_their_credentials(work):
+    with gateway(work, "--console", "0") as c:
+        url, unused, credential = console_url(c), link(c).partition("#link=")[2], redeem(c)["credential"]
+        command(c, "key", "set", "--root", "--new-secret")
+        assert [call(url, "RedeemLink", unused)[0], call(url, "ListKeys", credential)[0]] == [401, 401]
+        assert call(url, "ListKeys", redeem(c)["credential"])[0] == 200
+
+
 @pytest.mark.full
 def test_a_link_ends_after_a_minute_and_its_credential_after_an_hour_or_a_restart(work):
     clock = Clock(work)

@@ -78,6 +78,22 @@ def test_five_buckets_and_their_keys_fail_over_through_a_kill(site):
 
 
 @pytest.mark.full
+def test_a_key_that_lived_between_two_rounds_of_a_bucket_stays_deleted(site):
+    a, b = start(site, "a"), start(site, "b")
+    for bucket in BUCKETS[:2]:
+        cli(a, "bucket", "create", bucket)
+    create_key(a, "kept")
+    cli(b, "replica", "create", *source(site, a, "a", BUCKETS[:2]))
+    cli(b, "replica", "sync", "--all")
+    create_key(a, "brief")
+    cli(b, "replica", "sync", BUCKETS[0])
+    key_command(a, "delete", "brief")
+    cli(b, "replica", "sync", BUCKETS[1])
+    a.kill()
+    cli(b, "replica", "promote", "--all", "--with-keys")
+    assert key_names(b) == ["kept"]
+
+
 def test_failing_back_brings_changed_keys_and_names_deleted_ones(site):
     a, b = start(site, "a"), start(site, "b")
     for bucket in ["shared", "local"]:

@@ -107,6 +107,12 @@ def test_mistakes_change_nothing_and_odd_paths_reach_systemd(lab):
 
 
 @pytest.mark.full
+def test_the_parent_of_an_access_log_keeps_its_owner(lab):
+    machines = installed(lab, "a")
+    machines("a", "mkdir -m 777 /srv/logs; holdfast init /srv/new --listen 10.0.0.1 --s3 9000 --access-log /srv/logs/s3.log")
+    assert machines("a", "stat -c '%U %a' /srv/logs") == "root 777\n"
+
+
 def test_the_consent_to_format_a_device_is_not_stored(lab):
     machines = installed(lab, "a")
     with contextlib.closing(Loops(lab.work)) as loops:

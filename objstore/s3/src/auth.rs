@@ -38,6 +38,11 @@ impl RootKey {
         *self.0.write() = Some(Caller::root(access_key, secret_key));
     }
 
+    /// It changes with the secret, and does not reveal it.
+    pub fn fingerprint(&self) -> String {
+        self.caller().map(|root| root.fingerprint()).unwrap_or_default()
+    }
+
     pub(crate) fn caller(&self) -> Option<Caller> {
         self.0.read().clone()
     }

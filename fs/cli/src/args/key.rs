@@ -31,7 +31,7 @@ pub enum Key {
         #[command(flatten)]
         of: Of,
     },
-    /// Change the rights or the secret of a key. Its id and all other rights stay
+    /// Change the rights or the secret of a key. Buckets and a policy replace each other; the id and all other rights stay
     #[command(
         after_help = "Examples:\n  holdfast key set reports --read-write --bucket home --data ./data\n  holdfast key set alice --new-secret --data ./data > alice.credentials\n  holdfast key set --root --new-secret --data ./data"
     )]

@@ -52,6 +52,7 @@ pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> 
     // The service must be able to read the new files, and to pass through the new directories.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     places.data.iter().chain(&places.other).try_for_each(|dir| account.take_directory(dir))?;
+    places.logs.iter().try_for_each(|dir| account.take_new_directory(dir))?;
     let mut flags = Vec::from_iter(format_devices.then_some("--format-devices"));
     flags.extend(seeds.is_none().then_some("--init"));
     // The startup is too short for a backup.
@@ -77,8 +78,10 @@ fn check_flags(args: &Up, joins: bool) -> anyhow::Result<()> {
 /// The directories in which the node writes.
 struct Places {
     data: Vec<PathBuf>,
-    /// For backups, the cache and the access log.
+    /// For backups and the cache.
     other: Vec<PathBuf>,
+    /// The parent of the access log.
+    logs: Option<PathBuf>,
     has_devices: bool,
 }
 
@@ -88,9 +91,9 @@ impl Places {
             options.meta.iter().chain(&options.dirs).map(|dir| resolved(dir)).partition(|path| path.starts_with("/dev"));
         let mut other = Vec::from_iter(options.backups.iter().map(|backups| resolved(&backups.dir)));
         other.extend(options.cache.iter().map(|cache| resolved(&cache.dir)));
-        other.extend(options.gateway.access_log.iter().filter_map(|file| resolved(file).parent().map(PathBuf::from)));
+        let logs = options.gateway.access_log.as_ref().and_then(|file| resolved(file).parent().map(PathBuf::from));
         // The directories of a member record its devices.
-        Places { data, other, has_devices: !devices.is_empty() || options.dirs.is_empty() }
+        Places { data, other, logs, has_devices: !devices.is_empty() || options.dirs.is_empty() }
     }
 }
 

@@ -155,8 +155,8 @@ async fn answer(control: &Arc<Cluster>, call: ConsoleCall) -> Result<Value, Fail
 async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_leader: bool) -> Result<(Caller, Option<String>), Failure> {
     let refuse = |why: &str| Failure::Unauthenticated(why.into());
     if bearer.starts_with(Grant::Credential.prefix()) {
-        if !control.console.links.accepts(Grant::Credential, bearer) {
-            return Err(refuse("the link's hour has ended, or the process has restarted; run `holdfast console` for a new link"));
+        if !control.console.links.accepts(Grant::Credential, bearer, &control.node.root.accepted) {
+            return Err(refuse("the link has ended with its hour, a restart or a new root key; run `holdfast console` for a new link"));
         }
         return Ok((Caller::Link(address), None));
     }
@@ -174,12 +174,12 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
 /// Without a temporary key, the link still opens the administration. The operator needs it most when the cluster cannot issue one.
 async fn redeem(control: &Cluster, link: &str, address: IpAddr, keys: &holdfast_objstore_s3::Keys) -> Result<Value, Failure> {
     let links = &control.console.links;
-    if !links.accepts(Grant::Link, link) {
+    if !links.accepts(Grant::Link, link, &control.node.root.accepted) {
         let why = "the link was used already, is older than a minute or belongs to another node; run `holdfast console` for a new one";
         return Err(Failure::Unauthenticated(why.into()));
     }
     let entry = audit::Entry::begin(&Caller::Link(address), "sign in".into());
-    let credential = links.issue(Grant::Credential);
+    let credential = links.issue(Grant::Credential, &control.node.root.accepted);
     let key = match control.node.storage.layout.level.require(Feature::S3Identities) {
         Ok(()) => timeout(KEY_TIMEOUT, keys.temporary_root_key()).await.unwrap_or_else(|_| Err("the cluster does not answer".into())),
         Err(refusal) => Err(refusal.to_string()),

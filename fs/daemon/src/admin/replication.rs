@@ -113,12 +113,17 @@ impl Source for Connection {
             let keyring = || self.keyring.upgrade().ok_or("the node is stopping");
             let known = stored.as_ref().and_then(|copy| keyring().ok()?.open_copy(copy));
             let known = known.filter(|copy| copy.cluster == self.remote.cluster());
-            let digest = known.map(|copy| copies::digest(&copy.keys)).unwrap_or_default();
+            let digest = known.as_ref().map(|copy| copies::digest(&copy.keys)).unwrap_or_default();
             let message = api::ReplicateKeysRequest { bucket: self.bucket.clone(), digest }.encode_to_vec();
             let Some(reply) = self.ask(api::ReplicateKeysRequest::PATH, message).await? else { return Ok(None) };
             let reply = api::ReplicateKeysReply::decode(reply).map_err(|error| error.to_string())?;
-            let Some(keys) = reply.keys else { return Ok(stored.filter(|_| reply.allowed)) };
             let keyring = keyring()?;
+            let keys = match (reply.keys, known) {
+                (Some(keys), _) => keys,
+                // A key may have been created and deleted since this bucket's last round, and be in another bucket's copy.
+                (None, Some(known)) if reply.allowed && !keyring.is_youngest(&known) => known.keys,
+                (None, _) => return Ok(stored.filter(|_| reply.allowed)),
+            };
             keyring.seal_copy(self.remote.cluster(), &keys).await.map(Some).map_err(|error| format!("{error:#}"))
         })
     }

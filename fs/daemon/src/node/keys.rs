@@ -43,11 +43,18 @@ pub(crate) struct Keyring {
     /// Keys with the end of their lease.
     leased: Mutex<HashMap<String, (Instant, Arc<KeyRecord>)>>,
     lookups: Semaphore,
+    received: copies::Received,
 }
 
 impl Keyring {
     pub fn new(node: Arc<LocalNode>, sealing: Option<SealingKey>) -> Self {
-        Self { node, sealing: OnceCell::new_with(sealing), leased: Mutex::default(), lookups: Semaphore::new(LOOKUPS_MAX) }
+        Self {
+            node,
+            sealing: OnceCell::new_with(sealing),
+            leased: Mutex::default(),
+            lookups: Semaphore::new(LOOKUPS_MAX),
+            received: Default::default(),
+        }
     }
 
     pub async fn list(&self) -> anyhow::Result<Vec<api::Key>> {

@@ -15,6 +15,9 @@ use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{Code, StripeId};
 use smallvec::SmallVec;
 
+/// A profile gives the payload of a segment. A full OSD reports the whole segment as free, which is less than this much more.
+const SEGMENT_HEADERS_BYTES: u64 = 64 << 10;
+
 impl Cluster {
     pub(crate) fn usable_space(&self, code: Code) -> UsableSpace {
         // An unreachable OSD keeps its last known space, so that an outage does not look like a full cluster.
@@ -34,7 +37,8 @@ impl Cluster {
         let (total, free) = (usable(|s| s.total), usable(|s| s.free));
         // Without some OSDs, new stripes may be narrower than the stored ones. That lowers the free space, and not the usage.
         let used = if is_complete { stored.min(total.saturating_sub(free)) } else { stored };
-        let doubtful = self.profile().segment_bytes.saturating_mul(spaces.len() as u64) / code.n() as u64 * u64::from(code.k);
+        let segment_bytes = self.profile().segment_bytes.saturating_add(SEGMENT_HEADERS_BYTES);
+        let doubtful = segment_bytes.saturating_mul(spaces.len() as u64) / code.n() as u64 * u64::from(code.k);
         UsableSpace { total: total.max(used + free), used, free, free_own: usable(|s| s.free_own), doubtful }
     }
 

@@ -32,6 +32,15 @@ impl Account {
         self.take(dir).with_context(|| format!("cannot give {} to the user holdfast", dir.display()))
     }
 
+    /// Takes only a missing directory. The user has named a file in it, and not the directory itself.
+    pub fn take_new_directory(&self, dir: &Path) -> anyhow::Result<()> {
+        let Ok(found) = dir.metadata() else { return self.take_directory(dir) };
+        if found.uid() != self.uid.as_raw() {
+            eprintln!("warning: {} keeps its owner; the user holdfast must be able to write there", dir.display());
+        }
+        Ok(())
+    }
+
     fn take(&self, dir: &Path) -> anyhow::Result<()> {
         std::fs::create_dir_all(dir)?;
         if dir.join(layout::FILE).exists() {

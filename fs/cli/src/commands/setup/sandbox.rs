@@ -20,7 +20,12 @@ pub fn check_visible(paths: &[PathBuf]) -> anyhow::Result<()> {
 }
 
 pub fn drop_in(places: &Places) -> String {
-    let dirs = places.data.iter().chain(&places.other).map(|dir| if dir.starts_with(DISKS) { Path::new(DISKS) } else { dir.as_path() });
+    let dirs = places
+        .data
+        .iter()
+        .chain(&places.other)
+        .chain(&places.logs)
+        .map(|dir| if dir.starts_with(DISKS) { Path::new(DISKS) } else { dir.as_path() });
     let mut text =
         String::from("# What the node may write to. A path with a minus may be missing, as after the failure of a disk.\n[Service]\n");
     for dir in BTreeSet::from_iter(dirs) {

@@ -21,8 +21,10 @@ use holdfast_objstore_proto::access::{CopiedKeys, S3Change};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::Command;
 use holdfast_objstore_s3::KeyStore;
+use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
 
 const FIRST_LINE: &[u8] = b"holdfast-keys-1\n";
 /// A copy is one command of the metadata log, which takes 4 MiB.
@@ -34,6 +36,10 @@ pub(crate) struct OpenCopy {
     pub keys: api::SourceKeys,
     pub received_ns: u64,
 }
+
+/// By source cluster: the digest of the keys that this process has received last, and the time of the first copy with those.
+#[derive(Default)]
+pub(super) struct Received(Mutex<BTreeMap<u128, (Vec<u8>, u64)>>);
 
 pub(crate) fn digest(keys: &api::SourceKeys) -> Vec<u8> {
     Sha256::digest(keys.encode_to_vec()).to_vec()
@@ -61,7 +67,19 @@ impl Keyring {
         check_size(keys)?;
         let plaintext = [FIRST_LINE, &cluster.to_be_bytes()[..], &keys.encode_to_vec()[..]].concat();
         let sealed = Secret(self.sealing_key().await?.seal(&plaintext));
-        Ok(CopiedKeys { sealed, count: keys.keys.len() as u32, received_ns: RealClock.wall_ns() })
+        let received_ns = RealClock.wall_ns();
+        let digest = digest(keys);
+        let mut received = self.received.0.lock();
+        if received.get(&cluster).is_none_or(|(latest, _)| *latest != digest) {
+            received.insert(cluster, (digest, received_ns));
+        }
+        Ok(CopiedKeys { sealed, count: keys.keys.len() as u32, received_ns })
+    }
+
+    /// Whether no bucket has a younger copy with other keys. An activation takes the youngest copy.
+    pub fn is_youngest(&self, copy: &OpenCopy) -> bool {
+        let received = self.received.0.lock();
+        received.get(&copy.cluster).is_some_and(|(latest, since_ns)| *latest == digest(&copy.keys) && copy.received_ns >= *since_ns)
     }
 
     /// `None` if it was sealed with a key that is lost.

@@ -102,7 +102,8 @@ export async function deleteFolder(bucket, prefix) {
     progress.hidden = false;
     return removeAll(entries, progress, closed);
   };
-  const body = [summary, field(`Type “${name}” to confirm`, typed), progress];
+  const hidden = h("p", "muted", "Symbolic links and names that are not UTF-8 are not shown here, and stay on a mount.");
+  const body = [summary, hidden, field(`Type “${name}” to confirm`, typed), progress];
   const outcome = await ask({ title: `Delete ${name}?`, body, action: "Delete folder", isDestructive: true, submit });
   if (!outcome) return;
   refresh();

@@ -115,7 +115,7 @@ export async function share(file) {
   };
   lifetime.onchange = () => attempt(update);
   await update();
-  const note = h("p", "muted", "Signing out does not end the link. Only deleting the key that you signed in with does.");
+  const note = h("p", "muted", "Signing out does not end the link. Deleting your key or giving it a new secret does.");
   const isLocal = /^(localhost|127\.[\d.]+|\[::1\])$/.test(location.hostname);
   const reach = isLocal && h("p", "muted", `The link points to ${location.hostname}, so it works only on this machine.`);
   const shown = dialog(
