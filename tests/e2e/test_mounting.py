@@ -114,7 +114,7 @@ def test_a_bad_mount_request_changes_nothing(shared):
         ([shared.data, free / "absent"], "does not exist"),
         ([shared.data, shared.work], "overlap"),
         ([shared.data, directory(shared.mnt, "inner")], "contain each other"),
-        ([shared.data, free, "--bucket", "absent"], "holdfast fs create absent"),
+        ([shared.data, free, "--bucket", "absent"], "holdfast bucket create absent"),
         ([shared.data, free, "-o", "nonsense"], "unknown mount option"),
         ([shared.data, free, "--memory", "1G"], "--token-file"),
         (["127.0.0.1/shared", free], "--token-file"),

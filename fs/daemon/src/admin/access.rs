@@ -61,7 +61,7 @@ impl Caller {
     fn check(&self, need: &Need) -> Result<(), Error> {
         match self {
             Caller::Token(holder) => holder.check(need).map_err(|why| Kind::Denied.because(why)),
-            Caller::Link(_) if matches!(need, Need::Local(_) | Need::Replicate(_)) => {
+            Caller::Link(_) if matches!(need, Need::Local(_) | Need::Replicate(_) | Need::ReplicaToken) => {
                 Err(Kind::Denied.because("permission denied: no console link allows this"))
             }
             Caller::Local(_) | Caller::Link(_) => Ok(()),
