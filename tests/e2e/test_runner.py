@@ -75,6 +75,7 @@ FILES = {
     "tests/e2e/test_new.py": PYTHON,
     "scripts/deps.sh": "#!/bin/sh\n",
     "scripts/lint-python.sh": "#!/bin/sh\n",
+    "scripts/lint-javascript.sh": "#!/bin/sh\n",
     "target/ran": "",
 }
 
@@ -117,7 +118,7 @@ def w(work):
 def test_failed_tests_run_again_and_a_pass_on_the_same_tree_is_flaky(w):
     w.write("target/fail-python")
     w.write("target/fail-rust")
-    assert w.run("", 1, (4, 2, 1)) == [FEW_SEEDS, "short", "test_first", "test_second", "test_skips"]
+    assert w.run("", 1, (5, 2, 1)) == [FEW_SEEDS, "short", "test_first", "test_second", "test_skips"]
     assert all(text in w.output for text in ["planted in Python", "planted in Rust", "SKIPPED 1: no such device"])
     assert w.run("--failed fs", 0, (1, 0, 0)) == ["short"]
     assert "FLAKY fs/vfs/src::short" in w.output and "planted in Rust" in w.output
@@ -132,15 +133,15 @@ def test_an_interrupted_run_cleans_up_and_resumes_until_the_tree_changes(w):
     w.write("target/wait")
     with subprocess.Popen(w.runner, stdout=subprocess.PIPE, text=True, **w.options) as runner:
         try:
-            wait_for("five results", lambda: "test_second" in w.ran() and journal.exists() and journal.read_text().count("\n") == 5, 400)
+            wait_for("six results", lambda: "test_second" in w.ran() and journal.exists() and journal.read_text().count("\n") == 6, 400)
             assert "already running" in run(*w.runner, check=False, **w.options).stderr
         finally:
             runner.terminate()
-        assert runner.communicate()[0].endswith("FAILED: incomplete\n5 passed, 0 failed, 0 skipped\n") and runner.returncode == 1
+        assert runner.communicate()[0].endswith("FAILED: incomplete\n6 passed, 0 failed, 0 skipped\n") and runner.returncode == 1
     assert (w.root / "target/cleaned-test_second").exists()
     (w.root / "target/wait").unlink()
     journal.write_text(journal.read_text() + '{"half a')
-    assert w.run("--resume", 0, (6, 0, 1)) == ["test_second", "test_skips"] and "FLAKY" not in w.output
+    assert w.run("--resume", 0, (7, 0, 1)) == ["test_second", "test_skips"] and "FLAKY" not in w.output
     w.write("an-edit")
     assert w.run("--only units --resume --any-tree", 0, (2, 0, 0)) == []
     assert w.run("--only units --resume", 0, (2, 0, 0)) == [FEW_SEEDS, "short"]
@@ -181,7 +182,7 @@ def test_an_optimised_suite_runs_an_executable_of_its_own_profile(w):
 def test_a_retry_tells_flaky_tests_from_broken_ones(w):
     w.write("target/fail-python")
     w.write("target/fail-rust")
-    assert w.run("--retry", 0, (6, 0, 1)).count("test_second") == 2 and w.output.count("FLAKY") == 2
+    assert w.run("--retry", 0, (7, 0, 1)).count("test_second") == 2 and w.output.count("FLAKY") == 2
     w.write("target/fail-teardown")
     assert w.run("--retry tests/e2e/test_new.py::test_first", 1, (0, 1, 0)) == ["test_first"] * 2
 
@@ -197,13 +198,13 @@ def test_warnings_and_files_that_do_not_compile_fail_the_run(w):
     w.write("fs/cli/src/main.rs", "fn main() { return; }\n")
     w.write("fs/vfs/src/seeds.rs", "broken")
     w.write("tests/e2e/test_broken.py", "import missing_module")
-    w.run("", 1, (4, 0, 1))
+    w.run("", 1, (5, 0, 1))
     assert all(text in w.output for text in ["==== build", "==== collection", "missing_module", "==== clippy", "needless_return"])
 
 
 def test_clippy_lints_the_code_of_a_library(w):
     w.write("fs/vfs/src/lib.rs", "/// Has no section on safety.\npub unsafe fn exported() {}\n")
-    w.run("--only lint", 1, (2, 0, 0))
+    w.run("--only lint", 1, (3, 0, 0))
     assert "missing_safety_doc" in w.output
 
 

@@ -15,17 +15,33 @@ fn pass(plan: &Plan) -> Report {
     on_deep_stack(|| run(plan, None, true)).unwrap_or_else(|failure| panic!("{failure}\n{plan}"))
 }
 
+/// Saved plans with more lines run in the long suite.
+const SHORT_PLAN_LINES_MAX: usize = 32;
+
 /// Each file in `plans` once broke a property. Its first lines say how.
-#[test]
-fn saved_plans_keep_every_property() {
+fn pass_saved_plans(are_short: bool) {
     let mut count = 0;
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/plans")).unwrap() {
         let path = entry.unwrap().path();
-        println!("{}", path.display());
-        pass(&std::fs::read_to_string(&path).unwrap().parse().unwrap());
-        count += 1;
+        let text = std::fs::read_to_string(&path).unwrap();
+        if (text.lines().count() <= SHORT_PLAN_LINES_MAX) == are_short {
+            println!("{}", path.display());
+            pass(&text.parse().unwrap());
+            count += 1;
+        }
     }
     assert!(count > 0);
+}
+
+#[test]
+fn saved_plans_keep_every_property() {
+    pass_saved_plans(true);
+}
+
+#[test]
+#[ignore = "full: long plans"]
+fn long_saved_plans_keep_every_property() {
+    pass_saved_plans(false);
 }
 
 #[test]
