@@ -53,7 +53,8 @@ def cost(c, what, finished=None):
             wait_for("the operations have finished", lambda total=total: c.metrics()[finished] >= total)
         after = c.metrics()
         moved = {k: (after[k] - before.get(k, 0)) / OPS for k in after}
-        if all(moved[k] == 0 for k in BACKGROUND):
+        # The logs also flush when they prepare or free a segment, which no counter above shows.
+        if all(moved[k] == 0 for k in BACKGROUND) and moved["holdfast_disk_flushes_total"].is_integer():
             runs.append(moved)
         else:
             disturbed.append(moved)

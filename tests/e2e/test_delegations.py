@@ -89,7 +89,7 @@ def test_a_second_pass_makes_no_metadata_request_on_either_mount(work):
         second.mkdir()
         run(HOLDFAST, "mount", c.data, second, "--background")
         run("tar", "-C", c.mnt, "-xf", archive(Path(work, "small.tar"), 200))
-        run("sync", "-f", c.mnt)
+        c.sync()
         assert one_pass() > 200
         assert one_pass() == 0
 
