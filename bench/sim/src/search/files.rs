@@ -106,7 +106,9 @@ impl<'a> User<'a> {
 
     /// Runs a program until it ends or its mount dies.
     pub async fn perform(&self, program: impl Future<Output = Done>) -> Result<(), Broken> {
-        match self.mount.access.power.during(Box::pin(program)).await {
+        let ended = self.mount.access.power.during(Box::pin(program)).await;
+        self.run.program_ended.notify_one();
+        match ended {
             Some(Err(Stop::Broken((promise, why)))) => Err((promise, format!("{} on place {}: {why}", self.mount.address, self.place))),
             _ => Ok(()),
         }

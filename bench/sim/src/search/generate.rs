@@ -19,6 +19,7 @@ use holdfast_objstore_base::sim::Rng;
 /// | `skew` | The clocks of the hosts differ by seconds, and those of the clients by weeks |
 /// | `place` | The bucket that the mounts start on |
 /// | `ruin` | The run ends with damage beyond the code |
+/// | `commits` | The committed state is judged after each program. Those reads also warm the leader's cache |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -37,6 +38,7 @@ pub const SETTINGS: &[&str] = &[
     "skew",
     "place",
     "ruin",
+    "commits",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -138,7 +140,8 @@ impl Plan {
             pick(&mut rng, &[5, 20]),
             u64::from(has_faults && rng.coin()),
             focus[0] % 2,
-            u64::from(has(Feature::Degraded) && rng.below(4) == 0),
+            u64::from(rng.below(3) == 0 && has_faults),
+            u64::from(rng.below(4) > 0),
         ];
         let settings = Values(SETTINGS.iter().copied().zip(values).collect());
 

@@ -190,6 +190,8 @@ impl Run {
     /// Afterwards none of its failed requests can take effect.
     pub async fn stop_gateway(&self, site: usize) {
         let Some(gateway) = self.clients.gateways[site].lock().await.take() else { return };
+        // A request for another bucket may be under way.
+        poll(Duration::from_secs(60), || (Rc::strong_count(&gateway) == 1).then_some(())).await;
         gateway.access.power.during(tokio::time::timeout(Duration::from_secs(60), gateway.door.close())).await;
         gateway.access.end();
     }

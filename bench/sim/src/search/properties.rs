@@ -2,7 +2,7 @@
 //!
 //! | Property | Judged in |
 //! |---|---|
-//! | Kept, Ordered | `model` at every read, and [`kept`] at every audit |
+//! | Kept, Ordered | `model` at every read, [`committed`] after every program, and [`kept`] at every audit |
 //! | Told | [`told`], and the reference state's rule for `fsync` |
 //! | Harmless | [`harmless`] |
 //! | Bounded | [`bounded`] |
@@ -10,6 +10,8 @@
 //! | Live | [`live`] |
 
 pub mod bounded;
+pub mod committed;
+pub mod copies;
 pub mod facts;
 pub mod harmless;
 pub mod kept;
@@ -59,6 +61,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
     run.model.borrow_mut().sessions.iter_mut().for_each(|session| session.is_struck = false);
     run.clients.releases.take();
     harmless::check_holds(run).await?;
+    harmless::check_copies(run).await?;
     harmless::check_growth(run).await
 }
 
@@ -76,6 +79,10 @@ pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
     site.is_whole.set(false);
     if step.is("hosts") && shown.tolerance.data.hosts.min(shown.tolerance.metadata.hosts) > 0 {
         site.stop(rng.below(site.hosts() as u64) as usize, End::PowerCut).await?;
+    } else if let Some(process) = site.process().filter(|_| step.is("hosts") && shown.tolerance.data.disks > 0) {
+        // A single process has no host to spare. It loses the disk with its metadata database.
+        let home = site.disks().iter().position(|disk| disk.device == process.home.get());
+        disks::hurt(run, &Values(vec![("disk", home.unwrap_or(0) as u64), ("seed", step.get("seed"))])).await?;
     } else {
         let home = site.process().map(|process| process.home.get());
         let mut candidates = Vec::from_iter(site.disks().into_iter().filter(|disk| Some(disk.device) != home));

@@ -6,6 +6,7 @@ use super::model::{BUCKETS, Bucket, Doubts, Model, Place, site_of};
 use super::mounts::Clients;
 use super::plan::{Plan, Step, Values};
 use super::process::Process;
+use super::properties::copies::Copies;
 use super::site::{Layout, PATIENCE, Site};
 use super::sources::Sources;
 use super::{commands, metrics, properties};
@@ -30,7 +31,7 @@ use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Once};
 use std::time::Duration;
-use tokio::sync::RwLock;
+use tokio::sync::{Notify, RwLock};
 use tokio::time::{sleep, timeout};
 
 /// The next step starts after this time, even if the present one is blocked.
@@ -63,6 +64,8 @@ pub struct Run {
     pub races: Races,
     pub sources: Sources,
     pub placements: properties::harmless::Placements,
+    pub copies: Arc<Mutex<Copies>>,
+    pub program_ended: Notify,
     /// For each place. A client holds it shared, and a command that replaces the bucket's contents holds it alone.
     pub gates: Vec<RwLock<()>>,
     /// The operator runs one command at a time.
@@ -95,7 +98,7 @@ pub fn run(plan: &Plan, bug: Option<Bug>, keep: bool) -> Result<Report, Failure>
     PANIC.take();
     let result = crate::in_virtual_time(plan.settings.get("seed"), keep, async |clock, trace| {
         let run = Run::new(plan, bug, clock, trace);
-        observe(run.coverage.clone());
+        observe(run.coverage.clone(), run.copies.clone());
         let result = AssertUnwindSafe(Box::pin(run.execute(&plan.steps))).catch_unwind().await;
         match PANIC.take() {
             Some(why) => Err(("panic", why)),
@@ -107,11 +110,13 @@ pub fn run(plan: &Plan, bug: Option<Bug>, keep: bool) -> Result<Report, Failure>
 }
 
 /// Counts the marks and the applied commands of this thread.
-fn observe(coverage: Arc<Mutex<Coverage>>) {
+fn observe(coverage: Arc<Mutex<Coverage>>, copies: Arc<Mutex<Copies>>) {
     failpoint::observe_thread(Some(Box::new(move |event| {
         let mut coverage = coverage.lock();
         event.downcast_ref::<&str>().inspect(|mark| coverage.add(Kind::Mark, mark, 1));
-        if let Some((feature, names)) = event.downcast_ref::<Command>().map(commands::names) {
+        if let Some(command) = event.downcast_ref::<Command>() {
+            copies.lock().note(command);
+            let (feature, names) = commands::names(command);
             coverage.add(Kind::Event, &format!("commands of {feature:?}"), 1);
             names.into_iter().for_each(|name| coverage.add(Kind::Command, name, 1));
         }
@@ -135,6 +140,8 @@ impl Run {
             races: Races::default(),
             sources: Sources::default(),
             placements: Default::default(),
+            copies: Arc::default(),
+            program_ended: Notify::new(),
             gates: (0..20).map(|_| RwLock::default()).collect(),
             operator: Default::default(),
             unfinished: RefCell::default(),
@@ -265,6 +272,7 @@ impl Run {
         tokio::select! {
             biased;
             broken = self.watch() => Err(broken),
+            broken = properties::committed::watch(self), if self.settings.is("commits") => Err(broken),
             () = self.serve_replicas() => Ok(()),
             done = self.take_steps(steps) => done,
         }

@@ -2,16 +2,29 @@
 
 use super::{Plan, run};
 use crate::{Bug, Failure};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Drops runs of steps, from long runs to single steps, and then the pauses and overlaps. It starts no run after `time`.
+/// Drops whole features, whole actions, ever shorter runs of steps, and then the pauses and overlaps.
+/// It starts no run after `time`.
 pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -> (Plan, Failure) {
     let (begun, mut best) = (Instant::now(), (plan.clone(), failure));
     let attempt = |best: &mut (Plan, Failure), plan: Plan| {
         let failure = (begun.elapsed() < time).then(|| run(&plan, bug, false).err()).flatten();
         failure.filter(|failure| failure.promise == best.1.promise).map(|failure| *best = (plan, failure)).is_some()
     };
-    let mut len = plan.steps.len().max(1);
+    let features = BTreeSet::from_iter(plan.steps.iter().map(|step| step.action.feature));
+    for feature in features.into_iter().rev() {
+        let mut shorter = best.0.clone();
+        shorter.steps.retain(|step| step.action.feature != feature);
+        attempt(&mut best, shorter);
+    }
+    for name in BTreeSet::from_iter(best.0.steps.iter().map(|step| step.action.name)) {
+        let mut shorter = best.0.clone();
+        shorter.steps.retain(|step| step.action.name != name);
+        attempt(&mut best, shorter);
+    }
+    let mut len = best.0.steps.len().div_ceil(2).max(1);
     loop {
         let (before, mut end) = (best.0.steps.len(), best.0.steps.len());
         while end > 0 {

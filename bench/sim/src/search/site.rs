@@ -24,6 +24,7 @@ use tokio::time::{Instant, sleep};
 /// Longer than every timeout and grace in the product.
 pub const PATIENCE: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(200);
+const STOP_CHECK_WAIT: Duration = Duration::from_secs(60);
 
 pub enum Layout {
     Hosts(World),
@@ -45,6 +46,8 @@ pub struct Site {
     pub is_whole: Cell<bool>,
     /// The first device of a single process was lost once, so its metadata needs a true majority of the devices.
     pub lacks_first: Cell<bool>,
+    /// Hurt devices that have been removed from a single process. Its simulated metadata log still counts them.
+    pub removed_hurt: Cell<usize>,
     /// OSDs have failed beyond what an unflushed write survives: one of only two, or by a power cut that the guarantees do not hide.
     pub may_drop_writes: Cell<bool>,
     /// The hosts that a step is stopping, starting or changing.
@@ -104,7 +107,19 @@ pub async fn poll<T>(time: Duration, mut condition: impl FnMut() -> Option<T>) -
 impl Site {
     pub fn new(layout: Layout, setup: Setup) -> Site {
         let (codes, (hurt, renewed, needs_restart, lacks_first, busy)) = (vec![setup.code].into(), Default::default());
-        Site { layout, setup, codes, hurt, renewed, needs_restart, is_whole: true.into(), lacks_first, may_drop_writes: false.into(), busy }
+        Site {
+            layout,
+            setup,
+            codes,
+            hurt,
+            renewed,
+            needs_restart,
+            is_whole: true.into(),
+            lacks_first,
+            removed_hurt: 0.into(),
+            may_drop_writes: false.into(),
+            busy,
+        }
     }
 
     pub fn world(&self) -> Option<&World> {
@@ -227,6 +242,13 @@ impl Site {
         Some(Shown { is_ok, reasons, tolerance, up })
     }
 
+    /// `holdfast ok-to-stop` on a networked host. The operator gives up on a request that the network has lost.
+    pub async fn may_stop(&self, host: usize) -> bool {
+        let Some((world, node)) = self.world().and_then(|world| Some((world, world.running(host)?))) else { return false };
+        let asked = tokio::time::timeout(STOP_CHECK_WAIT, node.obstacles_to_stopping(node.id()));
+        matches!(world.devices(host).power().clone().during(asked).await, Some(Ok(Ok(obstacles))) if obstacles.is_empty())
+    }
+
     /// Asks the leader of a networked cluster for a change of the map.
     pub async fn change_map(&self, change: Change) -> Result<String, String> {
         let world = self.world().ok_or("a single process has no map")?;
@@ -250,7 +272,11 @@ impl Site {
     }
 
     pub async fn remove(&self, disk: &Disk) -> Result<String, String> {
-        let Some(world) = self.world() else { return self.change_local(OsdChange::Remove(disk.osd)).await };
+        let Some(world) = self.world() else {
+            let removed = self.change_local(OsdChange::Remove(disk.osd)).await;
+            self.removed_hurt.update(|count| count + usize::from(removed.is_ok() && self.hurt.borrow().contains(&(0, disk.device))));
+            return removed;
+        };
         self.change_map(Change::RemoveOsd(disk.osd)).await.inspect(|_| world.pull_osd(disk.host, disk.osd))
     }
 

@@ -34,6 +34,8 @@ const TIGHT_BYTES: (u64, u64) = (8 << 20, 1 << 30);
 const REFUSED_PARTS: u64 = 4;
 /// Bytes buffered between two looks at the room, at most: others take from it too.
 const LOOK_BYTES: u64 = 64 << 20;
+/// Other writers use the room too. A look counts only until they could have taken it at this rate, which is 10 GB/s.
+const OTHERS_BYTES_PER_NS: u64 = 10;
 
 /// Decides when landed data is published before it is due.
 #[derive(Default)]
@@ -52,15 +54,17 @@ pub(super) struct EarlyPublishes {
 #[derive(Default)]
 pub(crate) struct Allowance {
     left: AtomicI64,
+    /// The boot time at which `left` ends.
+    expires_ns: AtomicU64,
     /// Free bytes at which a stripe was refused, and what has to come to them before anything is buffered again; 0: none was.
     refused: AtomicU64,
 }
 
 impl Allowance {
     /// Takes `len` bytes off it; `look` answers all room, what is free of it, and what is buffered. Whether they do not surely fit.
-    fn exceeded(&self, len: u64, look: impl FnOnce() -> (u64, u64, u64)) -> bool {
+    fn exceeded(&self, len: u64, now_ns: u64, look: impl FnOnce() -> (u64, u64, u64)) -> bool {
         let len = len as i64;
-        if self.left.fetch_sub(len, Ordering::Relaxed) > len {
+        if self.left.fetch_sub(len, Ordering::Relaxed) > len && now_ns < self.expires_ns.load(Ordering::Relaxed) {
             return false;
         }
         let (total, free, buffered) = look();
@@ -70,6 +74,7 @@ impl Allowance {
         let kept = kept(total) + buffered;
         let room = if self.refused.load(Ordering::Relaxed) > 0 { 0 } else { free.saturating_sub(kept) };
         self.left.store(room.min(LOOK_BYTES) as i64, Ordering::Relaxed);
+        self.expires_ns.store(now_ns.saturating_add(room / OTHERS_BYTES_PER_NS), Ordering::Relaxed);
         room as i64 <= len
     }
 
@@ -103,7 +108,7 @@ impl Writer {
     /// Whether `len` more bytes may find no room once they are written back. Then they are written at once, and whoever writes or closes hears of it:
     /// most programs look at no later moment.
     pub fn is_tight(&self, len: u64) -> bool {
-        self.allowance.exceeded(len, || {
+        self.allowance.exceeded(len, self.tables.clock.boot_ns(), || {
             let space = self.tables.objects.space(self.tables.code());
             // Small files are kept in whole copies, which take more of the room.
             let (k, m) = (self.tables.code().k as u64, self.tables.code().m as u64);
@@ -242,7 +247,7 @@ mod tests {
     #[test]
     fn nothing_is_buffered_that_may_not_fit_nor_after_a_refusal_until_room_has_come_back() {
         let a = Allowance::default();
-        let at = |len, free, buffered| a.exceeded(len, || (512 * MIB, free, buffered));
+        let at = |len, free, buffered| a.exceeded(len, 0, || (512 * MIB, free, buffered));
         assert!(!at(MIB, 100 * MIB, 0));
         // Not looked at again until much was taken.
         assert!(!at(MIB, 0, 0));
@@ -254,5 +259,14 @@ mod tests {
         a.refused(512 * MIB, 100 * MIB);
         assert!(at(1, 100 * MIB, 0) && at(1, 116 * MIB, 0));
         assert!(!at(1, 117 * MIB, 0));
+    }
+
+    #[test]
+    fn a_look_ends_when_others_could_have_taken_the_room() {
+        let allowance = Allowance::default();
+        let is_tight = |ms: u64, free| allowance.exceeded(1, ms * 1_000_000, || (512 * MIB, free, 0));
+        assert!(!is_tight(0, 116 * MIB));
+        assert!(!is_tight(10, 0));
+        assert!(is_tight(11, 0));
     }
 }

@@ -2,9 +2,11 @@
 
 use super::Service;
 use super::core::{Core, log_error};
-use holdfast_meta_core::{KvRead, StateError};
+use holdfast_meta_core::{KvRead, StateError, read};
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::cluster::Term;
-use holdfast_objstore_proto::meta::{Command, MetaResult, Reply};
+use holdfast_objstore_proto::meta::{Command, MappedExtent, MetaResult, Reply};
+use std::ops::Range;
 use std::sync::Arc;
 
 impl Service {
@@ -36,6 +38,11 @@ impl Service {
     /// A linearizable read. `NotLeader` is temporary unless the service is deposed; [`Service::confirm`] waits it out.
     pub fn read<T>(&self, read: impl FnOnce(&dyn KvRead) -> Result<T, StateError>) -> MetaResult<T> {
         self.core.view(|kv| read(kv).map(Ok))
+    }
+
+    /// The committed map of a file's chunks. It recalls nothing, so it lacks what mounts have buffered.
+    pub fn committed_extents(&self, ino: InodeId, chunks: Range<u32>) -> MetaResult<Vec<MappedExtent>> {
+        self.core.view(|kv| read::extents(kv, ino, chunks, &|id| kv.staged(id)))
     }
 
     /// Waits until a majority has confirmed this leader's read lease.

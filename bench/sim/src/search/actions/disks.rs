@@ -10,6 +10,7 @@ use crate::search::plan::Values;
 use crate::search::run::Run;
 use crate::search::site::{Disk, Site, poll};
 use holdfast_objstore_client::remote::planted::is_drop;
+use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_repair::Depth;
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
@@ -35,13 +36,24 @@ pub fn admit(site: &Site, host: usize, device: usize) -> bool {
         Some(_) => site.setup.osds / 2,
         None => 1,
     };
-    let is_admitted = hurt.contains(&(host, device)) || hurt.len() < most.min(site.parity());
+    let is_admitted = hurt.contains(&(host, device)) || hurt.len() < most.saturating_sub(site.removed_hurt.get()).min(site.parity());
     if is_admitted {
         hurt.insert((host, device));
         site.renewed.borrow_mut().remove(&(host, device));
         site.lacks_first.set(site.lacks_first.get() || device == 0);
     }
     is_admitted
+}
+
+/// One OSD alone takes no writes, and a draining one takes none either.
+fn note_lone_osd(run: &Run, site: &Site, drained: Option<OsdId>) {
+    // The host of a drained OSD hears of that a moment later.
+    let is_leaving = |disk: &Disk| Some(disk.osd) == drained || disk.state.as_ref().is_some_and(|state| state.draining());
+    let staying = site.disks().iter().filter(|disk| !is_leaving(disk)).count();
+    if staying == 2 && !site.hurt.borrow().is_empty() {
+        run.allows_errors.set(true);
+        site.may_drop_writes.set(true);
+    }
 }
 
 pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
@@ -55,11 +67,7 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
         return Ok(());
     }
     run.effect_at(run.number_of(site), Feature::Degraded);
-    // One OSD alone takes no writes.
-    if site.disks().len() == 2 {
-        run.allows_errors.set(true);
-        site.may_drop_writes.set(true);
-    }
+    note_lone_osd(run, site, None);
     // A device that hangs for long can cost a local mount its session.
     run.allows_errors.set(run.allows_errors.get() || !site.is_whole.get() || is_home || site.process().is_some() && how >= 10);
     let time = Duration::from_millis(100 + rng.below(40_000));
@@ -110,9 +118,10 @@ pub async fn change(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some(disk) = choose(site, step.index("disk")) else { return Ok(()) };
     let is_home = site.process().is_some_and(|process| process.home.get() == disk.device);
     let changed = match step.get("how") {
-        0 | 1 => site.drain(disk.osd, step.get("how") == 0).await,
+        0 => site.drain(disk.osd, true).await.inspect(|_| note_lone_osd(run, site, Some(disk.osd))),
+        1 => site.drain(disk.osd, false).await,
         2 => {
-            let _ = site.drain(disk.osd, true).await;
+            let _ = site.drain(disk.osd, true).await.inspect(|_| note_lone_osd(run, site, Some(disk.osd)));
             sleep(Duration::from_secs(3 + step.rng().below(20))).await;
             let Some(_busy) = Busy::take(site, disk.host) else { return Ok(()) };
             site.remove(&disk).await

@@ -104,8 +104,8 @@ pub async fn restart(run: &Run, step: &Values) -> Result<(), Broken> {
     let site = run.site(step.index("site"));
     let (number, host) = (run.number_of(site), choose_host(site, step.index("host")));
     let Some(_busy) = Busy::take(site, host).filter(|_| site.is_running(host)) else { return Ok(()) };
-    if let Some(world) = site.world() {
-        if !world.node(host).obstacles_to_stopping(world.node_id(host)).await.is_ok_and(|obstacles| obstacles.is_empty()) {
+    if site.world().is_some() {
+        if !site.may_stop(host).await {
             return Ok(());
         }
         begin_outage(run, site, true)?;

@@ -210,6 +210,11 @@ pub struct Name {
 }
 
 impl Name {
+    /// Every file that it has led to since the last audit.
+    pub fn files(&self) -> impl Iterator<Item = FileId> {
+        self.changes.iter().flat_map(|change| &change.what).chain([&self.base]).flatten().copied()
+    }
+
     pub fn targets(&self, lost: &Lost) -> Targets {
         let newest = self.changes.iter().rposition(|change| change.is_certain(lost));
         let possible =

@@ -158,9 +158,7 @@ impl Tree {
 
     fn has_links(&self) -> bool {
         let mut owners = BTreeMap::new();
-        let files =
-            |name: &Name| Vec::from_iter(name.changes.iter().flat_map(|change| &change.what).chain([&name.base]).flatten().copied());
-        self.names.iter().any(|(path, name)| files(name).into_iter().any(|file| *owners.entry(file).or_insert(path) != path))
+        self.names.iter().any(|(path, name)| name.files().any(|file| *owners.entry(file).or_insert(path) != path))
     }
 
     /// Judges a read of everything while nothing changes, and makes it the new state.

@@ -61,6 +61,10 @@ pub async fn drop_history(run: &Run) -> Result<bool, Broken> {
             let _ = service.schedule_snapshots(&bucket.name, SCHEDULE, None).await;
             let unpin = ReplicationChange::Unpin { token: World::CLIENT_TOKEN.0, keep: None };
             let _ = propose(service, Command::Replication(bucket.id, Box::new(unpin))).await;
+            if run.sites().count() > 1 {
+                // Revoking the token would cut off the mounts. A deleted snapshot wakes the same worker.
+                let _ = service.create_snapshot(&bucket.name, crate::cluster::name("last")).await;
+            }
             for snapshot in service.snapshots(&bucket.name)? {
                 is_left |= service.delete_snapshot(&bucket.name, &snapshot.name).await.is_err();
             }
@@ -75,7 +79,7 @@ fn copied_bytes(service: &Service) -> u64 {
 }
 
 /// Stands in for the hourly scan, which finds the shards that a deletion has missed. Call it every two seconds.
-fn scan_now_and_then(site: &Site, begun: Instant) {
+pub fn scan_now_and_then(site: &Site, begun: Instant) {
     if let Some(leader) = site.background().filter(|_| (10..12).contains(&(begun.elapsed().as_secs() % 30))) {
         leader.repair.scan_soon();
         leader.repair.look_at_all();
@@ -94,11 +98,13 @@ pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
         scan_now_and_then(site, begun);
         let (stripes, service) = (facts::stored(site).await, site.background()?.service.clone());
         let stored: u64 = stripes.values().sum();
-        let unknown = stripes.iter().filter(|(id, _)| service.stripe_bucket(**id).is_ok_and(|bucket| bucket.is_none()));
-        let unknown =
-            Vec::from_iter(unknown.take(12).map(|(id, len)| format!("{id}: {len} bytes, open: {:?}", service.stripes_live(&[*id]))));
-        (is_known && stored > most)
-            .then(|| format!("at rest, the OSDs hold {stored} bytes for {live} distinct live bytes; without a record: {unknown:?}"))
+        (is_known && stored > most).then(|| {
+            let mut owners = BTreeMap::<_, u64>::new();
+            stripes.iter().for_each(|(id, len)| *owners.entry(service.stripe_bucket(*id).ok().flatten()).or_default() += len);
+            let buckets = Vec::from_iter(service.all_buckets().into_iter().flatten().map(|bucket| (bucket.id, bucket.name)));
+            let stats = service.status().stats;
+            format!("at rest, the OSDs hold {stored} bytes for {live} distinct live bytes: {owners:?} of {buckets:?}; {stats:?}")
+        })
     };
     eventually(SETTLE_TIME_MAX, check).await.map_err(|why| ("Bounded", why))?;
     loop {

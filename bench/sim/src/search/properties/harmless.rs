@@ -1,5 +1,6 @@
 //! Harmless: optional copying never lowers a file's tolerance, ends a hold, unshares data or takes a writer's space.
 
+use super::bounded::scan_now_and_then;
 use super::facts::{self, survived};
 use super::told::may_be_full;
 use super::truthful::eventually;
@@ -14,6 +15,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The files of each bucket that are watched during an outage.
 const WATCHED_MAX: usize = 24;
@@ -90,6 +92,27 @@ pub async fn check_holds(run: &Run) -> Result<(), Broken> {
         Some(backup) => Err(("Harmless", format!("the hold {} has ended", backup.hold))),
         None => Ok(()),
     }
+}
+
+/// No copy unshares data. Joining frees nothing, so beside a hold it doubles at most 1/64 of the space, and the stripe that was under way.
+pub async fn check_copies(run: &Run) -> Result<(), Broken> {
+    let site = run.site(0);
+    let has_holds = !run.query(0, Service::holds).await?.map_err(crate::stuck)?.is_empty();
+    let space = site.setup.capacity_bytes * site.disks().len() as u64;
+    // A change of code must copy what a hold keeps.
+    let most = if has_holds && site.codes.borrow().len() == 1 { space / 64 + site.setup.segment_bytes } else { u64::MAX };
+    let begun = Instant::now();
+    let check = async || {
+        scan_now_and_then(site, begun);
+        let stored = facts::stored(site).await;
+        let copies = run.copies.lock();
+        let doubled = copies.doubled_bytes(&stored);
+        if doubled > most {
+            return Some(format!("a hold keeps {doubled} bytes beside their copies in packs, and {most} are allowed"));
+        }
+        copies.unshared(&stored)
+    };
+    eventually(OVERLAP, check).await.map_err(|why| ("Harmless", why))
 }
 
 /// Copies replace their sources, so the first site never stores more than its clients have written.

@@ -1,19 +1,22 @@
-//! Damage beyond the code: one block rots, and then M other disks are replaced.
+//! Damage beyond the code: one block rots, and then M other disks of its stripe are replaced.
 //!
 //! Only the files at that offset of one stripe may be lost. `admin unreadable` must list exactly those, and once they are deleted
 //! everything else must regain its redundancy.
 
 use super::truthful::eventually;
 use super::{kept, live};
+use crate::cluster::name;
 use crate::content::{self, CELL};
 use crate::multinode::CLUSTER;
-use crate::search::actions::disks::admit;
+use crate::search::actions::{buckets, disks::admit};
 use crate::search::files::find;
-use crate::search::model::{Place, site_of};
+use crate::search::model::{FIRST_CLONE, Place, site_of};
 use crate::search::run::Run;
 use crate::search::site::{Disk, Site};
 use crate::{Broken, stuck};
+use bytes::Bytes;
 use holdfast_fs_vfs::{Error, ROOT};
+use holdfast_meta_core::read;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_repair::Depth;
@@ -25,36 +28,58 @@ use tokio::time::sleep;
 /// The files that can have bytes in one block of each lost shard.
 const FILES_PER_BLOCK: usize = 5;
 
-/// Changes one byte of the first copy of `cell` that a disk has.
-fn rot(site: &Site, cell: &[u8]) -> Option<Disk> {
-    site.disks().into_iter().find(|disk| {
-        let (device, mut places) = (site.devices(disk.host).disk(disk.device), Vec::new());
-        device.visit(&mut |path, at, block| {
-            let found = block.chunks(CELL).position(|other| other == cell).filter(|_| path.iter().any(|part| part == "osd"));
-            places.extend(found.map(|index| (path.to_path_buf(), at + (index * CELL) as u64)));
-        });
-        places.iter().for_each(|(path, at)| _ = device.corrupt(path, at + 100..at + 101, 1));
-        !places.is_empty()
-    })
+/// Changes one byte of each copy of `cell` that the disk has. Returns whether it has one.
+fn rot(site: &Site, disk: &Disk, cell: &[u8]) -> bool {
+    let device = site.devices(disk.host).disk(disk.device);
+    let mut places = Vec::new();
+    device.visit(&mut |path, at, block| {
+        let found = block.chunks(CELL).position(|other| other == cell).filter(|_| path.iter().any(|part| part == "osd"));
+        places.extend(found.map(|index| (path.to_path_buf(), at + (index * CELL) as u64)));
+    });
+    places.iter().for_each(|(path, at)| _ = device.corrupt(path, at + 100..at + 101, 1));
+    !places.is_empty()
+}
+
+/// A written cell of a random file, and the disks of its stripe.
+fn choose_cell(run: &Run, trees: &[Place], rng: &mut Rng) -> Option<(Bytes, Vec<Disk>)> {
+    let mut files = Vec::new();
+    run.with(|model, doubts| {
+        for (place, tree) in trees.iter().map(|place| (*place, &model.buckets[place].tree)) {
+            let with_cells = |path: &String| Some((place, path.clone(), tree.files[&tree.target(path, doubts)??].newest()));
+            files.extend(tree.names.keys().filter_map(with_cells).filter(|(_, _, cells)| !cells.is_empty()));
+        }
+    });
+    let (place, path, cells) = files.get(rng.below(files.len().max(1) as u64) as usize)?;
+    let at = rng.below(cells.len() as u64);
+    let offset = at * CELL as u64;
+    let service = run.site(0).background()?.service.clone();
+    let bucket = service.bucket(&run.bucket_name(*place)?).ok()?.id;
+    let (attr, _) = service.read(|kv| read::resolve(kv, bucket, &name(path))).ok()?.ok()?;
+    let extents = service.committed_extents(attr.ino, 0..u32::MAX).ok()?;
+    let extent = extents.iter().find(|extent| (extent.offset..extent.offset + u64::from(extent.len)).contains(&offset))?;
+    let disks = run.site(0).disks().into_iter().filter(|disk| extent.stripe.osds.contains(&disk.osd)).collect();
+    Some((content::make(cells[at as usize], at as u32, 1), disks))
 }
 
 pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
     let (site, mut rng) = (run.site(0), Rng::new(run.settings.get("seed")));
+    // Flat buckets, replicas and clones would each need their own remedy.
+    run.stop_gateway(0).await;
+    for place in run.places().into_iter().filter(|place| site_of(*place) == 0) {
+        let is_plain = place < FIRST_CLONE && run.model.borrow().buckets.get(&place).is_some_and(|b| !b.is_replica && !b.is_flat);
+        if !is_plain && !buckets::delete_bucket(run, place).await? {
+            return Ok(());
+        }
+    }
     let trees = Vec::from_iter(run.places().into_iter().filter(|place| site_of(*place) == 0));
-    let is_plain =
-        |place: &Place| run.model.borrow().buckets.get(place).is_some_and(|b| !b.is_replica && (!b.is_flat || b.features.is_empty()));
-    let contents = run.with(|model, doubts| Vec::from_iter(trees.iter().flat_map(|place| model.buckets[place].tree.contents(doubts))));
-    let Some(cells) = contents.get(rng.below(contents.len().max(1) as u64) as usize).filter(|cells| !cells.is_empty()) else {
-        return Ok(());
-    };
-    let at = rng.below(cells.len() as u64) as usize;
-    // Flat buckets, replicas, clones and the racers' files would each need their own remedy.
-    if !trees.iter().all(is_plain) || trees.len() > 3 || run.races.bytes() > 0 || cells[at] == 0 || site.parity() == 0 {
+    // The reference state does not know the racers' files.
+    if run.races.bytes() > 0 || site.parity() == 0 {
         return Ok(());
     }
-    let Some(rotten) = rot(site, &content::make(cells[at], at as u32, 1)) else { return Ok(()) };
-    let home = site.process().map(|process| process.home.get());
-    let mut others = Vec::from_iter(site.disks().into_iter().filter(|disk| disk.osd != rotten.osd && Some(disk.device) != home));
+    let Some((cell, mut others)) = choose_cell(run, &trees, &mut rng) else { return Ok(()) };
+    let Some(rotten) = others.iter().position(|disk| rot(site, disk, &cell)) else { return Ok(()) };
+    others.remove(rotten);
+    others.retain(|disk| site.process().is_none_or(|process| process.home.get() != disk.device));
     for _ in 0..site.parity().min(others.len()) {
         let disk = others.swap_remove(rng.below(others.len() as u64) as usize);
         if site.world().is_some() || admit(site, 0, disk.device) {
@@ -69,7 +94,7 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
     sleep(Duration::from_secs(20)).await;
 
     let (access, mut damaged, mut mounts) = (run.connect_surely(0).await?, BTreeMap::new(), BTreeMap::new());
-    for place in trees.into_iter().filter(|place| !run.model.borrow().buckets[place].is_flat) {
+    for place in trees {
         let bucket = run.bucket_name(place).expect("it is listed");
         let vfs = kept::mount(run, &access, bucket.clone(), None).await?;
         for (path, node) in kept::list(&vfs).await.map_err(stuck)? {
@@ -105,7 +130,7 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
         for entry in directories.split('/') {
             parent = find(vfs, parent, entry).await.map_err(stuck)?.unwrap_or(parent);
         }
-        let _ = vfs.unlink(parent, crate::cluster::name(last)).await;
+        let _ = vfs.unlink(parent, name(last)).await;
         run.count("files lost beyond the code");
     }
     for vfs in mounts.values() {
@@ -116,7 +141,7 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
 }
 
 /// The bucket and the path of each file that `holdfast admin unreadable` lists.
-async fn unreadable(site: &Site) -> Option<BTreeSet<(bytes::Bytes, String)>> {
+async fn unreadable(site: &Site) -> Option<BTreeSet<(Bytes, String)>> {
     let leader = site.background()?;
     let (export, mut ranges) = (leader.service.export(CLUSTER.to_be_bytes()).await.ok()?, BTreeMap::new());
     let suspects = RefCell::new(Vec::new());

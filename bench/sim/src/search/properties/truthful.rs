@@ -50,12 +50,11 @@ pub async fn inspect(run: &Run, _: &Values) -> Result<(), Broken> {
 }
 
 async fn reckless_stop(site: &Site, host: usize) -> Option<String> {
-    let (world, facts) = (site.world()?, Facts::gather(site).await?);
+    site.world()?;
+    let facts = Facts::gather(site).await?;
     let needed =
         facts.stripes.iter().find(|stripe| facts.tolerance(stripe, None).is_some() && facts.tolerance(stripe, Some(host)).is_none())?;
-    let node = world.running(host)?;
-    let obstacles = world.devices(host).power().clone().during(node.obstacles_to_stopping(node.id())).await?.ok()?;
-    obstacles.is_empty().then(|| format!("ok-to-stop agrees to stop h{host}, which {needed:?} needs"))
+    site.may_stop(host).await.then(|| format!("ok-to-stop agrees to stop h{host}, which {needed:?} needs"))
 }
 
 /// After healing, the status is also not too modest, and every shard is where its record says.

@@ -22,10 +22,14 @@ pub(super) const TOKEN_IN_USE: &str = "another replica uses this token; create o
 impl Core {
     /// Whether following a source from `common` would undo writes that this bucket took after its promotion.
     pub(super) fn is_later_primary(&self, common: &Point) -> MetaResult<bool> {
-        let shown = self.view_applied(|kv| replication::shown(kv, common.snapshot.bucket).map(Ok))?;
         // An unsent point with later writes stems from an earlier demotion.
         let was_promoted = matches!(common.role, Role::Received | Role::Unsent);
-        Ok(was_promoted && self.view_applied(|kv| replication::files_changed(kv, common, shown.as_ref()).map(Ok))?)
+        Ok(was_promoted && self.has_writes_since(common)?)
+    }
+
+    fn has_writes_since(&self, point: &Point) -> MetaResult<bool> {
+        let shown = self.view_applied(|kv| replication::shown(kv, point.snapshot.bucket).map(Ok))?;
+        self.view_applied(|kv| replication::files_changed(kv, point, shown.as_ref()).map(Ok))
     }
 
     fn recent_points(&self, bucket: BucketId) -> MetaResult<Vec<Point>> {
@@ -81,12 +85,12 @@ impl Service {
         let common = standing.filter(|source| source.role == SiteRole::Primary).and_then(|source| source.common);
         // The mounts commit what they have queued.
         drop(self.core.freeze(id).await?);
-        // A bucket that has undone its demotion was promoted at a point that the other site never received.
+        // A bucket that has undone its demotion was promoted at a point of its own, which the other site may never have received.
         let base = self.read(|kv| replication::replica(kv, id))?.map(|replica| replica.base);
         let promoted_at = points.iter().find(|point| Some(point.snapshot.number) == base);
         let is_later = |common: &Point| -> MetaResult<bool> {
-            let after_common = promoted_at.filter(|point| point.snapshot.number > common.snapshot.number);
-            Ok(self.core.is_later_primary(common)? || after_common.map_or(Ok(false), |point| self.core.is_later_primary(point))?)
+            let since_common = promoted_at.filter(|point| point.snapshot.number >= common.snapshot.number);
+            Ok(self.core.is_later_primary(common)? || since_common.map_or(Ok(false), |point| self.core.has_writes_since(point))?)
         };
         match points.iter().find(|point| Some(point.id) == common) {
             Some(common) if is_later(common)? => stopped(
