@@ -108,6 +108,10 @@ fn one(plan: &Plan, o: &Options) -> ExitCode {
     }
     let show = |lines: &[String]| lines.iter().for_each(|line| println!("{line}"));
     match search::run(plan, o.campaign.bug, o.is_traced) {
+        Ok(_) if o.shrinks => {
+            eprintln!("all properties hold, so there is nothing to shrink");
+            ExitCode::from(2)
+        }
         Ok(report) => {
             show(&report.lines);
             println!("all properties hold; {} virtual seconds, digest {:016x}", report.seconds, report.digest);
@@ -142,6 +146,10 @@ fn main() -> ExitCode {
     if std::env::args().any(|a| a == "--help" || a == "-h") {
         print!("{HELP}");
         return ExitCode::SUCCESS;
+    }
+    if !cfg!(debug_assertions) {
+        eprintln!("this build sees no commands and no failpoints; use a profile with debug assertions, such as `--profile ci`");
+        return ExitCode::from(2);
     }
     match parse() {
         Ok(o) => o.plan.as_ref().map_or_else(|| many(&o.campaign), |plan| search::on_deep_stack(|| one(plan, &o))),

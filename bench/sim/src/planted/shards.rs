@@ -3,12 +3,14 @@
 use super::Bug;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{OsdSpace, Result, ShardHead, ShardKey, ShardPut, ShardRead, ShardService, Stamp};
 use holdfast_objstore_proto::{OsdId, StripeId, StripeRange};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub struct Shards {
     pub inner: Arc<dyn ShardService>,
@@ -121,6 +123,12 @@ impl ShardService for Shards {
     }
     fn space(&self) -> OsdSpace {
         self.inner.space()
+    }
+    fn probe(&self) -> BoxFuture<'_, Result<Option<DiskError>>> {
+        self.inner.probe()
+    }
+    fn waits(&self) -> Duration {
+        self.inner.waits()
     }
     fn failure(&self) -> Option<String> {
         self.inner.failure()

@@ -22,7 +22,7 @@ use super::plan::Values;
 use super::properties;
 use super::run::Run;
 use crate::Broken;
-use Draw::{Below, Kib, OneOf, Path, Percent, Place, Shared, Site};
+use Draw::{Below, Kib, LargeKib, OneOf, Path, Percent, Place, Shared, Site};
 use futures::future::LocalBoxFuture;
 
 /// The number of ordinary paths. The first three are the shared files, and lifecycle rules cover the last three.
@@ -42,6 +42,8 @@ pub enum Draw {
     Shared,
     /// The size of a file.
     Kib,
+    /// A size that is copied by reference, or 0.
+    LargeKib,
     Below(u64),
     OneOf(&'static [u64]),
     /// 1 with this probability, and otherwise 0.
@@ -70,7 +72,7 @@ pub struct Action {
 impl Action {
     /// These use a promise, so every plan with their feature ends with them.
     pub fn is_ending(&self) -> bool {
-        matches!(self.name, "inflict" | "restore-metadata" | "promote")
+        matches!(self.name, "thin" | "inflict" | "restore-metadata" | "promote")
     }
 }
 
@@ -100,6 +102,7 @@ actions! {
     Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib, far: Percent(30) }
     Files 2 Call "write-unnamed" files::write_unnamed { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 0, 1, 5]), link: Percent(60) }
     Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }
+        Files 1 Call "open-removed" files::open_removed { mount: MOUNT, other: MOUNT, path: Path, kib: Kib }
     Files 2 Call "walk" walks::walk { mount: MOUNT, dir: Below(5), how: Below(4) }
     Files 7 Call "read" files::read { mount: MOUNT, path: Path }
     Files 2 Call "truncate" files::truncate { mount: MOUNT, path: Path, kib: Kib }
@@ -111,14 +114,14 @@ actions! {
     Files 2 Alone "idle" files::idle { seconds: OneOf(&[1, 3, 7, 25]) }
     Files 1 Alone "settle" properties::settle_step { thorough: Percent(30) }
     Races 5 Call "race" races::race { contend: Percent(30), calls: OneOf(&[8, 20]) }
-    SharedWrites 10 Call "share" shared::share { file: Shared, mounts: OneOf(&[3, 5, 6, 7, 7]), calls: OneOf(&[2, 6, 30]) }
+    SharedWrites 10 Call "share" shared::share { file: Shared, mounts: OneOf(&[3, 5, 6, 7, 7]), calls: OneOf(&[2, 6, 30]), ends: Percent(50) }
     SharedWrites 8 Call "use" shared::use_once { mount: MOUNT, file: Shared, call: Below(shared::CALLS) }
     Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15) }
     Mappings 12 Call "store" shared::store { mount: MOUNT, file: Shared, cell: Below(16), path: Path }
-    Copies 5 Call "copy" files::copy { mount: MOUNT, path: Path, to: Path, count: OneOf(&[1, 1, 1, 9]), whole: Percent(70) }
+    Copies 5 Call "copy" files::copy { mount: MOUNT, path: Path, to: Path, count: OneOf(&[1, 1, 9]), whole: Percent(70), kib: LargeKib }
     Copies 2 Call "punch" files::punch { mount: MOUNT, path: Path }
-    Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 20, 80, 400]), sync: Percent(50) }
-    Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(2), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
+    Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 20, 80, 400, 400]), sync: Percent(50) }
+    Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(3), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
     Full 4 Call "fill" bulk::fill { mount: MOUNT, percent: OneOf(&[74, 90, 100, 100]) }
     Full 2 Call "free" bulk::free { mount: MOUNT }
     Objects 10 Call "put" objects::put { place: Place, path: Path, kib: Kib, parts: Percent(20) }
@@ -128,7 +131,7 @@ actions! {
     Objects 1 Call "tag" objects::tag { place: Place, path: Path }
     Versions 3 Call "versioning" objects::versioning { site: Site, how: OneOf(&[0, 0, 1, 1, 2]) }
     Versions 8 Call "put-version" objects::put_version { site: Site, path: Path, kib: Kib }
-    Versions 5 Call "change-version" objects::change_version { site: Site, how: Below(4) }
+    Versions 8 Call "change-version" objects::change_version { site: Site, how: Below(4), locked: Percent(60) }
     Lifecycle 3 Call "expire" objects::expire { place: Place, days: OneOf(&[1, 1, 3, 30]) }
     Snapshots 5 Call "snapshot" snapshots::create { place: Place, name: Below(3) }
     Snapshots 2 Call "delete-snapshot" snapshots::delete { place: Place, name: Below(3) }

@@ -64,6 +64,14 @@ impl Drop for Open {
     }
 }
 
+/// A file whose lookup has returned, and that is not open yet.
+pub struct LookedUp<'a> {
+    path: String,
+    file: FileId,
+    node: NodeId,
+    claimed: Claimed<'a>,
+}
+
 pub struct User<'a> {
     pub run: &'a Run,
     pub mount: Rc<Mount>,
@@ -142,7 +150,7 @@ impl<'a> User<'a> {
                 && change.cover.is_none()
                 && change.outcome == Outcome::Done
             {
-                change.outcome = Outcome::Unsure;
+                change.may_be_dropped = true;
             }
         }
     }
@@ -250,6 +258,21 @@ impl<'a> User<'a> {
         let (node, handle) = self.open_node(path, parent, last, flags).await?;
         let open = self.opened(path, file, node, handle);
         if self.target(path)? == Some(file) { Ok((open, claimed)) } else { Err(Stop::Skipped) }
+    }
+
+    pub async fn look_up(&self, path: &str) -> Done<LookedUp<'a>> {
+        let _name = self.claim_name(path)?;
+        let (parent, last) = self.parent(path).await?;
+        let file = self.target(path)?.ok_or(Stop::Skipped)?;
+        let claimed = self.claim_file(file)?;
+        let node = self.call(find(self.vfs(), parent, last)).await.map_err(|error| self.fail("lookup", error))?.ok_or(Stop::Skipped)?;
+        if self.target(path)? == Some(file) { Ok(LookedUp { path: path.into(), file, node, claimed }) } else { Err(Stop::Skipped) }
+    }
+
+    pub async fn open_found(&self, found: LookedUp<'a>) -> Done<(Open, Claimed<'a>)> {
+        let open = self.vfs().open(found.node, OpenFlags { flags: libc::O_RDWR, kill_suidgid: false });
+        let handle = self.call(open).await.map_err(|error| self.fail("open after a lookup", error))?.handle;
+        Ok((self.opened(&found.path, found.file, found.node, handle), found.claimed))
     }
 
     /// A file from O_TMPFILE, in the directory of `path`.
@@ -431,6 +454,9 @@ impl<'a> User<'a> {
             for change in file.changes.iter_mut().filter(|change| change.answered < sync.called) {
                 let Some(author) = change.author else { continue };
                 let was_reported = open.failed.get().0 > change.called || open.opened > change.called && file.failed > change.called;
+                if change.author == own && open.opened < change.called && !was_reported {
+                    change.may_be_dropped = false;
+                }
                 if change.author == own || !was_reported && !open.blind.contains(&author) {
                     change.cover.get_or_insert(if doubts.lost.contains(&author) { "Told" } else { "Kept" });
                 }

@@ -55,11 +55,23 @@ const SINGLE: [[u64; 5]; 8] = [
 const NETWORKED: [[u64; 5]; 7] =
     [[3, 2, 0, 4, 2], [3, 2, 0, 2, 1], [3, 1, 0, 2, 1], [4, 1, 0, 2, 1], [3, 1, 0, 1, 1], [2, 2, 1, 1, 1], [3, 2, 0, 2, 2]];
 
+/// These features compete for space, and their faults need several of them in a certain order. One seed in four has little else.
+const SPACE: [Feature; 6] = [Feature::Bulk, Feature::Full, Feature::Copies, Feature::Clones, Feature::Backups, Feature::Repacking];
+
 /// A segment that holds any stripe whole, as on a real device.
 const SEGMENT_KIB: u64 = 4352;
 
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
+}
+
+fn feature_of(bug: Bug) -> Option<Feature> {
+    match bug {
+        Bug::UncheckedReplace => Some(Feature::Operating),
+        Bug::BlindFlush | Bug::UnfencedDrop => Some(Feature::Outages),
+        Bug::MissingFence => Some(Feature::LostMounts),
+        _ => None,
+    }
 }
 
 struct Generator {
@@ -81,6 +93,8 @@ impl Generator {
             Draw::Below(end) => rng.below(end),
             Draw::OneOf(choices) => pick(rng, choices),
             Draw::Percent(percent) => u64::from(rng.below(100) < percent),
+            Draw::LargeKib if self.is_small => 0,
+            Draw::LargeKib => pick(rng, &[0, 300, 1024, 2500]),
             Draw::Kib if self.is_small => pick(rng, &[0, 1, 3, 8, 12, 20, 40, 70]),
             Draw::Kib => pick(rng, &[0, 1, 3, 12, 20, 70, 70, 300, 300, 1024, 2500, 9000]),
         }
@@ -96,20 +110,29 @@ impl Generator {
 }
 
 impl Plan {
-    /// A planted bug limits the layouts to those that have its code.
+    /// A planted bug limits the plans to the layouts and the feature that run its code.
     pub fn draw(seed: u64, bug: Option<Bug>) -> Plan {
         let mut rng = Rng::new(seed ^ 0x5ea2c4);
         let has_faults = rng.below(4) > 0;
+        let is_about_space = rng.below(4) == 0;
         let is_on = |feature: &&Feature| match feature {
             Feature::Files => true,
-            Feature::Full => rng.below(4) == 0,
+            _ if bug.and_then(feature_of) == Some(**feature) => true,
+            _ if is_about_space && SPACE.contains(feature) => rng.below(5) > 0,
+            _ if is_about_space => (has_faults || !feature.is_fault()) && rng.below(4) == 0,
+            Feature::Full => rng.below(6) == 0,
             _ if feature.is_fault() => has_faults && rng.below(3) > 0,
             _ => rng.coin(),
         };
         let features: Vec<Feature> = Feature::ALL.iter().filter(is_on).copied().collect();
         let has = |feature| features.contains(&feature);
         let is_networked = rng.below(5) < 3;
-        let layouts = if bug.map_or(is_networked, Bug::is_networked) { &NETWORKED[..] } else { &SINGLE };
+        let layouts = match bug {
+            // With parity, a replacement loses nothing that the plan could not lose anyway.
+            Some(Bug::UncheckedReplace) => &SINGLE[..1],
+            _ if bug.map_or(is_networked, Bug::is_networked) => &NETWORKED,
+            _ => &SINGLE,
+        };
         let [hosts, disks, voters, k, m] = pick(&mut rng, layouts);
         // Small segments fill and are cleaned within a few steps. They hold only small stripes.
         let is_small = !has(Feature::Bulk) && !has(Feature::Full) && rng.coin();
@@ -117,7 +140,8 @@ impl Plan {
         let (segment_kib, segments) = match (is_small, has_large_stripes) {
             (true, _) => (pick(&mut rng, &[512, 1024]), 64),
             (_, true) => (17 << 10, 24),
-            _ if has(Feature::Full) => (SEGMENT_KIB, 11 + rng.below(4)),
+            // Below 16 segments, an OSD keeps no reserve for the rewriter.
+            _ if has(Feature::Full) => (SEGMENT_KIB, pick(&mut rng, &[12, 16, 16, 17])),
             _ => (SEGMENT_KIB, 48),
         };
         let flat_chance = if has(Feature::Versions) { 3 } else { 0 };
@@ -145,16 +169,23 @@ impl Plan {
         ];
         let settings = Values(SETTINGS.iter().copied().zip(values).collect());
 
-        let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << rng.below(3)).collect();
+        let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) { 2 } else { 0 };
+        let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << (least(feature) + rng.below(3))).collect();
         let weights: Vec<u64> = ACTIONS.iter().map(|action| action.weight * factors[action.feature as usize]).collect();
-        let (count, mut generator, mut steps) = (30 + rng.below(70), Generator { rng, focus, is_small }, Vec::new());
+        let count = if is_about_space { 12 + rng.below(30) } else { 30 + rng.below(70) };
+        let (mut generator, mut steps) = (Generator { rng, focus, is_small }, Vec::new());
+        // Most steps on versions do nothing until the bucket has them.
+        if has(Feature::Versions) && generator.rng.coin() {
+            steps.extend(actions::named("versioning").map(|action| generator.step(action)));
+        }
         for _ in 0..count {
             let mut left = generator.rng.below(weights.iter().sum());
             let chosen = weights.iter().position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none());
             steps.push(generator.step(&ACTIONS[chosen.expect("the draw is below the sum")]));
         }
         // A run ends by using a promise.
-        let endings = ACTIONS.iter().filter(|action| action.is_ending() && has(action.feature));
+        let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";
+        let endings = ACTIONS.iter().filter(|action| is_ending(action) && has(action.feature));
         steps.extend(Vec::from_iter(endings).into_iter().map(|action| generator.step(action)));
         Plan { settings, steps }
     }

@@ -52,6 +52,13 @@ pub fn table(coverage: &Coverage) -> String {
     for kind in [Kind::Feature, Kind::Worker, Kind::Event, Kind::Mark] {
         lines.extend(coverage.of(kind).map(|(what, runs)| format!("{runs:>7}  {} {what}", kind.name())));
     }
+    lines.push("\nplans in which two features took effect in one bucket".into());
+    for (row, feature) in Feature::ALL.iter().enumerate().skip(1) {
+        let counts = Feature::ALL[..row].iter().map(|other| format!("{:>4}", coverage.count(Kind::Pair, &feature.with(*other))));
+        lines.push(format!("{:>2} {:<12}{}", row + 1, feature.name(), String::from_iter(counts)));
+    }
+    let columns = String::from_iter((1..Feature::ALL.len()).map(|column| format!("{column:>4}")));
+    lines.push(format!("{:>2} {:<12}{columns}", 1, Feature::ALL[0].name()));
     lines.push(format!("\n{:<8} {:>7} {:>8} {:>6}  missing", "kind", "reached", "excepted", "of"));
     for kind in Kind::ALL {
         let (all, missing) = (required(kind, coverage), unreached(kind, coverage));

@@ -56,6 +56,8 @@ pub struct Session {
     /// The number of its mount's process.
     pub process: usize,
     pub site: usize,
+    /// How many sessions of that mount had ended when this one was first used.
+    pub predecessors: u64,
     pub has_ended: bool,
     /// A fault of the plan may end it.
     pub is_struck: bool,
@@ -79,7 +81,7 @@ pub struct Model {
     pub points: BTreeMap<(u64, u64), Tree>,
     /// The bytes that clients have written at each site, rounded up to blocks.
     pub written: [u64; 2],
-    /// The bytes of the requests that have failed or were cut off.
+    /// The bytes of null versions, and of the requests that have failed or were cut off.
     pub unreferenced: u64,
     /// The sizes of the files that were written in pieces.
     pub fragmented: BTreeMap<FileId, u64>,

@@ -200,7 +200,14 @@ impl Run {
     pub fn author(&self, mount: &Mount) -> Author {
         let (id, sessions) = (mount.vfs.session_id(), &mut self.model.borrow_mut().sessions);
         sessions.iter().rposition(|session| (session.id, session.process) == (id, mount.number)).unwrap_or_else(|| {
-            sessions.push(Session { id, process: mount.number, site: site_of(mount.place), has_ended: false, is_struck: false });
+            sessions.push(Session {
+                id,
+                process: mount.number,
+                site: site_of(mount.place),
+                predecessors: mount.vfs.sessions_ended(),
+                has_ended: false,
+                is_struck: false,
+            });
             sessions.len() - 1
         })
     }
@@ -214,7 +221,9 @@ impl Run {
         }
         let (mut lost, mut listed) = (Lost::new(), BTreeMap::new());
         for (author, session) in self.model.borrow_mut().sessions.iter_mut().enumerate() {
-            session.has_ended |= !mounts.iter().any(|mount| mount.number == session.process && mount.vfs.session_id() == session.id);
+            let own = mounts.iter().find(|mount| mount.number == session.process);
+            session.has_ended |=
+                own.is_none_or(|own| own.vfs.session_id() != session.id || own.vfs.sessions_ended() > session.predecessors);
             let list = || self.site(session.site).background().map(|leader| leader.service.status().sessions).unwrap_or_default();
             if session.has_ended
                 || self.allows_errors.get() && !listed.entry(session.site).or_insert_with(list).iter().any(|s| s.id == session.id)
@@ -244,7 +253,7 @@ impl Run {
         let model = &mut *self.model.borrow_mut();
         for change in model.tree(mount.place).files.values_mut().flat_map(|file| &mut file.changes) {
             if change.author == author && change.cover.is_none() && change.outcome == Outcome::Done {
-                change.outcome = Outcome::Unsure;
+                change.may_be_dropped = true;
             }
         }
     }

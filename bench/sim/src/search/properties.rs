@@ -60,6 +60,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
     kept::audit(run, is_synced).await?;
     run.model.borrow_mut().sessions.iter_mut().for_each(|session| session.is_struck = false);
     run.clients.releases.take();
+    run.sites().filter(|(_, site)| site.hurt.borrow().is_empty()).for_each(|(_, site)| site.may_drop_writes.set(false));
     harmless::check_holds(run).await?;
     harmless::check_copies(run).await?;
     harmless::check_growth(run).await

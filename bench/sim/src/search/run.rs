@@ -38,6 +38,16 @@ use tokio::time::{sleep, timeout};
 const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
+/// Without these, a check would pass because it never ran.
+const REQUIRED_EVENTS: [&str; 6] = [
+    "backups restored",
+    "committed states judged",
+    "files lost beyond the code",
+    "points read back",
+    "tolerated losses inflicted",
+    "versions read back",
+];
+
 /// A run in which every property held. Two runs of one plan are equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Report {
@@ -225,7 +235,7 @@ impl Run {
     /// Whether a few steps can fill the site.
     pub fn is_small(&self, site: usize) -> bool {
         let setup = &self.site(site).setup;
-        setup.capacity_bytes < 16 * setup.segment_bytes
+        setup.capacity_bytes < 20 * setup.segment_bytes
     }
 
     /// Whether every host runs, and no fault is under way.
@@ -319,6 +329,8 @@ impl Run {
             metrics::count(site, &mut self.coverage.lock());
             (0..site.hosts()).for_each(|host| self.note(format_args!("the devices have the digest {:016x}", site.devices(host).digest())));
         }
+        // The joining rule requires each event that a report lists, also with a count of 0.
+        REQUIRED_EVENTS.iter().for_each(|event| self.coverage.lock().add(Kind::Event, event, 0));
         let (digest, seconds) = (self.trace.digest().0, self.clock.now_ns() / 1_000_000_000);
         Report { digest, seconds, coverage: self.coverage.lock().clone(), lines: self.trace.lines() }
     }

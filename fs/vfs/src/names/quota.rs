@@ -49,6 +49,8 @@ struct Allowance {
 pub(crate) struct Quotas {
     allowances: Mutex<BTreeMap<ProjectId, Allowance>>,
     is_committing: AtomicBool,
+    /// The usage of unlinked files when a wait for them last ended in vain. They may be open, so no call waits for them again.
+    not_freed: Mutex<Option<Amount>>,
 }
 
 /// Usage that an operation may add. It must live until the operation has changed the inode.
@@ -179,7 +181,11 @@ impl Names {
             if has_committed && view.has_room(need) {
                 tokio::time::sleep(WINDOW_POLL).await;
             } else if has_committed {
-                if !view.is_worth_waiting(need) || waited >= REAPER_WAIT {
+                let unlinked = view.accounts().map(|(_, usage)| usage.unlinked).reduce(add);
+                if waited >= REAPER_WAIT {
+                    *self.quotas.not_freed.lock() = unlinked;
+                }
+                if !view.is_worth_waiting(need) || *self.quotas.not_freed.lock() == unlinked {
                     return Err(Error::QuotaExceeded);
                 }
                 waited += REAPER_POLL;

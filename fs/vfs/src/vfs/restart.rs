@@ -189,7 +189,7 @@ impl Vfs {
         Ok(())
     }
 
-    /// The owners whose locks end with the lost changes. `session::lost_locks` gives the reason.
+    /// The owners whose locks end with the lost changes. `delegations::lost_locks` gives the reason.
     fn detached_owners(&self, legacy: &Legacy) -> BTreeSet<LockOwner> {
         let attached = self.delegations.attached_owners(&legacy.locks, &legacy.lock_users);
         let has_lost_updates = legacy.unsynced.values().any(|updated_ns| *updated_ns > 0);

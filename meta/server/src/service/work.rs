@@ -96,6 +96,7 @@ pub(crate) struct Work {
     packing: AtomicBool,
     /// While rewriting worn stripes gives nothing.
     worn_rest: worn::Rest,
+    searched: salvage::Searched,
     sharing: dead_bytes::Sharing,
     /// A session ended: its ranges are closed.
     pub ranges: Signal,

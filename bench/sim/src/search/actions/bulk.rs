@@ -33,10 +33,11 @@ pub async fn make(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
-/// Deletes, truncates or overwrites some of a set's files.
+/// Deletes, truncates or overwrites some of a set's files, or with set 2 of both sets.
 pub async fn thin(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
-        let (prefix, mut rng) = (format!("m/k{}/", step.get("set")), step.rng());
+        let prefix = if step.get("set") == 2 { "m/k".into() } else { format!("m/k{}/", step.get("set")) };
+        let mut rng = step.rng();
         let paths = Vec::from_iter(run.model.borrow_mut().tree(user.place).names.keys().filter(|path| path.starts_with(&prefix)).cloned());
         for path in paths.iter().filter(|_| rng.below(100) < step.get("percent")) {
             let change = async {

@@ -52,7 +52,7 @@ fn note_lone_osd(run: &Run, site: &Site, drained: Option<OsdId>) {
     let staying = site.disks().iter().filter(|disk| !is_leaving(disk)).count();
     if staying == 2 && !site.hurt.borrow().is_empty() {
         run.allows_errors.set(true);
-        site.may_drop_writes.set(true);
+        site.may_drop_writes.set(site.may_drop_writes.get() || site.process().is_some());
     }
 }
 
@@ -62,6 +62,11 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
     let (devices, running) = (site.devices(host), site.process().and_then(|process| process.running()));
     // The database of a single process is there or not. What it holds is right.
     let is_home = site.process().is_some_and(|process| process.home.get() == device) && how < 12;
+    // A full OSD without a reserve takes no snapshot of the metadata. `status` then warns that the database is the only copy.
+    let is_covered = || running.as_ref().and_then(|running| running.service.status().snapshot).is_none_or(|snapshot| snapshot.covers);
+    if is_home && site.setup.capacity_bytes < 16 * site.setup.segment_bytes && !is_covered() {
+        return Ok(());
+    }
     let busy = is_home.then(|| Busy::take(site, host));
     if matches!(busy, Some(None)) || is_home && site.setup.osds <= usize::from(site.setup.code.m) + 1 || !admit(site, host, device) {
         return Ok(());

@@ -42,13 +42,14 @@ pub fn choose_host(site: &Site, number: usize) -> usize {
 }
 
 /// Notes an outage. The guarantees hide the loss of one host from programs, if nothing else is wrong and the layout protects the codes.
-pub fn begin_outage(run: &Run, site: &Site, is_one_host: bool) -> Result<(), Broken> {
+/// Returns whether they hide this one.
+pub fn begin_outage(run: &Run, site: &Site, is_one_host: bool) -> Result<bool, Broken> {
     metrics::count(site, &mut run.coverage.lock());
     let is_protected = site.world().is_some() && site.protected_hosts(&site.codes.borrow()) > 0 && site.hurt.borrow().is_empty();
     let is_hidden = site.is_whole.replace(false) && is_one_host && is_protected;
     run.allows_errors.set(run.allows_errors.get() || !is_hidden);
     run.effect_at(run.number_of(site), Feature::Outages);
-    properties::harmless::check_placements(run)
+    properties::harmless::check_placements(run).map(|()| is_hidden)
 }
 
 fn seconds(step: &Values) -> Duration {
@@ -70,8 +71,8 @@ pub async fn power_cut(run: &Run, step: &Values) -> Result<(), Broken> {
     let site = run.site(step.index("site"));
     let host = choose_host(site, step.index("host"));
     let Some(_busy) = Busy::take(site, host).filter(|_| site.is_running(host)) else { return Ok(()) };
-    begin_outage(run, site, true)?;
-    site.may_drop_writes.set(site.may_drop_writes.get() || site.world().is_some() && run.allows_errors.get());
+    let is_hidden = begin_outage(run, site, true)?;
+    site.may_drop_writes.set(site.may_drop_writes.get() || site.world().is_some() && !is_hidden);
     let power = site.devices(host).power().clone();
     power.cut_after(step.get("steps") + step.rng().below(step.get("steps") + 1));
     let _ = timeout(if step.is("steps") { STEPS_WAIT } else { Duration::ZERO }, power.gone()).await;

@@ -72,6 +72,23 @@ pub async fn unlink_open(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
+/// One program finds a file, another removes it, and then the first opens it, as the kernel does after a lookup.
+pub async fn open_removed(run: &Run, step: &Values) -> Result<(), Broken> {
+    let path = path(step.get("path"));
+    let Some(other) = run.user(step.index("other")).await else { return Ok(()) };
+    on_mount(run, step, async |user| {
+        write_file(user, &path, step.index("kib"), 0, false).await?;
+        let found = user.look_up(&path).await?;
+        if other.place == user.place {
+            other.perform(other.unlink(&path)).await?;
+        }
+        tokio::time::sleep(Duration::from_millis(step.rng().below(300))).await;
+        let (open, _claimed) = user.open_found(found).await?;
+        user.reread(&open).await
+    })
+    .await
+}
+
 /// The reaper frees a file without a name within seconds, unless it is pinned.
 async fn write_and_keep(user: &User<'_>, open: &Open, step: &Values) -> Done {
     user.write(open, 0, 2 * step.index("kib"), 0).await?;
@@ -120,9 +137,12 @@ pub async fn punch(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
-/// Further copies after the first get names of their own.
+/// Further copies after the first get names of their own. With `kib`, it first writes a missing source.
 pub async fn copy(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
+        if step.is("kib") && user.target(&path(step.get("path")))?.is_none() {
+            write_file(user, &path(step.get("path")), step.index("kib"), 0, false).await?;
+        }
         let ((from, _claimed), mut rng) = (user.open(&path(step.get("path")), false).await?, step.rng());
         for number in 0..step.get("count") {
             let (to, _claimed) = user.open(&if number == 0 { path(step.get("to")) } else { format!("m/c/{number}") }, true).await?;

@@ -68,6 +68,13 @@ impl<'a> Client<'a> {
     async fn rebind(&self, key: &str, targets: Targets, call: impl Future<Output = S3Result<Option<String>>>) -> Done {
         let (run, place, now_ns) = (self.run, self.place, self.run.clock.now_ns());
         let created = if let [Some(file)] = targets[..] { Some(file) } else { None };
+        let unversioned_bytes = run.with(|model, doubts| {
+            let is_flat = model.bucket(place).is_flat;
+            let tree = model.tree(place);
+            let has_versions = tree.versions.keys().any(|(of, _)| of == key);
+            let files = tree.targets(key, doubts).into_iter().flatten().filter(|_| is_flat && !has_versions);
+            files.map(|file| (tree.files[&file].base.len() * CELL) as u64).max().unwrap_or(0)
+        });
         run.with(|model, doubts| {
             let change = Change::new(targets, None, model.tick());
             run.note(format_args!("S3 on place {place}: {key} becomes {:?} at ticket {}", change.what, change.called));
@@ -76,6 +83,10 @@ impl<'a> Client<'a> {
             versions.for_each(|(_, version)| _ = version.superseded_ns.get_or_insert(now_ns));
         });
         let result = self.call(call).await;
+        if !matches!(result, Ok(None)) {
+            // The former contents may stay as the null version, which the reference state does not track.
+            run.model.borrow_mut().unreferenced += unversioned_bytes;
+        }
         {
             let model = &mut *run.model.borrow_mut();
             let (now, bucket) = (model.tick(), model.bucket(place));
@@ -233,9 +244,14 @@ pub async fn versioning(run: &Run, step: &Values) -> Result<(), Broken> {
 }
 
 /// Deletes a version (0, 1), toggles its legal hold (2), or gives it compliance retention (3).
+/// With `locked`, it prefers a version that has had a lock.
 pub async fn change_version(run: &Run, step: &Values) -> Result<(), Broken> {
     on_bucket(run, 10 * step.index("site") + FLAT, async |client| {
-        let versions = run.model.borrow_mut().tree(client.place).versions.clone();
+        let mut versions = run.model.borrow_mut().tree(client.place).versions.clone();
+        let has_lock = |version: &Version| version.is_held == Some(true) || version.retained_ns > 0;
+        if step.is("locked") && versions.values().any(has_lock) {
+            versions.retain(|_, version| has_lock(version));
+        }
         let (id, before) = versions.iter().nth(step.rng().below(versions.len().max(1) as u64) as usize).ok_or(Stop::Skipped)?;
         let _claimed = client.claim(client.place, &id.0)?;
         let edit = |edit: &dyn Fn(&mut Version)| run.model.borrow_mut().tree(client.place).versions.get_mut(id).map(edit);
@@ -266,7 +282,7 @@ pub async fn change_version(run: &Run, step: &Values) -> Result<(), Broken> {
                 let is_locked = || before.is_held == Some(true) || before.retained_ns > run.doubts().now_ns;
                 edit(&|version| version.may_be_deleted |= before.is_held != Some(true));
                 // Any earlier version may become the current one.
-                run.model.borrow_mut().tree(client.place).is_unknown = true;
+                run.model.borrow_mut().tree(client.place).is_unknown |= before.is_held != Some(true);
                 let input = DeleteObjectInput { bucket, key, version_id, ..Default::default() };
                 match client.call(s3.delete_object(request(input))).await {
                     Ok(_) if is_locked() && !before.may_be_deleted => {

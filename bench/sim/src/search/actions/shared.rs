@@ -18,7 +18,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// The kinds of call in [`call_once`].
-pub const CALLS: u64 = 16;
+pub const CALLS: u64 = 17;
+/// The calls before this one neither close, truncate nor remove the file.
+const FIRST_ENDING_CALL: u64 = 14;
 /// Longer than a lease.
 const LOCK_WAIT: Duration = Duration::from_secs(40);
 /// After about two seconds without a delegation, a page fault proceeds without one. Stores of two mounts can then overwrite each other.
@@ -60,7 +62,14 @@ async fn call_once(user: &User<'_>, slot: usize, file: usize, call: u64, rng: &m
             user.mount.kept.borrow_mut().remove(&file);
             user.close(&open).await?;
         }
-        _ => user.truncate(&open, rng.below(100) as usize).await?,
+        15 => user.truncate(&open, rng.below(100) as usize).await?,
+        _ => {
+            // The other mounts keep the file open.
+            user.write(&open, own, PAGE_CELLS, 0).await?;
+            user.unlink(&open.path).await?;
+            user.mount.kept.borrow_mut().remove(&file);
+            user.close(&open).await?;
+        }
     }
     if user.vfs().metrics().vfs_claimed_ranges.get() > 0 {
         user.run.effect(user.place, Feature::SharedWrites);
@@ -73,12 +82,18 @@ pub async fn use_once(run: &Run, step: &Values) -> Result<(), Broken> {
         .await
 }
 
-/// The mounts in the mask take turns on one file.
+/// The mounts in the mask take turns on one file. With `ends`, they may also close, truncate and remove it.
 pub async fn share(run: &Run, step: &Values) -> Result<(), Broken> {
     let (slots, mut rng) = (Vec::from_iter((0..MOUNTS).filter(|slot| step.get("mounts") >> slot & 1 == 1)), step.rng());
     for slot in slots.into_iter().cycle().take(step.index("calls")) {
         let Some(user) = run.user(slot).await else { continue };
-        let bound = if rng.coin() { 7 } else { CALLS - 2 };
+        let bound = if rng.coin() {
+            7
+        } else if step.is("ends") {
+            CALLS
+        } else {
+            FIRST_ENDING_CALL
+        };
         user.perform(call_once(&user, slot, step.index("file"), rng.below(bound), &mut rng)).await?;
         drop(user);
         sleep(Duration::from_millis(rng.below(20))).await;

@@ -38,16 +38,30 @@ pub struct Change<T> {
     pub closed: Option<Ticket>,
     /// Its author has synced it, which may pass earlier changes of other files.
     pub has_passed: bool,
+    /// Its running session has recorded a loss that may include it. A descriptor that was open then must report that.
+    pub may_be_dropped: bool,
 }
 
 impl<T> Change<T> {
     pub fn new(what: T, author: Option<Author>, called: Ticket) -> Change<T> {
-        Change { what, author, called, answered: Ticket::MAX, outcome: Outcome::Pending, cover: None, closed: None, has_passed: false }
+        Change {
+            what,
+            author,
+            called,
+            answered: Ticket::MAX,
+            outcome: Outcome::Pending,
+            cover: None,
+            closed: None,
+            has_passed: false,
+            may_be_dropped: false,
+        }
     }
 
     /// Whether every reader must see it.
     pub fn is_certain(&self, lost: &Lost) -> bool {
-        self.outcome == Outcome::Done && (self.cover.is_some() || self.author.is_none_or(|author| !lost.contains(&author)))
+        self.outcome == Outcome::Done
+            && !self.may_be_dropped
+            && (self.cover.is_some() || self.author.is_none_or(|author| !lost.contains(&author)))
     }
 
     /// The property that its absence breaks.
@@ -186,13 +200,15 @@ impl File {
 
     /// Each finished write with whether `seen` proves that it has survived, or that it has not.
     pub fn survivals<'a>(&'a self, seen: &'a [WriteId]) -> impl Iterator<Item = (&'a Change<Edit>, bool)> {
-        self.changes.iter().enumerate().filter(|(_, change)| change.outcome == Outcome::Done).flat_map(move |(index, change)| {
-            let Edit::Write { at, len, id } = change.what else { return Vec::new() };
-            let is_newest = |n: usize| self.changes[index + 1..].iter().all(|later| later.what.cell(n).is_none());
-            let is_there = (at..at + len).any(|n| seen.get(n) == Some(&id));
-            let is_missing = (at..at + len).any(|n| seen.get(n) != Some(&id) && is_newest(n));
-            [(change, true)].into_iter().filter(|_| is_there).chain(is_missing.then_some((change, false))).collect()
-        })
+        self.changes.iter().enumerate().filter(|(_, change)| change.outcome == Outcome::Done && !change.may_be_dropped).flat_map(
+            move |(index, change)| {
+                let Edit::Write { at, len, id } = change.what else { return Vec::new() };
+                let is_newest = |n: usize| self.changes[index + 1..].iter().all(|later| later.what.cell(n).is_none());
+                let is_there = (at..at + len).any(|n| seen.get(n) == Some(&id));
+                let is_missing = (at..at + len).any(|n| seen.get(n) != Some(&id) && is_newest(n));
+                [(change, true)].into_iter().filter(|_| is_there).chain(is_missing.then_some((change, false))).collect()
+            },
+        )
     }
 }
 

@@ -14,6 +14,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL: Duration = Duration::from_secs(1);
+/// The leader learns of a replaced OSD from its next probe. Until then, `status` still shows the old one.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
 /// The operator tries the next remedy after this time.
 const REMEDY_WAIT: Duration = Duration::from_secs(45);
 const HEAL_TIME_MAX: Duration = Duration::from_secs(300);
@@ -138,6 +140,9 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
         if site.process().is_some() && site.needs_restart.take() {
             // A new device gets its copy of the metadata log at the next start.
             restart(run, site, 0).await?;
+        }
+        if site.world().is_some() && !site.renewed.borrow().is_empty() {
+            sleep(PROBE_WAIT).await;
         }
         site.leader().await?;
         if site.world().is_some_and(|world| (0..site.hosts()).any(|host| world.is_unconfirmed(host))) {

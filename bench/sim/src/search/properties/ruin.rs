@@ -18,6 +18,7 @@ use bytes::Bytes;
 use holdfast_fs_vfs::{Error, ROOT};
 use holdfast_meta_core::read;
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_repair::Depth;
 use std::cell::RefCell;
@@ -32,15 +33,14 @@ const FILES_PER_BLOCK: usize = 5;
 fn rot(site: &Site, disk: &Disk, cell: &[u8]) -> bool {
     let device = site.devices(disk.host).disk(disk.device);
     let mut places = Vec::new();
-    device.visit(&mut |path, at, block| {
+    device.visit(&mut |path, number, block| {
         let found = block.chunks(CELL).position(|other| other == cell).filter(|_| path.iter().any(|part| part == "osd"));
-        places.extend(found.map(|index| (path.to_path_buf(), at + (index * CELL) as u64)));
+        places.extend(found.map(|index| (path.to_path_buf(), number * BLOCK as u64 + (index * CELL) as u64)));
     });
-    places.iter().for_each(|(path, at)| _ = device.corrupt(path, at + 100..at + 101, 1));
-    !places.is_empty()
+    places.iter().filter(|(path, at)| device.corrupt(path, at + 100..at + 101, 1)).count() > 0
 }
 
-/// A written cell of a random file, and the disks of its stripe.
+/// A written cell of a random file, and the disks of its stripe. The first of them has the cell.
 fn choose_cell(run: &Run, trees: &[Place], rng: &mut Rng) -> Option<(Bytes, Vec<Disk>)> {
     let mut files = Vec::new();
     run.with(|model, doubts| {
@@ -57,7 +57,13 @@ fn choose_cell(run: &Run, trees: &[Place], rng: &mut Rng) -> Option<(Bytes, Vec<
     let (attr, _) = service.read(|kv| read::resolve(kv, bucket, &name(path))).ok()?.ok()?;
     let extents = service.committed_extents(attr.ino, 0..u32::MAX).ok()?;
     let extent = extents.iter().find(|extent| (extent.offset..extent.offset + u64::from(extent.len)).contains(&offset))?;
-    let disks = run.site(0).disks().into_iter().filter(|disk| extent.stripe.osds.contains(&disk.osd)).collect();
+    let shard = (u64::from(extent.stripe_offset) + offset - extent.offset) / u64::from(extent.stripe.shard_bytes());
+    let mut osds = extent.stripe.osds.to_vec();
+    if !osds.is_empty() {
+        osds.rotate_left(shard as usize);
+    }
+    let all = run.site(0).disks();
+    let disks = osds.iter().filter_map(|osd| all.iter().find(|disk| disk.osd == *osd).cloned()).collect();
     Some((content::make(cells[at as usize], at as u32, 1), disks))
 }
 
@@ -77,8 +83,9 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
         return Ok(());
     }
     let Some((cell, mut others)) = choose_cell(run, &trees, &mut rng) else { return Ok(()) };
-    let Some(rotten) = others.iter().position(|disk| rot(site, disk, &cell)) else { return Ok(()) };
-    others.remove(rotten);
+    if others.is_empty() || !rot(site, &others.remove(0), &cell) {
+        return Ok(());
+    }
     others.retain(|disk| site.process().is_none_or(|process| process.home.get() != disk.device));
     for _ in 0..site.parity().min(others.len()) {
         let disk = others.swap_remove(rng.below(others.len() as u64) as usize);
@@ -130,6 +137,7 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
         for entry in directories.split('/') {
             parent = find(vfs, parent, entry).await.map_err(stuck)?.unwrap_or(parent);
         }
+        run.model.borrow_mut().tree(*place).is_unknown = true;
         let _ = vfs.unlink(parent, name(last)).await;
         run.count("files lost beyond the code");
     }

@@ -131,6 +131,16 @@ async fn a_mount_whose_clock_is_behind_shortens_no_period() {
 }
 
 #[tokio::test]
+async fn a_range_that_a_late_clock_changes_starts_a_full_period() {
+    let s = Scene::new().await;
+    let ino = s.mount.file(s.trash, "copied into").await;
+    s.shift_clock(20);
+    let change = ChangeRange { ino, offset: 0, len: 1, content: RangeContent::Hole, keep_size: false, mtime: s.now() - 40 * DAY_NS };
+    s.mount.meta.submit(Command::ChangeRange(change)).await.unwrap();
+    s.assert_full_period(1).await;
+}
+
+#[tokio::test]
 async fn a_mount_keeps_its_times_while_they_change_no_expiry() {
     let s = Scene::new().await;
     let earlier_today = s.now() - DAY_NS / 4;

@@ -487,7 +487,8 @@ impl Maker {
             let writer = self.writer().await?;
             let id = writer.stripe(&core).await?;
             let (session, epoch) = (writer.id, writer.epoch);
-            let write = PackWrite { id, bucket, code: Some(self.code), data: vec![part.into()], session, epoch, frees: false };
+            // Without snapshots the log overflows, and the database is the only copy. So they may use the reserve of a full cluster.
+            let write = PackWrite { id, bucket, code: Some(self.code), data: vec![part.into()], session, epoch, frees: true };
             let stripe: Arc<StripeMeta> = self.packs.write(write).await.map_err(Fault::Later)?;
             core.metrics.snapshot_bytes.inc_by(len as u64);
             let offset = extents.len() as u64 * CHUNK_BYTES;

@@ -21,6 +21,7 @@ use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Pieces of maps one look takes.
@@ -290,6 +291,25 @@ impl Packer {
             }
         }
         Ok((first.unwrap_or_else(read::Worn::none), runs, Some(cursor)))
+    }
+
+    /// Copies each run of a file that lies on the stripe and has no byte in `lost`. Runs that snapshots or clones share stay.
+    pub(super) async fn move_intact_runs(&mut self, stripe: StripeId, lost: &[Range<u32>]) -> Result<(), Fault> {
+        let is_intact = |WornRun { run, read: (source, at) }: &WornRun| {
+            source.id == stripe && lost.iter().all(|lost| lost.end <= *at || at + run.len <= lost.start)
+        };
+        let mut pass = Pass { victims: BTreeSet::from([stripe]), left: u64::MAX, ..Pass::default() };
+        loop {
+            let (found, mut runs, next) = self.gather_worn(&pass).await?;
+            runs.retain(is_intact);
+            // A root names the stripes of a metadata image.
+            if !runs.is_empty() && !self.core.is_system(found.bucket)? {
+                let job = Job { bucket: found.bucket, code: found.code, purpose: Purpose::Salvage, content: Content::Runs(runs) };
+                self.rewriter.run(vec![job]).await?;
+            }
+            let Some(next) = next else { return Ok(()) };
+            pass.cursor = next;
+        }
     }
 
     /// Copies the runs into one new stripe and commits it.

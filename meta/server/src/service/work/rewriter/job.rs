@@ -22,7 +22,7 @@ pub(in super::super) enum Purpose {
     Compact,
     /// Live bytes leave stripes or packs that are partly dead.
     Reclaim,
-    /// Intact members leave a pack that cannot be repaired.
+    /// Intact members or runs leave a stripe that cannot be repaired.
     Salvage,
 }
 
