@@ -74,6 +74,13 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
         site.stop(host, End::PowerCut).await?;
     }
     run.with(|model, _| {
+                // A replica may have received a lifecycle rule that the backup lacks.
+        for place in Vec::from_iter(model.buckets.keys().copied().filter(|place| site_of(*place) == 0)) {
+            let expiry_ns = model.tree(place).expiry_ns;
+            if let Some(twin) = model.buckets.get_mut(&twin_of(place)) {
+                twin.tree.expiry_ns = [twin.tree.expiry_ns, expiry_ns].into_iter().flatten().min();
+            }
+        }
         model.buckets.retain(|place, _| site_of(*place) != 0);
         model.buckets.extend(backup.buckets);
         // The sites no longer agree on which was the primary last.

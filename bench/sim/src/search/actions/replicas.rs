@@ -136,7 +136,7 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
         }
         let (own, twin) = (model.bucket(place).clone(), model.bucket(twin_of(place)).clone());
         let mut tree = point.map_or_else(Tree::unknown, |point| model.point(point.id));
-        if !is_forced && could_ask && twin.is_replica && twin.has_authority {
+        if !is_forced && could_ask && twin.is_replica && twin.has_authority && twin.has_new_writes {
             // No change of role discards newer writes, so the bucket must have what the last primary had.
             tree = twin.tree.clone();
         }
