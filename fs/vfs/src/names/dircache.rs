@@ -119,6 +119,16 @@ impl DirCache {
         self.set(to, Slot::Present(inode.ino), || to.clone());
     }
 
+    pub fn parent(&self) -> Option<InodeId> {
+        self.listing.as_ref().map(|listing| listing.parent)
+    }
+
+    pub fn set_parent(&mut self, parent: InodeId) {
+        if let Some(listing) = &mut self.listing {
+            listing.parent = parent;
+        }
+    }
+
     pub fn drop_listing(&mut self) {
         self.listing = None;
     }

@@ -1,8 +1,7 @@
 //! Queues renames under the write delegations of their directories.
 //!
-//! A directory moves to another parent only by a command. The service then checks for a loop, which the ancestors that other mounts
-//! hold could close.
-
+//! A directory's move is queued only one level up or down. The mount then holds every directory between its old and its new place, so
+//! no other mount can close a loop. Other moves of directories are commands, for which the service checks the ancestors.
 use crate::error::from_meta;
 use crate::inode::{Inode, Scope, State};
 use crate::names::Names;
@@ -14,6 +13,7 @@ use bytes::Bytes;
 use holdfast_meta_client::MetaResult;
 use holdfast_meta_client::rules::{self, Renaming};
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Change, Kind, RenameMode, Step, TimeNs};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
@@ -41,6 +41,11 @@ impl Rename<'_> {
 }
 
 impl State {
+    /// The parent of a directory, if its cached listing tells.
+    fn parent(&self) -> Option<InodeId> {
+        self.namespace.entries.as_ref()?.parent()
+    }
+
     /// Whether a batch can commit all of the file's data, and so far none is lost.
     pub(super) fn may_replace_in_order(&self) -> bool {
         self.writers == 0 && self.is_delegated() && !self.errors.is_unseen() && !self.data.has_dropped_data()
@@ -68,8 +73,12 @@ impl Names {
             return Ok(false);
         }
         let moved = self.find(s, from.dir, from.name).await?.0.ok_or(crate::types::Error::NotFound)?;
-        if rename.is_across() && (moved.inode.kind == Kind::Dir || !Box::pin(self.delegate_destination(s, from.dir, to.dir)).await?) {
+        if rename.is_across() && !Box::pin(self.delegate_destination(s, from.dir, to.dir)).await? {
             return Ok(false);
+        }
+        let changes_parent = rename.is_across() && moved.inode.kind == Kind::Dir;
+        if changes_parent {
+            Box::pin(self.load_small_directory(s, from.dir)).await?;
         }
         let victim = self.find(s, to.dir, to.name).await?.0;
         if rules::renaming(mode, moved.inode.ino, victim.as_ref().map(|victim| victim.inode.ino)) != Ok(Renaming::Move) {
@@ -83,7 +92,12 @@ impl Names {
         if self.delegate(s, &moved.inode).await != Ok(true) {
             return Ok(false);
         }
-        self.apply_rename(s, rename, &moved.inode, victim.as_ref().map(|victim| &victim.inode)).unwrap_or(Ok(false))
+        let is_queued = self.apply_rename(s, rename, &moved.inode, victim.as_ref().map(|victim| &victim.inode)).unwrap_or(Ok(false))?;
+        if is_queued && changes_parent {
+            // Its listing includes its parent.
+            Box::pin(self.listing_changed(&moved.inode)).await;
+        }
+        Ok(is_queued)
     }
 
     async fn delegate_destination(&self, s: &Session, from: &Inode, to: &Inode) -> Result<bool> {
@@ -118,7 +132,9 @@ impl Names {
         let has_one_scope =
             !rename.is_across() || target.namespace.quota == source.namespace.quota && target.namespace.quota != Scope::Unknown;
         let is_as_found = source.slot(from.name) == Slot::Present(moved.ino) && target.slot(to.name) == expected;
-        if !is_as_found || !has_one_scope || follows_data && !st.may_replace_in_order() {
+        let changes_parent = rename.is_across() && moved.kind == Kind::Dir;
+        let is_one_level = source.parent() == Some(to.dir.ino) || target.parent() == Some(from.dir.ino);
+        if !is_as_found || !has_one_scope || changes_parent && !is_one_level || follows_data && !st.may_replace_in_order() {
             return None;
         }
         let mut source_attr = source.draft(s, now)?;
@@ -137,6 +153,10 @@ impl Names {
 
         source.attr = Some(source_attr);
         st.attr = Some(attr);
+        if changes_parent && let Some(cache) = &mut st.namespace.entries {
+            cache.set_parent(to.dir.ino);
+        }
+
         let (old, new) = (Bytes::copy_from_slice(from.name), Bytes::copy_from_slice(to.name));
         if destination.is_none() && victim.is_none() {
             self.entries_of(&mut source).rename(&old, &new, moved);

@@ -117,7 +117,9 @@ impl Queue {
         let mut waiting = self.waiting.lock();
         if !waiting.entries.back_mut().is_some_and(|last| last.absorb(&entry)) {
             waiting.last += 1;
-            if matches!(entry.step, Some(Step { change: Change::Rename { .. }, .. })) && entry.inodes[1].kind == Kind::Dir {
+            if matches!(entry.step, Some(Step { change: Change::Rename { .. } | Change::Move { .. }, .. }))
+                && entry.inodes[1].kind == Kind::Dir
+            {
                 waiting.last_directory_rename = waiting.last;
             }
             waiting.entries.push_back(entry);

@@ -90,7 +90,7 @@ fn moved_directories(kv: &dyn KvRead, command: &Command) -> Result<BTreeSet<Inod
         names.extend((*mode == RenameMode::Exchange).then_some((*to_dir, to)));
     }
     for step in command.steps() {
-        if let Change::Rename { dir, from, .. } = &step.change {
+        if let Change::Rename { dir, from, .. } | Change::Move { from_dir: dir, from, .. } = &step.change {
             names.push((*dir, from));
         }
     }

@@ -64,7 +64,7 @@ pub enum Change {
         target: Name,
         dir_time: TimeNs,
     },
-    /// A rename of anything but a directory, within one directory or between two. It and the following need format level 6.
+    /// A rename within one directory or between two. It and the following need format level 6.
     Move {
         from_dir: InodeId,
         from: Name,

@@ -38,6 +38,18 @@ impl Cluster {
 }
 
 impl Mount {
+    async fn parent_of(&self, dir: NodeId) -> NodeId {
+        let mut parent = None;
+        let mut fill = |item: &DirItem| {
+            if &item.name[..] == b".." {
+                parent = Some(item.node);
+            }
+            true
+        };
+        self.readdir(dir, 0, &mut fill).await.unwrap();
+        parent.unwrap()
+    }
+
     async fn close(&self, file: File) {
         self.flush(file.1).await.unwrap();
         self.release(file.1);
@@ -153,6 +165,36 @@ async fn two_mounts_cannot_move_two_directories_into_each_other() {
         assert!(matches!(moved, (Ok(()), Err(Error::Invalid)) | (Err(Error::Invalid), Ok(()))), "{moved:?}");
         assert_eq!(a.entries(ROOT).await.len(), 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_moves_one_level_without_a_commit_and_further_with_one() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let job = a.mkdir(ROOT, "job").await;
+    let attempts = a.mkdir(job, "attempts").await;
+    let before = c.counts();
+    let mut tasks = Vec::new();
+    for n in 0..50 {
+        let task = a.mkdir(attempts, "attempt").await;
+        a.save(task, "part", b"x").await;
+        a.mv((attempts, "attempt"), (job, &n.to_string()), 0).await.unwrap();
+        tasks.push(task);
+    }
+    a.mv((job, "1"), (tasks[0], "inner"), 0).await.unwrap();
+    assert_eq!(c.since(before)[0], 0);
+    assert_eq!([a.parent_of(tasks[0]).await, a.parent_of(tasks[1]).await], [job, tasks[0]]);
+    assert_eq!(a.getattr(job, None).await.unwrap().attr.nlink, 52);
+
+    assert_eq!(a.mv((job, "0"), (tasks[0], "itself"), 0).await, Err(Error::Invalid));
+    assert_eq!(a.mv((job, "0"), (tasks[1], "below itself"), 0).await, Err(Error::Invalid));
+    a.mv((tasks[0], "inner"), (ROOT, "far"), 0).await.unwrap();
+    assert_eq!(a.parent_of(tasks[1]).await, ROOT);
+    let b = c.mount("b").await;
+    assert_eq!(b.node(ROOT, "job").await, job);
+    assert_eq!(b.entries(job).await, a.entries(job).await);
+    assert_eq!(b.getattr(job, None).await.unwrap().attr.nlink, 52);
+    assert_eq!(c.service().check().unwrap(), Vec::<String>::new());
 }
 
 #[tokio::test(start_paused = true)]

@@ -181,6 +181,17 @@ async fn the_files_of_a_renamed_directory_get_the_full_period() {
 }
 
 #[tokio::test]
+async fn a_queued_move_of_a_directory_starts_the_period() {
+    let s = Scene::new().await;
+    s.put("project/a").await;
+    s.expired_after(100).await;
+    s.mount.meta.acquire(s.trash, Use::Write).await.unwrap();
+    let change = Change::Move { from_dir: s.bucket.root, from: n("project"), to_dir: s.trash, to: n("project"), replacement: None };
+    s.queue(s.now(), change).await;
+    s.assert_full_period(1).await;
+}
+
+#[tokio::test]
 async fn a_queued_rename_of_a_directory_starts_the_period_and_later_entries_do_not() {
     let s = Scene::new().await;
     let root = s.bucket.root;
