@@ -74,7 +74,7 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
         site.stop(host, End::PowerCut).await?;
     }
     run.with(|model, _| {
-                // A replica may have received a lifecycle rule that the backup lacks.
+        // A replica may have received a lifecycle rule that the backup lacks.
         for place in Vec::from_iter(model.buckets.keys().copied().filter(|place| site_of(*place) == 0)) {
             let expiry_ns = model.tree(place).expiry_ns;
             if let Some(twin) = model.buckets.get_mut(&twin_of(place)) {

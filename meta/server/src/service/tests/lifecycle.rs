@@ -23,7 +23,7 @@ impl Clock for Wall {
     }
 }
 
-/// A tree at format level 5, whose files under `trash/` expire after 30 days.
+/// A tree, by default at format level 5, whose files under `trash/` expire after 30 days.
 struct Scene {
     service: Arc<Service>,
     wall: Arc<Wall>,
@@ -35,8 +35,12 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Self {
+        Self::at(FormatLevel::V5).await
+    }
+
+    async fn at(level: FormatLevel) -> Self {
         let wall = Arc::new(Wall(AtomicI64::new(20_000 * DAY_NS + DAY_NS / 2)));
-        let service = Service::in_memory_with(Config { level: CurrentLevel::new(FormatLevel::V5), ..config() }, wall.clone());
+        let service = Service::in_memory_with(Config { level: CurrentLevel::new(level), ..config() }, wall.clone());
         let mount = Client::mount(&service, "mount").await;
         let gateway = Client::gateway(&service).await;
         let trash = mount.create(home(&mount).await, "trash", Kind::Dir).await.unwrap().ino;
@@ -182,7 +186,7 @@ async fn the_files_of_a_renamed_directory_get_the_full_period() {
 
 #[tokio::test]
 async fn a_queued_move_of_a_directory_starts_the_period() {
-    let s = Scene::new().await;
+    let s = Scene::at(FormatLevel::V6).await;
     s.put("project/a").await;
     s.expired_after(100).await;
     s.mount.meta.acquire(s.trash, Use::Write).await.unwrap();
