@@ -92,6 +92,9 @@ impl Names {
         if self.delegate(s, &moved.inode).await != Ok(true) {
             return Ok(false);
         }
+        if changes_parent && moved.inode.state.lock().namespace.quota == Scope::Unknown {
+            Box::pin(self.learn_scope(s, &moved.inode)).await?;
+        }
         let is_queued = self.apply_rename(s, rename, &moved.inode, victim.as_ref().map(|victim| &victim.inode)).unwrap_or(Ok(false))?;
         if is_queued && changes_parent {
             // Its listing includes its parent.
@@ -134,7 +137,9 @@ impl Names {
         let is_as_found = source.slot(from.name) == Slot::Present(moved.ino) && target.slot(to.name) == expected;
         let changes_parent = rename.is_across() && moved.kind == Kind::Dir;
         let is_one_level = source.parent() == Some(to.dir.ino) || target.parent() == Some(from.dir.ino);
-        if !is_as_found || !has_one_scope || changes_parent && !is_one_level || follows_data && !st.may_replace_in_order() {
+        // `quota list` shows the committed path of a directory that has a quota of its own.
+        let may_change_parent = is_one_level && st.namespace.quota == source.namespace.quota;
+        if !is_as_found || !has_one_scope || changes_parent && !may_change_parent || follows_data && !st.may_replace_in_order() {
             return None;
         }
         let mut source_attr = source.draft(s, now)?;
