@@ -98,11 +98,12 @@ const SECONDS: Draw = OneOf(&[0, 1, 4, 8, 20, 40]);
 
 actions! {
     Files 14 Call "write" files::write { mount: MOUNT, path: Path, kib: Kib, sync: Percent(30), direct: Percent(25) }
+    Files 2 Call "stream" files::stream { mount: MOUNT, path: Path, kib: Kib, gap: OneOf(&[30, 300, 1200]), direct: Percent(70) }
     Files 6 Call "update" files::update { mount: MOUNT, path: Path, count: OneOf(&[1, 3, 12]), sync: Percent(30) }
     Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib, far: Percent(30) }
     Files 2 Call "write-unnamed" files::write_unnamed { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 0, 1, 5]), link: Percent(60) }
     Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }
-        Files 1 Call "open-removed" files::open_removed { mount: MOUNT, other: MOUNT, path: Path, kib: Kib }
+    Files 1 Call "open-removed" files::open_removed { mount: MOUNT, other: MOUNT, path: Path, kib: Kib }
     Files 2 Call "walk" walks::walk { mount: MOUNT, dir: Below(5), how: Below(4) }
     Files 7 Call "read" files::read { mount: MOUNT, path: Path }
     Files 2 Call "truncate" files::truncate { mount: MOUNT, path: Path, kib: Kib }
@@ -165,6 +166,6 @@ actions! {
     Outages 2 Fault "lossy" faults::lossy { seconds: OneOf(&[4, 20]) }
     Outages 1 Fault "hold-drops" disks::hold_drops { disk: Below(12) }
     LostMounts 5 Fault "crash" faults::crash { mounts: OneOf(&[1, 2, 4, 1, 2, 4, 3, 5, 6, 7]) }
-    LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]) }
+    LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }
     LostMounts 1 Fault "evict" faults::evict { mount: MOUNT, now: Percent(50) }
 }

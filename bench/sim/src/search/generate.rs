@@ -1,6 +1,6 @@
 //! Draws the plan of a seed. Each seed turns off about half of the features, and draws the weights of the others.
 
-use super::actions::{self, ACTIONS, Action, Draw};
+use super::actions::{self, ACTIONS, Action, Draw, Mode};
 use super::feature::Feature;
 use super::plan::{Plan, Step, Values};
 use crate::Bug;
@@ -107,6 +107,29 @@ impl Generator {
         values.set("seed", 1 + self.rng.below(9999));
         Step { action, values }
     }
+
+    fn named(&mut self, name: &str) -> Step {
+        self.step(actions::named(name).expect("the table has the action"))
+    }
+
+    /// A write that is under way when `fault` begins.
+    fn work_for(&mut self, fault: &mut Step) -> Step {
+        let mut work = self.named("stream");
+        work.values.set("mount", fault.values.get("mount"));
+        work.values.set("overlap", 1);
+        fault.values.set("pause", self.rng.below(3 * work.values.get("gap")));
+        work
+    }
+
+    /// Steps that leave a bucket with many files, and with dead bytes between them.
+    fn ageing(&mut self) -> Vec<Step> {
+        let mut steps = vec![self.named("make-many"), self.named("make-many"), self.named("idle"), self.named("thin")];
+        for (step, set) in [(0, 0), (1, 1), (3, 2)] {
+            steps[step].values.set("set", set);
+            steps[step].values.set("overlap", 0);
+        }
+        steps
+    }
 }
 
 impl Plan {
@@ -130,6 +153,8 @@ impl Plan {
         let layouts = match bug {
             // With parity, a replacement loses nothing that the plan could not lose anyway.
             Some(Bug::UncheckedReplace) => &SINGLE[..1],
+            // Only a cluster with a spare OSD moves shards.
+            Some(Bug::UnfencedDrop) => &NETWORKED[3..5],
             _ if bug.map_or(is_networked, Bug::is_networked) => &NETWORKED,
             _ => &SINGLE,
         };
@@ -172,16 +197,23 @@ impl Plan {
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) { 2 } else { 0 };
         let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << (least(feature) + rng.below(3))).collect();
         let weights: Vec<u64> = ACTIONS.iter().map(|action| action.weight * factors[action.feature as usize]).collect();
-        let count = if is_about_space { 12 + rng.below(30) } else { 30 + rng.below(70) };
+        let count = if is_about_space { 4 + rng.below(30) } else { 30 + rng.below(70) };
         let (mut generator, mut steps) = (Generator { rng, focus, is_small }, Vec::new());
         // Most steps on versions do nothing until the bucket has them.
         if has(Feature::Versions) && generator.rng.coin() {
-            steps.extend(actions::named("versioning").map(|action| generator.step(action)));
+            steps.push(generator.named("versioning"));
+        }
+        if is_about_space && has(Feature::Bulk) {
+            steps.extend(generator.ageing());
         }
         for _ in 0..count {
             let mut left = generator.rng.below(weights.iter().sum());
             let chosen = weights.iter().position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none());
-            steps.push(generator.step(&ACTIONS[chosen.expect("the draw is below the sum")]));
+            let mut step = generator.step(&ACTIONS[chosen.expect("the draw is below the sum")]);
+            if step.action.mode == Mode::Fault && generator.rng.coin() {
+                steps.push(generator.work_for(&mut step));
+            }
+            steps.push(step);
         }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";

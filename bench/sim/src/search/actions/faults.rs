@@ -176,10 +176,15 @@ pub async fn crash(run: &Run, step: &Values) -> Result<(), Broken> {
 }
 
 /// A remote mount loses the network. A local one hangs on its way to the OSDs. Each goes on later with what it had in hand.
+/// With `evict`, the operator evicts it meanwhile.
 pub async fn isolate(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some(mount) = strike(run, step.index("mount")) else { return Ok(()) };
     let world = run.site(site_of(mount.place)).world();
     world.map_or_else(|| mount.objects.hang(true), |world| world.network.isolate(&mount.address));
+    if step.is("evict") {
+        sleep(seconds(step) / 4).await;
+        evict(run, &Values(vec![("mount", step.get("mount"))])).await?;
+    }
     sleep(seconds(step)).await;
     world.map_or_else(|| mount.objects.hang(false), |world| world.network.rejoin(&mount.address));
     Ok(())

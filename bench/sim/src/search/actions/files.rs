@@ -38,6 +38,22 @@ pub async fn write(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| write_file(user, &path(step.get("path")), step.index("kib"), flags, step.is("sync")).await).await
 }
 
+/// Writes a file in three pieces, `gap` ms apart, and syncs it. A fault that begins meanwhile meets unflushed shards.
+pub async fn stream(run: &Run, step: &Values) -> Result<(), Broken> {
+    // A shorter piece would be written inline.
+    let cells = 2 * step.index("kib").clamp(70, 1024);
+    on_mount(run, step, async |user| {
+        let (open, _claimed) = user.open(&path(step.get("path")), true).await?;
+        for piece in 0..3 {
+            user.write(&open, piece * cells, cells, if step.is("direct") { libc::O_DIRECT } else { 0 }).await?;
+            tokio::time::sleep(Duration::from_millis(step.get("gap"))).await;
+        }
+        user.fsync(&open).await?;
+        user.close(&open).await
+    })
+    .await
+}
+
 /// Writes a temporary file, with `far` in another directory, and renames it over the real one.
 pub async fn save(run: &Run, step: &Values) -> Result<(), Broken> {
     let real = path(step.get("path"));
