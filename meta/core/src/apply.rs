@@ -15,6 +15,8 @@ use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request, Sender, 
 pub(crate) struct Ctx {
     pub index: u64,
     pub now: TimeNs,
+    /// The same, except in a batch, whose steps carry the mount's clock in `now`.
+    pub leader_now: TimeNs,
     pub session: SessionId,
     /// Set for an upload that names a umask.
     pub umask: Option<u32>,
@@ -34,7 +36,7 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
         Command::PutObjectWithUmask(_, umask) | Command::CompleteUploadWithUmask { umask, .. } => Some(umask),
         _ => None,
     };
-    let ctx = Ctx { index, now, session: request.session, umask, is_queued: matches!(request.command, Command::Batch(_)) };
+    let ctx = Ctx { index, now, leader_now: now, session: request.session, umask, is_queued: matches!(request.command, Command::Batch(_)) };
     if request.session != NOBODY {
         match session::admit(kv, request) {
             Ok(Seen::New) => {}
@@ -59,7 +61,11 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
     let may_refuse = !ctx.is_queued && crate::quota::may_refuse(command);
-    let reply = match run(&mut tx, ctx, command).and_then(|reply| crate::usage::settle(&mut tx, may_refuse).map(|()| reply)) {
+    let settled = run(&mut tx, ctx, command).and_then(|reply| {
+        crate::finished::settle(&mut tx, ctx)?;
+        crate::usage::settle(&mut tx, may_refuse).map(|()| reply)
+    });
+    let reply = match settled {
         Ok(reply) => reply,
         Err(Fail::State(e)) => return Err(e),
         Err(Fail::Meta(e)) => {
@@ -133,6 +139,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::AbortUpload { bucket, upload } => upload::abort(tx, *bucket, *upload),
         C::Protect { bucket, change } => versions::settings::change(tx, ctx, *bucket, change),
         C::ChangeVersion { bucket, key, version, change } => versions::change(tx, ctx, *bucket, key, *version, change),
+        C::History(change) => crate::finished::change(tx, ctx, change),
         C::Expire(step) => versions::lifecycle::expire(tx, ctx, step),
         C::ReportClock { elapsed_ns } => versions::trusted_time::report(tx, ctx, *elapsed_ns),
 

@@ -80,6 +80,7 @@ fn commit_into(tx: Tx, all: &mut Effects) -> Result<(), StateError> {
     all.staged.extend(effects.staged);
     all.freed.extend(effects.freed);
     all.sparse |= effects.sparse;
+    all.has_tree_work |= effects.has_tree_work;
     all.published.extend(effects.published);
     Ok(())
 }

@@ -131,6 +131,7 @@ fn insert(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Code, owner: O
         number: 0,
         project: Default::default(),
         flags: Default::default(),
+        marks: Default::default(),
         stored: None,
         body: Body::dir(root, true, shape == Shape::Flat),
     };

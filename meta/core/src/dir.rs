@@ -8,7 +8,8 @@ use crate::quota::links;
 use crate::record::{Body, CookieRecord, Dentry, Inode, encode, load};
 use crate::tx::Tx;
 use crate::usage::Charge;
-use crate::{KvRead, StateError, keys, orphan, rules};
+use crate::{KvRead, StateError, finished, format_level, keys, orphan, paths, rules};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Kind, MetaError, Name, TimeNs};
 
@@ -63,13 +64,28 @@ fn count(tx: &Tx, ino: InodeId, dir: &mut Inode, removed: Option<Kind>, added: O
     dir.change_by(tx, ino, now, |dir| rules::change_entries(dir, removed, added, now))
 }
 
+/// Keeps the rows that lead from inodes to their names, and notes the change for a watched tree. `dir` does not count it yet.
+fn note(tx: &mut Tx, ino: InodeId, dir: &Inode, name: &[u8], old: Option<Dentry>, new: Option<Dentry>) -> Done<()> {
+    if matches!(dir.body, Body::Dir { flat: true, .. }) || !format_level(tx)?.has(Feature::TreeHistory) {
+        return Ok(());
+    }
+    if let Some(old) = old {
+        tx.delete(paths::key(old.ino, ino, old.cookie));
+    }
+    if let Some(new) = new {
+        tx.put(paths::key(new.ino, ino, new.cookie), Name::new());
+    }
+    finished::note_name(tx, ino, dir, name, old, new)
+}
+
 /// Adds a name that is not there. The caller stores the directory.
 pub(crate) fn add(tx: &mut Tx, ino: InodeId, dir: &mut Inode, name: &Name, child: InodeId, kind: Kind, now: TimeNs) -> Done<()> {
     let Body::Dir { next_cookie, .. } = &mut dir.body else { return Err(MetaError::NotDir.into()) };
     let cookie = *next_cookie;
     *next_cookie += 1;
-    count(tx, ino, dir, None, Some(kind), now)?;
     let entry = Dentry { ino: child, cookie, kind };
+    note(tx, ino, dir, name, None, Some(entry))?;
+    count(tx, ino, dir, None, Some(kind), now)?;
     links::note(tx, ino, dir, entry, 1);
     put_entry(tx, ino, name, entry);
     Ok(())
@@ -77,6 +93,7 @@ pub(crate) fn add(tx: &mut Tx, ino: InodeId, dir: &mut Inode, name: &Name, child
 
 /// Removes a name. The caller stores the directory.
 pub(crate) fn remove(tx: &mut Tx, ino: InodeId, dir: &mut Inode, name: &[u8], d: Dentry, now: TimeNs) -> Done<()> {
+    note(tx, ino, dir, name, Some(d), None)?;
     tx.delete(dentry_key(ino, name, d.kind));
     tx.delete(keys::cookie(ino, d.cookie));
     links::note(tx, ino, dir, d, -1);
@@ -95,8 +112,9 @@ pub(crate) fn replace(
     now: TimeNs,
 ) -> Done<()> {
     tx.delete(dentry_key(ino, name, old.kind));
-    count(tx, ino, dir, Some(old.kind), Some(kind), now)?;
     let entry = Dentry { ino: child, cookie: old.cookie, kind };
+    note(tx, ino, dir, name, Some(old), Some(entry))?;
+    count(tx, ino, dir, Some(old.kind), Some(kind), now)?;
     links::note(tx, ino, dir, old, -1);
     links::note(tx, ino, dir, entry, 1);
     put_entry(tx, ino, name, entry);
@@ -105,6 +123,8 @@ pub(crate) fn replace(
 
 /// Gives an entry another name in its directory. It keeps its cookie, so that a reader that renames as it goes meets each entry once.
 pub(crate) fn rename_in_place(tx: &mut Tx, ino: InodeId, dir: &mut Inode, from: &[u8], to: &Name, d: Dentry, now: TimeNs) -> Done<()> {
+    note(tx, ino, dir, from, Some(d), None)?;
+    note(tx, ino, dir, to, None, Some(d))?;
     tx.delete(dentry_key(ino, from, d.kind));
     count(tx, ino, dir, None, None, now)?;
     put_entry(tx, ino, to, d);
@@ -115,8 +135,11 @@ pub(crate) fn rename_in_place(tx: &mut Tx, ino: InodeId, dir: &mut Inode, from: 
 pub(crate) fn drop_link(tx: &mut Tx, ino: InodeId, mut inode: Inode, now: TimeNs) -> Done<u32> {
     crate::versions::check_mutable(&inode)?;
     inode.change_by(tx, ino, now, rules::drop_link)?;
-    if inode.nlink == 0 {
+    if !inode.is_linked() {
         orphan::add_inode(tx, ino);
+    } else if inode.nlink == 0 {
+        // Old versions count for the bucket, not for a directory.
+        inode.project = Default::default();
     }
     if inode.is_dir() {
         crate::quota::directory_removed(tx, ino, &inode)?;

@@ -182,6 +182,13 @@ families! {
     CENSUS "census" [] of::<crate::usage::census::Census>;
     QUOTA_LINKS "quota-links" [U64("inode"), U64("project")] of::<crate::quota::links::Links>;
     QUOTA_SWEEP "quota-sweep" [] of::<crate::quota::links::Sweep>;
+    NAME_OF "name-of" [U64("ino"), Name] saved;
+    NAME_PASS "name-pass" [] of::<crate::paths::Pass>;
+    UNFINISHED "unfinished" [U64("ino")] of::<crate::finished::Unfinished>;
+    TREE_WALK "tree-walk" [U32("bucket"), U8("kind"), Name] of::<crate::finished::walk::Walk>;
+    VERSION_OF "version-of" [U64("ino"), U64("sequence"), Name] saved;
+    EMPTYING "emptying" [U64("dir")] of::<versions::tree::records::Emptying>;
+    OLD_VERSIONS "old-versions" [U32("bucket")] of::<crate::usage::OldVersions>;
     SITE "site" [U32("bucket")] of::<crate::replication::Site>;
     REPLICA "replica" [U32("bucket")] of::<crate::replication::Replica>;
     ROUND "replica-round" [U32("bucket")] of::<crate::replication::Round>;

@@ -93,6 +93,13 @@ pub(crate) const QUOTA_LINKS: u8 = 0xb5;
 pub(crate) const QUOTA_SWEEP: u8 = 0xb6;
 /// Occurs only inside the keys of saved rows.
 pub(crate) const ENDED_QUOTA: u8 = 0xb7;
+pub(crate) const NAME_OF: u8 = 0xc0;
+pub(crate) const NAME_PASS: u8 = 0xc1;
+pub(crate) const UNFINISHED: u8 = 0xc2;
+pub(crate) const TREE_WALK: u8 = 0xc3;
+pub(crate) const VERSION_OF: u8 = 0xc4;
+pub(crate) const EMPTYING: u8 = 0xc5;
+pub(crate) const OLD_VERSIONS: u8 = 0xc6;
 pub(crate) const SITE: u8 = 0xd0;
 pub(crate) const REPLICA: u8 = 0xd1;
 pub(crate) const ROUND: u8 = 0xd2;
@@ -187,6 +194,13 @@ pub(crate) const FAMILIES: &[u8] = &[
     CENSUS,
     QUOTA_LINKS,
     QUOTA_SWEEP,
+    NAME_OF,
+    NAME_PASS,
+    UNFINISHED,
+    TREE_WALK,
+    VERSION_OF,
+    EMPTYING,
+    OLD_VERSIONS,
     SITE,
     REPLICA,
     ROUND,
@@ -440,6 +454,10 @@ pub(crate) fn versioning(bucket: BucketId) -> Vec<u8> {
 }
 pub(crate) fn version_head(bucket: BucketId, name: &[u8]) -> Vec<u8> {
     key(VERSION_HEAD, &[&bucket.0.to_be_bytes(), name])
+}
+/// What follows the bucket in such a key.
+pub(crate) fn version_head_name(key: &[u8]) -> bytes::Bytes {
+    bytes::Bytes::copy_from_slice(key.get(5..).unwrap_or_default())
 }
 /// A noncurrent version under the number of its key's head. The newest sorts first.
 pub(crate) fn version(bucket: BucketId, head: u64, sequence: u64) -> Vec<u8> {

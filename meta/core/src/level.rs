@@ -6,7 +6,7 @@ use crate::fail::{Done, broken};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{MetaError, Reply};
 
 const MAGIC: [u8; 4] = *b"HFMS";
@@ -43,7 +43,11 @@ fn readable(level: FormatLevel) -> Result<FormatLevel, StateError> {
 
 /// Applies `RaiseFormatLevel`. An unknown level stops the replica, because it could not apply the following commands correctly.
 pub(crate) fn raise(tx: &mut Tx, level: FormatLevel) -> Done<Reply> {
-    if level > format_level(tx)? {
+    let former = format_level(tx)?;
+    if level > former {
+        if level.has(Feature::TreeHistory) && !former.has(Feature::TreeHistory) {
+            crate::paths::begin_pass(tx)?;
+        }
         tx.put(keys::header(), header(readable(level)?));
         crate::repack::list_again(tx)?;
     }

@@ -25,6 +25,7 @@ mod object;
 mod orphan;
 mod outage;
 mod packs;
+mod paths;
 mod publish;
 mod range;
 mod record;
@@ -51,6 +52,7 @@ mod xattr;
 pub mod bucket;
 pub mod check;
 pub mod dump;
+pub mod finished;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod hold;

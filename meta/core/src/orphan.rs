@@ -117,6 +117,9 @@ fn reap_inode(tx: &mut Tx, ctx: Ctx, ino: InodeId, mut left: Allowance) -> Done<
             tx.delete(key);
         }
     }
+    if inode.is_dir() {
+        crate::versions::tree::records::directory_freed(tx, ino)?;
+    }
     crate::replication::files::inode_freed(tx, inode.bucket, ino)?;
     tx.delete(keys::inode(ino));
     tx.ledger.note(ino, inode.stored, None);

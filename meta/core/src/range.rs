@@ -17,6 +17,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &ChangeRange) -> Done<Reply>
     let ChangeRange { ino, offset: start, .. } = *change;
     let mut inode = publish::file_to_change(tx, ino)?;
     let end = start.checked_add(change.len).filter(|end| *end <= FILE_BYTES_MAX).ok_or(MetaError::FileTooLarge)?;
+    crate::finished::before_write(tx, ctx, ino, &mut inode)?;
     let mut net = Net::default();
     let reached = match change.content {
         RangeContent::Unchanged => end,

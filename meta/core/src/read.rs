@@ -6,6 +6,7 @@ mod admin;
 mod ages;
 mod changes;
 mod compaction;
+mod history;
 mod lifecycle;
 mod list;
 mod names;
@@ -14,6 +15,7 @@ mod owners;
 mod packs;
 mod paths;
 mod ranges;
+mod tree_versions;
 mod unreadable;
 mod uses;
 mod versions;
@@ -21,6 +23,8 @@ mod worn;
 mod writes;
 
 pub use crate::record::Stats;
+pub use crate::usage::old_versions;
+pub use crate::versions::tree::{adds_versions, separations};
 pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
 pub use crate::xattr::xattrs;
 pub use admin::{
@@ -30,7 +34,9 @@ pub use admin::{
 pub use ages::{arrivals, correct_change_times};
 pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
+pub use history::{HistoryCursor, HistoryEntry, Restoration, history, plan_purge, plan_restore};
 pub use lifecycle::{due_files, due_passes, plan_expiry};
+pub(crate) use list::entries_from;
 pub use list::list;
 pub use names::{
     Staged, StagedBytes, extents, getattr, inode_of_key, is_directory_row, lookup, map_part, next_chunk, parent, readdir, readlink,

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 mod inode;
 
-pub(crate) use inode::{Body, Cut, Inode};
+pub(crate) use inode::{Body, Cut, Inode, Marks};
 
 /// Version of every record so far.
 pub(crate) const RECORD_VERSION: u8 = 1;
@@ -53,6 +53,11 @@ records! {
     crate::bucket::job::Frame => "job directory",
     crate::bucket::clone::Link => "clone link",
     Dentry => "dentry",
+    crate::paths::Pass => "pass over names",
+    crate::finished::Unfinished => "unfinished file",
+    crate::finished::walk::Walk => "tree walk",
+    crate::versions::tree::records::Emptying => "emptying directory",
+    crate::usage::OldVersions => "old versions",
     CookieRecord => "cookie",
     Chunk => "chunk",
     Pieces => "chunk block",
@@ -236,6 +241,12 @@ pub(crate) struct BucketRecord {
     pub code: Code,
     pub root: InodeId,
     pub created: TimeNs,
+}
+
+impl BucketRecord {
+    pub fn flat_root(&self) -> Option<InodeId> {
+        (self.shape == Shape::Flat).then_some(self.root)
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

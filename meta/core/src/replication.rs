@@ -20,7 +20,7 @@ mod writes;
 
 pub use changes::{ChunkDifference, Comparison, LockChange, Loss, Measurement, Page, sampled_holes};
 pub use excess::excess;
-pub use files::{local_inode, was_received_in};
+pub use files::{similar_inode, was_received_in};
 pub(crate) use guard::{check_command, check_writable, readable};
 pub use held::{held_by, held_points, hold_token, leader_holds};
 pub use points::{Pins, Point, Role, all_pins, contents, expired, find_point, newest_points, pins, point, point_expiry, transient_points};

@@ -5,6 +5,7 @@
 
 use crate::fail::{Done, Fail};
 use crate::record::{BucketRecord, UploadRecord, load};
+use crate::versions::lifecycle::IS_VERSION;
 use crate::versions::{History, Settings, Version};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
 use holdfast_objstore_proto::meta::WriteMode;
@@ -109,6 +110,9 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
                 }
             }
         }
+        C::ChangeVersion { bucket, key, version, change } if bucket::by_id(kv, *bucket)?.shape == Shape::Tree => {
+            version_in_tree(kv, *bucket, key, *version, change, out)?;
+        }
         C::ChangeVersion { bucket, key, version, change: VersionChange::Delete { .. } } => {
             let root = bucket::by_id(kv, *bucket)?.root;
             let found = History::load(kv, *bucket, root, key)?.find(kv, *version)?;
@@ -116,7 +120,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         }
         C::Expire(step) if bucket::by_id(kv, step.bucket)?.shape == Shape::Tree => {
             let record = bucket::by_id(kv, step.bucket)?;
-            for (key, _) in &step.versions {
+            for (key, _) in step.versions.iter().filter(|(_, number)| number & IS_VERSION == 0) {
                 let Some(found) = object::find(kv, &record, key)? else { continue };
                 out.push(change(found.dentry.ino));
                 // The files of one step can empty a directory together, so every directory that could vanish counts.
@@ -178,8 +182,36 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Hold(_)
         | C::Quota(_)
         | C::Bucket(_)
+        | C::History(_)
         | C::Replication(..)
         | C::RaiseFormatLevel { .. } => {}
+    }
+    Ok(())
+}
+
+fn version_in_tree(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    key: &Name,
+    id: Option<VersionId>,
+    change: &VersionChange,
+    out: &mut Vec<Touch>,
+) -> Done<()> {
+    let record = bucket::by_id(kv, bucket)?;
+    let file = object::find(kv, &record, key)?.map(|found| found.dentry.ino);
+    match change {
+        VersionChange::Header { .. } => {}
+        VersionChange::Retention { .. } | VersionChange::LegalHold(_) => {
+            out.extend(file.filter(|_| id.is_none()).map(|ino| Touch { ino, kind: TouchKind::Read }));
+        }
+        // Even a noncurrent version counts, because another deletion may make it current before this one is applied.
+        VersionChange::Delete { .. } => {
+            collect(kv, &Command::DeleteObject { bucket, key: key.clone(), condition: Default::default() }, out)?;
+            placed_at(&object::locate_path(kv, &record, key)?, out);
+        }
+        VersionChange::Restore { .. } => {
+            placed_at(&object::locate_path(kv, &record, &key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key)))?, out);
+        }
     }
     Ok(())
 }
@@ -193,7 +225,7 @@ fn removed(root: InodeId, key: &Name, version: Option<Version>, out: &mut Vec<To
 
 /// While versioning is suspended, a new version replaces the null version.
 fn replaced_null(kv: &dyn KvRead, bucket: BucketId, root: InodeId, key: &Name, out: &mut Vec<Touch>) -> Done<()> {
-    if Settings::of(kv, bucket)?.versioning == Versioning::Suspended {
+    if Settings::of(kv, bucket)?.versioning == Versioning::Suspended && bucket::by_id(kv, bucket)?.shape == Shape::Flat {
         let null = History::load(kv, bucket, root, key)?.find(kv, Some(VersionId::Null))?;
         removed(root, key, null.map(|(_, version)| version), out);
     }
@@ -206,11 +238,15 @@ fn placed(kv: &dyn KvRead, bucket: BucketId, key: &Name, out: &mut Vec<Touch>) -
     let record = bucket::by_id(kv, bucket)?;
     let spot = object::locate(kv, &record, key)?;
     replaced_null(kv, bucket, record.root, key, out)?;
+    placed_at(&spot, out);
+    Ok(())
+}
+
+fn placed_at(spot: &object::Spot, out: &mut Vec<Touch>) {
     let name = spot.missing.first().unwrap_or(&spot.name).clone();
     // A directory that becomes an object keeps its name; only it changes.
     if spot.found.is_none_or(|d| d.kind != Kind::Dir) {
         out.push(Touch { ino: spot.dir, kind: TouchKind::ChangeDir { name } });
     }
     out.extend(spot.found.map(|d| Touch { ino: d.ino, kind: TouchKind::ChangeFile }));
-    Ok(())
 }

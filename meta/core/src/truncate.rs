@@ -26,6 +26,7 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     if size > FILE_BYTES_MAX {
         return Err(MetaError::FileTooLarge.into());
     }
+    crate::finished::before_write(tx, ctx, ino, &mut inode)?;
     let mut net = Net::default();
     if size < inode.size {
         shrink(tx, ino, &mut inode, number, size, &mut net)?;

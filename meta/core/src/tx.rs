@@ -24,6 +24,8 @@ pub(crate) struct Tx<'a> {
     pub in_place: BTreeSet<(InodeId, u32)>,
     /// How the usage changes. `usage::settle` applies it.
     pub ledger: Ledger,
+    /// What has happened to names in a watched tree. `finished::settle` records it.
+    pub tree: crate::finished::Changes,
     /// A map has gained or lost references that `stripes::settle` has not counted yet.
     pub is_unsettled: bool,
     /// As stored and as changed, once they were needed.
@@ -39,6 +41,8 @@ pub struct Effects {
     pub freed: Vec<StripeId>,
     /// A pack fell below half live.
     pub sparse: bool,
+    /// There is a new unfinished file or walk, or a version has left an orphan.
+    pub has_tree_work: bool,
     /// The stripes with shards that came into use.
     pub published: Vec<Arc<StripeMeta>>,
 }
@@ -66,7 +70,7 @@ pub(crate) struct Delta {
 impl<'a> Tx<'a> {
     pub fn new(kv: &'a mut dyn Kv) -> Self {
         let (writes, delta, effects, in_place, ledger) = Default::default();
-        Self { kv, writes, delta, effects, in_place, ledger, is_unsettled: false, totals: None }
+        Self { kv, writes, delta, effects, in_place, ledger, tree: Default::default(), is_unsettled: false, totals: None }
     }
     /// The state without this transaction's writes.
     pub fn before(&self) -> &dyn KvRead {
@@ -101,6 +105,7 @@ impl<'a> Tx<'a> {
         self.effects = Effects::default();
         self.in_place.clear();
         self.ledger = Ledger::default();
+        self.tree = Default::default();
         self.is_unsettled = false;
         self.totals = None;
     }

@@ -44,13 +44,21 @@ pub(crate) struct Charge {
     pub project: ProjectId,
     pub amount: Amount,
     pub is_unlinked: bool,
+    /// Only versions keep the inode.
+    pub is_old_version: bool,
 }
 
 impl Charge {
     /// `None` once the reaper has begun with the inode.
     pub fn of(inode: &Inode) -> Option<Self> {
         let amount = Amount { bytes: if inode.kind() == Kind::File { inode.size } else { 0 }, files: 1 };
-        (!inode.reaping()).then_some(Self { bucket: inode.bucket, project: inode.project, amount, is_unlinked: inode.nlink == 0 })
+        (!inode.reaping()).then_some(Self {
+            bucket: inode.bucket,
+            project: inode.project,
+            amount,
+            is_unlinked: !inode.is_linked(),
+            is_old_version: inode.nlink == 0 && inode.is_linked(),
+        })
     }
 
     pub fn projects(&self) -> impl Iterator<Item = ProjectId> + use<> {
@@ -96,6 +104,23 @@ pub(crate) fn put_account(tx: &mut Tx, bucket: BucketId, project: ProjectId, acc
     tx.put(keys::account(bucket, project), encode(account));
 }
 
+/// The part of a tree's usage that only versions keep. A bucket without any has no row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OldVersions(pub Amount);
+
+pub fn old_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<Amount, StateError> {
+    Ok(load::<OldVersions>(kv, &keys::key(keys::OLD_VERSIONS, &[&bucket.0.to_be_bytes()]))?.unwrap_or_default().0)
+}
+
+fn count_old_version(tx: &mut Tx, charge: &Charge, combine: fn(u64, u64) -> u64) -> Result<(), StateError> {
+    let key = keys::key(keys::OLD_VERSIONS, &[&charge.bucket.0.to_be_bytes()]);
+    match old_versions(tx, charge.bucket)?.zip(charge.amount, combine) {
+        sum if sum == Amount::default() => tx.delete(key),
+        sum => tx.put(key, encode(&OldVersions(sum))),
+    }
+    Ok(())
+}
+
 /// An account that a transaction changes.
 struct Changed {
     id: (BucketId, ProjectId),
@@ -127,6 +152,9 @@ pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
         let loses_name = old.is_some_and(|old| !old.is_unlinked) && new.is_some_and(|new| new.is_unlinked);
         for (charge, is_new) in [(old, false), (new, true)] {
             let Some(charge) = charge else { continue };
+            if charge.is_old_version {
+                count_old_version(tx, &charge, if is_new { u64::wrapping_add } else { u64::wrapping_sub })?;
+            }
             for project in charge.projects() {
                 let id = (charge.bucket, project);
                 if accounts.iter().all(|changed| changed.id != id) {

@@ -1,5 +1,6 @@
-//! Versioning, object lock and lifecycle rules of flat buckets. `docs/dev/formats/versions.md` describes the rows.
+//! Versioning, object lock and lifecycle rules. `docs/dev/formats/versions.md` describes the rows.
 //!
+//! [`tree`] has what differs in a tree. The rest of this text is about flat buckets.
 //! The directory entry of a key always names its current version, unless that is a delete marker. Mounts and ordinary listings therefore
 //! read nothing of this module. The inode of a recorded version has [`InodeFlags::VERSION`], which makes every command refuse to change
 //! or unlink it. Only [`History::remove`] clears that flag, after it has checked the version's lock.
@@ -8,10 +9,12 @@ mod change;
 mod history;
 pub(crate) mod lifecycle;
 pub(crate) mod lock;
+pub(crate) mod purge;
 pub(crate) mod settings;
+pub(crate) mod tree;
 pub(crate) mod trusted_time;
 
-pub(crate) use change::{add_marker, change, object_of, put, restore, with_expiry};
+pub(crate) use change::{add_marker, change, etag, object_of, put, restore, with_expiry};
 pub(crate) use history::{Head, History, Version, has_any};
 pub(crate) use settings::Settings;
 

@@ -16,6 +16,7 @@ mod glimpse;
 mod grace;
 mod grants;
 mod handover;
+mod history;
 mod info;
 mod inspect;
 mod level;
@@ -48,6 +49,7 @@ mod work;
 
 pub use buckets::{BucketJob, DeletionPlan, ListedKeys};
 pub use diff::{DiffPage, Difference, DifferenceKind};
+pub use history::{HistoryQuery, VersionRestore};
 pub use info::{CodeUse, OsdUse, PathInfo};
 pub use inspect::{ClientStatus, Location, LockStatus, RecallStatus, Release};
 pub use open::{Deps, OpenError};

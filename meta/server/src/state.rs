@@ -148,6 +148,8 @@ pub(crate) struct State {
     heavy: Notify,
     /// Told when there is something for the packer to do.
     packable: Notify,
+    /// A command has left work for the finisher.
+    pub(crate) tree_work: Notify,
     /// What a snapshot in the pool covers.
     cover: Cover,
     /// The rows that changed since the last recovery root. It keeps no log.
@@ -209,6 +211,7 @@ impl State {
             held_bytes: AtomicU64::new(0),
             heavy: Notify::new(),
             packable: Notify::new(),
+            tree_work: Notify::new(),
             cover: Cover::default(),
             recovery_cover: Cover::default(),
             folded: Notify::new(),

@@ -73,6 +73,10 @@ pub enum Feature {
     QueuedMoves,
     /// A mount asks for the maps or the write delegations of many files at once.
     Prefetches,
+    /// Rows that lead from an inode to its names, finished files, and versions in trees.
+    TreeHistory,
+    /// One call returns a bucket, its rules, an object and the start of its map.
+    WholeLookups,
 }
 
 impl Feature {
@@ -84,6 +88,7 @@ impl Feature {
                 FormatLevel::V5
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
+            TreeHistory | WholeLookups => FormatLevel::V6,
         }
     }
 }

@@ -285,3 +285,14 @@ pub enum ReplicationChange {
         settings: Option<BucketSettings>,
     },
 }
+
+impl Position {
+    /// In a tree, the versions lie below this name. It sorts after every real name.
+    pub const VERSIONS: Name = Name::from_static(&[0xff; 256]);
+
+    /// The path or the key, for a message.
+    pub fn text(&self) -> String {
+        let names = self.path.strip_prefix(&[Self::VERSIONS]).unwrap_or(&self.path);
+        String::from_utf8_lossy(&names.concat()).trim_end_matches('\0').into()
+    }
+}

@@ -120,7 +120,7 @@ pub async fn explain_not_empty(access: &Access, session: &Session, bucket: &Buck
             _ => format!("bucket is not empty: it holds '{name}'"),
         });
     } else if session.meta.getattr(bucket.root).await.is_ok_and(|(root, _)| root.size == 0) {
-        error.set_message("bucket is not empty: it has noncurrent versions or delete markers");
+        error.set_message("bucket is not empty: it has noncurrent versions or delete markers, which `holdfast versions purge` removes");
     }
     error
 }

@@ -1,6 +1,6 @@
 //! Version ids, and the calls that address one version of an object.
 //!
-//! Tree buckets, and all buckets below format level 3, have only null versions.
+//! Trees below format level 6, and all buckets below format level 3, have only null versions.
 
 use crate::door::{Inner, Session};
 use crate::info::{http_date, timestamp};
@@ -8,12 +8,24 @@ use crate::{error, ops};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, Expiry, MetaError, Protection, ProtectionChange, Reply, Shape, StoredObject, VersionChange, VersionId,
+    Versioning,
 };
 use hyper::HeaderMap;
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 pub fn is_available(door: &Inner, bucket: &Bucket) -> bool {
-    bucket.shape == Shape::Flat && door.config.level.allows(FormatLevel::V3)
+    match bucket.shape {
+        Shape::Flat => door.config.level.allows(FormatLevel::V3),
+        Shape::Tree => door.config.level.has(Feature::TreeHistory),
+    }
+}
+
+/// Whether the metadata lists the bucket's versions. Otherwise each object is its key's null version.
+pub async fn has_history(door: &Inner, session: &Session, bucket: &Bucket) -> S3Result<bool> {
+    if bucket.shape == Shape::Flat || !is_available(door, bucket) {
+        return Ok(is_available(door, bucket));
+    }
+    Ok(session.meta.protection(bucket.id).await.map_err(error::meta)?.versioning != Versioning::Off)
 }
 
 pub fn takes_lifecycle(door: &Inner, bucket: &Bucket) -> bool {
@@ -96,8 +108,8 @@ pub async fn protect(door: &Inner, name: &str, change: ProtectionChange) -> S3Re
     match change {
         ProtectionChange::Lifecycle(None) if !takes_lifecycle(door, &bucket) => Ok(()),
         ProtectionChange::Lifecycle(_) if !takes_lifecycle(door, &bucket) => Err(error::meta(MetaError::NeedsUpgrade)),
-        _ if bucket.shape == Shape::Tree && !matches!(change, ProtectionChange::Lifecycle(_)) => {
-            Err(s3_error!(NotImplemented, "Versioning and object lock need a flat bucket. Protect a tree bucket with snapshots."))
+        _ if bucket.shape == Shape::Tree && !is_available(door, &bucket) && !matches!(change, ProtectionChange::Lifecycle(_)) => {
+            Err(s3_error!(NotImplemented, "Versioning and object lock in a tree need format level 6. Run `holdfast admin upgrade`."))
         }
         change => door.commit(&session, Command::Protect { bucket: bucket.id, change }).await.map(drop).map_err(error::meta),
     }

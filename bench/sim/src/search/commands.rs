@@ -3,8 +3,8 @@
 use super::feature::Feature;
 use holdfast_objstore_proto::access::S3Change;
 use holdfast_objstore_proto::meta::{
-    BucketChange, Change, CodeChange, Command, HoldChange, ProtectionChange, QuotaChange, RangeContent, RepackChange, RestoreStep,
-    SnapshotChange, VersionChange, WriteMode,
+    BucketChange, Change, CodeChange, Command, HistoryChange, HoldChange, ProtectionChange, QuotaChange, RangeContent, RepackChange,
+    RestoreStep, SnapshotChange, VersionChange, WriteMode,
 };
 use holdfast_objstore_proto::replication::ReplicationChange;
 use holdfast_objstore_proto::topology::TopologyChange;
@@ -49,7 +49,7 @@ commands! {
     Codes: ChangeCodes;
     Backups: SetUnconfirmed Hold;
     Snapshots: Snapshot Restore;
-    Versions: Protect ChangeVersion;
+    Versions: Protect ChangeVersion History;
     Lifecycle: Expire;
     Quotas: Quota;
     Repacking: Repack;
@@ -70,7 +70,8 @@ changes! {
     RestoreStep: Copy Link Remove Attributes;
     SnapshotChange: Create Delete Purge Schedule CreateBeforeRestore;
     TopologyChange: Zone OsdClass BucketClass;
-    VersionChange: Delete Header Retention LegalHold;
+    VersionChange: Delete Header Retention LegalHold Restore;
+    HistoryChange: IndexNames Finish MarkIncomplete Walk Separate Purge;
     S3Change: CreateKey NewBuckets DisksEncrypted ReplaceKey CopyKeys;
     WriteMode: Claimed At Append;
     RangeContent: Unchanged Hole Copy;
@@ -86,6 +87,7 @@ pub fn names(command: &Command) -> (Feature, Vec<&'static str>) {
         Command::Batch(steps) => steps.iter().map(|step| step.change.name()).collect(),
         Command::Bucket(change) => vec![change.name()],
         Command::ChangeCodes(change) => vec![change.name()],
+        Command::History(change) => vec![change.name()],
         Command::Hold(change) => vec![change.name()],
         Command::Protect { change, .. } => vec![change.name()],
         Command::Quota(change) => vec![change.name()],

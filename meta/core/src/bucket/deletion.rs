@@ -111,7 +111,7 @@ fn abort_uploads(tx: &mut Tx, id: BucketId) -> Done<Stage> {
 fn next_history(kv: &dyn KvRead, id: BucketId, record: &BucketRecord, from: &[u8]) -> Done<Option<History>> {
     let prefix = keys::version_head(id, b"");
     let Some((row, _)) = rows(kv, &keys::version_head(id, from), &keys::end_of(&prefix), 1)?.pop() else { return Ok(None) };
-    History::load(kv, id, record.root, &Name::copy_from_slice(&row[prefix.len()..])).map(Some)
+    History::of(kv, id, record.flat_root(), &Name::copy_from_slice(&row[prefix.len()..])).map(Some)
 }
 
 fn remove_versions(tx: &mut Tx, ctx: Ctx, job: &mut Job, mut from: Name) -> Done<Stage> {

@@ -4,8 +4,9 @@ use super::cursor::Cursor;
 use super::sort::Sorter;
 use super::usage::Recount;
 use super::{Report, data, names, number, stripes, xattrs};
-use crate::keys;
 use crate::record::{Body, Inode, Orphan};
+use crate::{format_level, keys, paths};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{InodeFlags, Kind, ObjectInfo, ProjectId};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
@@ -16,6 +17,8 @@ pub(super) enum Claim {
     /// A directory entry, with the bucket and the project of its directory.
     Name {
         dir: InodeId,
+        /// `None` in a flat bucket.
+        cookie: Option<u64>,
         kind: Kind,
         bucket: BucketId,
         project: ProjectId,
@@ -30,6 +33,8 @@ pub(super) enum Claim {
         bucket: BucketId,
         is_current: bool,
     },
+    /// A version in a tree. It keeps the inode without being a link.
+    TreeVersion(BucketId),
     Orphan,
     Tail(InodeId),
 }
@@ -44,6 +49,9 @@ struct Claimed {
     names: u64,
     subdirectories: u64,
     versions: u64,
+    tree_versions: u64,
+    /// The keys of the rows that lead to its names.
+    name_rows: Vec<Vec<u8>>,
     is_orphan: bool,
     tail: Option<InodeId>,
     is_named_in_project: bool,
@@ -58,6 +66,8 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         Orphan::Parts { .. } => {}
     });
     let [mut infos, mut attributes, mut maps] = [keys::INFO, keys::XATTRS, keys::CHUNK].map(Cursor::new);
+    let [mut name_rows, mut version_rows, mut emptying] = [keys::NAME_OF, keys::VERSION_OF, keys::EMPTYING].map(Cursor::new);
+    let has_all_rows = format_level(r.kv).is_ok_and(|level| level.has(Feature::TreeHistory)) && !r.has(&[keys::NAME_PASS]);
     let mut claims = claims.sorted();
     let count = r.each(keys::INODE, |r, key, inode: Inode| {
         let (ino, mut claimed) = (InodeId(number(key, 0)), Claimed::default());
@@ -71,6 +81,11 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         claimed.check_orphan(r, ino, &inode);
         let versions = u64::from(inode.flags.intersects(InodeFlags::VERSION));
         r.expect(claimed.versions == versions, || format!("the version flag of {ino} is wrong: {} versions name it", claimed.versions));
+        claimed.check_name_rows(r, ino, &mut name_rows, has_all_rows);
+        let listed = std::iter::from_fn(|| version_rows.row_of(r, key)).count() as u64;
+        let is_consistent = listed == claimed.tree_versions && inode.marks.has_versions == (listed > 0);
+        r.expect(is_consistent, || format!("{ino} lists {listed} versions, and {} name it", claimed.tree_versions));
+        emptying.record_of::<crate::versions::tree::records::Emptying>(r, key);
         cookies.check(r, ino, &inode, claimed.names);
         while infos.record_of::<ObjectInfo>(r, key).is_some() {
             r.expect(matches!(inode.kind(), Kind::File | Kind::Dir), || format!("{ino} has an object record and is no file or directory"));
@@ -83,7 +98,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         }
     });
     claims.finish(|ino, claim| missing(r, ino, &claim));
-    [infos, attributes, maps, cookies.rows].into_iter().for_each(|rows| rows.finish(r));
+    [infos, attributes, maps, cookies.rows, name_rows, version_rows, emptying].into_iter().for_each(|rows| rows.finish(r));
     count
 }
 
@@ -94,7 +109,8 @@ fn missing(r: &mut Report, ino: u128, claim: &Claim) {
 impl Claimed {
     fn add(&mut self, r: &mut Report, ino: InodeId, inode: &Inode, claim: Claim, usage: &Recount) {
         match claim {
-            Claim::Name { dir, kind, bucket, project } => {
+            Claim::Name { dir, cookie, kind, bucket, project } => {
+                self.name_rows.extend(cookie.map(|cookie| paths::key(ino, dir, cookie).split_off(1)));
                 self.links += 1;
                 self.is_named_in_project |= (bucket, project) == (inode.bucket, inode.project);
                 r.expect(inode.kind() == kind, || format!("{ino} is of another kind than its name in {dir} says"));
@@ -108,6 +124,10 @@ impl Claimed {
             Claim::Version { bucket, is_current } => {
                 self.versions += 1;
                 self.links += u64::from(!is_current);
+                r.expect(inode.bucket == bucket, || format!("a version in {bucket} names {ino}, which is in another bucket"));
+            }
+            Claim::TreeVersion(bucket) => {
+                self.tree_versions += 1;
                 r.expect(inode.bucket == bucket, || format!("a version in {bucket} names {ino}, which is in another bucket"));
             }
             Claim::Orphan => self.is_orphan = true,
@@ -130,9 +150,19 @@ impl Claimed {
         }
     }
 
+    fn check_name_rows(&mut self, r: &mut Report, ino: InodeId, rows: &mut Cursor, has_all_rows: bool) {
+        self.name_rows.sort_unstable();
+        let mut count = 0;
+        while let Some((row, _)) = rows.row_of(r, &ino.0.to_be_bytes()) {
+            count += 1;
+            r.expect(self.name_rows.binary_search(&row).is_ok(), || format!("a row leads from {ino} to a name that it does not have"));
+        }
+        r.expect(!has_all_rows || count == self.name_rows.len(), || format!("no row leads from {ino} to one of its names"));
+    }
+
     fn check_orphan(&self, r: &mut Report, ino: InodeId, inode: &Inode) {
         let listed = self.is_orphan;
-        r.expect(listed == (inode.nlink == 0), || format!("{ino} has {} links, and listed as an orphan is {listed}", inode.nlink));
+        r.expect(listed != inode.is_linked(), || format!("{ino} has {} links, and listed as an orphan is {listed}", inode.nlink));
         let (cuts, tail) = if let Body::File { cuts, tail, .. } = &inode.body { (&cuts[..], *tail) } else { (&[][..], None) };
         r.expect(self.tail == tail && tail.is_some() != cuts.is_empty(), || format!("the tail of {ino} is not listed as it should be"));
         let in_order = cuts.windows(2).all(|w| w[0].to <= w[1].from && w[0].number < w[1].number);

@@ -93,7 +93,7 @@ pub(super) fn dentries<'a>(r: &mut Report<'a>, claims: &mut Claims) -> Cookies<'
                 r.expect(other.is_none_or(|other| other.kind == Kind::Dir), || format!("{}: it is there twice", show(&key)));
             }
             names += 1;
-            claims.push(ino.0, &Claim::Name { dir, kind, bucket, project });
+            claims.push(ino.0, &Claim::Name { dir, cookie: (!flat).then_some(cookie), kind, bucket, project });
             expected.push(pair(dir.0, cookie), &CookieRecord { ino, kind, name: Bytes::copy_from_slice(name) });
         }
         claims.push(dir.0, &Claim::Entries { names, subdirectories });

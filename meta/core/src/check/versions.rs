@@ -8,7 +8,7 @@ use crate::record::BucketRecord;
 use crate::versions::trusted_time::TrustedTime;
 use crate::versions::{Head, Settings, Version};
 use crate::{dir, keys};
-use holdfast_objstore_proto::meta::{Lifecycle, ObjectLock, Pass, Shape, Versioning};
+use holdfast_objstore_proto::meta::{Lifecycle, ObjectLock, Pass, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::BTreeMap;
 
@@ -26,26 +26,46 @@ pub(super) fn check(r: &mut Report, claims: &mut Claims) {
         let Some((root, _)) = buckets.get(&bucket_of(row)).filter(|(_, settings)| settings.is_versioned()) else {
             return r.say(complaint(row, "are in no bucket with versioning"));
         };
-        let entry = dir::find(r.kv, *root, row.get(4..).unwrap_or_default()).ok().flatten().map(|entry| entry.ino);
-        r.expect(entry == head.current.ino, || complaint(row, "disagree with the directory entry"));
+        if let Some(root) = root {
+            let entry = dir::find(r.kv, *root, row.get(4..).unwrap_or_default()).ok().flatten().map(|entry| entry.ino);
+            r.expect(entry == head.current.ino, || complaint(row, "disagree with the directory entry"));
+        }
         heads.push(pair(bucket_of(row).into(), head.number), &(row.to_vec(), head));
     });
     let mut older = Cursor::new(keys::VERSION);
-    heads.sorted().finish(|_, (row, head)| check_key(r, &row, &head, &buckets[&bucket_of(&row)].1, &mut older, claims));
+    heads.sorted().finish(|_, (row, head)| check_key(r, &row, &head, &buckets[&bucket_of(&row)], &mut older, claims));
     older.finish(r);
+    r.count::<crate::paths::Pass>(keys::NAME_PASS);
+    r.count::<crate::finished::Unfinished>(keys::UNFINISHED);
+    r.count::<crate::finished::walk::Walk>(keys::TREE_WALK);
+    r.each(keys::OLD_VERSIONS, |r, row, _: crate::usage::OldVersions| {
+        let has_versions = crate::versions::has_any(r.kv, BucketId(bucket_of(row))).unwrap_or(false);
+        r.expect(has_versions, || format!("bucket {} counts old versions and has none", bucket_of(row)));
+    });
 }
 
-fn check_key(r: &mut Report, row: &[u8], head: &Head, settings: &Settings, older: &mut Cursor, claims: &mut Claims) {
+fn check_key(
+    r: &mut Report,
+    row: &[u8],
+    head: &Head,
+    (flat_root, settings): &(Option<InodeId>, Settings),
+    older: &mut Cursor,
+    claims: &mut Claims,
+) {
     let bucket = BucketId(bucket_of(row));
     let (mut has_null, mut has_lock) = (false, false);
-    let mut add = |version: &Version, is_current| {
+    let mut add = |r: &mut Report, version: &Version, is_current| {
         has_null |= head.null == Some(version.sequence);
         has_lock |= version.lock != ObjectLock::default();
-        if let Some(ino) = version.ino {
+        if let (Some(ino), None) = (version.ino, flat_root) {
+            claims.push(ino.0, &Claim::TreeVersion(bucket));
+            let is_listed = r.has(&crate::versions::tree::version_row(ino, row.get(4..).unwrap_or_default(), version.sequence));
+            r.expect(is_listed, || complaint(row, "name an inode that does not list them"));
+        } else if let Some(ino) = version.ino {
             claims.push(ino.0, &Claim::Version { bucket, is_current });
         }
     };
-    add(&head.current, true);
+    add(r, &head.current, true);
     let mut is_ordered = head.current.superseded.is_none()
         && (1..=settings.last_sequence).contains(&head.number)
         && head.current.sequence <= settings.last_sequence;
@@ -53,22 +73,22 @@ fn check_key(r: &mut Report, row: &[u8], head: &Head, settings: &Settings, older
     while let Some((key, version)) = older.record_of::<Version>(r, &prefix[1..]) {
         r.expect(key.len() == 20 && !number(&key, 12) == version.sequence, || format!("version {key:02x?} is under another key"));
         is_ordered &= version.sequence < head.current.sequence && version.superseded.is_some();
-        add(&version, false);
+        add(r, &version, false);
     }
     r.expect(is_ordered, || complaint(row, "are out of order"));
     r.expect(head.null.is_none() || has_null, || complaint(row, "lack their null version"));
     r.expect(settings.has_lock || !has_lock, || complaint(row, "cannot have locks"));
 }
 
-/// The root and the settings of each bucket that has settings.
-fn settings(r: &mut Report) -> BTreeMap<u32, (InodeId, Settings)> {
+/// The settings of each bucket that has any, and the root of a flat one.
+fn settings(r: &mut Report) -> BTreeMap<u32, (Option<InodeId>, Settings)> {
     let buckets: BTreeMap<_, _> = r.all::<BucketRecord>(keys::BUCKET).into_iter().collect();
     let mut rules: BTreeMap<_, _> = r.all::<Lifecycle>(keys::LIFECYCLE).into_iter().collect();
     let mut passes: BTreeMap<_, _> = r.all::<Pass>(keys::LIFECYCLE_PASS).into_iter().collect();
     let has_time = !r.all::<TrustedTime>(keys::TRUSTED_TIME).is_empty();
     let mut found = BTreeMap::new();
     for (key, settings) in r.all::<Settings>(keys::VERSIONING) {
-        let root = buckets.get(&key).filter(|bucket| bucket.shape == Shape::Flat || !settings.is_versioned()).map(|bucket| bucket.root);
+        let root = buckets.get(&key).map(BucketRecord::flat_root);
         let is_valid = root.is_some()
             && rules.remove(&key).is_some() == settings.lifecycle.is_some()
             && passes.remove(&key).is_none_or(|pass| Some(pass.revision) == settings.lifecycle)

@@ -17,6 +17,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, new: N
     }
     let inode = new_inode(tx, ctx, parent, &dir, &new)?;
     dir::put_new(tx, new.ino, &inode);
+    crate::finished::note_creation(tx, ctx, new.ino, &inode)?;
     dir::add(tx, parent, &mut dir, name, new.ino, new.kind, ctx.now)?;
     dir::put(tx, parent, &dir);
     Ok(Reply::Attr(inode.attr(new.ino)))

@@ -13,6 +13,7 @@ pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: Ino
     let mut inode = dir::inode(tx, ino)?;
     if inode.flags.intersects(InodeFlags::UNNAMED) {
         tx.delete(keys::orphan(ino));
+        crate::finished::note_creation(tx, ctx, ino, &inode)?;
     }
     inode.change_by(tx, ino, ctx.now, |inode| rules::add_link(&dir.attr(parent), inode))?;
     if dir::find(tx, parent, name)?.is_some() {

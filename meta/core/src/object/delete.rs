@@ -6,14 +6,21 @@ use crate::fail::Done;
 use crate::record::{Body, Inode};
 use crate::tx::Tx;
 use crate::{KvRead, bucket, dir, keys, versions};
-use holdfast_objstore_proto::meta::{Condition, Kind, Name, Reply};
+use holdfast_objstore_proto::meta::{Condition, Kind, Name, Reply, Shape};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, condition: &Condition) -> Done<Reply> {
     let bucket = bucket::by_id(tx, id)?;
-    if versions::Settings::of(tx, id)?.is_versioned() {
-        return versions::add_marker(tx, ctx, id, &bucket, key, condition);
+    match bucket.shape {
+        _ if !versions::Settings::of(tx, id)?.is_versioned() => unlink(tx, ctx, id, key, condition),
+        Shape::Flat => versions::add_marker(tx, ctx, id, &bucket, key, condition),
+        Shape::Tree => versions::tree::delete(tx, ctx, id, key, condition),
     }
+}
+
+/// Removes the key's name.
+pub(crate) fn unlink(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, condition: &Condition) -> Done<Reply> {
+    let bucket = bucket::by_id(tx, id)?;
     let found = find(tx, &bucket, key)?;
     let object = match &found {
         Some(f) => {

@@ -79,6 +79,11 @@ pub(crate) fn locate(kv: &(impl KvRead + ?Sized), bucket: &BucketRecord, key: &N
         let found = dir::find(kv, bucket.root, key)?;
         return Ok(Spot { key: key.clone(), dir: bucket.root, missing: Vec::new(), name: key.clone(), found, is_dir: false });
     }
+    locate_path(kv, bucket, key)
+}
+
+/// The same in a tree, for a path of any length.
+pub(crate) fn locate_path(kv: &(impl KvRead + ?Sized), bucket: &BucketRecord, key: &Name) -> Done<Spot> {
     let conflict = |why: String| MetaError::KeyConflict(why);
     let Path { parents, name, is_dir } = path(key).map_err(conflict)?;
     let mut dir = bucket.root;
@@ -123,4 +128,17 @@ pub(crate) fn find(kv: &(impl KvRead + ?Sized), bucket: &BucketRecord, key: &Nam
     let Some(dentry) = dir::find(kv, at, &name)?.filter(|d| d.kind == want) else { return Ok(None) };
     way.push((at, name));
     Ok(Some(Found { way, dentry, is_dir }))
+}
+
+/// The entry of any kind at a path of a tree. `NotDir` if the path leads through something else than a directory.
+pub(crate) fn entry_at(kv: &dyn KvRead, bucket: &BucketRecord, path: &[u8]) -> Done<Option<Dentry>> {
+    let mut entry = Dentry { ino: bucket.root, cookie: 0, kind: Kind::Dir };
+    for name in path.split(|byte| *byte == b'/') {
+        if entry.kind != Kind::Dir {
+            return Err(MetaError::NotDir.into());
+        }
+        let Some(found) = dir::find(kv, entry.ino, name)? else { return Ok(None) };
+        entry = found;
+    }
+    Ok(Some(entry))
 }

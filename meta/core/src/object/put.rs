@@ -44,6 +44,9 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
         if p.size != 0 || data || p.copy_from.is_some() {
             return Err(MetaError::KeyConflict("a key that ends in '/' makes a directory, which has no data".into()).into());
         }
+        if p.info.headers.iter().any(|(name, _)| name == holdfast_objstore_proto::meta::LOCK_HEADER) {
+            return Err(MetaError::KeyConflict("a key that ends in '/' makes a directory, which cannot be locked".into()).into());
+        }
         return put_dir(tx, ctx, p, &bucket, spot);
     }
     let claimed = stripes::claim(tx, ctx, p.bucket, &p.stripes, &p.inline)?;
@@ -138,7 +141,7 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
     let (settings, etag) = (versions::Settings::of(tx, bucket)?, etag_of(new.ino, &inode, Some(new.info)));
     inode.mtime = settings.stamp(tx, ctx.now)?;
     inode.btime = inode.mtime;
-    if settings.is_versioned() {
+    if settings.is_versioned() && matches!(parent.body, Body::Dir { flat: true, .. }) {
         let history = versions::History::load(tx, bucket, parent_ino, &spot.name)?;
         let (version, replaced) = versions::put(tx, ctx, settings, history, new.ino, &mut inode, new.info)?;
         let reply = Reply::Put { attr: inode.attr(new.ino), etag, replaced };
@@ -159,7 +162,8 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
         }
         None => None,
     };
-    versions::with_expiry(tx, &settings, &spot.key, new.info, None, Reply::Put { attr: inode.attr(new.ino), etag, replaced })
+    let version = if settings.is_versioned() { versions::tree::put(tx, ctx, bucket, &spot.key, new.ino, new.info)? } else { None };
+    versions::with_expiry(tx, &settings, &spot.key, new.info, version, Reply::Put { attr: inode.attr(new.ino), etag, replaced })
 }
 
 /// The directory the last name goes into, after making those that are missing. They vanish with their last key.

@@ -5,10 +5,12 @@ use super::versions::{Keys, successor};
 use crate::fail::{Done, broken, split};
 use crate::limits::EXPIRE_ITEMS_MAX;
 use crate::record::{BucketRecord, decode, load};
-use crate::versions::lifecycle::Evaluator;
+use crate::versions::lifecycle::{Evaluator, IS_VERSION};
 use crate::versions::{History, Settings, trusted_time};
 use crate::{KvRead, StateError, bucket, dir, keys, object};
-use holdfast_objstore_proto::meta::{DAY_NS, Expire, ListItem, ListQuery, MetaResult, Name, Pass, PassCursor, Shape, TimeNs};
+use holdfast_objstore_proto::meta::{
+    CurrentExpiry, DAY_NS, Expire, ListItem, ListQuery, MetaResult, Name, Pass, PassCursor, Shape, TimeNs,
+};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::ControlFlow;
 
@@ -67,10 +69,10 @@ pub fn plan_expiry(
     Ok(cursor.map(|cursor| Some(Expire { pass: Pass { cursor, ..pass.clone() }, ..step })))
 }
 
-/// The files of a step that are still due. `None` in a flat bucket.
+/// The files of a step that are still due. `None` for a step of versions.
 pub fn due_files(kv: &dyn KvRead, step: &Expire, now: TimeNs) -> Result<MetaResult<Option<Candidates>>, StateError> {
     split(bucket::by_id(kv, step.bucket).and_then(|record| {
-        if record.shape == Shape::Flat {
+        if record.shape == Shape::Flat || step.versions.iter().all(|(_, number)| number & IS_VERSION != 0) {
             return Ok(None);
         }
         let mut due = Vec::new();
@@ -96,7 +98,13 @@ fn is_due_at_path(kv: &dyn KvRead, evaluator: &Evaluator, tree: &BucketRecord, k
 }
 
 fn scan_files(kv: &dyn KvRead, evaluator: &Evaluator, prefixes_done: u32, after: Option<Name>, step: &mut Expire) -> Done<PassCursor> {
-    let mut prefixes = Vec::from_iter(evaluator.rules.iter().filter(|rule| rule.current.is_some()).map(|rule| &rule.filter.prefix));
+    let mut prefixes = Vec::from_iter(
+        evaluator
+            .rules
+            .iter()
+            .filter(|rule| rule.current.is_some_and(|expiry| expiry != CurrentExpiry::LoneMarker))
+            .map(|rule| &rule.filter.prefix),
+    );
     prefixes.sort();
     prefixes.dedup_by(|longer, shorter| longer.starts_with(shorter));
     let Some(&prefix) = prefixes.get(prefixes_done as usize) else { return Ok(PassCursor::Uploads { after: None }) };
@@ -114,8 +122,8 @@ fn scan_files(kv: &dyn KvRead, evaluator: &Evaluator, prefixes_done: u32, after:
 }
 
 fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u64, step: &mut Expire) -> Done<PassCursor> {
-    let BucketRecord { shape, root, .. } = bucket::by_id(kv, step.bucket)?;
-    if shape == Shape::Tree {
+    let root = bucket::by_id(kv, step.bucket)?.flat_root();
+    if root.is_none() && !Settings::of(kv, step.bucket)?.is_versioned() {
         return scan_files(kv, evaluator, 0, None, step);
     }
     let relevant = || evaluator.rules.iter().filter(|rule| rule.current.is_some() || rule.noncurrent.is_some());
@@ -129,13 +137,17 @@ fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u6
             (from, left) = (next.to_vec(), left - 1);
             continue;
         }
-        let history = History::load(kv, step.bucket, root, &key)?;
+        let history = History::of(kv, step.bucket, root, &key)?;
         let has_noncurrent_rule = relevant().any(|rule| rule.noncurrent.is_some() && key.starts_with(&rule.filter.prefix));
         let below = if key == start { below } else { u64::MAX };
         let versions = history.below(kv, below, if has_noncurrent_rule { left } else { 1 })?;
         for version in &versions {
-            if evaluator.is_due(kv, &history, version)? {
-                step.versions.push((key.clone(), version.sequence));
+            match root {
+                Some(_) if evaluator.is_due(kv, &history, version)? => step.versions.push((key.clone(), version.sequence)),
+                None if evaluator.is_due_in_tree(kv, step.bucket, &history, version)? => {
+                    step.versions.push((key.clone(), IS_VERSION | version.sequence));
+                }
+                _ => {}
             }
         }
         left -= versions.len().max(1);
@@ -144,5 +156,5 @@ fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u6
         }
         from = successor(&key);
     }
-    Ok(PassCursor::Uploads { after: None })
+    Ok(if root.is_some() { PassCursor::Uploads { after: None } } else { PassCursor::Files { prefixes_done: 0, after: None } })
 }

@@ -31,7 +31,7 @@ pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<Meta
     }))
 }
 
-fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Done<ListPage> {
+pub(super) fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Done<ListPage> {
     let bucket = bucket::by_id(kv, bucket)?;
     let mut page = ListPage::default();
     if query.keys_max == 0 {
@@ -106,11 +106,27 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Done<ListPag
     Ok(page)
 }
 
-fn last_key(item: &ListItem) -> Name {
+pub(super) fn last_key(item: &ListItem) -> Name {
     match item {
         ListItem::Object { key, .. } => key.clone(),
         ListItem::CommonPrefix(p) => p.clone(),
     }
+}
+
+/// Up to `max` entries of a tree below `prefix`, from the key `from` on. A directory's key ends with a slash.
+pub(crate) fn entries_from(kv: &dyn KvRead, root: InodeId, prefix: &[u8], from: &[u8], max: usize) -> Done<Vec<(Vec<u8>, Dentry)>> {
+    let mut walk = Walk { kv, tree: true, root, frames: Vec::new(), path: Vec::new() };
+    walk.seek(from)?;
+    let mut found = Vec::new();
+    while found.len() < max
+        && let Some(Step { key, dentry: Some(dentry) }) = walk.next()?.filter(|step| step.key.starts_with(prefix))
+    {
+        if key.len() > crate::paths::PATH_BYTES_MAX + 1 {
+            walk.leave();
+        }
+        found.push((key, dentry));
+    }
+    Ok(found)
 }
 
 /// The object under a name, if it is one.

@@ -4,9 +4,12 @@ use crate::fail::{Done, split};
 use crate::object::{self, attr_of, info, with_etag};
 use crate::record::{BucketRecord, Part, UploadRecord, decode};
 use crate::snapshot::reads::of_bucket;
+use crate::versions::lifecycle::IS_VERSION;
 use crate::{KvRead, StateError, bucket as buckets_of, dir, keys, upload};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Attr, Bucket, Command, MetaError, MetaResult, Name, ObjectInfo, SetXattr, Shape, Upload, UploadPart};
+use holdfast_objstore_proto::meta::{
+    Attr, Bucket, Command, MetaError, MetaResult, Name, ObjectInfo, SetXattr, Shape, Upload, UploadPart, VersionChange,
+};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -127,8 +130,12 @@ pub fn keep_open_directories(
     is_open: &dyn Fn(InodeId) -> bool,
 ) -> Result<MetaResult<Vec<SetXattr>>, StateError> {
     let (id, deleted) = match command {
-        Command::DeleteObject { bucket, key, .. } => (*bucket, vec![key]),
-        Command::Expire(step) => (step.bucket, step.versions.iter().map(|(key, _)| key).collect()),
+        Command::DeleteObject { bucket, key, .. } | Command::ChangeVersion { bucket, key, change: VersionChange::Delete { .. }, .. } => {
+            (*bucket, vec![key])
+        }
+        Command::Expire(step) => {
+            (step.bucket, step.versions.iter().filter(|(_, number)| number & IS_VERSION == 0).map(|(key, _)| key).collect())
+        }
         _ => return Ok(Ok(Vec::new())),
     };
     let mut kept = BTreeSet::new();

@@ -1,6 +1,7 @@
 //! Finds a path for each of a few inodes, for an operator.
 //!
-//! No record leads from a file to its names, so this scans directory entries. The scan runs in short steps, each of which may see a later
+//! It follows the rows of names. An inode without one, as in a flat bucket or below format level 6, needs a scan of entries.
+//! The scan runs in short steps, each of which may see a later
 //! state. A file that is renamed meanwhile may be missed.
 
 use crate::record::{Dentry, decode};
@@ -59,7 +60,10 @@ impl PathSearch {
             if super::parent(kv, ino)?.is_ok() {
                 search.dirs.insert(ino, None);
             } else if super::getattr(kv, ino)?.is_ok_and(|attr| attr.nlink > 0) {
-                search.files.insert(ino);
+                match crate::paths::links(kv, ino, &[], 1)?.pop() {
+                    Some(link) => search.note(ino, link.dir, link.name.into()),
+                    None => _ = search.files.insert(ino),
+                }
             }
         }
         Ok(search)
@@ -73,6 +77,10 @@ impl PathSearch {
     pub fn step(&mut self, kv: &dyn KvRead, rows: usize) -> Result<(), StateError> {
         let mut found = Vec::new();
         if let Some((dir, cursor)) = self.dirs.pop_first() {
+            if let Some(link) = crate::paths::links(kv, dir, &[], 1)?.pop() {
+                self.note(dir, link.dir, [&link.name[..], b"/"].concat());
+                return Ok(());
+            }
             let Ok(parent) = super::parent(kv, dir)? else { return Ok(()) };
             if parent == dir {
                 self.roots.insert(dir);
@@ -97,12 +105,16 @@ impl PathSearch {
             }
         }
         for (ino, (parent, name)) in found {
-            self.names.insert(ino, (parent, name));
-            if !self.names.contains_key(&parent) && !self.roots.contains(&parent) {
-                self.dirs.entry(parent).or_default();
-            }
+            self.note(ino, parent, name);
         }
         Ok(())
+    }
+
+    fn note(&mut self, ino: InodeId, parent: InodeId, name: Vec<u8>) {
+        self.names.insert(ino, (parent, name));
+        if !self.names.contains_key(&parent) && !self.roots.contains(&parent) {
+            self.dirs.entry(parent).or_default();
+        }
     }
 
     /// The path from the root of the bucket, if the search has found it.

@@ -1,13 +1,13 @@
 //! Reads of object versions: one by its id, and listings. A page costs what it returns, however many versions it skips.
 
-use crate::fail::{Done, invalid, split};
+use crate::fail::{Done, split};
 use crate::object::{attr_of, etag_of, info, with_etag};
 use crate::snapshot::reads::of_bucket;
-use crate::versions::{History, Settings, lifecycle, object_of};
+use crate::versions::{History, Settings, Version, lifecycle, object_of};
 use crate::{KvRead, StateError, bucket, dir, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
-    MetaResult, Name, Protection, Shape, StoredObject, VersionId, VersionItem, VersionMarker, VersionPage, VersionQuery,
+    MetaResult, Name, Protection, Shape, SnapshotTag, StoredObject, VersionId, VersionItem, VersionMarker, VersionPage, VersionQuery,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::ControlFlow;
@@ -21,28 +21,16 @@ pub fn protection(kv: &dyn KvRead, bucket: BucketId) -> Result<MetaResult<Protec
     }))
 }
 
-fn flat_root(kv: &dyn KvRead, bucket: BucketId) -> Done<InodeId> {
-    let record = bucket::by_id(kv, bucket)?;
-    if record.shape == Shape::Flat { Ok(record.root) } else { invalid("a tree bucket has no versions") }
-}
-
-/// A version, or with `None` the current one. A tree has only those. `NotFound`, `NoSuchVersion`, `DeleteMarker`, `NoSuchBucket`.
+/// A version, or with `None` the current one. `NotFound`, `NoSuchVersion`, `DeleteMarker`, `NoSuchBucket`.
 pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<VersionId>) -> Result<MetaResult<StoredObject>, StateError> {
+    let is_snapshot = SnapshotTag::of_bucket(bucket).is_some();
     split(of_bucket(kv, bucket, |kv, bucket, numbers| {
         let record = bucket::by_id(kv, bucket)?;
         let (root, settings) = (record.root, Settings::of(kv, bucket)?);
         if record.shape == Shape::Tree {
-            if wanted.is_some() {
-                return invalid("a tree bucket has no versions");
-            }
-            let (attr, info) = super::objects::object_at(kv, &record, key)?;
-            let expiry = if settings.lifecycle.is_some() {
-                let now = super::trusted_time(kv)?.map_or(attr.ctime, |trusted| trusted.time);
-                lifecycle::expiry(kv, &settings, key, &super::ages::at_path(kv, &record, key, &attr, now)?, &info)?
-            } else {
-                None
-            };
-            return Ok(StoredObject { version: None, lock: None, expiry, attr: numbers.attr(attr), info });
+            let has_versions = settings.is_versioned() && !is_snapshot;
+            let object = super::tree_versions::version(kv, bucket, &record, &settings, key, wanted, has_versions)?;
+            return Ok(StoredObject { attr: numbers.attr(object.attr), ..object });
         }
         let (id, version, ino) = object_of(History::load(kv, bucket, root, key)?.find(kv, wanted)?, wanted, &settings)?;
         let inode = dir::inode(kv, ino)?;
@@ -53,16 +41,17 @@ pub fn version(kv: &dyn KvRead, bucket: BucketId, key: &Name, wanted: Option<Ver
     }))
 }
 
-/// The keys of a flat bucket that have any version. It merges the directory entries with the heads.
+/// The keys that have any version. In a flat bucket, it merges the directory entries with the heads.
 pub(crate) struct Keys<'a> {
     kv: &'a dyn KvRead,
     /// The start of each kind of row, and the key that its last scan found.
-    sources: [(Vec<u8>, Option<Option<Name>>); 2],
+    sources: Vec<(Vec<u8>, Option<Option<Name>>)>,
 }
 
 impl<'a> Keys<'a> {
-    pub fn new(kv: &'a dyn KvRead, bucket: BucketId, root: InodeId) -> Self {
-        Self { kv, sources: [(keys::dentry(root, b""), None), (keys::version_head(bucket, b""), None)] }
+    pub fn new(kv: &'a dyn KvRead, bucket: BucketId, flat_root: Option<InodeId>) -> Self {
+        let starts = flat_root.map(|root| keys::dentry(root, b"")).into_iter().chain([keys::version_head(bucket, b"")]);
+        Self { kv, sources: starts.map(|start| (start, None)).collect() }
     }
 
     /// The first key at or above `from`, which must not decrease from call to call.
@@ -85,18 +74,33 @@ pub(super) fn successor(key: &[u8]) -> Vec<u8> {
     [key, b"\0"].concat()
 }
 
-/// One page of the versions in a flat bucket. `NoSuchBucket`.
+/// One page of the versions in a flat bucket, or in a tree with versioning. `NoSuchBucket`.
 pub fn list_versions(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Result<MetaResult<VersionPage>, StateError> {
     split(of_bucket(kv, bucket, |kv, bucket, _| list_in(kv, bucket, query)))
 }
 
-fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<VersionPage> {
-    let root = flat_root(kv, bucket)?;
-    let common = |key: &Name| {
-        let delimiter = query.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty())?;
-        let at = key.strip_prefix(&query.prefix[..])?.windows(delimiter.len()).position(|window| window == delimiter)?;
-        Some(key.slice(..query.prefix.len() + at + delimiter.len()))
+/// The common prefix under which a listing shows `key`.
+pub(super) fn common_prefix(query: &VersionQuery, key: &Name) -> Option<Name> {
+    let delimiter = query.delimiter.as_deref().filter(|delimiter| !delimiter.is_empty())?;
+    let at = key.strip_prefix(&query.prefix[..])?.windows(delimiter.len()).position(|window| window == delimiter)?;
+    Some(key.slice(..query.prefix.len() + at + delimiter.len()))
+}
+
+pub(super) fn item(kv: &dyn KvRead, key: &Name, id: VersionId, version: &Version, is_latest: bool) -> Done<VersionItem> {
+    let object = match version.ino {
+        Some(ino) => {
+            let inode = dir::inode(kv, ino)?;
+            Some((inode.size, etag_of(ino, &inode, info(kv, ino)?.as_ref())))
+        }
+        None => None,
     };
+    Ok(VersionItem::Version { key: key.clone(), id, is_latest, modified: version.created, object })
+}
+
+fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<VersionPage> {
+    let record = bucket::by_id(kv, bucket)?;
+    let Some(root) = record.flat_root() else { return super::tree_versions::list(kv, bucket, &record, query) };
+    let common = |key: &Name| common_prefix(query, key);
     let start = match &query.after {
         None => Some(Vec::new()),
         Some(after) if common(&after.key).as_ref() == Some(&after.key) => keys::after_prefix(&after.key),
@@ -104,8 +108,7 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<Vers
         Some(VersionMarker { key, .. }) => Some(key.to_vec()),
     };
     let mut from = start.map(|start| start.max(query.prefix.to_vec()));
-    let (mut keys, mut items) = (Keys::new(kv, bucket, root), Vec::new());
-    // One item beyond the page tells whether the listing is truncated.
+    let (mut keys, mut items) = (Keys::new(kv, bucket, Some(root)), Vec::new());
     while items.len() <= query.items_max
         && let Some(start) = &from
         && let Some(key) = keys.first_from(start)?.filter(|key| key.starts_with(&query.prefix))
@@ -125,22 +128,19 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<Vers
             None => u64::MAX,
         };
         for version in history.below(kv, below, (query.items_max - items.len()).saturating_add(1))? {
-            let object = match version.ino {
-                Some(ino) => {
-                    let inode = dir::inode(kv, ino)?;
-                    Some((inode.size, etag_of(ino, &inode, info(kv, ino)?.as_ref())))
-                }
-                None => None,
-            };
-            let (id, is_latest) = (head.id(&version), version.superseded.is_none());
-            items.push(VersionItem::Version { key: key.clone(), id, is_latest, modified: version.created, object });
+            items.push(item(kv, &key, head.id(&version), &version, version.superseded.is_none())?);
         }
     }
+    Ok(page_of(items, query))
+}
+
+/// One item beyond the page tells that the listing is truncated.
+pub(super) fn page_of(mut items: Vec<VersionItem>, query: &VersionQuery) -> VersionPage {
     let is_truncated = items.len() > query.items_max;
     items.truncate(query.items_max);
     let next = items.last().filter(|_| is_truncated).map(|last| match last {
         VersionItem::Version { key, id, .. } => VersionMarker { key: key.clone(), version: Some(*id) },
         VersionItem::CommonPrefix(prefix) => VersionMarker { key: prefix.clone(), version: None },
     });
-    Ok(VersionPage { items, next })
+    VersionPage { items, next }
 }

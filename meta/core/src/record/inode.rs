@@ -30,9 +30,35 @@ pub(crate) struct Inode {
     pub project: ProjectId,
     #[serde(skip)]
     pub flags: InodeFlags,
+    #[serde(skip)]
+    pub marks: Marks,
     /// What the record added to its accounts when it was decoded. `None` for a new inode.
     #[serde(skip)]
     pub stored: Option<Charge>,
+}
+
+/// What the history of a tree notes about an inode. Clients never see it. Only at format level 6.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Marks {
+    /// Versions refer to the inode. They keep it as a name does, and do not count in `nlink`.
+    pub has_versions: bool,
+    /// Its writer was cut off.
+    pub is_incomplete: bool,
+}
+
+impl Marks {
+    /// Bits of the stored mode, above those of [`InodeFlags`].
+    const HAS_VERSIONS: u32 = 1 << 26;
+    const IS_INCOMPLETE: u32 = 1 << 27;
+
+    fn pack(self, mode: u32) -> u32 {
+        mode | (u32::from(self.has_versions) * Self::HAS_VERSIONS) | (u32::from(self.is_incomplete) * Self::IS_INCOMPLETE)
+    }
+
+    fn unpack(word: u32) -> (Self, u32) {
+        let marks = Self { has_versions: word & Self::HAS_VERSIONS != 0, is_incomplete: word & Self::IS_INCOMPLETE != 0 };
+        (marks, word & !(Self::HAS_VERSIONS | Self::IS_INCOMPLETE))
+    }
 }
 
 fn project_if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ProjectId, D::Error> {
@@ -42,15 +68,17 @@ fn project_if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Proj
 /// The flags are stored in the upper half of the mode.
 impl Serialize for Inode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(&Self { mode: self.flags.pack(self.mode), ..self.clone() }, serializer)
+        Self::serialize(&Self { mode: self.marks.pack(self.flags.pack(self.mode)), ..self.clone() }, serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Inode {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let packed = Self::deserialize(deserializer)?;
-        let (flags, mode) = InodeFlags::unpack(packed.mode);
-        Ok(Self { flags, mode, stored: Charge::of(&packed), ..packed })
+        let (marks, word) = Marks::unpack(packed.mode);
+        let (flags, mode) = InodeFlags::unpack(word);
+        let inode = Self { flags, marks, mode, ..packed };
+        Ok(Self { stored: Charge::of(&inode), ..inode })
     }
 }
 
@@ -104,7 +132,27 @@ impl Inode {
     pub fn new(attr: Attr, body: Body) -> Self {
         let Attr { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, flags, .. } = attr;
         let (project, stored) = (ProjectId::NONE, None);
-        Self { bucket, mode, uid, gid, rdev, nlink, size, mapped, atime, mtime, ctime, btime, change, number, body, project, flags, stored }
+        Self {
+            bucket,
+            mode,
+            uid,
+            gid,
+            rdev,
+            nlink,
+            size,
+            mapped,
+            atime,
+            mtime,
+            ctime,
+            btime,
+            change,
+            number,
+            body,
+            project,
+            flags,
+            marks: Marks::default(),
+            stored,
+        }
     }
     /// Records a change at `now` that one of [`crate::rules`] describes.
     pub fn change_by(
@@ -120,7 +168,12 @@ impl Inode {
             Err(MetaError::Failed(why)) => return Err(broken(why).into()),
             result => result?,
         }
-        *self = Self { project: self.project, stored: self.stored, ..Self::new(attr, std::mem::replace(&mut self.body, Body::Fifo)) };
+        *self = Self {
+            project: self.project,
+            stored: self.stored,
+            marks: self.marks,
+            ..Self::new(attr, std::mem::replace(&mut self.body, Body::Fifo))
+        };
         Ok(())
     }
     pub fn kind(&self) -> Kind {
@@ -136,6 +189,10 @@ impl Inode {
     }
     pub fn is_dir(&self) -> bool {
         matches!(self.body, Body::Dir { .. })
+    }
+    /// Whether a name or a version keeps the inode. Any other is an orphan.
+    pub fn is_linked(&self) -> bool {
+        self.nlink > 0 || self.marks.has_versions
     }
     pub fn reaping(&self) -> bool {
         matches!(self.body, Body::File { reaping: true, .. })

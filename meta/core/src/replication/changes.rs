@@ -62,6 +62,8 @@ enum Phase {
     Arrivals(InodeId, Name),
     Keys(KeyPosition),
     Done,
+    /// In a tree with versions, this follows the keys. Each version has then left the inodes whose data is about to change.
+    Tree,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -76,6 +78,8 @@ struct Cursor {
 struct Lister<'a> {
     files: Files,
     is_flat: bool,
+    /// It is flat, or has versions.
+    has_keys: bool,
     old: Option<View<'a>>,
     new: View<'a>,
     index: Index<'a>,
@@ -108,7 +112,8 @@ impl Comparison {
         let (files, is_flat) = (Files::of(kv, bucket)?, bucket::by_id(kv, bucket)?.shape == Shape::Flat);
         let index = Index::between(kv, self.base.as_ref().unwrap_or(&self.point), &self.point)?;
         let (entries, records) = Default::default();
-        Ok(Lister { files, is_flat, old, new, index, cursor, entries, records, bytes: 0, data_bytes: 0, is_full: false })
+        let has_keys = is_flat || crate::versions::Settings::of(kv, bucket)?.is_versioned();
+        Ok(Lister { files, is_flat, has_keys, old, new, index, cursor, entries, records, bytes: 0, data_bytes: 0, is_full: false })
     }
 }
 
@@ -129,7 +134,7 @@ impl Lister<'_> {
                 break;
             }
         }
-        if let Some(from) = from.filter(|_| self.is_flat && self.old.is_none()) {
+        if let Some(from) = from.filter(|_| self.has_keys && self.old.is_none()) {
             self.push(Record::OnlyListed { from, to: self.key_position() });
         }
         let next = (!is_done).then(|| postcard::to_extend(&self.cursor, Vec::new()).expect("a cursor has a fixed shape").into());
@@ -139,7 +144,7 @@ impl Lister<'_> {
     fn key_position(&self) -> Option<KeyPosition> {
         match &self.cursor.phase {
             Phase::Keys(position) => Some(position.clone()),
-            Phase::Done => None,
+            Phase::Done | Phase::Tree => None,
             _ => Some(flat::FIRST),
         }
     }
@@ -159,7 +164,8 @@ impl Lister<'_> {
             return self.next_new_entry(dir, cookie).map(|()| true);
         }
         self.cursor.phase = match self.cursor.phase.clone() {
-            Phase::Start => self.start()?,
+            Phase::Start if self.has_keys && !self.is_flat => Phase::Keys(flat::FIRST),
+            Phase::Start | Phase::Tree => self.start()?,
             Phase::Inodes { from, cookie } => self.next_inode(from, cookie)?,
             Phase::Departures(dir, name) => self.next_departure(dir, &name)?,
             Phase::Arrivals(dir, name) => self.next_arrival(dir, &name)?,

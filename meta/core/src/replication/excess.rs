@@ -3,7 +3,6 @@
 use super::files::Files;
 use crate::fail::{Done, split};
 use crate::read::Keys;
-use crate::versions::History;
 use crate::{KvRead, StateError, chunk};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::MetaResult;
@@ -38,10 +37,10 @@ pub fn excess(kv: &dyn KvRead, bucket: BucketId, page: &[Record]) -> Result<Meta
 fn unlisted(kv: &dyn KvRead, files: Files, page: &[Record], from: &KeyPosition, to: Option<&KeyPosition>) -> Done<Vec<Record>> {
     let versions = page.iter().filter_map(|record| if let Record::Version(version) = record { Some(version) } else { None });
     let listed = BTreeSet::from_iter(versions.map(|version| (version.key.clone(), version.sequence)));
-    let (mut keys, mut next, mut removals) = (Keys::new(kv, files.bucket, files.root), from.key.to_vec(), Vec::new());
+    let (mut keys, mut next, mut removals) = (Keys::new(kv, files.bucket, files.flat_root), from.key.to_vec(), Vec::new());
     while let Some(key) = keys.first_from(&next)? {
         let below = if key == from.key { from.below } else { u64::MAX };
-        for version in History::load(kv, files.bucket, files.root, &key)?.below(kv, below, listed.len() + PAGE_RECORDS_MAX)? {
+        for version in files.history(kv, &key)?.below(kv, below, listed.len() + PAGE_RECORDS_MAX)? {
             let is_beyond = to.is_some_and(|to| key > to.key || (key == to.key && version.sequence < to.below));
             if is_beyond || removals.len() == PAGE_RECORDS_MAX {
                 return Ok(removals);

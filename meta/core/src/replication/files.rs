@@ -6,10 +6,13 @@
 use super::Site;
 use crate::fail::{Done, split};
 use crate::record::{Body, Inode, encode, load};
+use crate::snapshot::Snapshot;
+use crate::snapshot::view::View;
 use crate::tx::Tx;
+use crate::versions::{History, tree};
 use crate::{KvRead, StateError, bucket, keys, object, xattr};
 use holdfast_objstore_proto::meta::{Kind, MetaResult, Name, XATTR_HIDDEN_PREFIX};
-use holdfast_objstore_proto::replication::{FileId, FileState};
+use holdfast_objstore_proto::replication::{FileId, FileState, VersionState};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -32,12 +35,19 @@ pub(crate) fn local_key(bucket: BucketId, id: FileId) -> Vec<u8> {
 pub(super) struct Files {
     pub bucket: BucketId,
     pub root: InodeId,
+    /// The same in a flat bucket.
+    pub flat_root: Option<InodeId>,
     pub site: u64,
 }
 
 impl Files {
     pub fn of(kv: &dyn KvRead, bucket: BucketId) -> Done<Files> {
-        Ok(Files { bucket, root: bucket::by_id(kv, bucket)?.root, site: Site::or_default(kv, bucket)?.id })
+        let record = bucket::by_id(kv, bucket)?;
+        Ok(Files { bucket, root: record.root, flat_root: record.flat_root(), site: Site::or_default(kv, bucket)?.id })
+    }
+
+    pub fn history(&self, kv: &dyn KvRead, key: &Name) -> Done<History> {
+        History::of(kv, self.bucket, self.flat_root, key)
     }
 
     pub fn id(&self, kv: &dyn KvRead, ino: InodeId) -> Result<FileId, StateError> {
@@ -61,7 +71,7 @@ impl Files {
             None => return Ok(None),
         };
         let inode = load::<Inode>(kv, &keys::inode(ino))?;
-        Ok(inode.filter(|inode| inode.bucket == self.bucket && inode.nlink > 0).map(|inode| (ino, inode)))
+        Ok(inode.filter(|inode| inode.bucket == self.bucket && inode.is_linked()).map(|inode| (ino, inode)))
     }
 
     pub fn bind(&self, tx: &mut Tx, id: FileId, ino: InodeId, round: u64) {
@@ -84,7 +94,7 @@ impl Files {
             times: [inode.atime, inode.mtime, inode.ctime, inode.btime],
             target: if let Body::Symlink { target } = &inode.body { target.clone() } else { Name::new() },
             is_explicit: object::is_explicit(inode),
-            has_links: kind != Kind::Dir && inode.nlink > 1,
+            has_links: kind != Kind::Dir && (inode.nlink > 1 || inode.marks.has_versions),
             xattrs,
             // The ETag of a file that a mount wrote follows from its inode number, so a copy has to store it.
             info: (kind == Kind::File || stored.is_some()).then(|| object::with_etag(ino, inode, stored)),
@@ -92,9 +102,36 @@ impl Files {
     }
 }
 
-/// The inode with this id in the working tree.
-pub fn local_inode(kv: &dyn KvRead, bucket: BucketId, id: FileId) -> Result<MetaResult<Option<InodeId>>, StateError> {
-    split(Files::of(kv, bucket).and_then(|files| Ok(files.find(kv, id)?.map(|(ino, _)| ino))))
+/// An inode of `point` that probably has much of the data of a tree's new inode `id`. That is the file from which it was separated.
+///
+/// `announced` is the record that brings the inode, if the working tree may not have it yet.
+pub fn similar_inode(
+    kv: &dyn KvRead,
+    point: &Snapshot,
+    id: FileId,
+    announced: Option<&VersionState>,
+) -> Result<MetaResult<Option<InodeId>>, StateError> {
+    split(Files::of(kv, point.bucket).and_then(|files| {
+        let view = View::of(kv, point);
+        let is_in_point = |ino| Ok::<_, StateError>(load::<Inode>(&view, &keys::inode(ino))?.is_some());
+        let (version, info) = match (files.find(kv, id)?, announced) {
+            (Some((ino, _)), _) if is_in_point(ino)? => return Ok(Some(ino)),
+            _ if files.flat_root.is_some() => return Ok(None),
+            (Some((ino, _)), _) => (tree::versions_of(kv, ino, 1)?.pop(), object::info(kv, ino)?),
+            (None, Some(state)) => {
+                (Some((state.key.clone(), state.sequence)), state.object.as_ref().and_then(|object| object.info.clone()))
+            }
+            (None, None) => return Ok(None),
+        };
+        let Some((key, sequence)) = version else { return Ok(None) };
+        if let Some(known) = files.history(&view, &key)?.newest(&view, |version| version.sequence <= sequence && version.ino.is_some())? {
+            return Ok(known.ino);
+        }
+        // The file was renamed. The ETag of a mount's file has its inode number, and a copy has the same birth time.
+        let number = info.and_then(|info| info.etag).and_then(|etag| u64::from_str_radix(etag.split_once('-')?.0, 16).ok());
+        let Some(number) = number else { return Ok(None) };
+        Ok(files.find(kv, FileId { ino: InodeId(number), ..id })?.map(|(ino, _)| ino))
+    }))
 }
 
 /// Whether this round has already met the file under another name.

@@ -111,6 +111,17 @@ impl Receiver {
         self.add(tx, holding, &waiting_name(entry.ino), entry.ino, inode)
     }
 
+    /// A file that has lost its last version waits too, because a later record may refer to it.
+    pub fn keep_for_round(&mut self, tx: &mut Tx, ino: InodeId) -> Done<()> {
+        let inode = dir::inode(tx, ino)?;
+        if inode.is_linked() || inode.kind() != Kind::File {
+            return Ok(());
+        }
+        tx.delete(keys::orphan(ino));
+        let holding = self.holding(tx)?;
+        self.add(tx, holding, &waiting_name(ino), ino, Inode { nlink: 1, ..inode })
+    }
+
     /// Returns whether the inode was in the holding directory. It keeps that link, for the caller to use.
     fn stop_waiting(&self, tx: &mut Tx, ino: InodeId) -> Done<bool> {
         let (Some(holding), name) = (self.round.holding, waiting_name(ino)) else { return Ok(false) };
@@ -119,7 +130,9 @@ impl Receiver {
     }
 
     fn delete(&mut self, tx: &mut Tx, ino: InodeId, inode: Inode) -> Done<()> {
-        self.count_loss(1, inode.mapped);
+        if !inode.marks.has_versions {
+            self.count_loss(1, inode.mapped);
+        }
         dir::drop_link(tx, ino, inode, self.ctx.now).map(drop)
     }
 

@@ -17,7 +17,6 @@ use crate::snapshot::space::map_in;
 use crate::snapshot::view::View;
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
-use crate::versions::Settings;
 use crate::{chunk, dir, ids, keys, object, packs, rules, truncate, usage, xattr};
 use holdfast_objstore_proto::meta::{Amount, CHUNK_BYTES, Kind, MetaError, Name, ObjectInfo, Owner, XATTR_HIDDEN_PREFIX};
 use holdfast_objstore_proto::replication::{Content, FileId, FileState, PAGE_RECORDS_MAX, Patch, ReceivedPage, Record};
@@ -233,7 +232,7 @@ impl Receiver {
             return invalid("only a regular file has data");
         }
         let complete = load::<Inode>(&View::of(tx.before(), &self.shown.snapshot), &keys::inode(ino))?;
-        if complete.is_some() && Settings::of(tx, inode.bucket)?.has_lock {
+        if complete.is_some() && self.may_be_locked(tx, ino)? {
             match self.round.goal {
                 Goal::Pull { base: Some(_), .. } => return invalid("the data of an object in a bucket with object lock cannot change"),
                 _ => self.round.rewrites_locked_data = true,

@@ -229,6 +229,7 @@ pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings
     }
     replica.config.sealed_token = Default::default();
     Replica { is_promoted: true, is_demoted: false, verifying: None, ..replica }.store(tx);
+    versions::tree::promoted(tx, ctx, bucket)?;
     if let Some(settings) = settings {
         let root = bucket::by_id(tx, bucket)?.root;
         set_hidden_attributes(tx, root, &settings.attributes)?;

@@ -9,7 +9,6 @@ use crate::read::Keys;
 use crate::record::{Body, Dentry, decode, load};
 use crate::snapshot::Snapshot;
 use crate::snapshot::view::View;
-use crate::versions::History;
 use crate::{KvRead, StateError, bucket, chunk, dir, keys, object, xattr};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Kind, MetaResult, Name, Shape, XATTR_HIDDEN_PREFIX};
@@ -40,8 +39,8 @@ pub fn survey(
         let mut walk = Walk { view: &view, point, files, after, items: Vec::new(), bytes: 0, data_bytes_left: data_bytes_max };
         walk.visit(Position::default(), Some(files.root), Vec::new())?;
         match bucket::by_id(kv, point.bucket)?.shape {
-            Shape::Tree => walk.tree()?,
-            Shape::Flat => walk.keys()?,
+            Shape::Tree => walk.tree().and_then(|()| walk.keys(&[Position::VERSIONS]))?,
+            Shape::Flat => walk.keys(&[])?,
         }
         Ok(walk.items)
     }))
@@ -95,12 +94,12 @@ impl Walk<'_> {
         Ok(())
     }
 
-    fn keys(&mut self) -> Done<()> {
-        let (view, Files { bucket, root, .. }) = (self.view, self.files);
-        let mut from = self.after.and_then(|after| after.path.first()).map_or(Vec::new(), |key| key.to_vec());
-        let mut keys = Keys::new(view, bucket, root);
+    fn keys(&mut self, top: &[Name]) -> Done<()> {
+        let (view, Files { bucket, flat_root, .. }) = (self.view, self.files);
+        let mut from = self.after.and_then(|after| after.path.strip_prefix(top)?.first()).map_or(Vec::new(), |key| key.to_vec());
+        let mut keys = Keys::new(view, bucket, flat_root);
         while let Some(key) = keys.first_from(&from)?.filter(|_| !self.is_full()) {
-            let (history, path) = (History::load(view, bucket, root, &key)?, vec![key.clone()]);
+            let (history, path) = (self.files.history(view, &key)?, [top, std::slice::from_ref(&key)].concat());
             let mut below = self.after.filter(|after| after.path == path).map_or(u64::MAX, |after| (!after.version).saturating_add(1));
             while let Some(version) = history.below(view, below, 1)?.pop().filter(|_| !self.is_full()) {
                 let facts = (history.head.map(|head| head.id(&version)), version.created, version.superseded, version.lock);
@@ -128,6 +127,10 @@ impl Walk<'_> {
         let (access, times) = ((inode.mode, inode.uid, inode.gid), [inode.atime, inode.mtime, inode.ctime, inode.btime]);
         let description = describe(&(identity, access, times, target, xattrs, info), description);
         self.add(SurveyItem { position: position.clone(), description, data: None });
+        if inode.nlink > 0 && position.path.first() == Some(&Position::VERSIONS) {
+            // Its data has been listed under its name.
+            return Ok(());
+        }
 
         let resumed = self.after.filter(|after| (&after.path, after.version) == (&position.path, position.version));
         let mut from = resumed.and_then(|after| after.chunk).unwrap_or(0);

@@ -35,7 +35,7 @@ pub fn files_changed(kv: &dyn KvRead, since: &Point, until: Option<&Point>) -> R
 
 fn differs(old: &dyn KvRead, new: &dyn KvRead, ino: InodeId) -> Result<bool, StateError> {
     let state = |kv: &dyn KvRead| -> Result<_, StateError> {
-        let Some(inode) = load::<Inode>(kv, &keys::inode(ino))?.filter(|inode| inode.nlink > 0) else { return Ok(None) };
+        let Some(inode) = load::<Inode>(kv, &keys::inode(ino))?.filter(|inode| inode.is_linked()) else { return Ok(None) };
         // Tags change without the inode's own row.
         Ok(Some((inode.change, inode.number, inode.ctime, kv.get(&keys::info(ino))?)))
     };

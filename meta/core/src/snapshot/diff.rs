@@ -106,7 +106,7 @@ impl Diff {
     }
 
     fn inode(&self, kv: &dyn KvRead, side: Side, ino: InodeId) -> Result<Option<Inode>, StateError> {
-        load(&self.view(kv, side), &keys::inode(ino))
+        Ok(load::<Inode>(&self.view(kv, side), &keys::inode(ino))?.filter(|inode| inode.nlink > 0))
     }
 
     pub fn attr(&self, kv: &dyn KvRead, side: Side, ino: InodeId) -> Result<Option<Attr>, StateError> {

@@ -82,6 +82,7 @@ fn unless_gone(inode: Done<Inode>) -> Done<Inode> {
 
 pub(crate) fn restore(tx: &mut Tx, ctx: Ctx, step: &RestoreStep) -> Done<Reply> {
     level::require_level_3(tx)?;
+    tx.tree.recording = versions::tree::Recording::Restore;
     match step {
         RestoreStep::Copy { source, ino, from_chunk, at } => return copy(tx, ctx, *source, *ino, *from_chunk, at),
         RestoreStep::Link { ino, at } => {
@@ -132,7 +133,7 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
         inode.flags = inode.flags.without(InodeFlags::UNNAMED);
         inode.nlink = if inode.is_dir() { 2 } else { 1 };
         let settings = versions::Settings::of(tx, inode.bucket)?;
-        if settings.is_versioned() {
+        if settings.is_versioned() && takes_new_time(tx, inode.bucket)? {
             (inode.flags, inode.mtime, inode.btime) = (inode.flags.with(InodeFlags::VERSION), ctx.now, ctx.now);
         }
         if takes_new_time(tx, inode.bucket)? && level::has_level_4(tx)? {
@@ -164,7 +165,19 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, sourc
         tx.put(keys::xattrs(ino), encode(&source.xattrs));
     }
     let flags = source.inode.flags.without(InodeFlags::VERSION);
-    Ok(Inode { nlink: 0, flags, size, mapped: 0, ctime: ctx.now, change: 1, number: 0, body, stored: None, ..source.inode.clone() })
+    Ok(Inode {
+        nlink: 0,
+        flags,
+        size,
+        mapped: 0,
+        ctime: ctx.now,
+        change: 1,
+        number: 0,
+        body,
+        marks: Default::default(),
+        stored: None,
+        ..source.inode.clone()
+    })
 }
 
 /// A copy counts as never rewritten, so it must not inherit the headers that a rewrite has hidden.
@@ -177,7 +190,7 @@ pub(super) fn copied_info(ino: InodeId, inode: &Inode, info: ObjectInfo) -> Obje
 pub(super) fn takes_new_time(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
     let settings = versions::Settings::of(kv, bucket)?;
     let is_flat = || Ok::<_, StateError>(crate::read::bucket_by_id(kv, bucket)?.is_some_and(|bucket| bucket.shape == Shape::Flat));
-    Ok(settings.is_versioned() || settings.lifecycle.is_some() && is_flat()?)
+    Ok((settings.is_versioned() || settings.lifecycle.is_some()) && is_flat()?)
 }
 
 type Maps = Vec<(u32, Vec<Piece>)>;

@@ -137,7 +137,7 @@ pub(super) fn row_at(kv: &(impl KvRead + ?Sized), key: &[u8], snapshot: u64) -> 
 
 /// The newest snapshot up to `snapshot` in which the inode has a name. The inode's other rows are saved under that one.
 pub(super) fn last_seen(kv: &(impl KvRead + ?Sized), ino: InodeId, snapshot: u64) -> Result<Option<u64>, StateError> {
-    let (key, is_named) = (keys::inode(ino), |value: &Bytes| decode::<Inode>(value).map(|inode| inode.nlink > 0));
+    let (key, is_named) = (keys::inode(ino), |value: &Bytes| decode::<Inode>(value).map(|inode| inode.is_linked()));
     let Some(value) = row_at(kv, &key, snapshot)? else { return Ok(None) };
     if is_named(&value)? {
         return Ok(Some(snapshot));

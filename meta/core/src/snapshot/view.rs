@@ -58,7 +58,7 @@ impl KvRead for View<'_> {
         match saved::row_at(self.kv, key, self.number)? {
             Some(value) if key[0] == keys::INODE => {
                 let inode: Inode = decode(&value)?;
-                Ok((inode.nlink > 0 && inode.bucket == self.bucket).then_some(value))
+                Ok((inode.is_linked() && inode.bucket == self.bucket).then_some(value))
             }
             other => Ok(other),
         }

@@ -20,7 +20,7 @@ pub(crate) struct UploadUsage {
 
 impl UploadUsage {
     pub fn charge(self, bucket: BucketId) -> Charge {
-        Charge { bucket, project: self.project, amount: Amount::of_bytes(self.bytes), is_unlinked: false }
+        Charge { bucket, project: self.project, amount: Amount::of_bytes(self.bytes), is_unlinked: false, is_old_version: false }
     }
 }
 

@@ -7,6 +7,7 @@ use crate::object::{self, check_condition, etag_of};
 use crate::record::{BucketRecord, Inode, encode};
 use crate::tx::Tx;
 use crate::{bucket, dir, keys, level};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Condition, InodeFlags, LOCK_HEADER, MetaError, Name, ObjectInfo, ObjectLock, Reply, RestoredName, Shape, VersionChange, VersionId,
     Versioning,
@@ -50,7 +51,7 @@ pub(crate) fn with_expiry(
     }
 }
 
-fn etag(tx: &Tx, ino: Option<InodeId>) -> Done<Option<String>> {
+pub(crate) fn etag(tx: &dyn crate::KvRead, ino: Option<InodeId>) -> Done<Option<String>> {
     ino.map(|ino| Ok(etag_of(ino, &dir::inode(tx, ino)?, object::info(tx, ino)?.as_ref()))).transpose()
 }
 
@@ -85,6 +86,10 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, wanted: Op
     match change {
         VersionChange::Retention { .. } | VersionChange::LegalHold(_) if !settings.has_lock => return Err(MetaError::NoObjectLock.into()),
         VersionChange::Delete { .. } if wanted.is_none() => return invalid("a permanent deletion names its version"),
+        _ if bucket.shape == Shape::Tree && level::format_level(tx)?.has(Feature::TreeHistory) => {
+            return super::tree::change(tx, ctx, id, key, wanted, change);
+        }
+        VersionChange::Restore { .. } => return invalid("only a tree restores versions; copy the version over its key instead"),
         _ if bucket.shape == Shape::Tree => return invalid("a tree bucket has no versions"),
         _ => {}
     }
@@ -97,21 +102,32 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, wanted: Op
         }
         return Ok(Reply::VersionRemoved { was_marker: found.is_some_and(|(_, version)| version.ino.is_none()) });
     }
-    let (version_id, mut version, ino) = object_of(found, wanted, &settings)?;
+    let (version_id, version, ino) = object_of(found, wanted, &settings)?;
     match change {
         VersionChange::Header { name, value } => object::set_header_of(tx, ino, name, value.as_deref())?,
+        _ => change_lock(tx, ctx, &mut settings, &mut history, version, change)?,
+    }
+    Ok(Reply::VersionChanged(settings.is_versioned().then_some(version_id)))
+}
+
+/// Applies a change of the retention or of the legal hold.
+pub(super) fn change_lock(
+    tx: &mut Tx,
+    ctx: Ctx,
+    settings: &mut Settings,
+    history: &mut History,
+    mut version: super::Version,
+    change: &VersionChange,
+) -> Done<()> {
+    match change {
         VersionChange::Retention { retention, governance } => {
             lock::check_replacement(tx, &version.lock, *retention, *governance, ctx.now)?;
             version.lock.retention = *retention;
-            history.set_lock(tx, &mut settings, version, ctx.now)?;
         }
-        VersionChange::LegalHold(is_on) => {
-            version.lock.legal_hold = Some(*is_on);
-            history.set_lock(tx, &mut settings, version, ctx.now)?;
-        }
-        VersionChange::Delete { .. } => {}
+        VersionChange::LegalHold(is_on) => version.lock.legal_hold = Some(*is_on),
+        _ => return invalid("not a change of a lock"),
     }
-    Ok(Reply::VersionChanged(settings.is_versioned().then_some(version_id)))
+    history.set_lock(tx, settings, version, ctx.now)
 }
 
 /// The version that a request found, if it is an object.

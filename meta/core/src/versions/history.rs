@@ -2,7 +2,7 @@
 //!
 //! An object from before versioning has no head. It is the null version, with sequence number 0, and gets its head at its first change.
 
-use super::{Settings, lock};
+use super::{Settings, lock, tree};
 use crate::fail::{Done, broken};
 use crate::record::{decode, encode, load};
 use crate::tx::Tx;
@@ -40,7 +40,8 @@ impl Head {
 
 pub(crate) struct History {
     bucket: BucketId,
-    root: InodeId,
+    /// The root of a flat bucket, whose entry follows the head. In a tree, the head follows the entry.
+    root: Option<InodeId>,
     key: Name,
     /// `None` if the key has no version.
     pub head: Option<Head>,
@@ -67,7 +68,48 @@ impl History {
             let current = Version { sequence: 0, ino: Some(entry.ino), created, superseded: None, lock: ObjectLock::default() };
             head = Some(Head { number: 0, current, null: Some(0) });
         }
-        Ok(Self { bucket, root, key: key.clone(), head })
+        Ok(Self { bucket, root: Some(root), key: key.clone(), head })
+    }
+
+    /// The recorded versions of a path. The tree may be ahead of them.
+    pub fn in_tree(kv: &(impl KvRead + ?Sized), bucket: BucketId, key: &Name) -> Done<Self> {
+        Ok(Self { bucket, root: None, key: key.clone(), head: load(kv, &keys::version_head(bucket, key))? })
+    }
+
+    pub fn of(kv: &(impl KvRead + ?Sized), bucket: BucketId, flat_root: Option<InodeId>, key: &Name) -> Done<Self> {
+        match flat_root {
+            Some(root) => Self::load(kv, bucket, root, key),
+            None => Self::in_tree(kv, bucket, key),
+        }
+    }
+
+    /// The inode of the current version.
+    pub fn object(&self) -> Option<InodeId> {
+        self.head?.current.ino
+    }
+
+    pub fn current_id(&self) -> Option<VersionId> {
+        self.head.map(|head| head.id(&head.current))
+    }
+
+    /// The newest version that `is_wanted` accepts.
+    pub fn newest(&self, kv: &dyn KvRead, is_wanted: impl Fn(&Version) -> bool) -> Result<Option<Version>, StateError> {
+        const PAGE: usize = 16;
+        let mut below = u64::MAX;
+        loop {
+            let page = self.below(kv, below, PAGE)?;
+            match (page.iter().find(|version| is_wanted(version)), page.get(PAGE - 1)) {
+                (None, Some(last)) => below = last.sequence,
+                (found, _) => return Ok(found.copied()),
+            }
+        }
+    }
+
+    /// Lets a version in a tree refer to another inode with the same contents.
+    pub fn move_to(&mut self, tx: &mut Tx, version: Version, ino: InodeId, now: TimeNs) -> Done<()> {
+        tree::attach(tx, ino, &self.key, version.sequence)?;
+        version.ino.map_or(Ok(()), |old| tree::detach(tx, old, &self.key, version.sequence))?;
+        self.rewrite(tx, Version { ino: Some(ino), ..version }, now)
     }
 
     pub fn key(&self) -> &Name {
@@ -139,8 +181,21 @@ impl History {
         &mut self,
         tx: &mut Tx,
         settings: &mut Settings,
+        version: (Option<InodeId>, ObjectLock),
+        is_null: bool,
+        now: TimeNs,
+    ) -> Done<(VersionId, Option<InodeId>)> {
+        self.push_dated(tx, settings, version, is_null, None, now)
+    }
+
+    /// The same for a version that has existed `since` an earlier time. The version before it still ages from now.
+    pub fn push_dated(
+        &mut self,
+        tx: &mut Tx,
+        settings: &mut Settings,
         (ino, lock): (Option<InodeId>, ObjectLock),
         is_null: bool,
+        since: Option<TimeNs>,
         now: TimeNs,
     ) -> Done<(VersionId, Option<InodeId>)> {
         let replaced = if is_null { self.find(tx, Some(VersionId::Null))?.map(|(_, null)| null) } else { None };
@@ -149,11 +204,15 @@ impl History {
         }
         self.adopt(tx, settings, now)?;
         let sequence = settings.next_sequence(tx, self.bucket, now)?;
-        let created = settings.stamp(tx, now)?;
+        let stamp = settings.stamp(tx, now)?;
+        let created = since.map_or(stamp, |since| since.min(stamp).max(self.head.map_or(0, |head| head.current.created)));
+        if let (None, Some(ino)) = (self.root, ino) {
+            tree::attach(tx, ino, &self.key, sequence)?;
+        }
         let current = Version { sequence, ino, created, superseded: None, lock };
         let mut head = Head { current, ..self.head.unwrap_or(Head { number: sequence, current, null: None }) };
         if let Some(Head { current: old, .. }) = self.head {
-            tx.put(keys::version(self.bucket, head.number, old.sequence), encode(&Version { superseded: Some(created), ..old }));
+            tx.put(keys::version(self.bucket, head.number, old.sequence), encode(&Version { superseded: Some(stamp), ..old }));
         }
         if is_null {
             head.null = Some(sequence);
@@ -177,7 +236,10 @@ impl History {
         if head.number == 0 {
             head.number = number;
         }
-        for ino in version.ino.into_iter().chain(head.current.ino) {
+        if let (None, Some(ino)) = (self.root, version.ino) {
+            tree::attach(tx, ino, &self.key, version.sequence)?;
+        }
+        for ino in version.ino.into_iter().chain(head.current.ino).filter(|_| self.root.is_some()) {
             let mut inode = dir::inode(tx, ino)?;
             inode.flags = inode.flags.with(InodeFlags::VERSION);
             dir::put(tx, ino, &inode);
@@ -210,7 +272,9 @@ impl History {
             tx.delete(keys::version_head(self.bucket, &self.key));
         }
         self.store(tx, now)?;
-        if let Some(ino) = version.ino {
+        if let (None, Some(ino)) = (self.root, version.ino) {
+            tree::detach(tx, ino, &self.key, version.sequence)?;
+        } else if let Some(ino) = version.ino {
             let mut inode = dir::inode(tx, ino)?;
             inode.flags = inode.flags.without(InodeFlags::VERSION);
             dir::drop_link(tx, ino, inode, now)?;
@@ -225,6 +289,10 @@ impl History {
         if level::has_level_4(tx)? {
             settings.next_sequence(tx, self.bucket, now)?;
         }
+        self.rewrite(tx, version, now)
+    }
+
+    fn rewrite(&mut self, tx: &mut Tx, version: Version, now: TimeNs) -> Done<()> {
         let head = self.head.as_mut().ok_or_else(|| broken("a version has no head"))?;
         if head.current.sequence == version.sequence {
             head.current = version;
@@ -243,14 +311,15 @@ impl History {
     }
 
     fn store_entry(&self, tx: &mut Tx, now: TimeNs) -> Done<()> {
-        let mut root = dir::open(tx, self.root)?;
-        match (dir::find(tx, self.root, &self.key)?, self.head.and_then(|head| head.current.ino)) {
-            (Some(entry), Some(ino)) if entry.ino != ino => dir::replace(tx, self.root, &mut root, &self.key, entry, ino, Kind::File, now)?,
-            (Some(entry), None) => dir::remove(tx, self.root, &mut root, &self.key, entry, now)?,
-            (None, Some(ino)) => dir::add(tx, self.root, &mut root, &self.key, ino, Kind::File, now)?,
+        let Some(dir) = self.root else { return Ok(()) };
+        let mut root = dir::open(tx, dir)?;
+        match (dir::find(tx, dir, &self.key)?, self.head.and_then(|head| head.current.ino)) {
+            (Some(entry), Some(ino)) if entry.ino != ino => dir::replace(tx, dir, &mut root, &self.key, entry, ino, Kind::File, now)?,
+            (Some(entry), None) => dir::remove(tx, dir, &mut root, &self.key, entry, now)?,
+            (None, Some(ino)) => dir::add(tx, dir, &mut root, &self.key, ino, Kind::File, now)?,
             _ => return Ok(()),
         }
-        dir::put(tx, self.root, &root);
+        dir::put(tx, dir, &root);
         Ok(())
     }
 }

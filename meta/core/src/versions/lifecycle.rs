@@ -1,5 +1,6 @@
 //! Evaluates lifecycle rules. The leader's scan and the commit call the same functions, so a stale candidate removes nothing.
 
+use super::tree::records;
 use super::{History, Settings, Version, lock, trusted_time};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, invalid, split};
@@ -14,6 +15,9 @@ use holdfast_objstore_proto::meta::{
 };
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
+
+/// In a step for a tree, this bit tells a sequence number from an inode number.
+pub(crate) const IS_VERSION: u64 = 1 << 63;
 
 pub(crate) fn check(lifecycle: &Lifecycle) -> Done<()> {
     let is_valid = |rule: &Rule| {
@@ -131,6 +135,12 @@ impl Evaluator {
         Ok(!is_kept && split(lock::check_removal(kv, &version.lock, Governance::Respect, self.now))?.is_ok())
     }
 
+    /// The same for a recorded version in a tree. The current file expires by its own age instead.
+    pub fn is_due_in_tree(&self, kv: &dyn KvRead, bucket: BucketId, history: &History, version: &Version) -> Done<bool> {
+        let is_file = version.superseded.is_none() && version.ino.is_some();
+        Ok(!is_file && self.is_due(kv, history, version)? && !records::is_needed(kv, bucket, history.key())?)
+    }
+
     pub fn is_file_due(&self, key: &[u8], attr: &Attr, info: &ObjectInfo) -> bool {
         let first = first_expiry(&self.rules, key, Some(&Subject::new(attr.size, info)), last_change(attr), self.day_ns);
         attr.kind == Kind::File && first.is_some_and(|(at, _)| at <= self.now)
@@ -159,6 +169,19 @@ pub(crate) fn expire(tx: &mut Tx, ctx: Ctx, step: &Expire) -> Done<Reply> {
     }
     let (evaluator, mut count) = (Evaluator::new(tx, step.bucket, ctx.now, step.day_ns)?, 0);
     for (key, sequence) in &step.versions {
+        if record.shape == Shape::Tree && settings.is_versioned() && sequence & IS_VERSION != 0 {
+            let mut history = History::in_tree(tx, step.bucket, key)?;
+            if let Some(version) = history.at(tx, sequence & !IS_VERSION)?
+                && evaluator.is_due_in_tree(tx, step.bucket, &history, &version)?
+            {
+                history.remove(tx, &version, Governance::Respect, ctx.now)?;
+                if records::is_record(key) {
+                    super::purge::remove_lone_marker(tx, &mut history, ctx.now)?;
+                }
+                count += 1;
+            }
+            continue;
+        }
         if record.shape == Shape::Tree {
             if evaluator.is_path_due(tx, &record, key, *sequence)? {
                 object::delete(tx, ctx, step.bucket, key, &Condition::default())?;

@@ -3,6 +3,7 @@
 use super::{lifecycle, lock, trusted_time};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken};
+use crate::finished::walk::{self, Purpose};
 use crate::record::{encode, load};
 use crate::tx::Tx;
 use crate::{KvRead, StateError, bucket, format_level, keys};
@@ -56,12 +57,19 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
     }
     let fits_tree = match change {
         ProtectionChange::Lifecycle(rules) => rules.is_none() || format_level(tx)?.has(Feature::TreeObjects),
-        _ => false,
+        _ => format_level(tx)?.has(Feature::TreeHistory),
     };
     if record.shape == Shape::Tree && !fits_tree {
         return wrong_state("versioning, object lock and lifecycle rules need a flat bucket; protect a tree bucket with snapshots");
     }
     let mut settings = Settings::of(tx, bucket)?;
+    let sets_versioning = matches!(change, ProtectionChange::EnableVersioning | ProtectionChange::SuspendVersioning);
+    if record.shape == Shape::Tree && sets_versioning && !settings.is_versioned() {
+        crate::paths::require_rows(tx, bucket)?;
+        if crate::dir::open(tx, record.root)?.size > 0 {
+            walk::queue(tx, ctx, bucket, b"", Purpose::Adoption);
+        }
+    }
     match change {
         ProtectionChange::EnableVersioning => settings.versioning = Versioning::Enabled,
         ProtectionChange::SuspendVersioning if settings.has_lock => {

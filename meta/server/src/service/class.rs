@@ -46,6 +46,7 @@ impl Class {
             // Locks must take effect, and rules must be able to free space, even while the metadata has none.
             C::Protect { .. } => by_inode(Nothing),
             C::ChangeVersion { change: VersionChange::Delete { .. }, .. } | C::Expire(_) => by_path(Orphans),
+            C::ChangeVersion { change: VersionChange::Restore { .. }, .. } => by_path(Nothing).growing(true),
             C::ChangeVersion { change, .. } => by_path(Nothing).growing(matches!(change, VersionChange::Header { value: Some(_), .. })),
             _ => {
                 debug_assert!(matches!(command.sender(), Sender::Service | Sender::ServiceForSession), "a session's command needs a class");

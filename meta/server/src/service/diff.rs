@@ -257,6 +257,11 @@ impl Reader<'_> {
         let mut search = NameSearch { names_left, names: BTreeSet::new() };
         found.added.iter().for_each(|(place, target)| search.note(place.0, &place.1, target.ino));
 
+        for file in Vec::from_iter(search.names_left.keys().copied()) {
+            for (dir, name) in self.read(|kv, diff| diff.known_names(kv, Side::Current, file)).await? {
+                search.note(dir, &name, file);
+            }
+        }
         // The guesses may read as many entries as the walk would.
         let guesses = usize::try_from(files / NEAR_ROWS as u64).unwrap_or(usize::MAX);
         for file in Vec::from_iter(search.names_left.keys().copied().take(guesses)) {

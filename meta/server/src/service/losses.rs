@@ -36,6 +36,10 @@ struct Recent {
     newer: Vec<InodeId>,
     /// The same before that. The client may have made its list before it used them.
     older: Vec<InodeId>,
+    /// When `listed` arrived.
+    arrived: Option<Instant>,
+    /// When the list before it arrived. The client has made `listed` after that.
+    made_after: Option<Instant>,
 }
 
 impl RecentWrites {
@@ -51,9 +55,16 @@ impl RecentWrites {
         listed.truncate(RECENT_MAX);
         let mut recent = self.0.lock();
         let recent = recent.get_or_insert_default();
+        listed.sort_unstable();
         recent.listed = listed;
+        recent.made_after = recent.arrived.replace(Instant::now());
         std::mem::swap(&mut recent.older, &mut recent.newer);
         recent.newer.clear();
+    }
+
+    /// Whether the client has had the file closed and committed at some moment after `since`.
+    pub fn has_closed(&self, ino: InodeId, since: Instant) -> bool {
+        self.0.lock().as_ref().is_some_and(|recent| recent.made_after >= Some(since) && recent.listed.binary_search(&ino).is_err())
     }
 
     fn all(&self) -> BTreeSet<InodeId> {
@@ -139,7 +150,7 @@ impl Core {
         self.other_mounts(session, scope).iter().for_each(|mount| mount.events.losses_received(files));
     }
 
-    fn may_write(&self, session: &Session) -> bool {
+    pub(super) fn may_write(&self, session: &Session) -> bool {
         match session.lease.as_ref().map(|lease| lease.peer()) {
             // A revoked token has no scope any more, but its mount may have written.
             Some(Peer::Scoped(token)) => session.caching && !self.scope_of(token).is_ok_and(|scope| scope.read_only),
@@ -162,9 +173,11 @@ impl Core {
         }
         if ended.lease.as_ref().is_some_and(|lease| lease.is_adopted && !lease.has_reclaimed()) {
             failpoint::reached("meta.loss_unknown");
+            self.mark_incomplete(|_, row| row.writer == ended.id).await;
             return self.tell_mounts(ended, ended.cache_scope(), None).await;
         }
         let recent = ended.writes.all();
+        self.mark_incomplete(|ino, row| row.writer == ended.id && recent.contains(&ino)).await;
         let mut shared = Vec::new();
         let mut delegated = Vec::new();
         {
@@ -197,6 +210,8 @@ impl Core {
         for (bucket, files) in by_bucket {
             failpoint::reached("meta.loss_reported");
             tracing::warn!(session = %ended.id, client = %ended.client, files = files.len(), "the session may have lost writes");
+            let lost = BTreeSet::from_iter(files.iter().copied());
+            self.mark_incomplete(|ino, _| lost.contains(&ino)).await;
             self.losses.keep(bucket, ended.id, &files);
             self.tell_mounts(ended, CacheScope::Bucket(bucket), Some(files)).await;
         }

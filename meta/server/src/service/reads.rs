@@ -267,9 +267,20 @@ impl Core {
         .await
     }
 
-    /// Mounts of a flat bucket are read-only, so no holder has changes to wait for.
-    pub(crate) async fn list_versions(&self, session: &Session, bucket: BucketId, query: VersionQuery) -> MetaResult<VersionPage> {
+    pub(crate) async fn list_versions(
+        self: &Arc<Self>,
+        session: &Session,
+        bucket: BucketId,
+        query: VersionQuery,
+    ) -> MetaResult<VersionPage> {
         let query = VersionQuery { items_max: query.items_max.min(VERSIONS_MAX), ..query };
+        if self.is_tree_with_versions(bucket)? {
+            // This listing makes the mounts commit what they have changed on the page.
+            let after = query.after.as_ref().map(|after| after.key.clone());
+            let files =
+                ListQuery { prefix: query.prefix.clone(), delimiter: query.delimiter.clone(), after, keys_max: query.items_max + 1 };
+            self.list(session, bucket, &files).await?;
+        }
         self.when_cached(Rows::Versions(bucket, &query), || self.plain(session, |kv| read::list_versions(kv, bucket, &query))).await
     }
 

@@ -129,6 +129,7 @@ impl Core {
         self.pass_grace(Some(session.id), Subject::Command(&command)).await?;
         self.await_reaper(&session, &command).await?;
         let _preloaded = self.preload_writes(&command).await;
+        let _frozen = self.prepare_history(&session, &command).await?;
         let unmounted = self.claim_deleted_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));
         let mut pending = Pending { core: &self, inos: Vec::new(), path: Vec::new(), meets_own_share: false };

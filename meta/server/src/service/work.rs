@@ -9,6 +9,7 @@ mod compaction;
 mod counting;
 mod dead_bytes;
 mod external;
+mod finishing;
 mod lifecycle;
 mod orphans;
 mod packs;
@@ -90,6 +91,7 @@ pub(crate) struct Work {
     pub counting: Signal,
     pub lifecycle: lifecycle::Lifecycle,
     pub buckets: buckets::Buckets,
+    finishing: finishing::Finishing,
     replication: replication::Replication,
     /// Set while restored metadata is unconfirmed.
     unconfirmed: OnceLock<Arc<AtomicBool>>,
@@ -118,6 +120,7 @@ struct Workers {
     scheduler: Worker,
     purger: Worker,
     usage: Worker,
+    finisher: Worker,
     buckets: Worker,
     replicator: Worker,
     lifecycle: Worker,
@@ -135,6 +138,7 @@ impl Default for Workers {
             scheduler: Worker::new("scheduler", "snapshots"),
             purger: Worker::new("purger", "steps"),
             usage: Worker::new("usage", "steps"),
+            finisher: Worker::new("finisher", "files"),
             buckets: Worker::new("buckets", "steps"),
             replicator: Worker::new("replicator", "turns"),
             lifecycle: Worker::new("lifecycle", "objects"),
@@ -227,6 +231,7 @@ impl crate::Service {
             workers.scheduler.report(counts.scheduled_snapshots.get(), None),
             workers.purger.report(counts.purge_steps.get(), None),
             workers.usage.report(counts.count_steps.get(), None),
+            core.work.finishing.status(&workers.finisher),
             workers.buckets.report(counts.bucket_job_steps.get(), None),
             workers.replicator.status().filter(|_| core.work.replication.has_replicas()),
             workers.lifecycle.report(counts.lifecycle_expired.get(), Some(self.lifecycle_backlog())),
@@ -250,6 +255,7 @@ impl Core {
         self.work.workers.scheduler.spawn(&self.runtime, scheduler::run(self.clone()));
         self.work.workers.purger.spawn(&self.runtime, retention::purge(self.clone(), last_hold));
         self.work.workers.usage.spawn(&self.runtime, counting::run(self.clone()));
+        self.work.workers.finisher.spawn(&self.runtime, finishing::run(self.clone()));
         self.work.workers.buckets.spawn(&self.runtime, buckets::run(self.clone()));
     }
 
@@ -298,9 +304,24 @@ impl Core {
     /// Ends background work; none is left when it returns.
     pub(crate) async fn stop_work(&self) {
         self.work.request_stop();
-        let Workers { orphans, scheduler, purger, usage, buckets, replicator, lifecycle, reaper, compactor, packer, restager, images } =
-            &self.work.workers;
-        for worker in [orphans, scheduler, purger, usage, buckets, replicator, lifecycle, reaper, compactor, packer, restager, images] {
+        let Workers {
+            orphans,
+            scheduler,
+            purger,
+            usage,
+            finisher,
+            buckets,
+            replicator,
+            lifecycle,
+            reaper,
+            compactor,
+            packer,
+            restager,
+            images,
+        } = &self.work.workers;
+        for worker in
+            [orphans, scheduler, purger, usage, finisher, buckets, replicator, lifecycle, reaper, compactor, packer, restager, images]
+        {
             worker.join().await;
         }
     }

@@ -67,6 +67,9 @@ impl StateMachine for State {
                     holdfast_objstore_base::failpoint::show(&request.command);
                 }
                 sparse |= effects.sparse;
+                if effects.has_tree_work {
+                    self.tree_work.notify_one();
+                }
                 self.published.add(&mut effects.published);
                 layers.staging.applied(e.index, e.command.len(), effects);
                 replies.push(encode(&reply).map_err(|why| StateError::new(format!("reply {} cannot be encoded: {why}", e.index)))?);

@@ -163,7 +163,7 @@ pub enum Command {
     SetRepairShare(u8),
     /// Changes the versioning, object lock or lifecycle rules of a bucket. Needs format level 3. Replies `Protected`.
     Protect { bucket: BucketId, change: super::ProtectionChange },
-    /// Changes one version in a flat bucket, or with `None` the current one. Needs format level 3.
+    /// Changes one version, or with `None` the current one. Needs format level 3, and in a tree level 6.
     ChangeVersion { bucket: BucketId, key: Name, version: Option<super::VersionId>, change: super::VersionChange },
     /// One step of a lifecycle pass. Needs format level 3. Replies `Expired`.
     Expire(Box<super::Expire>),
@@ -189,6 +189,8 @@ pub enum Command {
     Write(WriteMode, Publish),
     /// Needs format level 5. Sent by the service, or by its worker that pulls from other clusters.
     Replication(BucketId, Box<crate::replication::ReplicationChange>),
+    /// Needs format level 6. Sent by the service.
+    History(super::HistoryChange),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

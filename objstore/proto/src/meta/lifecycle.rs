@@ -95,7 +95,7 @@ pub struct Expire {
     pub bucket: BucketId,
     /// [`DAY_NS`], except in tests. It is part of the command because all replicas must agree on it.
     pub day_ns: TimeNs,
-    /// Keys and sequence numbers. In a tree, keys and inode numbers.
+    /// Keys and sequence numbers. In a tree, a file has its inode number, and a version has the top bit set.
     pub versions: Vec<(Name, u64)>,
     pub uploads: Vec<UploadId>,
     /// The progress after this step.

@@ -42,6 +42,7 @@ impl Command {
             C::CreateBucket { .. } | C::DeleteBucket { .. } | C::PutObject(_) | C::DeleteObject { .. } => (Unscoped, L::V1),
             C::CreateUpload { .. } | C::PutPart { .. } | C::CompleteUpload { .. } | C::AbortUpload { .. } => (Unscoped, L::V1),
             C::SetObjectHeader { .. } | C::PutObjectWithUmask(..) | C::CompleteUploadWithUmask { .. } => (Unscoped, L::V2),
+            C::ChangeVersion { change: super::VersionChange::Restore { .. }, .. } => (Unscoped, L::V6),
             C::Restore(_) | C::Protect { .. } | C::ChangeVersion { .. } | C::Expire(_) => (Unscoped, L::V3),
 
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
@@ -55,6 +56,7 @@ impl Command {
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
             C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),
             C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
+            C::History(_) => (Service, L::V6),
             C::Bucket(_) => (Service, L::V4),
             C::SetOutagePolicy(_) | C::ChangeTopology(_) => (Service, L::V5),
         }

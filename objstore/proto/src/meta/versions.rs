@@ -111,6 +111,13 @@ pub enum VersionChange {
         governance: Governance,
     },
     LegalHold(bool),
+    /// Brings the version back into its tree, as a new version. Needs format level 6.
+    Restore {
+        /// Without it, an existing file fails the command with `Exists`.
+        overwrites: bool,
+        /// When the restore began. A directory that it has created keeps its recorded mtime.
+        began: TimeNs,
+    },
 }
 
 /// A version that is not a delete marker.

@@ -8,7 +8,7 @@ use crate::ownership::{self, Ownership};
 use crate::settings::Setting;
 use crate::tags::Tags;
 use crate::{error, operator, versioning};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, Shape, SnapshotTag, VersionQuery};
 use holdfast_objstore_proto::{Code, InodeId};
 use hyper::HeaderMap;
@@ -60,8 +60,8 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
     }
     let session = door.session().await?;
     let name = super::key(&r.input.bucket);
-    // Only a flat bucket has versions to lock.
-    let shape = if has_lock { Shape::Flat } else { operator::new_bucket_shape(door).await? };
+    let shape =
+        if has_lock && !door.config.level.has(Feature::TreeHistory) { Shape::Flat } else { operator::new_bucket_shape(door).await? };
     let command = Command::CreateBucket { name, shape, code, owner: Caller::of(&r.extensions).owner(door), mode: 0o755 };
     let created = door.commit(&session, command).await;
     // Clients take "already owned" for success. An earlier attempt may have ended before it enabled the lock.
@@ -114,7 +114,7 @@ async fn abort_uploads(door: &Inner, session: &Session, name: &str) -> S3Result<
         return Ok(false);
     }
     let first_version = VersionQuery { items_max: 1, ..Default::default() };
-    if versioning::is_available(door, &bucket)
+    if versioning::has_history(door, session, &bucket).await?
         && !session.meta.list_versions(bucket.id, first_version).await.map_err(error::meta)?.items.is_empty()
     {
         return Ok(false);

@@ -73,7 +73,7 @@ pub async fn list(door: &Inner, r: S3Request<ListObjectVersionsInput>) -> S3Resu
     let query = VersionQuery { prefix, delimiter: delimiter.as_deref().map(super::key), after, items_max: max_keys as usize };
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
-    let page = if versioning::is_available(door, &bucket) {
+    let page = if versioning::has_history(door, &session, &bucket).await? {
         session.meta.list_versions(bucket.id, query).await.map_err(error::meta)?
     } else {
         null_versions(door, &session, &bucket, query).await?

@@ -1,4 +1,4 @@
-//! The versions that differ in a flat bucket, by key and from the newest to the oldest.
+//! The versions that differ, by key and from the newest to the oldest.
 
 use super::{Lister, Phase, inode_in, successor};
 use crate::fail::Done;
@@ -6,7 +6,7 @@ use crate::read::Keys;
 use crate::snapshot::view::View;
 use crate::versions::{History, Version};
 use crate::{dir, keys};
-use holdfast_objstore_proto::meta::Name;
+use holdfast_objstore_proto::meta::{Kind, Name};
 use holdfast_objstore_proto::replication::{KeyPosition, Record, VersionState};
 
 pub(super) const FIRST: KeyPosition = KeyPosition { key: Name::new(), below: u64::MAX };
@@ -19,8 +19,10 @@ fn find(view: &View, history: &History, sequence: u64) -> Done<Option<(Version, 
 impl Lister<'_> {
     pub fn next_version(&mut self, KeyPosition { key, below }: KeyPosition) -> Done<Phase> {
         let is_first = below == u64::MAX;
-        let Some(key) = (if is_first { self.next_key(&key)? } else { Some(key) }) else { return Ok(Phase::Done) };
-        let load = |view: &View| History::load(view, self.files.bucket, self.files.root, &key);
+        let Some(key) = (if is_first { self.next_key(&key)? } else { Some(key) }) else {
+            return Ok(if self.is_flat { Phase::Done } else { Phase::Tree });
+        };
+        let load = |view: &View| self.files.history(view, &key);
         let (old, new) = (self.old.as_ref().map(load).transpose()?, load(&self.new)?);
         let current = new.head.map(|head| head.current.sequence);
         // The current version goes first, even in a rollback. No older one then becomes current in passing and loses its time.
@@ -41,10 +43,12 @@ impl Lister<'_> {
     /// Every change of a key's versions writes its head or its directory entry.
     fn next_key(&mut self, from: &[u8]) -> Done<Option<Name>> {
         if self.old.is_none() {
-            return Ok(Keys::new(&self.new, self.files.bucket, self.files.root).first_from(from)?);
+            return Ok(Keys::new(&self.new, self.files.bucket, self.files.flat_root).first_from(from)?);
         }
         let mut found = Vec::new();
-        for prefix in [keys::dentry(self.files.root, b""), keys::version_head(self.files.bucket, b"")] {
+        for prefix in
+            self.files.flat_root.map(|root| keys::dentry(root, b"")).into_iter().chain([keys::version_head(self.files.bucket, b"")])
+        {
             let row = self.index.first(&prefix, &[&prefix[..], from].concat())?;
             found.extend(row.map(|row| Name::copy_from_slice(&row[prefix.len()..])));
         }
@@ -79,9 +83,10 @@ impl Lister<'_> {
             Some((Version { ino, created, superseded, lock, .. }, is_null)) => {
                 let mut state = VersionState { key, sequence, is_null, created, superseded, lock, object: None, is_whole: false };
                 if let Some(ino) = ino {
-                    state.object = Some(self.files.state(&self.new, ino, &dir::inode(&self.new, ino)?)?);
+                    let inode = dir::inode(&self.new, ino)?;
+                    state.object = Some(self.files.state(&self.new, ino, &inode)?);
                     state.is_whole = inode_in(self.old.as_ref(), ino)?.is_none();
-                    self.cursor.file = state.is_whole.then_some((ino, 0));
+                    self.cursor.file = (state.is_whole && inode.kind() == Kind::File).then_some((ino, 0));
                 }
                 self.push(Record::Version(Box::new(state)));
             }

@@ -3,9 +3,11 @@
 use super::Comparison;
 use crate::fail::{Done, split};
 use crate::replication::objects::uncovered;
+use crate::snapshot::space::map_in;
 use crate::snapshot::view::View;
 use crate::versions::{History, Settings};
-use crate::{KvRead, StateError, bucket};
+use crate::{KvRead, StateError, bucket, chunk, dir};
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{MetaResult, ObjectLock, TimeNs};
 use holdfast_objstore_proto::replication::Record;
 
@@ -17,6 +19,20 @@ pub enum LockChange {
     Weakened,
     /// The version is gone, or it has no trace of its legal hold.
     Vanished,
+}
+
+/// A version in a tree moves to a copy when its file changes. The replica shares the data of an honest copy with the older point.
+fn have_same_map((base, before): (&View, InodeId), (point, after): (&View, InodeId)) -> Done<bool> {
+    let old = dir::inode(base, before)?;
+    let new = dir::inode(point, after)?;
+    let mut from = 0;
+    while let Some(index) = chunk::next(base, before, &old, from)?.into_iter().chain(chunk::next(point, after, &new, from)?).min() {
+        if map_in(base, before, &old, index)? != map_in(point, after, &new, index)? {
+            return Ok(false);
+        }
+        from = index + 1;
+    }
+    Ok(old.size == new.size)
 }
 
 impl Comparison {
@@ -31,7 +47,7 @@ impl Comparison {
 
     fn worst_lock_change(&self, kv: &dyn KvRead, records: &[Record], time_ms: i64) -> Done<LockChange> {
         let (Some(base), point) = self.views(kv)? else { return Ok(LockChange::None) };
-        let root = bucket::by_id(kv, self.point.bucket)?.root;
+        let root = bucket::by_id(kv, self.point.bucket)?.flat_root();
         let binds = |lock: ObjectLock| lock.legal_hold == Some(true) || lock.retention.is_some_and(|kept| kept.until_ms > time_ms);
         let mut worst = LockChange::None;
         for record in records {
@@ -40,9 +56,17 @@ impl Comparison {
                 Record::RemoveVersion { key, sequence } => (key, *sequence),
                 _ => continue,
             };
-            let find = |view: &View| -> Done<_> { Ok(History::load(view, self.point.bucket, root, key)?.at(view, sequence)?) };
+            let find = |view: &View| -> Done<_> { Ok(History::of(view, self.point.bucket, root, key)?.at(view, sequence)?) };
             let Some(old) = find(&base)?.filter(|old| binds(old.lock)) else { continue };
-            match find(&point)?.filter(|new| new.ino == old.ino) {
+            let mut new = find(&point)?;
+            if let Some(moved) = new.filter(|new| new.ino != old.ino) {
+                let is_same = match old.ino.zip(moved.ino).filter(|_| root.is_none()) {
+                    Some((before, after)) => have_same_map((&base, before), (&point, after))?,
+                    None => false,
+                };
+                new = is_same.then_some(moved);
+            }
+            match new {
                 // Lifting a legal hold leaves `Some(false)`.
                 Some(new) if old.lock.legal_hold == Some(true) && new.lock.legal_hold.is_none() => return Ok(LockChange::Vanished),
                 Some(new) if binds(uncovered(old.lock, new.lock)) => worst = LockChange::Weakened,

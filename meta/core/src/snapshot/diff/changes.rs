@@ -66,9 +66,20 @@ impl Diff {
         self.inode(kv, side, dir)?.map(|inode| dir::parent_of(&inode)).transpose()
     }
 
+    /// Those of the inode's present names that this side has too, with their directories. A search must find any other.
+    pub fn known_names(&self, kv: &dyn KvRead, side: Side, ino: InodeId) -> Result<Vec<(InodeId, bytes::Bytes)>, StateError> {
+        let mut names = Vec::new();
+        for link in crate::paths::links(&self.view(kv, side), ino, &[], NEAR_ROWS)? {
+            if self.inode(kv, side, link.dir)?.is_some() {
+                names.push((link.dir, link.name));
+            }
+        }
+        Ok(names)
+    }
+
     /// Current names of `wanted` inodes, with their directories, among the directories that were created just before `file`.
     ///
-    /// A file has no parent pointer, but one that was copied or unpacked with its directory is found here.
+    /// This serves files that [`Diff::known_names`] misses. One that was copied or unpacked with its directory is found here.
     pub fn names_near(
         &self,
         kv: &dyn KvRead,

@@ -1,4 +1,4 @@
-//! The paths of some directories on one side of a diff. A directory knows its parent but not its name, so each parent is listed once.
+//! The paths of some directories on one side of a diff. If no row leads to the name that a directory has there, its parent is listed.
 
 use super::{Place, Reader, Target};
 use holdfast_meta_core::snapshot::diff::{Listing, Side};
@@ -23,6 +23,9 @@ impl Paths {
             }
             if let Some((parent, _)) = places.get(&dir) {
                 wanted.push(*parent);
+            } else if let Some(place) = reader.read(|kv, diff| diff.known_names(kv, side, dir)).await?.pop() {
+                wanted.push(place.0);
+                places.insert(dir, place);
             } else if let Some(parent) = reader.read(|kv, diff| diff.parent(kv, side, dir)).await? {
                 unnamed.entry(parent).or_default().insert(dir);
                 wanted.push(parent);

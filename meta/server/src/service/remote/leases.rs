@@ -193,7 +193,10 @@ impl Core {
                     self.register(session, epoch, &client, *record, true);
                     self.grace.wait_for(session, record.scope);
                 }
-                None => evictions.push(self.propose_own(Command::Evict { session })),
+                None => evictions.push(async move {
+                    self.mark_incomplete(|_, row| row.writer == session).await;
+                    self.propose_own(Command::Evict { session }).await
+                }),
             }
         }
         futures::future::join_all(evictions).await.into_iter().try_for_each(|result| result.map(drop))

@@ -11,7 +11,7 @@ use holdfast_meta_core::read;
 use holdfast_meta_core::replication::{self, Comparison, Point, Replica, Role};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
-use holdfast_objstore_proto::replication::{Content, FileId, PAGE_RECORDS_MAX, ReceivedPage, Record};
+use holdfast_objstore_proto::replication::{Content, FileId, KeyPosition, PAGE_RECORDS_MAX, ReceivedPage, Record, VersionState};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId, StripeId};
 use std::collections::VecDeque;
@@ -59,6 +59,7 @@ impl Turn {
         let (source, shown, mut links, mut next) = (self.source().await?, self.shown()?, Links::default(), Some(cursor));
         let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.core.runtime.clone());
         while let Some(cursor) = next {
+            let is_first = cursor.is_empty();
             let Answer { reply: Reply::Changes(page), wire_bytes, .. } = ask(&*source, &Request::Changes(points, cursor.clone())).await?
             else {
                 return malformed();
@@ -67,7 +68,13 @@ impl Turn {
                 return malformed();
             }
             next = page.next.clone().filter(|_| self.started.elapsed() < TURN);
-            let records = links.without_repeats(self, round, page.records)?;
+            let announced = links.last_version.clone();
+            let mut records = links.without_repeats(self, round, page.records)?;
+            // Restored metadata can make a source forget its versioning. It then says nothing about the versions.
+            let is_silent = !records.iter().any(|record| matches!(record, Record::OnlyListed { .. }));
+            if is_first && points.base.is_none() && is_silent && self.core.is_tree_with_versions(self.bucket)? {
+                records.push(Record::OnlyListed { from: KeyPosition { key: Bytes::new(), below: u64::MAX }, to: None });
+            }
             let chunks = records.iter().filter(|record| matches!(record, Record::Chunk { .. })).count() as u64;
             let page = ReceivedPage { round, records, next: page.next, wire_bytes, ..Default::default() };
             let (Ok(place), mut fetching) = (pages.reserve().await, Fetching::new()) else { break };
@@ -75,7 +82,7 @@ impl Turn {
                 fetching.spawn(std::future::ready(Ok(page)));
             } else {
                 let ids = self.stripe_ids(chunks + u64::from(chunks > 1)).await?;
-                let fetch = Fetch { core: self.core.clone(), source: source.clone(), shown: shown.clone(), points, ids };
+                let fetch = Fetch { core: self.core.clone(), source: source.clone(), shown: shown.clone(), points, ids, announced };
                 fetching.spawn_on(exec::background(fetch.run(page)), &runtime);
             }
             place.send(fetching);
@@ -84,27 +91,34 @@ impl Turn {
     }
 }
 
-/// The source keeps no state, so it lists the chunks of a new file again under each of its names.
+/// The source keeps no state, so it lists the chunks of a new file again under each of its names and versions.
 #[derive(Default)]
 struct Links {
     /// The files of the pages that may not be committed yet.
     recent: VecDeque<FileId>,
     repeated: Option<FileId>,
+    /// The chunks of its object may go on in the next page.
+    last_version: Option<Box<VersionState>>,
 }
 
 impl Links {
     fn without_repeats(&mut self, turn: &Turn, round: u64, records: Vec<Record>) -> MetaResult<Vec<Record>> {
         let mut kept = Vec::with_capacity(records.len());
         for record in records {
-            match &record {
-                Record::Create { state, .. } if state.has_links => {
-                    let is_stored = turn.core.view_applied(|kv| replication::was_received_in(kv, turn.bucket, state.id, round).map(Ok))?;
-                    self.repeated = (is_stored || self.recent.contains(&state.id)).then_some(state.id);
-                    self.recent.push_front(state.id);
-                    self.recent.truncate((PAGES_AHEAD + 2) * PAGE_RECORDS_MAX);
+            let listed = match &record {
+                Record::Create { state, .. } => Some(&**state),
+                Record::Version(version) => {
+                    self.last_version = Some(version.clone());
+                    version.object.as_ref().filter(|_| version.is_whole)
                 }
                 Record::Chunk { file, .. } if self.repeated == Some(*file) => continue,
-                _ => {}
+                _ => None,
+            };
+            if let Some(state) = listed.filter(|state| state.has_links) {
+                let is_stored = turn.core.view_applied(|kv| replication::was_received_in(kv, turn.bucket, state.id, round).map(Ok))?;
+                self.repeated = (is_stored || self.recent.contains(&state.id)).then_some(state.id);
+                self.recent.push_front(state.id);
+                self.recent.truncate((PAGES_AHEAD + 2) * PAGE_RECORDS_MAX);
             }
             kept.push(record);
         }
@@ -118,6 +132,8 @@ struct Fetch {
     shown: Point,
     points: Points,
     ids: (StripeId, SessionId, SessionEpoch),
+    /// The last version of the earlier pages.
+    announced: Option<Box<VersionState>>,
 }
 
 impl Fetch {
@@ -152,14 +168,19 @@ impl Fetch {
     async fn wanted(&self, records: &[Record]) -> MetaResult<(Vec<Wanted>, Vec<Option<InodeId>>)> {
         let (whole, tag) = (Comparison { base: None, point: self.shown.snapshot.clone() }, self.shown.snapshot.tag());
         let (mut wanted, mut reads, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut last_version = self.announced.as_deref();
         for record in records {
+            if let Record::Version(version) = record {
+                last_version = Some(version);
+            }
             let Record::Chunk { file, source, chunk, is_whole } = *record else { continue };
+            let announced = last_version.filter(|version| version.object.as_ref().is_some_and(|object| object.id == file));
             let mut read = Ranges { ino: InodeId(0), chunk, ranges: Vec::new() };
             // Equal chunks add up to one stripe at most.
             if is_whole
                 && self.shown.role != Role::Empty
                 && bytes <= 2 * STRIPE_BYTES_MAX
-                && let Some(ino) = self.core.view(|kv| replication::local_inode(kv, whole.point.bucket, file))?
+                && let Some(ino) = self.core.view(|kv| replication::similar_inode(kv, &whole.point, file, announced))?
                 && let Ok(own) = self.core.view(|kv| whole.chunk(kv, ino, chunk).map(Ok))?
             {
                 bytes += own.data_bytes_max();

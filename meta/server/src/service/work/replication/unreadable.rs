@@ -32,7 +32,7 @@ pub(super) async fn explain(core: &Core, point: &Snapshot, ino: InodeId, chunk: 
 }
 
 pub(super) fn describe(position: Option<&Position>, cause: MetaError) -> MetaError {
-    let path = position.map(|position| format!("/{:.200}", String::from_utf8_lossy(&position.path.concat())));
+    let path = position.map(|position| format!("/{:.200}", position.text()));
     let name = path.unwrap_or_else(|| "a file that `holdfast admin unreadable` lists".into());
     let remedy = "bring its disks back, or restore or delete it at the source, with its damaged versions";
     MetaError::Invalid(format!("cannot copy {name}; {remedy}. The rounds then go on ({})", super::sentence(cause)))

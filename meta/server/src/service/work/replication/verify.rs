@@ -90,7 +90,7 @@ fn compare(progress: &mut Verification, theirs: Vec<(Position, Digest)>, own: Ve
         progress.differences += 1;
         if progress.examples.len() < EXAMPLES_MAX {
             let part = position.chunk.map_or(String::new(), |chunk| format!(": the data from byte {}", u64::from(chunk) * CHUNK_BYTES));
-            progress.examples.push(format!("/{:.1000}{part} {what}", String::from_utf8_lossy(&position.path.concat())));
+            progress.examples.push(format!("/{:.1000}{part} {what}", position.text()));
         }
     }
 }

@@ -7,6 +7,8 @@
 //!
 //! In place of file data, the `Offer` of a source that is a replica has the age of its point: nanoseconds, i64 little-endian.
 //! Release 0.4.0 ignores those bytes.
+//!
+//! A `Begin` is followed by one byte, which says that the target can store the versions of a tree. Release 0.4.0 ignores that too.
 
 use super::{Source, stopped};
 use bytes::Bytes;
@@ -25,6 +27,7 @@ const REPLY_BYTES_MAX: usize = 8 << 20;
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Every release refuses a request that it does not know with these words.
 const UNKNOWN_REQUEST: &str = "the request is malformed, or comes from a newer release";
+const TAKES_TREE_VERSIONS: &[u8] = &[1];
 
 /// SHA-256.
 pub type Digest = [u8; 32];
@@ -118,6 +121,10 @@ pub(super) fn digest(description: &impl Serialize, data: &[Bytes]) -> Digest {
 }
 
 impl Request {
+    pub(super) fn takes_tree_versions(bytes: &[u8]) -> bool {
+        postcard::take_from_bytes::<Request>(bytes).is_ok_and(|(_, rest)| rest.starts_with(TAKES_TREE_VERSIONS))
+    }
+
     pub fn decode(bytes: &[u8]) -> MetaResult<Request> {
         postcard::from_bytes(bytes).or_else(|_| stopped(UNKNOWN_REQUEST))
     }
@@ -153,7 +160,8 @@ pub(super) struct Answer {
 
 /// `Stale` stands for [`Reply::UnknownPoint`].
 pub(super) async fn ask(source: &dyn Source, request: &Request) -> MetaResult<Answer> {
-    let request = encode(request);
+    let mark = if matches!(request, Request::Begin(_)) { TAKES_TREE_VERSIONS } else { &[] };
+    let request = [&encode(request), mark].concat();
     let sent = request.len();
     let answered = tokio::time::timeout(CALL_TIMEOUT, source.call(request)).await.unwrap_or_else(|_| Err("it does not answer".into()));
     let bytes = answered.or_else(|why| stopped(format!("the source: {why:.500}")))?;

@@ -1,0 +1,218 @@
+//! Follows what happens at each path of a watched tree, and when a mount has finished writing a file.
+//!
+//! A file has an *unfinished* row from its creation or first write until the leader has seen it closed and unchanged.
+//! `dir.rs` notes every change of a name, whichever command makes it. `docs/dev/rfcs/0013-tree-versions.md` describes the design.
+
+mod names;
+pub(crate) mod walk;
+
+pub use crate::paths::is_indexing;
+pub(crate) use names::{Changes, note_name, settle};
+pub use walk::{WalkBacklog, next_walk, walk_backlog};
+
+use crate::apply::Ctx;
+use crate::fail::{Done, invalid, split};
+use crate::kv::rows;
+use crate::record::{BucketRecord, Inode, decode, encode, load};
+use crate::tx::Tx;
+use crate::versions::{Settings, tree};
+use crate::{KvRead, StateError, bucket, dir, format_level, keys, paths, replication};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, HistoryChange, Kind, Name, Reply, Selection, Shape, TimeNs, VersionId};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
+use serde::{Deserialize, Serialize};
+
+/// A file finishes once it has been unchanged for this long. One that is removed sooner after its creation leaves no version.
+pub const QUIET_NS: TimeNs = 2_000_000_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unfinished {
+    /// The leader's time of the first change.
+    pub since: TimeNs,
+    pub writer: SessionId,
+    /// It has never been finished.
+    pub is_new: bool,
+    /// No event has told of a file at its path.
+    is_unreported: bool,
+    pub is_incomplete: bool,
+    /// For a file with many names: the number of the data that is being finished, and the row of the next name.
+    progress: Option<(u64, Name)>,
+}
+
+/// A tree that takes writes, and that keeps versions or events.
+#[derive(Clone)]
+pub(crate) struct Watched {
+    pub id: BucketId,
+    pub record: BucketRecord,
+    pub has_versions: bool,
+}
+
+/// What has happened at one path. One command reports all departures before its arrivals.
+#[expect(dead_code, reason = "the event log reads it")]
+pub(crate) struct PathChange<'a> {
+    /// Without a slash at either end.
+    pub path: &'a Name,
+    pub ino: InodeId,
+    pub kind: Kind,
+    pub what: What<'a>,
+    /// The version or the delete marker that is current now.
+    pub version: Option<VersionId>,
+}
+
+#[expect(dead_code, reason = "the event log reads it")]
+pub(crate) enum What<'a> {
+    Finished {
+        is_incomplete: bool,
+    },
+    /// A PUT, a link, a restore, an entry below a renamed directory, or a new entry that is no file.
+    Created,
+    Removed,
+    /// `MovedHere` follows, unless the file is unfinished.
+    MovedAway {
+        to: &'a Name,
+    },
+    MovedHere {
+        from: &'a Name,
+    },
+}
+
+fn is_watched(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
+    Ok(Settings::of(kv, bucket)?.is_versioned())
+}
+
+fn report(_tx: &mut Tx, _ctx: Ctx, _bucket: BucketId, _change: &PathChange) -> Done<()> {
+    Ok(())
+}
+
+impl Watched {
+    /// `None` for a flat bucket, a replica and a bucket that is being deleted.
+    pub fn of(kv: &dyn KvRead, id: BucketId) -> Result<Option<Watched>, StateError> {
+        if !is_watched(kv, id)? || replication::readable(kv, id)? != id {
+            return Ok(None);
+        }
+        let Some(record) = split(bucket::by_id(kv, id))?.ok().filter(|record| record.shape == Shape::Tree) else { return Ok(None) };
+        Ok(Some(Watched { id, record, has_versions: Settings::of(kv, id)?.is_versioned() }))
+    }
+}
+
+fn key(ino: InodeId) -> Vec<u8> {
+    keys::key(keys::UNFINISHED, &[&ino.0.to_be_bytes()])
+}
+
+pub fn row(kv: &dyn KvRead, ino: InodeId) -> Result<Option<Unfinished>, StateError> {
+    load(kv, &key(ino))
+}
+
+/// Up to `max` unfinished files from `from` on. The inode of one may be gone.
+pub fn unfinished(kv: &dyn KvRead, from: InodeId, max: usize) -> Result<Vec<(InodeId, Unfinished)>, StateError> {
+    let page = rows(kv, &key(from), &[keys::UNFINISHED + 1], max)?;
+    page.iter().map(|(key, value)| Ok((InodeId(keys::tail_u64(key).unwrap_or_default()), decode(value)?))).collect()
+}
+
+fn begin(tx: &mut Tx, ctx: Ctx, ino: InodeId, is_new: bool) {
+    let row =
+        Unfinished { since: ctx.leader_now, writer: ctx.session, is_new, is_unreported: is_new, is_incomplete: false, progress: None };
+    tx.put(key(ino), encode(&row));
+    tx.effects.has_tree_work = true;
+}
+
+/// A mount gives an inode its first name.
+pub(crate) fn note_creation(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &Inode) -> Done<()> {
+    if inode.kind() == Kind::File && names::watched(tx, inode.bucket)?.is_some() {
+        begin(tx, ctx, ino, true);
+    }
+    Ok(())
+}
+
+/// Call it before a mount's command changes a file's data. The file's versions move to a copy. The caller stores the inode.
+pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inode) -> Done<()> {
+    if inode.nlink > 0
+        && let Some(watched) = names::watched(tx, inode.bucket)?
+    {
+        match row(tx, ino)? {
+            Some(row) => {
+                // A file that has been emptied holds nothing of the writer that was cut off.
+                let is_incomplete = row.is_incomplete && inode.size > 0;
+                if (row.writer, row.is_incomplete) != (ctx.session, is_incomplete) {
+                    tx.put(key(ino), encode(&Unfinished { writer: ctx.session, is_incomplete, ..row }));
+                }
+            }
+            None => {
+                tree::keep_at_all_names(tx, ctx, &watched, ino)?;
+                *inode = dir::inode(tx, ino)?;
+                begin(tx, ctx, ino, false);
+            }
+        }
+    }
+    if inode.marks.has_versions {
+        tree::separate(tx, ctx, ino, &Selection::All)?;
+        *inode = dir::inode(tx, ino)?;
+    }
+    inode.marks.is_incomplete = false;
+    Ok(())
+}
+
+pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &HistoryChange) -> Done<Reply> {
+    format_level(tx)?.require(Feature::TreeHistory)?;
+    let items = match change {
+        HistoryChange::Finish(files) => files.len(),
+        HistoryChange::MarkIncomplete(files) => files.len(),
+        HistoryChange::Purge { versions, .. } => versions.len(),
+        _ => 0,
+    };
+    if items > HISTORY_ITEMS_MAX {
+        return invalid(format!("the command has more than {HISTORY_ITEMS_MAX} items"));
+    }
+    match change {
+        HistoryChange::IndexNames => paths::continue_pass(tx),
+        HistoryChange::Finish(files) => {
+            let mut names_left = HISTORY_ITEMS_MAX;
+            let mut count = 0;
+            for &(ino, number) in files {
+                count += u32::from(names_left > 0 && finish(tx, ctx, ino, number, &mut names_left)?);
+            }
+            Ok(Reply::Expired { count })
+        }
+        HistoryChange::MarkIncomplete(files) => {
+            for &ino in files {
+                if let Some(row) = row(tx, ino)? {
+                    tx.put(key(ino), encode(&Unfinished { is_incomplete: true, ..row }));
+                }
+            }
+            Ok(Reply::Done)
+        }
+        HistoryChange::Walk { from } => walk::step(tx, ctx, from),
+        HistoryChange::Separate(separation) => tree::separate_some(tx, ctx, separation),
+        HistoryChange::Purge { bucket, versions } => crate::versions::purge::apply(tx, ctx, *bucket, versions),
+    }
+}
+
+/// Returns whether the file's row is gone.
+fn finish(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, names_left: &mut usize) -> Done<bool> {
+    let Some(row) = row(tx, ino)? else { return Ok(false) };
+    if let Ok(mut inode) = split(dir::inode(tx, ino))?
+        && let Some(watched) = names::watched(tx, inode.bucket)?
+    {
+        if inode.number != number {
+            return Ok(false);
+        }
+        if row.is_incomplete {
+            inode.marks.is_incomplete = true;
+            dir::put(tx, ino, &inode);
+        }
+        let from = row.progress.as_ref().filter(|(of, _)| *of == number).map_or(&[][..], |(_, from)| from);
+        for link in paths::links(tx, ino, from, *names_left + 1)? {
+            if *names_left == 0 {
+                tx.put(key(ino), encode(&Unfinished { progress: Some((number, link.row.into())), is_unreported: false, ..row }));
+                return Ok(false);
+            }
+            *names_left -= 1;
+            let Some(path) = paths::path(tx, watched.record.root, link.dir, &link.name)? else { continue };
+            let version = tree::keep_found(tx, ctx, &watched, &path, ino, ctx.leader_now)?;
+            let what = What::Finished { is_incomplete: row.is_incomplete };
+            report(tx, ctx, watched.id, &PathChange { path: &path, ino, kind: Kind::File, what, version })?;
+        }
+    }
+    tx.delete(key(ino));
+    Ok(true)
+}

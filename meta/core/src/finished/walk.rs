@@ -1,0 +1,153 @@
+//! Walks that bring the versions and events below one path up to date with the tree.
+//!
+//! A walk belongs to a path, not to a directory. A second rename queues walks of its own, and the older ones then find nothing.
+
+use super::{PathChange, Watched, What, report};
+use crate::apply::Ctx;
+use crate::fail::Done;
+use crate::kv::rows;
+use crate::record::{decode, encode};
+use crate::tx::Tx;
+use crate::versions::tree::{self, records};
+use crate::{KvRead, StateError, keys, object, read};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
+use serde::{Deserialize, Serialize};
+
+/// `status` counts at most this many walks.
+const COUNTED_MAX: usize = 1024;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Purpose {
+    /// A directory has left the path. Its files' keys get delete markers.
+    Departure,
+    /// A directory has come to the path. Its files get versions and events.
+    Arrival { from: Option<Name> },
+    /// Versioning has begun. Existing files become null versions.
+    Adoption,
+    /// A replica has been promoted. The files that its source had not recorded yet get versions.
+    Promotion,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Walk {
+    bucket: BucketId,
+    /// Empty, or it ends with a slash.
+    prefix: Name,
+    purpose: Purpose,
+    queued: TimeNs,
+    /// The next key.
+    from: Name,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct WalkBacklog {
+    pub walks: u64,
+    pub oldest: Option<TimeNs>,
+}
+
+fn key(bucket: BucketId, purpose: &Purpose, prefix: &[u8]) -> Vec<u8> {
+    let kind = match purpose {
+        Purpose::Departure => 0,
+        Purpose::Arrival { .. } => 1,
+        Purpose::Adoption => 2,
+        Purpose::Promotion => 3,
+    };
+    keys::key(keys::TREE_WALK, &[&bucket.0.to_be_bytes(), &[kind], prefix])
+}
+
+/// An empty `path` is the root. An unfinished walk of the same path and kind starts again.
+pub(crate) fn queue(tx: &mut Tx, ctx: Ctx, bucket: BucketId, path: &[u8], purpose: Purpose) {
+    let prefix: Name = if path.is_empty() { Name::new() } else { [path, b"/"].concat().into() };
+    let from = [&prefix[..], b"\0"].concat().into();
+    tx.put(key(bucket, &purpose, &prefix), encode(&Walk { bucket, prefix, purpose, queued: ctx.leader_now, from }));
+    tx.effects.has_tree_work = true;
+}
+
+pub(crate) fn is_adopting(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
+    Ok(kv.get(&key(bucket, &Purpose::Adoption, b""))?.is_some())
+}
+
+fn first_from(kv: &dyn KvRead, from: &[u8]) -> Result<Option<(Vec<u8>, Name)>, StateError> {
+    Ok(rows(kv, from.max(&[keys::TREE_WALK]), &[keys::TREE_WALK + 1], 1)?.pop())
+}
+
+/// The row key of the walk after `previous`, or else of the first. Taking turns keeps a long walk from delaying the others.
+pub fn next_walk(kv: &dyn KvRead, previous: &[u8]) -> Result<Option<Name>, StateError> {
+    let next = match first_from(kv, &[previous, b"\0"].concat())? {
+        None => first_from(kv, &[])?,
+        next => next,
+    };
+    Ok(next.map(|(key, _)| key.into()))
+}
+
+pub fn walk_backlog(kv: &dyn KvRead) -> Result<WalkBacklog, StateError> {
+    let page = rows(kv, &[keys::TREE_WALK], &[keys::TREE_WALK + 1], COUNTED_MAX)?;
+    let times = page.iter().map(|(_, value)| Ok(decode::<Walk>(value)?.queued)).collect::<Result<Vec<_>, StateError>>()?;
+    Ok(WalkBacklog { walks: times.len() as u64, oldest: times.into_iter().min() })
+}
+
+pub(super) fn step(tx: &mut Tx, ctx: Ctx, from: &[u8]) -> Done<Reply> {
+    let mut left = HISTORY_ITEMS_MAX;
+    while left > 0
+        && let Some((row, value)) = first_from(tx, from)?
+    {
+        let mut walk: Walk = decode(&value)?;
+        let visited = match Watched::of(tx, walk.bucket)? {
+            Some(watched) if walk.purpose == Purpose::Departure => walk.visit_keys(tx, ctx, &watched, left)?,
+            Some(watched) => walk.visit_entries(tx, ctx, &watched, left)?,
+            None => 0,
+        };
+        if visited < left {
+            tx.delete(row);
+        } else {
+            tx.put(row, encode(&walk));
+        }
+        left -= visited.max(1);
+    }
+    Ok(Reply::Done)
+}
+
+impl Walk {
+    fn visit_keys(&mut self, tx: &mut Tx, ctx: Ctx, watched: &Watched, max: usize) -> Done<usize> {
+        let end = keys::end_of(&keys::version_head(self.bucket, &self.prefix));
+        let page = rows(tx, &keys::version_head(self.bucket, &self.from), &end, max)?;
+        for (row, _) in &page {
+            let key = keys::version_head_name(row);
+            if object::find(tx, &watched.record, &key)?.is_none() {
+                tree::mark_removed(tx, ctx, watched, &key, self.queued)?;
+            }
+            self.from = [&key[..], b"\0"].concat().into();
+        }
+        Ok(page.len())
+    }
+
+    fn visit_entries(&mut self, tx: &mut Tx, ctx: Ctx, watched: &Watched, max: usize) -> Done<usize> {
+        let page = read::entries_from(tx, watched.record.root, &self.prefix, &self.from, max)?;
+        for (key, entry) in &page {
+            self.from = [&key[..], b"\0"].concat().into();
+            let path = Name::copy_from_slice(key.strip_suffix(b"/").unwrap_or(key));
+            if path.len() > crate::paths::PATH_BYTES_MAX {
+                // The walk does not enter such a directory.
+                if entry.kind == Kind::Dir {
+                    self.from = keys::end_of(key).into();
+                }
+                continue;
+            }
+            let mut version = None;
+            if entry.kind == Kind::File {
+                if super::row(tx, entry.ino)?.is_some() {
+                    continue;
+                }
+                version = tree::keep_found(tx, ctx, watched, &path, entry.ino, self.queued)?;
+            }
+            let Purpose::Arrival { from } = &self.purpose else { continue };
+            if let Some(from) = from.as_ref().filter(|_| entry.kind != Kind::File && watched.has_versions) {
+                let former = [from, &b"/"[..], &path[self.prefix.len()..]].concat();
+                records::keep(tx, ctx, watched, &former, entry.ino, false, self.queued)?;
+            }
+            report(tx, ctx, self.bucket, &PathChange { path: &path, ino: entry.ino, kind: entry.kind, what: What::Created, version })?;
+        }
+        Ok(page.len())
+    }
+}

@@ -1,0 +1,123 @@
+//! Versions in a tree. They have the rows of a flat bucket's, with the full path as their key.
+//!
+//! The tree decides what is current, and the history follows it. A version shares its file's inode until the data is about to change.
+//! Nothing here removes a version, except the null version that a new one replaces while versioning is suspended.
+
+mod key;
+pub(crate) mod records;
+mod requests;
+mod sharing;
+mod undelete;
+
+pub(crate) use key::Key;
+pub use requests::{adds_versions, separations};
+pub(crate) use requests::{change, delete, put};
+pub(crate) use sharing::{attach, detach, separate, separate_some, version_row, versions_of};
+
+use super::{History, Settings, lock};
+use crate::apply::Ctx;
+use crate::fail::Done;
+use crate::finished::walk::{self, Purpose};
+use crate::finished::{self, Watched};
+use crate::record::{Inode, load};
+use crate::tx::Tx;
+use crate::{dir, keys, paths};
+use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Name, ObjectInfo, ObjectLock, TimeNs, VersionId, Versioning};
+use holdfast_objstore_proto::{BucketId, InodeId};
+
+/// How a command's changes of names enter the history.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Recording {
+    #[default]
+    Ordinary,
+    /// The new version gets this lock.
+    Put(ObjectLock),
+    /// It destroys nothing: no null version, and no file that has only just been created.
+    Restore,
+    /// The command has changed the history itself, and the tree follows.
+    Done,
+}
+
+/// Adds a version or, without an inode, a delete marker. The lock is the bucket's default unless one is given.
+fn push(
+    tx: &mut Tx,
+    ctx: Ctx,
+    bucket: BucketId,
+    history: &mut History,
+    ino: Option<InodeId>,
+    lock: Option<ObjectLock>,
+    since: Option<TimeNs>,
+) -> Done<()> {
+    let mut settings = Settings::of(tx, bucket)?;
+    let lock = match lock {
+        None if ino.is_some() => lock::for_new_version(tx, &settings, &ObjectInfo::default(), ctx.leader_now)?,
+        lock => lock.unwrap_or_default(),
+    };
+    let is_null = settings.versioning != Versioning::Enabled && tx.tree.recording != Recording::Restore;
+    history.push_dated(tx, &mut settings, (ino, lock), is_null, since, ctx.leader_now).map(drop)
+}
+
+/// Runs `record` unless the key's current version is `ino` already. Returns the id of the current version.
+fn follow(
+    tx: &mut Tx,
+    watched: &Watched,
+    key: &Name,
+    ino: Option<InodeId>,
+    record: impl FnOnce(&mut Tx, &mut History) -> Done<()>,
+) -> Done<Option<VersionId>> {
+    if !watched.has_versions {
+        return Ok(None);
+    }
+    let mut history = History::in_tree(tx, watched.id, key)?;
+    if history.object() != ino && tx.tree.recording != Recording::Done {
+        record(tx, &mut history)?;
+    }
+    Ok(history.current_id())
+}
+
+/// Records the file that this command has given the path.
+pub(crate) fn keep_arrived(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, ino: InodeId) -> Done<Option<VersionId>> {
+    let lock = if let Recording::Put(lock) = tx.tree.recording { Some(lock) } else { None };
+    follow(tx, watched, key, Some(ino), |tx, history| push(tx, ctx, watched.id, history, Some(ino), lock, None))
+}
+
+/// Records a file that had the path before this command. A finished one has had it `since` then.
+pub(crate) fn keep_found(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, ino: InodeId, since: TimeNs) -> Done<Option<VersionId>> {
+    follow(tx, watched, key, Some(ino), |tx, history| {
+        let since = match finished::row(tx, ino)? {
+            // The mount's clock only chooses a moment between two times of the leader.
+            Some(row) => load::<Inode>(tx.before(), &keys::inode(ino))?.map_or(row.since, |inode| inode.ctime.max(row.since)),
+            None if history.head.is_none() && walk::is_adopting(tx, watched.id)? => {
+                let mut settings = Settings::of(tx, watched.id)?;
+                let mtime = Some(dir::inode(tx, ino)?.mtime);
+                return history.push_dated(tx, &mut settings, (Some(ino), ObjectLock::default()), true, mtime, ctx.leader_now).map(drop);
+            }
+            None => since,
+        };
+        push(tx, ctx, watched.id, history, Some(ino), None, Some(since))
+    })
+}
+
+/// Records a finished file at those of its paths that a walk has not reached yet.
+pub(crate) fn keep_at_all_names(tx: &mut Tx, ctx: Ctx, watched: &Watched, ino: InodeId) -> Done<()> {
+    for link in paths::links(tx, ino, &[], if watched.has_versions { HISTORY_ITEMS_MAX } else { 0 })? {
+        if let Some(path) = paths::path(tx, watched.record.root, link.dir, &link.name)? {
+            keep_found(tx, ctx, watched, &path, ino, ctx.leader_now)?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds a delete marker, if the key's current version is a file.
+pub(crate) fn mark_removed(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, since: TimeNs) -> Done<Option<VersionId>> {
+    follow(tx, watched, key, None, |tx, history| push(tx, ctx, watched.id, history, None, None, Some(since)))
+}
+
+/// A replica receives neither unfinished rows nor walks, so its promotion compares the whole tree with the history.
+pub(crate) fn promoted(tx: &mut Tx, ctx: Ctx, bucket: BucketId) -> Done<()> {
+    if Watched::of(tx, bucket)?.is_some_and(|watched| watched.has_versions) {
+        walk::queue(tx, ctx, bucket, b"", Purpose::Departure);
+        walk::queue(tx, ctx, bucket, b"", Purpose::Promotion);
+    }
+    Ok(())
+}
