@@ -17,6 +17,7 @@ mod etcd;
 mod help;
 mod key;
 mod meta;
+pub mod moment;
 mod mount;
 mod observe;
 pub mod quota;
@@ -32,6 +33,7 @@ mod supervise;
 pub mod token;
 mod up;
 mod values;
+pub mod versions;
 
 pub use admin::Admin;
 pub use bucket::{Fs, Info};
@@ -39,7 +41,7 @@ pub use cache::Cache;
 pub use cluster::{Cluster, Network, Node};
 pub use config::{NODE_CONFIG, config_text, key_of, with_config};
 pub use console::Console;
-pub use data_dir::{DataDir, Of, Target, announce_cluster, local};
+pub use data_dir::{DataDir, Of, OfMount, Target, announce_cluster, local};
 pub use disk::AdminOsd;
 pub use help::{UsageError, parse};
 pub use key::{Key, SetKey};
@@ -101,6 +103,9 @@ pub enum Command {
     /// Take, schedule, restore and delete snapshots of a bucket
     #[command(subcommand, after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
     Snapshot(snapshot::Snapshot),
+    /// List, restore and purge the earlier versions of files
+    #[command(subcommand, after_help = "Example:\n  holdfast versions restore mnt/project --at 10m")]
+    Versions(versions::Versions),
     /// Keep a copy of a bucket from another cluster, and switch to it
     #[command(subcommand, after_help = "Example:\n  holdfast replica status --data ./copy")]
     Replica(Box<replica::Replica>),

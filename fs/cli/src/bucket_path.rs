@@ -7,9 +7,11 @@
 //! | `x` | that place, but see [`is_ambiguous`] | from the root | from the root |
 
 use crate::args::Of;
+use crate::args::OfMount;
 use crate::prompt::Asking;
 use crate::table::printable;
 use anyhow::{Context, bail, ensure};
+use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::admin::on_mount::{MountEntry, MountView};
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -52,6 +54,38 @@ pub async fn resolve(typed: Option<&OsStr>, target: Target<'_>, asking: Asking) 
     let whole = if on_mount.as_os_str().is_empty() { ", the whole bucket" } else { "" };
     eprintln!("--path {} is {}{whole}", path.display(), shown(&on_mount));
     Ok(on_mount.into_os_string().into_vec())
+}
+
+/// A command's path in its bucket, with a connection to the cluster.
+pub struct Connected {
+    pub client: Client,
+    pub bucket: String,
+    pub snapshot: Option<String>,
+    pub path: Vec<u8>,
+}
+
+/// `path` is on a mount, or is `BUCKET:/PATH`, or lies in `bucket`. `subject` names what a remote mount cannot tell by itself.
+pub async fn connect(path: &Path, bucket: Option<String>, of: &OfMount, subject: &str) -> anyhow::Result<Connected> {
+    if let Some((bucket, path)) = bucket.map(|bucket| (bucket, path.as_os_str().as_bytes())).or_else(|| split_bucket(path)) {
+        let path = if path == b"." { &[] } else { path.strip_prefix(b"./").or(path.strip_prefix(b"/")).unwrap_or(path) };
+        return Ok(Connected { client: of.target(None)?.connect().await?, bucket, snapshot: None, path: path.to_vec() });
+    }
+    let place = on_mount(path).await?;
+    let point = place.point.display();
+    let target =
+        of.target(place.is_on_node.then_some(&place.point)).with_context(|| format!("the mount on {point} cannot see {subject}"))?;
+    let mut client = target.connect().await?;
+    ensure!(client.cluster_id().await? == place.cluster, "{point} is a mount of another cluster than {target}");
+    Ok(Connected { client, bucket: place.bucket, snapshot: place.snapshot, path: place.path })
+}
+
+/// Reads `BUCKET:/PATH` and `s3://BUCKET/KEY`, unless a local file has that name.
+pub fn split_bucket(path: &Path) -> Option<(String, &[u8])> {
+    let typed = path.as_os_str().as_bytes();
+    let (text, suffix) = typed.strip_prefix(b"s3://").map_or((typed, ":"), |rest| (rest, ""));
+    let (first, rest) = text.split_at(text.iter().position(|byte| *byte == b'/').unwrap_or(text.len()));
+    let bucket = str::from_utf8(first).ok()?.strip_suffix(suffix)?;
+    path.symlink_metadata().is_err().then(|| (bucket.into(), rest))
 }
 
 /// A path on a mount, as the cluster knows it.

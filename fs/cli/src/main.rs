@@ -86,6 +86,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Info(a) => alone(commands::info::run(a)),
         Command::Fs(a) => alone(commands::fs::run(a)),
         Command::Snapshot(a) => alone(commands::snapshot::run(a)),
+        Command::Versions(a) => alone(commands::versions::run(a)),
         Command::Replica(a) => alone(commands::replica::run(*a)),
         Command::Quota(a) => alone(commands::quota::run(a)),
         Command::Cache(a) => alone(commands::cache::run(a)),

@@ -33,6 +33,7 @@ pub(crate) mod topology;
 pub mod transfer;
 pub(crate) mod unmounted;
 mod upkeep;
+mod versions;
 
 use crate::api;
 use crate::storage::Storage;

@@ -8,7 +8,7 @@ pub(crate) mod walk;
 
 pub use crate::paths::is_indexing;
 pub(crate) use names::{Changes, note_name, settle};
-pub use walk::{WalkBacklog, next_walk, walk_backlog};
+pub use walk::next_walk;
 
 use crate::apply::Ctx;
 use crate::fail::{Done, invalid, split};
@@ -107,6 +107,22 @@ pub fn row(kv: &dyn KvRead, ino: InodeId) -> Result<Option<Unfinished>, StateErr
 pub fn unfinished(kv: &dyn KvRead, from: InodeId, max: usize) -> Result<Vec<(InodeId, Unfinished)>, StateError> {
     let page = rows(kv, &key(from), &[keys::UNFINISHED + 1], max)?;
     page.iter().map(|(key, value)| Ok((InodeId(keys::tail_u64(key).unwrap_or_default()), decode(value)?))).collect()
+}
+
+/// What has no version and no event yet. Each count ends at 10,000.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Backlog {
+    pub files: u64,
+    pub walks: u64,
+    pub oldest: Option<TimeNs>,
+}
+
+pub fn backlog(kv: &dyn KvRead) -> Result<Backlog, StateError> {
+    const COUNTED_MAX: usize = 10_000;
+    let files = unfinished(kv, InodeId(0), COUNTED_MAX)?;
+    let walks = walk::queued_times(kv, COUNTED_MAX)?;
+    let oldest = files.iter().map(|(_, row)| &row.since).chain(&walks).min().copied();
+    Ok(Backlog { files: files.len() as u64, walks: walks.len() as u64, oldest })
 }
 
 fn begin(tx: &mut Tx, ctx: Ctx, ino: InodeId, is_new: bool) {

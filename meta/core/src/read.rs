@@ -23,7 +23,6 @@ mod worn;
 mod writes;
 
 pub use crate::record::Stats;
-pub use crate::usage::old_versions;
 pub use crate::versions::tree::{adds_versions, separations};
 pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
 pub use crate::xattr::xattrs;
@@ -34,7 +33,9 @@ pub use admin::{
 pub use ages::{arrivals, correct_change_times};
 pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
-pub use history::{HistoryCursor, HistoryEntry, Restoration, history, plan_purge, plan_restore};
+pub use history::{
+    HistoryCursor, HistoryEntry, OldVersions, Restoration, history, noncurrent_rules, old_versions, plan_purge, plan_restore,
+};
 pub use lifecycle::{due_files, due_passes, plan_expiry};
 pub(crate) use list::entries_from;
 pub use list::list;

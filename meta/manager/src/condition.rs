@@ -135,6 +135,7 @@ conditions! {
     Warning ClockSkew(ahead: String, seconds: i64, behind: String)
         "clock skew: the clock of {ahead} is {seconds} s ahead of the clock of {behind}; synchronise the clocks";
     Warning ScheduleOverdue(text: String) "{text}";
+    Warning VersionsNeverExpire(bucket: String) "the old versions in {bucket} never expire; `holdfast bucket set {bucket} --keep-versions 30d` limits them";
     Warning ReplicaFailing(bucket: String) "the replica {bucket} has stopped; `holdfast replica status {bucket}` says why";
     Warning ReplicaBehind(bucket: String, minutes: i64) "the replica {bucket} may lack the changes of the last {minutes} min";
     Warning ReplicaPointHeld(bucket: String, point: String)

@@ -65,7 +65,7 @@ pub use network::Network;
 pub use operator::OperatorSettings;
 pub use policy::minio::translate as minio_policy;
 pub use policy::{Json as PolicyJson, identity, renamed_policy};
-pub use portable::{BucketSettings, SettingChange};
+pub use portable::{BucketSettings, SettingChange, rules_keeping_versions};
 pub use public_access::private_attributes;
 pub use serve::{Server, ServerOptions, bind};
 pub use sts::token::is_temporary_id;

@@ -108,7 +108,7 @@ impl BucketSettings {
         self.policy.is_some()
     }
 
-    pub fn need_flat_bucket(&self) -> bool {
+    pub fn need_versions(&self) -> bool {
         self.versioning.is_some() || self.object_lock.is_some()
     }
 
@@ -184,6 +184,35 @@ fn versioning(status: &str) -> Result<ProtectionChange, String> {
         "suspended" => Ok(ProtectionChange::SuspendVersioning),
         _ => Err("it is Enabled or Suspended".into()),
     }
+}
+
+/// The rule that `holdfast bucket set --keep-versions` owns.
+const KEEP_VERSIONS_RULE: &str = "keep-versions";
+
+/// The bucket's lifecycle rules, with one that removes noncurrent versions after `days`, or without that rule.
+pub fn rules_keeping_versions(protection: &Protection, days: Option<u32>) -> Result<Option<Lifecycle>, String> {
+    let document = protection.lifecycle.as_deref();
+    let mut rules = document.map(lifecycle::parse).transpose().map_err(reason)?.map_or(Vec::new(), |configuration| configuration.rules);
+    rules.retain(|rule| rule.id.as_deref() != Some(KEEP_VERSIONS_RULE));
+    rules.extend(days.map(|days| dto::LifecycleRule {
+        id: Some(KEEP_VERSIONS_RULE.into()),
+        status: dto::ExpirationStatus::from_static(dto::ExpirationStatus::ENABLED),
+        filter: Some(dto::LifecycleRuleFilter { prefix: Some(String::new()), ..Default::default() }),
+        expiration: Some(dto::LifecycleExpiration { expired_object_delete_marker: Some(true), ..Default::default() }),
+        noncurrent_version_expiration: Some(dto::NoncurrentVersionExpiration {
+            noncurrent_days: Some(days.try_into().unwrap_or(i32::MAX)),
+            newer_noncurrent_versions: None,
+        }),
+        prefix: None,
+        abort_incomplete_multipart_upload: None,
+        transitions: None,
+        noncurrent_version_transitions: None,
+    }));
+    if rules.is_empty() {
+        return Ok(None);
+    }
+    let minimum_size = document.map(lifecycle::minimum_size);
+    lifecycle::compile(dto::BucketLifecycleConfiguration { rules }, minimum_size.as_ref()).map(Some).map_err(reason)
 }
 
 fn rules(text: &str) -> Result<Lifecycle, String> {

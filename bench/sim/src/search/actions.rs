@@ -15,6 +15,7 @@ pub mod replicas;
 mod settings;
 mod shared;
 pub mod snapshots;
+pub mod versions;
 mod walks;
 
 use super::feature::Feature;
@@ -22,7 +23,7 @@ use super::plan::Values;
 use super::properties;
 use super::run::Run;
 use crate::Broken;
-use Draw::{Below, Kib, LargeKib, OneOf, Path, Percent, Place, Shared, Site};
+use Draw::{Below, InTree, Kib, LargeKib, OneOf, Path, Percent, Place, Shared, Site};
 use futures::future::LocalBoxFuture;
 
 /// The number of ordinary paths. The first three are the shared files, and lifecycle rules cover the last three.
@@ -37,6 +38,8 @@ pub fn path(number: u64) -> String {
 pub enum Draw {
     Place,
     Site,
+    /// 1 for the tree that the mounts start on, and 0 for the flat bucket.
+    InTree,
     Path,
     /// One of the files that the mounts keep open.
     Shared,
@@ -72,7 +75,7 @@ pub struct Action {
 impl Action {
     /// These use a promise, so every plan with their feature ends with them.
     pub fn is_ending(&self) -> bool {
-        matches!(self.name, "thin" | "inflict" | "restore-metadata" | "promote")
+        matches!(self.name, "thin" | "undelete" | "inflict" | "restore-metadata" | "promote")
     }
 }
 
@@ -130,9 +133,12 @@ actions! {
     Objects 2 Call "delete" objects::delete { place: Place, path: Path }
     Objects 3 Call "copy-object" objects::copy { place: Place, path: Path, into: Place, to: Path }
     Objects 1 Call "tag" objects::tag { place: Place, path: Path }
-    Versions 3 Call "versioning" objects::versioning { site: Site, how: OneOf(&[0, 0, 1, 1, 2]) }
-    Versions 8 Call "put-version" objects::put_version { site: Site, path: Path, kib: Kib }
-    Versions 8 Call "change-version" objects::change_version { site: Site, how: Below(4), locked: Percent(60) }
+    Versions 3 Call "versioning" objects::versioning { tree: InTree, site: Site, how: OneOf(&[0, 0, 1, 1, 2]) }
+    Versions 5 Call "put-version" objects::put_version { tree: InTree, site: Site, path: Path, kib: Kib }
+    Versions 6 Call "change-version" objects::change_version { tree: InTree, site: Site, how: OneOf(&[0, 2, 3, 4]), locked: Percent(60) }
+    Versions 6 Call "note-versions" objects::note_versions { site: Site, seconds: OneOf(&[0, 3]) }
+    Versions 1 Call "purge" versions::purge { place: Place, part: Percent(50) }
+    Versions 0 Alone "undelete" versions::undelete { restart: Percent(30) }
     Lifecycle 3 Call "expire" objects::expire { place: Place, days: OneOf(&[1, 1, 3, 30]) }
     Snapshots 5 Call "snapshot" snapshots::create { place: Place, name: Below(3) }
     Snapshots 2 Call "delete-snapshot" snapshots::delete { place: Place, name: Below(3) }

@@ -90,6 +90,7 @@ impl Generator {
             Draw::Shared => mostly(self.focus[1], &[0, 1, 2]),
             Draw::Site => mostly(0, &[0, self.focus[2]]),
             Draw::Path => rng.below(actions::PATHS),
+            Draw::InTree => mostly(u64::from(self.focus[0] != 2), &[0, 1]),
             Draw::Below(end) => rng.below(end),
             Draw::OneOf(choices) => pick(rng, choices),
             Draw::Percent(percent) => u64::from(rng.below(100) < percent),
@@ -200,7 +201,7 @@ impl Plan {
         let count = if is_about_space { 4 + rng.below(30) } else { 30 + rng.below(70) };
         let (mut generator, mut steps) = (Generator { rng, focus, is_small }, Vec::new());
         // Most steps on versions do nothing until the bucket has them.
-        if has(Feature::Versions) && generator.rng.coin() {
+        if has(Feature::Versions) && generator.rng.below(4) > 0 {
             steps.push(generator.named("versioning"));
         }
         if is_about_space && has(Feature::Bulk) {

@@ -87,6 +87,8 @@ pub struct Model {
     pub fragmented: BTreeMap<FileId, u64>,
     /// The number of snapshots, backups, clones and points so far. Compaction may copy a fragmented file once for each.
     pub freezes: u64,
+    /// The buckets for which a request has tried to change versioning at either site, and whether one was a suspension.
+    pub versioned: BTreeMap<Place, bool>,
 }
 
 impl Model {

@@ -30,11 +30,14 @@ pub enum Fs {
         /// Bucket name
         name: String,
         /// Erasure code: K data and M parity shards
-        #[arg(long, value_name = "K+M", required_unless_present = "class")]
+        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "keep_versions"])]
         code: Option<Code>,
         /// Keep the data on OSDs of this class
         #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "any"])]
         class: Option<String>,
+        /// Keep deleted and overwritten files for this many days, such as 7d, or `forever` or `off`
+        #[arg(long, value_name = "DURATION", value_parser = super::versions::keeping)]
+        keep_versions: Option<super::versions::Keeping>,
         /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
         #[arg(long)]
         yes: bool,

@@ -22,8 +22,11 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             report_created(&name, find(&mut client, &name).await.ok());
             Ok(())
         }
-        Fs::Set { name, code, class, yes, of } => {
+        Fs::Set { name, code, class, keep_versions, yes, of } => {
             let mut client = of.connect().await?;
+            if let Some(keeping) = keep_versions {
+                super::versions::keep(&mut client, &name, keeping, yes).await?;
+            }
             // The class must be able to hold the new code.
             if let Some(code) = code {
                 set_code(&mut client, name.clone(), code, yes).await?;

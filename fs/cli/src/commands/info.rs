@@ -5,41 +5,20 @@ use crate::args::{Info, UsageError};
 use crate::bucket_path;
 use crate::output::human;
 use crate::table::{escaped, print_json, printable, render};
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use holdfast_fs_daemon::api::{self, Opener, OsdUse, PathInfo};
-use std::os::unix::ffi::OsStrExt;
 
 pub async fn run(Info { path, bucket, snapshot, json, of }: Info) -> anyhow::Result<()> {
-    let info = match bucket.map(|bucket| (bucket, path.as_os_str().as_bytes())).or_else(|| split_bucket(&path)) {
-        Some((bucket, path)) => {
-            let path = if path == b"." { &[] } else { path.strip_prefix(b"./").or(path.strip_prefix(b"/")).unwrap_or(path) };
-            of.target(None)?.connect().await?.call(api::GetPathInfoRequest { bucket, snapshot, path: path.to_vec() }).await?
-        }
-        None => {
-            ensure!(snapshot.is_none(), UsageError("--snapshot needs --bucket, or a path such as BUCKET:/PATH"));
-            let place = bucket_path::on_mount(&path).await?;
-            let point = place.point.display();
-            let target = of.target(place.is_on_node.then_some(&place.point));
-            let target = target.with_context(|| format!("the mount on {point} cannot see the OSDs and the other clients"))?;
-            let mut client = target.connect().await?;
-            ensure!(client.cluster_id().await? == place.cluster, "{point} is a mount of another cluster than {target}");
-            client.call(api::GetPathInfoRequest { bucket: place.bucket, snapshot: place.snapshot, path: place.path }).await?
-        }
-    };
+    let is_on_mount = bucket.is_none() && bucket_path::split_bucket(&path).is_none();
+    ensure!(snapshot.is_none() || !is_on_mount, UsageError("--snapshot needs --bucket, or a path such as BUCKET:/PATH"));
+    let mut found = bucket_path::connect(&path, bucket, &of, "the OSDs and the other clients").await?;
+    let request = api::GetPathInfoRequest { bucket: found.bucket, snapshot: snapshot.or(found.snapshot), path: found.path };
+    let info = found.client.call(request).await?;
     if json {
         return print_json(&info);
     }
     print!("{}", describe(&info));
     Ok(())
-}
-
-/// Reads `BUCKET:/PATH` and `s3://BUCKET/KEY`, unless a local file has that name.
-fn split_bucket(path: &std::path::Path) -> Option<(String, &[u8])> {
-    let typed = path.as_os_str().as_bytes();
-    let (text, suffix) = typed.strip_prefix(b"s3://").map_or((typed, ":"), |rest| (rest, ""));
-    let (first, rest) = text.split_at(text.iter().position(|byte| *byte == b'/').unwrap_or(text.len()));
-    let bucket = str::from_utf8(first).ok()?.strip_suffix(suffix)?;
-    path.symlink_metadata().is_err().then(|| (bucket.into(), rest))
 }
 
 fn describe(info: &PathInfo) -> String {

@@ -32,3 +32,4 @@ mod transfer;
 mod unreadable;
 pub mod up;
 mod upgrade;
+pub mod versions;

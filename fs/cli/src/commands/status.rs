@@ -158,6 +158,14 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
     if let Some(snapshots) = status.snapshots.filter(|snapshots| snapshots.count > 0) {
         lines.push(("snapshots", format!("{}, holding {}", snapshots.count, human(snapshots.held_bytes))));
     }
+    if let Some(versions) = &status.versions {
+        let mut line = format!("{} old, with {}", versions.old_versions, human(versions.old_bytes));
+        if versions.unfinished_files + versions.walks > 0 {
+            let age = crate::output::span(versions.backlog_seconds);
+            line += &format!("; unfinished files: {}, walks: {}, the oldest for {age}", versions.unfinished_files, versions.walks);
+        }
+        lines.push(("versions", line));
+    }
     if let Some(backups) = status.backups.filter(|backups| backups.count > 0) {
         let newest = backups.newest_ns.map_or("none is complete".into(), |ns| format!("the newest from {}", when(ns.unsigned_abs())));
         lines.push(("backups", format!("{}, holding {}; {newest}", backups.count, human(backups.held_bytes))));

@@ -147,6 +147,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
             super::replicas::add_uncovered_buckets(&mut status, &leading.service, &member.map());
         }
         status.quotas = Some(quota::fullest(&leading.service));
+        super::versions::add_status(&mut status, &leading.service);
         status.repack = leading.service.repack_status().map(super::repacking::describe).ok();
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();
     }

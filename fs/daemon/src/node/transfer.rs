@@ -92,7 +92,11 @@ async fn code_for(node: &LocalNode, wanted: Option<&str>) -> Result<Code> {
 /// The steps, and notes on what stays different. Only a new bucket needs the `code`.
 fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(Vec<Step>, Vec<String>)> {
     let (mut steps, mut notes) = (Vec::new(), Vec::new());
-    let wanted = entry.shape.as_deref().map(buckets::shape).transpose()?.or(entry.s3.need_flat_bucket().then_some(Shape::Flat));
+    let needs_flat = entry.s3.need_versions() && !service.format_level()?.has(Feature::TreeHistory);
+    let wanted = entry.shape.as_deref().map(buckets::shape).transpose()?.or(needs_flat.then_some(Shape::Flat));
+    if needs_flat && wanted == Some(Shape::Tree) {
+        return Err(Kind::Invalid.because("versioning and object lock need a flat bucket until `holdfast admin upgrade`"));
+    }
     let (shape, current) = match service.bucket(&name(&entry.name)) {
         Ok(bucket) => (bucket.shape, describe(service, &bucket)?),
         Err(MetaError::NoSuchBucket) => {

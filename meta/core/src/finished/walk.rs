@@ -14,9 +14,6 @@ use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
 use serde::{Deserialize, Serialize};
 
-/// `status` counts at most this many walks.
-const COUNTED_MAX: usize = 1024;
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     /// A directory has left the path. Its files' keys get delete markers.
@@ -38,12 +35,6 @@ pub(crate) struct Walk {
     queued: TimeNs,
     /// The next key.
     from: Name,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct WalkBacklog {
-    pub walks: u64,
-    pub oldest: Option<TimeNs>,
 }
 
 fn key(bucket: BucketId, purpose: &Purpose, prefix: &[u8]) -> Vec<u8> {
@@ -81,10 +72,9 @@ pub fn next_walk(kv: &dyn KvRead, previous: &[u8]) -> Result<Option<Name>, State
     Ok(next.map(|(key, _)| key.into()))
 }
 
-pub fn walk_backlog(kv: &dyn KvRead) -> Result<WalkBacklog, StateError> {
-    let page = rows(kv, &[keys::TREE_WALK], &[keys::TREE_WALK + 1], COUNTED_MAX)?;
-    let times = page.iter().map(|(_, value)| Ok(decode::<Walk>(value)?.queued)).collect::<Result<Vec<_>, StateError>>()?;
-    Ok(WalkBacklog { walks: times.len() as u64, oldest: times.into_iter().min() })
+/// When each of up to `max` walks was queued.
+pub(super) fn queued_times(kv: &dyn KvRead, max: usize) -> Result<Vec<TimeNs>, StateError> {
+    rows(kv, &[keys::TREE_WALK], &[keys::TREE_WALK + 1], max)?.iter().map(|(_, value)| Ok(decode::<Walk>(value)?.queued)).collect()
 }
 
 pub(super) fn step(tx: &mut Tx, ctx: Ctx, from: &[u8]) -> Done<Reply> {

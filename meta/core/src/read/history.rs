@@ -2,13 +2,14 @@
 
 use super::versions::{Keys, successor};
 use crate::fail::{Done, invalid, split};
-use crate::record::BucketRecord;
+use crate::kv::rows;
+use crate::record::{BucketRecord, decode};
 use crate::snapshot::reads::of_bucket;
 use crate::versions::tree::{Key, records};
-use crate::versions::{History, Settings, Version, etag, lock, purge};
-use crate::{KvRead, StateError, bucket, dir, object};
+use crate::versions::{History, Settings, Version, etag, lifecycle, lock, purge};
+use crate::{KvRead, StateError, bucket, dir, keys, object, usage};
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{Governance, HISTORY_ITEMS_MAX, Kind, MetaResult, Name, Shape, TimeNs, VersionId};
+use holdfast_objstore_proto::meta::{Amount, Governance, HISTORY_ITEMS_MAX, Kind, MetaResult, Name, Shape, TimeNs, VersionId};
 
 /// A page begins at this key, with the versions whose sequence numbers are below `below`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -200,4 +201,30 @@ pub fn plan_restore(
         }
         Ok((found, Some(HistoryCursor { key: from.into(), below: u64::MAX })))
     }))
+}
+
+/// What a tree with versions keeps besides its files.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OldVersions {
+    pub bucket: Name,
+    pub amount: Amount,
+    /// A lifecycle rule or, in a replica, the source removes them.
+    pub expire: bool,
+}
+
+pub fn old_versions(kv: &dyn KvRead) -> Result<Vec<OldVersions>, StateError> {
+    let mut found = Vec::new();
+    for (row, value) in rows(kv, &[keys::OLD_VERSIONS], &[keys::OLD_VERSIONS + 1], usize::MAX)? {
+        let id = BucketId(row.last_chunk().map_or(0, |id| u32::from_be_bytes(*id)));
+        let Ok(record) = split(bucket::by_id(kv, id))? else { continue };
+        let expire = !noncurrent_rules(kv, id)?.is_empty() || crate::replication::readable(kv, id)? != id;
+        found.push(OldVersions { bucket: record.name, amount: decode::<usage::OldVersions>(&value)?.0, expire });
+    }
+    Ok(found)
+}
+
+/// The id and the days of each rule that removes noncurrent versions.
+pub fn noncurrent_rules(kv: &dyn KvRead, bucket: BucketId) -> Result<Vec<(String, u32)>, StateError> {
+    let rules = if Settings::of(kv, bucket)?.lifecycle.is_some() { lifecycle::stored(kv, bucket)?.rules } else { Vec::new() };
+    Ok(rules.into_iter().filter_map(|rule| Some((rule.id, rule.noncurrent?.days))).collect())
 }

@@ -136,6 +136,7 @@ pub async fn remove_all_ballast(run: &Run) -> Result<(), Broken> {
         }
         vfs.shutdown().await.map_err(stuck)?;
         access.end();
+        super::versions::purge_below(run, place, "ballast").await?;
     }
     Ok(())
 }

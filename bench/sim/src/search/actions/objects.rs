@@ -8,7 +8,7 @@ use crate::search::files::{Done, Stop};
 use crate::search::model::{Cells, Change, EXPIRING, FileId, Outcome, Place, Targets, Version, site_of};
 use crate::search::mounts::{Claim, Claimed, Gateway};
 use crate::search::plan::Values;
-use crate::search::properties::kept::get_object;
+use crate::search::properties::kept::{get_object, get_version};
 use crate::search::properties::told::{self, Refusal};
 use crate::search::run::Run;
 use holdfast_objstore_base::clock::Clock;
@@ -39,6 +39,10 @@ async fn on_bucket(run: &Run, place: Place, requests: impl AsyncFnOnce(&Client) 
         Some(Err(Stop::Broken((promise, why)))) => Err((promise, format!("S3 on place {place}: {why}"))),
         _ => Ok(()),
     }
+}
+
+fn versioned_place(run: &Run, step: &Values) -> Place {
+    10 * step.index("site") + if step.is("tree") { run.settings.index("place") } else { FLAT }
 }
 
 fn body(id: u32, cells: std::ops::Range<usize>) -> Option<StreamingBlob> {
@@ -97,8 +101,10 @@ impl<'a> Client<'a> {
                 && id != "null"
             {
                 let cells = bucket.tree.files[&file].base.clone();
+                // A mount may replace it at any time.
+                let superseded_ns = (!bucket.is_flat).then_some(now_ns);
                 let version =
-                    Version { cells, created_ns: now_ns, superseded_ns: None, is_held: Some(false), retained_ns: 0, may_be_deleted: false };
+                    Version { cells, created_ns: now_ns, superseded_ns, is_held: Some(false), retained_ns: 0, may_be_deleted: false };
                 bucket.tree.versions.insert((key.into(), id.clone()), version);
             }
         }
@@ -151,7 +157,7 @@ pub async fn put(run: &Run, step: &Values) -> Result<(), Broken> {
 }
 
 pub async fn put_version(run: &Run, step: &Values) -> Result<(), Broken> {
-    put_at(run, 10 * step.index("site") + FLAT, &path(step.get("path") | 4), step.index("kib").min(300), false).await
+    put_at(run, versioned_place(run, step), &path(step.get("path") | 4), step.index("kib").min(300), false).await
 }
 
 pub async fn get(run: &Run, step: &Values) -> Result<(), Broken> {
@@ -161,6 +167,25 @@ pub async fn get(run: &Run, step: &Values) -> Result<(), Broken> {
         let seen =
             client.call(get_object(&client.gateway.door, &client.bucket, &key, None)).await.map_err(|error| client.fail(&error))??;
         Ok(run.with(|model, doubts| model.tree(client.place).check(&key, seen.as_deref(), doubts)).map(drop)?)
+    })
+    .await
+}
+
+/// Reads the ordinary paths of the mounts' tree over S3, and remembers what each version id has returned.
+pub async fn note_versions(run: &Run, step: &Values) -> Result<(), Broken> {
+    tokio::time::sleep(Duration::from_secs(step.get("seconds"))).await;
+    on_bucket(run, 10 * step.index("site") + run.settings.index("place"), async |client| {
+        for key in (0..super::PATHS).map(path) {
+            let Ok(_claimed) = client.claim(client.place, &key) else { continue };
+            let asked_ns = run.clock.now_ns();
+            let seen =
+                client.call(get_version(&client.gateway.door, &client.bucket, &key, None)).await.map_err(|error| client.fail(&error))??;
+            run.with(|model, doubts| model.tree(client.place).check(&key, seen.as_ref().map(|(cells, _)| &**cells), doubts))?;
+            if let Some((cells, Some(id))) = seen {
+                super::versions::note(run.model.borrow_mut().tree(client.place), &key, id, cells, asked_ns)?;
+            }
+        }
+        Ok(())
     })
     .await
 }
@@ -224,11 +249,15 @@ pub async fn tag(run: &Run, step: &Values) -> Result<(), Broken> {
 
 /// Enables versioning (0), also object lock (1), or suspends versioning (2). Each may be refused.
 pub async fn versioning(run: &Run, step: &Values) -> Result<(), Broken> {
-    on_bucket(run, 10 * step.index("site") + FLAT, async |client| {
+    on_bucket(run, versioned_place(run, step), async |client| {
         let (s3, status) = (client.gateway.door.operations(), if step.get("how") == 2 { "Suspended" } else { "Enabled" });
         let configuration = VersioningConfiguration { status: Some(BucketVersioningStatus::from_static(status)), ..Default::default() };
         let input = PutBucketVersioningInput::builder().bucket(client.bucket.clone()).versioning_configuration(configuration).build();
-        let _ = s3.put_bucket_versioning(request(input.expect("it is whole"))).await;
+        *run.model.borrow_mut().versioned.entry(client.place % 10).or_default() |= step.get("how") == 2;
+        if client.call(s3.put_bucket_versioning(request(input.expect("it is whole")))).await.is_ok() {
+            run.model.borrow_mut().tree(client.place).keeps_versions |= step.get("how") != 2;
+            run.effect(client.place, Feature::Versions);
+        }
         if step.get("how") == 1 {
             let lock = ObjectLockConfiguration { object_lock_enabled: Some(ObjectLockEnabled::from_static("Enabled")), rule: None };
             let input = PutObjectLockConfigurationInput {
@@ -243,11 +272,12 @@ pub async fn versioning(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
-/// Deletes a version (0, 1), toggles its legal hold (2), or gives it compliance retention (3).
+/// Deletes a version (0, 1), toggles its legal hold (2), gives it compliance retention (3), or tags it (4).
 /// With `locked`, it prefers a version that has had a lock.
 pub async fn change_version(run: &Run, step: &Values) -> Result<(), Broken> {
-    on_bucket(run, 10 * step.index("site") + FLAT, async |client| {
+    on_bucket(run, versioned_place(run, step), async |client| {
         let mut versions = run.model.borrow_mut().tree(client.place).versions.clone();
+        versions.retain(|(_, id), _| !super::versions::is_provisional(id));
         let has_lock = |version: &Version| version.is_held == Some(true) || version.retained_ns > 0;
         if step.is("locked") && versions.values().any(has_lock) {
             versions.retain(|_, version| has_lock(version));
@@ -278,6 +308,11 @@ pub async fn change_version(run: &Run, step: &Values) -> Result<(), Broken> {
                     edit(&|version| version.retained_ns = until_ns);
                 }
             }
+            4 => {
+                let tagging = Tagging { tag_set: vec![Tag { key: Some("seed".into()), value: Some(step.get("seed").to_string()) }] };
+                let input = PutObjectTaggingInput::builder().bucket(bucket).key(key).version_id(version_id).tagging(tagging).build();
+                let _ = client.call(s3.put_object_tagging(request(input.expect("it is whole")))).await;
+            }
             _ => {
                 let is_locked = || before.is_held == Some(true) || before.retained_ns > run.doubts().now_ns;
                 edit(&|version| version.may_be_deleted |= before.is_held != Some(true));
@@ -304,15 +339,14 @@ pub async fn change_version(run: &Run, step: &Values) -> Result<(), Broken> {
 
 pub async fn expire(run: &Run, step: &Values) -> Result<(), Broken> {
     on_bucket(run, step.index("place"), async |client| {
-        let (days, is_flat) = (Some(step.get("days") as i32), run.model.borrow_mut().bucket(client.place).is_flat);
+        let days = Some(step.get("days") as i32);
         let rule = LifecycleRule {
             id: None,
             status: ExpirationStatus::from_static(ExpirationStatus::ENABLED),
             prefix: Some(EXPIRING.into()),
             filter: None,
             expiration: Some(LifecycleExpiration { days, ..Default::default() }),
-            noncurrent_version_expiration: is_flat
-                .then_some(NoncurrentVersionExpiration { noncurrent_days: days, newer_noncurrent_versions: None }),
+            noncurrent_version_expiration: Some(NoncurrentVersionExpiration { noncurrent_days: days, newer_noncurrent_versions: None }),
             abort_incomplete_multipart_upload: None,
             transitions: None,
             noncurrent_version_transitions: None,

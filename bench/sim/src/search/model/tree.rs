@@ -14,6 +14,8 @@ pub struct Tree {
     pub files: BTreeMap<FileId, File>,
     /// By key and version id.
     pub versions: BTreeMap<(String, String), Version>,
+    /// A request has enabled versioning.
+    pub keeps_versions: bool,
     /// The simulator cannot know the contents. The next audit adopts what it reads.
     pub is_unknown: bool,
     /// The shortest age at which a lifecycle rule has ever deleted files here.

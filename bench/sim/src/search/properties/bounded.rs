@@ -4,7 +4,7 @@ use super::facts;
 use super::truthful::eventually;
 use crate::content::CELL;
 use crate::multinode::World;
-use crate::search::actions::{buckets, bulk, snapshots::SCHEDULE};
+use crate::search::actions::{buckets, bulk, snapshots::SCHEDULE, versions};
 use crate::search::model::site_of;
 use crate::search::operator::propose;
 use crate::search::run::Run;
@@ -46,12 +46,18 @@ pub fn distinct_bytes(run: &Run, site: usize) -> u64 {
     (runs.into_values().map(covered).sum::<usize>() * CELL) as u64 + if site == 0 { run.races.bytes() } else { 0 }
 }
 
-/// Ends every hold, schedule and pin, and deletes the snapshots that may be deleted. Returns whether any is left.
+/// Ends every hold, schedule and pin, purges the trees' versions, and deletes the snapshots that may be deleted.
+/// Returns whether a snapshot is left.
 pub async fn drop_history(run: &Run) -> Result<bool, Broken> {
     run.with(|model, _| {
         model.backups.clear();
         model.buckets.values_mut().for_each(|bucket| (bucket.snapshots, bucket.good_points) = Default::default());
     });
+    versions::await_finished(run, 0).await?;
+    for place in run.places().into_iter().filter(|place| site_of(*place) == 0 && !run.model.borrow().buckets[place].is_flat) {
+        versions::purge_below(run, place, "").await?;
+        run.model.borrow_mut().tree(place).versions.retain(|_, version| version.is_held != Some(false) || version.retained_ns > 0);
+    }
     let drop = async |leader: &holdfast_fs_node::Background| {
         let (service, mut is_left) = (&leader.service, false);
         for hold in service.holds()? {
@@ -130,7 +136,7 @@ pub async fn check_empty(run: &Run) -> Result<(), Broken> {
         let deadline = Instant::now() + Duration::from_secs(60);
         // The session of a dead mount, and a retention, end within this time.
         while !buckets::delete_bucket(run, place).await? {
-            if run.model.borrow().buckets[&place].is_flat && Instant::now() > deadline {
+            if run.model.borrow().versioned.contains_key(&place) && Instant::now() > deadline {
                 return Ok(());
             } else if Instant::now() > deadline {
                 return Err(stuck(format!("the bucket at place {place} cannot be deleted")));

@@ -1,7 +1,7 @@
 //! Kept: reads every bucket, snapshot, version and point through a new client, and compares them with the reference state.
 
 use crate::cluster::name;
-use crate::search::actions::{races, replicas::shown_point};
+use crate::search::actions::{races, replicas::shown_point, versions};
 use crate::search::files::{find, read_all};
 use crate::search::model::{Cells, Found, HOME, Place, Tree, site_of, twin_of};
 use crate::search::run::Run;
@@ -23,18 +23,30 @@ const AUDIT_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// `None` if the key or the version does not exist.
 pub async fn get_object(door: &Door, bucket: &str, key: &str, version_id: Option<String>) -> S3Result<Result<Option<Cells>, Broken>> {
+    Ok(get_version(door, bucket, key, version_id).await?.map(|found| found.map(|(cells, _)| cells)))
+}
+
+/// The same, with the id of the version.
+pub async fn get_version(
+    door: &Door,
+    bucket: &str,
+    key: &str,
+    version_id: Option<String>,
+) -> S3Result<Result<Option<(Cells, Option<String>)>, Broken>> {
     let input = GetObjectInput { bucket: bucket.into(), key: key.into(), version_id, ..Default::default() };
-    let body = match door.operations().get_object(request(input)).await {
+    let output = match door.operations().get_object(request(input)).await {
         Err(error) if matches!(error.code(), S3ErrorCode::NoSuchKey | S3ErrorCode::NoSuchVersion) => return Ok(Ok(None)),
-        reply => reply?.output.body.expect("a GET has a body"),
+        reply => reply?.output,
     };
     // Each piece holds memory of the gateway until it is dropped.
-    let copied = body.try_fold(Vec::new(), async |mut bytes, piece| {
+    let copied = output.body.expect("a GET has a body").try_fold(Vec::new(), async |mut bytes, piece| {
         bytes.extend_from_slice(&piece);
         Ok(bytes)
     });
     let bytes = copied.await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, e.to_string()))?;
-    Ok(content::read(0, &bytes).map(|cells| Some(cells.into())).map_err(|why| ("right bytes", format!("{key}: {why}"))))
+    Ok(content::read(0, &bytes)
+        .map(|cells| Some((cells.into(), output.version_id)))
+        .map_err(|why| ("right bytes", format!("{key}: {why}"))))
 }
 
 /// A mount that only the simulator uses.
@@ -96,17 +108,26 @@ async fn read_mounted(run: &Run, access: &Access, bucket: &Bytes, snapshot: Opti
     vfs.shutdown().await.map_err(stuck).and(found)
 }
 
-/// Reads the current objects, and judges each version of `expected`.
-async fn read_flat(run: &Run, place: Place, expected: &Tree) -> Result<Found, Broken> {
+fn failed(error: S3Error) -> Broken {
+    ("Kept", format!("a request fails: {error:?}"))
+}
+
+/// Reads the current objects.
+async fn read_flat(run: &Run, place: Place) -> Result<Found, Broken> {
     let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
     let (bucket, mut found) = (run.model.borrow().buckets[&place].name.clone(), Found::new());
-    let failed = |error: S3Error| ("Kept", format!("a request fails: {error:?}"));
     let listing =
         gateway.door.operations().list_objects_v2(request(ListObjectsV2Input { bucket: bucket.clone(), ..Default::default() })).await;
     for key in listing.map_err(failed)?.output.contents.into_iter().flatten().filter_map(|object| object.key) {
         found.extend(get_object(&gateway.door, &bucket, &key, None).await.map_err(failed)??.map(|cells| (key, (None, cells))));
     }
+    Ok(found)
+}
+
+async fn check_versions(run: &Run, place: Place, expected: &Tree) -> Result<(), Broken> {
+    let bucket = run.model.borrow().buckets[&place].name.clone();
     for ((key, id), version) in &expected.versions {
+        let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
         match get_object(&gateway.door, &bucket, key, Some(id.clone())).await.map_err(failed)?? {
             Some(cells) if cells == version.cells => run.count("versions read back"),
             None if expected.may_lack(key, version, &run.doubts()) => run.count("versions gone by request or rule"),
@@ -115,7 +136,7 @@ async fn read_flat(run: &Run, place: Place, expected: &Tree) -> Result<Found, Br
             }
         }
     }
-    Ok(found)
+    Ok(())
 }
 
 fn judge(run: &Run, tree: &mut Tree, found: &Found) -> Result<(), Broken> {
@@ -131,8 +152,9 @@ async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Br
     if bucket.is_replica {
         audit_replica(run, place, false).await?;
     } else {
-        let found = if bucket.is_flat { read_flat(run, place, &bucket.tree).await } else { read_mounted(run, access, &name, None).await };
+        let found = if bucket.is_flat { read_flat(run, place).await } else { read_mounted(run, access, &name, None).await };
         judge(run, &mut bucket.tree, &found?)?;
+        check_versions(run, place, &bucket.tree).await?;
     }
     let listed = run.query(site_of(place), |service| service.snapshots(&name)).await?.map_err(stuck)?;
     if let Some(gone) =
@@ -162,13 +184,14 @@ pub async fn audit_replica(run: &Run, place: Place, is_current: bool) -> Result<
     let Some(point) = shown().await? else { return Ok(()) };
     let mut tree = if is_current { run.model.borrow_mut().tree(twin_of(place)).clone() } else { run.model.borrow().point(point.id) };
     let found = if run.model.borrow().buckets[&place].is_flat {
-        read_flat(run, place, &tree).await
+        read_flat(run, place).await
     } else {
         let access = run.connect_surely(site).await?;
         let found = read_mounted(run, &access, &name, None).await;
         access.end();
         found
     };
+    let found = check_versions(run, place, &tree).await.and(found);
     if shown().await?.is_none_or(|now| now.id != point.id) {
         return Ok(());
     }
@@ -184,6 +207,7 @@ pub async fn audit(run: &Run, is_synced: bool) -> Result<(), Broken> {
         for place in run.places().into_iter().filter(|place| site_of(*place) == site) {
             let audited = timeout(AUDIT_TIME_MAX, Box::pin(audit_bucket(run, &access, place))).await;
             audited.unwrap_or_else(|_| Err(stuck("it does not end"))).map_err(about(format!("the audit of place {place}")))?;
+            versions::note_finished(run, place).await?;
         }
         if site == 0 {
             let vfs = mount(run, &access, run.bucket_name(HOME).expect("it is never deleted"), None).await?;

@@ -34,6 +34,8 @@ pub struct Status {
     pub scrub: ScrubStatus,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repack: Option<Repacking>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub versions: Option<crate::node::versions::TreeVersions>,
     pub workers: Vec<WorkerStatus>,
     pub sessions: Vec<Session>,
     pub metadata: Metadata,

@@ -105,9 +105,6 @@ impl SettingsFile {
 impl BucketEntry {
     /// Finds what the metadata would refuse only in the middle of an import.
     pub fn check(&self, shape: Shape) -> Result<(), String> {
-        if shape == Shape::Tree && self.s3.need_flat_bucket() {
-            return Err("versioning and object lock need a flat bucket".into());
-        }
         let mut directories = Vec::from_iter(self.quotas.iter().map(QuotaEntry::names).filter(|names| !names.is_empty()));
         directories.sort();
         if shape == Shape::Flat && !directories.is_empty() {

@@ -20,7 +20,7 @@ use holdfast_objstore_proto::meta::{
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// `apply` copies the map of a file of this size by itself.
-const SMALL_FILE_BYTES: u64 = 4 * CHUNK_BYTES;
+const SMALL_FILE_BYTES: u64 = CHUNK_BYTES;
 
 fn versioned(kv: &dyn KvRead, bucket: BucketId, key: &[u8]) -> Result<Option<Watched>, StateError> {
     Ok(Watched::of(kv, bucket)?.filter(|watched| watched.has_versions && !key.ends_with(b"/")))

@@ -88,6 +88,8 @@ struct Pass {
     left: u64,
     /// Runs moved.
     moved: u64,
+    /// The dead bytes when it chose its victims.
+    dead: u64,
     /// The victims come from the list.
     is_listed: bool,
     /// Only these maps are read. All others follow if these have nothing to move.
@@ -156,7 +158,8 @@ impl Packer {
     pub(super) async fn rewrite_worn(&mut self) -> Result<(), Fault> {
         while let Some(below) = self.worn_below() {
             if self.worn.pass.as_ref().is_none_or(|p| p.below < below) {
-                self.worn.pass = Some(self.begin_pass(below).await?);
+                let dead = self.core.dead_bytes(&self.core.view(|kv| read::stats(kv))?);
+                self.worn.pass = Some(Pass { dead, ..self.begin_pass(below).await? });
             }
             let Some(pass) = &self.worn.pass else { break };
             let (found, runs, next) = self.gather_worn(pass).await?;
@@ -258,9 +261,9 @@ impl Packer {
     fn end_pass(&mut self) {
         let Some(pass) = self.worn.pass.take() else { return };
         self.core.metrics.worn_passes.inc();
-        let dead = self.core.view(|kv| read::stats(kv)).map_or(u64::MAX / 2, |s| self.core.dead_bytes(&s));
         self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
-        *self.core.work.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((dead, pass.below));
+        // The pass has not looked at what died while it ran. On a full cluster it can run for long.
+        *self.core.work.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((pass.dead, pass.below));
     }
 
     /// Runs for one new stripe, as many as fit, of what they are, and where to go on.
