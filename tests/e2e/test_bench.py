@@ -33,7 +33,7 @@ def test_a_quick_ceiling_report_is_whole_and_honest(shared, work):
             assert 0 < v["min"] <= v["median"] <= v["max"], (row["job"], rung, v)
         if row["percent"] is not None:
             assert abs(row["percent"] - 100 * row["mount"]["median"] / row["raw"]["median"]) < 0.2
-            assert row["limited_by"]
+            assert row["limited_by"] and row["busiest_thread"]["name"] and row["busiest_thread"]["allows"] > 0
         seen.add((row["depth"], row["durability"]))
     assert {(32, "device-written"), (1, "fdatasync")} <= seen
     md, html = (open(os.path.join(out, f"report.{e}")).read() for e in ("md", "html"))

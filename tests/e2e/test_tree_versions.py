@@ -130,7 +130,7 @@ def test_each_program_leaves_one_version_and_the_earlier_bytes(home, top, work):
     assert contents(home, top / "chmod") == [b"before"]
     assert {Path(key).name for key, _ in history(home.s3(), top.name)} == {*edits, "editor~"}
     remote = ["--config", "/dev/null", "--s3-provider", "Other", "--s3-env-auth", "--s3-endpoint", home.endpoint]
-    env = {name: value for name, value in home.s3_env().items() if name != "AWS_CA_BUNDLE"}
+    env = {name: value for name, value in home.s3_env.items() if name != "AWS_CA_BUNDLE"}
     moment = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(then - 1))
     assert run("rclone", "cat", *remote, "--s3-version-at", moment, f":s3:home/{top.name}", env=env).stdout == "before" * len(edits)
 
@@ -246,13 +246,13 @@ def test_a_scoped_mount_with_a_wrong_clock_destroys_no_locked_version(work):
         finish(a)
         locked = history(s3, "")
         follow(site, a, b)
-        assert replica(b, "sync")["held"] == []
+        assert replica(b, "sync")["held_points"] == []
 
         script = "dd if=b of=a conv=notrunc; truncate -s 1 b; fallocate -p -l 4096 c; ln d g; echo >> g; mv e f; echo >> f; mv ../d ../x"
         run("bash", "-ec", script, cwd=top)
         finish(a)
         synced = replica(b, "sync")
-        assert synced["last_round"]["data_bytes"] < 100_000 and synced["held"] == []
+        assert synced["last_round"]["data_bytes"] < 100_000 and synced["held_points"] == []
         shutil.rmtree(mount.path("x"))
         finish(a)
         cli(a, "versions", "purge", "home:/", "--yes")
@@ -295,10 +295,10 @@ def test_a_small_change_of_a_large_file_copies_no_data(cluster):
         for offset in range(0, 10 << 30, 64 * MIB):
             assert os.copy_file_range(piece.fileno(), large.fileno(), 64 * MIB, 0, offset) == 64 * MIB
     finish(cluster)
-    before = commands(cluster), cluster.status()["meta"]["stripe_bytes"]
+    before = commands(cluster), cluster.metrics()["holdfast_objects_write_bytes_total"]
     run("dd", "if=/dev/zero", f"of={cluster.path('large')}", "bs=4k", "count=1", "seek=1000", "conv=notrunc,fsync")
     finish(cluster)
-    assert commands(cluster) - before[0] < 20 and cluster.status()["meta"]["stripe_bytes"] - before[1] < MIB
+    assert commands(cluster) - before[0] < 20 and cluster.metrics()["holdfast_objects_write_bytes_total"] - before[1] < MIB
     assert [version["bytes"] for version in json.loads(versions("list", cluster.path("large"), "--json").stdout)] == [10 << 30] * 2
 
 

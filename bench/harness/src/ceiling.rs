@@ -92,7 +92,7 @@ pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
     };
     let rows = match &options.subject {
         Subject::Volume { layout, .. } => layout.rows(cells, &options.jobs, &mut session),
-        _ => cells.into_iter().map(|cell| rows::finish(cell, 1, limit::Wait::Unknown, &mut session)).collect(),
+        _ => cells.into_iter().map(|cell| rows::finish(cell, 1, &mut session)).collect(),
     };
     if options.jobs.iter().any(|job| job.unit == "IOPS" && !matches!(job.kind, Kind::User(_)))
         && let Some(note) = small_file_note(session.environment.file_bytes, session.environment.budget_bytes.unwrap_or(GIB))
@@ -204,7 +204,7 @@ impl Run<'_> {
         // An unusable directory must be found before the devices are overwritten.
         meta.iter().try_for_each(|dir| Scratch::make(dir).map(drop))?;
         let mut borrowed = Borrowed::claim(devices)?;
-        self.raw_devices(&mut cells, devices)?;
+        self.raw_devices(&mut cells, devices, &[])?;
         borrowed.release()?;
         self.session.note("Small synced writes go first to the metadata log, on the disks of --meta.");
         self.ladder.disks.extend_from_slice(meta);
@@ -215,7 +215,7 @@ impl Run<'_> {
 
     fn volumes(mut self, dir: &Path, layout: &Layout, cluster: ClusterOptions) -> anyhow::Result<Vec<Cell>> {
         let (count, file_bytes) = (layout.volumes as u64, self.ladder.options.file_bytes);
-        // The first one also holds the files of raw.
+        // Each also holds the files of raw.
         let wanted = (file_bytes.saturating_mul(8 * cluster.shards()) / u64::from(cluster.k) / count).max(file_bytes.saturating_mul(2));
         let available = Volume::memory_for_each(count)?;
         let create = |_| Volume::create(dir, layout.limits, wanted, available, &self.session.common);
@@ -229,8 +229,8 @@ impl Run<'_> {
         }
         let smallest = volumes.iter().map(|volume| volume.bytes).min().unwrap_or(0);
         let mut cells = self.plan(smallest.min(cluster.file_bytes_max(smallest * count)), 2)?;
-        self.raw_devices(&mut cells, std::slice::from_ref(&volumes[0].device))?;
-        self.ladder.disks = volumes.iter().map(|volume| volume.device.clone()).collect();
+        let devices = Vec::from_iter(volumes.iter().map(|volume| volume.device.clone()));
+        self.raw_devices(&mut cells, &devices[..1], &devices[1..])?;
         let dirs = volumes.iter().map(Volume::mount).collect::<anyhow::Result<Vec<_>>>()?;
         let mount = match layout.round_trip {
             Some(round_trip) => hosts::start("mount", &dirs, round_trip, cluster, &self.session.common)?,
@@ -250,11 +250,14 @@ impl Run<'_> {
         self.ladder.plan(self.session, targets + self.peers.len())
     }
 
-    fn raw_devices(&mut self, cells: &mut [Cell], devices: &[PathBuf]) -> anyhow::Result<()> {
+    /// `alike` run each job at the same time as the first device.
+    fn raw_devices(&mut self, cells: &mut [Cell], devices: &[PathBuf], alike: &[PathBuf]) -> anyhow::Result<()> {
         self.session.note("raw was measured on the block devices before formatting, not in turns with the mount.");
         self.session.environment.drives = devices.iter().map(|device| drive::probe(device)).collect::<anyhow::Result<_>>()?;
-        self.ladder.disks = devices.to_vec();
-        let targets: Vec<Target> = devices.iter().enumerate().map(|(i, device)| Target::at(&raw_name(i, devices.len()), device)).collect();
+        self.ladder.disks = [devices, alike].concat();
+        let mut targets: Vec<Target> =
+            devices.iter().enumerate().map(|(i, device)| Target::at(&raw_name(i, devices.len()), device)).collect();
+        targets[0].alike = alike.to_vec();
         self.ladder.climb(self.session, cells, &targets)
     }
 

@@ -4,6 +4,7 @@ use crate::daemon::Requests;
 use crate::machine;
 use crate::pressure::{Pressure, Snapshot};
 use crate::results::{Column, Latency, Row, Stats, Timeline, median_of};
+use crate::threads::ThreadTimes;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// One round on one target.
@@ -24,14 +25,17 @@ pub struct Sample {
     pub client_cpu_us: Option<f64>,
     pub pressure: Option<Pressure>,
     pub requests: Option<Requests>,
+    /// The name and the CPU seconds of the servers' busiest thread.
+    pub busiest_thread: Option<(String, f64)>,
 }
 
 impl Sample {
     /// Runs `work` and adds its CPU use. `servers` is `None` if unknown processes serve the target.
     pub fn observe(servers: Option<&[u32]>, work: impl FnOnce() -> anyhow::Result<Sample>) -> anyhow::Result<Sample> {
         let pids = servers.unwrap_or_default();
-        let before = Snapshot::take(pids);
-        let sample = work()?;
+        let (threads, before) = (ThreadTimes::take(pids), Snapshot::take(pids));
+        let mut sample = work()?;
+        sample.busiest_thread = ThreadTimes::take(pids).busiest_since(&threads);
         let mut pressure = before.until(&Snapshot::take(pids), machine::cores());
         pressure.flagged &= servers.is_some();
         pressure.daemon_us = pressure.daemon_us.filter(|_| !pids.is_empty());

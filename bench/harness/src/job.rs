@@ -66,8 +66,10 @@ static EMBEDDED: &[(&str, Kind, &str)] = embed![
     "randread-128k": Timed,
     "randread-2m": Timed,
     "seq-read-x4": Timed,
+    "randread-x4": Timed,
     "seq-write": OnePass,
     "seq-write-x4": OnePass,
+    "randwrite-x4": Timed,
     "seq-read-x12": Timed,
     "seq-write-x12": NewFiles,
     "small-files-read": Timed,
@@ -176,7 +178,7 @@ impl Job {
 
     /// A quick run leaves out the parallel streams, the small files and the updated file, unless they are named.
     pub fn is_quick(&self) -> bool {
-        self.kind != Kind::Updated && (self.unit == "IOPS" || self.file_prefix().is_none())
+        self.kind != Kind::Updated && (self.unit == "IOPS" && !self.name.ends_with("-x4") || self.file_prefix().is_none())
     }
 
     /// What precedes the worker's number in the names of a built-in job's files, unless it uses the common file.

@@ -149,7 +149,8 @@ impl Ladder<'_> {
             sections = job.measured.iter().map(|section| layout(section, target)).collect();
         }
         if !sections.is_empty() {
-            self.call(job, target, sections, &session.common.stop, |call| self.fio.run(call, &[])).context("preparing the files")?;
+            self.call(job, target, sections, &session.common.stop, |call| self.fio.run(&on_all(call, target), &[]))
+                .context("preparing the files")?;
             prepared.extend(states);
             target.settle(self.options.settle, session)?;
         }
@@ -171,7 +172,7 @@ impl Ladder<'_> {
         let mut sections = job.setup.clone();
         sections.retain(|section| Prepared::by(section) == Prepared::Aged);
         sections.iter_mut().for_each(|section| self.resize(section, self.options.sustain));
-        self.call(job, target, sections, stop, |call| self.fio.run(call, &[])).map(drop).context("updating the file")
+        self.call(job, target, sections, stop, |call| self.fio.run(&on_all(call, target), &[])).map(drop).context("updating the file")
     }
 
     fn runtime(&self, job: &Job) -> Duration {
@@ -218,9 +219,11 @@ impl Ladder<'_> {
         let transferred = || transferred_bytes(&self.disks)?.checked_sub(before?);
         let run = |call: &Call<'_>| {
             let call = Call { sections: self.buffers.assign(job, call.sections.clone()), ..*call };
-            Sample::observe(target.servers.as_deref(), || self.fio.measure(&call, job, interval_ms))
+            Sample::observe(target.servers.as_deref(), || self.fio.measure(&on_all(&call, target), job, interval_ms))
         };
         let mut sample = self.call(job, target, sections, &session.common.stop, run)?;
+        let rates = sample.timeline.iter_mut().flat_map(|timeline| &mut timeline.rates);
+        rates.chain([&mut sample.value]).for_each(|rate| *rate /= (1 + target.alike.len()) as f64);
         sample.device_bytes = transferred();
         sample.seeks = emulator::seeks(&self.emulated).and_then(|seeks| seeks.checked_sub(seeks_before?));
         // A reader can start compaction too. While a host is down, deletions do not end.
@@ -266,6 +269,22 @@ impl Ladder<'_> {
         }
         run(&Call { sections, dir: &dir, work: self.work, timeout, stop })
     }
+}
+
+/// Adds a concurrent copy of each section for each of [`Target::alike`].
+fn on_all<'a>(call: &Call<'a>, target: &Target) -> Call<'a> {
+    let mut sections = Vec::new();
+    for section in &call.sections {
+        sections.push(section.clone());
+        for (number, device) in target.alike.iter().enumerate() {
+            let mut copy = section.clone();
+            copy.name = format!("{}.{}", section.name, number + 2);
+            copy.remove(&["stonewall", "new_group", "name"]);
+            redirect(&mut copy, device);
+            sections.push(copy);
+        }
+    }
+    Call { sections, ..*call }
 }
 
 fn rounds(job: &Job, session: &Session) -> u32 {

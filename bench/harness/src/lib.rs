@@ -36,6 +36,7 @@ mod s3;
 mod session;
 mod sharing;
 mod target;
+mod threads;
 mod tree;
 mod volume;
 

@@ -127,6 +127,15 @@ pub struct Row {
     pub buffer: Option<Buffer>,
     /// What most likely kept the mount from going faster. Only `bench ceiling` sets it.
     pub limited_by: Option<String>,
+    /// Of the mount's servers. Only `bench ceiling` sets it.
+    pub busiest_thread: Option<BusiestThread>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct BusiestThread {
+    pub name: String,
+    /// The rate, in the row's unit, at which the thread would never rest.
+    pub allows: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -20,6 +20,8 @@ pub struct Target {
     pub name: String,
     /// An empty directory, or a block device.
     pub path: PathBuf,
+    /// Further block devices that run each job at the same time. A sample has the mean rate.
+    pub alike: Vec<PathBuf>,
     pub daemon: Option<Daemon>,
     /// The processes that serve it, if all are known.
     pub servers: Option<Vec<u32>>,

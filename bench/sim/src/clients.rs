@@ -1,6 +1,6 @@
 //! Clients that race each other on a few names, and the audit that follows them.
 
-mod audit;
+pub(crate) mod audit;
 mod gateway;
 mod hung;
 mod mount;

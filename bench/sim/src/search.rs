@@ -29,4 +29,4 @@ pub use run::{Report, run};
 pub use shrink::shrink;
 
 /// The directories of a bucket that belong to the search: the reference state's files, ballast, and files that no model tracks.
-pub(crate) const OWN_DIRECTORIES: [&str; 3] = ["m", "ballast", "misc"];
+pub(crate) const OWN_DIRECTORIES: [&str; 4] = ["m", "ballast", "misc", "attic"];

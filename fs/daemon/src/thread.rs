@@ -1,10 +1,15 @@
 //! A named thread that runs the tasks of one role.
 
 use anyhow::Context;
-use holdfast_objstore_base::exec::Load;
+use holdfast_objstore_base::exec::{Load, SPREAD_CORES_MIN};
 use holdfast_objstore_base::real;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+
+/// The size of a set of threads that is only worth its hand-offs on a machine with several cores.
+pub fn spare_cores() -> usize {
+    Some(real::runtime::cores()).filter(|cores| *cores >= SPREAD_CORES_MIN).map_or(0, |cores| cores / 2)
+}
 
 /// The thread and its tasks end when this is dropped.
 pub struct Thread {
@@ -26,7 +31,7 @@ impl Thread {
     /// A thread that serves mounts, as one of those that share `load`.
     pub async fn serving(name: &str, load: Load) -> anyhow::Result<Thread> {
         let thread = Self::start(name).await?;
-        thread.handle.spawn(async { load.serve_here() }).await?;
+        thread.handle.spawn(async { load.help_here() }).await?;
         Ok(thread)
     }
 

@@ -63,7 +63,7 @@ pub struct Forget {
     pub lookups: u64,
 }
 
-/// A filesystem, as a binding sees it. Called from the binding's threads: one for the `/dev/fuse` loop, several for `fuser`.
+/// A filesystem, as a binding sees it. Several threads call it at once.
 ///
 /// `handle` must be quick to return; what may wait goes into the future, which is first polled at once, on the same thread,
 /// inside a tokio runtime. The future is dropped unfinished only when the mount ends.
@@ -78,6 +78,11 @@ pub trait Filesystem: Send + Sync + 'static {
 
     /// Lookup counts to take back; must not wait.
     fn forget(&self, _items: &[Forget]) {}
+
+    /// Whether the release may end a lock. The binding then keeps it in order with the lock requests.
+    fn may_hold_locks(&self, _release: &crate::op::Release) -> bool {
+        false
+    }
 
     /// The caller of this operation, still unanswered, has got a signal. It goes on waiting until it is answered; EINTR is fine.
     fn interrupted(&self, _unique: u64) {}

@@ -83,9 +83,6 @@ pub struct MountOptions {
     pub on_loss: Option<OnLoss>,
 }
 
-/// One thread moves about 3 GB/s, so this many saturate several NVMe drives.
-const THREADS_DEFAULT_MAX: usize = 8;
-
 /// The range of `max_write`, bytes.
 pub const MAX_WRITE_RANGE: std::ops::RangeInclusive<u32> = (128 * KIB as u32)..=(MIB as u32);
 
@@ -138,7 +135,7 @@ impl MountOptions {
     /// The threads that [`crate::Mounted::run_with`] should get, beside the one that awaits it.
     pub fn helper_threads(&self) -> usize {
         match self.binding {
-            Binding::Dev => self.threads.map_or(other_cores().min(THREADS_DEFAULT_MAX - 1), |threads| usize::from(threads) - 1),
+            Binding::Dev => self.threads.map_or(other_cores(), |threads| usize::from(threads) - 1),
             Binding::Fuser => 0,
         }
     }

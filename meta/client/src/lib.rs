@@ -7,6 +7,7 @@
 pub mod credit;
 mod delegation;
 pub mod ids;
+mod located;
 pub mod locks;
 pub mod losses;
 pub mod map_part;
@@ -23,6 +24,7 @@ pub use delegation::{
 pub use holdfast_meta_core::{limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use holdfast_objstore_rpc::Appended;
+pub use located::{Located, LocatedObject, ObjectQuery};
 pub use map_part::MapPart;
 pub use seam::*;
 pub use traffic::Traffic;

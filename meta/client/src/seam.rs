@@ -17,7 +17,7 @@
 use crate::MapPart;
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Claim, Claimed, Wanted};
+use crate::{Claim, Claimed, Located, ObjectQuery, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched, SpaceCredit};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
@@ -226,6 +226,10 @@ pub trait Meta: Send + Sync + 'static {
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
 
     fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>>;
+    /// Needs [`Feature::WholeLookups`].
+    fn locate(&self, _bucket: Name, _object: Option<ObjectQuery>) -> BoxFuture<'_, MetaResult<Located>> {
+        Box::pin(std::future::ready(Err(crate::MetaError::NeedsUpgrade)))
+    }
     /// All buckets in byte order.
     fn buckets(&self) -> BoxFuture<'_, MetaResult<Vec<Bucket>>>;
     /// The object under a key; a directory only for a key that ends in `/`.

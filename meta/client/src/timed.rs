@@ -35,7 +35,7 @@ impl Timed {
             Call::Prefetch(..) => Self::Extents,
             Call::Readdir { .. } | Call::DirPage(_) => Self::Readdir,
             Call::Extents { .. } | Call::MapPart { .. } | Call::ReadMap { .. } | Call::NextChunk { .. } => Self::Extents,
-            Call::Resolve { .. } | Call::Version { .. } => Self::Resolve,
+            Call::Resolve { .. } | Call::Version { .. } | Call::Locate(_, Some(_)) => Self::Resolve,
             Call::List { .. } => Self::List,
             _ => return None,
         })

@@ -21,6 +21,7 @@ mod info;
 mod inspect;
 mod level;
 mod local;
+mod locate;
 mod locks;
 mod losses;
 mod open;

@@ -4,6 +4,10 @@
 //! [`Load`]. A request is therefore alone only if no other thread of its frontend has one. Real disks follow the resulting [`Policy`].
 //! Threads without an owner, such as the simulator's, count their own requests and keep all work.
 
+mod threads;
+
+pub use threads::{SPREAD_CORES_MIN, ThreadSet};
+
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
@@ -33,7 +37,7 @@ pub enum Policy {
 }
 
 pub fn policy() -> Policy {
-    match LOAD.with_borrow(|load| load.0.load(Ordering::Relaxed)) {
+    match LOAD.with_borrow(|load| load.0.requests.load(Ordering::Relaxed)) {
         _ if BACKGROUND.get() => Policy::Busy,
         0 => Policy::Idle,
         1 => Policy::Alone,
@@ -43,7 +47,13 @@ pub fn policy() -> Policy {
 
 /// The unanswered requests of a set of threads.
 #[derive(Clone, Default)]
-pub struct Load(Arc<AtomicU32>);
+pub struct Load(Arc<Frontend>);
+
+#[derive(Default)]
+struct Frontend {
+    requests: AtomicU32,
+    helpers: ThreadSet,
+}
 
 impl Load {
     /// Makes the calling runtime thread one of the set. The thread must outlive every mount that it serves, because it keeps the tasks
@@ -51,6 +61,12 @@ impl Load {
     pub fn serve_here(self) {
         LOAD.set(self);
         SERVING.set(Some(Handle::current()));
+    }
+
+    /// The same for a thread that also takes the tasks of [`spawn_spread`].
+    pub fn help_here(self) {
+        self.0.helpers.extend([Handle::current()]);
+        self.serve_here();
     }
 }
 
@@ -61,20 +77,33 @@ impl InHand {
     #[expect(clippy::new_without_default, reason = "taking a request in hand is an act, not a default")]
     pub fn new() -> Self {
         let load = LOAD.with_borrow(Load::clone);
-        load.0.fetch_add(1, Ordering::Relaxed);
+        load.0.requests.fetch_add(1, Ordering::Relaxed);
         Self(load)
     }
 }
 
 impl Drop for InHand {
     fn drop(&mut self) {
-        self.0.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.0.requests.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Spawns a task that continues a request, such as read-ahead. A serving thread keeps it, and any other thread gives it to `home`.
 pub fn spawn_nearby(home: &Handle, task: impl Future<Output = ()> + Send + 'static) {
     SERVING.with_borrow(|here| drop(here.as_ref().unwrap_or(home).spawn(task)));
+}
+
+/// Like [`spawn_nearby`], for a task that costs much more than a wake-up. With enough cores, an idle helper thread gets it.
+pub fn spawn_spread(home: &Handle, task: impl Future<Output = ()> + Send + 'static) {
+    match idle_helper() {
+        Some(helper) => drop(helper.spawn(task)),
+        None => spawn_nearby(home, task),
+    }
+}
+
+/// The thread that [`spawn_spread`] would choose.
+pub fn idle_helper() -> Option<Handle> {
+    LOAD.with_borrow(|load| (1 + load.0.helpers.count() >= SPREAD_CORES_MIN).then(|| load.0.helpers.next()).flatten())
 }
 
 /// Components that are started on this thread from now on run their cleaning, packing and compaction on `runtime`.

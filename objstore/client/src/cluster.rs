@@ -81,7 +81,7 @@ pub struct Cluster {
     late: Arc<late::Late>,
     cache: cache::Cache,
     disk_cache: OnceLock<(Arc<DiskCache>, Charge)>,
-    fetchers: prefetch::Fetchers,
+    workers: holdfast_objstore_base::exec::ThreadSet,
     repair: Arc<dyn RepairSink>,
     returning: OnceLock<Arc<dyn Returning>>,
     /// Rung by each deletion.
@@ -145,7 +145,7 @@ impl Cluster {
             late: Arc::new(late::Late::default()),
             cache,
             disk_cache: OnceLock::new(),
-            fetchers: prefetch::Fetchers::default(),
+            workers: holdfast_objstore_base::exec::ThreadSet::default(),
             repair,
             returning: OnceLock::new(),
             deleted: Notify::new(),
@@ -276,6 +276,10 @@ impl Objects for Cluster {
 
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {
         self.begin_fetches(stripe, if stripe.is_external() { external::prefetch_range(stripe, range) } else { range });
+    }
+
+    fn prefetch_fragments(&self, fragments: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) {
+        self.begin_fragments(fragments);
     }
 
     fn reads_locally(&self) -> bool {

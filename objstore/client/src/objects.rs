@@ -107,6 +107,9 @@ pub trait Objects: Send + Sync + 'static {
     /// Begins to read `range` into the cache, if the budget has room; never waits, never fails.
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>);
 
+    /// The same for short ranges, without the bytes around them.
+    fn prefetch_fragments(&self, _fragments: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) {}
+
     /// Read-ahead in whole shards, for one sequential reader. `None` if there are no shards, or no memory for them.
     fn stream(&self) -> Option<Stream> {
         None

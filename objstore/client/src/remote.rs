@@ -96,7 +96,7 @@ impl RemoteCluster {
         let reports = Arc::new(Reports::default());
         let config = Config { level: network.level().clone(), ..config };
         let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
-        objects.fetch_on(network.threads());
+        objects.work_on(network.threads());
         Arc::new(Self {
             network,
             role,

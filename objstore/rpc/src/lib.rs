@@ -13,6 +13,7 @@ mod release;
 pub mod seal;
 #[cfg(feature = "testing")]
 pub mod sim;
+mod thread_numbers;
 pub mod tls;
 pub mod token;
 mod version;
@@ -20,4 +21,5 @@ mod version;
 pub use api::{Access, Authorizer, Channel, Error, Handler, MESSAGE_BYTES_MAX, Message, Network, Peer, SIBLINGS_MAX, Service, Target};
 pub use appended::Appended;
 pub use release::{Caller, Protocol, Release};
+pub use thread_numbers::ThreadNumbers;
 pub use version::Version;

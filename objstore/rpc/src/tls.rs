@@ -42,8 +42,6 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const TRANSFER_BYTES: usize = 528 << 10;
 /// The most frames that share one write.
 const BATCH_FRAMES_MAX: usize = 64;
-/// A thread moves about 1 GB/s, so this many fill a link of 100 Gbit/s.
-const THREADS_MAX: usize = 12;
 
 type Stream = tokio_rustls::TlsStream<Socket>;
 
@@ -59,11 +57,17 @@ struct Shared {
     reported: Mutex<BTreeSet<Peer>>,
     advertised: OnceLock<String>,
     threads: OnceLock<threads::Threads>,
+    /// They receive and answer the `Meta` calls. Leases stay on the thread of their service, and neither waits behind file data.
+    call_threads: OnceLock<threads::Threads>,
     stopped: watch::Sender<bool>,
     metrics: Metrics,
 }
 
 impl Shared {
+    fn call_threads(&self, service: Service) -> Option<&threads::Threads> {
+        self.call_threads.get().filter(|_| service == Service::Meta)
+    }
+
     async fn until_shutdown(self: Arc<Self>, work: impl Future<Output = ()>) {
         let mut stopped = self.stopped.subscribe();
         tokio::select! {
@@ -99,6 +103,7 @@ impl TlsNetwork {
             reported: Mutex::default(),
             advertised: OnceLock::new(),
             threads: OnceLock::new(),
+            call_threads: OnceLock::new(),
             stopped: watch::Sender::new(false),
             metrics: Metrics::default(),
         }))))
@@ -111,8 +116,14 @@ impl TlsNetwork {
 
     /// Starts `count` threads that share later incoming shard connections with the service's own. See also [`Network::threads`].
     pub async fn start_threads(&self, count: usize) -> io::Result<()> {
-        let threads = threads::Threads::start(count.min(THREADS_MAX)).await?;
+        let threads = threads::Threads::start("shards", count).await?;
         self.0.threads.set(threads).map_err(|_| io::Error::other("the network already has its threads"))
+    }
+
+    /// Starts `count` threads that take the `Meta` calls off the thread of their service. Call it before [`Self::listen`].
+    pub async fn start_call_threads(&self, count: usize) -> io::Result<()> {
+        let threads = threads::Threads::start("meta-calls", count).await?;
+        self.0.call_threads.set(threads).map_err(|_| io::Error::other("the network already has its threads"))
     }
 
     /// Accepts connections on the calling runtime, and yields those that use gRPC. Calls to `advertised` skip the socket.

@@ -5,11 +5,13 @@
 
 use crate::door::{Inner, Session};
 use crate::transfers::{BASE_BYTES, DownloadCharge, Transfer};
-use crate::version::{Version, was_overwritten};
+use crate::version::{Version, read_mapped, was_overwritten};
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::{exec, failpoint, request};
-use holdfast_objstore_proto::meta::Attr;
+use holdfast_objstore_client::Error as ObjectsError;
+use holdfast_objstore_proto::meta::{Attr, MappedExtent};
 use s3s::dto::StreamingBlob;
 use s3s::{S3Result, StdError};
 use std::ops::Range;
@@ -63,8 +65,12 @@ impl Step {
 
     async fn read(self, version: &Version) -> S3Result<Vec<Bytes>> {
         let pieces = version.read(self.range.clone()).await?;
+        Ok(self.hold(pieces))
+    }
+
+    fn hold(self, pieces: Vec<Bytes>) -> Vec<Bytes> {
         let step = Arc::new(self);
-        Ok(pieces.into_iter().map(|data| Bytes::from_owner(Piece { data, _step: step.clone() })).collect())
+        pieces.into_iter().map(|data| Bytes::from_owner(Piece { data, _step: step.clone() })).collect()
     }
 }
 
@@ -74,14 +80,30 @@ fn aligned_prefix(range: &Range<u64>, bytes: u64) -> Range<u64> {
 }
 
 /// The bytes `range` of the version that `attr` describes. The consumer must drop each piece before it waits for the next.
-pub async fn deliver(door: &Inner, session: &Session, attr: &Attr, range: Range<u64>) -> S3Result<StreamingBlob> {
-    let mut version = Version::open(session.meta.clone(), door.objects.clone(), attr).await?;
+/// `map` is the whole map of that version, if the caller has it.
+pub async fn deliver(
+    door: &Inner,
+    session: &Session,
+    attr: &Attr,
+    range: Range<u64>,
+    map: Option<Vec<MappedExtent>>,
+) -> S3Result<StreamingBlob> {
+    let open = || Version::open(session.meta.clone(), door.objects.clone(), attr);
     let (transfer, length) = (door.transfers.begin(), range.end - range.start);
     let charge = if length <= WHOLE_BYTES_MAX { transfer.try_charge_download(length) } else { None };
     let body = if charge.is_some() || length <= BASE_BYTES {
-        let pieces = Step { range, _charge: charge, _slots: None }.read(&version).await?;
+        // No byte has been sent yet, so the object need not be held open unless its data has moved.
+        let pieces = match OptionFuture::from(map.as_ref().map(|map| read_mapped(&*door.objects, map, range.clone()))).await {
+            None | Some(Err(ObjectsError::Gone { .. } | ObjectsError::Lost { .. })) => open().await?.read(range.clone()).await?,
+            Some(read) => read.map_err(crate::error::objects)?,
+        };
+        let pieces = Step { range, _charge: charge, _slots: None }.hold(pieces);
         StreamingBlob::new(Plain(stream::iter(pieces.into_iter().map(Ok))))
     } else {
+        let mut version = open().await?;
+        if let Some(map) = map.filter(|_| attr.number == 0) {
+            version.start_with(map);
+        }
         // A file that a mount has written is likely to be written again.
         if attr.number > 0 {
             version.save_map(&range, &transfer).await?;

@@ -72,7 +72,7 @@ operations! {
 
     put_object: PutObjectInput => PutObjectOutput = ops::put::put, new_object;
     get_object: GetObjectInput => GetObjectOutput = ops::get::get, content;
-    head_object: HeadObjectInput => HeadObjectOutput = ops::get::head, content;
+    head_object: HeadObjectInput => HeadObjectOutput = ops::get::head, head;
     delete_object: DeleteObjectInput => DeleteObjectOutput = ops::delete::one, object(DeleteObject);
     delete_objects: DeleteObjectsInput => DeleteObjectsOutput = ops::delete::many, batch;
     get_object_attributes: GetObjectAttributesInput => GetObjectAttributesOutput = ops::attributes::get, object(GetObjectAttributes);

@@ -95,7 +95,7 @@ impl Rig {
 
     async fn download(&self, ino: InodeId, length: u64) -> S3Result<StreamingBlob> {
         let attr = self.session.meta.getattr(ino).await.unwrap().0;
-        crate::deliver::deliver(&self.door, &self.session, &attr, 0..length).await
+        crate::deliver::deliver(&self.door, &self.session, &attr, 0..length, None).await
     }
 
     /// The bytes of an inode, as a GET reads them.

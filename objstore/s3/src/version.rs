@@ -61,6 +61,11 @@ impl Version {
         Ok(Self { meta, objects, ino: attr.ino, number: attr.number, saved_map: None, recent_map: Default::default() })
     }
 
+    /// Takes the short map of the first chunk, which was read together with the attributes.
+    pub fn start_with(&mut self, map: Vec<MappedExtent>) {
+        *self.recent_map.get_mut() = (0..1, map);
+    }
+
     async fn is_current(&self) -> S3Result<bool> {
         Ok(self.meta.getattr(self.ino).await.map_err(error::meta)?.0.number == self.number)
     }
@@ -124,7 +129,11 @@ impl Version {
         if range.is_empty() {
             return;
         }
-        let map = self.meta.extents(self.ino, chunks(&range)).await.unwrap_or_default();
+        let recent = self.recent_map.try_lock().ok().filter(|recent| recent.0 == chunks(&range)).map(|recent| recent.1.clone());
+        let map = match recent {
+            Some(map) => map,
+            None => self.meta.extents(self.ino, chunks(&range)).await.unwrap_or_default(),
+        };
         let stored = map.iter().filter(|extent| extent.len >= EXTENT_BYTES_MIN && extent.offset < range.end).map(|extent| {
             let len = (range.end - extent.offset).min(extent.len.into()) as u32;
             (extent.offset, &extent.stripe, extent.stripe_offset..extent.stripe_offset + len)
@@ -152,7 +161,7 @@ impl Version {
     }
 }
 
-async fn read_mapped(objects: &dyn Objects, map: &[MappedExtent], range: Range<u64>) -> Result<Vec<Bytes>, ObjectsError> {
+pub async fn read_mapped(objects: &dyn Objects, map: &[MappedExtent], range: Range<u64>) -> Result<Vec<Bytes>, ObjectsError> {
     let mut out = Vec::new();
     let mut at = range.start;
     for e in map {

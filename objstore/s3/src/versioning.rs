@@ -5,6 +5,7 @@
 use crate::door::{Inner, Session};
 use crate::info::{http_date, timestamp};
 use crate::{error, ops};
+use holdfast_meta_client::{LocatedObject, MetaResult};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, Expiry, MetaError, Protection, ProtectionChange, Reply, Shape, StoredObject, VersionChange, VersionId,
@@ -79,6 +80,14 @@ pub async fn find(door: &Inner, session: &Session, bucket: &Bucket, key: &str, v
     };
     object.version = object.version.or(wanted);
     Ok(object)
+}
+
+/// What [`find`] would return for an object that came with the bucket's rules.
+pub fn accept(located: MetaResult<LocatedObject>, version: Option<&str>) -> S3Result<LocatedObject> {
+    let wanted = parse_id(version)?;
+    let mut located = located.map_err(|e| lookup_error(e, wanted))?;
+    located.record.version = located.record.version.or(wanted);
+    Ok(located)
 }
 
 /// Changes the tags, the ACL or the lock of a version. Returns its id in a bucket with versioning.

@@ -1,6 +1,5 @@
 //! A cluster on emulated devices: what the report says about the emulation, and about the limit of each job.
 
-use super::limit::Wait;
 use super::rows;
 use crate::cell::Cell;
 use crate::hosts::HOSTS;
@@ -35,7 +34,7 @@ impl Layout {
         ));
         if self.volumes > 1 {
             session.setting("volumes", self.volumes);
-            session.note("The devices are alike, so only the first was measured. One small request at a time can use only one of them.");
+            session.note("The job ran on all devices at once, and raw.1 is their mean. One small request at a time can use only one.");
         }
         if let Some(round_trip) = self.round_trip {
             session.setting("hosts", HOSTS);
@@ -45,12 +44,10 @@ impl Layout {
     }
 
     pub(super) fn rows(&self, cells: Vec<Cell>, jobs: &[Job], session: &mut Session) -> Vec<Row> {
-        let is_network_slower = self.round_trip.is_some_and(|round_trip| round_trip > self.limits.latency());
-        let wait = if is_network_slower { Wait::Network } else { Wait::Devices };
         let (mut rows, mut limited) = (Vec::new(), BTreeMap::<String, Vec<&str>>::new());
         for (cell, job) in cells.into_iter().zip(jobs) {
             let in_service = if job.is_degraded { self.volumes - self.volumes / HOSTS } else { self.volumes };
-            let row = rows::finish(cell, in_service, wait, session);
+            let row = rows::finish(cell, in_service, session);
             if let Some(limit) = &row.limited_by {
                 limited.entry(limit.clone()).or_default().push(&job.name);
             }

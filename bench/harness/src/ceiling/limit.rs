@@ -1,7 +1,8 @@
 //! Infers what limited the mount in a job, from its rate and the use of the CPU.
 
-use crate::cell::Cell;
-use crate::results::Row;
+use crate::cell::{Cell, Sample};
+use crate::results::{BusiestThread, Row, tenth};
+use holdfast_objstore_base::units::MIB;
 use std::ops::Range;
 
 /// From this use of all cores, a job lacks CPU time. fio's startup counts as idle, so full use reads as less than 1.
@@ -10,13 +11,16 @@ const BUSY_MIN: f64 = 0.75;
 /// Small writes can exceed raw by far, because several share a device write. Their percentage then says nothing about the devices.
 const SATURATED_PERCENT: Range<f64> = 85.0..120.0;
 
-/// What a job waits for when nothing is saturated.
-#[derive(Clone, Copy)]
-pub enum Wait {
-    Network,
-    Devices,
-    /// Real devices may be faster than one thread.
-    Unknown,
+/// The thread of the round with the median rate.
+pub fn busiest_thread(cell: &Cell) -> Option<BusiestThread> {
+    let of_round = |sample: &Sample| {
+        let (name, seconds) = sample.busiest_thread.clone()?;
+        let done = if cell.row.unit == "IOPS" { sample.ops as f64 } else { sample.bytes as f64 / MIB as f64 };
+        Some(BusiestThread { name, allows: tenth(done / seconds) })
+    };
+    let mut rounds = Vec::from_iter(cell.series.iter().find(|series| series.name == "mount")?.rounds().iter().filter_map(of_round));
+    rounds.sort_by(|a, b| a.allows.total_cmp(&b.allows));
+    rounds.get(rounds.len() / 2).cloned()
 }
 
 /// Medians of the mount's rounds.
@@ -40,20 +44,26 @@ impl Usage {
     }
 
     /// `parity` is the code's parity bytes per data byte. Without a percentage of raw, only the CPU can be recognised.
-    pub fn limit(self, row: &Row, parity: f64, wait: Wait) -> Option<&'static str> {
+    pub fn limit(self, row: &Row, parity: f64) -> Option<String> {
         let saturates = |percent: Option<f64>| percent.is_some_and(|percent| SATURATED_PERCENT.contains(&percent));
         // With several devices, raw already allows for parity.
         let with_parity = row.percent.filter(|_| row.overhead.is_none()).map(|percent| percent * (1.0 + parity * self.written));
-        Some(match wait {
-            _ if saturates(row.percent) || saturates(with_parity) => "the devices",
-            _ if self.busy >= BUSY_MIN && self.is_disturbed => "the CPU, which other processes also used",
-            _ if self.busy >= BUSY_MIN => "the CPU",
+        let thread = row.busiest_thread.as_ref().zip(row.mount);
+        let thread = thread.map(|(thread, rate)| (format!("the thread {}", thread.name), 100.0 * rate.median / thread.allows));
+        Some(match thread {
+            _ if saturates(row.percent) || saturates(with_parity) => "the devices".into(),
+            _ if self.busy >= BUSY_MIN && self.is_disturbed => "the CPU, which other processes also used".into(),
+            _ if self.busy >= BUSY_MIN => "the CPU".into(),
             _ if row.percent.is_none() => return None,
-            _ if saturates(row.percent_of_pass) => "FUSE",
-            Wait::Network if row.depth == 1 => "waiting for the network",
-            Wait::Network | Wait::Devices => "waiting for device requests",
-            Wait::Unknown if row.depth == 1 => "the latency of each request",
-            Wait::Unknown => "waiting for the devices or for one thread",
+            _ if saturates(row.percent_of_pass) => "FUSE".into(),
+            // For a lone request, the thread also polls.
+            Some((name, percent)) if percent >= SATURATED_PERCENT.start && row.depth > 1 => name,
+            _ => {
+                let devices = with_parity.or(row.percent).filter(|percent| *percent < SATURATED_PERCENT.end);
+                let used = [Some(("the CPU".into(), 100.0 * self.busy)), devices.map(|percent| ("the devices".into(), percent)), thread];
+                let (name, percent) = used.into_iter().flatten().max_by(|a, b| a.1.total_cmp(&b.1))?;
+                format!("latency, with {name} at {:.0} %", percent.min(100.0))
+            }
         })
     }
 }
@@ -61,23 +71,25 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::results::Stats;
 
     #[test]
-    fn the_limit_is_a_saturated_ceiling_the_cpu_or_the_longer_wait() {
-        let row = |percent| Row { percent: Some(percent), depth: 1, ..Row::default() };
+    fn the_limit_is_a_saturated_resource_or_names_the_busiest_one() {
+        let row = |percent| Row { percent: Some(percent), depth: 8, mount: Stats::of(&[90.0]), ..Row::default() };
+        let with_thread = |allows| Row { busiest_thread: Some(BusiestThread { name: "data".into(), allows }), ..row(10.0) };
         let idle = Usage::default();
         let (busy, writing) = (Usage { busy: 0.9, ..idle }, Usage { written: 1.0, ..idle });
-        for (usage, row, wait, expected) in [
-            (busy, row(95.0), Wait::Network, Some("the devices")),
-            (busy, row(900.0), Wait::Network, Some("the CPU")),
-            (idle, row(10.0), Wait::Network, Some("waiting for the network")),
-            (writing, row(64.0), Wait::Unknown, Some("the devices")),
-            (writing, Row { overhead: Some(1.5), ..row(64.0) }, Wait::Devices, Some("waiting for device requests")),
-            (idle, row(64.0), Wait::Unknown, Some("the latency of each request")),
-            (idle, Row { percent_of_pass: Some(95.0), ..row(40.0) }, Wait::Unknown, Some("FUSE")),
-            (idle, Row::default(), Wait::Unknown, None),
+        for (usage, row, expected) in [
+            (busy, row(95.0), Some("the devices")),
+            (busy, row(900.0), Some("the CPU")),
+            (idle, with_thread(100.0), Some("the thread data")),
+            (idle, with_thread(180.0), Some("latency, with the thread data at 50 %")),
+            (writing, row(64.0), Some("the devices")),
+            (writing, Row { overhead: Some(1.5), ..row(64.0) }, Some("latency, with the devices at 64 %")),
+            (idle, Row { percent_of_pass: Some(95.0), ..row(40.0) }, Some("FUSE")),
+            (idle, Row::default(), None),
         ] {
-            assert_eq!(usage.limit(&row, 0.5, wait), expected);
+            assert_eq!(usage.limit(&row, 0.5).as_deref(), expected);
         }
     }
 }

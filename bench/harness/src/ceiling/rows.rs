@@ -1,6 +1,6 @@
 //! Computes the ceiling of a job and the mount's share of it.
 
-use super::limit::{Usage, Wait};
+use super::limit::{Usage, busiest_thread};
 use crate::cell::{Cell, Sample, Series};
 use crate::results::{Durability, Row, tenth};
 use crate::session::Session;
@@ -29,7 +29,7 @@ fn combine(devices: &[Series], alike: usize, code: &str) -> Option<(f64, Vec<Sam
 }
 
 /// Each measured device stands for `alike` devices.
-pub fn finish(mut cell: Cell, alike: usize, wait: Wait, session: &mut Session) -> Row {
+pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     let measured = cell.series.iter().take_while(|series| is_raw(&series.name)).count();
     let devices = measured * alike;
     if devices > 1 {
@@ -46,6 +46,7 @@ pub fn finish(mut cell: Cell, alike: usize, wait: Wait, session: &mut Session) -
     }
     let comparable = !in_memory && !session.environment.other_device;
     let usage = Usage::of(&cell);
+    cell.row.busiest_thread = busiest_thread(&cell);
     let mut row = cell.finish();
     for column in &mut row.columns {
         let on_one_of_several = devices > 1 && (is_raw(&column.name) || column.name == "pass");
@@ -66,7 +67,7 @@ pub fn finish(mut cell: Cell, alike: usize, wait: Wait, session: &mut Session) -
         ..row
     };
     let parity = parity_share(&session.environment.code).unwrap_or(0.0);
-    Row { limited_by: usage.and_then(|usage| usage.limit(&row, parity, wait)).map(String::from), ..row }
+    Row { limited_by: usage.and_then(|usage| usage.limit(&row, parity)), ..row }
 }
 
 #[cfg(test)]
@@ -80,7 +81,7 @@ mod tests {
         for (name, value) in targets {
             *cell.samples(name) = value.map(|value| vec![Sample { value, bytes: 100, written_bytes, ..Sample::default() }]);
         }
-        finish(cell, 1, Wait::Unknown, &mut session)
+        finish(cell, 1, &mut session)
     }
 
     #[test]

@@ -97,6 +97,9 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
         line.push(optional(row.percent_of_pass, " %"));
         line.push(row.regressed.map_or("–", |regressed| if regressed { "FAIL" } else { "ok" }).into());
         line.push(row.limited_by.clone().unwrap_or_default());
+        line.push(
+            row.busiest_thread.as_ref().map(|thread| format!("{} allows {}", thread.name, number(thread.allows))).unwrap_or_default(),
+        );
         for name in &targets {
             let counts = row.column(name).map_or([None; 2], |column| [column.commands_per_op, column.leader_reads_per_op]);
             line.extend(counts.map(|count| count.map_or("–".into(), |count| count.to_string())));
@@ -104,7 +107,7 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
         line
     };
     let counts: Vec<String> = targets.iter().flat_map(|name| [format!("{name} commands/op"), format!("{name} reads/op")]).collect();
-    let mut head = [&["job", "unit"], &targets[..], &["mount / pass", "verdict", "limited by"]].concat();
+    let mut head = [&["job", "unit"], &targets[..], &["mount / pass", "verdict", "limited by", "busiest thread"]].concat();
     head.extend(counts.iter().map(String::as_str));
     Table::new(&head, results.rows.iter().map(line), 2, 2 + targets.len())
 }

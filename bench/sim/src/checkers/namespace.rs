@@ -246,7 +246,8 @@ fn effect(names: &Names, number: usize, event: &Event, heard: &BTreeSet<u64>) ->
             _ => None,
         },
         Op::Delete { path } => match (names[*path].take(), answer) {
-            (_, None) | (None, Some(Answer::Inode(None) | Answer::NotFound)) => Some(names),
+            // A delete marker does not tell what it hides.
+            (_, None | Some(Answer::Done)) | (None, Some(Answer::Inode(None) | Answer::NotFound)) => Some(names),
             (Some(was), Some(Answer::Inode(Some(i)))) if same(was, Ino::Known(i.0), heard) => Some(names),
             _ => None,
         },

@@ -43,7 +43,7 @@ pub async fn look(vfs: &Vfs) -> Result<Audit, Broken> {
     Ok(audit)
 }
 
-async fn names(vfs: &Vfs, dir: NodeId) -> Result<Vec<String>, Broken> {
+pub(crate) async fn names(vfs: &Vfs, dir: NodeId) -> Result<Vec<String>, Broken> {
     let mut names = Vec::new();
     let mut fill = |item: &DirItem| {
         names.push(String::from_utf8_lossy(&item.name).into_owned());

@@ -228,7 +228,7 @@ impl Gateway {
         let input = DeleteObjectInput { bucket: bucket(), key: key(path), ..Default::default() };
         let done = self.door.operations().delete_object(request(input)).await;
         let answer = match (done, self.window.take().removed) {
-            (Ok(_), Some(ino)) => Answer::Inode(ino),
+            (Ok(_), Some(answer)) => answer,
             (Ok(_), None) => Answer::Wrong("a DELETE was acknowledged that committed nothing".into()),
             (Err(e), _) => failure(&e),
         };

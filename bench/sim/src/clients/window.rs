@@ -3,10 +3,10 @@
 //!
 //! What always holds: nothing is changed on the way. What it leaves out: several requests at once; its client makes one after the other.
 
-use crate::history::Op;
+use crate::history::{Answer, Op};
 use crate::recorder::{Call, Recorder};
 use bytes::Bytes;
-use holdfast_meta_client::{Grant, Looked, Meta, MetaError, MetaResult, MetaService, SessionEvents, Use};
+use holdfast_meta_client::{Grant, Located, Looked, Meta, MetaError, MetaResult, MetaService, ObjectQuery, SessionEvents, Use};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, Reply, StoredObject, Upload,
@@ -34,7 +34,7 @@ pub struct Passed {
     /// The inode under the key, and its size in bytes.
     pub found: Option<(InodeId, u64)>,
     /// What a commit that deletes took away.
-    pub removed: Option<Option<InodeId>>,
+    pub removed: Option<Answer>,
 }
 
 /// See the module.
@@ -116,12 +116,24 @@ impl Meta for Session {
         })
     }
 
+    fn locate(&self, bucket: Name, object: Option<ObjectQuery>) -> BoxFuture<'_, MetaResult<Located>> {
+        Box::pin(async move {
+            let located = self.inner.locate(bucket, object).await?;
+            if let Some(found) = &located.object {
+                self.window.passed.lock().found = found.as_ref().ok().map(|object| (object.record.attr.ino, object.record.attr.size));
+            }
+            Ok(located)
+        })
+    }
+
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
         self.window.sets_out(&command);
         Box::pin(async move {
             let reply: Result<Reply, MetaError> = self.inner.submit(command).await;
-            if let Ok(Reply::Removed { ino }) = &reply {
-                self.window.passed.lock().removed = Some(*ino);
+            match &reply {
+                Ok(Reply::Removed { ino }) => self.window.passed.lock().removed = Some(Answer::Inode(*ino)),
+                Ok(Reply::MarkerAdded(_)) => self.window.passed.lock().removed = Some(Answer::Done),
+                _ => {}
             }
             reply
         })
@@ -129,6 +141,7 @@ impl Meta for Session {
 
     as_they_are! {
         fn session() -> (SessionId, SessionEpoch);
+        fn has(feature: holdfast_objstore_base::level::Feature) -> bool;
         fn close_session() -> BoxFuture<'_, ()>;
         fn lookup(dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<Looked>>;
         fn getattr(ino: InodeId) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;

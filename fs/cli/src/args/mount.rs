@@ -47,6 +47,9 @@ pub struct Mount {
     #[arg(long, value_name = "SIZE", default_value = default_memory(), value_parser = memory)]
     #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]
     pub memory: u64,
+    /// Size the sets of threads and the windows for this many cores, up to 64 [default: the available cores, at most 32]
+    #[arg(long, value_name = "COUNT", env = "HOLDFAST_THREADS", hide_env_values = true, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub threads: Option<u8>,
     /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     #[arg(requires = token_argument(), conflicts_with = "bucket", help_heading = "Remote mount")]

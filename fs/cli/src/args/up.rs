@@ -1,6 +1,6 @@
 //! The arguments of `holdfast up`.
 
-use super::values::{Limit, address, database_cache, default_memory, memory, outage_limit};
+use super::values::{Limit, address, database_cache, default_node_memory, memory, outage_limit};
 use super::{Network, SuperviseFlags, cache, etcd, s3, snapshot, store};
 use clap::Args;
 use holdfast_objstore_base::units::parse_size;
@@ -45,9 +45,12 @@ pub struct Up {
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub s3: Option<SocketAddr>,
     /// Memory for dirty data, read-ahead, caches and tables, at least 64M. Units are binary: 1G, 1GB, 1Gi and 1GiB are equal. The
-    /// default is at most half of the cgroup's memory limit
-    #[arg(long, value_name = "SIZE", default_value = default_memory(), value_parser = memory)]
+    /// default is at most half of the cgroup's memory limit [default: 1G, or 128M per core up to 4G]
+    #[arg(long, value_name = "SIZE", default_value = default_node_memory(), hide_default_value = true, value_parser = memory)]
     pub memory: u64,
+    /// Size the sets of threads and the windows for this many cores, up to 64 [default: the available cores, at most 32]
+    #[arg(long, value_name = "COUNT", env = "HOLDFAST_THREADS", hide_env_values = true, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub threads: Option<u8>,
     /// The page cache of the metadata database, in addition to --memory and at least 4M. Give it 2% of the database's size or more
     /// [default: a share of --memory]
     #[arg(long, value_name = "SIZE", value_parser = database_cache)]

@@ -15,6 +15,18 @@ pub fn default_memory() -> &'static str {
     })
 }
 
+/// A node gets 128 MiB for each core beyond eight, within an eighth of the machine's memory. A mount does not, because a host can have many.
+pub fn default_node_memory() -> &'static str {
+    static DEFAULT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    DEFAULT.get_or_init(|| {
+        let wanted = std::thread::available_parallelism().map_or(1, usize::from).min(32) as u64 * (128 << 20);
+        // SAFETY: sysconf has no preconditions.
+        let machine = unsafe { libc::sysconf(libc::_SC_PHYS_PAGES).max(0) as u64 * libc::sysconf(libc::_SC_PAGESIZE) as u64 };
+        let bytes = wanted.min(machine / 8).min(holdfast_fs_daemon::settings::cgroup::memory_budget().unwrap_or(u64::MAX));
+        if bytes > 1 << 30 { format!("{}M", bytes >> 20) } else { default_memory().into() }
+    })
+}
+
 /// `None` is no limit.
 pub type Limit = Option<std::time::Duration>;
 

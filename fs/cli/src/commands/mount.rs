@@ -33,6 +33,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
         ensure!(cache.is_none(), "--cache-dir is for remote mounts; this one uses the cache of `holdfast up`");
         ensure!(args.supervision.after_loss == AfterLoss::Wait, "--after-loss is for remote mounts; this one follows `holdfast up`");
         options.extend(args.supervision.on_loss.map(|action| format!("on_loss={action:?}")));
+        options.splice(..0, args.threads.map(|count| format!("threads={count}")));
         if args.check {
             return crate::alone(check_local(Path::new(&source), &bucket, &options, &point));
         }
@@ -42,6 +43,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
         return crate::alone(add_to_process(Path::new(&source), new, background));
     };
     crate::allocator::fit_to_budget(memory);
+    args.threads.map(usize::from).into_iter().for_each(holdfast_objstore_base::real::runtime::assume_cores);
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
     let (limits, loss) = (Limits::new(outage_timeout.flatten(), &store), args.supervision.loss()?);

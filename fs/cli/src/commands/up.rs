@@ -20,6 +20,7 @@ pub fn run(args: Up) -> anyhow::Result<()> {
     let (supervisor, _) = crate::supervision::split(&args.supervision, false)?;
     raise_open_files();
     crate::allocator::fit_to_budget(args.memory);
+    args.threads.map(usize::from).into_iter().for_each(holdfast_objstore_base::real::runtime::assume_cores);
     let format_devices = args.format_devices;
     match process::up::<Signals>(options(args, Asking::AtStartup)?, supervisor.clone(), |layout| prompt::ask(layout, format_devices)) {
         Err(e) if e.is::<storage::Again>() && std::env::var_os(AGAIN).is_none() => {

@@ -86,7 +86,7 @@ impl Plan {
     }
 
     fn threads(&self, memory: u64) -> usize {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let cores = real::runtime::cores();
         self.options.threads.map_or(cores.min((memory / MEMORY_PER_THREAD) as usize), usize::from).max(1)
     }
 }

@@ -99,6 +99,9 @@ impl Member {
         let (control, meta) = (Thread::start("control").await?, Thread::start("meta").await?);
         let network = TlsNetwork::at_level(&file.identity, storage.layout.level.clone())?;
         network.start_threads(holdfast_objstore_base::real::runtime::other_cores()).await?;
+        if let count @ 1.. = crate::thread::spare_cores() {
+            network.start_call_threads(count).await?;
+        }
         network.metrics().register(registry.sub_registry_with_prefix("holdfast"));
         let streams = {
             let _entered = control.handle.enter();

@@ -7,6 +7,7 @@ use super::{LocalNode, Mode, upkeep};
 use crate::api;
 use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, random_u128};
+use crate::thread::{Thread, spare_cores};
 use holdfast_fs_node::osds::Single;
 use holdfast_fs_node::{Background, BackgroundDeps, Guard, Store, ensure_home};
 use holdfast_meta_client::MetaService;
@@ -22,6 +23,13 @@ use std::sync::Arc;
 pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Registry) -> anyhow::Result<Single> {
     let (code, osds) = (storage.layout.code, storage.osds.clone());
     let store = Store::new(osds.services(), storage.budget.clone(), storage.objects_config(Config::default()));
+    let workers = futures::future::try_join_all((0..spare_cores()).map(|_| Thread::start("shards"))).await?;
+    store.objects.work_on(workers.iter().map(|thread| thread.handle.clone()).collect());
+    // They end with the calling thread.
+    tokio::spawn(async move {
+        let _workers = workers;
+        std::future::pending::<()>().await;
+    });
     osds.list().iter().filter(|o| o.draining()).for_each(|o| store.objects.set_leaving(o.id, true));
     if storage.layout.lost_home().is_some() {
         storage.rebuild_metadata(log, store.objects.clone()).await?;

@@ -213,6 +213,10 @@ pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares, limits: L
         keeps_data_in_outage: !limits.store_drops_data,
         ..Default::default()
     };
+    // A window is a rate times a latency. The defaults cover the rate of eight cores.
+    let scale = holdfast_objstore_base::real::runtime::cores().div_ceil(8).min((shares.memory >> 28).max(1) as usize);
+    config.stripes_in_flight_max *= scale;
+    config.readahead_bytes_max *= scale as u64;
     if store.is_some() {
         config.batch_writeback = true;
         config.readahead_bytes_max = WINDOW_BYTES_MAX;

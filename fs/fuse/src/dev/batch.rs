@@ -1,9 +1,8 @@
 //! The requests that one thread has read together, and what follows from them for the next listener.
 
-use crate::filesystem::{Context, Forget};
+use crate::filesystem::{Context, Filesystem};
 use crate::op::Op;
-use holdfast_objstore_base::exec::InHand;
-use smallvec::SmallVec;
+use holdfast_objstore_base::exec::{InHand, SPREAD_CORES_MIN};
 
 /// Requests read before the first of them is handled. More would only make the first one wait.
 const REQUESTS_MAX: usize = 64;
@@ -11,13 +10,16 @@ const REQUESTS_MAX: usize = 64;
 const READS_MAX: usize = 12;
 /// Moving this much data takes several times as long as waking another thread.
 const HEAVY_BYTES: usize = 256 << 10;
-/// Smaller direct writes share stripes, which works best on one thread.
+/// Light requests that together take several times as long as a hand-off. More arrive together when a thread falls behind.
+const SPREAD_REQUESTS_MIN: usize = 8;
+/// A helper that has served this many lone requests of one caller in a row returns the role to the data thread, which polls.
+const LONE_STREAK_MAX: u32 = 16;
+/// Smaller direct writes share stripes.
 const LARGE_WRITE_BYTES: usize = (64 << 10) + 1;
 
 /// What waits for its turn, in the order it was read.
 pub(super) enum Taken {
     Op(Context, Op, InHand),
-    Forget(SmallVec<[Forget; 4]>),
     /// Of the request with this number.
     Interrupt(u64),
 }
@@ -34,6 +36,8 @@ pub(super) enum Next {
 pub(super) struct Batch {
     taken: Vec<Taken>,
     totals: Totals,
+    /// The latest caller, and its consecutive lone requests.
+    streak: (u32, u32),
 }
 
 #[derive(Default)]
@@ -47,12 +51,25 @@ struct Totals {
     caller: u32,
 }
 
-/// Whether a helper thread serves it. The kernel can send the parts of one direct append together. Each goes to the end of the file,
+/// Whether a helper thread serves it, even if there are few. The kernel can send the parts of one direct append together. Each goes to the end of the file,
 /// so one thread must start them in the order of their arrival.
 pub(super) fn moves_data(op: &Op) -> bool {
     match op {
         Op::Write(write) => write.data.len() >= LARGE_WRITE_BYTES && write.flags & libc::O_APPEND == 0,
         _ => matches!(op, Op::Read(_)),
+    }
+}
+
+pub(super) fn is_large_write(op: &Op) -> bool {
+    matches!(op, Op::Write(_)) && moves_data(op)
+}
+
+/// Whether the data thread must serve it. close(2) does not wait for its RELEASE, which must still precede the next lock request.
+pub(super) fn is_ordered(op: &Op, filesystem: &dyn Filesystem) -> bool {
+    match op {
+        Op::Write(write) => write.flags & libc::O_APPEND != 0 && write.flags & libc::O_DIRECT != 0,
+        Op::Release(release) => filesystem.may_hold_locks(release),
+        _ => matches!(op, Op::Setlk(_) | Op::Getlk(_)),
     }
 }
 
@@ -97,14 +114,23 @@ impl Batch {
         (awaited == 1 && caller != 0 && large_write_bytes == 0 && !has_large_append && read_bytes < HEAVY_BYTES).then_some(caller)
     }
 
-    /// `is_parallel`: the process has more than one unanswered request.
-    pub fn next_listener(&self, is_parallel: bool, threads: usize) -> Next {
-        // A small read costs its caller about as much CPU time as the server. On two cores, a second thread would only take the caller's.
-        let has_heavy_reads = self.has_enough_reads() && threads > 2 || self.totals.read_bytes >= HEAVY_BYTES;
+    pub fn has_large_write(&self) -> bool {
+        self.totals.large_write_bytes > 0
+    }
+
+    /// Call it once for each batch. `is_parallel`: the process has more than one unanswered request.
+    pub fn next_listener(&mut self, is_parallel: bool, threads: usize) -> Next {
+        // A small request costs its caller about as much CPU time as the server. On two cores, a second thread would only take the caller's.
+        let is_wide = threads >= SPREAD_CORES_MIN;
+        let is_heavy = is_wide && self.totals.awaited >= SPREAD_REQUESTS_MIN || self.totals.read_bytes >= HEAVY_BYTES;
+        if self.totals.awaited > 0 {
+            let continues = !is_parallel && self.streak.0 == self.totals.caller;
+            self.streak = (self.totals.caller, if continues { self.streak.1.saturating_add(1) } else { 0 });
+        }
         // A write is answered before it is coded, so even a lone writer keeps two threads busy.
-        if self.totals.large_write_bytes > 0 || has_heavy_reads && is_parallel {
+        if self.has_large_write() || is_heavy && is_parallel {
             Next::Following
-        } else if is_parallel || self.taken.is_empty() {
+        } else if is_parallel || self.taken.is_empty() || is_wide && self.streak.1 < LONE_STREAK_MAX {
             Next::Same
         } else {
             Next::Home
@@ -140,8 +166,11 @@ mod tests {
 
     #[test]
     fn only_heavy_parallel_reads_go_round_the_threads() {
-        assert_eq!(reads(1, 4096).next_listener(false, 4), Next::Home);
-        assert_eq!(reads(1, 1 << 20).next_listener(false, 4), Next::Home);
+        assert_eq!(reads(1, 4096).next_listener(false, 2), Next::Home);
+        assert_eq!(reads(1, 1 << 20).next_listener(false, 2), Next::Home);
+        let mut lone = reads(1, 4096);
+        assert_eq!((0..100).find(|_| lone.next_listener(false, 4) == Next::Home), Some(LONE_STREAK_MAX));
+        assert_eq!(reads(READS_MAX, 4096).next_listener(true, 2), Next::Same);
         assert_eq!(reads(2, 4096).next_listener(true, 4), Next::Same);
         assert_eq!(reads(READS_MAX, 4096).next_listener(true, 4), Next::Following);
         assert_eq!(reads(1, 1 << 20).next_listener(true, 4), Next::Following);

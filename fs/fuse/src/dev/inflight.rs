@@ -5,6 +5,7 @@
 //! An abandoned request that has not started is dropped, and one that has started runs to its end. The kernel no longer holds its inode
 //! locks then, so later requests for the same nodes wait here, and no node is forgotten meanwhile.
 
+use super::batch::is_large_write;
 use super::carried;
 use super::fd::DevFd;
 use super::recv::{Got, Receiver};
@@ -20,11 +21,11 @@ use crate::writebacks::{Background, Progress};
 use futures::FutureExt;
 use holdfast_objstore_base::latency::Started;
 use holdfast_objstore_base::request::RequestIds;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use tokio::sync::Notify;
 
 /// Limits on the requests that the watchdog reads for a blocked loop.
@@ -36,8 +37,16 @@ pub(super) struct InFlight {
     pub ids: RequestIds,
     pub relay: Relay,
     slots: usize,
-    /// Held while the device is read, which copies the payload of a write. Locked before `state`.
-    intake: Mutex<Intake>,
+    /// Held while the device is read, and shared only by [`Self::next_large_write`]. Locked before `state`.
+    intake: RwLock<Intake>,
+    /// What threads have read under the shared lock in place of a large write.
+    strays: Mutex<Vec<Got>>,
+    /// The latest batch had a large write.
+    pub expects_large_writes: AtomicBool,
+    /// How often the loop has asked for a request.
+    turns: AtomicU64,
+    /// FORGET requests that were read and have not been applied.
+    forgets: AtomicUsize,
     state: Mutex<State>,
     has_abandoned: AtomicBool,
     has_backlog: AtomicBool,
@@ -60,8 +69,6 @@ struct Intake {
     receiver: Receiver,
     backlog: VecDeque<Got>,
     backlog_bytes: usize,
-    /// How often the loop has asked for a request.
-    turns: u64,
 }
 
 #[derive(Default)]
@@ -94,7 +101,9 @@ struct Open {
 
 impl InFlight {
     pub fn new(relay: Relay, max_write: u32, slots: usize, metrics: Metrics) -> Arc<Self> {
-        let intake = Mutex::new(Intake { receiver: Receiver::new(max_write), backlog: VecDeque::new(), backlog_bytes: 0, turns: 0 });
+        let intake =
+            RwLock::new(Intake { receiver: Receiver::new(max_write, relay.threads()), backlog: VecDeque::new(), backlog_bytes: 0 });
+        let (strays, expects_large_writes, turns, forgets) = Default::default();
         let (state, has_abandoned, has_backlog, is_paused, replying, changed) = Default::default();
         Arc::new(Self {
             fd: relay.fd.clone(),
@@ -102,6 +111,10 @@ impl InFlight {
             relay,
             slots,
             intake,
+            strays,
+            expects_large_writes,
+            turns,
+            forgets,
             state,
             has_abandoned,
             has_backlog,
@@ -110,6 +123,17 @@ impl InFlight {
             changed,
             metrics,
         })
+    }
+
+    /// Waits for the concurrent reads, and puts their strays back into the kernel's order.
+    fn intake(&self) -> RwLockWriteGuard<'_, Intake> {
+        let mut intake = self.intake.write();
+        if self.has_backlog() {
+            let mut strays = std::mem::take(&mut *self.strays.lock());
+            strays.sort_by_key(|got| if let Got::Request(Ok(request)) = got { request.context.unique } else { u64::MAX });
+            intake.backlog.extend(strays.into_iter().map(|got| self.register(got)));
+        }
+        intake
     }
 
     fn read(&self, intake: &mut Intake) -> Got {
@@ -139,6 +163,7 @@ impl InFlight {
                 self.state.lock().open.entry(*unique).and_modify(|open| open.interrupted = true);
                 self.changed.notify_waiters();
             }
+            Got::Request(Ok(Request { body: Body::Forget(_), .. })) => drop(self.forgets.fetch_add(1, Ordering::SeqCst)),
             _ => {}
         }
         got
@@ -147,8 +172,8 @@ impl InFlight {
     // ---- the loop ----
 
     pub fn next(&self) -> Got {
-        let mut intake = self.intake.lock();
-        intake.turns += 1;
+        let mut intake = self.intake();
+        self.turns.fetch_add(1, Ordering::Relaxed);
         intake.backlog.pop_front().unwrap_or_else(|| {
             intake.backlog_bytes = 0;
             self.has_backlog.store(false, Ordering::Relaxed);
@@ -156,9 +181,28 @@ impl InFlight {
         })
     }
 
+    /// Reads one request while other threads do the same, because the read copies a write's payload.
+    /// Any other request than a large write is left to the listener.
+    pub fn next_large_write(&self) -> Option<Got> {
+        let intake = self.intake.read();
+        let mut receiver = intake.receiver.sibling().filter(|_| !self.has_backlog() && !self.is_paused());
+        self.turns.fetch_add(1, Ordering::Relaxed);
+        match receiver.as_mut().map(|receiver| receiver.next(&self.fd)) {
+            Some(Got::Empty | Got::Again) => return None,
+            Some(got) if matches!(&got, Got::Request(Ok(Request { body: Body::Op(op, _), .. })) if is_large_write(op)) => {
+                return Some(self.register(got));
+            }
+            other => self.strays.lock().extend(other),
+        }
+        self.expects_large_writes.store(false, Ordering::Relaxed);
+        self.has_backlog.store(true, Ordering::SeqCst);
+        self.relay.wake_listener();
+        None
+    }
+
     /// Leaves the result of [`Self::next`] to the next listener.
     pub fn put_back(&self, got: Got) {
-        let mut intake = self.intake.lock();
+        let mut intake = self.intake();
         intake.backlog.push_front(got);
         self.has_backlog.store(true, Ordering::SeqCst);
     }
@@ -223,7 +267,12 @@ impl InFlight {
     }
 
     pub fn forget(&self, fs: &dyn Filesystem, items: &[Forget]) {
-        if self.has_abandoned.load(Ordering::Acquire) { self.state.lock().deferred_forgets.extend(items) } else { fs.forget(items) }
+        if self.has_abandoned.load(Ordering::Acquire) {
+            self.state.lock().deferred_forgets.extend(items)
+        } else {
+            fs.forget(items)
+        }
+        self.forgets.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Returns the reply if the kernel still waits for it.
@@ -233,6 +282,7 @@ impl InFlight {
             return None;
         }
         if let Some(open) = state.open.remove(&unique) {
+            drop(state);
             self.metrics.end(open.started, is_failure(&reply));
             return Some(reply);
         }
@@ -249,7 +299,7 @@ impl InFlight {
     /// It reads the requests that are still in the device. A reply can release a request that the kernel has held back, so the open
     /// requests are listed first.
     pub fn writeback_progress(&self, node: NodeId) -> Progress {
-        let mut intake = self.intake.lock();
+        let mut intake = self.intake();
         let mut requests = Vec::from_iter(self.state.lock().open.values().filter_map(|open| open.background));
         let is_hidden = self.replying.load(Ordering::SeqCst) > 0 || self.is_paused() && self.fd.is_readable();
         let listed = intake.backlog.len();
@@ -267,7 +317,7 @@ impl InFlight {
 
     /// Takes a request that was read before the loop began.
     pub fn carry(&self, got: Got) {
-        self.intake.lock().backlog.push_back(self.register(got));
+        self.intake().backlog.push_back(self.register(got));
         self.has_backlog.store(true, Ordering::SeqCst);
     }
 
@@ -282,7 +332,7 @@ impl InFlight {
     }
 
     pub fn set_paused(&self, is_paused: bool) {
-        let _intake = self.intake.lock();
+        let _intake = self.intake();
         self.is_paused.store(is_paused, Ordering::Relaxed);
         // The device does not signal its requests a second time.
         self.has_backlog.store(true, Ordering::SeqCst);
@@ -291,9 +341,10 @@ impl InFlight {
 
     /// Whether only waits for locks are unanswered.
     pub fn is_idle(&self) -> bool {
-        let (intake, state) = (self.intake.lock(), self.state.lock());
+        let (intake, state) = (self.intake(), self.state.lock());
         let only_waits = state.open.values().all(|open| open.lock_wait.is_some() && !open.interrupted);
-        only_waits && intake.backlog.is_empty() && state.abandoned.is_empty() && self.replying.load(Ordering::SeqCst) == 0
+        let is_applied = self.replying.load(Ordering::SeqCst) == 0 && self.forgets.load(Ordering::SeqCst) == 0;
+        only_waits && intake.backlog.is_empty() && state.abandoned.is_empty() && is_applied
     }
 
     /// Ends all replies, and returns the waits. The mount must be paused and idle.
@@ -307,13 +358,13 @@ impl InFlight {
     // ---- the watchdog ----
 
     pub fn turns(&self) -> u64 {
-        self.intake.lock().turns
+        self.turns.load(Ordering::Relaxed)
     }
 
     /// Reads in place of a loop that is blocked in a disk call. An exiting program waits for its FLUSH even while that is unread.
     /// Returns false if the backlog is full.
     pub fn read_backlog(&self) -> bool {
-        self.fill_backlog(&mut self.intake.lock())
+        self.fill_backlog(&mut self.intake())
     }
 
     fn fill_backlog(&self, intake: &mut Intake) -> bool {

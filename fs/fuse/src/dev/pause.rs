@@ -16,7 +16,6 @@ pub(crate) struct Restart {
     pub stand_in: Option<super::StandIn>,
 }
 
-/// Use it on the data thread, which then is between two batches of requests.
 #[derive(Clone, Default)]
 pub struct Pauser(Arc<OnceLock<Weak<InFlight>>>);
 

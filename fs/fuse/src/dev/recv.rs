@@ -41,12 +41,17 @@ pub struct Receiver {
 
 impl Receiver {
     /// For requests with payloads up to `max_write` bytes.
-    pub fn new(max_write: u32) -> Self {
+    pub fn new(max_write: u32, threads: usize) -> Self {
         // The kernel refuses reads into less than a header and the largest write, or than 8 KiB.
         let read_len = (WRITE_PAYLOAD_AT + max_write as usize).max(2 * BLOCK);
-        let pool = Pool::new(AT + read_len, LENT_MAX + 1, KEPT_MAX);
+        let pool = Pool::new(AT + read_len, LENT_MAX + threads, KEPT_MAX.max(threads));
         let buf = pool.take().expect("a new pool lends its first buffer");
         Self { pool, buf, read_len }
+    }
+
+    /// One for another thread, unless all buffers are in use.
+    pub fn sibling(&self) -> Option<Self> {
+        Some(Self { buf: self.pool.take()?, pool: self.pool.clone(), read_len: self.read_len })
     }
 
     /// Reads and decodes one request.

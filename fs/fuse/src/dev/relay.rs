@@ -5,6 +5,7 @@
 
 use super::fd::DevFd;
 use futures::task::AtomicWaker;
+use holdfast_objstore_base::exec::{SPREAD_CORES_MIN, ThreadSet};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use parking_lot::Mutex;
 use std::io;
@@ -12,13 +13,15 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::task::Waker;
+use tokio::runtime::Handle;
 
-/// The data thread. It listens first, and it alone serves requests that move no file data.
+/// The data thread. It listens first, and it alone serves the requests that must start in order.
 pub(super) const HOME: usize = 0;
 
 pub(super) struct Relay {
     pub fd: Arc<DevFd>,
     seats: Vec<Seat>,
+    helpers: ThreadSet,
     listener: AtomicUsize,
     passing: Mutex<()>,
     closed: AtomicBool,
@@ -41,10 +44,12 @@ impl Seat {
 }
 
 impl Relay {
-    pub fn new(fd: Arc<DevFd>, threads: usize) -> io::Result<Self> {
-        let seats = (0..threads).map(|_| Seat::new()).collect::<io::Result<Vec<_>>>()?;
+    pub fn new(fd: Arc<DevFd>, runtimes: &[Handle]) -> io::Result<Self> {
+        let helpers = ThreadSet::default();
+        helpers.extend(runtimes.iter().cloned());
+        let seats = (0..=runtimes.len()).map(|_| Seat::new()).collect::<io::Result<Vec<_>>>()?;
         seats[HOME].listen(&fd)?;
-        Ok(Self { fd, seats, listener: AtomicUsize::new(HOME), passing: Mutex::new(()), closed: AtomicBool::new(false) })
+        Ok(Self { fd, seats, helpers, listener: AtomicUsize::new(HOME), passing: Mutex::new(()), closed: AtomicBool::new(false) })
     }
 
     /// A descriptor that is readable while `seat` listens and the device has a request, or has ended.
@@ -56,8 +61,15 @@ impl Relay {
         self.seats.len()
     }
 
+    /// Whether there are enough threads to share light requests too.
+    pub fn is_wide(&self) -> bool {
+        self.threads() >= SPREAD_CORES_MIN
+    }
+
+    /// With enough helpers, the data thread takes no turn. It has the commits, and in a single process the metadata.
     pub fn after(&self, seat: usize) -> usize {
-        (seat + 1) % self.seats.len()
+        let helper = self.is_wide().then(|| self.helpers.next_position()).flatten();
+        (helper.unwrap_or(seat) + 1) % self.seats.len()
     }
 
     /// `waker` is woken by [`Self::wake_listener`] and [`Self::close`].

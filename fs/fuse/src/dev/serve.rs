@@ -23,6 +23,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
@@ -93,7 +94,7 @@ impl Loop {
     /// Serves until the mount is over. Must run inside a tokio runtime with I/O enabled.
     pub async fn run(self, helpers: &[Handle]) -> Result<(), LoopError> {
         let Loop { fd, filesystem, max_write, slots, colocate, restart, host_point } = self;
-        let relay = Relay::new(fd, 1 + helpers.len()).map_err(LoopError::Watch)?;
+        let relay = Relay::new(fd, helpers).map_err(LoopError::Watch)?;
         let requests = InFlight::new(relay, max_write, slots, filesystem.metrics());
         restart.pauser.attach(&requests);
         restart.waits.iter().filter_map(|wait| carried::decode(wait)).for_each(|request| requests.carry(Got::Request(Ok(request))));
@@ -203,6 +204,10 @@ impl<'a> Serving<'a> {
             if self.seat != HOME && self.requests.relay.is_closed() {
                 return Ok(Mount::Over);
             }
+            if self.requests.expects_large_writes.load(Relaxed) && !self.requests.has_backlog() && self.fd.is_readable() {
+                self.serve_large_write().await;
+                continue;
+            }
             let was_idle = exec::policy() == Policy::Idle;
             let expects_one = self.seat == HOME && was_idle && colocate::expects_lone_request();
             let next = match self.fill(&mut ready, expects_one).map_err(LoopError::Read)? {
@@ -212,6 +217,9 @@ impl<'a> Serving<'a> {
             };
             if self.seat == HOME && self.batch.awaited() > 0 {
                 colocate::note_request(self.batch.lone_caller().filter(|_| was_idle), self.colocate);
+            }
+            if self.batch.awaited() > 0 && self.requests.relay.is_wide() {
+                self.requests.expects_large_writes.store(self.batch.has_large_write(), Relaxed);
             }
             match next {
                 Next::Same => {}
@@ -224,6 +232,29 @@ impl<'a> Serving<'a> {
                 self.rounds = 0;
                 tokio::task::yield_now().await;
             }
+        }
+    }
+
+    /// Passes the role on first, so that the next thread copies its payload at the same time.
+    async fn serve_large_write(&mut self) {
+        self.requests.pass(self.requests.relay.after(self.seat));
+        if let Some(Got::Request(write)) = self.requests.next_large_write() {
+            self.take(write);
+            self.handle_batch();
+        }
+        self.rounds = 0;
+        tokio::task::yield_now().await;
+    }
+
+    fn may_serve(&self, got: &Got) -> bool {
+        let is_wide = self.requests.relay.is_wide();
+        match got {
+            _ if self.seat == HOME => true,
+            Got::Request(Ok(Request { body: Body::Op(op, _), .. })) => {
+                batch::moves_data(op) || is_wide && !batch::is_ordered(op, self.filesystem)
+            }
+            Got::Request(Ok(Request { body: Body::Forget(_), .. })) => is_wide,
+            _ => false,
         }
     }
 
@@ -266,14 +297,13 @@ impl<'a> Serving<'a> {
     fn fill(&mut self, ready: &mut Option<Ready<'_>>, expects_one: bool) -> io::Result<Filled> {
         while !(self.batch.is_full() || expects_one && self.batch.awaited() > 0) {
             let got = self.requests.next();
-            let is_data = matches!(&got, Got::Request(Ok(Request { body: Body::Op(op, _), .. })) if batch::moves_data(op));
             match got {
                 Got::Again => {}
                 Got::Empty => {
                     ready.iter_mut().for_each(Ready::clear_ready);
                     break;
                 }
-                _ if self.seat != HOME && !is_data => {
+                _ if !self.may_serve(&got) => {
                     self.requests.put_back(got);
                     return Ok(Filled::NotOurs);
                 }
@@ -302,7 +332,8 @@ impl<'a> Serving<'a> {
         };
         match body {
             Body::Op(op, _) => self.batch.push(Taken::Op(context, op, InHand::new())),
-            Body::Forget(items) => self.batch.push(Taken::Forget(items)),
+            // At once, so that no other thread can answer a later LOOKUP of the node first.
+            Body::Forget(items) => self.requests.forget(self.filesystem, &items),
             Body::Interrupt(unique) if self.destroy == Some(unique) => return Mount::Interrupted,
             Body::Interrupt(unique) => self.batch.push(Taken::Interrupt(unique)),
             Body::Destroy => {
@@ -321,10 +352,6 @@ impl<'a> Serving<'a> {
         for taken in self.batch.drain() {
             let (context, op, hand) = match taken {
                 Taken::Op(context, op, hand) => (context, op, hand),
-                Taken::Forget(items) => {
-                    self.requests.forget(self.filesystem, &items);
-                    continue;
-                }
                 Taken::Interrupt(unique) => {
                     // Answered meanwhile, most likely: there is nothing to interrupt then.
                     if self.pending.contains(unique) {

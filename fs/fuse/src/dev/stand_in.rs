@@ -45,7 +45,7 @@ fn hold(fd: &DevFd, max_write: u32, stopped: &mpsc::Receiver<()>) -> Option<Vec<
         return None;
     }
     carried::ask_to_repeat(fd).ok()?;
-    let (mut receiver, mut held, mut bytes) = (Receiver::new(max_write), Vec::new(), 0);
+    let (mut receiver, mut held, mut bytes) = (Receiver::new(max_write, 1), Vec::new(), 0);
     while is_needed_after(watchdog::INTERVAL) {
         while held.len() < HELD_MAX && bytes < HELD_BYTES_MAX {
             let got @ Got::Request(_) = receiver.next(fd) else { break };

@@ -206,7 +206,7 @@ fn an_end_of_the_device_ends_the_loop_with_an_error() {
 async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is_dropped() {
     let ((ours, kernel), fs) = (pair(), keeper());
     let metrics = crate::Metrics::default();
-    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), 1).unwrap(), 128 << 10, 128, metrics.clone());
+    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), &[]).unwrap(), 128 << 10, 128, metrics.clone());
     let write = |unique: u8| {
         let w = WriteIn { fh: 0, offset: 0, size: 1, write_flags: 0, lock_owner: 0, flags: 0, padding: 0 };
         send(&kernel, opcode::WRITE, unique.into(), &[w.as_bytes(), &[unique]]);
@@ -235,7 +235,7 @@ async fn an_abandoned_write_ends_before_later_ones_start_and_an_unstarted_one_is
 #[test]
 fn write_back_is_done_only_when_the_kernel_can_hold_nothing_back() {
     let ((ours, kernel), fs) = (pair(), keeper());
-    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), 1).unwrap(), 128 << 10, 2, fs.metrics());
+    let requests = InFlight::new(super::relay::Relay::new(Arc::new(ours), &[]).unwrap(), 128 << 10, 2, fs.metrics());
     let write = |unique, write_flags| {
         let write = WriteIn { fh: 1, offset: 0, size: 1, write_flags, lock_owner: 0, flags: 0, padding: 0 };
         send(&kernel, opcode::WRITE, unique, &[write.as_bytes(), b"x"]);

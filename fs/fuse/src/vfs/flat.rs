@@ -58,6 +58,10 @@ impl Filesystem for FlatAdapter {
         self.files.destroy();
     }
 
+    fn may_hold_locks(&self, release: &crate::op::Release) -> bool {
+        self.files.may_hold_locks(release)
+    }
+
     fn interrupted(&self, unique: u64) {
         self.files.interrupted(unique);
     }

@@ -106,6 +106,10 @@ impl Filesystem for VfsAdapter {
         repeat::across_sessions(&self.vfs, op, move |op| self.dispatch_if_permitted(c, op))
     }
 
+    fn may_hold_locks(&self, release: &op::Release) -> bool {
+        self.vfs.may_hold_locks(node(release.ino), handle(release.handle))
+    }
+
     fn interrupted(&self, unique: u64) {
         self.interrupts.lock().remove(&unique);
     }

@@ -30,8 +30,8 @@ impl Behind {
         self.is_stream
     }
 
-    pub fn window(&self) -> usize {
-        if self.is_slow() { LONG_WINDOW } else { WINDOW }
+    pub fn window(&self, stripes_in_flight_max: usize) -> usize {
+        if self.is_slow() { LONG_WINDOW } else { (stripes_in_flight_max / 2).clamp(WINDOW, LONG_WINDOW) }
     }
 
     pub fn waited(&mut self, bytes: u64, ns: u64) {
@@ -50,6 +50,6 @@ mod tests {
         fast.waited(SAMPLE_BYTES, SAMPLE_BYTES / 2);
         slow.waited(SAMPLE_BYTES, SAMPLE_BYTES * 4);
         slow.waited(SAMPLE_BYTES, 0);
-        assert_eq!((fast.window(), slow.window()), (WINDOW, LONG_WINDOW));
+        assert_eq!((fast.window(8), slow.window(8)), (WINDOW, LONG_WINDOW));
     }
 }

@@ -6,6 +6,7 @@ use crate::data::Reader;
 use crate::data::read::Source;
 use crate::handle::Handle;
 use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::gather::StripeSlice;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use std::ops::Range;
 use std::sync::Arc;
@@ -23,11 +24,11 @@ pub(super) fn is_fragmented(sources: &[Source]) -> bool {
     count > 2 && bytes / count <= UNIT_BYTES as usize
 }
 
-/// The ranges to read ahead. Among fragments, those are the stretches of one stripe that are mostly wanted. Fetching a whole unit
-/// for every other fragment would multiply the device's traffic.
-pub(super) fn worth_prefetching(sources: &[Source]) -> Vec<(&Arc<StripeMeta>, Range<u32>)> {
+/// The ranges to read ahead in whole units, and the fragments to read at their own size. Among fragments, the former are the stretches of
+/// one stripe that are mostly wanted. Fetching a whole unit for every other fragment would multiply the device's traffic.
+pub(super) fn worth_prefetching(sources: &[Source]) -> [Vec<StripeSlice<'_>>; 2] {
     if !is_fragmented(sources) {
-        return stripe_ranges(sources).collect();
+        return [stripe_ranges(sources).collect(), Vec::new()];
     }
     let mut ranges: Vec<_> = stripe_ranges(sources).enumerate().collect();
     ranges.sort_by_key(|(_, (stripe, range))| (stripe.id, range.start));
@@ -41,9 +42,9 @@ pub(super) fn worth_prefetching(sources: &[Source]) -> Vec<(&Arc<StripeMeta>, Ra
             _ => stretches.push((position, range.len(), stripe, range)),
         }
     }
-    stretches.retain(|(_, wanted, _, stretch)| *wanted >= stretch.len().max(UNIT_BYTES as usize) / 2);
     stretches.sort_by_key(|(position, ..)| *position);
-    stretches.into_iter().map(|(_, _, stripe, stretch)| (stripe, stretch)).collect()
+    let (dense, sparse) = stretches.into_iter().partition(|(_, wanted, _, stretch)| *wanted >= stretch.len().max(UNIT_BYTES as usize) / 2);
+    [dense, sparse].map(|stretches: Vec<_>| stretches.into_iter().map(|(_, _, stripe, stretch)| (stripe, stretch)).collect())
 }
 
 impl Reader {
@@ -63,11 +64,13 @@ mod tests {
     use holdfast_objstore_proto::StripeId;
 
     #[test]
-    fn among_fragments_only_the_mostly_wanted_stripe_is_read_ahead() {
+    fn among_fragments_only_the_mostly_wanted_stripe_is_read_in_units() {
         let stripe = |counter| Arc::new(StripeMeta::bare(StripeId { counter, ..StripeId::default() }, 4 << 20));
         let piece = |counter, block: u32, blocks: u32| Source::Stripe(stripe(counter), block << 12..(block + blocks) << 12);
         let overwritten: Vec<_> = (0..32).flat_map(|n| [piece(1, n * 8, 7), piece(100 + u64::from(n), 0, 1)]).collect();
-        let asked = |sources: &[Source]| Vec::from_iter(worth_prefetching(sources).into_iter().map(|(of, range)| (of.id.counter, range)));
+        let asked =
+            |sources: &[Source]| Vec::from_iter(worth_prefetching(sources)[0].iter().map(|(of, range)| (of.id.counter, range.clone())));
+        assert_eq!(Vec::from_iter(worth_prefetching(&overwritten)[1].iter().map(|(_, range)| range.len())), [4096; 32]);
         assert_eq!(asked(&overwritten), [(1, 0..255 << 12)]);
         assert_eq!(asked(&[piece(5, 0, 1)]), [(5, 0..4096)], "a small file is no fragment");
     }

@@ -323,9 +323,14 @@ impl Reader {
     }
 
     fn prefetch_sources(&self, sources: Sources) {
-        for (stripe, range) in worth_prefetching(&sources) {
+        let ([runs, fragments], objects) = (worth_prefetching(&sources), &self.tables.objects);
+        for (stripe, range) in runs {
             self.tables.metrics().vfs_prefetched.inc_by(range.len() as u64);
-            self.tables.objects.prefetch(stripe, range);
+            objects.prefetch(stripe, range);
+        }
+        // On hard disks, a window of fragments is seconds of seeks that other clients would wait behind.
+        if !fragments.is_empty() && !objects.has_hard_disks(Some(self.tables.bucket.id)) {
+            objects.prefetch_fragments(&fragments);
         }
     }
 

@@ -109,7 +109,10 @@ impl Writer {
         self.tables.metrics().vfs_writes_behind.inc();
         self.launch(&s, below);
         self.launch_unqueued(&s, departed);
-        let (window, began) = (write.handle.map_or(1, |handle| handle.behind.lock().window()), self.tables.clock.boot_ns());
+        let (window, began) = (
+            write.handle.map_or(1, |handle| handle.behind.lock().window(self.tables.config.stripes_in_flight_max)),
+            self.tables.clock.boot_ns(),
+        );
         inode.until(|st| (st.data.unpublished.flights_before(mark) <= window).then_some(())).await;
         write.handle.iter().for_each(|handle| handle.behind.lock().waited(write.len, self.tables.clock.boot_ns().saturating_sub(began)));
         Ok(true)

@@ -31,6 +31,9 @@ use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// Coding this much takes several times as long as waking another thread.
+const SPREAD_BYTES_MIN: usize = 256 << 10;
+
 /// Runs of at least this are stripes of their own, handed on without a copy; smaller ones share a stripe.
 const OWN_STRIPE_BYTES: usize = 1 << 20;
 /// Runs in one stripe: bounds the extents one landing brings.
@@ -309,7 +312,8 @@ impl Writer {
             let Some(me) = self.me.upgrade() else { return };
             d.start(self);
             let s = s.clone();
-            exec::spawn_nearby(&self.tables.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d).await })));
+            let spawn = if d.bytes() >= SPREAD_BYTES_MIN { exec::spawn_spread } else { exec::spawn_nearby };
+            spawn(&self.tables.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d).await })));
         }
     }
 

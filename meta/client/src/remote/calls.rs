@@ -4,7 +4,7 @@ use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
 use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Claim, Claimed, Prefetched};
+use crate::{Claim, Claimed, Located, ObjectQuery, Prefetched};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -183,6 +183,10 @@ impl Meta for Remote {
 
     fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>> {
         call!(self.0, Call::Bucket(name), Answer::Bucket(bucket) => bucket)
+    }
+
+    fn locate(&self, bucket: Name, object: Option<ObjectQuery>) -> BoxFuture<'_, MetaResult<Located>> {
+        call!(self.0, Call::Locate(bucket, object), Answer::Located(located) => *located)
     }
 
     fn buckets(&self) -> BoxFuture<'_, MetaResult<Vec<Bucket>>> {

@@ -5,7 +5,7 @@
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Appended, Claim, Claimed, MapPart, Prefetched, Wanted};
+use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
@@ -265,6 +265,7 @@ pub enum Call {
     Flush(InodeId),
     Prefetch(Vec<InodeId>, Use),
     LookupWithMap { dir: InodeId, name: Name },
+    Locate(Name, Option<ObjectQuery>),
 }
 
 impl Call {
@@ -276,6 +277,7 @@ impl Call {
             Self::Claim(_, claim) => claim.feature().level(),
             Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
             Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
+            Self::Locate(..) => Feature::WholeLookups.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -316,6 +318,7 @@ pub enum Answer {
     Flushed,
     Prefetched(Vec<Prefetched<ExtentPage>>),
     LookedWithMap(Looked, Option<Box<Prefetched<ExtentPage>>>),
+    Located(Box<Located>),
 }
 
 impl Prefetched {

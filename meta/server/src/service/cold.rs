@@ -4,9 +4,10 @@ use super::core::Core;
 use super::prefetch::START_BYTES;
 use crate::state::Preloaded;
 use crate::state::Unlocked;
+use holdfast_meta_client::ObjectQuery;
 use holdfast_meta_core::KvRead;
 use holdfast_meta_core::{read, touches};
-use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionId, VersionQuery};
+use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionQuery};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// A Publish of this many extents comes from random writes. Fewer rows cost less than the threads that would read them.
@@ -27,7 +28,7 @@ pub(super) enum Rows<'a> {
     FileStarts(&'a [InodeId]),
     Inodes(&'a [InodeId]),
     Object(BucketId, &'a Name),
-    Version(BucketId, &'a Name, Option<VersionId>),
+    Version(BucketId, &'a ObjectQuery),
     Listing(BucketId, &'a ListQuery),
     Versions(BucketId, &'a VersionQuery),
     Touched(&'a Command),
@@ -63,9 +64,12 @@ impl Rows<'_> {
                 let key = key.clone();
                 unused(move |kv| read::resolve(kv, bucket, &key))
             }
-            Rows::Version(bucket, key, id) => {
-                let key = key.clone();
-                unused(move |kv| read::version(kv, bucket, &key, id))
+            Rows::Version(bucket, query) => {
+                let query = query.clone();
+                unused(move |kv| {
+                    let attr = read::version(kv, bucket, &query.key, query.version).ok()?.ok()?.attr;
+                    super::locate::needs_map(&query, &attr).then(|| read::extents(kv, attr.ino, 0..1, &|id| kv.staged(id)))
+                })
             }
             Rows::Listing(bucket, query) => {
                 let query = query.clone();

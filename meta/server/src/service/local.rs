@@ -8,7 +8,7 @@ use futures::FutureExt;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::timed::{Timed, is_failure};
-use holdfast_meta_client::{Claim, Claimed};
+use holdfast_meta_client::{Claim, Claimed, Located, ObjectQuery};
 use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
 use holdfast_meta_core::read::InodeOwner;
 use holdfast_objstore_base::BoxFuture;
@@ -133,6 +133,11 @@ impl Meta for Local {
             self.core.admits(&self.session)?;
             self.core.bucket(&name)
         })
+    }
+    fn locate(&self, bucket: Name, object: Option<ObjectQuery>) -> BoxFuture<'_, MetaResult<Located>> {
+        let is_timed = object.is_some();
+        let located = self.core.locate(&self.session, bucket, object);
+        if is_timed { self.timed(Timed::Resolve, located) } else { Box::pin(located) }
     }
     fn buckets(&self) -> BoxFuture<'_, MetaResult<Vec<Bucket>>> {
         Box::pin(async move { self.core.buckets(&self.session) })

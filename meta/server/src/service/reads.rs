@@ -13,7 +13,7 @@ use super::work::is_system_name;
 use crate::state::Layers;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
-use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, Use};
+use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, ObjectQuery, Use};
 use holdfast_meta_core::lease::Part;
 use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{StateError, quota, read, traced};
@@ -259,12 +259,7 @@ impl Core {
         key: &Name,
         id: Option<VersionId>,
     ) -> MetaResult<StoredObject> {
-        self.read_past_writers(session, Subject::Bucket(bucket), Rows::Version(bucket, key, id), |kv, attempt| {
-            let (found, path) = traced(kv, |kv| read::version(kv, bucket, key, id))?;
-            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
-            Ok(found.inspect(|object| attempt.object(&object.attr)))
-        })
-        .await
+        Ok(self.locate_object(session, bucket, &ObjectQuery { key: key.clone(), version: id, with_map: false }).await?.record)
     }
 
     pub(crate) async fn list_versions(

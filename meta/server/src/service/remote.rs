@@ -15,15 +15,16 @@ use super::core::Core;
 use super::replica::Role;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
-use holdfast_meta_client::remote::wire::{LeaseRequest, MetaRequest, POLL_WAIT};
+use holdfast_meta_client::remote::wire::{Call, LeaseRequest, MetaRequest, POLL_WAIT};
 use holdfast_meta_client::timed::{Timed, is_failure};
-use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_base::{BoxFuture, request};
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use holdfast_objstore_rpc::{Error, Handler, Message, Network, Peer, Service};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::runtime::Handle;
 
 /// The longest time that a client can make the leader hold a call.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -46,7 +47,7 @@ impl Handler for Server {
             let malformed = |error: Error| Error::Refused(error.to_string());
             let answer = match self.service {
                 Service::Lease => answer_lease(&leader.core, peer, request.value().map_err(malformed)?).await,
-                _ => answer_meta(&leader.core, peer, request.value().map_err(malformed)?).await,
+                _ => route_meta(&leader.core, peer, request.value().map_err(malformed)?).await,
             };
             answer.or_else(|error| {
                 // The next leader can answer what this one could not.
@@ -93,6 +94,16 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
             core.check_term().and_then(success)
         }
     }
+}
+
+/// Any thread can read. These calls change several of the service's tables, and lease updates must not come between.
+async fn route_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> MetaResult<Message> {
+    if matches!(*request.call, Call::TakeOver(_) | Call::TestLock(_) | Call::Claim(..)) && Handle::current().id() != core.runtime.id() {
+        let owned = core.clone();
+        let answer = core.runtime.spawn(request::inherit(async move { answer_meta(&owned, peer, request).await }));
+        return answer.await.unwrap_or(Err(MetaError::NotLeader));
+    }
+    answer_meta(core, peer, request).await
 }
 
 async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> MetaResult<Message> {

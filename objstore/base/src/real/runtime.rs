@@ -6,11 +6,14 @@
 use super::{pool, ring};
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::OnceLock;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How long a thread whose work is over may take to get back what it has in the kernel.
 const PARTING: Duration = Duration::from_secs(5);
+/// Each thread has its own connections, so more threads need `--threads`.
+const CORES_DEFAULT_MAX: usize = 32;
 
 /// Runs `future` to its end on this thread, in a runtime of its own with a ring. Without io_uring it runs too, and says so.
 pub fn block_on<F: Future>(future: F) -> io::Result<F::Output> {
@@ -32,9 +35,21 @@ fn run_to_end(future: Pin<&mut dyn Future<Output = ()>>) -> io::Result<()> {
     Ok(())
 }
 
+static CORES: OnceLock<usize> = OnceLock::new();
+
+/// Applies `--threads`. Call it before any thread starts.
+pub fn assume_cores(count: usize) {
+    CORES.get_or_init(|| count.max(1));
+}
+
+/// The number of cores by which the process sizes its sets of threads and its windows.
+pub fn cores() -> usize {
+    *CORES.get_or_init(|| std::thread::available_parallelism().map_or(1, usize::from).min(CORES_DEFAULT_MAX))
+}
+
 /// The cores beside the one that the calling thread needs.
 pub fn other_cores() -> usize {
-    std::thread::available_parallelism().map_or(0, |cores| cores.get() - 1)
+    cores() - 1
 }
 
 /// The I/O engine of the calling runtime thread: `io_uring` or `threads`.

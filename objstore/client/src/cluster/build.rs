@@ -1,4 +1,4 @@
-//! Builds packs on storage nodes, so that their data does not cross the leader.
+//! Builds the rewriter's stripes on storage nodes, so that their data does not cross the leader. A single process uses its worker threads.
 //!
 //! The node writes as a client, under the session of the leader's packer. The stripe is unreachable until the leader commits it, and
 //! garbage once that session ends. A lost, late or repeated request is therefore harmless.
@@ -9,12 +9,14 @@ use crate::demand::maintenance;
 use crate::{Objects, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::Charge;
+use holdfast_objstore_base::exec;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::gather::{Part, assemble};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
+use tokio::task::JoinSet;
 
 /// The memory for one stripe of background work.
 pub(crate) struct Reserved {
@@ -70,12 +72,18 @@ impl Cluster {
         usable
     }
 
+    /// How many stripes are worth building at once. The leader takes its own number of threads for that of each node.
     pub fn builder_count(&self) -> usize {
-        self.builders().len()
+        let has_threads = self.external().is_none() && self.config.level.has(Feature::LargeStripes) && !self.profile().is_hard_disk;
+        let threads = if has_threads { self.workers.count() } else { 0 };
+        if self.is_networked() { self.builders().len() * (threads / 4).max(1) } else { threads }
     }
 
     /// On the leader. Consecutive ids go to different hosts. The stripe is durable on return.
     pub async fn build_elsewhere(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
+        if !self.is_networked() {
+            return self.build_here(build).await;
+        }
         let (builders, id, len) = (self.builders(), build.id, build.parts.last()?.end());
         let builder = &builders[(id.counter as usize).checked_rem(builders.len())?];
         builder.service.build(build).await.filter(|stripe| (stripe.id, stripe.len) == (id, len))
@@ -83,6 +91,14 @@ impl Cluster {
 
     /// On the storage node.
     pub(crate) async fn build_here(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
+        let Some((worker, me)) = self.workers.next().zip(self.me.upgrade()) else { return self.build(build).await };
+        // The set cancels the task if the caller gives up.
+        let mut task = JoinSet::new();
+        task.spawn_on(exec::background(maintenance(async move { me.build(build).await })), &worker);
+        task.join_next().await?.ok()?
+    }
+
+    async fn build(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
         let StripeBuild { id, code, session, epoch, hint, parts } = build;
         let len = parts.last()?.end();
         // This node may have less memory than the leader.
@@ -90,8 +106,10 @@ impl Cluster {
             return None;
         }
         let data = self.assemble(&parts).await.ok()?;
-        let written =
-            self.write(StripeWrite { id, code, data: vec![data], session, epoch, hint, background: false, frees: false }).await.ok()?;
+        let written = self
+            .write(StripeWrite { id, code, data: vec![data], session, epoch, hint, background: !self.is_networked(), frees: false })
+            .await
+            .ok()?;
 
         self.flush(vec![written]).await.ok()?.pop()
     }

@@ -23,6 +23,7 @@ pub(crate) const UNIT: u32 = 64 << 10;
 
 /// Entries that stay after they are read through, for readers that step back or follow closely.
 const READ_THROUGH_KEPT: usize = 4;
+const RUN_WEIGHT: usize = 32;
 
 /// Room taken for one entry: of the budget and of the cache's limit.
 pub(crate) struct Room {
@@ -97,6 +98,13 @@ struct State {
     order: BTreeMap<Rank, (StripeId, u32)>,
     ranks: u64,
     coming: usize,
+    /// Of those entries. See [`weight`].
+    coming_weight: usize,
+}
+
+/// What a fetch counts against the limit of concurrent ones. Many fragments cost the devices as much as one long run.
+fn weight(range: &Range<u32>) -> usize {
+    if range.len() < UNIT as usize { 1 } else { RUN_WEIGHT }
 }
 
 impl State {
@@ -116,10 +124,15 @@ impl State {
         self.discard(gone);
     }
 
+    fn arrived(&mut self, range: &Range<u32>) {
+        self.coming -= 1;
+        self.coming_weight -= weight(range);
+    }
+
     fn discard(&mut self, gone: Entry) {
         match gone.body {
             Body::Here(_) => drop(self.order.remove(&gone.rank)),
-            Body::Coming(_) => self.coming -= 1,
+            Body::Coming(_) => self.arrived(&gone.range),
         }
     }
 
@@ -226,7 +239,7 @@ impl Cache {
         state.trim_read_through();
         let absent = absent(state.stripes.get(&stripe).map_or(&[], |e| &e[..]), range);
         for run in absent.into_iter().flat_map(|gap| runs(gap, run_max)) {
-            let room = if state.coming < coming_max { self.room(&mut state, run.len() as u64) } else { None };
+            let room = if state.coming_weight < coming_max * RUN_WEIGHT { self.room(&mut state, run.len() as u64) } else { None };
             let Some(room) = room else {
                 refused += 1;
                 continue;
@@ -234,6 +247,7 @@ impl Cache {
             let fetch = Arc::new(Fetch::default());
             let rank = state.next_rank(false);
             state.coming += 1;
+            state.coming_weight += weight(&run);
             let entries = state.stripes.entry(stripe).or_default();
             let at = entries.partition_point(|e| e.range.start < run.start);
             entries.insert(at, Entry { range: run.clone(), body: Body::Coming(fetch.clone()), rank, read: 0 });
@@ -278,7 +292,7 @@ impl Cache {
             None => state.remove(stripe, start),
             Some(fetched) => {
                 let rank = state.next_rank(read_through);
-                state.coming -= 1;
+                state.arrived(&fetched.range);
                 state.order.insert(rank, (stripe, start));
                 let entries = state.stripes.get_mut(&stripe).into_iter().flatten();
                 for entry in entries.filter(|e| e.range.start == start) {

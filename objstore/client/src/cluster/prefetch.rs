@@ -11,17 +11,19 @@ use crate::Result;
 use crate::remote::BULK_BYTES_MIN;
 use bytes::Bytes;
 use futures::future::join_all;
+use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_ec::layout::pieces;
+use holdfast_objstore_proto::gather::StripeSlice;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::ops::Range;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use tokio::runtime::Handle;
 
 /// With less in the cache, the reader waits for each fetch, and another thread would only add two wake-ups.
 const STREAM_BYTES_MIN: u64 = 12 << 20;
+const FRAGMENTS_PER_TASK: usize = 64;
 
 /// A fetch under way: what its waiters look at.
 #[derive(Default)]
@@ -33,20 +35,6 @@ pub(crate) struct Fetch {
 impl Fetch {
     async fn wait(&self) -> Option<Arc<Fetched>> {
         self.done.until(Option::clone).await
-    }
-}
-
-/// Threads that receive and decrypt large fetches, so that one sequential reader can use several cores.
-#[derive(Default)]
-pub(crate) struct Fetchers {
-    runtimes: OnceLock<Vec<Handle>>,
-    turn: AtomicUsize,
-}
-
-impl Fetchers {
-    fn next(&self) -> Option<&Handle> {
-        let runtimes = self.runtimes.get()?;
-        runtimes.get(self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(runtimes.len())?)
     }
 }
 
@@ -73,8 +61,26 @@ impl Drop for Ending {
 }
 
 impl Cluster {
-    pub(crate) fn fetch_on(&self, runtimes: Vec<Handle>) {
-        self.fetchers.runtimes.get_or_init(|| runtimes);
+    /// These threads take large fetches and background copies, so that one reader or one rewriter can use several cores.
+    pub fn work_on(&self, runtimes: Vec<Handle>) {
+        self.workers.extend(runtimes);
+    }
+
+    /// Fetches short ranges at their own size. A group of them shares a task, and its device calls share a system call.
+    pub(crate) fn begin_fragments(&self, fragments: &[StripeSlice<'_>]) {
+        let Some(me) = self.me.upgrade().filter(|_| self.external().is_none() && Handle::try_current().is_ok()) else { return };
+        for group in fragments.chunks(FRAGMENTS_PER_TASK) {
+            let fetches = FuturesUnordered::new();
+            for (stripe, range) in group {
+                for (fetch, run, room) in self.reserve_fetches(stripe, range.clone(), self.config.fetch_bytes_max.max(UNIT)).0 {
+                    let ending = Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
+                    fetches.push(fetch_run(ending, Arc::clone(stripe), run, room));
+                }
+            }
+            if !fetches.is_empty() {
+                self.spawn_fetch(fetches.len() * UNIT as usize, fetches.collect());
+            }
+        }
     }
 
     pub(crate) fn begin_fetches(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {
@@ -121,8 +127,8 @@ impl Cluster {
 
     fn spawn_fetch(&self, bytes: usize, fetch: impl Future<Output = ()> + Send + 'static) {
         // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
-        let elsewhere = (bytes >= BULK_BYTES_MIN && self.cache.bytes() >= STREAM_BYTES_MIN).then(|| self.fetchers.next()).flatten();
-        elsewhere.unwrap_or(&Handle::current()).spawn(exec::background(fetch));
+        let elsewhere = (bytes >= BULK_BYTES_MIN && self.cache.bytes() >= STREAM_BYTES_MIN).then(|| self.workers.next()).flatten();
+        elsewhere.unwrap_or_else(Handle::current).spawn(exec::background(fetch));
     }
 
     /// Reads what the cache has from there, and the rest from OSDs.

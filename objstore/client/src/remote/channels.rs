@@ -5,16 +5,12 @@
 //! control window, and a hung disk cannot use up that of its neighbours.
 
 use holdfast_objstore_proto::OsdId;
-use holdfast_objstore_rpc::{Channel, SIBLINGS_MAX};
+use holdfast_objstore_rpc::{Channel, SIBLINGS_MAX, ThreadNumbers};
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use tokio::runtime::{self, Handle};
 
 /// Encrypting and copying this much takes several times as long as a small call.
 pub(crate) const BULK_BYTES_MIN: usize = 192 << 10;
-/// Further threads use the connections of these. That bounds the node's memory per client, and 24 threads fill a link of 100 Gbit/s.
-const THREADS_MAX: usize = 24;
 
 /// Small calls have a connection of their own, so that they do not wait behind large ones.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,15 +21,15 @@ pub(super) enum Lane {
 
 #[derive(Default)]
 pub(super) struct Channels {
-    threads: Vec<runtime::Id>,
-    /// By the position in `threads`.
+    threads: ThreadNumbers,
+    /// By the number in `threads`.
     open: BTreeMap<(usize, Lane, OsdId), Arc<dyn Channel>>,
 }
 
 impl Channels {
     /// The calling thread's channel. `may_share`: the node accepts several windows on one connection.
     pub fn get(&mut self, osd: OsdId, lane: Lane, may_share: bool, connect: impl FnOnce() -> Arc<dyn Channel>) -> Arc<dyn Channel> {
-        let thread = self.thread();
+        let thread = self.threads.of_caller();
         if let Some(channel) = self.open.get(&(thread, lane, osd)) {
             return channel.clone();
         }
@@ -45,17 +41,5 @@ impl Channels {
 
     pub fn clear(&mut self) {
         *self = Self::default();
-    }
-
-    fn thread(&mut self) -> usize {
-        let id = Handle::current().id();
-        match self.threads.iter().position(|known| *known == id) {
-            Some(position) => position,
-            None if self.threads.len() < THREADS_MAX => {
-                self.threads.push(id);
-                self.threads.len() - 1
-            }
-            None => BuildHasherDefault::<DefaultHasher>::default().hash_one(id) as usize % THREADS_MAX,
-        }
     }
 }

@@ -1,13 +1,15 @@
 //! A channel: call timeouts, reconnection, and the shortcut to the process's own handlers.
 
 use super::client::Connection;
+use super::threads::Threads;
 use super::window::Window;
 use super::{Shared, run_handler};
 use crate::dispatch::{self, Outcome};
-use crate::{Channel, Error, Message, Peer, Release, Service, Target};
+use crate::{Channel, Error, Message, Peer, Release, Service, Target, ThreadNumbers};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::{BoxFuture, request};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,7 +24,14 @@ pub struct TlsChannel {
     /// A closed connection returns its credit, so one window serves all of the channel's connections.
     window: Window,
     /// Shared with the channel's siblings.
-    connection: Arc<Mutex<Option<Arc<Connection>>>>,
+    connection: Arc<Mutex<Connections>>,
+}
+
+/// A `Meta` channel has a connection for each calling thread, so that no single thread encrypts all calls. Others have one.
+#[derive(Default)]
+struct Connections {
+    threads: ThreadNumbers,
+    open: BTreeMap<usize, Arc<Connection>>,
 }
 
 impl Channel for TlsChannel {
@@ -83,7 +92,7 @@ impl TlsChannel {
         }
         let (route, peer, caller) = (self.shared.router.route(self.service)?, self.shared.router.identity, self.shared.local.clone());
         *sent = true;
-        let runtime = route.runtime.clone();
+        let runtime = self.shared.call_threads(self.service).and_then(Threads::next).unwrap_or_else(|| route.runtime.clone());
         let handling = async move {
             let _credit = credit;
             run_handler(&route, peer, caller, dispatch::aligned(request)).await.map(dispatch::aligned)
@@ -105,11 +114,14 @@ impl TlsChannel {
 
     fn connection(&self) -> Arc<Connection> {
         let mut current = self.connection.lock();
-        let start = match &*current {
+        let thread = if self.service == Service::Meta { current.threads.of_caller() } else { 0 };
+        let start = match current.open.get(&thread) {
             Some(connection) if !connection.is_closed() => return connection.clone(),
             Some(closed) => Instant::now().max(closed.start + RECONNECT_INTERVAL),
             None => Instant::now(),
         };
-        current.insert(Arc::new(Connection::open(self.shared.clone(), self.target.clone(), self.service, start))).clone()
+        let connection = Arc::new(Connection::open(self.shared.clone(), self.target.clone(), self.service, start));
+        current.open.insert(thread, connection.clone());
+        connection
     }
 }

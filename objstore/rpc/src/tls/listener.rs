@@ -115,7 +115,7 @@ async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Pe
     greeting::accept(&mut stream).await?;
     let caller = Arc::new(Caller { release, address: Some(address) });
     let thread = shared.threads.get().filter(|_| service == Service::Shard).and_then(Threads::for_incoming);
-    let runtime = thread.unwrap_or(route.runtime);
+    let runtime = thread.or_else(|| shared.call_threads(service)?.next()).unwrap_or(route.runtime);
     move_to(&runtime, &mut stream)?;
     runtime.spawn(shared.clone().until_shutdown(server::run(shared.clone(), stream, peer, caller, service)));
     Ok(())

@@ -95,7 +95,7 @@ impl Connection {
         let (shared, peer, service, replies) = (self.shared.clone(), self.peer, self.service, self.replies.clone());
         let caller = self.caller.clone();
         shared.metrics.requests.inc();
-        let elsewhere = (service != Service::Shard).then(|| route.runtime.clone());
+        let elsewhere = (service != Service::Shard && shared.call_threads(service).is_none()).then(|| route.runtime.clone());
         let handling = request::scope(frame::request_of(id, &caller.release), async move {
             // The peer may have been revoked while its payload was arriving.
             let outcome = match shared.router.authorize(peer, service) {

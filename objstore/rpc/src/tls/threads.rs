@@ -15,11 +15,11 @@ pub(super) struct Threads {
 }
 
 impl Threads {
-    pub async fn start(count: usize) -> io::Result<Self> {
+    pub async fn start(name: &str, count: usize) -> io::Result<Self> {
         let mut runtimes = Vec::with_capacity(count);
         for _ in 0..count {
             let ((stop, stopped), (report, runtime)) = (oneshot::channel(), oneshot::channel());
-            real::runtime::spawn_thread("shards", move || async move {
+            real::runtime::spawn_thread(name, move || async move {
                 let _ = report.send(Handle::current());
                 let _ = stopped.await;
             })?;
@@ -30,6 +30,11 @@ impl Threads {
 
     pub fn runtimes(&self) -> Vec<Handle> {
         self.runtimes.iter().map(|(runtime, _)| runtime.clone()).collect()
+    }
+
+    pub fn next(&self) -> Option<Handle> {
+        let turn = self.incoming.fetch_add(1, Ordering::Relaxed).checked_rem(self.runtimes.len())?;
+        Some(self.runtimes[turn].0.clone())
     }
 
     /// The thread for an accepted connection. `None`: it is the turn of the service's own thread.

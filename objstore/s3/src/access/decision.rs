@@ -16,10 +16,12 @@ use crate::policy::{Action, Policy, Verdict, minio};
 use crate::settings::Setting;
 use crate::tags::Tags;
 use crate::{error, ops, ownership, versioning};
+use holdfast_meta_client::{LocatedObject, MetaResult, ObjectQuery};
 use holdfast_objstore_proto::access::Dialect;
 use holdfast_objstore_proto::meta::{Bucket, Governance, MetaError, ObjectInfo, ObjectLock, Upload, Versioning};
 use hyper::HeaderMap;
 use hyper::http::Extensions;
+use parking_lot::Mutex;
 use s3s::dto::{CopySource, ETag};
 use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 use std::borrow::Cow;
@@ -39,6 +41,8 @@ pub struct Access {
     /// The key of a request for an existing object. Without a policy, `authorize` has already kept its absence from strangers.
     subject: Option<String>,
     source: Option<Box<Access>>,
+    /// The object of a GET or a HEAD, if it came with the rules.
+    object: Mutex<Option<MetaResult<LocatedObject>>>,
 }
 
 /// What the reader of an object gets besides its content.
@@ -116,6 +120,11 @@ impl Access {
 
     pub fn rules(&self) -> &Rules {
         &self.rules
+    }
+
+    /// The caller must still pass it to [`Self::check_object`].
+    pub fn take_object(&self) -> Option<MetaResult<LocatedObject>> {
+        self.object.lock().take()
     }
 
     /// The access to the source of a copy.
@@ -229,10 +238,16 @@ impl Access {
 
     async fn decide(door: &Inner, extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> S3Result<Access> {
         let (caller, action) = (Caller::of(extensions).clone(), need.action);
-        let found = if matches!(need.kind, Kind::Service) { None } else { door.rules.current(door, need.bucket).await? };
-        let is_content = matches!(need.kind, Kind::Content);
-        let (bucket, rules) = found.map_or_else(|| (Err(need.bucket.into()), Arc::default()), |(bucket, rules)| (Ok(bucket), rules));
-        let mut access = Access { caller, bucket, rules, facts: Context::default(), action, is_content, subject: None, source: None };
+        let query = match (need.kind, need.key, versioning::parse_id(need.version)) {
+            (Kind::Content { with_body }, Some(key), Ok(version)) => Some(ObjectQuery { key: ops::key(key), version, with_map: with_body }),
+            _ => None,
+        };
+        let found = if matches!(need.kind, Kind::Service) { None } else { door.rules.current(door, need.bucket, query).await? };
+        let is_content = matches!(need.kind, Kind::Content { .. });
+        let (bucket, rules, object) =
+            found.map_or_else(|| (Err(need.bucket.into()), Arc::default(), None), |found| (Ok(found.bucket), found.rules, found.object));
+        let (facts, object) = (Context::default(), Mutex::new(object));
+        let mut access = Access { caller, bucket, rules, facts, action, is_content, subject: None, source: None, object };
         let has_minio_conditions = access.has_minio_condition(|_| true);
         if access.has_policy() {
             access.facts = facts::of_request(access.policies(), extensions, headers, need);
@@ -326,7 +341,12 @@ impl Access {
             untagged.check()?;
             return self.check_permanent_deletion(door, self.action, key, &self.facts).await;
         }
-        match Box::pin(ops::record(door, need.bucket, key, need.version)).await {
+        let located = self.object.lock().clone();
+        let record = match located {
+            Some(located) => versioning::accept(located, need.version).map(|located| located.record),
+            None => Box::pin(ops::record(door, need.bucket, key, need.version)).await,
+        };
+        match record {
             Ok(object) => self.check_object(key, &object.info).map(drop),
             Err(e) if e.status_code().is_some_and(|status| status.is_server_error()) => Err(e),
             Err(e) if untagged != Grant::None || self.is_content && self.caller.policies().next().is_none() && self.may_list(key) => {

@@ -20,7 +20,9 @@ pub enum Kind<'a> {
     /// The request names no existing bucket, so only the key's policies apply.
     Service,
     /// GetObject or HeadObject, which the object's ACL can open.
-    Content,
+    Content {
+        with_body: bool,
+    },
     Listing {
         prefix: Option<&'a str>,
         delimiter: Option<&'a str>,
@@ -82,7 +84,8 @@ macro_rules! need {
     };
     (batch, $i:expr) => { need!(@bucket $i, DeleteObject, Batch) };
     (object, $i:expr, $action:ident) => { need!(@key $i, $action, $i.version_id.as_deref(), Plain) };
-    (content, $i:expr) => { need!(@key $i, GetObject, $i.version_id.as_deref(), Content) };
+    (content, $i:expr) => { need!(@key $i, GetObject, $i.version_id.as_deref(), Content { with_body: true }) };
+    (head, $i:expr) => { need!(@key $i, GetObject, $i.version_id.as_deref(), Content { with_body: false }) };
     (object_acl, $i:expr) => { need!(@key $i, PutObjectAcl, $i.version_id.as_deref(), Acl($i.access_control_policy.as_ref())) };
     (object_tags, $i:expr) => { need!(@key $i, PutObjectTagging, $i.version_id.as_deref(), Tags(&$i.tagging.tag_set)) };
     (retention, $i:expr) => { need!(@key $i, PutObjectRetention, $i.version_id.as_deref(), Retention($i.retention.as_ref())) };

@@ -1,16 +1,18 @@
 //! A bucket's policy, ACL, public access block and ownership controls, as they are now.
 //!
-//! Every request reads them from the metadata, so a change applies at once on every gateway. The cache saves only the parsing and a
-//! round trip: it knows the bucket's root directory, so the bucket and its settings are requested together.
+//! Every request reads them from the metadata, so a change applies at once on every gateway. The cache saves only the parsing.
+//! Below format level 6 it also saves a round trip, because it knows the bucket's root directory.
 
 use crate::acl::Acl;
-use crate::door::Inner;
+use crate::door::{Inner, Session};
 use crate::ownership::Ownership;
 use crate::policy::{Policy, Sender, Verdict};
 use crate::public_access::PublicAccessBlock;
 use crate::settings::{Setting, bucket_error};
 use bytes::Bytes;
 use futures::future::{OptionFuture, join};
+use holdfast_meta_client::{Located, LocatedObject, MetaResult, ObjectQuery};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Bucket;
 use parking_lot::Mutex;
@@ -98,32 +100,44 @@ struct Entries {
     bytes: usize,
 }
 
+pub struct Current {
+    pub bucket: Bucket,
+    pub rules: Arc<Rules>,
+    pub object: Option<MetaResult<LocatedObject>>,
+}
+
+async fn locate_in_steps(door: &Inner, session: &Session, name: &str, likely_root: Option<InodeId>) -> S3Result<Located> {
+    let (bucket, early) = join(door.bucket(session, name), OptionFuture::from(likely_root.map(|root| session.meta.xattrs(root)))).await;
+    let bucket = bucket?;
+    let settings = match early.filter(|_| likely_root == Some(bucket.root)) {
+        Some(settings) => settings,
+        None => session.meta.xattrs(bucket.root).await,
+    };
+    Ok(Located { bucket, settings: settings.map_err(bucket_error)?, object: None })
+}
+
 impl RulesCache {
     /// `None` if the bucket does not exist.
-    pub async fn current(&self, door: &Inner, name: &str) -> S3Result<Option<(Bucket, Arc<Rules>)>> {
-        match self.read(door, name).await {
+    pub async fn current(&self, door: &Inner, name: &str, object: Option<ObjectQuery>) -> S3Result<Option<Current>> {
+        match self.read(door, name, object).await {
             Err(e) if *e.code() == S3ErrorCode::NoSuchBucket => Ok(None),
             found => found.map(Some),
         }
     }
 
-    async fn read(&self, door: &Inner, name: &str) -> S3Result<(Bucket, Arc<Rules>)> {
+    async fn read(&self, door: &Inner, name: &str, object: Option<ObjectQuery>) -> S3Result<Current> {
         let session = door.session().await?;
         let known = self.0.lock().by_name.get(name).cloned();
-        let early = OptionFuture::from(known.as_ref().map(|(root, _)| session.meta.xattrs(*root)));
-        let (bucket, early) = join(door.bucket(&session, name), early).await;
-        let bucket = bucket?;
+        let Located { bucket, settings: attributes, object } = match session.meta.has(Feature::WholeLookups) {
+            true => session.meta.locate(crate::ops::key(name), object).await.map_err(bucket_error)?,
+            false => Box::pin(locate_in_steps(door, &session, name, known.as_ref().map(|(root, _)| *root))).await?,
+        };
         crate::deleted_volume::refuse(&session, &bucket).await?;
         let known = known.filter(|(root, _)| *root == bucket.root);
-        let attributes = match early.filter(|_| known.is_some()) {
-            Some(attributes) => attributes,
-            None => session.meta.xattrs(bucket.root).await,
-        };
-        let attributes = attributes.map_err(bucket_error)?;
         let stored =
             if attributes.0.is_empty() { Default::default() } else { ATTRIBUTES.each_ref().map(|name| attributes.get(name).cloned()) };
         if let Some((_, rules)) = known.filter(|(_, rules)| rules.stored == stored) {
-            return Ok((bucket, rules));
+            return Ok(Current { bucket, rules, object });
         }
         let bytes = ENTRY_BYTES + stored.iter().flatten().map(Bytes::len).sum::<usize>();
         // A copy does not keep the buffer of the whole message alive.
@@ -134,6 +148,6 @@ impl RulesCache {
         }
         entries.bytes += bytes;
         entries.by_name.insert(name.into(), (bucket.root, rules.clone()));
-        Ok((bucket, rules))
+        Ok(Current { bucket, rules, object })
     }
 }

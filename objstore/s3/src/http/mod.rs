@@ -172,6 +172,6 @@ impl Frontend {
 
     async fn admits_anonymous_writes(&self, head: &Parts) -> S3Result<bool> {
         let Some(bucket) = address::target(head).and_then(|target| target.get_bucket_name().map(str::to_string)) else { return Ok(false) };
-        Ok(self.door.0.rules.current(&self.door.0, &bucket).await?.is_some_and(|(_, rules)| rules.admit_anonymous_writes()))
+        Ok(self.door.0.rules.current(&self.door.0, &bucket, None).await?.is_some_and(|found| found.rules.admit_anonymous_writes()))
     }
 }

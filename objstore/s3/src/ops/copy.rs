@@ -221,7 +221,7 @@ async fn rewrite(
     if length > INLINE_BYTES_MAX as u64 {
         door.until_writable(bucket.code).await?;
     }
-    let body = deliver(door, session, source, range).await?;
+    let body = deliver(door, session, source, range, None).await?;
     let none = HeaderMap::new();
     let sums = Sums::from_headers(&none, algorithm)?;
     let declared = Declared { headers: &none, trailers: None, length: Some(length) };

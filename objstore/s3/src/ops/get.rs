@@ -3,13 +3,13 @@
 use crate::access::Access;
 use crate::conditions::{ReadConditions, range_holds};
 use crate::deliver::deliver;
-use crate::door::Inner;
+use crate::door::{Inner, Session};
 use crate::info::{etag_text, http_date, show_headers, timestamp};
 use crate::settings::Setting;
 use crate::sums::{set_checksums, show_newer};
 use crate::tags::Tags;
 use crate::version::was_overwritten;
-use holdfast_objstore_proto::meta::{Attr, ObjectInfo, StoredObject};
+use holdfast_objstore_proto::meta::{Attr, MappedExtent, ObjectInfo, StoredObject};
 use hyper::HeaderMap;
 use hyper::header::HeaderValue;
 use s3s::dto::*;
@@ -125,10 +125,24 @@ macro_rules! described {
     }};
 }
 
+/// The object, and its whole map if that came with it. Only the first call can do without a request.
+async fn find(
+    door: &Inner,
+    session: &Session,
+    access: &Access,
+    key: &str,
+    version: Option<&str>,
+) -> S3Result<(StoredObject, Option<Vec<MappedExtent>>)> {
+    let Some(located) = access.take_object() else {
+        return Ok((super::resolve(door, session, &access.bucket()?, key, version).await?, None));
+    };
+    let located = crate::versioning::accept(located, version)?;
+    Ok((super::with_content_type(located.record, key), located.map.and_then(|page| page.decode().ok())))
+}
+
 pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3Response<GetObjectOutput>> {
     let (i, access) = (&r.input, Access::of(&r.extensions)?);
     let session = door.session().await?;
-    let bucket = access.bucket()?;
     let conditions = ReadConditions {
         if_match: i.if_match.as_ref(),
         if_none_match: i.if_none_match.as_ref(),
@@ -137,14 +151,14 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectInput>) -> S3Result<S3
     };
     let mut tries = 0;
     let (object, selected, body, reader) = loop {
-        let object = super::resolve(door, &session, &bucket, &i.key, i.version_id.as_deref()).await?;
+        let (object, map) = find(door, &session, access, &i.key, i.version_id.as_deref()).await?;
         let (attr, info) = (&object.attr, &object.info);
         let reader = access.check_object(&i.key, info)?;
         let etag = etag_text(attr, info);
         conditions.check(&etag, attr.mtime).map_err(|e| with_validators(e, attr, info))?;
         let range = i.range.filter(|_| range_holds(&r.headers, &etag, attr.mtime));
         let selected = select(attr, info, range, i.part_number)?;
-        match deliver(door, &session, attr, selected.range.clone()).await {
+        match deliver(door, &session, attr, selected.range.clone(), map).await {
             Ok(body) => break (object, selected, body, reader),
             Err(e) if (*e.code() == S3ErrorCode::NoSuchKey || was_overwritten(&e)) && tries < RETRIES => tries += 1,
             Err(e) => return Err(e),
@@ -185,8 +199,7 @@ fn override_headers(has_key: bool, wanted: [(&'static str, Option<String>); 6], 
 pub async fn head(door: &Arc<Inner>, r: S3Request<HeadObjectInput>) -> S3Result<S3Response<HeadObjectOutput>> {
     let (i, access) = (&r.input, Access::of(&r.extensions)?);
     let session = door.session().await?;
-    let bucket = access.bucket()?;
-    let object = super::resolve(door, &session, &bucket, &i.key, i.version_id.as_deref()).await?;
+    let (object, _) = find(door, &session, access, &i.key, i.version_id.as_deref()).await?;
     let (attr, info) = (&object.attr, &object.info);
     let reader = access.check_object(&i.key, info)?;
     ReadConditions {

@@ -34,14 +34,17 @@ pub fn key(text: &str) -> Bytes {
 
 /// The object under `name`. A file that a mount wrote gets the content type of its extension, unless one is stored.
 pub async fn resolve(door: &Inner, session: &Session, bucket: &Bucket, name: &str, version: Option<&str>) -> S3Result<StoredObject> {
-    let mut object = crate::versioning::find(door, session, bucket, name, version).await?;
+    Ok(with_content_type(crate::versioning::find(door, session, bucket, name, version).await?, name))
+}
+
+fn with_content_type(mut object: StoredObject, name: &str) -> StoredObject {
     if object.attr.number > 0
         && object.info.headers.iter().all(|(header, _)| header != "content-type")
         && let Some(guess) = mime_guess::from_path(name).first_raw()
     {
         object.info.headers.push(("content-type".into(), guess.into()));
     }
-    Ok(object)
+    object
 }
 
 /// The stored record of an object.

@@ -114,9 +114,12 @@ pub async fn purge(run: &Run, step: &Values) -> Result<(), Broken> {
 async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
     let Some(top) = find(vfs, ROOT, "m").await? else { return Ok(()) };
     let files = kept::list(vfs).await?;
-    let attic =
-        MknodArgs { parent: ROOT, name: name(&format!("attic{}", run.clients.new_number())), kind: Kind::Dir, mode: 0o755, rdev: 0 };
-    let attic = vfs.mknod(CALLER, attic).await?.attr.node;
+    let directory = |parent, entry: &str| MknodArgs { parent, name: name(entry), kind: Kind::Dir, mode: 0o755, rdev: 0 };
+    let attics = match find(vfs, ROOT, "attic").await? {
+        Some(node) => node,
+        None => vfs.mknod(CALLER, directory(ROOT, "attic")).await?.attr.node,
+    };
+    let attic = vfs.mknod(CALLER, directory(attics, &run.clients.new_number().to_string())).await?.attr.node;
     for directory in ["a", "b", "c", "k0"] {
         let Some(parent) = find(vfs, top, directory).await? else { continue };
         let fate = rng.below(3);
@@ -156,6 +159,20 @@ async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
     Ok(())
 }
 
+/// The reference state does not know the moved files.
+async fn empty_attic(vfs: &Vfs) -> Result<(), Error> {
+    let mut directories = Vec::from_iter(find(vfs, ROOT, "attic").await?);
+    while let Some(parent) = directories.pop() {
+        for entry in crate::clients::audit::names(vfs, parent).await.map_err(|_| Error::Io)?.iter().filter(|entry| !entry.starts_with('.'))
+        {
+            if vfs.unlink(parent, name(entry)).await.is_err() {
+                directories.extend(find(vfs, parent, entry).await?);
+            }
+        }
+    }
+    Ok(())
+}
+
 /// Uses the promise of versioning: after any damage through a mount, `versions restore --overwrite` brings back the earlier state.
 pub async fn undelete(run: &Run, step: &Values) -> Result<(), Broken> {
     let place = run.settings.index("place");
@@ -186,5 +203,9 @@ pub async fn undelete(run: &Run, step: &Values) -> Result<(), Broken> {
     };
     run.command(0, restore).await?.map_err(|error| ("Kept", format!("the versions cannot be restored: {error}")))?;
     run.count("trees undeleted");
+    let access = run.connect_surely(0).await?;
+    let vfs = kept::mount(run, &access, bucket, None).await?;
+    empty_attic(&vfs).await.and(vfs.shutdown().await).map_err(stuck)?;
+    access.end();
     properties::settle(run, false).await
 }

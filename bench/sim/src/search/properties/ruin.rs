@@ -82,6 +82,10 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
     if run.races.bytes() > 0 || site.parity() == 0 {
         return Ok(());
     }
+    // No remedy removes a locked version.
+    if trees.iter().any(|place| !run.model.borrow().buckets[place].tree.versions.is_empty()) {
+        return Ok(());
+    }
     let Some((cell, mut others)) = choose_cell(run, &trees, &mut rng) else { return Ok(()) };
     if others.is_empty() || !rot(site, &others.remove(0), &cell) {
         return Ok(());
@@ -145,6 +149,9 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
         vfs.shutdown().await.map_err(stuck)?;
     }
     access.end();
+    for place in mounts.into_keys() {
+        crate::search::actions::versions::purge_below(run, place, "").await?;
+    }
     live::heal(run, site, false).await
 }
 

@@ -10,6 +10,7 @@ use crate::tables::Tables;
 use crate::types::Result;
 use holdfast_meta_client::MapPart;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -19,6 +20,8 @@ use std::sync::{Arc, Weak};
 
 /// While the cache has room, a miss loads this much of the map around it. In a full cache, that would only evict as much.
 const WARMING_BYTES: u64 = 256 << 10;
+/// A reader that has missed in this many chunks will visit the others too, so it loads each of them whole.
+const BULK_AFTER_CHUNKS: usize = 4;
 /// Files that may have inline bytes in their maps.
 const INLINE_FILES_MAX: usize = 4096;
 /// Bounds the time that one call spends on chunks that stay.
@@ -98,16 +101,35 @@ impl CachedMaps {
 
 impl Reader {
     /// Reads `range` of the map, or at least its start, into the cache, unless the map is invalidated meanwhile.
+    /// The caller must look again.
     pub(in crate::data) async fn load_map(&self, inode: &Arc<Inode>, range: Range<u64>) -> Result<()> {
         let (s, maps) = (self.delegations.session().await?, &self.maps);
         if self.tables.leased && range.start == 0 && Box::pin(self.load_with_guesses(&s, inode)).await? {
             return Ok(());
         }
-        let unit = if maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3 { WARMING_BYTES } else { 1 };
-        let range = range.start / unit * unit..range.end.next_multiple_of(unit);
-        let (epoch, load) = {
-            let mut st = inode.state.lock();
-            (st.data.map.epoch, st.data.map.loads.begin(&range))
+        let has_room = maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3;
+        // On hard disks, each stripe record of a fragmented chunk can cost a seek.
+        let may_load_chunks = has_room && !self.tables.objects.has_hard_disks(None);
+        let begun = {
+            let map = &mut inode.state.lock().data.map;
+            let unit = match map.known.as_ref().map_or(0, |known| known.chunks.len()) {
+                BULK_AFTER_CHUNKS.. if may_load_chunks => CHUNK_BYTES,
+                _ if has_room => WARMING_BYTES,
+                _ => 1,
+            };
+            let mut range = range.start / unit * unit..range.end.next_multiple_of(unit);
+            // A window of read-ahead begins within the previous one's last chunk.
+            while range.start + CHUNK_BYTES < range.end && map.knows(range.start..range.start + CHUNK_BYTES) {
+                range.start += CHUNK_BYTES;
+            }
+            map.loads.covering(&range).map_or_else(|| Ok((map.epoch, map.loads.begin(&range), range)), Err)
+        };
+        let (epoch, load, range) = match begun {
+            Ok(begun) => begun,
+            Err(mut other) => {
+                let _ = other.changed().await;
+                return Ok(());
+            }
         };
         self.tables.metrics().vfs_map_reads.inc();
         let part = s.meta.map_part(inode.ino, range).await.map_err(|e| self.delegations.meta_error(&s, e))?;

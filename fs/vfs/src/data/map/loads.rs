@@ -8,11 +8,15 @@ use crate::data::map::{chunk_range, chunks_of};
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
+use tokio::sync::watch;
 
 pub(super) struct Load {
     /// The whole chunks of the request, because a reply can cover more than was asked for.
     range: Range<u64>,
     published: Mutex<ExtentTree>,
+    asked: Range<u64>,
+    /// Its receivers wake when the request ends.
+    ended: watch::Sender<()>,
 }
 
 /// The entry of a cancelled request stays until another request begins or ends.
@@ -22,10 +26,21 @@ pub(in crate::data) struct Loads(Vec<Weak<Load>>);
 impl Loads {
     pub fn begin(&mut self, range: &Range<u64>) -> Arc<Load> {
         let chunks = chunks_of(range);
-        let load = Arc::new(Load { range: chunk_range(chunks.start).start..chunk_range(chunks.end).start, published: Mutex::default() });
+        let load = Arc::new(Load {
+            range: chunk_range(chunks.start).start..chunk_range(chunks.end).start,
+            published: Mutex::default(),
+            asked: range.clone(),
+            ended: watch::Sender::new(()),
+        });
         self.prune();
         self.0.push(Arc::downgrade(&load));
         load
+    }
+
+    /// A request in flight that includes `range`.
+    pub fn covering(&self, range: &Range<u64>) -> Option<watch::Receiver<()>> {
+        let covers = |load: &Arc<Load>| load.asked.start <= range.start && range.end <= load.asked.end;
+        self.0.iter().filter_map(Weak::upgrade).find(covers).map(|load| load.ended.subscribe())
     }
 
     pub fn note_published(&self, offset: u64, place: &Place) {

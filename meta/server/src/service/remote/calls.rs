@@ -72,6 +72,7 @@ impl Core {
             Call::Flush(ino) => self.flush_writers(s, ino).await.map(|()| Answer::Flushed),
             Call::NextChunk { ino, from } => self.next_chunk(s, ino, from).await.map(Answer::NextChunk),
             Call::Bucket(name) => self.bucket(&name).map(Answer::Bucket),
+            Call::Locate(bucket, object) => self.locate(s, bucket, object).await.map(Box::new).map(Answer::Located),
             Call::TestLock(test) => self.test_lock(s, test).await.map(Answer::LockConflict),
             Call::Buckets => self.buckets(s).map(Answer::Buckets),
             Call::Resolve { bucket, key } => self.resolve(s, bucket, &key).await.map(|(attr, info)| Answer::Object(attr, info)),

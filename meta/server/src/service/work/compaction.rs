@@ -20,6 +20,7 @@ use super::rewriter::{CREDIT_POLL, Content, Fault, Job, Purpose, Rewriter};
 use super::store::PackStore;
 use super::worn;
 use backlog::{Backlog, Charge, Due, LARGE_WRITE_BYTES};
+use futures::future::try_join_all;
 use holdfast_meta_core::limits::RUNS_MAX;
 use holdfast_meta_core::read::{self, ChunkId, CompactionPlan};
 use holdfast_objstore_proto::InodeId;
@@ -29,7 +30,7 @@ use parking_lot::Mutex;
 use std::num::NonZeroU64;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -38,6 +39,7 @@ const POLL: Duration = Duration::from_millis(200);
 const SWEEP_POLL: Duration = Duration::from_millis(10);
 /// Map records per step of the scan.
 const SCAN_ROWS: usize = 1024;
+const CHUNKS_AT_ONCE_MAX: usize = 16;
 /// Writers always keep this rate, in bytes per second.
 const WRITE_RATE_MIN: u64 = 256 << 10;
 
@@ -71,8 +73,8 @@ impl Default for CompactionConfig {
 #[derive(Default)]
 pub(crate) struct Compaction {
     backlog: Mutex<Backlog>,
-    /// A chunk has left the backlog and is being copied.
-    copying: AtomicBool,
+    /// Chunks that have left the backlog and are being copied.
+    copying: AtomicUsize,
     /// User bytes per second; 0 means no limit.
     write_rate: AtomicU64,
 }
@@ -103,7 +105,7 @@ impl Compaction {
     /// Chunks that wait to be examined, or are being copied.
     pub fn pending_chunks(&self) -> usize {
         let backlog = self.backlog.lock();
-        backlog.len() + usize::from(self.copying.load(Relaxed))
+        backlog.len() + self.copying.load(Relaxed)
     }
 
     /// Stored bytes of the small writes whose chunks are still in the backlog.
@@ -122,7 +124,7 @@ impl Compaction {
 
     fn take(&self, age: Duration) -> Option<Due> {
         let mut backlog = self.backlog.lock();
-        backlog.pop(age, Instant::now()).inspect(|_| self.copying.store(true, Relaxed))
+        backlog.pop(age, Instant::now()).inspect(|_| _ = self.copying.fetch_add(1, Relaxed))
     }
 
     fn finish(&self, requeue: Option<Due>) {
@@ -132,7 +134,7 @@ impl Compaction {
             Some(Due { id, .. }) => backlog.push(id, Charge::default(), Instant::now()),
             None => {}
         }
-        self.copying.store(false, Relaxed);
+        self.copying.fetch_sub(1, Relaxed);
     }
 }
 
@@ -205,17 +207,27 @@ impl Compactor {
             true => config.cold_after,
             false => config.idle_after,
         };
-        let Some(due @ Due { id, has_reader }) = shared.take(age) else {
+        let width = if age == config.cold_after && !pace.due { 1 } else { self.width() };
+        let chunks = Vec::from_iter(std::iter::from_fn(|| shared.take(age)).take(width));
+        if chunks.is_empty() {
             let has_scanned = self.scan_step().await?;
             self.paused_until = Instant::now() + self.rewriter.pause_after(started.elapsed());
             return Ok(if has_scanned { Duration::ZERO } else { poll });
-        };
-        let fragments = if has_reader || pace.due { config.fragments_min } else { config.fragments_max };
-        let complete = if pace.due || !self.is_downloading(id.ino) { self.compact(id, fragments, !pace.due).await } else { Ok(false) };
-        shared.finish((!matches!(complete, Ok(true))).then_some(due));
-        complete?;
-        self.pacer.chunk_done(started.elapsed());
+        }
+        let unfinished = self.compact(&chunks, !pace.due).await;
+        for due in &chunks {
+            shared.finish(Some(*due).filter(|due| !unfinished.as_ref().is_ok_and(|unfinished| !unfinished.contains(&due.id))));
+        }
+        unfinished?;
+        chunks.iter().for_each(|_| self.pacer.chunk_done(started.elapsed() / chunks.len() as u32));
         Ok(Duration::ZERO)
+    }
+
+    /// The chunks that are copied at once. On hard disks, one job takes several neighbours instead.
+    fn width(&self) -> usize {
+        // Near the end of the space, a storage node would wait together with the writers.
+        let is_parallel = self.store.stripe_sizes(None).is_some_and(|sizes| !sizes.on_hard_disks) && !worn::is_short(&self.store.room());
+        if is_parallel { self.store.builders().clamp(1, CHUNKS_AT_ONCE_MAX) } else { 1 }
     }
 
     /// Whether an S3 download has the file open. Once a mount appends to the file, the download depends on the extent map that it
@@ -233,7 +245,7 @@ impl Compactor {
             let backlog = shared.backlog.lock();
             (backlog.next_due(Duration::ZERO, Instant::now()), backlog.len(), backlog.charge, backlog.stored_total)
         };
-        let mut pressure = Pressure { chunks, coded: 0.0, waste: 0.0, free: 0.0, written };
+        let mut pressure = Pressure { chunks, coded: 0.0, waste: 0.0, free: 0.0, written, width: 1 };
         if let Some(next) = next {
             let code = self.core.view(|kv| read::code_of(kv, next.ino))?;
             let overhead = code.map_or(1.0, |code| code.n() as f64 / f64::from(code.k));
@@ -242,6 +254,7 @@ impl Compactor {
             pressure.waste = dead.min(charge.user) as f64 * charge.amplification();
             pressure.coded = (chunks as u64 * CHUNK_BYTES) as f64 * overhead;
             pressure.free = self.store.room().free as f64 * overhead;
+            pressure.width = self.width();
         }
         let pace = self.pacer.pace(pressure);
         let rate = pace.write_rate.map_or(0, |stored| ((stored / charge.amplification()) as u64).max(WRITE_RATE_MIN));
@@ -269,33 +282,47 @@ impl Compactor {
         Ok(last)
     }
 
-    /// Compacts a chunk if that is worth it. Returns false if the chunk needs another turn.
-    async fn compact(&mut self, id: ChunkId, fragments_min: usize, is_optional: bool) -> Result<bool, Fault> {
+    /// Compacts those of the chunks that are worth it. Returns the ones that need another turn.
+    async fn compact(&mut self, chunks: &[Due], is_optional: bool) -> Result<Vec<ChunkId>, Fault> {
         let core = self.core.clone();
-        let Some(mut plan) = self.plan(id, fragments_min).await? else { return Ok(true) };
-        let last = if is_optional { self.extend(&mut plan, id, fragments_min).await? } else { id };
-        let has_large_source = plan.runs.iter().any(|run| u64::from(run.read.0.len) > CHUNK_BYTES);
-        let job = Job { bucket: plan.bucket, code: plan.code, purpose: Purpose::Compact, content: Content::Runs(plan.runs) };
+        let config = &core.config.compaction;
+        let (postponed, chunks): (Vec<Due>, Vec<Due>) = chunks.iter().partition(|due| is_optional && self.is_downloading(due.id.ino));
+        let mut unfinished = Vec::from_iter(postponed.iter().map(|due| due.id));
+        let fragments_min = |due: &Due| if due.has_reader || !is_optional { config.fragments_min } else { config.fragments_max };
+        let plans = try_join_all(Vec::from_iter(chunks.iter().map(|due| self.plan(due.id, fragments_min(due))))).await?;
+        let (mut jobs, mut truncated, mut neighbours, mut extra_chunks) = (Vec::new(), Vec::new(), Vec::new(), 0);
+        for (due @ &Due { id, .. }, plan) in chunks.iter().zip(plans) {
+            let Some(mut plan) = plan else { continue };
+            let last = if is_optional && chunks.len() == 1 { self.extend(&mut plan, id, fragments_min(due)).await? } else { id };
+            extra_chunks += u64::from(last.index - id.index);
+            truncated.extend(plan.truncated.then_some(id));
+            // A large stripe is freed only when its other chunks have left it too.
+            if plan.runs.iter().any(|run| u64::from(run.read.0.len) > CHUNK_BYTES) {
+                neighbours.extend([id.index.saturating_sub(1), last.index.saturating_add(1)].map(|index| ChunkId { index, ..id }));
+            }
+            jobs.push(Job { bucket: plan.bucket, code: plan.code, purpose: Purpose::Compact, content: Content::Runs(plan.runs) });
+        }
+        if jobs.is_empty() {
+            return Ok(unfinished);
+        }
         let _turn = loop {
-            match (is_optional && !self.pace()?.due).then(|| self.rewriter.turn([&job])) {
+            match (is_optional && !self.pace()?.due).then(|| self.rewriter.turn(&jobs)) {
                 Some(None) => tokio::time::sleep(CREDIT_POLL).await,
                 turn => break turn,
             }
         };
-        let copied = self.rewriter.run(vec![job]).await?;
+        let is_alone = jobs.len() == 1;
+        let copied = self.rewriter.run(jobs).await?;
         self.has_refusals |= copied.is_cut && self.rewriter.is_restricted()?;
-        if copied.jobs == 0 {
-            return Ok(true);
-        }
-        if has_large_source {
-            // A large stripe is freed only when its other chunks have left it too.
-            for index in [id.index.saturating_sub(1), last.index.saturating_add(1)] {
-                core.work.compaction.backlog.lock().push(ChunkId { index, ..id }, Charge::default(), Instant::now());
+        if copied.jobs > 0 {
+            neighbours.into_iter().for_each(|id| core.work.compaction.backlog.lock().push(id, Charge::default(), Instant::now()));
+            core.metrics.compacted_chunks.inc_by(copied.jobs + extra_chunks);
+            core.metrics.compacted_bytes.inc_by(copied.bytes);
+            if !is_alone || copied.unreadable == 0 && !copied.is_cut {
+                unfinished.extend(truncated);
             }
         }
-        core.metrics.compacted_chunks.inc_by(u64::from(last.index - id.index) + 1);
-        core.metrics.compacted_bytes.inc_by(copied.bytes);
-        Ok(!plan.truncated || copied.unreadable > 0 || copied.is_cut)
+        Ok(unfinished)
     }
 
     /// Queues fragmented chunks that the backlog does not know. Returns whether there was anything to scan.

@@ -135,8 +135,7 @@ impl Rewriter {
         let is_suitable = |job: &Job| match job.content {
             Content::Staged(_) => false,
             Content::Members { .. } => job.code.is_some(),
-            // Writers may be waiting for a single chunk, and a storage node would wait with them.
-            Content::Runs(_) => job.code.is_some() && job.bytes() > STRIPE_BYTES_MAX.into(),
+            Content::Runs(_) => job.code.is_some() && (job.bytes() > STRIPE_BYTES_MAX.into() || jobs.len() > 1),
         };
         if jobs.is_empty() || !jobs.iter().all(is_suitable) || store.builders() < 2 || is_short(&store.room()) {
             return Ok(Vec::new());

@@ -57,7 +57,7 @@ pub trait PackStore: Send + Sync + 'static {
         Box::pin(gather::assemble(parts, |stripe, range| self.read(stripe, range)))
     }
 
-    /// The number of storage nodes that can build stripes.
+    /// The number of stripes that storage nodes or other threads can build at once.
     fn builders(&self) -> usize {
         0
     }

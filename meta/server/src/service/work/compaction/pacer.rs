@@ -11,6 +11,9 @@ use std::time::Duration;
 
 /// The budget, as a multiple of the coded size of the chunks in the backlog.
 const BUDGET_RATIO: f64 = 1.125;
+/// The same where this many chunks are copied at once. It costs half as much copying again.
+const WIDE_BUDGET_RATIO: f64 = 0.75;
+const WIDE_MIN: usize = 8;
 /// How far the compactor works ahead of the writers, as a fraction of a sweep.
 const LEAD: f64 = 0.05;
 /// Weight of the latest chunk in the moving average of the time per chunk.
@@ -27,6 +30,8 @@ pub(super) struct Pressure {
     pub free: f64,
     /// All small writes so far.
     pub written: u64,
+    /// The chunks that are copied at once.
+    pub width: usize,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -56,7 +61,8 @@ impl Pacer {
     }
 
     pub fn pace(&mut self, now: Pressure) -> Pace {
-        let budget = (now.coded * BUDGET_RATIO).max(self.budget_min).min((now.free + now.waste) / 2.0).max(1.0);
+        let ratio = if now.width >= WIDE_MIN { WIDE_BUDGET_RATIO } else { BUDGET_RATIO };
+        let budget = (now.coded * ratio).max(self.budget_min).min((now.free + now.waste) / 2.0).max(1.0);
         let begin = |allowance| Some(Sweep { chunks: now.chunks, done: 0, allowance, written_before: now.written });
         // A sweep of a small file says nothing about the large one that is written next, whose budget is still unused.
         let is_outgrown = |sweep: &Sweep| now.chunks > 4 * sweep.chunks && now.waste < budget / 2.0;
@@ -104,7 +110,7 @@ mod tests {
         for _ in 0..50_000 {
             let waste = written - compacted_at[0];
             peak = peak.max(waste);
-            let pace = pacer.pace(Pressure { chunks: CHUNKS, coded: 1e8, waste, free: 1e12, written: written as u64 });
+            let pace = pacer.pace(Pressure { chunks: CHUNKS, coded: 1e8, waste, free: 1e12, written: written as u64, width: 1 });
             written += pace.write_rate.unwrap_or(demand).min(demand) * STEP.as_secs_f64();
             if pace.due {
                 compacted_at.pop_front();
