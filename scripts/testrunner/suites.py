@@ -37,7 +37,7 @@ LONG = [
     BINARIES,
     Suite("faults-disks", e2e("devices faulty_devices lost_osds metadata_copies power_cut crash.py host_environments")),
     Suite("faults-repair", e2e("repair reencoding scan disk_reports")),
-    Suite("faults-lost-disks", e2e("lost_disks dead_disks")),
+    Suite("faults-lost-disks", e2e("lost_disks dead_disks disk_records offline_disks")),
     Suite("faults-nodes", e2e("nodes multihost_data cluster_voters ok_to_stop operating remote_administration")),
     Suite("faults-zones", e2e("zones"), workers=2),
     Suite("faults-failover", e2e("failover outages clocks locks delegations mounting"), workers=2),

@@ -176,6 +176,7 @@ def test_replacing_and_retiring_disks(six_disks):
     six_disks.lose_disk(3)
     assert six_disks.start().status()["health"] == "degraded"
     for page, heading in [("recover/a-disk.md", "Replace the disk"), ("recover/a-disk.md", "Rebuilding an OSD in place"),
+                          ("recover/a-disk.md", "Find the drive"), ("recover/a-disk.md", "Take a disk offline"),
                           ("operate/grow-and-shrink.md", "Retiring a working disk")]:
         six_disks.follow(page, heading)
         six_disks.wait_until_healthy()

@@ -56,6 +56,7 @@ COMMANDS = [
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
         "node maintenance {dead} --for 2h", "node maintenance {dead} --end", "node rebuild {spare}",
         "disk set 0 --class auto", "bucket set k8s-data --class any",
+        "disk offline 0 --for 1h", "disk online 0", "disk clear 0",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
     ("replica status", ANY),
     *((f"replica {verb} k8s-data", CHANGES_PREFIX) for verb in ["sync", "verify", "promote"]),

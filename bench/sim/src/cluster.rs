@@ -304,7 +304,7 @@ impl Running {
         background.start();
         roots.attach(&background.repair);
         let single = Arc::new(Single::new(background, osds.clone(), Arc::default()));
-        upkeep::watch(devices, osds, Some(single.clone()), None);
+        upkeep::watch(devices, *clock, osds, Some(single.clone()), None);
         let this = Running {
             single,
             home,

@@ -7,9 +7,10 @@ use crate::devices::{Devices, folder};
 use crate::planted;
 use anyhow::{Error, Result, ensure};
 use holdfast_fs_node::osds::steps::{self, Target};
-use holdfast_fs_node::osds::{ClusterFiles, OsdAuthority, OsdHost, OsdTable, Roots, Told};
+use holdfast_fs_node::osds::{ClusterFiles, OsdAuthority, OsdHost, OsdTable, Roots, Told, offline};
 use holdfast_meta_log::raft::mirror::Place;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_host::layout::{Layout, OsdPlace, State};
 use holdfast_objstore_host::osd::Opened;
@@ -81,6 +82,30 @@ impl OsdHost for Running {
 
     fn on_removed(&self, _: &OsdState) -> String {
         String::new()
+    }
+}
+
+impl offline::Host for Running {
+    fn osds(&self) -> &OsdTable {
+        &self.single.osds
+    }
+    fn wall_ns(&self) -> u64 {
+        self.clock.wall_ns()
+    }
+    fn move_database(&self, osd: OsdId) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            ensure!(usize::from(osd.0) != self.home, "the simulated database has no second copy");
+            Ok(())
+        })
+    }
+    fn open<'a>(&'a self, place: &'a mut OsdPlace) -> BoxFuture<'a, Result<(PathBuf, Opened)>> {
+        Box::pin(async move {
+            let opened = open_osd(&self.disk, &self.setup, place, &self.network, self.bug).await.map_err(Error::msg)?;
+            Ok((osd_folder(place.dir), opened))
+        })
+    }
+    fn on_changed(&self) {
+        steps::share(self);
     }
 }
 

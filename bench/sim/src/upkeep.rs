@@ -1,10 +1,12 @@
 //! What the daemon does for its local disks every second, with the shipped watches.
 
+use crate::clock::SimClock;
 use crate::devices::Devices;
 use holdfast_fs_node::osds::{Directories, DiskWatch, LossWatch, OsdAuthority, OsdTable, Single};
 use holdfast_meta_log::Blocking;
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{ScrubState, ScrubStore};
 use std::path::Path;
@@ -37,8 +39,12 @@ impl Directories for Home {
 }
 
 /// Watches the disks of a process until its power goes.
-pub fn watch(devices: &Devices, osds: Arc<OsdTable>, single: Option<Arc<Single>>, replica: Option<Arc<Replica>>) {
+pub fn watch(devices: &Devices, clock: SimClock, osds: Arc<OsdTable>, single: Option<Arc<Single>>, replica: Option<Arc<Replica>>) {
     let (power, disks) = (devices.power().clone(), DiskWatch::new(osds.clone(), Arc::new(devices.clone()), Blocking::Here));
+    if let Some(single) = single.clone() {
+        let power = power.clone();
+        tokio::spawn(async move { power.during(single.keep_disk_records()).await });
+    }
     let checks = async move {
         let (mut losses, settings) = (LossWatch::default(), ClusterMap::empty(osds.layout().code));
         loop {
@@ -46,7 +52,7 @@ pub fn watch(devices: &Devices, osds: Arc<OsdTable>, single: Option<Arc<Single>>
             osds.look(single.is_none());
             osds.list().iter().filter_map(|state| state.osd.as_ref()).for_each(|osd| osd.tick());
             if let Some(single) = &single {
-                losses.check(&osds, &**single, &settings);
+                losses.check(&osds, &**single, &settings, clock.wall_ns());
                 single.look_at_stripes();
             }
         }

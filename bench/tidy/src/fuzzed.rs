@@ -6,6 +6,7 @@ use crate::tree::{files, read, root};
 const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/base/src/units.rs", &["sizes"]),
     ("objstore/base/src/real/mounts.rs", &["mountinfo"]),
+    ("objstore/base/src/real/drive.rs", &["drive_names"]),
     ("objstore/base/src/real/probe.rs", &["device_marks"]),
     ("objstore/base/src/real/volume/header.rs", &["volume_header"]),
     ("objstore/base/src/real/volume/directory.rs", &["volume_directory"]),

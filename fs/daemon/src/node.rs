@@ -7,6 +7,7 @@ pub mod call;
 pub(crate) mod data;
 pub(crate) mod debt;
 mod directories;
+mod disks;
 pub(crate) mod failover;
 pub mod forward;
 pub(crate) mod health;
@@ -39,6 +40,7 @@ use crate::storage::Storage;
 use crate::storage::osds::{OsdAuthority, OsdManager, OsdSet};
 use anyhow::{Context, anyhow};
 use holdfast_fs_node::Background;
+use holdfast_fs_node::osds::offline;
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::FormatLevel;
@@ -75,6 +77,8 @@ pub(crate) trait Mode: OsdAuthority + Reporter {
     fn failure(&self) -> Option<String>;
     /// For the features that only a networked cluster has.
     fn member(&self) -> Option<&Member>;
+    /// Who decides about offline disks, and keeps the disk records.
+    fn cluster(&self) -> offline::Cluster<'_>;
 
     /// Called once, before any request.
     fn start(&self, node: &Arc<LocalNode>);
@@ -120,6 +124,7 @@ impl LocalNode {
 
     /// Closes the metadata, then the OSDs. Every step runs even if an earlier one failed.
     async fn close(&self) -> anyhow::Result<()> {
+        disks::store_errors(self).await;
         let closed = self.mode.stop().await;
         // The damage may have been found only now.
         upkeep::look_at_state(self);

@@ -449,14 +449,15 @@ fn new_registry(disk: &RealDisk) -> Registry {
     registry
 }
 
-/// Serves the admin socket. It leaves a failed disk and follows a member's metadata, because it would keep the former disk mounted.
+/// Serves the admin socket. It leaves a failed or offline disk and follows a member's metadata, because it would keep the former disk mounted.
 async fn serve_in_home(mut listener: tokio::net::UnixListener, control: Arc<control::Cluster>) -> Outcome {
     let node = &control.node;
     let osds = &node.storage.osds;
     let mut home = node.storage.layout.home().to_path_buf();
     loop {
         let left = async {
-            while !osds.watch.has_failed(&home) && (node.mode.member().is_none() || osds.layout().home() == home) {
+            let stays = |layout: Layout| layout.home() == home || node.mode.member().is_none() && !layout.is_in_offline_dir(&home);
+            while !osds.watch.has_failed(&home) && stays(osds.layout()) {
                 sleep(POLL_INTERVAL).await;
             }
         };

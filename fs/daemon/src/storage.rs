@@ -111,8 +111,8 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
 fn refuse_osds(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     let mut newer = Vec::new();
     for (id, path) in &layout.osds {
-        // What is being made there is made again.
-        if layout.place(*id).is_some_and(|p| p.life.state == Standing::Forming) {
+        // What is being made there is made again. An offline OSD is examined when it returns.
+        if layout.place(*id).is_some_and(|p| p.life.state == Standing::Forming || p.life.is_offline()) {
             continue;
         }
         // A device that cannot be read is a lost OSD, which the start itself finds.

@@ -6,6 +6,7 @@ use holdfast_meta_manager::OsdReport;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::{BoxFuture, disk};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
+use holdfast_objstore_proto::disks::DiskReport;
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_repair::ScrubStore;
 use std::sync::Arc;
@@ -14,6 +15,8 @@ use std::sync::atomic::AtomicBool;
 pub trait Machine: Send + Sync + 'static {
     /// Every local OSD, including those out of service. Called for each heartbeat, so it must not block.
     fn osds(&self) -> Vec<LocalOsd>;
+    /// The drives and the errors of those OSDs. It must not block.
+    fn disk_reports(&self) -> Vec<DiskReport>;
     /// Stores the map durably for the next startup. Calls never overlap.
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>>;
     /// Takes a step of an upgrade, durably. Called on the control runtime.

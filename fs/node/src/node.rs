@@ -5,6 +5,7 @@
 
 mod addresses;
 mod admin;
+mod disks;
 mod leader;
 mod probes;
 mod scopes;
@@ -14,6 +15,7 @@ mod upgrade;
 
 pub use admin::To;
 pub use leader::Leader;
+pub(crate) use probes::fault_of;
 pub use upgrade::LevelStep;
 
 use crate::WorkerStatus;
@@ -88,6 +90,8 @@ pub struct Node {
     leader: Mutex<Option<Arc<Leader>>>,
     stopping: Told<bool>,
     stop_reservation: stop::Reservation,
+    /// Keeps the disk reports in order.
+    reporting_disks: tokio::sync::Mutex<()>,
     heartbeats_sent: Worker,
     maps_stored: Worker,
     tasks: Mutex<Vec<JoinHandle<()>>>,
@@ -145,6 +149,7 @@ impl Node {
             leader: Mutex::default(),
             stopping: Told::default(),
             stop_reservation: Default::default(),
+            reporting_disks: Default::default(),
             tasks: Mutex::default(),
             heartbeats_sent: Worker::new("heartbeat", "calls"),
             maps_stored: Worker::new("map-store", "maps"),
@@ -259,6 +264,7 @@ impl Node {
             biased;
             () = self.stopped() => {}
             () = self.send_heartbeats() => {}
+            () = self.send_disk_reports() => {}
             () = self.store_maps(first_map) => {}
             () = self.store_levels() => {}
             () = self.announce_address() => {}

@@ -5,6 +5,7 @@
 mod authority;
 mod health;
 mod losses;
+pub mod offline;
 mod roots;
 mod single;
 pub mod steps;

@@ -104,6 +104,7 @@ impl Call {
             Call::Manager(manager::Request::CreateToken { kind: TokenKind::MountsOnly(_) | TokenKind::Replica(_), .. }) => Protocol::V4,
             Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,
             Call::ProbeDisks => Protocol::V5,
+            Call::Manager(manager::Request::CheckOffline(_) | manager::Request::ReportDisks { .. }) => Protocol::V5,
             _ => Protocol::V1,
         }
     }

@@ -152,6 +152,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
         C::ChangeTopology(change) => crate::topology::change(tx, change),
         C::SetOutagePolicy(policy) => crate::outage::set(tx, policy),
+        C::SetDiskRecords(changes) => crate::disks::set(tx, changes),
         C::SetRepairShare(percent) => crate::repair_share::set(tx, *percent),
         C::RecordScan(result) => crate::scans::record(tx, result),
         C::ChangeCodes(change) => crate::codes::change(tx, ctx.index, *change),

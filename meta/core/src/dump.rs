@@ -159,6 +159,7 @@ families! {
     KEY_CHANGED "key-changed" [Name] of::<crate::access_keys::KeyChanged>;
     COPIED_KEYS "copied-keys" [U32("bucket")] of::<holdfast_objstore_proto::access::CopiedKeys>;
     REPAIR_SHARE "repair-share" [] of::<u8>;
+    DISK "disk" [U16("osd")] of::<holdfast_objstore_proto::disks::DiskRecord>;
     PROTECTION "protection-totals" [] of::<crate::snapshot::Totals>;
     SNAPSHOT "snapshot" [U32("bucket"), U64("inverted")] of::<Snapshot>;
     SNAPSHOT_NAME "snapshot-name" [U32("bucket"), Name] of::<Snapshot>;

@@ -68,6 +68,7 @@ pub(crate) const S3_SETTINGS: u8 = 0x7a;
 pub(crate) const KEY_CHANGED: u8 = 0x7b;
 pub(crate) const COPIED_KEYS: u8 = 0x7c;
 pub(crate) const REPAIR_SHARE: u8 = 0x7d;
+pub(crate) const DISK: u8 = 0x80;
 pub(crate) const PROTECTION: u8 = 0x90;
 pub(crate) const SNAPSHOT: u8 = 0x91;
 pub(crate) const SNAPSHOT_NAME: u8 = 0x92;
@@ -164,6 +165,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     KEY_CHANGED,
     COPIED_KEYS,
     REPAIR_SHARE,
+    DISK,
     PROTECTION,
     SNAPSHOT,
     SNAPSHOT_NAME,

@@ -50,6 +50,7 @@ mod xattr;
 
 pub mod bucket;
 pub mod check;
+pub mod disks;
 pub mod dump;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

@@ -87,6 +87,7 @@ records! {
     Secrets => "cluster secrets",
     UsableOsds => "usable OSDs",
     holdfast_objstore_proto::outage::OutagePolicy => "outage policy",
+    holdfast_objstore_proto::disks::DiskRecord => "disk",
     holdfast_objstore_proto::topology::Topology => "topology",
     crate::AutomaticCodes => "automatic codes",
     Xattrs => "extended attributes",

@@ -169,6 +169,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)
         | C::SetRepairShare(_)
+        | C::SetDiskRecords(_)
         | C::SetOutagePolicy(_)
         | C::ChangeTopology(_)
         | C::RecordScan(_)

@@ -23,7 +23,7 @@ use std::time::Duration;
 /// Most hosts are repaired within a day. Rebuilding a large one takes longer, and its return copies everything back.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// A forgotten flag must not suspend repair for long.
-const MAINTENANCE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
+pub const MAINTENANCE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Records the defaults of a new cluster. Call it before the first map is committed.
 pub async fn begin_outage_policy(service: &Service) -> Result<()> {

@@ -7,11 +7,13 @@ mod absence;
 mod census;
 mod codes;
 mod condition;
+mod disk_records;
 mod host_rebuild;
 mod liveness;
 mod manager;
 mod members;
 mod mount_tokens;
+mod offline;
 mod policy;
 mod protocol;
 mod recovery;
@@ -27,12 +29,14 @@ mod voters;
 mod wording;
 mod zones;
 
-pub use absence::begin_outage_policy;
+pub use absence::{MAINTENANCE_MAX, begin_outage_policy};
 pub use codes::{begin_automatic_codes, layout};
 pub use condition::{Condition, Severity, Verdict};
+pub use disk_records::DiskRecords;
 pub use host_rebuild::HostRebuild;
 pub use manager::{Config, Deps, Manager};
 pub use members::{find_node, founding_map, label};
+pub use offline::{REPAIR_WAIT, obstacle_for_unsynced_writes};
 pub use policy::{Health, Outage};
 pub use protocol::{
     Admission, Answer, Change, Error, Heartbeat, Join, Member, NewScopedToken, OsdReport, Request, Result, is_twin_refusal, twin_refusal,

@@ -17,6 +17,8 @@ pub(crate) struct Liveness {
     /// How long each unavailable OSD has been so.
     outages: BTreeMap<OsdId, Duration>,
     pub policy: OutagePolicy,
+    /// The offline OSDs, and whether the rebuild of each is due.
+    pub offline: BTreeMap<OsdId, bool>,
 }
 
 #[derive(Default)]
@@ -28,7 +30,7 @@ struct Contact {
 
 impl Liveness {
     pub fn new(down_after: Duration) -> Liveness {
-        Liveness { down_after, nodes: BTreeMap::new(), outages: BTreeMap::new(), policy: OutagePolicy::default() }
+        Liveness { down_after, nodes: BTreeMap::new(), outages: BTreeMap::new(), policy: OutagePolicy::default(), offline: BTreeMap::new() }
     }
 
     pub fn record(&mut self, node: NodeId, heartbeat: Heartbeat) {
@@ -109,7 +111,11 @@ impl Liveness {
             let is_lost = is_replaced(map, node) || self.current(node).and(self.report(node, *id)).is_some_and(|report| report.lost);
             let absence = self.absence(node);
             let missing = self.outages.get(id).copied().filter(|_| absence.maintenance_until_ns.is_none());
-            let outage = if is_lost || absence.given_up { Some(Outage::Permanent) } else { missing.map(Outage::Missing) };
+            let outage = match self.offline.get(id) {
+                _ if is_lost || absence.given_up => Some(Outage::Permanent),
+                Some(is_due) => missing.filter(|_| *is_due).map(|_| Outage::Permanent),
+                None => missing.map(Outage::Missing),
+            };
             outage.is_some_and(|outage| outage.is_out(map))
         };
         let out: BTreeSet<OsdId> = map.osds.iter().filter(|(id, osd)| is_out(id, osd.node)).map(|(id, _)| *id).collect();

@@ -2,7 +2,7 @@
 
 use crate::liveness::Liveness;
 use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, NewScopedToken, Request, Result, twin_refusal};
-use crate::{MapStore, members, recovery, tokens, voters};
+use crate::{DiskRecords, MapStore, members, recovery, tokens, voters};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::worker::{self, Worker};
@@ -49,6 +49,7 @@ pub struct Deps {
 }
 
 pub struct Manager {
+    pub disks: DiskRecords,
     pub(crate) store: MapStore,
     pub(crate) deps: Deps,
     pub(crate) liveness: Mutex<Liveness>,
@@ -75,6 +76,7 @@ impl Manager {
         let liveness = Mutex::new(liveness);
         let (census_asked_at, answering_since, removing, released, skipped_to) = Default::default();
         Manager {
+            disks: DiskRecords::new(store.service.clone()),
             store,
             deps,
             liveness,
@@ -109,7 +111,13 @@ impl Manager {
             self.repeat("the choice of voters", || self.adjust_voters()),
             self.repeat("the redundancy check", recount),
             self.repeat("node removal", || self.continue_removals()),
+            self.repeat("storing the disk records", || self.maintain_disk_records()),
         );
+    }
+
+    async fn maintain_disk_records(&self) -> Result<()> {
+        let map = self.store.map();
+        Ok(self.disks.maintain(|osd| map.osds.contains_key(&osd)).await?)
     }
 
     /// Records a heartbeat. It touches only memory.
@@ -164,6 +172,16 @@ impl Manager {
             }
             Request::Change(change) => self.change(change).await.map(Answer::Changed),
             Request::CheckStop(node) => self.obstacles_to_stopping(node).await.map(Answer::Obstacles),
+            Request::CheckOffline(osd) => self.obstacles_to_offline(osd).await.map(Answer::Obstacles),
+            Request::ReportDisks { mut reports, store: is_urgent } => {
+                let own = store.map().osds_of(from);
+                reports.retain(|report| own.contains(&report.osd));
+                self.disks.add(&reports)?;
+                if is_urgent {
+                    self.disks.store().await?;
+                }
+                Ok(Answer::Done)
+            }
             Request::ReplaceReplica => {
                 let replace = store.update(|map, _| {
                     map.replace_replica(from);
@@ -258,6 +276,7 @@ impl Manager {
     /// Brings the map in line with the heartbeats and the Raft membership.
     async fn sync(&self) -> Result<()> {
         let sync = self.store.update(|map, _| {
+            self.liveness.lock().offline = self.disks.offline(self.deps.clock.wall_ns())?;
             self.liveness.lock().apply(map);
             let voters = voters::voters_of(&self.store.log.members());
             map.nodes.iter_mut().for_each(|(id, node)| node.voter = voters.contains(id));

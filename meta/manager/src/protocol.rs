@@ -2,6 +2,7 @@
 
 use crate::ClusterStatus;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Roles, Secret, Secrets, TokenEntry, TokenId, TokenKind};
+use holdfast_objstore_proto::disks::DiskReport;
 use holdfast_objstore_proto::meta::MetaError;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
@@ -95,6 +96,13 @@ pub enum Request {
     },
     /// The sender will start an empty replica. Answers `Done` once the map says so. Needs protocol version 4.
     ReplaceReplica,
+    /// Answers `Obstacles`. Needs format level 6.
+    CheckOffline(OsdId),
+    /// Answers `Done`, with `store` only after the commit. Needs format level 6.
+    ReportDisks {
+        reports: Vec<DiskReport>,
+        store: bool,
+    },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

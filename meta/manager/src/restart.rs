@@ -18,9 +18,7 @@ impl Manager {
         if !map.nodes.contains_key(&node) {
             return refused(format!("there is no {node}"));
         }
-        // A node that has just stopped is still up in the map.
-        let up = map.nodes.iter().filter(|(_, entry)| entry.state == NodeState::Up);
-        futures::future::join_all(up.map(|(id, _)| self.is_alive(*id))).await.into_iter().try_for_each(|alive| alive.map(drop))?;
+        self.await_heartbeats().await?;
         let map = self.store.map();
         if map.nodes.get(&node).is_none_or(|entry| entry.state != NodeState::Up) {
             return Ok(Vec::new());
@@ -33,6 +31,18 @@ impl Manager {
             obstacles.extend(self.read_obstacle(&map, &stopping, staying).await?);
         }
         Ok(obstacles)
+    }
+
+    /// Brings the map up to date. A node that has just stopped is still up in it.
+    pub(crate) async fn await_heartbeats(&self) -> Result<()> {
+        let map = self.store.map();
+        let up = map.nodes.iter().filter(|(_, entry)| entry.state == NodeState::Up);
+        futures::future::join_all(up.map(|(id, _)| self.is_alive(*id))).await.into_iter().try_for_each(|alive| alive.map(drop))
+    }
+
+    /// Until the walk ends, an OSD may lack shards that the records still name.
+    pub(crate) fn is_surveying(&self) -> bool {
+        self.deps.repair.progress().state == "walking" || self.deps.repair.finished_survey().is_none()
     }
 
     fn metadata_obstacle(&self, map: &ClusterMap, node: NodeId) -> Option<String> {
@@ -57,7 +67,7 @@ impl Manager {
         Some(format!("{} of {} voters would be left, and the metadata needs {needed}{cause}", ready.len(), voters.len()))
     }
 
-    fn write_obstacle(&self, map: &ClusterMap, staying: &BTreeSet<OsdId>) -> Option<String> {
+    pub(crate) fn write_obstacle(&self, map: &ClusterMap, staying: &BTreeSet<OsdId>) -> Option<String> {
         let hosts = |counts: &dyn Fn(&OsdId) -> bool| -> Vec<HostId> {
             let osds = map.osds.iter().filter(|(id, osd)| !osd.is_leaving() && counts(id));
             osds.filter_map(|(_, osd)| Some(map.nodes.get(&osd.node)?.host_id)).collect()
@@ -82,9 +92,8 @@ impl Manager {
         Ok(stored.is_some_and(|stored| stored.hosts > 0) && is_unchanged && protects_new)
     }
 
-    async fn read_obstacle(&self, map: &ClusterMap, stopping: &[OsdId], mut staying: BTreeSet<OsdId>) -> Result<Option<String>> {
-        // Until the walk ends, an OSD may lack shards that the records still name.
-        if self.deps.repair.progress().state == "walking" || self.deps.repair.finished_survey().is_none() {
+    pub(crate) async fn read_obstacle(&self, map: &ClusterMap, stopping: &[OsdId], mut staying: BTreeSet<OsdId>) -> Result<Option<String>> {
+        if self.is_surveying() {
             return Ok(Some("repair is still looking for missing shards".into()));
         }
         let is_whole = |id: &OsdId| {

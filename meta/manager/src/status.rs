@@ -9,6 +9,7 @@ use crate::protocol::OsdReport;
 use crate::risk::{Evidence, data_risks};
 use holdfast_objstore_client::{Site, tolerance};
 use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::disks::OFFLINE;
 pub use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Census;
@@ -54,7 +55,7 @@ pub struct OsdStatus {
     pub node: NodeId,
     pub host: String,
     pub path: String,
-    /// `up`, `damaged`, `draining`, `drained`, `down`, `out`, `failed`, `lost` or `unknown`.
+    /// `up`, `damaged`, `draining`, `drained`, `down`, `out`, `offline`, `failed`, `lost` or `unknown`.
     pub state: String,
     pub why: Option<String>,
     pub used: u64,
@@ -168,6 +169,7 @@ impl OsdStatus {
             _ if node_down && osd.health == OsdHealth::Out => ("out", Some("its node is down, and its shards are rebuilt elsewhere")),
             _ if node_down => ("down", Some("its node is down")),
             None => ("unknown", Some("its node has not reported it")),
+            Some(OsdReport { failure: Some(why), .. }) if why == OFFLINE => ("offline", Some(OFFLINE)),
             Some(OsdReport { failure: Some(why), lost, .. }) => (if *lost { "failed" } else { "lost" }, Some(why.as_str())),
             Some(_) if osd.state != OsdState::In => ("draining", Some("its shards are being moved to the others")),
             Some(OsdReport { damage: Some(what), .. }) => ("damaged", Some(what.as_str())),
@@ -226,6 +228,7 @@ impl Manager {
                     (shown.state, shown.why) = ("down".into(), Some("it does not answer the leader".into()));
                     status.add(Condition::OsdUnreachable(*id, shown.host.clone()));
                 }
+                "offline" => status.add(Condition::OsdOffline(*id)),
                 "failed" | "lost" | "unknown" => {
                     status.add(Condition::OsdOutOfService(*id, shown.host.clone(), shown.why.clone().unwrap_or_default()))
                 }

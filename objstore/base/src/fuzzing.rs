@@ -3,7 +3,7 @@
 //! What always holds: a body takes any bytes; it panics only when the decoder breaks its promise.
 //! What it leaves out: where inputs come from (`bench/fuzz` in CI, cargo-fuzz in `fuzz/`).
 
-use crate::real::{parse_mounts, probe, volume};
+use crate::real::{drive, parse_mounts, probe, volume};
 use crate::units::parse_size;
 
 /// One decoder.
@@ -20,6 +20,7 @@ pub struct Target {
 pub const TARGETS: &[Target] = &[
     Target { name: "sizes", samples: sizes, body: size },
     Target { name: "mountinfo", samples: mountinfos, body: mountinfo },
+    Target { name: "drive_names", samples: drive_entries, body: drive_names },
     Target { name: "device_marks", samples: probe::samples, body: probe::fuzz },
     Target { name: "volume_header", samples: volume::header_samples, body: volume::fuzz_header },
     Target { name: "volume_directory", samples: volume::directory_samples, body: volume::fuzz_directory },
@@ -36,6 +37,17 @@ fn size(bytes: &[u8]) {
     }
     if let Some(raw) = crate::dump::unhex(text) {
         assert_eq!(crate::dump::hex(&raw), text.to_ascii_lowercase());
+    }
+}
+
+fn drive_entries() -> Vec<Vec<u8>> {
+    vec![b"S:disk/by-id/ata-A_1\nE:ID_MODEL=A\nE:ID_SERIAL_SHORT=1\n".to_vec(), b"\0\x80\0\x04ZA12".to_vec()]
+}
+
+fn drive_names(bytes: &[u8]) {
+    let drive::Drive { name, model, serial } = drive::parse_udev(bytes);
+    for text in [Some(name), model, serial, drive::parse_serial_page(bytes)].into_iter().flatten() {
+        assert!(text.len() < 256 && text.is_ascii() && !text.contains(char::is_control));
     }
 }
 

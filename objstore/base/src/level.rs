@@ -68,6 +68,8 @@ pub enum Feature {
     ReplicaResults,
     /// A cluster with an S3 store shows there within seconds that it is running.
     StoreHeartbeats,
+    /// Stored drive names and error counts, and OSDs that are offline.
+    DiskRecords,
     /// A batch carries moves, replacements, unnamed files, truncations, extended attributes and removals of claimed names.
     /// A session may open an inode that it has yet to create.
     QueuedMoves,
@@ -79,6 +81,7 @@ impl Feature {
     pub const fn level(self) -> FormatLevel {
         use Feature::*;
         match self {
+            DiskRecords => FormatLevel::V6,
             LargeStripes | Reclamation | GivenUpStripes | ScanRecords | RemoteBuilds | Shares | MapParts | Topology | OutagePolicy
             | DeviceIdentity | ScopedTokens | S3Identities | TreeObjects | StoredCopies | LinksWithinQuotas | Replication => {
                 FormatLevel::V5

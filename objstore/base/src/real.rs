@@ -9,6 +9,7 @@ mod clock;
 pub mod device;
 mod disk;
 mod domain;
+pub mod drive;
 mod file;
 mod lanes;
 mod mounts;

@@ -12,6 +12,7 @@ use holdfast_objstore_base::real::{DEVICE_BYTES_MIN, DeviceError, RealDisk, rand
 use holdfast_objstore_osd::service::superblock::Superblock;
 use holdfast_objstore_osd::{Inspect, inspect};
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::disks::OFFLINE;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -224,6 +225,7 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
             place.path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_string();
         }
         let opened = match found {
+            _ if place.life.is_offline() => Err(OFFLINE.to_string()),
             None => Err("no device holds it".to_string()),
             Some(path) => match disk.attach_device(path) {
                 Ok(_) => Ok(()),
@@ -239,7 +241,9 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
             tracing::error!("osd.{}: {} does not answer: it rejoins when it does", place.id, place.path);
             disk.attach_silent(Path::new(&place.path));
         } else if let Err(why) = opened {
-            tracing::error!("osd.{} is lost: {why}", place.id);
+            if !place.life.is_offline() {
+                tracing::error!("osd.{} is lost: {why}", place.id);
+            }
             // Its name may be another's by now.
             if found.is_none() && at.values().any(|p| p == Path::new(&place.path)) {
                 place.path = format!("{}.osd.{}", place.path, place.id);
@@ -248,6 +252,13 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
         }
     }
     Ok(places)
+}
+
+/// The device that holds the volume of an OSD now. A drive that was plugged in again may have another name. Blocks.
+pub fn locate(place: &OsdPlace) -> Option<PathBuf> {
+    let id = u128::from_str_radix(place.device.as_deref()?, 16).ok()?;
+    let among = |paths| contents_of(paths).into_iter().find(|(_, found)| matches!(found, Ok(Contents::Volume(volume)) if *volume == id));
+    among(vec![place.path.clone().into()]).or_else(|| among(device::all_devices())).map(|(path, _)| path)
 }
 
 /// Whether an error is this process's, not the device's.

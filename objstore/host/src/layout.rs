@@ -310,9 +310,18 @@ impl Layout {
         self.is_on_devices() || self.separate_home && self.home == 0
     }
 
-    /// Whether a folder has neither an OSD nor metadata any more: it may be taken away at any moment.
+    /// Whether a folder has no metadata, and no OSD that is online: it may be taken away at any moment.
     pub fn is_idle(&self, index: usize) -> bool {
-        index != self.home && !self.is_on_devices() && !self.places.iter().any(|p| p.dir == index)
+        index != self.home && !self.is_on_devices() && !self.places.iter().any(|p| p.dir == index && !p.life.is_offline())
+    }
+
+    pub fn is_offline(&self, osd: OsdId) -> bool {
+        self.place(osd).is_some_and(|place| place.life.is_offline())
+    }
+
+    /// Whether `path` lies in a data directory that has only offline OSDs. Even a look at it could make `umount` fail.
+    pub fn is_in_offline_dir(&self, path: &Path) -> bool {
+        self.places.iter().any(|place| place.life.is_offline() && self.is_idle(place.dir) && path.starts_with(&self.dirs[place.dir]))
     }
 
     /// Whether another cluster has a folder by now that was one of this one's: nothing in it may be looked at, locked or written.

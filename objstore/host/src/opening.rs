@@ -11,6 +11,7 @@ use crate::silent;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::probe::{Contents, contents};
+use holdfast_objstore_proto::disks::OFFLINE;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,6 +49,9 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
     // The first shortage of this process that an OSD has met. It ends the startup. Later it only delays that OSD.
     let shortage = Arc::new(OnceLock::<String>::new());
     for (id, path) in layout.osds.clone() {
+        if layout.is_offline(id) {
+            continue;
+        }
         let (layout, disk, tell, part) = (whole.clone(), disk.clone(), tell.clone(), parts.get(&id).copied());
         let (waiting, short_of_space) = (waiting.clone(), short_of_space.clone());
         let shortage = shortage.clone();
@@ -78,7 +82,9 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
         // A folder for metadata: no OSD waits for it.
         silent::wait_for(&disk, dir.clone())?;
     }
-    let (begun, mut opened) = (Instant::now(), BTreeMap::new());
+    let begun = Instant::now();
+    let offline = layout.osds.iter().filter(|(id, _)| layout.is_offline(*id));
+    let mut opened: BTreeMap<_, _> = offline.map(|(id, _)| (*id, Err(OFFLINE.to_string()))).collect();
     while opened.len() < layout.osds.len() {
         let silent = |id: &OsdId| of[id].is_none();
         if layout.osds.iter().all(|(id, _)| opened.contains_key(id) || silent(id) || waiting.lock().contains_key(id)) {

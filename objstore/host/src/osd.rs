@@ -7,11 +7,13 @@ use anyhow::{Context, bail};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::CurrentLevel;
+use holdfast_objstore_base::real::drive::{Drive, drives_of};
 use holdfast_objstore_base::real::is_hard_disk;
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_osd::log;
 use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
 use holdfast_objstore_osd::{Config, FormatOptions, Inspect, OpenError, Osd, inspect, restore_superblock};
+use holdfast_objstore_proto::disks::OFFLINE;
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{DeviceId, OsdId};
@@ -27,6 +29,7 @@ pub struct Opened {
     /// How others reach it.
     pub service: Arc<dyn ShardService>,
     pub faults: usize,
+    pub drives: Vec<Drive>,
 }
 
 /// What an OSD is opened with.
@@ -91,7 +94,8 @@ pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Res
         is_hard_disk: is_hard_disk(path),
         ..Config::default()
     };
-    open_configured(with.cluster, id, path, life, &(with.disk as Arc<dyn Disk>), config).await
+    let opened = open_configured(with.cluster, id, path, life, &(with.disk as Arc<dyn Disk>), config).await?;
+    Ok(Opened { drives: drives_of(path), ..opened })
 }
 
 /// Like [`open_one`], on any disk.
@@ -103,6 +107,9 @@ pub async fn open_configured(
     disk: &Arc<dyn Disk>,
     config: Config,
 ) -> Result<Opened, Unopened> {
+    if life.is_offline() {
+        return Err(OFFLINE.to_string().into());
+    }
     let mut found = inspect(&**disk, path).map_err(OpenError::from)?;
     let damage = match &found {
         Inspect::Damaged(why) => Some(why.clone()),
@@ -143,7 +150,7 @@ pub async fn open_configured(
             path.display()
         );
     }
-    Ok(Opened { service: Arc::new(osd.clone()), osd, faults })
+    Ok(Opened { service: Arc::new(osd.clone()), osd, faults, drives: Vec::new() })
 }
 
 /// Refuses a folder that shows less than is known of it: a copy of a former time, put back. It must not be opened: that would make it

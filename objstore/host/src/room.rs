@@ -138,7 +138,7 @@ pub fn check_capacity(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
 pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, u64>> {
     let mut by_device: HashMap<u64, (PathBuf, Vec<(OsdId, u64)>)> = HashMap::new();
     let mut parts = HashMap::new();
-    for (id, path) in &layout.osds {
+    for (id, path) in layout.osds.iter().filter(|(_, path)| !layout.is_in_offline_dir(path)) {
         if disk.is_device(path) {
             // All of it is this OSD's, but for what its checkpoints take.
             let total = disk.space(path).map_or(0, |s| s.total);
@@ -151,7 +151,7 @@ pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, 
     }
     let metas: Vec<(u64, u64)> = keepers(layout)
         .iter()
-        .filter(|d| !disk.is_device(d))
+        .filter(|d| !disk.is_device(d) && !layout.is_in_offline_dir(d))
         .map(|d| Ok((filesystem(d)?.0, files_bytes(&d.join("meta")) + files_bytes(&d.join("meta/wal")))))
         .collect::<anyhow::Result<_>>()?;
     for (dev, (at, osds)) in by_device {
@@ -183,7 +183,7 @@ fn segments_on_device(total: u64, segment_bytes: u64) -> u64 {
 /// and one that is returned is in both.
 pub fn steady_parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, u64>> {
     let free = |path: &Path| space(disk, path).map(|space| space.free);
-    let directories = layout.osds.iter().filter(|(_, path)| !disk.is_device(path));
+    let directories = layout.osds.iter().filter(|(_, path)| !disk.is_device(path) && !layout.is_in_offline_dir(path));
     let before = directories.map(|(id, path)| Ok((id, path, free(path)?))).collect::<anyhow::Result<Vec<_>>>()?;
     let mut parts = parts(layout, disk)?;
     for (id, path, before) in before {

@@ -3,6 +3,7 @@
 use crate::osd::Opened;
 use holdfast_objstore_client::{DownOsd, Watched};
 use holdfast_objstore_osd::Osd;
+use holdfast_objstore_proto::disks::{Drive, ErrorCounts, OFFLINE, Opening};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::Begun;
@@ -41,6 +42,8 @@ pub struct OsdState {
     pub mended: AtomicUsize,
     /// The start went on while it was being opened.
     late: bool,
+    /// As found at the opening, because a dead disk answers nothing.
+    drives: Vec<Drive>,
 }
 
 impl OsdState {
@@ -63,6 +66,7 @@ impl OsdState {
             back: None,
             mended: AtomicUsize::new(0),
             late: false,
+            drives: opened.drives,
         }
     }
 
@@ -92,12 +96,31 @@ impl OsdState {
             back: None,
             mended: AtomicUsize::new(0),
             late: false,
+            drives: Vec::new(),
         }
     }
 
     /// One that is still being opened: the others do without it until then.
     pub fn late(id: OsdId, path: PathBuf, why: String) -> OsdState {
         OsdState { late: true, ..Self::lost(id, path, why) }
+    }
+
+    /// An OSD that the operator has taken offline.
+    pub fn offline(id: OsdId, path: PathBuf) -> OsdState {
+        Self::lost(id, path, OFFLINE.into())
+    }
+
+    pub fn is_offline(&self) -> bool {
+        !self.was_open() && self.failure().as_deref() == Some(OFFLINE)
+    }
+
+    /// The drives and the errors since the OSD was opened, even if it has failed since.
+    pub fn opening(&self) -> Option<Opening> {
+        let osd = self.osd.as_ref()?;
+        let counters = &osd.metrics().log;
+        let errors =
+            ErrorCounts { read: counters.read_errors.get(), write: counters.write_errors.get(), checksum: counters.crc_failures.get() };
+        Some(Opening { log_id: osd.superblock().log_id.to_be_bytes(), epoch: osd.reached().0, drives: self.drives.clone(), errors })
     }
 
     pub fn service(&self) -> Arc<dyn ShardService> {

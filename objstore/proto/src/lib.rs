@@ -7,6 +7,7 @@ pub mod access;
 pub mod cluster;
 pub mod code;
 pub mod csi;
+pub mod disks;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod gather;

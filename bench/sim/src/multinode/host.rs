@@ -1,11 +1,14 @@
 //! One simulated machine: its disks, and the node process that runs on them.
 
+mod offline;
+
 use super::{Broken, Bug, World, stuck};
 use crate::cluster::osd_folder;
 use crate::devices::{Devices, folder};
 use crate::history::End;
 use crate::upkeep::{self, Forgetful};
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use holdfast_fs_node::osds::OsdTable;
 use holdfast_fs_node::{
     Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, ReplicaGate, Witness, WitnessFiles, announce,
@@ -18,11 +21,12 @@ use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::{ShardServer, planted};
-use holdfast_objstore_host::layout::{self, Life};
+use holdfast_objstore_host::layout::{self, OsdPlace};
 use holdfast_objstore_host::osd::open_configured;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_osd::{self as osd, FormatOptions, Osd};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Secrets};
+use holdfast_objstore_proto::disks::DiskReport;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::ScrubStore;
 use holdfast_objstore_rpc::{Network, Peer, Service};
@@ -50,6 +54,8 @@ pub struct Host {
     pub replica_in_doubt: Option<MapVersion>,
     map: Arc<ClusterMap>,
     files: Arc<Files>,
+    /// What the cluster file says about the offline OSDs, as of the last stop.
+    offline: Vec<OsdPlace>,
     pub process: Option<(Arc<Node>, Arc<Hardware>)>,
 }
 
@@ -64,6 +70,8 @@ pub struct Hardware {
     pub removed: Mutex<Vec<OsdId>>,
     devices: Devices,
     map: Mutex<Arc<ClusterMap>>,
+    clock: Arc<dyn Clock>,
+    osd_config: osd::Config,
     pub unconfirmed: Arc<AtomicBool>,
     pub level_steps: Mutex<Vec<(LevelStep, FormatLevel)>>,
     pub witness: Arc<Witness>,
@@ -81,6 +89,7 @@ impl Host {
             replica_in_doubt: None,
             map: Arc::new(admission.map),
             files: Arc::default(),
+            offline: Vec::new(),
             process: None,
         };
         for id in admission.osds {
@@ -97,6 +106,9 @@ impl Host {
 
     /// Formats an empty disk for an OSD. It takes the slot of that OSD's former disk, if there was one.
     pub async fn add_osd(&mut self, world: &World, id: OsdId) -> Result<(), Broken> {
+        let table = self.process.as_ref().map(|(_, hardware)| hardware.osds.clone());
+        let _one = OptionFuture::from(table.as_ref().map(|table| table.change.lock())).await;
+        self.offline.retain(|place| place.id != id.0);
         let former = self.osds.iter().position(|(osd, _)| *osd == id).map(|at| self.osds.remove(at).1);
         let free = (1..self.devices.count()).find(|device| self.osds.iter().all(|(_, used)| used != device));
         let device = former.or(free).ok_or_else(|| stuck("the host has no free slot"))?;
@@ -105,6 +117,11 @@ impl Host {
         self.osds.push((id, device));
         Osd::format(&self.devices, &osd_folder(device), options).map_err(stuck)?;
         if let Some((_, hardware)) = &self.process {
+            let renew = |places: &mut Vec<OsdPlace>| {
+                places.retain(|place| place.id != id.0);
+                places.push(self.place(id));
+            };
+            hardware.osds.write(renew).map_err(stuck)?;
             hardware.osds.put(self.open_osd(world, id, device).await);
         }
         Ok(())
@@ -113,7 +130,7 @@ impl Host {
     async fn open_osd(&self, world: &World, id: OsdId, device: usize) -> OsdState {
         let config = osd::Config { device: Some(DeviceId(id.0.into())), ..world.setup.osd_config() };
         let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(self.devices.clone()), osd_folder(device));
-        match open_configured(CLUSTER, id, &path, &Life::default(), &disk, config).await {
+        match open_configured(CLUSTER, id, &path, &self.place(id).life, &disk, config).await {
             Ok(opened) => OsdState::open(id, path, opened, true, false),
             Err(unopened) => OsdState::lost(id, path, unopened.why),
         }
@@ -157,15 +174,18 @@ impl Host {
         }
         let (links, address) = (world.network.clone(), self.member.address.clone());
         self.devices.power().on_cut(move || links.crash(&address));
-        let layout = layout::finish(false, CLUSTER, self.map.code, vec![folder(0)], Vec::new());
-        let osds = OsdTable::new(layout, osds, Box::new(self.devices.clone()));
-        upkeep::watch(&self.devices, osds.clone(), None, replica.clone());
+        let layout =
+            layout::finish(false, CLUSTER, self.map.code, vec![folder(0)], self.osds.iter().map(|(id, _)| self.place(*id)).collect());
+        let osds = OsdTable::new(layout, osds, Box::new(offline::InMemory));
+        upkeep::watch(&self.devices, world.clock, osds.clone(), None, replica.clone());
         let hardware = Arc::new(Hardware {
             id: self.id,
             osds,
             removed: Mutex::default(),
             devices: self.devices.clone(),
             map: self.map.clone().into(),
+            clock: self.clock(world),
+            osd_config: world.setup.osd_config(),
             unconfirmed: Arc::new(unconfirmed.into()),
             level_steps: Mutex::default(),
             witness: witness.clone(),
@@ -262,6 +282,7 @@ impl Host {
     pub fn stop(&mut self, world: &World, end: End) {
         let Some((node, hardware)) = self.process.take() else { return };
         self.map = hardware.map.lock().clone();
+        self.offline = hardware.osds.layout().places.into_iter().filter(|place| place.life.is_offline()).collect();
         self.files = self.files.copy();
         self.devices = self.devices.restart(end, world.draw());
         tokio::spawn(async move {
@@ -301,6 +322,10 @@ impl Machine for Hardware {
             damage: None,
         };
         self.osds.list().into_iter().filter(|osd| !self.removed.lock().contains(&osd.id)).map(local).collect()
+    }
+
+    fn disk_reports(&self) -> Vec<DiskReport> {
+        self.osds.disk_reports()
     }
 
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {

@@ -126,6 +126,10 @@ impl World {
         host.process.filter(|_| !host.devices.power().is_off()).map(|process| process.0)
     }
 
+    pub(crate) fn hardware(&self, host: usize) -> Arc<super::host::Hardware> {
+        self.host(host).process.expect("the host is running").1
+    }
+
     pub(crate) fn node_id(&self, host: usize) -> NodeId {
         self.host(host).id
     }

@@ -10,6 +10,7 @@ pub mod disks;
 pub mod faults;
 mod files;
 mod objects;
+mod offline;
 pub mod races;
 pub mod replicas;
 mod settings;
@@ -156,6 +157,8 @@ actions! {
     Operating 2 Call "configure" settings::configure { place: Place, what: Below(settings::KINDS) }
     Operating 1 Call "restart" faults::restart { site: Site, host: Below(4) }
     Degraded 5 Fault "hurt-disk" disks::hurt { site: Site, disk: Below(12), how: Below(disks::HURTS) }
+    Degraded 3 Fault "offline" offline::one { disk: Below(12), seconds: SECONDS, delay: OneOf(&[2, 3600, 3600]) }
+    Degraded 1 Alone "offline-all" offline::all { disk: Below(12) }
     Degraded 1 Fault "wipe" disks::wipe { host: Below(4), how: Below(3) }
     Degraded 2 Alone "inspect" properties::truthful::inspect {}
     Degraded 0 Alone "inflict" properties::inflict { hosts: Percent(50), idle: Percent(50) }

@@ -43,7 +43,7 @@ commands! {
     Clones: DeleteBucket Bucket;
     Objects: PutObject DeleteObject CreateUpload PutPart CompleteUpload AbortUpload SetObjectHeader PutObjectWithUmask
         CompleteUploadWithUmask;
-    Degraded: SwapStripe;
+    Degraded: SwapStripe SetDiskRecords;
     Copies: ChangeRange;
     Operating: CreateAccessKey DeleteAccessKey SetRepairShare S3 SetOutagePolicy ChangeTopology;
     Codes: ChangeCodes;

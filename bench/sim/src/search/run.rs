@@ -39,12 +39,14 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 6] = [
+const REQUIRED_EVENTS: [&str; 8] = [
     "backups restored",
     "committed states judged",
     "files lost beyond the code",
     "points read back",
     "tolerated losses inflicted",
+    "disks taken offline",
+    "disks brought online",
     "versions read back",
 ];
 

@@ -1,8 +1,10 @@
 //! The arguments of `holdfast disk`.
 
+use super::duration::duration;
 use super::{DATA_VARIABLE, DataDir, Of, Removal, observe};
 use clap::Subcommand;
 use std::path::PathBuf;
+use std::time::Duration;
 
 #[derive(Subcommand)]
 pub enum AdminOsd {
@@ -77,7 +79,37 @@ pub enum AdminOsd {
         #[command(flatten)]
         of: Of,
     },
-    /// List OSDs with their states
+    /// Close an OSD so that its disk can be unmounted, unless data would become unavailable
+    #[command(after_help = "Example:\n  holdfast disk offline 2 --for 2h --data ./data")]
+    Offline {
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
+        osd: u16,
+        /// How long the rebuild of its shards waits, at most 7d
+        #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = duration)]
+        lasts: Duration,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Return an offline OSD to service
+    #[command(after_help = "Example:\n  holdfast disk online 2 --data ./data")]
+    Online {
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
+        osd: u16,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// Reset the error counts of an OSD
+    #[command(after_help = "Example:\n  holdfast disk clear 2 --data ./data")]
+    Clear {
+        /// An OSD from `holdfast disk list`, as 4 or osd.4
+        #[arg(value_name = "N", value_parser = observe::osd_number)]
+        osd: u16,
+        #[command(flatten)]
+        of: Of,
+    },
+    /// List OSDs with their states, drives and error counts
     #[command(after_help = "Example:\n  holdfast disk list --data ./data")]
     List {
         #[command(flatten)]

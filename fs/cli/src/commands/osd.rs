@@ -39,6 +39,19 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
             println!("{}", of.connect().await?.call(api::DrainOsdRequest { osd: osd.into(), cancel }).await?.message);
             Ok(())
         }
+        AdminOsd::Offline { osd, lasts, of } => {
+            let request = api::TakeOsdOfflineRequest { osd: osd.into(), duration_ms: lasts.as_millis() as u64 };
+            println!("{}", of.connect().await?.call(request).await?.message);
+            Ok(())
+        }
+        AdminOsd::Online { osd, of } => {
+            println!("{}", of.connect().await?.call(api::BringOsdOnlineRequest { osd: osd.into() }).await?.message);
+            Ok(())
+        }
+        AdminOsd::Clear { osd, of } => {
+            println!("{}", of.connect().await?.call(api::ClearOsdErrorsRequest { osd: osd.into() }).await?.message);
+            Ok(())
+        }
         AdminOsd::List { data, json } => list(data.connect().await?, json).await,
     }
 }

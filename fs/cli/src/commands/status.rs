@@ -8,6 +8,7 @@ use holdfast_fs_daemon::node::{Osd, Session, Status as Document};
 use holdfast_fs_daemon::{Severity, WorkerStatus, for_terminal};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_proto::disks::{Drive, ErrorCounts};
 use serde_json::Value;
 
 pub async fn run(args: Status) -> anyhow::Result<()> {
@@ -268,12 +269,12 @@ fn format_line(status: &Value, all: bool) -> Option<String> {
     }
 }
 
-/// A line for each OSD, and why it is not simply up.
+/// A line for each OSD. Below it are the reason for its state, its drives and its errors.
 pub fn osd_table(osds: &[Osd]) -> String {
     let has_classes = osds.iter().any(|osd| osd.device_class.as_ref().is_some_and(|class| class != "ssd"));
     let class_cell = |text: &str| if has_classes { format!("{text:<7}") } else { String::new() };
     let mut out = format!("{:<8} {:<10} {:>10} {:>10}  {}PATH\n", "OSD", "STATE", "USED", "FREE", class_cell("CLASS"));
-    for Osd { id, state, space, free, host, path, why, device_class, .. } in osds {
+    for Osd { id, state, space, free, host, path, why, device_class, drives, errors, .. } in osds {
         let class = class_cell(device_class.as_deref().unwrap_or("-"));
         let (used, free) = (human(space.allocated.unwrap_or(space.used)), human(*free));
         out += &format!(
@@ -281,6 +282,14 @@ pub fn osd_table(osds: &[Osd]) -> String {
             host.as_ref().map_or(String::new(), |host| format!("{host}:"))
         );
         out.extend(why.iter().map(|why| format!("         {why}\n")));
+        for Drive { name, model, serial } in drives {
+            let model = model.as_ref().map_or(String::new(), |model| format!(", model {model}"));
+            let serial = serial.as_ref().map_or(String::new(), |serial| format!(", serial {serial}"));
+            out += &format!("         drive: {name}{model}{serial}\n");
+        }
+        if let Some(ErrorCounts { read, write, checksum }) = errors.filter(|errors| *errors != ErrorCounts::default()) {
+            out += &format!("         errors: {read} read, {write} write, {checksum} checksum\n");
+        }
     }
     out
 }

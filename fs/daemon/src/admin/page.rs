@@ -10,6 +10,7 @@ use crate::node::{LocalNode, Status};
 use holdfast_fs_node::Severity;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_proto::disks::Drive;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
@@ -90,6 +91,12 @@ fn without_paths(sentence: &str, known: &[&str]) -> String {
     Vec::from_iter(sentence.split(' ').map(hide)).join(" ")
 }
 
+/// The model and the last four characters of the serial number. The by-id name would reveal the rest.
+fn drive_label(drive: &Drive) -> Option<String> {
+    let end = drive.serial.as_ref().and_then(|serial| serial.get(serial.len().saturating_sub(4)..)).map(|end| format!("…{end}"));
+    drive.model.clone().into_iter().chain(end).reduce(|model, end| format!("{model} {end}"))
+}
+
 fn busiest_clients(mut clients: Vec<api::Client>) -> Value {
     clients.sort_by_key(|c| Reverse(c.read_bytes_per_s.unwrap_or(0).saturating_add(c.written_bytes_per_s.unwrap_or(0))));
     let row = |c: &api::Client| {
@@ -113,10 +120,10 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         json!({ "id": entry.id, "host": entry.host, "state": entry.state, "voter": entry.voter, "leader": entry.leader,
                 "release": release.release, "zone": zone })
     };
-    let osd = |Osd { id, host, state, free, space, device_class, .. }: &Osd| {
+    let osd = |Osd { id, host, state, free, space, device_class, drives, .. }: &Osd| {
         // The allocated bytes count as used, as in `holdfast status`. The status field `used` counts whole segments.
         json!({ "id": id, "host": host, "state": state, "used": space.allocated, "free": free, "total": space.total,
-                "device_class": device_class })
+                "device_class": device_class, "drives": Value::from_iter(drives.iter().filter_map(drive_label)) })
     };
     let bucket =
         |b: api::Bucket| json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota });

@@ -4,6 +4,7 @@
 //!
 //! What always holds: through the abstract socket, which has no mode, only the same user and root are heard, and believed.
 
+use crate::storage::files::ADMIN_SOCKET as NAME;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::cluster::NodeId;
 use std::fs::File;
@@ -12,8 +13,6 @@ use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
-
-const NAME: &str = "admin.sock";
 
 /// A path to the socket through an open folder, short whatever the folder's own path. Valid while the file is open.
 fn short(dir: &Path) -> io::Result<(File, PathBuf)> {

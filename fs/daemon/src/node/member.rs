@@ -6,7 +6,7 @@
 mod candidate;
 mod commands;
 pub(crate) mod grpc;
-mod home;
+pub(super) mod home;
 mod machine;
 mod osds;
 mod recovery;
@@ -25,6 +25,7 @@ use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, etcd, lost_replica, random_u128, store};
 use crate::thread::Thread;
 use anyhow::Context;
+use holdfast_fs_node::osds::offline;
 use holdfast_fs_node::{Background, ClusterStatus, Condition, Health, Node, NodeDeps, ReplicaGate, Verdict, WorkerStatus};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_log::raft::Group;
@@ -243,6 +244,9 @@ impl Mode for Member {
     }
     fn member(&self) -> Option<&Member> {
         Some(self)
+    }
+    fn cluster(&self) -> offline::Cluster<'_> {
+        offline::Cluster::Networked(&self.node)
     }
     /// Lets the node answer forwarded admin requests.
     fn start(&self, node: &Arc<LocalNode>) {

@@ -7,7 +7,7 @@ use super::{LocalNode, Mode, upkeep};
 use crate::api;
 use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, random_u128};
-use holdfast_fs_node::osds::Single;
+use holdfast_fs_node::osds::{Single, offline};
 use holdfast_fs_node::{Background, BackgroundDeps, Guard, Store, ensure_home};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_server::Service;
@@ -74,16 +74,22 @@ impl Mode for Single {
     fn member(&self) -> Option<&Member> {
         None
     }
+    fn cluster(&self) -> offline::Cluster<'_> {
+        offline::Cluster::Single(self)
+    }
     fn start(&self, _: &Arc<LocalNode>) {
         self.background.start();
     }
 
-    /// Updates the witnesses. In a networked cluster, the leader does that.
+    /// Updates the witnesses and the disk records. In a networked cluster, the leader does that.
     fn run<'a>(&'a self, _: &'a OsdManager) -> BoxFuture<'a, ()> {
         Box::pin(async {
-            if let Some(guard) = &self.background.guard {
-                guard.run().await;
-            }
+            let witnesses = async {
+                if let Some(guard) = &self.background.guard {
+                    guard.run().await;
+                }
+            };
+            futures::join!(witnesses, self.keep_disk_records());
         })
     }
 

@@ -125,6 +125,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     let mut status = r.mode.topology(&meta, leading.as_deref(), health_of(&own) == Health::Ok).await;
     add_space(&mut status, r, &meta, leading.as_deref());
     super::topology::add_status(&mut status, r, leading.as_deref());
+    super::disks::add_status(&mut status, r);
     status.repair = repair.map_or(Progress { state: "unknown", ..Progress::default() }, |repair| repair.progress());
     (status.scrub, status.workers) = (repair.map(|repair| repair.scrub_status()).unwrap_or_default(), r.mode.workers());
     let debt = Debt::of(r, &meta);

@@ -4,7 +4,9 @@ use super::LocalNode;
 use crate::storage;
 use crate::storage::osds::{OsdSet, take_back};
 use holdfast_fs_node::osds::LossWatch;
+use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{ScrubState, ScrubStore};
@@ -87,7 +89,7 @@ pub async fn watch(node: &LocalNode) {
         super::limits::divide_cache(node);
         osds.apply_classes(node.mode.objects().topology());
         let settings = node.mode.member().map_or_else(|| defaults.clone(), |member| member.map());
-        for state in losses.check(osds, &*node.mode, &settings) {
+        for state in losses.check(osds, &*node.mode, &settings, RealClock.wall_ns()) {
             worker.fail(format!("{} is lost: {}", state.id, state.failure().unwrap_or_default()));
             if state.hangs() {
                 tokio::spawn(take_back(Arc::downgrade(&node.osds), state));

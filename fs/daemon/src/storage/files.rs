@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 
 pub const IDENTITY: &str = "node.identity";
 pub const MAP: &str = "cluster.map";
+pub(crate) const ADMIN_SOCKET: &str = "admin.sock";
 /// Only in a cluster that began as a single process.
 pub const SEALING: &str = "sealing.key";
 const HEADER: &str = "holdfast 1 ";

@@ -95,7 +95,7 @@ fn present(layout: &Layout, disk: &dyn Disk, lost: &[Place]) -> Vec<Place> {
 /// Folders that stay in the cluster, there or not: those of the OSDs that stay, and the one that keeps the metadata's state.
 fn kept(layout: &Layout) -> Vec<Place> {
     let stays = |index: &usize| {
-        let osd = layout.places.iter().any(|p| p.dir == *index && p.life.state != Standing::Draining);
+        let osd = layout.places.iter().any(|p| p.dir == *index && p.life.state != Standing::Draining && !p.life.is_offline());
         // Other voters replace the mirrors.
         !layout.is_replicated() && (osd || layout.is_on_devices()) || layout.dirs[*index] == layout.home()
     };

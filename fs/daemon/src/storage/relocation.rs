@@ -25,7 +25,13 @@ pub fn destination(osds: &OsdSet) -> Option<usize> {
     if is_home_staying || layout.is_home_dedicated() {
         return None;
     }
-    let staying = osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.leaving());
+    emptiest_other(osds)
+}
+
+/// The index of the directory in service that has the most free space, apart from the home.
+pub fn emptiest_other(osds: &OsdSet) -> Option<usize> {
+    let layout = osds.layout();
+    let staying = osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.leaving() && !osd.path.starts_with(layout.home()));
     Some(layout.place(staying.max_by_key(|osd| osd.space().free)?.id)?.dir)
 }
 
@@ -54,6 +60,14 @@ pub fn transfer(osds: &OsdSet, to: usize) -> anyhow::Result<()> {
     if layout.backends.etcd.is_none() {
         mirror::reassign(disk, &target.join(INCOMING).join("wal"), to as Place).map_err(anyhow::Error::msg)?;
     }
+    move_home(osds, to)
+}
+
+/// Copies the node's small files to a directory, and makes it the home. That is the whole move for a node without a replica. Blocks.
+pub fn move_home(osds: &OsdSet, to: usize) -> anyhow::Result<()> {
+    let layout = osds.layout();
+    let disk = osds.disk();
+    let target = &layout.dirs[to];
     for name in ["credentials", files::IDENTITY, files::MAP, witness::HISTORY, lost_replica::VERSION] {
         credentials::spread(disk, &layout.home().join(name), &[target])?;
     }

@@ -99,7 +99,11 @@ impl Node {
     }
 
     pub(super) async fn ask(&self, request: Request) -> Result<Answer> {
-        let timeout = if matches!(request, Request::Change(_) | Request::CheckStop(_)) { SCAN_TIMEOUT } else { REQUEST_TIMEOUT };
+        let timeout = if matches!(request, Request::Change(_) | Request::CheckStop(_) | Request::CheckOffline(_)) {
+            SCAN_TIMEOUT
+        } else {
+            REQUEST_TIMEOUT
+        };
         if let Reply::Manager(answer) = self.client.link.call_leader(Call::Manager(request), timeout).await? {
             Ok(answer)
         } else {

@@ -20,6 +20,15 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(7);
 impl Node {
     /// The manager's obstacles to stopping `node`, and a sentence for each disk of another node that fails its probe.
     pub(super) async fn lead_stop_check(&self, leader: &Leader, from: NodeId, node: NodeId) -> Result<Answer> {
+        self.check_beside(leader, from, node, Request::CheckStop(node)).await
+    }
+
+    /// The same for an OSD of the node `from`, which probes its other disks itself.
+    pub(super) async fn lead_offline_check(&self, leader: &Leader, from: NodeId, osd: OsdId) -> Result<Answer> {
+        self.check_beside(leader, from, from, Request::CheckOffline(osd)).await
+    }
+
+    async fn check_beside(&self, leader: &Leader, from: NodeId, node: NodeId, check: Request) -> Result<Answer> {
         let map = self.client.map();
         let others =
             map.nodes.iter().filter(|(id, entry)| **id != node && entry.state == NodeState::Up && (entry.roles.meta || entry.roles.osd));
@@ -27,7 +36,7 @@ impl Node {
         let probes: Vec<_> = others.iter().map(|id| self.probe_node(leader, *id)).collect();
         let faults = join_all(probes).await;
         // The manager waits for new heartbeats, so it knows of every disk that the probes have skipped as failed.
-        let mut answer = leader.manager.handle(from, Request::CheckStop(node)).await?;
+        let mut answer = leader.manager.handle(from, check).await?;
         let now = self.client.map();
         let is_up = |id: NodeId| now.nodes.get(&id).is_some_and(|entry| entry.state == NodeState::Up);
         if let Answer::Obstacles(obstacles) = &mut answer
@@ -70,7 +79,7 @@ impl Node {
     }
 }
 
-async fn fault_of(subject: String, probe: impl Future<Output = Option<DiskError>>) -> Option<String> {
+pub(crate) async fn fault_of(subject: String, probe: impl Future<Output = Option<DiskError>>) -> Option<String> {
     match timeout(PROBE_TIMEOUT, probe).await {
         Ok(error) => error.map(|error| format!("the disk of {subject} fails its check: {error}")),
         Err(_) => Some(format!("the disk of {subject} does not answer")),

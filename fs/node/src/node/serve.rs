@@ -134,6 +134,7 @@ impl Node {
                     let _no_upgrade = if matches!(request, manager::Request::Join(_)) { Some(leader.joins.read().await) } else { None };
                     match request {
                         manager::Request::CheckStop(stopping) => node.lead_stop_check(&leader, from, stopping).await,
+                        manager::Request::CheckOffline(osd) => node.lead_offline_check(&leader, from, osd).await,
                         request => leader.manager.handle(from, request).await,
                     }
                 }));

@@ -3,12 +3,15 @@
 //! A node first shows its own claim and then reads those of the others, so of two that ask together at least one sees the other. The
 //! lower id goes first. The claim lives in the holder's memory: it outlasts a change of the leader, and ends with the process. From
 //! then on, the leader's check counts that node as absent.
+//!
+//! A node also holds the permission while it takes an OSD offline.
 
 use super::Node;
 use super::admin::{SCAN_TIMEOUT, unexpected};
 use crate::wire::{Call, Reply, StopClaim};
 use futures::future::join_all;
 use holdfast_meta_manager::{Answer, Error, Request, Result, label};
+use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState};
 use parking_lot::Mutex;
 use std::time::Duration;
@@ -22,6 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Default)]
 pub(super) struct Reservation {
     asking: tokio::sync::Mutex<()>,
+    closing_osd: tokio::sync::Mutex<()>,
     held_until: Mutex<Option<Instant>>,
 }
 
@@ -31,6 +35,7 @@ impl Reservation {
         let is_asking = self.asking.try_lock().is_err();
         match *self.held_until.lock() {
             Some(end) if Instant::now() < end => StopClaim::Held,
+            _ if self.closing_osd.try_lock().is_err() => StopClaim::Held,
             _ if is_asking => StopClaim::Asking,
             _ => StopClaim::None,
         }
@@ -67,6 +72,22 @@ impl Node {
     /// Cancel-safe.
     pub(super) async fn reserve_own_stop(&self) -> Result<Vec<String>> {
         let _asking = self.stop_reservation.asking.lock().await;
+        let obstacles = self.check_in_turn(Request::CheckStop(self.id)).await?;
+        if obstacles.is_empty() {
+            *self.stop_reservation.held_until.lock() = Some(Instant::now() + HELD_FOR);
+        }
+        Ok(obstacles)
+    }
+
+    /// The permission to take a local OSD offline, or the obstacles. Keep it until the heartbeats show the OSD as out of service.
+    pub(crate) async fn reserve_offline(&self, osd: OsdId) -> Result<Result<tokio::sync::MutexGuard<'_, ()>, Vec<String>>> {
+        let _asking = self.stop_reservation.asking.lock().await;
+        let obstacles = self.check_in_turn(Request::CheckOffline(osd)).await?;
+        Ok(if obstacles.is_empty() { Ok(self.stop_reservation.closing_osd.lock().await) } else { Err(obstacles) })
+    }
+
+    /// Asks the leader once no other node has a claim. The caller holds `asking`.
+    async fn check_in_turn(&self, check: Request) -> Result<Vec<String>> {
         let before = self.current_map().await?;
         let claims = loop {
             let claims = self.claims_beside(&before, self.id).await;
@@ -80,14 +101,11 @@ impl Node {
             }
             sleep(POLL_INTERVAL).await;
         };
-        let mut obstacles = self.check_stop(self.id).await?;
+        let Answer::Obstacles(mut obstacles) = self.ask(check).await? else { return unexpected() };
         // The check may have relied on a silent node that holds the permission.
         let after = self.client.map();
         for (id, _) in claims.into_iter().filter(|(id, claim)| claim.is_none() && (is_up(&before, *id) || is_up(&after, *id))) {
             obstacles.push(format!("{} does not answer, and may be stopping", label(id, &before.nodes[&id])));
-        }
-        if obstacles.is_empty() {
-            *self.stop_reservation.held_until.lock() = Some(Instant::now() + HELD_FOR);
         }
         Ok(obstacles)
     }

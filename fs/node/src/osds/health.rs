@@ -15,6 +15,7 @@ pub const STANDS: Duration = Duration::from_secs(3);
 /// Each OSD that does not hold what it should: out of service, or found damaged.
 pub fn losses(osds: &OsdTable, authority: &dyn OsdAuthority, is_needed: impl Fn(OsdId) -> bool) -> Vec<(OsdId, Condition)> {
     let loss = |o: &Arc<OsdState>| match (o.failure(), authority.damage(o)) {
+        _ if o.is_offline() => Some(Condition::OsdOffline(o.id)),
         (Some(why), _) if !is_needed(o.id) => Some(Condition::UnusedOsdLost(o.id, why)),
         (Some(why), _) => Some(Condition::OsdLost(o.id, why)),
         (None, Some(what)) if o.rebuilding() => Some(Condition::OsdRebuilding(o.id, what)),
@@ -37,7 +38,12 @@ impl Single {
     pub fn risks(&self, buckets: &[(Bucket, bool)]) -> Vec<Condition> {
         let (missing_stripes, losses) = (self.stripes_long_incomplete(), self.losses());
         // One that no stripe names any more takes nothing from any.
-        let is_unused = |id: OsdId| losses.iter().any(|(osd, loss)| *osd == id && matches!(loss, Condition::UnusedOsdLost(..)));
+        let is_unused = |id: OsdId| {
+            losses.iter().filter(|(osd, _)| *osd == id).any(|(_, loss)| match loss {
+                Condition::OsdOffline(_) => !self.background.repair.may_name(id),
+                loss => matches!(loss, Condition::UnusedOsdLost(..)),
+            })
+        };
         let mut lost: Vec<OsdId> = losses.iter().map(|(osd, _)| *osd).filter(|osd| !is_unused(*osd)).collect();
         // An OSD with some bad shards is not lost. One that started with damage counts as lost until a scan has found what it lacks.
         let census = self.background.repair.census();

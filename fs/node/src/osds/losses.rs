@@ -1,7 +1,7 @@
 //! Decides when a failed OSD counts as lost.
 //!
 //! An OSD that fails while it serves is lost at once: it gets no new shards, and repair rebuilds its shards elsewhere.
-//! One that startup did not find may still be brought back, so it gets some time.
+//! One that startup did not find may still be brought back, so it gets some time. An offline one gets the time that the operator chose.
 
 use super::{OsdAuthority, OsdTable};
 use crate::Outage;
@@ -22,7 +22,7 @@ pub struct LossWatch {
 
 impl LossWatch {
     /// Call it about once a second. Returns the OSDs that it has just given up.
-    pub fn check(&mut self, osds: &OsdTable, authority: &dyn OsdAuthority, settings: &ClusterMap) -> Vec<Arc<OsdState>> {
+    pub fn check(&mut self, osds: &OsdTable, authority: &dyn OsdAuthority, settings: &ClusterMap, now_ns: u64) -> Vec<Arc<OsdState>> {
         let (mut failed, serving): (Vec<_>, Vec<_>) = osds.list().into_iter().partition(|osd| osd.failure().is_some());
         let hung = serving.iter().filter(|osd| osd.slow().is_some_and(|took| took >= HANGS)).map(|osd| osd.id).collect();
         if !std::mem::replace(&mut self.hung, hung).is_subset(&self.hung) {
@@ -31,7 +31,10 @@ impl LossWatch {
         }
         self.failed_since.retain(|id, _| failed.iter().any(|osd| osd.id == *id));
         self.given_up.retain(|id, _| failed.iter().any(|osd| osd.id == *id));
-        failed.retain(|state| self.is_due(state, settings));
+        failed.retain(|state| match osds.offline_until_ns(state.id) {
+            Some(until_ns) => until_ns <= now_ns && !state.leaving(),
+            None => self.is_due(state, settings),
+        });
         for state in &failed {
             let why = state.failure().unwrap_or_default();
             tracing::error!("{} is lost ({why}): its shards are rebuilt on other OSDs where possible", state.id);

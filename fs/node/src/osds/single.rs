@@ -1,7 +1,9 @@
 //! The OSDs of a single process: draining, removing, the checks that no stripe still needs one, and what repair is told.
 
+mod disks;
+
 use super::{Change, OsdAuthority, OsdHost, OsdTable, ROOM_MORE_PARTS, steps};
-use crate::{Background, ServiceRanges};
+use crate::{Background, DiskRecords, ServiceRanges};
 use anyhow::ensure;
 use holdfast_meta_manager::unconfirmed_refusal;
 use holdfast_meta_server::Service;
@@ -37,6 +39,7 @@ const LATE: Duration = Duration::from_secs(10);
 pub struct Single {
     pub background: Arc<Background>,
     pub osds: Arc<OsdTable>,
+    pub disks: DiskRecords,
     unconfirmed: Arc<AtomicBool>,
     /// Stripes that were published without all their shards, and since when that is known.
     lacking: Mutex<BTreeMap<StripeId, Instant>>,
@@ -146,7 +149,8 @@ impl OsdAuthority for Single {
 
 impl Single {
     pub fn new(background: Background, osds: Arc<OsdTable>, unconfirmed: Arc<AtomicBool>) -> Single {
-        Single { background: Arc::new(background), osds, unconfirmed, lacking: Mutex::default() }
+        let disks = DiskRecords::new(background.service.clone());
+        Single { disks, background: Arc::new(background), osds, unconfirmed, lacking: Mutex::default() }
     }
 
     pub fn stripes_long_incomplete(&self) -> usize {

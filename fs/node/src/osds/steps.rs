@@ -21,7 +21,8 @@ pub struct Target {
 /// Replaces `old` by an empty OSD. `may_hold`: its shards may still exist. Returns the note of [`create`].
 pub async fn replace(host: &dyn OsdHost, old: &OsdState, may_hold: bool, in_place: bool, target: Target) -> anyhow::Result<String> {
     // What it has is lost either way: one that another has replaced is not believed when it comes back.
-    if may_hold {
+    // An offline OSD has its shards even while its disk is not mounted.
+    if may_hold || old.is_offline() {
         host.authority().refuse_needed(host, old).await?;
     }
     take_out(host, old, in_place).await?;
@@ -54,7 +55,7 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
             None => layout.dirs.iter().position(|d| folder == *d).unwrap_or(place.dir),
         };
         place.path = path.strip_prefix(&layout.dirs[place.dir]).unwrap_or(&path).to_str().context("the path is not UTF-8")?.to_string();
-        place.life = Life { state: Standing::Forming, log: format!("{log_id:032x}"), opened: 0, stable: 0, filling: true, mounted };
+        place.life = Life { state: Standing::Forming, log: format!("{log_id:032x}"), filling: true, mounted, ..Life::default() };
         layout.change(|places| {
             places.retain(|p| p.id != place.id);
             places.push(place.clone());
@@ -120,7 +121,7 @@ pub async fn drop_place(host: &dyn OsdHost, id: OsdId) -> anyhow::Result<()> {
 /// certain.
 async fn take_out(host: &dyn OsdHost, state: &OsdState, in_place: bool) -> anyhow::Result<()> {
     let (why, leaving) = ("it is being replaced", state.leaving());
-    if !stop(state, why).await && in_place {
+    if (!stop(state, why).await || host.table().is_closing(state.id)) && in_place {
         share(host);
         bail!("{} has hung requests and is out of service: pass another location for it, or restart Holdfast", state.id);
     }
@@ -130,6 +131,7 @@ async fn take_out(host: &dyn OsdHost, state: &OsdState, in_place: bool) -> anyho
         place.give_up();
     }
     host.table().put(place);
+    host.table().closing.lock().remove(&state.id);
     share(host);
     Ok(())
 }
@@ -168,6 +170,6 @@ pub async fn stop(state: &OsdState, why: &str) -> bool {
     stopped
 }
 
-fn names(paths: &[PathBuf]) -> String {
+pub(super) fn names(paths: &[PathBuf]) -> String {
     paths.iter().map(|p| p.display().to_string()).collect::<Vec<_>>().join(" ")
 }

@@ -8,9 +8,11 @@ use holdfast_meta_log::raft::mirror::Reached;
 use holdfast_objstore_host::layout::{Layout, Life, LogEnd, OsdPlace, Standing};
 use holdfast_objstore_host::state::{OsdState, PATIENCE};
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::disks::{DiskReport, Opening};
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -43,16 +45,20 @@ pub struct OsdTable {
     unsaved: AtomicBool,
     /// The classes that an operator has set.
     topology: Mutex<Arc<Topology>>,
+    /// The tasks that close OSDs which hung while they went offline.
+    pub(super) closing: Mutex<BTreeMap<OsdId, tokio::task::JoinHandle<()>>>,
 }
 
 struct Inner {
     layout: Layout,
     states: Vec<Arc<OsdState>>,
+    /// The last opening of each OSD that this process has closed. Its errors may not be reported yet.
+    closed: BTreeMap<OsdId, Opening>,
 }
 
 impl OsdTable {
     pub fn new(layout: Layout, states: Vec<OsdState>, files: Box<dyn ClusterFiles>) -> Arc<OsdTable> {
-        let inner = Mutex::new(Inner { layout, states: states.into_iter().map(Arc::new).collect() });
+        let inner = Mutex::new(Inner { layout, states: states.into_iter().map(Arc::new).collect(), closed: BTreeMap::new() });
         Arc::new(OsdTable {
             files,
             inner,
@@ -60,6 +66,7 @@ impl OsdTable {
             recording: Mutex::new(()),
             unsaved: AtomicBool::default(),
             topology: Mutex::default(),
+            closing: Mutex::default(),
         })
     }
 
@@ -80,10 +87,36 @@ impl OsdTable {
 
     /// Puts a state in the place of the one with its number, or beside the others.
     pub fn put(&self, state: OsdState) {
+        let closed = self.get(state.id).and_then(|old| old.opening());
         let mut inner = self.inner.lock();
+        inner.closed.extend(closed.map(|opening| (state.id, opening)));
         inner.states.retain(|s| s.id != state.id);
         inner.states.push(Arc::new(state));
         inner.states.sort_by_key(|s| s.id);
+    }
+
+    pub fn disk_reports(&self) -> Vec<DiskReport> {
+        let report = |state: Arc<OsdState>| {
+            let current = state.opening();
+            let mut closed = self.inner.lock().closed.get(&state.id).cloned();
+            closed.take_if(|closed| current.as_ref().is_some_and(|current| current.log_id != closed.log_id));
+            DiskReport {
+                osd: state.id,
+                openings: closed.into_iter().chain(current).collect(),
+                offline_until_ns: self.offline_until_ns(state.id),
+            }
+        };
+        self.list().into_iter().map(report).collect()
+    }
+
+    /// Whether an offline OSD may still write to its disk.
+    pub(super) fn is_closing(&self, id: OsdId) -> bool {
+        self.closing.lock().get(&id).is_some_and(|task| !task.is_finished())
+    }
+
+    /// See [`Life::offline_until_ns`].
+    pub fn offline_until_ns(&self, id: OsdId) -> Option<u64> {
+        self.inner.lock().layout.place(id)?.life.offline_until_ns
     }
 
     /// Gives each open OSD the class that an operator has set, or else its detected one. Call it every few seconds.
@@ -154,7 +187,7 @@ impl OsdTable {
             let standing = if place.life.state == Standing::Forming && metadata.is_some() { Standing::In } else { place.life.state };
             let mounted = place.device.is_none().then(|| self.files.mounted_at(&state.path)).flatten();
             let log = format!("{:032x}", osd.superblock().log_id);
-            place.life = Life { state: standing, log, opened, stable, filling: state.rebuilding(), mounted };
+            place.life = Life { state: standing, log, opened, stable, filling: state.rebuilding(), mounted, ..place.life };
         }
         self.files.record(&layout, &self.list(), if self.is_unsaved() { Told::Changed } else { Told::Renewed })?;
         self.unsaved.store(false, Ordering::Release);

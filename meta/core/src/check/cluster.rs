@@ -26,6 +26,7 @@ pub(super) fn check(report: &mut Report) {
     report.all::<S3Settings>(keys::S3_SETTINGS);
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);
+    report.all::<holdfast_objstore_proto::disks::DiskRecord>(keys::DISK);
     report.all::<holdfast_objstore_proto::outage::OutagePolicy>(keys::OUTAGE_POLICY);
     report.all::<holdfast_objstore_proto::topology::Topology>(keys::TOPOLOGY);
     let buckets: BTreeMap<_, _> = report.all::<BucketRecord>(keys::BUCKET).into_iter().collect();

@@ -60,10 +60,14 @@ impl Manager {
         }
     }
 
+    /// The OSDs that their nodes may be about to erase.
+    pub(crate) fn erasing(&self) -> Vec<OsdId> {
+        self.released.lock().iter().filter(|(_, at)| at.elapsed() < ERASE_WITHIN).map(|(id, _)| *id).collect()
+    }
+
     /// Refuses if any stripe has fewer than K shards that other OSDs confirm holding now.
     pub(super) async fn check_readable_without(&self, osds: &[OsdId]) -> Result<()> {
-        let erasing: Vec<OsdId> =
-            self.released.lock().iter().filter(|(id, at)| at.elapsed() < ERASE_WITHIN && !osds.contains(id)).map(|(id, _)| *id).collect();
+        let erasing: Vec<OsdId> = self.erasing().into_iter().filter(|id| !osds.contains(id)).collect();
         let without = [osds, erasing.as_slice()].concat();
         let (mut after, mut endangered) = (None, 0u64);
         while let Some(mut page) = self.next_stripes(&mut after).await? {

@@ -14,7 +14,7 @@ pub fn is_hard_disk(path: &Path) -> bool {
     path.ancestors().find(|path| path.exists()).and_then(directory_in_sysfs).is_some_and(|device| rotates(&device))
 }
 
-fn directory_in_sysfs(path: &Path) -> Option<PathBuf> {
+pub(super) fn directory_in_sysfs(path: &Path) -> Option<PathBuf> {
     let meta = path.metadata().ok()?;
     let number = if meta.file_type().is_block_device() { meta.rdev() } else { meta.dev() };
     Path::new(&format!("/sys/dev/block/{}:{}", libc::major(number), libc::minor(number))).canonicalize().ok()

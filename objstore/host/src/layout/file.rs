@@ -150,6 +150,15 @@ pub struct Life {
     /// Of an OSD in a folder: where the filesystem was mounted that it lay on when it was open last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mounted: Option<PathBuf>,
+    /// While the OSD is offline: the wall-clock time at which its rebuild starts. No startup opens it, even after that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_until_ns: Option<u64>,
+}
+
+impl Life {
+    pub fn is_offline(&self) -> bool {
+        self.offline_until_ns.is_some()
+    }
 }
 
 /// What an OSD is there for.

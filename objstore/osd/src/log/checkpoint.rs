@@ -123,7 +123,9 @@ impl Log {
             first_block.extend_from_slice(&buffer[..kept]);
             if len > kept {
                 crc.update(&buffer[kept..len]);
-                file.write_at((BLOCK + kept) as u64 + content_bytes, vec![padded(&buffer[kept..len])]).await?;
+                file.write_at((BLOCK + kept) as u64 + content_bytes, vec![padded(&buffer[kept..len])])
+                    .await
+                    .inspect_err(|e| shared.count_write_error(e))?;
             }
             content_bytes += len as u64;
             buffer.drain(..len);
@@ -141,10 +143,10 @@ impl Log {
         if !first_block.is_empty() {
             start.push(padded(&first_block));
         }
-        file.write_at(0, start).await?;
+        file.write_at(0, start).await.inspect_err(|e| shared.count_write_error(e))?;
         if let Err(e) = file.flush_all().await {
             failpoint::reached("osd.log.checkpoint_flush_failed");
-            return Err(shared.fail(format!("a flush failed: {e}")));
+            return Err(shared.fail_write(format!("a flush failed: {e}")));
         }
         let first = {
             let mut st = shared.state.lock();

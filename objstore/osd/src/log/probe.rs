@@ -23,6 +23,9 @@ impl Log {
         let (report, outcome) = oneshot::channel();
         self.0.spawn(move |shared| async move {
             let probed = shared.blocking(move |s| Ok(probe_any(&*s.disk, &paths)?)).await;
+            if matches!(&probed, Err(Error::Io(error)) if error.is_disk_fault() && !error.is_read_only()) {
+                shared.counters.read_errors.inc();
+            }
             drop(turn);
             // The caller may have stopped waiting.
             let _ = report.send(probed);

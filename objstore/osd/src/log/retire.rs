@@ -64,7 +64,7 @@ impl Log {
                 }
                 Err(e) => {
                     failpoint::reached("osd.log.retire_failed");
-                    Err(this.fail(format!("the header of segment {} could not be written: {e}", segment.header.number)))
+                    Err(this.fail_write(format!("the header of segment {} could not be written: {e}", segment.header.number)))
                 }
             }
         })

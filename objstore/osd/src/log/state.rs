@@ -151,6 +151,8 @@ pub struct Counters {
     pub crc_failures: Counter,
     /// Reads the device failed.
     pub read_errors: Counter,
+    /// Writes and flushes that the device failed.
+    pub write_errors: Counter,
 }
 
 #[derive(Clone)]
@@ -257,6 +259,19 @@ impl Shared {
             tracing::error!(dir = %self.dir.display(), %why, "log out of service");
         }
         self.end(why)
+    }
+
+    /// Like [`Shared::fail`], for an error of the device.
+    pub fn fail_write(&self, why: String) -> Error {
+        self.counters.write_errors.inc();
+        self.fail(why)
+    }
+
+    /// Counts a failed write that leaves the log in service.
+    pub fn count_write_error(&self, error: &holdfast_objstore_base::disk::DiskError) {
+        if error.is_disk_fault() {
+            self.counters.write_errors.inc();
+        }
     }
 
     fn end(&self, why: String) -> Error {

@@ -379,8 +379,8 @@ impl Drop for PreparationEnds {
             }
         }
         match failure {
-            Some(Error::Io(DiskError::Poisoned { why, .. })) => drop(self.shared.fail(format!("a flush failed: {why}"))),
-            Some(e) => drop(self.shared.fail(format!("a segment could not be prepared: {e}"))),
+            Some(Error::Io(DiskError::Poisoned { why, .. })) => drop(self.shared.fail_write(format!("a flush failed: {why}"))),
+            Some(e) => drop(self.shared.fail_write(format!("a segment could not be prepared: {e}"))),
             None => self.shared.changed.notify_waiters(),
         }
     }

@@ -402,7 +402,7 @@ impl Place {
         self.open = false;
         if let Err(e) = written {
             failpoint::reached("osd.log.append_failed");
-            return Err(self.shared.fail(format!("an append failed: {e}")));
+            return Err(self.shared.fail_write(format!("an append failed: {e}")));
         }
         let appended = Appended { seq: self.seq, location: head.location };
         if !head.crcs.is_empty() {

@@ -71,5 +71,6 @@ impl Metrics {
         r.register("segments_created", "Segment files created", self.log.segments_created.clone());
         r.register("crc_failures", "Blocks and headers with a wrong checksum", self.log.crc_failures.clone());
         r.register("io_errors", "Failed device reads", self.log.read_errors.clone());
+        r.register("write_errors", "Failed device writes and flushes", self.log.write_errors.clone());
     }
 }

@@ -189,6 +189,8 @@ pub enum Command {
     Write(WriteMode, Publish),
     /// Needs format level 5. Sent by the service, or by its worker that pulls from other clusters.
     Replication(BucketId, Box<crate::replication::ReplicationChange>),
+    /// `None` deletes a record. Needs format level 6. Sent by the service. Replies `Done`.
+    SetDiskRecords(Vec<(crate::OsdId, Option<crate::disks::DiskRecord>)>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

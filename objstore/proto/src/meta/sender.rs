@@ -56,6 +56,7 @@ impl Command {
             C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),
             C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
             C::Bucket(_) => (Service, L::V4),
+            C::SetDiskRecords(_) => (Service, L::V6),
             C::SetOutagePolicy(_) | C::ChangeTopology(_) => (Service, L::V5),
         }
     }

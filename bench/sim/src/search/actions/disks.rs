@@ -20,7 +20,7 @@ use tokio::time::sleep;
 /// The kinds of [`hurt`].
 pub const HURTS: u64 = 15;
 
-fn choose(site: &Site, number: usize) -> Option<Disk> {
+pub fn choose(site: &Site, number: usize) -> Option<Disk> {
     let disks = site.disks();
     disks.get(number % disks.len().max(1)).cloned()
 }

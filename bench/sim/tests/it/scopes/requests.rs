@@ -158,6 +158,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::Hold(HoldChange::Release { id: 1 }),
         C::Restore(Box::new(RestoreStep::Remove { at: RestoredName { dir, name: KEY, expected: None } })),
         C::SetRepairShare(1),
+        C::SetDiskRecords(Vec::new()),
         C::S3(holdfast_objstore_proto::access::S3Change::DisksEncrypted(true)),
         C::SetOutagePolicy(Box::default()),
         C::ChangeTopology(holdfast_objstore_proto::topology::TopologyChange::BucketClass(bucket, None)),

@@ -11,7 +11,8 @@
  * @property {?Record<string, number>} zone_tolerance
  * @property {Repair} repair
  * @property {{id: number, host: string, state: string, voter: boolean, leader: boolean, release: string, zone: ?string}[]} nodes
- * @property {{id: string, host: ?string, state: string, used: number, free: number, total: number, device_class: ?string}[]} osds
+ * @property {{id: string, host: ?string, state: string, used: number, free: number, total: number, device_class: ?string,
+ *   drives: string[]}[]} osds
  * @property {(Usage & {name: string, code: string, shape: string})[]} buckets
  * @property {(Usage & {bucket: string})[]} directory_quotas
  * @property {?{count: number, held_bytes: number, overdue_schedules: number}} snapshots
@@ -308,14 +309,15 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
   const hasClasses = osds.some((o) => o.device_class && o.device_class !== "ssd");
   /** @param {typeof osds[0]} o */
   const label = (o) => (hasClasses && o.device_class ? `${o.id} (${o.device_class})` : o.id);
+  const hasDrives = osds.some((o) => o.drives.length > 0);
   card(
     "osds",
     table(
-      ["OSD", "Host", "State", "Used", "Free", "Fill"],
-      osds.map((o) => [label(o), o.host, state(o.state), ...fill(o)]),
+      ["OSD", "Host", "State", "Used", "Free", "Fill", ...(hasDrives ? ["Drive"] : [])],
+      osds.map((o) => [label(o), o.host, state(o.state), ...fill(o), ...(hasDrives ? [o.drives.join(", ")] : [])]),
     ),
   );
-  byId("osds").className = nodes.length ? "card half" : "card wide";
+  byId("osds").className = nodes.length && !hasDrives ? "card half" : "card wide";
 }
 
 /**

@@ -3,8 +3,10 @@
 use super::Member;
 use crate::storage::{device_identity, mirrors, relocation};
 use anyhow::ensure;
+use holdfast_meta_server::Replica;
 use holdfast_meta_server::superblock::{self, Found};
 use holdfast_objstore_base::level::Feature;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
@@ -71,8 +73,13 @@ async fn stop_if_gone(member: &Member) {
 
 /// Moves the replica if no OSD stays in its directory. The caller holds the change lock.
 pub async fn vacate(member: &Member) -> anyhow::Result<()> {
+    let (Some(replica), Some(to)) = (&member.replica, relocation::destination(&member.machine.osds)) else { return Ok(()) };
+    move_replica(member, replica, to).await
+}
+
+/// Moves the replica to the data directory with the index `to`. The caller holds the change lock.
+pub async fn move_replica(member: &Member, replica: &Arc<Replica>, to: usize) -> anyhow::Result<()> {
     let osds = &member.machine.osds;
-    let (Some(replica), Some(to)) = (&member.replica, relocation::destination(osds)) else { return Ok(()) };
     ensure!(replica.failure().is_none(), "it has failed; restart this node without that disk");
     let status = member.node.status().await;
     let voters: Vec<_> = status.nodes.iter().filter(|node| node.voter).map(|node| node.id).collect();

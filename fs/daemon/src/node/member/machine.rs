@@ -12,6 +12,7 @@ use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
+use holdfast_objstore_proto::disks::DiskReport;
 use holdfast_objstore_repair::ScrubStore;
 use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
@@ -88,6 +89,10 @@ impl Machine for LocalMachine {
             damage: osd.damage().or_else(|| osd.rebuilding().then(|| "it is new and is being filled from the others".into())),
         };
         self.osds.list().into_iter().map(local).collect()
+    }
+
+    fn disk_reports(&self) -> Vec<DiskReport> {
+        self.osds.disk_reports()
     }
 
     fn store_map(&self, map: Arc<ClusterMap>) -> BoxFuture<'_, Result<(), String>> {

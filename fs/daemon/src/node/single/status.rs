@@ -55,6 +55,7 @@ fn local_osd(r: &Single, o: &OsdState, settled: bool) -> Osd {
     // What is at its place now may be another's.
     let s = if o.failure().is_none() { o.space() } else { OsdSpace::default() };
     let (state, why) = match (o.failure(), r.damage(o)) {
+        (why, _) if o.is_offline() => ("offline", why),
         (Some(why), _) => (if o.was_open() { "failed" } else { "lost" }, Some(why)),
         (None, Some(what)) => (if o.rebuilding() { "rebuilding" } else { "damaged" }, Some(what)),
         (None, None) if o.draining() && settled => ("drained", Some("no stripe needs it: it may be removed".to_string())),

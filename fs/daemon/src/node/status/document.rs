@@ -5,6 +5,7 @@ use crate::api;
 use crate::node::Repacking;
 use holdfast_fs_node::{HostRebuild, NodeStatus, OsdStatus, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
 use holdfast_objstore_proto::cluster::{NodeId, Term};
+use holdfast_objstore_proto::disks::{Drive, ErrorCounts};
 use holdfast_objstore_repair::{Progress, ScrubStatus};
 use holdfast_objstore_rpc::{Protocol, Version};
 use serde::{Deserialize, Serialize};
@@ -181,6 +182,11 @@ pub struct Osd {
     pub device_class: Option<String>,
     pub corrupt_met: u64,
     pub missing_met: u64,
+    pub drives: Vec<Drive>,
+    /// Null without a leader, and below format level 6.
+    pub errors: Option<ErrorCounts>,
+    /// When the rebuild of an offline OSD starts.
+    pub offline_until_ns: Option<u64>,
 }
 
 impl From<OsdStatus> for Osd {

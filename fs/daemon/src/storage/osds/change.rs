@@ -6,6 +6,7 @@ mod answers;
 mod back;
 mod device;
 mod lost;
+mod offline;
 
 pub use back::{take_back, take_in_late};
 pub use lost::leave_out_lost;

@@ -60,7 +60,13 @@ impl Rig {
             Osd::format(&disk, path, FormatOptions { segment_bytes: 64 << 10, ..FormatOptions::new(7, *id, 1, 1) }).unwrap();
             let config = Config { capacity_bytes: Some(4 << 20), blocking: Blocking::Here, ..Config::default() };
             let osd = Osd::open(Arc::new(disk.clone()), path, config).await.unwrap().0;
-            states.push(OsdState::open(*id, path.clone(), Opened { service: Arc::new(osd.clone()), osd, faults: 0 }, true, false));
+            states.push(OsdState::open(
+                *id,
+                path.clone(),
+                Opened { service: Arc::new(osd.clone()), osd, faults: 0, drives: Vec::new() },
+                true,
+                false,
+            ));
             disks.push(disk);
         }
         let watch = DiskWatch::new(OsdTable::new(layout, states, Box::new(Unrecorded)), Arc::new(home.clone()), Blocking::Here);

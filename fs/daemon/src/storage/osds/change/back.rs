@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const REST: Duration = Duration::from_secs(60);
 
 /// How long it may take to open one: others cannot be changed meanwhile.
-const OPENING_MAX: Duration = Duration::from_secs(300);
+pub(super) const OPENING_MAX: Duration = Duration::from_secs(300);
 
 /// How long it may take to put one into service that is open.
 const TAKING_MAX: Duration = Duration::from_secs(30);
