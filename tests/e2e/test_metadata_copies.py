@@ -650,7 +650,7 @@ def test_a_state_that_is_there_and_cannot_be_used_is_not_rebuilt(work):
         whole = open(path, "rb").read()
         # A newer program's is longer, or has the checksum; one byte that rots is neither.
         newer = whole[:8] + b"\x09" + whole[9:]
-        for bad, said in ((newer + bytes(8), "newer"), (newer, "damaged"), (whole[:20] + b"\xff" + whole[21:], "damaged")):
+        for bad, said in ((newer + bytes(8), "newer"), (newer, "damaged"), (whole[:20] + bytes([whole[20] ^ 1]) + whole[21:], "damaged")):
             open(path, "wb").write(bad)
             r = run(*c.command(), check=False, env=c.env)
             assert r.returncode != 0 and said in r.stderr and "nothing was changed" in r.stderr, r.stderr
