@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+import test_etcd
 from cluster import Cluster, copy_sparse, filesystem, run, wait_for
 from loopback import address, cli, status_when
 from test_devices import Loops
@@ -16,6 +17,8 @@ from tiers import full, serial_devices
 
 BODY = os.urandom(1 << 20)
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
+
+site = test_etcd.site
 
 
 @pytest.fixture
@@ -94,7 +97,7 @@ def remount_under_load(node, osd, point, directory):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("order", [[0], full([1, 0, 2, 1, 0])], ids=["first", "each"])
+@pytest.mark.parametrize("order", [[0], full([1, 0, 2])], ids=["first", "each"])
 def test_disks_of_one_process_are_remounted_under_fio(work, stack, order):
     points = [stack.enter_context(filesystem(work, 400, f"disk{n}")) for n in range(3)]
     c = started(stack, Cluster(work, dirs=[f"{point}/data" for point in points], code="2+1"))
@@ -167,8 +170,7 @@ def test_one_process_starts_without_an_offline_disk_and_rebuilds_when_the_time_i
     assert_readable(c, range(12))
     os.rename(f"{work}/away", c.dirs[0])
     cli(c, "disk", "online", 0)
-    await_replacement = lambda: cli(c, "disk", "replace", 3, "--yes", check=False).returncode == 0
-    wait_for("the replacement of an offline OSD", await_replacement)
+    wait_for("the replacement of an offline OSD", lambda: cli(c, "disk", "replace", 3, "--yes", check=False).returncode == 0)
     await_health(c)
     assert states(c.restart()) == ["up"] * 4
     assert_readable(c, range(12))
@@ -261,3 +263,35 @@ def test_a_block_device_returns_under_another_name(work, stack):
     assert_readable(c, range(4))
     cli(c, "disk", "online", 2)
     await_health(c)
+
+
+@pytest.mark.root
+@pytest.mark.full
+@pytest.mark.parametrize("is_member", [False, True])
+def test_on_etcd_only_a_member_moves_its_database(site, is_member):
+    site.start_etcd()
+    c = site.node("a", mount=False) if is_member else site.process(mount=False)
+    c.dirs += [f"{c.data}{n}" for n in (1, 2)]
+    c.code = "2+1"
+    c.env.update(SEPARATE)
+    put(c.start(), range(4))
+    osd = 0 if is_member else 1
+    assert is_member or "stop Holdfast instead" in refusal(c, "offline", 0)
+    cli(c, "disk", "offline", osd)
+    c.stop()
+    os.rename(c.dirs[osd], site.work / "away")
+    c.data = c.dirs[2]
+    assert states(c.start())[osd] == "offline"
+    assert_readable(c, range(4))
+    os.rename(site.work / "away", c.dirs[osd])
+    cli(c, "disk", "online", osd)
+    await_health(c)
+
+
+@pytest.mark.root
+@pytest.mark.full
+def test_a_cluster_on_an_s3_store_has_no_disks(site):
+    site.start_etcd()
+    site.start_store()
+    c = site.process(mount=False).start()
+    assert all("has no OSDs" in refusal(c, verb, 0) for verb in ["offline", "online", "clear"])

@@ -57,6 +57,7 @@ def test_an_upgrade_is_refused_until_an_absent_directory_is_replaced(mirrored):
     refusals = [c.admin("upgrade", check=False), c.start().admin("upgrade", check=False)]
     assert all(r.returncode == 1 and c.dirs[2] in r.stderr and "nothing was changed" in r.stderr for r in refusals), refusals
     c.assert_level(1)
+    assert all("format level 6" in c.admin("osd", verb, 1, check=False).stderr for verb in ["offline", "online", "clear"])
     c.admin("osd", "replace", 2, c.root / "disk3")
     c.admin("upgrade")
     c.assert_level(NEWEST_LEVEL)

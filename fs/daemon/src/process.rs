@@ -386,7 +386,7 @@ impl Process {
         tokio::select! {
             why = member.removed() => bail!("{why}"),
             why = storage.witness.refused() => bail!("{why}"),
-            why = etcd::log_stopped(&storage.layout, self.data.node.mode.metadata()) => bail!("{why}"),
+            why = etcd_log_stopped(&self.data.node) => bail!("{why}"),
             met = meet_leader(&self.data.node, member, local_keys) => met,
         }
     }
@@ -429,12 +429,23 @@ impl Process {
         };
         tokio::select! {
             why = node.storage.witness.refused() => bail!("{why}"),
-            why = etcd::log_stopped(&node.storage.layout, node.mode.metadata()) => bail!("{why}"),
+            why = etcd_log_stopped(node) => bail!("{why}"),
             outcome = unmounted => outcome,
             why = recovery.exit_due() => bail!("{why}"),
             () = removed => Ok(()),
             () = self.data.died() => bail!("the data thread ended"),
         }
+    }
+}
+
+/// Like [`etcd::log_stopped`], but a replica that moves to another disk opens its log again.
+async fn etcd_log_stopped(node: &LocalNode) -> String {
+    loop {
+        let why = etcd::log_stopped(&node.storage.layout, node.mode.metadata()).await;
+        if node.mode.member().is_none() || node.mode.failure().is_some() {
+            return why;
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -5,11 +5,11 @@ mod database;
 use super::call::{AnyNode, Leader, Need, call};
 use super::osds::osd_id;
 use super::{LocalNode, Mode, Status};
-use crate::api::{self, Kind, Result};
+use crate::api::{self, Kind, Result, Rpc};
 use crate::storage::osds::{OsdHost, OsdManager, OsdTable};
-use holdfast_fs_node::To;
 use holdfast_fs_node::osds::offline::{self, Cluster};
 use holdfast_fs_node::osds::steps;
+use holdfast_fs_node::{To, label};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::Feature;
@@ -18,6 +18,7 @@ use holdfast_objstore_base::units::format_duration;
 use holdfast_objstore_host::layout::{Layout, OsdPlace};
 use holdfast_objstore_host::osd::Opened;
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::cluster::{NodeId, NodeState};
 use holdfast_objstore_proto::disks::{ErrorCounts, OFFLINE};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -31,7 +32,7 @@ call!(api::TakeOsdOfflineRequest, AnyNode, take_offline, |r| {
 async fn take_offline(r: api::TakeOsdOfflineRequest, node: &LocalNode) -> Result<api::Outcome> {
     let id = osd_id(r.osd)?;
     if let Some(owner) = other_owner(node, id).await? {
-        return node.member()?.forward(owner, r).await;
+        return forward(node, owner, r).await;
     }
     let local = Local::of(node);
     let lasts = Duration::from_millis(r.duration_ms);
@@ -47,7 +48,7 @@ call!(api::BringOsdOnlineRequest, AnyNode, bring_online, |r| Need::Full.setting(
 async fn bring_online(r: api::BringOsdOnlineRequest, node: &LocalNode) -> Result<api::Outcome> {
     let id = osd_id(r.osd)?;
     if let Some(owner) = other_owner(node, id).await? {
-        return node.member()?.forward(owner, r).await;
+        return forward(node, owner, r).await;
     }
     let local = Local::of(node);
     let message = node.data.spawn(async move { offline::bring_online(&local, local.mode.cluster(), id).await }).await??;
@@ -70,7 +71,7 @@ async fn clear(r: api::ClearOsdErrorsRequest, node: &LocalNode) -> Result<api::O
 }
 
 /// The node that has an OSD, unless this process has it. Refuses an unknown OSD, and a cluster that lacks these commands.
-async fn other_owner(node: &LocalNode, id: OsdId) -> Result<Option<To>> {
+async fn other_owner(node: &LocalNode, id: OsdId) -> Result<Option<NodeId>> {
     if node.storage.store.is_some() {
         return Err("this cluster keeps its data on an S3 store and has no OSDs".into());
     }
@@ -81,9 +82,17 @@ async fn other_owner(node: &LocalNode, id: OsdId) -> Result<Option<To>> {
     if let Some(member) = node.mode.member()
         && let Some(entry) = member.node.current_map().await?.osds.get(&id).filter(|entry| entry.node != member.node.id())
     {
-        return Ok(Some(To::Node(entry.node)));
+        return Ok(Some(entry.node));
     }
     Err(Kind::NotFound.because(format!("there is no {id}; see `holdfast disk list`")))
+}
+
+async fn forward<R: Rpc>(node: &LocalNode, owner: NodeId, request: R) -> Result<R::Reply> {
+    let member = node.member()?;
+    if let Some(entry) = member.map().nodes.get(&owner).filter(|entry| entry.state == NodeState::Down) {
+        return Err(format!("the OSD is on {}, which is down; nothing was changed", label(owner, entry)).into());
+    }
+    member.forward(To::Node(owner), request).await
 }
 
 /// Only the leader or a single process has the records.

@@ -55,7 +55,8 @@ pub fn several(layout: &Layout, disk: &dyn Disk) -> bool {
     let was = |dir: usize| layout.places.iter().filter(|p| p.dir == dir).find_map(|p| p.life.mounted.as_deref());
     // One that does not answer is another, and is not asked.
     let is_silent = |dir: &Path| disk.read_small(&dir.join(layout::FILE)).is_err_and(|e| e.is_silent());
-    let missing = kept(layout).into_iter().filter(|p| !present.contains(p)).map(|p| match &layout.dirs[p as usize] {
+    let offline = layout.places.iter().filter(|p| p.life.is_offline()).map(|p| p.dir as Place);
+    let missing = kept(layout).into_iter().chain(offline).filter(|p| !present.contains(p)).map(|p| match &layout.dirs[p as usize] {
         dir if is_silent(dir) => device::named(dir),
         dir => device::of_missing(dir, was(p as usize)),
     });

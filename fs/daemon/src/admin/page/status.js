@@ -317,6 +317,7 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
       osds.map((o) => [label(o), o.host, state(o.state), ...fill(o), ...(hasDrives ? [o.drives.join(", ")] : [])]),
     ),
   );
+  byId("nodes").className = hasDrives ? "card wide" : "card half";
   byId("osds").className = nodes.length && !hasDrives ? "card half" : "card wide";
 }
 

@@ -23,12 +23,21 @@ impl OsdManager {
         if place.device.is_some() {
             return self.osds.disk.attach_lost(place.path.as_ref());
         }
+        if !layout.is_idle(place.dir) {
+            return;
+        }
         self.osds.release_idle();
+        // The metadata log can keep a former copy open until its next checkpoint.
+        let disk = self.osds.disk.clone();
+        let meta = layout.dirs[place.dir].join("meta");
+        if let Ok(Ok(Err(e))) = timeout(STOPPING, spawn_blocking(move || disk.close_below(&meta))).await {
+            tracing::warn!("the disk of {id} cannot be unmounted yet: {e}");
+        }
         // The admin socket follows the metadata within a second. Until then it keeps the filesystem busy.
         let socket_has_left = async {
             loop {
                 let socket = layout.dirs[place.dir].join(ADMIN_SOCKET);
-                if !layout.is_idle(place.dir) || !spawn_blocking(move || socket.exists()).await.unwrap_or(false) {
+                if !spawn_blocking(move || socket.exists()).await.unwrap_or(false) {
                     return;
                 }
                 sleep(POLL_INTERVAL).await;
