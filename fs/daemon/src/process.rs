@@ -386,7 +386,7 @@ impl Process {
         tokio::select! {
             why = member.removed() => bail!("{why}"),
             why = storage.witness.refused() => bail!("{why}"),
-            why = etcd::log_stopped(&storage.layout, self.data.node.mode.metadata()) => bail!("{why}"),
+            why = etcd_log_stopped(&self.data.node) => bail!("{why}"),
             met = meet_leader(&self.data.node, member, local_keys) => met,
         }
     }
@@ -429,12 +429,23 @@ impl Process {
         };
         tokio::select! {
             why = node.storage.witness.refused() => bail!("{why}"),
-            why = etcd::log_stopped(&node.storage.layout, node.mode.metadata()) => bail!("{why}"),
+            why = etcd_log_stopped(node) => bail!("{why}"),
             outcome = unmounted => outcome,
             why = recovery.exit_due() => bail!("{why}"),
             () = removed => Ok(()),
             () = self.data.died() => bail!("the data thread ended"),
         }
+    }
+}
+
+/// Like [`etcd::log_stopped`], but a replica that moves to another disk opens its log again.
+async fn etcd_log_stopped(node: &LocalNode) -> String {
+    loop {
+        let why = etcd::log_stopped(&node.storage.layout, node.mode.metadata()).await;
+        if node.mode.member().is_none() || node.mode.failure().is_some() {
+            return why;
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -449,14 +460,15 @@ fn new_registry(disk: &RealDisk) -> Registry {
     registry
 }
 
-/// Serves the admin socket. It leaves a failed disk and follows a member's metadata, because it would keep the former disk mounted.
+/// Serves the admin socket. It leaves a failed or offline disk and follows a member's metadata, because it would keep the former disk mounted.
 async fn serve_in_home(mut listener: tokio::net::UnixListener, control: Arc<control::Cluster>) -> Outcome {
     let node = &control.node;
     let osds = &node.storage.osds;
     let mut home = node.storage.layout.home().to_path_buf();
     loop {
         let left = async {
-            while !osds.watch.has_failed(&home) && (node.mode.member().is_none() || osds.layout().home() == home) {
+            let stays = |layout: Layout| layout.home() == home || node.mode.member().is_none() && !layout.is_in_offline_dir(&home);
+            while !osds.watch.has_failed(&home) && stays(osds.layout()) {
                 sleep(POLL_INTERVAL).await;
             }
         };

@@ -51,6 +51,7 @@ mod xattr;
 
 pub mod bucket;
 pub mod check;
+pub mod disks;
 pub mod dump;
 pub mod finished;
 #[cfg(feature = "fuzzing")]

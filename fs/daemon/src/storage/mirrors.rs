@@ -55,7 +55,8 @@ pub fn several(layout: &Layout, disk: &dyn Disk) -> bool {
     let was = |dir: usize| layout.places.iter().filter(|p| p.dir == dir).find_map(|p| p.life.mounted.as_deref());
     // One that does not answer is another, and is not asked.
     let is_silent = |dir: &Path| disk.read_small(&dir.join(layout::FILE)).is_err_and(|e| e.is_silent());
-    let missing = kept(layout).into_iter().filter(|p| !present.contains(p)).map(|p| match &layout.dirs[p as usize] {
+    let offline = layout.places.iter().filter(|p| p.life.is_offline()).map(|p| p.dir as Place);
+    let missing = kept(layout).into_iter().chain(offline).filter(|p| !present.contains(p)).map(|p| match &layout.dirs[p as usize] {
         dir if is_silent(dir) => device::named(dir),
         dir => device::of_missing(dir, was(p as usize)),
     });
@@ -95,7 +96,7 @@ fn present(layout: &Layout, disk: &dyn Disk, lost: &[Place]) -> Vec<Place> {
 /// Folders that stay in the cluster, there or not: those of the OSDs that stay, and the one that keeps the metadata's state.
 fn kept(layout: &Layout) -> Vec<Place> {
     let stays = |index: &usize| {
-        let osd = layout.places.iter().any(|p| p.dir == *index && p.life.state != Standing::Draining);
+        let osd = layout.places.iter().any(|p| p.dir == *index && p.life.state != Standing::Draining && !p.life.is_offline());
         // Other voters replace the mirrors.
         !layout.is_replicated() && (osd || layout.is_on_devices()) || layout.dirs[*index] == layout.home()
     };

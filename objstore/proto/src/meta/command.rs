@@ -191,6 +191,8 @@ pub enum Command {
     Replication(BucketId, Box<crate::replication::ReplicationChange>),
     /// Needs format level 6. Sent by the service.
     History(super::HistoryChange),
+    /// `None` deletes a record. Needs format level 6. Sent by the service. Replies `Done`.
+    SetDiskRecords(Vec<(crate::OsdId, Option<crate::disks::DiskRecord>)>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
