@@ -10,10 +10,12 @@ const REQUESTS_MAX: usize = 64;
 const READS_MAX: usize = 12;
 /// Moving this much data takes several times as long as waking another thread.
 const HEAVY_BYTES: usize = 256 << 10;
-/// Light requests that together take several times as long as a hand-off. More arrive together when a thread falls behind.
-const SPREAD_REQUESTS_MIN: usize = 8;
-/// A helper that has served this many lone requests of one caller in a row returns the role to the data thread, which polls.
-const LONE_STREAK_MAX: u32 = 16;
+/// Small reads and writes that together take several times as long as a hand-off. More arrive together when a thread falls behind.
+const SPREAD_COST_MIN: usize = 8;
+/// A request for a name or a handle costs about as much as this many of them.
+const NAME_COST: usize = 4;
+/// After this many batches of one calling thread, no other program is taken to be at work.
+const SOLE_CALLER_AFTER: u32 = 512;
 /// Smaller direct writes share stripes.
 const LARGE_WRITE_BYTES: usize = (64 << 10) + 1;
 
@@ -36,8 +38,6 @@ pub(super) enum Next {
 pub(super) struct Batch {
     taken: Vec<Taken>,
     totals: Totals,
-    /// The latest caller, and its consecutive lone requests.
-    streak: (u32, u32),
 }
 
 #[derive(Default)]
@@ -46,6 +46,7 @@ struct Totals {
     read_bytes: usize,
     large_write_bytes: usize,
     has_large_append: bool,
+    cost: usize,
     /// Requests that a program waits for, and the thread that sent the last one.
     awaited: usize,
     caller: u32,
@@ -73,6 +74,24 @@ pub(super) fn is_ordered(op: &Op, filesystem: &dyn Filesystem) -> bool {
     }
 }
 
+/// Tells whether several programs use the mount. A sole one is served best by the data thread, which polls.
+#[derive(Default)]
+pub(super) struct Callers {
+    latest: u32,
+    /// Batches until the latest caller counts as the only one.
+    left: u32,
+}
+
+impl Callers {
+    pub fn are_several(&mut self, batch: &Batch) -> bool {
+        if batch.totals.awaited > 0 {
+            let is_other = ![0, batch.totals.caller].contains(&std::mem::replace(&mut self.latest, batch.totals.caller));
+            self.left = if is_other { SOLE_CALLER_AFTER } else { self.left.saturating_sub(1) };
+        }
+        self.left > 0
+    }
+}
+
 impl Batch {
     pub fn push(&mut self, taken: Taken) {
         if let Taken::Op(context, op, _) = &taken {
@@ -85,6 +104,7 @@ impl Batch {
             }
             if !matches!(op, Op::Release(_) | Op::Releasedir(_)) {
                 (totals.awaited, totals.caller) = (totals.awaited + 1, context.pid);
+                totals.cost += if matches!(op, Op::Read(_) | Op::Write(_)) { 1 } else { NAME_COST };
             }
         }
         self.taken.push(taken);
@@ -118,19 +138,15 @@ impl Batch {
         self.totals.large_write_bytes > 0
     }
 
-    /// Call it once for each batch. `is_parallel`: the process has more than one unanswered request.
-    pub fn next_listener(&mut self, is_parallel: bool, threads: usize) -> Next {
+    /// `is_parallel`: the process has more than one unanswered request, or several callers.
+    pub fn next_listener(&self, is_parallel: bool, threads: usize) -> Next {
         // A small request costs its caller about as much CPU time as the server. On two cores, a second thread would only take the caller's.
         let is_wide = threads >= SPREAD_CORES_MIN;
-        let is_heavy = is_wide && self.totals.awaited >= SPREAD_REQUESTS_MIN || self.totals.read_bytes >= HEAVY_BYTES;
-        if self.totals.awaited > 0 {
-            let continues = !is_parallel && self.streak.0 == self.totals.caller;
-            self.streak = (self.totals.caller, if continues { self.streak.1.saturating_add(1) } else { 0 });
-        }
+        let is_heavy = is_wide && self.totals.cost >= SPREAD_COST_MIN || self.totals.read_bytes >= HEAVY_BYTES;
         // A write is answered before it is coded, so even a lone writer keeps two threads busy.
         if self.has_large_write() || is_heavy && is_parallel {
             Next::Following
-        } else if is_parallel || self.taken.is_empty() || is_wide && self.streak.1 < LONE_STREAK_MAX {
+        } else if is_parallel || self.taken.is_empty() {
             Next::Same
         } else {
             Next::Home
@@ -168,8 +184,6 @@ mod tests {
     fn only_heavy_parallel_reads_go_round_the_threads() {
         assert_eq!(reads(1, 4096).next_listener(false, 2), Next::Home);
         assert_eq!(reads(1, 1 << 20).next_listener(false, 2), Next::Home);
-        let mut lone = reads(1, 4096);
-        assert_eq!((0..100).find(|_| lone.next_listener(false, 4) == Next::Home), Some(LONE_STREAK_MAX));
         assert_eq!(reads(READS_MAX, 4096).next_listener(true, 2), Next::Same);
         assert_eq!(reads(2, 4096).next_listener(true, 4), Next::Same);
         assert_eq!(reads(READS_MAX, 4096).next_listener(true, 4), Next::Following);

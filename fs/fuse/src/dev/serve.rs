@@ -211,7 +211,10 @@ impl<'a> Serving<'a> {
             let was_idle = exec::policy() == Policy::Idle;
             let expects_one = self.seat == HOME && was_idle && colocate::expects_lone_request();
             let next = match self.fill(&mut ready, expects_one).map_err(LoopError::Read)? {
-                Filled::Batch => self.batch.next_listener(exec::policy() == Policy::Busy, self.requests.relay.threads()),
+                Filled::Batch => {
+                    let is_shared = self.requests.relay.is_wide() && self.requests.callers.lock().are_several(&self.batch);
+                    self.batch.next_listener(is_shared || exec::policy() == Policy::Busy, self.requests.relay.threads())
+                }
                 Filled::NotOurs => Next::Home,
                 Filled::Ended(mount) => return Ok(mount),
             };

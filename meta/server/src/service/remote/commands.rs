@@ -50,7 +50,9 @@ impl Commands {
             let outcome = Outcome::default();
             table.started.insert(seq, outcome.clone());
             let (work, done) = (execute(core.clone(), session.clone(), Number { seq, acked }, command), outcome.clone());
-            core.runtime.spawn(request::inherit(async move {
+            // A mount's commands keep their order on one thread. Those of a gateway are independent.
+            let runtime = if session.caching { core.runtime.clone() } else { tokio::runtime::Handle::current() };
+            runtime.spawn(request::inherit(async move {
                 let result = work.await;
                 done.tell(|outcome| *outcome = Some(result));
             }));
