@@ -31,6 +31,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "admin_request", samples: admin_requests, body: admin_request },
     Target { name: "settings_file", samples: settings_files, body: settings_file },
     Target { name: "container_text", samples: container_texts, body: container_text },
+    Target { name: "event_text", samples: event_texts, body: event_text },
 ];
 
 fn files() -> Vec<Vec<u8>> {
@@ -221,5 +222,21 @@ fn settings_file(bytes: &[u8]) {
             let _ = bucket.check(holdfast_objstore_proto::meta::Shape::Tree);
             assert!(bucket.s3.changes(&bucket.name, &bucket.s3).unwrap_or_default().is_empty());
         }
+    }
+}
+
+fn event_texts() -> Vec<Vec<u8>> {
+    ["https://user:p%40ss@[::1]:8443/hook?token=a", "2-1-18f0c2a4b5d6e7f8"].map(Vec::from).to_vec()
+}
+
+/// The part of a URL that is shown has no password, path or query.
+fn event_text(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    if let Ok(url) = holdfast_fs_daemon::admin::webhooks::url::Url::parse(&text) {
+        assert!(url.origin.split_once("://").is_some_and(|(_, address)| !address.contains(['@', '/', '?'])));
+        assert!(url.uri.to_string().starts_with(&format!("{}/", url.origin)));
+    }
+    if let Ok(cursor) = text.parse::<holdfast_objstore_proto::events::Cursor>() {
+        assert_eq!(cursor.to_string().parse(), Ok(cursor));
     }
 }

@@ -14,6 +14,7 @@ mod discovery;
 mod disk;
 pub mod duration;
 mod etcd;
+pub mod events;
 mod help;
 mod key;
 mod meta;
@@ -112,6 +113,11 @@ pub enum Command {
     /// Limit the bytes and files of a bucket or directory
     #[command(subcommand, after_help = "Example:\n  holdfast quota set home --bytes 100G --files 500000 --data ./data")]
     Quota(quota::Quota),
+    /// Print or follow the changes of a bucket
+    Events(events::Events),
+    /// Post the events of buckets, or the cluster's health, to a URL
+    #[command(subcommand, after_help = "Example:\n  holdfast webhook list --data ./data")]
+    Webhook(events::Webhook),
     /// Show where a file or directory is stored, its health, and who has it open
     Info(Info),
     /// Warm and inspect the disk cache of a mount

@@ -89,6 +89,8 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Versions(a) => alone(commands::versions::run(a)),
         Command::Replica(a) => alone(commands::replica::run(*a)),
         Command::Quota(a) => alone(commands::quota::run(a)),
+        Command::Events(a) => alone(commands::events::run(a)),
+        Command::Webhook(a) => alone(commands::webhook::run(a)),
         Command::Cache(a) => alone(commands::cache::run(a)),
         Command::Key(a) => alone(commands::key::run(a)),
         Command::Token(a) => alone(commands::token::run(a)),

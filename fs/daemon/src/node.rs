@@ -8,6 +8,7 @@ pub(crate) mod data;
 pub(crate) mod debt;
 mod directories;
 mod disks;
+mod events;
 pub(crate) mod failover;
 pub mod forward;
 pub(crate) mod health;
@@ -35,6 +36,7 @@ pub mod transfer;
 pub(crate) mod unmounted;
 mod upkeep;
 mod versions;
+pub(crate) mod webhooks;
 
 use crate::api;
 use crate::storage::Storage;

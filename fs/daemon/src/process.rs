@@ -375,6 +375,7 @@ impl Process {
         self.monitor.attach(self.control.clone(), page::Source::Node(self.data.node.clone()));
         cluster_port::attach(&self.control);
         crate::admin::replication::attach(&self.control);
+        self.tasks.spawn(crate::admin::webhooks::run(self.control.clone()));
         self.tasks.spawn(server::serve(None, by_name, self.control.clone()));
         self.tasks.spawn(serve_in_home(listener, self.control.clone()));
         Ok(())

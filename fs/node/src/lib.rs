@@ -33,7 +33,7 @@ pub use collector::Collector;
 pub use guard::Guard;
 pub use history::History;
 pub use holdfast_meta_manager::{
-    Admission, Change, ClusterStatus, Condition, Config, DiskRecords, Error, Evidence, Health, HostOsd, HostRebuild, Join, Member,
+    Admission, Change, ClusterStatus, Condition, Config, DiskRecords, Error, Evidence, Finding, Health, HostOsd, HostRebuild, Join, Member,
     NewScopedToken, NodeStatus, OsdStatus, Outage, Result, Severity, Tolerance, Tolerances, Verdict, ZoneTolerance, data_risks,
     data_tolerance, find_node, for_terminal, founding_map, label, layout, survival_of_new, tokens_warning, verify_admin,
 };

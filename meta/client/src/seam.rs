@@ -23,6 +23,7 @@ use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection,
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -251,6 +252,13 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// The committed usage and the limits at a place in a bucket. It recalls nothing. Needs format level 3.
     fn quota(&self, _bucket: BucketId, _target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// A page of the bucket's event log. The caller counts as a listener. This call and the next need [`Feature::Events`].
+    fn events(&self, _bucket: BucketId, _start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    fn notification_rules(&self, _bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// Uploads in order of (key, id), after that pair, at most `uploads_max`.

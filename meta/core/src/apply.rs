@@ -60,8 +60,10 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 /// Runs one command. The caller commits the transaction, also after a failure.
 pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
+    tx.cause = crate::events::cause_of(command);
     let may_refuse = !ctx.is_queued && crate::quota::may_refuse(command);
     let settled = run(&mut tx, ctx, command).and_then(|reply| {
+        crate::events::record_object_changes(&mut tx, ctx, command)?;
         crate::finished::settle(&mut tx, ctx)?;
         crate::usage::settle(&mut tx, may_refuse).map(|()| reply)
     });
@@ -123,7 +125,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::DeleteBucket { name } => bucket::delete(tx, ctx, name),
         C::Bucket(change) => bucket::job::change(tx, ctx, change),
 
-        C::PutObject(p) | C::PutObjectWithUmask(p, _) => object::put(tx, ctx, p),
+        C::PutObject(p) | C::PutObjectWithUmask(p, _) => object::put(tx, ctx, &crate::events::without_cause(p)),
         C::DeleteObject { bucket, key, condition } => object::delete(tx, ctx, *bucket, key, condition),
         C::SetObjectHeader { bucket, key, name, value } => object::set_header(tx, *bucket, key, name, value.as_deref()),
         C::CreateUpload { bucket, key, info } => upload::create(tx, ctx, *bucket, key, info),
@@ -155,6 +157,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::RaiseIncarnation { at_least } => incarnation::raise(tx, *at_least),
         C::CreateAccessKey(stored) => crate::access_keys::create(tx, stored, None),
         C::S3(change) => crate::s3_settings::change(tx, change),
+        C::Events(change) => crate::events::change(tx, ctx, change),
         C::DeleteAccessKey { id } => crate::access_keys::delete(tx, id),
         C::RaiseFormatLevel { level } => crate::level::raise(tx, FormatLevel(*level)),
         C::ChangeTopology(change) => crate::topology::change(tx, change),

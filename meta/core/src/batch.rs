@@ -78,6 +78,7 @@ pub(crate) fn reap<'a>(kv: &'a mut dyn Kv, ctx: Ctx, inos: &[InodeId], chunks_ma
 fn commit_into(tx: Tx, all: &mut Effects) -> Result<(), StateError> {
     let effects = tx.commit()?;
     all.staged.extend(effects.staged);
+    all.event_logs.extend(effects.event_logs);
     all.freed.extend(effects.freed);
     all.sparse |= effects.sparse;
     all.has_tree_work |= effects.has_tree_work;

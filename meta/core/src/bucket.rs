@@ -155,6 +155,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, name: &Name) -> Done<Reply> {
 fn remove(tx: &mut Tx, ctx: Ctx, id: BucketId, record: &BucketRecord) -> Done<()> {
     let name = &record.name;
     crate::snapshot::bucket_deleted(tx, id)?;
+    crate::events::bucket_deleted(tx, ctx, id, name)?;
     crate::replication::bucket_deleted(tx, id)?;
     let root = dir::open(tx, record.root)?;
     crate::codes::stop_following(tx, name)?;

@@ -13,6 +13,7 @@
 mod cluster;
 mod cursor;
 mod data;
+mod events;
 mod inodes;
 mod jobs;
 mod names;
@@ -74,6 +75,7 @@ fn run(kv: &dyn KvRead, rules: Rules, space: &Space) -> Vec<String> {
     replication::check(&mut report);
     sessions::check(&mut report);
     cluster::check(&mut report);
+    events::check(&mut report);
     report.other_rows();
     report.complaints
 }

@@ -11,6 +11,7 @@ pub(crate) use names::{Changes, note_name, settle};
 pub use walk::next_walk;
 
 use crate::apply::Ctx;
+use crate::events::record_path_change as report;
 use crate::fail::{Done, invalid, split};
 use crate::kv::rows;
 use crate::record::{BucketRecord, Inode, decode, encode, load};
@@ -48,7 +49,6 @@ pub(crate) struct Watched {
 }
 
 /// What has happened at one path. One command reports all departures before its arrivals.
-#[expect(dead_code, reason = "the event log reads it")]
 pub(crate) struct PathChange<'a> {
     /// Without a slash at either end.
     pub path: &'a Name,
@@ -59,29 +59,22 @@ pub(crate) struct PathChange<'a> {
     pub version: Option<VersionId>,
 }
 
-#[expect(dead_code, reason = "the event log reads it")]
 pub(crate) enum What<'a> {
-    Finished {
-        is_incomplete: bool,
-    },
+    Finished,
     /// A PUT, a link, a restore, an entry below a renamed directory, or a new entry that is no file.
     Created,
     Removed,
+    /// A file has left a path at which it had never finished.
+    Discarded,
     /// `MovedHere` follows, unless the file is unfinished.
-    MovedAway {
-        to: &'a Name,
-    },
+    MovedAway,
     MovedHere {
         from: &'a Name,
     },
 }
 
 fn is_watched(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
-    Ok(Settings::of(kv, bucket)?.is_versioned())
-}
-
-fn report(_tx: &mut Tx, _ctx: Ctx, _bucket: BucketId, _change: &PathChange) -> Done<()> {
-    Ok(())
+    Ok(Settings::of(kv, bucket)?.is_versioned() || crate::events::is_recording(kv, bucket)?)
 }
 
 impl Watched {
@@ -225,8 +218,7 @@ fn finish(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, names_left: &mut usi
             *names_left -= 1;
             let Some(path) = paths::path(tx, watched.record.root, link.dir, &link.name)? else { continue };
             let version = tree::keep_found(tx, ctx, &watched, &path, ino, ctx.leader_now)?;
-            let what = What::Finished { is_incomplete: row.is_incomplete };
-            report(tx, ctx, watched.id, &PathChange { path: &path, ino, kind: Kind::File, what, version })?;
+            report(tx, ctx, watched.id, &PathChange { path: &path, ino, kind: Kind::File, what: What::Finished, version })?;
         }
     }
     tx.delete(key(ino));

@@ -107,6 +107,11 @@ pub(crate) const ROUND: u8 = 0xd2;
 pub(crate) const POINT: u8 = 0xd3;
 pub(crate) const PINS: u8 = 0xd4;
 pub(crate) const LOCAL_FILE: u8 = 0xd5;
+pub(crate) const EVENT: u8 = 0xe0;
+pub(crate) const EVENT_LOG: u8 = 0xe1;
+pub(crate) const EVENT_RULES: u8 = 0xe2;
+pub(crate) const EVENT_POSITIONS: u8 = 0xe3;
+pub(crate) const WEBHOOK: u8 = 0xe4;
 
 /// Every family there is.
 pub(crate) const FAMILIES: &[u8] = &[
@@ -209,6 +214,11 @@ pub(crate) const FAMILIES: &[u8] = &[
     POINT,
     PINS,
     LOCAL_FILE,
+    EVENT,
+    EVENT_LOG,
+    EVENT_RULES,
+    EVENT_POSITIONS,
+    WEBHOOK,
 ];
 
 pub(crate) fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {

@@ -53,6 +53,7 @@ pub mod bucket;
 pub mod check;
 pub mod disks;
 pub mod dump;
+pub mod events;
 pub mod finished;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

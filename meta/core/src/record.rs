@@ -128,6 +128,11 @@ records! {
     crate::replication::Point => "point",
     crate::replication::Pins => "point pins",
     crate::replication::files::LocalFile => "local file",
+    holdfast_objstore_proto::events::Event => "event",
+    crate::events::Log => "event log",
+    crate::events::Rules => "notification rules",
+    crate::events::Positions => "webhook positions",
+    holdfast_objstore_proto::events::Webhook => "webhook",
 }
 
 pub(crate) fn encode<T: Record>(value: &T) -> Bytes {

@@ -169,6 +169,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
         | C::S3(_)
+        | C::Events(_)
         | C::Restage { .. }
         | C::RaiseIncarnation { .. }
         | C::UpdateMap(_)

@@ -8,7 +8,8 @@ use crate::snapshot::{self, Totals};
 use crate::usage::Ledger;
 use crate::{Kv, KvRead, RowKey, StateError, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
+use holdfast_objstore_proto::events::Cause;
+use holdfast_objstore_proto::{BucketId, InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -16,6 +17,8 @@ use std::sync::Arc;
 pub(crate) struct Tx<'a> {
     kv: &'a mut dyn Kv,
     writes: BTreeMap<RowKey, Option<Bytes>>,
+    /// The kind of request, for events.
+    pub cause: Cause,
     /// How the counters change.
     pub delta: Delta,
     /// What becomes of inline bytes.
@@ -37,6 +40,8 @@ pub(crate) struct Tx<'a> {
 pub struct Effects {
     /// To be kept, as of this command's index.
     pub staged: Vec<(StripeId, Bytes)>,
+    /// The buckets whose event logs changed.
+    pub event_logs: BTreeSet<BucketId>,
     /// No longer needed.
     pub freed: Vec<StripeId>,
     /// A pack fell below half live.
@@ -70,7 +75,18 @@ pub(crate) struct Delta {
 impl<'a> Tx<'a> {
     pub fn new(kv: &'a mut dyn Kv) -> Self {
         let (writes, delta, effects, in_place, ledger) = Default::default();
-        Self { kv, writes, delta, effects, in_place, ledger, tree: Default::default(), is_unsettled: false, totals: None }
+        Self {
+            kv,
+            writes,
+            cause: Cause::Plain,
+            delta,
+            effects,
+            in_place,
+            ledger,
+            tree: Default::default(),
+            is_unsettled: false,
+            totals: None,
+        }
     }
     /// The state without this transaction's writes.
     pub fn before(&self) -> &dyn KvRead {

@@ -145,6 +145,10 @@ conditions! {
         "the replica {bucket} differed from its source in {count} items; run `holdfast replica verify {bucket} --deep`";
     Warning ReplicaUnverified(bucket: String) "the verification of the replica {bucket} is overdue";
     Note BucketsNotReplicated(names: String) "no replica token covers these new buckets, so no other site copies them: {names}";
+    Warning WebhookFailing(name: String, why: String) "the webhook {name} is failing: {why}";
+    Warning WebhookBehind(name: String, minutes: u64) "the webhook {name} is {minutes} min behind, and loses events when they are trimmed";
+    Warning WebhookLostEvents(name: String, count: u64, time: String)
+        "the webhook {name} has lost up to {count} events, the last at {time}; its receiver must list the buckets again";
     Warning LimitOutgrown(text: String) "{text}";
     Warning TokensNearlyFull(count: usize, listed: usize, limit: usize)
         "{count} tokens name {listed} buckets, and the limit of each number is {limit}; revoke unused ones from `holdfast token list`";

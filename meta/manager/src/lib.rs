@@ -31,7 +31,7 @@ mod zones;
 
 pub use absence::{MAINTENANCE_MAX, begin_outage_policy};
 pub use codes::{begin_automatic_codes, layout};
-pub use condition::{Condition, Severity, Verdict};
+pub use condition::{Condition, Finding, Severity, Verdict};
 pub use disk_records::DiskRecords;
 pub use host_rebuild::HostRebuild;
 pub use manager::{Config, Deps, Manager};

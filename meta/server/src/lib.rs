@@ -35,6 +35,7 @@ pub use service::{
     Release, RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore,
     SnapshotStatus, SnapshotStore, Snapshots, Status, StripeReaper, Turn,
 };
+pub use service::{Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use service::{HistoryQuery, VersionRestore};
 pub use service::{Promotion, ReplicaStatus, Source, Sources, replication_wire};
 pub use state::StateConfig;

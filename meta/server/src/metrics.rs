@@ -90,6 +90,7 @@ pub struct Metrics {
     pub purge_steps: Counter,
     pub bucket_job_steps: Counter,
     pub replica_received_bytes: Counter,
+    pub notifications_delivered: Counter,
     pub count_steps: Counter,
     /// Snapshots of the state made in the pool.
     pub snapshots: Counter,
@@ -114,6 +115,7 @@ impl Metrics {
         r.register("glimpses", "writers asked for their changes without a recall", self.glimpses.clone());
         r.register("claims", "ranges and names granted to mounts that write together", self.claims.clone());
         r.register("lock_handovers", "mounts asked to commit because another has taken their lock", self.handovers.clone());
+        r.register("notifications_delivered", "notifications that webhooks have acknowledged", self.notifications_delivered.clone());
         r.register("evictions", "sessions evicted", self.evictions.clone());
         r.register("checkpoints", "checkpoints of the metadata database", self.checkpoints.clone());
         r.register("checkpoint_bytes", "bytes of changes in checkpoints", self.checkpoint_bytes.clone());

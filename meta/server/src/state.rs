@@ -11,6 +11,7 @@ mod cold;
 mod cover;
 mod directories;
 mod dump;
+mod event_logs;
 mod feed;
 mod fold;
 mod gaps;
@@ -136,6 +137,7 @@ pub(crate) struct State {
     reached: Told<Reached>,
     failure: OnceLock<StateError>,
     watches: Watches,
+    pub(crate) event_logs: event_logs::EventLogs,
     pub(crate) published: published::Published,
     /// Bytes of both overlays.
     overlay_bytes: AtomicUsize,
@@ -204,6 +206,7 @@ impl State {
             reached: Told::new(reached),
             failure: OnceLock::new(),
             watches: Watches::default(),
+            event_logs: Default::default(),
             published: Default::default(),
             overlay_bytes: AtomicUsize::new(0),
             staged_bytes: AtomicUsize::new(0),

@@ -66,6 +66,8 @@ pub enum Feature {
     KeyChanges,
     /// A replica's quota limits the result of a round, and a demoted replica follows its source past legal holds.
     ReplicaResults,
+    /// Event logs, notification rules and webhooks.
+    Events,
     /// A cluster with an S3 store shows there within seconds that it is running.
     StoreHeartbeats,
     /// Stored drive names and error counts, and OSDs that are offline.
@@ -91,7 +93,7 @@ impl Feature {
                 FormatLevel::V5
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
-            TreeHistory | WholeLookups => FormatLevel::V6,
+            Events | TreeHistory | WholeLookups => FormatLevel::V6,
         }
     }
 }

@@ -8,6 +8,7 @@ pub mod cluster;
 pub mod code;
 pub mod csi;
 pub mod disks;
+pub mod events;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod gather;

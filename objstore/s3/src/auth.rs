@@ -103,6 +103,15 @@ impl Keys {
         }
     }
 
+    /// The present rights of a caller who was authenticated earlier. Fails if its key has ended or has a new secret.
+    pub(crate) async fn refresh(&self, caller: &Caller, session_token: Option<&str>) -> S3Result<Caller> {
+        let present = match session_token.filter(|_| caller.is_temporary()).and_then(|token| Claims::open(&*self.store, token)) {
+            Some(claims) => self.claimed(&claims.id, session_token).await?,
+            None => self.find(caller.access_key().unwrap_or_default()).await?,
+        };
+        if present.fingerprint() == caller.fingerprint() { Ok(present) } else { Err(s3_error!(InvalidAccessKeyId)) }
+    }
+
     pub(crate) async fn session_token(&self, claims: &Claims) -> S3Result<String> {
         claims.seal(&*self.store).await.map_err(unavailable)
     }

@@ -4,6 +4,7 @@ use crate::access::Caller;
 use crate::access::rules::RulesCache;
 use crate::error::meta as meta_error;
 use crate::etag::Hashers;
+use crate::events::readers::Readers;
 use crate::metrics::Metrics;
 use crate::operator::OperatorSettings;
 use crate::service::Operations;
@@ -53,6 +54,7 @@ pub(crate) struct Inner {
     pub budget: Budget,
     pub transfers: Transfers,
     pub rules: RulesCache,
+    pub readers: Readers,
     pub hashers: OnceLock<Hashers>,
     pub config: Config,
     pub default_code: OnceLock<Box<dyn Fn() -> Code + Send + Sync>>,
@@ -125,6 +127,7 @@ impl Door {
             budget,
             transfers,
             rules: RulesCache::default(),
+            readers: Readers::default(),
             hashers: OnceLock::new(),
             config,
             default_code: OnceLock::new(),

@@ -36,6 +36,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_settings", samples: settings, body: setting },
     Target { name: "s3_bucket_policy", samples: bucket_policies, body: bucket_policy },
     Target { name: "s3_identity", samples: identities, body: identity },
+    Target { name: "s3_events", samples: subscriptions, body: subscription },
 ];
 
 fn samples(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -343,5 +344,28 @@ fn identity(bytes: &[u8]) {
     if let Ok(policy) = crate::identity::read_file(&String::from_utf8_lossy(bytes), None) {
         assert!(!crate::identity::gains_by_name(&policy, "key", "b", "b"));
         assert_eq!(crate::identity::read_file(&policy.document, Some(policy.dialect)), Ok(policy));
+    }
+}
+
+fn subscriptions() -> Vec<Vec<u8>> {
+    samples(&[
+        "<NotificationConfiguration><QueueConfiguration><Id>a</Id><Queue>arn:minio:sqs::thumbs:webhook</Queue>\
+         <Event>s3:ObjectCreated:*</Event><Filter><S3Key><FilterRule><Name>suffix</Name><Value>.jpg</Value></FilterRule></S3Key></Filter>\
+         </QueueConfiguration></NotificationConfiguration>",
+        "events=s3:ObjectRemoved:*&events=s3:ObjectAccessed:Get&prefix=a%2F&suffix=&ping=10",
+    ])
+}
+
+/// A rule that is read back and stored again stays the same.
+fn subscription(bytes: &[u8]) {
+    use crate::events::rules;
+    let text = String::from_utf8_lossy(bytes);
+    let _ = crate::http::listen::parse_options(&Query::parse(&text));
+    for rule in rules::imported_rules(&text).into_iter().flatten().flatten() {
+        let queue_configurations = Some(vec![rules::describe(rule.clone())]);
+        assert_eq!(
+            rules::compile(s3s::dto::NotificationConfiguration { queue_configurations, ..Default::default() }).ok(),
+            Some(vec![rule])
+        );
     }
 }

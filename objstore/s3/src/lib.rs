@@ -21,6 +21,7 @@ mod door;
 mod encryption;
 mod error;
 mod etag;
+pub mod events;
 mod expiry;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

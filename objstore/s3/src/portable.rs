@@ -67,11 +67,11 @@ impl SettingChange {
     }
 }
 
-fn reason(error: S3Error) -> String {
+pub(crate) fn reason(error: S3Error) -> String {
     error.message().unwrap_or("it is malformed").trim_end_matches('.').into()
 }
 
-fn xml<T: for<'a> s3s::xml::Deserialize<'a>>(text: &str) -> Result<T, String> {
+pub(crate) fn xml<T: for<'a> s3s::xml::Deserialize<'a>>(text: &str) -> Result<T, String> {
     T::deserialize(&mut s3s::xml::Deserializer::new(text.as_bytes())).map_err(|e| format!("its XML is malformed or not supported ({e})"))
 }
 

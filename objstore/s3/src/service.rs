@@ -13,7 +13,7 @@ macro_rules! operations {
     ($($name:ident: $input:ident => $output:ident = $f:path, $rule:ident $(($action:ident))?;)*) => {
         holdfast_objstore_base::timed_operations! {
             #[expect(non_camel_case_types, reason = "the variants are the names of the methods")]
-            pub enum Timed { $($name = stringify!($name),)* assume_role = "assume_role" }
+            pub enum Timed { $($name = stringify!($name),)* assume_role = "assume_role", listen_bucket_notification = "listen_bucket_notification" }
         }
 
         #[async_trait::async_trait]
@@ -113,6 +113,10 @@ operations! {
     put_bucket_encryption: PutBucketEncryptionInput => PutBucketEncryptionOutput = ops::encryption::put, bucket(PutEncryptionConfiguration);
     delete_bucket_encryption: DeleteBucketEncryptionInput => DeleteBucketEncryptionOutput
         = ops::encryption::delete, bucket(PutEncryptionConfiguration);
+    get_bucket_notification_configuration: GetBucketNotificationConfigurationInput => GetBucketNotificationConfigurationOutput
+        = ops::notification::get, bucket(GetBucketNotification);
+    put_bucket_notification_configuration: PutBucketNotificationConfigurationInput => PutBucketNotificationConfigurationOutput
+        = ops::notification::put, bucket(PutBucketNotification);
 
     get_bucket_website: GetBucketWebsiteInput => GetBucketWebsiteOutput = ops::unconfigured::website, bucket(GetBucketWebsite);
     get_bucket_replication: GetBucketReplicationInput => GetBucketReplicationOutput
@@ -120,8 +124,6 @@ operations! {
     get_bucket_request_payment: GetBucketRequestPaymentInput => GetBucketRequestPaymentOutput
         = ops::unconfigured::payment, bucket(GetBucketRequestPayment);
     get_bucket_logging: GetBucketLoggingInput => GetBucketLoggingOutput = ops::unconfigured::empty, bucket(GetBucketLogging);
-    get_bucket_notification_configuration: GetBucketNotificationConfigurationInput => GetBucketNotificationConfigurationOutput
-        = ops::unconfigured::empty, bucket(GetBucketNotification);
     get_bucket_accelerate_configuration: GetBucketAccelerateConfigurationInput => GetBucketAccelerateConfigurationOutput
         = ops::unconfigured::empty, bucket(GetAccelerateConfiguration);
     get_bucket_analytics_configuration: GetBucketAnalyticsConfigurationInput => GetBucketAnalyticsConfigurationOutput

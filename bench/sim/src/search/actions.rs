@@ -7,6 +7,7 @@ mod backups;
 pub mod buckets;
 pub mod bulk;
 pub mod disks;
+mod events;
 pub mod faults;
 mod files;
 mod objects;
@@ -152,6 +153,8 @@ actions! {
     Backups 1 Call "release" backups::release {}
     Backups 0 Alone "restore-metadata" backups::restore { host: Below(3), lose: Percent(40), confirm: Percent(50) }
     Repacking 5 Call "repack" settings::repack { site: Site, how: OneOf(&[0, 0, 0, 0, 1, 2]) }
+    Events 4 Call "follow" events::follow { place: Place, webhook: Percent(50) }
+    Events 1 Call "neglect-events" events::neglect { place: Place, how: Below(4) }
     Quotas 3 Call "quota" settings::quota { place: Place, directory: Percent(50), kib: OneOf(&[0, 300, 4000, 100_000]) }
     Codes 2 Call "code" settings::code { place: Place }
     Replicas 4 Call "replicate" replicas::replicate { place: Place, slow: Percent(20) }

@@ -2,6 +2,7 @@
 
 use super::feature::Feature;
 use holdfast_objstore_proto::access::S3Change;
+use holdfast_objstore_proto::events::EventChange;
 use holdfast_objstore_proto::meta::{
     BucketChange, Change, CodeChange, Command, HistoryChange, HoldChange, ProtectionChange, QuotaChange, RangeContent, RepackChange,
     RestoreStep, SnapshotChange, VersionChange, WriteMode,
@@ -52,6 +53,7 @@ commands! {
     Versions: Protect ChangeVersion History;
     Lifecycle: Expire;
     Quotas: Quota;
+    Events: Events;
     Repacking: Repack;
     SharedWrites: Write;
     Replicas: Replication;
@@ -61,6 +63,7 @@ changes! {
     Change: Create Link Unlink Rmdir Rename SetAttr Publish CreateClaimed Move UnlinkClaimed RenameClaimed CreateUnnamed Empty SetXattr;
     BucketChange: Clone Delete Rename Step CloneAsTree;
     CodeChange: Begin DefaultChosen Home Bucket Reencoded;
+    EventChange: SetRules Keep Listen CreateWebhook SetWebhook DeleteWebhook Delivered Trim;
     HoldChange: Begin Seal Complete Release Purge GiveWay NameFile;
     ProtectionChange: EnableVersioning SuspendVersioning Lock Lifecycle;
     QuotaChange: Set BeginCensus Count Counted;
@@ -88,6 +91,7 @@ pub fn names(command: &Command) -> (Feature, Vec<&'static str>) {
         Command::Bucket(change) => vec![change.name()],
         Command::ChangeCodes(change) => vec![change.name()],
         Command::History(change) => vec![change.name()],
+        Command::Events(change) => vec![change.name()],
         Command::Hold(change) => vec![change.name()],
         Command::Protect { change, .. } => vec![change.name()],
         Command::Quota(change) => vec![change.name()],

@@ -29,6 +29,7 @@ features!(
     Quotas,
     Codes,
     Replicas,
+    Events,
     Operating,
     Full,
     Degraded,

@@ -1,4 +1,4 @@
-//! The seven properties, and the two moments at which the whole state is judged: a `settle` step and the end of a run.
+//! The eight properties, and the two moments at which the whole state is judged: a `settle` step and the end of a run.
 //!
 //! | Property | Judged in |
 //! |---|---|
@@ -8,6 +8,7 @@
 //! | Bounded | [`bounded`] |
 //! | Truthful | [`truthful`] and [`ruin`] |
 //! | Live | [`live`] |
+//! | Replayed | [`replayed`] |
 
 pub mod bounded;
 pub mod committed;
@@ -16,6 +17,7 @@ pub mod facts;
 pub mod harmless;
 pub mod kept;
 pub mod live;
+pub mod replayed;
 mod ruin;
 pub mod told;
 pub mod truthful;
@@ -58,6 +60,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
     }
     run.note(format_args!("the audit begins"));
     kept::audit(run, is_synced).await?;
+    replayed::check(run).await?;
     run.model.borrow_mut().sessions.iter_mut().for_each(|session| session.is_struck = false);
     run.clients.releases.take();
     run.sites().filter(|(_, site)| site.hurt.borrow().is_empty()).for_each(|(_, site)| site.may_drop_writes.set(false));

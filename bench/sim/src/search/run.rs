@@ -39,16 +39,19 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 9] = [
+const REQUIRED_EVENTS: [&str; 12] = [
     "backups restored",
     "committed states judged",
+    "feeds replayed",
     "files lost beyond the code",
+    "gaps reported",
     "points read back",
     "tolerated losses inflicted",
     "trees undeleted",
     "disks taken offline",
     "disks brought online",
     "versions read back",
+    "webhooks compared with their feeds",
 ];
 
 /// A run in which every property held. Two runs of one plan are equal.
@@ -76,6 +79,7 @@ pub struct Run {
     pub clients: Clients,
     pub races: Races,
     pub sources: Sources,
+    pub consumers: properties::replayed::Consumers,
     pub placements: properties::harmless::Placements,
     pub copies: Arc<Mutex<Copies>>,
     pub program_ended: Notify,
@@ -152,6 +156,7 @@ impl Run {
             model: RefCell::default(),
             races: Races::default(),
             sources: Sources::default(),
+            consumers: Default::default(),
             placements: Default::default(),
             copies: Arc::default(),
             program_ended: Notify::new(),
@@ -293,7 +298,8 @@ impl Run {
 
     async fn watch(&self) -> Broken {
         loop {
-            for (_, site) in self.sites() {
+            for (number, site) in self.sites() {
+                site.background().inspect(|leader| leader.service.deliver_events_to(self.consumers.receivers[number].clone()));
                 site.background().inspect(|leader| leader.service.replicate_from(self.sources.link()));
             }
             if let Err(broken) = properties::harmless::check_placements(self) {

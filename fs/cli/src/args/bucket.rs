@@ -22,7 +22,7 @@ pub enum Fs {
         #[command(flatten)]
         of: Of,
     },
-    /// Change a bucket's erasure code or device class. Its data follows in the background
+    /// Change a bucket's erasure code, device class or retention of events. Its data follows in the background
     #[command(
         after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data\n  holdfast bucket set hot --class ssd --data ./data"
     )]
@@ -30,7 +30,7 @@ pub enum Fs {
         /// Bucket name
         name: String,
         /// Erasure code: K data and M parity shards
-        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "keep_versions"])]
+        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "keep_versions", "keep_events"])]
         code: Option<Code>,
         /// Keep the data on OSDs of this class
         #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "any"])]
@@ -38,6 +38,9 @@ pub enum Fs {
         /// Keep deleted and overwritten files for this many days, such as 7d, or `forever` or `off`
         #[arg(long, value_name = "DURATION", value_parser = super::versions::keeping)]
         keep_versions: Option<super::versions::Keeping>,
+        /// Record the bucket's events and keep them for this long, or `off`
+        #[arg(long, value_name = "DURATION", value_parser = super::events::retention)]
+        keep_events: Option<super::duration::Period>,
         /// Do not ask for confirmation if the data would survive fewer failures, or may not fit
         #[arg(long)]
         yes: bool,

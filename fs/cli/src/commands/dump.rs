@@ -249,6 +249,14 @@ fn member(disk: &RealDisk, path: &Path, sink: &mut Sink<'_>) -> io::Result<()> {
             Err(e) => line.bad(e),
         })?;
     }
+    let webhooks = path.join(files::WEBHOOKS);
+    if disk.exists(&webhooks) {
+        let line = Line::new("health-webhooks", &webhooks).at(0);
+        sink(match files::read::<Vec<serde_json::Value>>(disk, &webhooks) {
+            Ok(all) => line.with("names", Vec::from_iter(all.iter().map(|webhook| &webhook["name"]))),
+            Err(e) => line.bad(e),
+        })?;
+    }
     let history = path.join(holdfast_fs_daemon::storage::witness::HISTORY);
     if disk.exists(&history) {
         let line = Line::new("history", &history).at(0);

@@ -22,10 +22,13 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             report_created(&name, find(&mut client, &name).await.ok());
             Ok(())
         }
-        Fs::Set { name, code, class, keep_versions, yes, of } => {
+        Fs::Set { name, code, class, keep_versions, keep_events, yes, of } => {
             let mut client = of.connect().await?;
             if let Some(keeping) = keep_versions {
                 super::versions::keep(&mut client, &name, keeping, yes).await?;
+            }
+            if let Some(period) = keep_events {
+                super::events::keep(&mut client, &name, prompt::Asking::only_if(!yes).duration("--keep-events", period)?).await?;
             }
             // The class must be able to hold the new code.
             if let Some(code) = code {

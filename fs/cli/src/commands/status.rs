@@ -57,6 +57,9 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     if !status.replicas.is_empty() {
         out += &format!("\n{}", super::replica::table(&status.replicas));
     }
+    if !status.webhooks.is_empty() {
+        out += &format!("\n{}", super::webhook::table(&status.webhooks));
+    }
     if !status.jobs.is_empty() {
         out += &format!("\n{}", super::fs::jobs::table(&status.jobs));
     }

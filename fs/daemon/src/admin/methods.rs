@@ -9,7 +9,7 @@ use crate::node::call::{Call, Metadata, Need, On, Place, Policy};
 use crate::node::forward::Answerer;
 use crate::node::keys::{copies, root, table};
 use crate::node::released::{NOT_A_NODE, SyncRequest, UNKNOWN_REQUEST};
-use crate::node::{LocalNode, buckets, failover, member, osds, rates, replicas, s3_settings, setting, status, topology};
+use crate::node::{LocalNode, buckets, failover, member, osds, rates, replicas, s3_settings, setting, status, topology, webhooks};
 use crate::storage::cache::CacheCommand;
 use holdfast_objstore_base::BoxFuture;
 use std::sync::Arc;
@@ -65,6 +65,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
+    webhooks::StoreWebhook, webhooks::GetWebhook, webhooks::GetHealthWebhooks,
 };
 
 pub(super) fn find(path: &str) -> Result<&'static Method> {

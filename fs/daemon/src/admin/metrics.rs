@@ -14,6 +14,7 @@ pub fn text(r: &LocalNode, status: &Status) -> String {
     let mut current = gauges(r, status);
     quota::register_metrics(&mut current, Bucket::all_in(&status.more), status.quotas.as_deref().unwrap_or_default());
     crate::node::replicas::register_metrics(&mut current, &status.replicas);
+    crate::node::webhooks::register_metrics(&mut current, status);
     if let Ok(leading) = r.mode.leading() {
         leading.repair.measure();
         leading.repair.metrics().register(&mut current);

@@ -21,3 +21,4 @@ pub(crate) mod replication;
 pub(crate) mod server;
 pub(crate) mod slow;
 pub mod socket;
+pub mod webhooks;

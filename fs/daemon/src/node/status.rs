@@ -144,6 +144,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.more["usage"] = buckets.iter().map(api::Bucket::usage_entry).collect();
         encryption::add_status(&mut status, r, &leading.service).await;
         super::replicas::add_status(&mut status, &leading.service);
+        super::webhooks::add_status(&mut status, &leading.service);
         if let Some(member) = r.mode.member() {
             super::replicas::add_uncovered_buckets(&mut status, &leading.service, &member.map());
         }

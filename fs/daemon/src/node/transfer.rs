@@ -4,6 +4,7 @@
 
 pub mod file;
 pub mod minio;
+mod notifications;
 
 use super::buckets::{self, name, shape_name};
 use super::call::{Leader, Metadata, Need, call};
@@ -16,6 +17,7 @@ use holdfast_meta_core::{read, s3_settings};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::events::Rule;
 use holdfast_objstore_proto::meta::{self, Bucket, Command, Shape};
 use holdfast_objstore_s3::{BucketSettings, SettingChange};
 use std::sync::Arc;
@@ -44,6 +46,7 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
             .map(|s| ScheduleEntry { every_seconds: seconds(s.every_ns), keep_seconds: seconds(s.keep_ns) })
             .collect(),
         s3: BucketSettings::of(&attributes?, &protection?)?,
+        notifications: None,
     })
 }
 
@@ -52,6 +55,7 @@ enum Step {
     Quota(QuotaEntry),
     Schedule(ScheduleEntry),
     S3(&'static str, SettingChange),
+    Notifications(Vec<Rule>),
 }
 
 call!(api::ImportBucketRequest, Leader, import, |r| {
@@ -124,6 +128,9 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(V
     steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));
     let changes = entry.s3.changes(&entry.name, &current.s3).map_err(|why| Kind::Invalid.because(format!("{why:.500}")))?;
     steps.extend(changes.into_iter().map(|(setting, change)| Step::S3(setting, change)));
+    if let Some(xml) = &entry.notifications {
+        steps.extend(notifications::plan(service, &entry.name, xml, &mut notes)?.map(Step::Notifications));
+    }
     Ok((steps, notes))
 }
 
@@ -133,6 +140,7 @@ impl Step {
             Step::Create(_, code) => format!("create it with the code {code}"),
             Step::Quota(quota) => format!("set the quota of /{}", quota.names().join("/")),
             Step::Schedule(schedule) => format!("take a snapshot every {} s", schedule.every_seconds),
+            Step::Notifications(_) => "set notifications".into(),
             Step::S3(setting, _) => format!("set {setting}"),
         }
     }
@@ -154,6 +162,7 @@ async fn apply(service: &Service, session: &Arc<dyn Meta>, bucket: &str, steps: 
             Step::Schedule(ScheduleEntry { every_seconds, keep_seconds }) => {
                 service.schedule_snapshots(&bucket, Duration::from_secs(every_seconds), Some(Duration::from_secs(keep_seconds))).await?;
             }
+            Step::Notifications(rules) => notifications::apply(service, service.bucket(&bucket)?.id, rules).await?,
             Step::S3(_, change) => _ = session.submit(change.command(&service.bucket(&bucket)?)).await?,
         }
     }

@@ -20,6 +20,8 @@ pub const MAP: &str = "cluster.map";
 pub(crate) const ADMIN_SOCKET: &str = "admin.sock";
 /// Only in a cluster that began as a single process.
 pub const SEALING: &str = "sealing.key";
+/// Only beside the metadata of a member whose cluster has had a webhook for health messages.
+pub const WEBHOOKS: &str = "health.webhooks";
 const HEADER: &str = "holdfast 1 ";
 
 #[derive(Clone, Serialize, Deserialize)]

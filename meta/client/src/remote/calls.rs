@@ -10,6 +10,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -215,6 +216,14 @@ impl Meta for Remote {
 
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => view)
+    }
+
+    fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
+        call!(self.0, Call::Events(bucket, start), Answer::Events(page) => page)
+    }
+
+    fn notification_rules(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>> {
+        call!(self.0, Call::NotificationRules(bucket), Answer::NotificationRules(rules) => rules)
     }
 
     fn uploads(

@@ -10,6 +10,7 @@ use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, 
 use bytes::Bytes;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -266,6 +267,8 @@ pub enum Call {
     Prefetch(Vec<InodeId>, Use),
     LookupWithMap { dir: InodeId, name: Name },
     Locate(Name, Option<ObjectQuery>),
+    Events(BucketId, Start),
+    NotificationRules(BucketId),
 }
 
 impl Call {
@@ -278,6 +281,7 @@ impl Call {
             Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
             Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
             Self::Locate(..) => Feature::WholeLookups.level(),
+            Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -319,6 +323,8 @@ pub enum Answer {
     Prefetched(Vec<Prefetched<ExtentPage>>),
     LookedWithMap(Looked, Option<Box<Prefetched<ExtentPage>>>),
     Located(Box<Located>),
+    Events(Result<Page, Gap>),
+    NotificationRules(Vec<Rule>),
 }
 
 impl Prefetched {

@@ -61,6 +61,7 @@ fn close(tx: &mut Tx, ctx: Ctx, id: BucketId, locks_checked_at: u64, keep_keys: 
     versions::settings::change(tx, ctx, id, &ProtectionChange::Lifecycle(None))?;
     snapshot::remove_schedules(tx, id)?;
     crate::replication::bucket_deleted(tx, id)?;
+    crate::events::bucket_deleted(tx, ctx, id, &name)?;
     codes::stop_following(tx, &name)?;
     if !keep_keys {
         access_keys::replace_bucket(tx, &name, None)?;

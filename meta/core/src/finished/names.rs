@@ -86,8 +86,11 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
         if !has_new_file {
             version = tree::mark_removed(tx, ctx, watched, path, ctx.leader_now)?;
         }
-        if has_new_file || row.is_some_and(|row| row.is_unreported) {
+        if has_new_file {
             return Ok(());
+        }
+        if row.is_some_and(|row| row.is_unreported) {
+            return report(tx, ctx, watched.id, &PathChange { path, ino: old.ino, kind: old.kind, what: What::Discarded, version });
         }
     } else if watched.has_versions {
         records::keep(tx, ctx, watched, path, old.ino, is_young, ctx.leader_now)?;
@@ -95,7 +98,7 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
             walk::queue(tx, ctx, watched.id, path, Purpose::Departure);
         }
     }
-    let what = to.map_or(What::Removed, |to| What::MovedAway { to });
+    let what = if to.is_some() { What::MovedAway } else { What::Removed };
     report(tx, ctx, watched.id, &PathChange { path, ino: old.ino, kind: old.kind, what, version })
 }
 

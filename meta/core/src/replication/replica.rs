@@ -208,6 +208,7 @@ fn become_replica(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaConfi
     versions::trusted_time::start(tx, ctx.now)?;
     let base = points::take(tx, ctx, bucket, id, role, ctx.now)?.snapshot.number;
     Site { id: site, shown: Some(base) }.store(tx, bucket);
+    crate::events::interrupt(tx, bucket)?;
     let (Replica { rounds, held, .. }, is_demoted) = (former.unwrap_or_default(), role == Role::Unsent);
     Replica { bucket, config: config.clone(), created: ctx.now, is_demoted, base, rounds, held, ..Replica::default() }.store(tx);
     Ok(())

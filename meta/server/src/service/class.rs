@@ -42,6 +42,7 @@ impl Class {
             C::CompleteUploadWithUmask { .. } => by_path(Orphans).growing(true),
 
             C::RenameWithWhiteout { .. } => by_inode(Nothing),
+            C::Events(change) if command.sender() == Sender::Unscoped => by_inode(Nothing).growing(change.starts_recording().is_some()),
             C::Restore(_) => by_inode(Orphans).growing(true),
             // Locks must take effect, and rules must be able to free space, even while the metadata has none.
             C::Protect { .. } => by_inode(Nothing),

@@ -6,7 +6,7 @@ use crate::state::Preloaded;
 use crate::state::Unlocked;
 use holdfast_meta_client::ObjectQuery;
 use holdfast_meta_core::KvRead;
-use holdfast_meta_core::{read, touches};
+use holdfast_meta_core::{events, read, touches};
 use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionQuery};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -32,6 +32,8 @@ pub(super) enum Rows<'a> {
     Listing(BucketId, &'a ListQuery),
     Versions(BucketId, &'a VersionQuery),
     Touched(&'a Command),
+    Events(BucketId, u64),
+    EventPage(BucketId, holdfast_objstore_proto::events::Start),
 }
 
 impl Rows<'_> {
@@ -79,6 +81,8 @@ impl Rows<'_> {
                 let query = query.clone();
                 unused(move |kv| read::list_versions(kv, bucket, &query))
             }
+            Rows::Events(bucket, from) => unused(move |kv| events::stored_from(kv, bucket, from, usize::MAX)),
+            Rows::EventPage(bucket, start) => unused(move |kv| events::page(kv, bucket, start)),
             Rows::Touched(command) => {
                 let command = command.clone();
                 unused(move |kv| touches(kv, &command))
@@ -109,7 +113,8 @@ impl Core {
         if let Some(result) = self.state.if_cached(&mut read) {
             return result;
         }
-        let is_listing = matches!(rows, Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..));
+        let is_listing =
+            matches!(rows, Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..) | Rows::Events(..) | Rows::EventPage(..));
         // Boxed, because most requests never get here and their futures are copied.
         Box::pin(self.state.load(&self.runtime, is_listing, rows.reader())).await;
         read()

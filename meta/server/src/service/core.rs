@@ -84,7 +84,7 @@ impl Kept {
         spent
     }
 
-    fn ballast(&self) -> Arc<Ballast> {
+    pub(super) fn ballast(&self) -> Arc<Ballast> {
         match self {
             Kept::Ballast(ballast) => ballast.clone(),
             Kept::Twin(twin) => twin.ballast(),

@@ -69,6 +69,9 @@ impl Core {
             Command::Protect { bucket, change } if !matches!(change, ProtectionChange::Lifecycle(_)) && self.is_tree(*bucket)? => {
                 return Box::pin(self.freeze(*bucket)).await.map(Some);
             }
+            Command::Events(change) if let Some(bucket) = self.starts_recording(change)? => {
+                return Box::pin(self.freeze(bucket)).await.map(Some);
+            }
             Command::Unlink { .. } | Command::Rmdir { .. } | Command::Rename { .. } => {
                 if !self.may_grow() && self.view_applied(|kv| read::adds_versions(kv, command).map(Ok))? {
                     return Err(MetaError::NoSpace);

@@ -14,6 +14,7 @@ use holdfast_meta_core::read::InodeOwner;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, QuotaTarget,
     QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
@@ -159,6 +160,12 @@ impl Meta for Local {
     }
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(async move { self.core.quota_view(&self.session, bucket, &target) })
+    }
+    fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
+        Box::pin(self.core.events_for(&self.session, bucket, start))
+    }
+    fn notification_rules(&self, bucket: BucketId) -> BoxFuture<'_, MetaResult<Vec<Rule>>> {
+        Box::pin(async move { self.core.plain(&self.session, |kv| holdfast_meta_core::events::rules(kv, bucket).map(Ok)) })
     }
     fn uploads(
         &self,

@@ -212,7 +212,7 @@ impl Check<'_> {
             | Call::Quota { bucket, .. }
             | Call::Version { bucket, .. }
             | Call::ListVersions { bucket, .. } => self.bucket(*bucket),
-            Call::StripesLive(_) | Call::Locate(..) => require(false),
+            Call::StripesLive(_) | Call::Locate(..) | Call::Events(..) | Call::NotificationRules(_) => require(false),
         }
     }
 

@@ -8,6 +8,7 @@ mod buckets;
 mod compaction;
 mod counting;
 mod dead_bytes;
+pub(super) mod events;
 mod external;
 mod finishing;
 mod lifecycle;
@@ -93,6 +94,7 @@ pub(crate) struct Work {
     pub buckets: buckets::Buckets,
     finishing: finishing::Finishing,
     replication: replication::Replication,
+    events: events::Events,
     /// Set while restored metadata is unconfirmed.
     unconfirmed: OnceLock<Arc<AtomicBool>>,
     packing: AtomicBool,
@@ -234,6 +236,7 @@ impl crate::Service {
             core.work.finishing.status(&workers.finisher),
             workers.buckets.report(counts.bucket_job_steps.get(), None),
             workers.replicator.status().filter(|_| core.work.replication.has_replicas()),
+            core.work.events.worker.status().filter(|status| status.done > 0 || status.failing),
             workers.lifecycle.report(counts.lifecycle_expired.get(), Some(self.lifecycle_backlog())),
             workers.reaper.report(counts.stripes_deleted.get(), Some(stats.retired)),
             workers.compactor.report(counts.compacted_chunks.get(), Some(self.compaction_backlog())),
@@ -252,6 +255,7 @@ impl Core {
         self.work.orphans.look_at_all();
         self.work.workers.orphans.spawn(&self.runtime, orphans::run(self.clone()));
         let last_hold = self.state.view(holdfast_meta_core::snapshot::totals).map_or(0, |totals| totals.last_hold);
+        self.work.events.worker.spawn(&self.runtime, events::run(self.clone()));
         self.work.workers.scheduler.spawn(&self.runtime, scheduler::run(self.clone()));
         self.work.workers.purger.spawn(&self.runtime, retention::purge(self.clone(), last_hold));
         self.work.workers.usage.spawn(&self.runtime, counting::run(self.clone()));
@@ -324,6 +328,7 @@ impl Core {
         {
             worker.join().await;
         }
+        self.work.events.worker.join().await;
     }
 }
 

@@ -71,6 +71,7 @@ impl StateMachine for State {
                     self.tree_work.notify_one();
                 }
                 self.published.add(&mut effects.published);
+                self.event_logs.changed(&effects.event_logs);
                 layers.staging.applied(e.index, e.command.len(), effects);
                 replies.push(encode(&reply).map_err(|why| StateError::new(format!("reply {} cannot be encoded: {why}", e.index)))?);
                 layers.mark.applied = e.index;

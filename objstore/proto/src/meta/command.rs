@@ -193,6 +193,8 @@ pub enum Command {
     History(super::HistoryChange),
     /// `None` deletes a record. Needs format level 6. Sent by the service. Replies `Done`.
     SetDiskRecords(Vec<(crate::OsdId, Option<crate::disks::DiskRecord>)>),
+    /// Needs format level 6. Replies `Done`.
+    Events(Box<crate::events::EventChange>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

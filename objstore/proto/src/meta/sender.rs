@@ -45,6 +45,9 @@ impl Command {
             C::ChangeVersion { change: super::VersionChange::Restore { .. }, .. } => (Unscoped, L::V6),
             C::Restore(_) | C::Protect { .. } | C::ChangeVersion { .. } | C::Expire(_) => (Unscoped, L::V3),
 
+            C::Events(change) if matches!(**change, crate::events::EventChange::SetRules { .. }) => (Unscoped, L::V6),
+            C::Events(_) => (Service, L::V6),
+
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
             C::OpenLeasedSession { .. } => (ServiceForSession, L::V2),
             C::Repack(_) | C::Replication(..) => (ServiceForSession, L::V5),

@@ -4,6 +4,7 @@
 //! A refusal does not tell whether the bucket or the object exists.
 
 mod buckets;
+mod events;
 
 use super::need::{Kind, Need};
 use super::rules::Rules;

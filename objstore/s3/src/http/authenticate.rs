@@ -173,7 +173,7 @@ impl Authenticator {
     }
 }
 
-fn session_token<'a>(head: &'a Parts, query: &'a Query<'_>) -> Option<&'a str> {
+pub fn session_token<'a>(head: &'a Parts, query: &'a Query<'_>) -> Option<&'a str> {
     let in_header = head.headers.get(SESSION_TOKEN).and_then(|value| value.to_str().ok());
     in_header.or_else(|| query.get("X-Amz-Security-Token")).or_else(|| query.get(SESSION_TOKEN))
 }

@@ -70,6 +70,7 @@ pub async fn upload(frontend: &Frontend, mut head: Parts, body: Incoming, bucket
 
     let location = format!("{}/{encoded_key}", url.trim_end_matches('/'));
     head.method = Method::PUT;
+    head.extensions.insert(crate::events::FromForm);
     head.uri = format!("/{bucket}/{encoded_key}").try_into().map_err(|_| s3_error!(InvalidURI))?;
     head.headers = object_headers(&fields)?;
     headers::normalize(&mut head);

@@ -15,6 +15,7 @@ mod document;
 pub mod form;
 pub mod headers;
 mod health;
+pub mod listen;
 pub mod payload;
 pub mod query;
 pub mod response;
@@ -131,6 +132,9 @@ impl Frontend {
         }
         head.extensions.insert(caller.clone());
         crate::access_log::note(&head.extensions, None);
+        if let Some(bucket) = listen::bucket(&head, &query) {
+            return Box::pin(listen::answer(self, head, &query, bucket)).await;
+        }
         if head.method == Method::POST {
             let url = address::Url::of(&head);
             head.extensions.insert(url);

@@ -66,6 +66,10 @@ impl<'a> Query<'a> {
         self.0.iter().find(|p| p.name == name).map(|p| &*p.value)
     }
 
+    pub fn values(&self, name: &str) -> Vec<&str> {
+        self.0.iter().filter(|p| p.name == name).map(|p| &*p.value).collect()
+    }
+
     pub fn is_presigned_v2(&self) -> bool {
         self.get("Signature").is_some()
     }

@@ -49,6 +49,7 @@ const WRITES: &[(&str, Target, &[&str], BodyKind)] = &[
     ("DELETE", Target::Bucket, &["ownershipControls"], BodyKind::None),
     ("PUT", Target::Bucket, &["tagging"], xml!(put_bucket_tagging, PutBucketTagging, SETTING)),
     ("DELETE", Target::Bucket, &["tagging"], BodyKind::None),
+    ("PUT", Target::Bucket, &["notification"], xml!(put_bucket_notification_configuration, PutBucketNotification, SETTING)),
     ("PUT", Target::Bucket, &["versioning"], xml!(put_bucket_versioning, PutBucketVersioning, SETTING)),
     ("PUT", Target::Bucket, &["object-lock"], xml!(put_object_lock_configuration, PutBucketObjectLockConfiguration, SETTING)),
     ("PUT", Target::Bucket, &["lifecycle"], xml!(put_bucket_lifecycle_configuration, PutLifecycleConfiguration, LIFECYCLE)),

@@ -17,6 +17,7 @@ use crate::versioning::Written;
 use crate::{directories, error};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::events::COPY_HEADER;
 use holdfast_objstore_proto::meta::{Attr, Bucket, Command, PutObject, StoredObject};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use hyper::HeaderMap;
@@ -118,6 +119,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
             info.checksums = body.checksums.clone();
         }
         let checksums = info.checksums.clone();
+        crate::events::mark(door, &mut info, COPY_HEADER);
         let caller = Caller::of(&r.extensions);
         let put = PutObject {
             bucket: bucket.id,

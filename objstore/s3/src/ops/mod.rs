@@ -14,6 +14,7 @@ pub mod list;
 pub mod lock;
 mod marker;
 pub mod multipart;
+pub mod notification;
 pub mod ownership;
 pub mod policy;
 pub mod put;

@@ -24,6 +24,9 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
     Setting::check_level_3(door)?;
     let access = Access::of(&r.extensions)?;
     let policy = Policy::parse(&r.input.policy, &r.input.bucket).map_err(malformed)?;
+    if policy.names_listening {
+        crate::events::require_level(door)?;
+    }
     if policy.needs_level_4 {
         Setting::check_level_4(door)?;
     }

@@ -8,9 +8,10 @@ use crate::ingest::{Declared, ingest};
 use crate::sums::{Sums, set_checksums, show_newer};
 use crate::tags::Tags;
 use crate::versioning::Written;
-use crate::{directories, error, settings};
+use crate::{directories, error, events, settings};
 use holdfast_meta_client::{Meta, MetaError};
 use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::events::FORM_HEADER;
 use holdfast_objstore_proto::meta::{Command, ObjectInfo, PutObject, QuotaTarget};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
@@ -40,7 +41,10 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     check_quota(&*session.meta, bucket.id, &r.input.key, length).await?;
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
     let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
-    let info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };
+    let mut info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };
+    if r.extensions.get::<events::FromForm>().is_some() {
+        events::mark(door, &mut info, FORM_HEADER);
+    }
     let caller = Caller::of(&r.extensions);
     let condition = conditions.for_commit(&session, bucket.id, &r.input.key).await?;
     let command = |stripes| {

@@ -34,7 +34,8 @@ actions! {
         GetBucketLogging PutBucketLogging GetBucketNotification PutBucketNotification GetBucketRequestPayment PutBucketRequestPayment
         GetBucketOwnershipControls PutBucketOwnershipControls GetAccelerateConfiguration PutAccelerateConfiguration
         GetAnalyticsConfiguration PutAnalyticsConfiguration GetInventoryConfiguration PutInventoryConfiguration
-        GetMetricsConfiguration PutMetricsConfiguration GetIntelligentTieringConfiguration PutIntelligentTieringConfiguration;
+        GetMetricsConfiguration PutMetricsConfiguration GetIntelligentTieringConfiguration PutIntelligentTieringConfiguration
+        ListenBucketNotification;
 }
 
 const _: () = assert!(ALL.len() <= u128::BITS as usize);

@@ -11,8 +11,8 @@ use super::context::{self, Context};
 use super::pattern::Pattern;
 
 /// Actions that no request needs here, so naming one neither allows nor denies anything. `s3:ListBucket` decides HeadBucket.
-pub(super) const UNUSED_ACTIONS: [&str; 6] =
-    ["ListenBucketNotification", "ListenNotification", "ForceDeleteBucket", "PutObjectFanOut", "ResetBucketReplicationState", "HeadBucket"];
+pub(super) const UNUSED_ACTIONS: [&str; 5] =
+    ["ListenNotification", "ForceDeleteBucket", "PutObjectFanOut", "ResetBucketReplicationState", "HeadBucket"];
 
 /// The condition keys that have other values in MinIO. A request's context holds those values under [`own_key`].
 const KEYS: [&str; 18] = [

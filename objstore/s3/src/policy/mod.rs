@@ -30,6 +30,8 @@ pub struct Policy {
     pub dialect: Dialect,
     /// A gateway of an earlier release cannot read the policy, and would deny everything.
     pub needs_level_4: bool,
+    /// A release before `Feature::Events` cannot read it as a bucket's policy.
+    pub names_listening: bool,
 }
 
 #[derive(Debug)]
@@ -92,7 +94,7 @@ impl Policy {
             conditions: Vec::new(),
             minio_conditions: Vec::new(),
         };
-        Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false }
+        Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false, names_listening: false }
     }
 
     /// `resource` is `bucket` or `bucket/key`.

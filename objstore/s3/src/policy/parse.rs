@@ -52,6 +52,7 @@ impl Policy {
         members.retain(|name, value| !(matches!(name.as_str(), "Id" | "ID") && matches!(value, Json::Text(_))));
         let listed = members.remove("Statement").map(Json::into_list).unwrap_or_default();
         check_no_more(&members)?;
+        let names_listening = listed.iter().any(names_listening);
         let numbered = (1..).zip(listed).map(|(n, json)| statement(json, holder, variables).map_err(|why| format!("statement {n}: {why}")));
         let statements: Vec<Statement> = numbered.collect::<Result<_, _>>()?;
         let patterns = statements.iter().flat_map(|s| s.resources.listed.iter().chain(s.conditions.iter().flat_map(Condition::patterns)));
@@ -59,7 +60,11 @@ impl Policy {
             return Err(format!("its patterns have more than {BACKTRACKING_MAX} characters after a *"));
         }
         let needs_level_4 = statements.iter().flat_map(|statement| &statement.conditions).any(|condition| condition.needs_level_4);
-        if statements.is_empty() { Err("it has no Statement".into()) } else { Ok(Policy { statements, dialect, needs_level_4 }) }
+        if statements.is_empty() {
+            Err("it has no Statement".into())
+        } else {
+            Ok(Policy { statements, dialect, needs_level_4, names_listening })
+        }
     }
 }
 
@@ -73,6 +78,14 @@ pub fn renamed_policy(text: &str, old: &str, new: &str) -> Result<String, String
     let rename = |text: String, end: &str| text.replace(&format!("{RESOURCE_PREFIX}{old}{end}"), &format!("{RESOURCE_PREFIX}{new}{end}"));
     let renamed = ["\"", "/", "\\/"].into_iter().fold(text.to_string(), rename);
     Policy::parse(&renamed, new).map(|_| stored_text(&renamed).into_owned())
+}
+
+/// Whether one of the statement's names matches only `s3:ListenBucketNotification`.
+fn names_listening(statement: &Json) -> bool {
+    let Json::Object(members) = statement else { return false };
+    let mut names = ["Action", "NotAction"].into_iter().filter_map(|element| members.get(element)).cloned().flat_map(Json::into_list);
+    let only_listening = Ok(Actions::from_iter([Action::ListenBucketNotification]));
+    names.any(|listed| actions(Negatable { listed, negated: false }, Holder::Bucket("")) == only_listening)
 }
 
 fn check_no_more(members: &Members) -> Result<(), String> {
@@ -130,7 +143,9 @@ fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statemen
         ResourceType::Bucket => arns.iter().any(|arn| !arn.contains('/')),
         ResourceType::Object => arns.iter().any(|arn| arn.contains(['/', '*', '?'])),
     };
-    if denies && !negated && (actions != Actions::default() || !denies_by_name) && !actions.iter().any(is_covered) {
+    // Stored policies name the action for listeners with any resource, because earlier releases ignored it.
+    let checked: Actions = actions.iter().filter(|action| *action != Action::ListenBucketNotification).collect();
+    if denies && !negated && (checked != Actions::default() || !denies_by_name) && !checked.iter().any(is_covered) {
         let bucket = if let Holder::Bucket(name) = holder { name } else { "BUCKET" };
         return Err(format!("no action applies to its resources. Objects are {RESOURCE_PREFIX}{bucket}/*, and the bucket has no slash"));
     }

@@ -248,6 +248,8 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
         (Right::Never, Call::StripesLive(vec![target.stripes[0].id])),
+        (Right::Never, Call::Events(bucket, holdfast_objstore_proto::events::Start::Now)),
+        (Right::Never, Call::NotificationRules(bucket)),
         (Right::Never, Call::Getattr(target.unused.0)),
     ];
     all.extend(readable.into_iter().map(|call| (Right::Read, call)));

@@ -53,6 +53,10 @@ pub struct Status {
     pub jobs: Vec<api::BucketJob>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replicas: Vec<api::Replica>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub webhooks: Vec<api::Webhook>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub event_log_bytes: Option<u64>,
     /// Empty unless the operator has declared the disks encrypted.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub encryption: Vec<DiskEncryption>,

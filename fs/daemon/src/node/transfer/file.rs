@@ -36,6 +36,9 @@ pub struct BucketEntry {
     pub quotas: Vec<QuotaEntry>,
     pub schedules: Vec<ScheduleEntry>,
     pub s3: BucketSettings,
+    /// S3's XML document. An export leaves it out, as it does the webhooks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub notifications: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]

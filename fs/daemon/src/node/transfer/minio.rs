@@ -60,6 +60,10 @@ impl Conversion {
             let result = match file.as_str() {
                 "quota.json" => quota(text).map(|quota| entry.quotas.extend(quota)),
                 _ if is_one_empty_element => Ok(()),
+                "notification.xml" if holdfast_objstore_s3::events::imported_rules(text).is_ok() => {
+                    entry.notifications = Some(text.clone());
+                    Ok(())
+                }
                 _ => entry.s3.add_minio_file(file, text, &mut notes),
             };
             self.obstacles.extend(result.err().map(|why| format!("bucket {name}: {file}: {why}")));

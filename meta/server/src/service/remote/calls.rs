@@ -5,7 +5,7 @@ use crate::service::core::Core;
 use crate::service::session::Session;
 use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
 use holdfast_meta_client::{MapPart, Prefetched};
-use holdfast_meta_core::read;
+use holdfast_meta_core::{events, read};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, ListItem, ListPage, MetaError, MetaResult, Reply};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use std::sync::Arc;
@@ -81,6 +81,8 @@ impl Core {
             Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
             Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
             Call::Quota { bucket, target } => self.quota_view(s, bucket, &target).map(Answer::Quota),
+            Call::Events(bucket, start) => Box::pin(self.events_for(s, bucket, start)).await.map(Answer::Events),
+            Call::NotificationRules(bucket) => self.plain(s, |kv| events::rules(kv, bucket).map(Ok)).map(Answer::NotificationRules),
             Call::Uploads { bucket, prefix, after, max } => {
                 self.plain(s, |kv| read::uploads(kv, bucket, &prefix, after.as_ref(), max.min(UPLOADS_MAX))).map(Answer::Uploads)
             }

@@ -211,7 +211,7 @@ fn for_anonymous(mut members: Members) -> Result<Option<Members>, String> {
     let named = parse::identity_actions(parse::either(&mut members, "Action")?, Dialect::Minio)?;
     let is_deny = denies(&members);
     let applies = |action: &Action| match action {
-        Action::DeleteBucketCors => false,
+        Action::DeleteBucketCors | Action::ListenBucketNotification => false,
         _ if is_deny => named.contains(*action) || !permits(*action, |needed| !named.contains(needed)),
         // MinIO decides an object's ACL by the statements for the bucket, and lets only keys change a retention.
         _ if action.resource_type() == ResourceType::Object && action.name().ends_with("Acl") => false,

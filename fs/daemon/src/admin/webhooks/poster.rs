@@ -1,0 +1,148 @@
+//! Signs a message and posts it once. The signature is HMAC-SHA256 over `ID.TIMESTAMP.BODY`, with the secret as its key.
+//!
+//! It follows no redirect, and verifies TLS against the system's certificates. Of a response, it reports only the status code.
+
+use super::url::Url;
+use crate::admin::control::Cluster;
+use crate::node::keys::Keyring;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hmac::{Hmac, KeyInit, Mac};
+use holdfast_meta_server::{Delivery, PostError, Receivers};
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::dump::hex;
+use holdfast_objstore_base::real::{RealClock, random_bytes};
+use holdfast_objstore_proto::cluster::Secret;
+use holdfast_objstore_proto::events::Endpoint;
+use holdfast_objstore_s3::KeyStore;
+use holdfast_objstore_s3::events::webhook_body;
+use http_body_util::{BodyExt, Limited};
+use hyper::Request;
+use hyper::header::{AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+use rustls::{ClientConfig, RootCertStore};
+use sha2::{Digest, Sha256};
+use std::error::Error;
+use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// A body within these limits is read and discarded, so that its connection can be used again.
+const DRAIN_BYTES_MAX: usize = 16 << 10;
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
+/// These codes blame the message. Any other failure is retried until the event is trimmed.
+const REJECTIONS: [u16; 3] = [400, 413, 422];
+
+type Pool = Client<HttpsConnector<HttpConnector>, String>;
+
+pub(super) struct Poster {
+    cluster: u128,
+    keyring: Weak<Keyring>,
+    runtime: Handle,
+    /// A process without webhooks never reads the certificates.
+    pool: Arc<LazyLock<Pool>>,
+}
+
+impl Poster {
+    pub fn new(control: &Cluster) -> Self {
+        let keyring = Arc::downgrade(&control.keyring);
+        Self { cluster: control.node.storage.layout.cluster, keyring, runtime: Handle::current(), pool: Arc::new(LazyLock::new(pool)) }
+    }
+
+    /// For a message that is never repeated.
+    pub async fn post_new(&self, endpoint: &Endpoint, body: String) -> Result<(), PostError> {
+        self.send(endpoint, &random_text::<16>(), body).await
+    }
+
+    async fn send(&self, endpoint: &Endpoint, id: &str, body: String) -> Result<(), PostError> {
+        let request = self.request(endpoint, id, body).map_err(failure)?;
+        // Dropping the set cancels the exchange.
+        let mut task = JoinSet::new();
+        task.spawn_on(exchange(self.pool.clone(), request), &self.runtime);
+        task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(failure("the node is stopping")))
+    }
+
+    fn request(&self, endpoint: &Endpoint, id: &str, body: String) -> Result<Request<String>, &'static str> {
+        let lost = "it was sealed with a key that is lost; give `holdfast webhook set` its --url and --secret-file";
+        let open = |sealed: &Secret| self.keyring.upgrade().and_then(|keyring| keyring.open(&sealed.0)).ok_or(lost);
+        let url = Url::parse(&String::from_utf8_lossy(&open(&endpoint.url)?))?;
+        let timestamp = RealClock.wall_ns() / 1_000_000_000;
+        let mac = Hmac::<Sha256>::new_from_slice(&open(&endpoint.secret)?).expect("HMAC takes a key of any length");
+        let signature = mac.chain_update(format!("{id}.{timestamp}.")).chain_update(&body).finalize().into_bytes();
+        let mut request = Request::post(url.uri)
+            .header(CONTENT_TYPE, "application/json")
+            .header(USER_AGENT, "holdfast")
+            .header("webhook-id", id)
+            .header("webhook-timestamp", timestamp)
+            .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
+        if let Some(authorization) = url.authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        request.body(body).map_err(|_| "its URL is malformed")
+    }
+}
+
+impl Receivers for Poster {
+    fn post<'a>(&'a self, endpoint: &'a Endpoint, delivery: &'a Delivery) -> BoxFuture<'a, Result<(), PostError>> {
+        Box::pin(async move {
+            let Delivery { bucket, bucket_name, rule_id, arn, notification } = delivery;
+            // Every leader gives a notification the same id.
+            let digest = Sha256::digest(format!("{} {} {} {}", self.cluster, bucket.0, notification.sequencer(), notification.key));
+            self.send(endpoint, &hex(&digest[..16]), webhook_body(&String::from_utf8_lossy(bucket_name), arn, rule_id, notification)).await
+        })
+    }
+}
+
+pub(super) fn random_text<const BYTES: usize>() -> String {
+    let mut bytes = [0; BYTES];
+    random_bytes(&mut bytes);
+    hex(&bytes)
+}
+
+async fn exchange(pool: Arc<LazyLock<Pool>>, request: Request<String>) -> Result<(), PostError> {
+    let response =
+        timeout(TIMEOUT, pool.request(request)).await.map_err(|_| failure(format!("no answer within {} s", TIMEOUT.as_secs())))?;
+    let response = response.map_err(|error| failure(root_cause(&error)))?;
+    let status = response.status();
+    let mut body = Limited::new(response.into_body(), DRAIN_BYTES_MAX);
+    let _ = timeout(DRAIN_TIMEOUT, async { while body.frame().await.is_some_and(|frame| frame.is_ok()) {} }).await;
+    if status.is_success() {
+        return Ok(());
+    }
+    let hint = if status.is_redirection() { ", and redirects are not followed" } else { "" };
+    Err(PostError {
+        reason: format!("it answered with HTTP {}{hint}", status.as_u16()),
+        is_rejection: REJECTIONS.contains(&status.as_u16()),
+    })
+}
+
+fn failure(reason: impl Into<String>) -> PostError {
+    PostError { reason: reason.into(), is_rejection: false }
+}
+
+/// The text may quote the names in a receiver's certificate.
+fn root_cause(error: &dyn Error) -> String {
+    error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), |source| root_cause(source))
+}
+
+fn pool() -> Pool {
+    let found = rustls_native_certs::load_native_certs();
+    found.errors.iter().for_each(|error| tracing::warn!("webhooks: {error}"));
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(found.certs);
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let tls = versions.expect("ring supports the default TLS versions").with_root_certificates(roots).with_no_client_auth();
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(HttpsConnector::from((tcp, tls)))
+}

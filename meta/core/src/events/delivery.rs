@@ -1,0 +1,80 @@
+//! A bucket's notification rules, and the position in its log of each webhook that they name.
+
+use super::{Stored, bucket_key, log, webhooks};
+use crate::apply::Ctx;
+use crate::fail::{Done, invalid};
+use crate::record::{encode, load};
+use crate::tx::Tx;
+use crate::{KvRead, StateError, keys};
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::events::{Progress, RULES_BYTES_MAX, RULES_MAX, Rule};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Rules(pub Vec<Rule>);
+
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Positions(pub BTreeMap<String, u64>);
+
+pub fn rules(kv: &dyn KvRead, bucket: BucketId) -> Result<Vec<Rule>, StateError> {
+    Ok(load::<Rules>(kv, &bucket_key(keys::EVENT_RULES, bucket))?.unwrap_or_default().0)
+}
+
+/// For each webhook, the number of the first event that it may still need. That event may be trimmed.
+pub fn positions(kv: &dyn KvRead, bucket: BucketId) -> Result<BTreeMap<String, u64>, StateError> {
+    Ok(load::<Positions>(kv, &bucket_key(keys::EVENT_POSITIONS, bucket))?.unwrap_or_default().0)
+}
+
+pub(super) fn set_rules(tx: &mut Tx, ctx: Ctx, bucket: BucketId, rules: &[Rule]) -> Done<()> {
+    if rules.len() > RULES_MAX || encode(&Rules(rules.to_vec())).len() > RULES_BYTES_MAX {
+        return invalid(format!("a bucket has at most {RULES_MAX} notification rules, with {} KiB in all", RULES_BYTES_MAX >> 10));
+    }
+    for Rule { webhook: name, .. } in rules {
+        // One answer serves both cases, so that a tenant cannot find the names of other webhooks.
+        if !webhooks::webhook(tx, name)?.is_some_and(|webhook| webhook.buckets.contains(&bucket)) {
+            return invalid(format!("this bucket has no webhook {name:.64}; an administrator adds one with `holdfast webhook`"));
+        }
+    }
+    store_rules(tx, ctx, bucket, rules.to_vec())
+}
+
+/// A webhook that the rules already named keeps its position. Another one starts with the next event.
+pub(super) fn store_rules(tx: &mut Tx, ctx: Ctx, bucket: BucketId, rules: Vec<Rule>) -> Done<()> {
+    let log = log::configure(tx, ctx, bucket, |log| {
+        log.has_rules = !rules.is_empty();
+        log.revision = log.revision.wrapping_add(1);
+    })?;
+    if rules.is_empty() {
+        tx.delete(bucket_key(keys::EVENT_RULES, bucket));
+        tx.delete(bucket_key(keys::EVENT_POSITIONS, bucket));
+        return Ok(());
+    }
+    let known = positions(tx, bucket)?;
+    let position = |rule: &Rule| (rule.webhook.clone(), known.get(&rule.webhook).copied().unwrap_or(log.next));
+    tx.put(bucket_key(keys::EVENT_POSITIONS, bucket), encode(&Positions(rules.iter().map(position).collect())));
+    tx.put(bucket_key(keys::EVENT_RULES, bucket), encode(&Rules(rules)));
+    Ok(())
+}
+
+pub(super) fn advance(tx: &mut Tx, ctx: Ctx, progress: &Progress) -> Done<()> {
+    let mut positions = positions(tx, progress.bucket)?;
+    if let Some(position) = positions.get_mut(&progress.webhook)
+        && let Some(log) = log::Log::of(tx, progress.bucket)?
+    {
+        *position = progress.next.min(log.next).max(*position);
+        tx.put(bucket_key(keys::EVENT_POSITIONS, progress.bucket), encode(&Positions(positions)));
+    }
+    webhooks::count_lost(tx, ctx, &progress.webhook, progress.skipped)
+}
+
+pub(super) fn count_undelivered(tx: &mut Tx, ctx: Ctx, bucket: BucketId, trimmed: &[Stored]) -> Done<()> {
+    let rules = rules(tx, bucket)?;
+    for (name, position) in positions(tx, bucket)? {
+        let own = Vec::from_iter(rules.iter().filter(|rule| rule.webhook == name).cloned());
+        let waiting = trimmed.iter().filter(|stored| stored.number >= position);
+        let lost = waiting.map(|stored| Rule::select(&own, &name, stored.number, &stored.event).len() as u64).sum();
+        webhooks::count_lost(tx, ctx, &name, lost)?;
+    }
+    Ok(())
+}

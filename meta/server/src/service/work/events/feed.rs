@@ -1,0 +1,107 @@
+//! Serves the readers of event logs, and the settings that turn recording on and off.
+
+use super::super::retention::now;
+use crate::Service;
+use crate::service::cold::Rows;
+use crate::service::core::Core;
+use crate::service::session::Session;
+use holdfast_meta_core::events::{self, Log};
+use holdfast_meta_core::format_level;
+use holdfast_objstore_base::detach::Detach;
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::events::{EventChange, Gap, Page, Start};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, TimeNs};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// A remote session sends its call again after one second.
+const READ_WAIT: Duration = Duration::from_millis(500);
+/// A bucket records for this long after its last reader.
+const LISTENER_MEMORY_NS: TimeNs = 3600 * 1_000_000_000;
+/// A connected reader asks more often than this, so a jump of the wall clock does not interrupt it.
+const READER_ABSENCE_MIN: Duration = Duration::from_secs(3);
+
+/// When each log was last read. The times are not stored, so a new leader counts from its own start.
+#[derive(Default)]
+pub(super) struct LastReads(Mutex<BTreeMap<BucketId, (TimeNs, Instant)>>);
+
+impl Service {
+    pub async fn read_events(&self, bucket: BucketId, start: Start) -> MetaResult<Result<Page, Gap>> {
+        self.core.read_events(bucket, start).await
+    }
+
+    pub async fn change_events(&self, change: EventChange) -> MetaResult<()> {
+        self.core.change_events(change).await
+    }
+}
+
+impl Core {
+    pub(crate) async fn events_for(self: &Arc<Self>, session: &Session, bucket: BucketId, start: Start) -> MetaResult<Result<Page, Gap>> {
+        self.admits(session)?;
+        self.metrics.reads.inc();
+        self.wait_for_holder(session, self.read_events(bucket, start)).await?
+    }
+
+    async fn read_events(self: &Arc<Self>, bucket: BucketId, start: Start) -> MetaResult<Result<Page, Gap>> {
+        self.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Events)?;
+        let read = || self.when_cached(Rows::EventPage(bucket, start), move || self.view(|kv| events::page(kv, bucket, start)));
+        let watch = self.state.event_logs.watch(bucket);
+        let changed = watch.notified();
+        let found = read().await?;
+        let has_cursor = matches!(start, Start::After(_));
+        if has_cursor && found.is_err() {
+            return Ok(found);
+        }
+        self.work.events.last_reads.0.lock().insert(bucket, (now(self), Instant::now()));
+        if !self.view_applied(|kv| Log::of(kv, bucket).map(Ok))?.is_some_and(|log| log.is_listened) {
+            self.change_events(EventChange::Listen { bucket, is_listened: true }).await?;
+        }
+        match &found {
+            Err(_) => read().await,
+            Ok(page) if has_cursor && page.events.is_empty() && timeout(READ_WAIT, changed).await.is_ok() => read().await,
+            Ok(_) => Ok(found),
+        }
+    }
+
+    async fn change_events(self: &Arc<Self>, change: EventChange) -> MetaResult<()> {
+        // A log below level 6 must never contain the command.
+        self.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Events)?;
+        let starting = self.starts_recording(&change)?;
+        if starting.is_some() && !self.may_grow() {
+            return Err(MetaError::NoSpace);
+        }
+        let core = self.clone();
+        // Detached, because the bucket must stay frozen until the command has an outcome.
+        let commit = async move {
+            let _frozen = match starting {
+                Some(bucket) => Some(core.freeze(bucket).await?),
+                None => None,
+            };
+            core.propose_own(Command::Events(Box::new(change))).await.map(drop)
+        };
+        Detach::begin(&self.runtime, commit).await
+    }
+
+    /// The bucket, if it does not record yet. It must be frozen, so that the changes which mounts have queued commit first.
+    pub(crate) fn starts_recording(&self, change: &EventChange) -> MetaResult<Option<BucketId>> {
+        let Some(bucket) = change.starts_recording() else { return Ok(None) };
+        self.view_applied(|kv| Ok(Ok(if events::is_recording(kv, bucket)? { None } else { Some(bucket) })))
+    }
+}
+
+/// `logs` are in the order of their buckets.
+pub(super) async fn forget_listeners(core: &Core, logs: &[Log]) -> MetaResult<()> {
+    let last_reads = &core.work.events.last_reads.0;
+    last_reads.lock().retain(|bucket, _| logs.binary_search_by_key(bucket, |log| log.bucket).is_ok());
+    for log in logs.iter().filter(|log| log.is_listened) {
+        let (time, instant) = *last_reads.lock().entry(log.bucket).or_insert((now(core), Instant::now()));
+        if now(core).abs_diff(time) > LISTENER_MEMORY_NS.unsigned_abs() && instant.elapsed() > READER_ABSENCE_MIN {
+            super::step(core, EventChange::Listen { bucket: log.bucket, is_listened: false }).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,75 @@
+//! Decides which events to remove: those past their retention, those that nobody can read, and the oldest of the largest log.
+
+use super::super::retention::now;
+use super::{ROUND_INTERVAL, step};
+use crate::service::cold::Rows;
+use crate::service::core::Core;
+use holdfast_meta_core::events::{self, Log, Stored};
+use holdfast_objstore_proto::events::EventChange;
+use holdfast_objstore_proto::meta::{DAY_NS, MetaResult};
+use tokio::time::Instant;
+
+/// For all logs together: about eight million events.
+const BYTES_MAX: u64 = 1 << 30;
+/// Consumers that keep up lose nothing with this much, even on a full device.
+const BYTES_MIN: u64 = 1 << 20;
+/// The logs get at most this part of the free space of the metadata's device. The database can need twice their size.
+const FREE_SPACE_DIVISOR: u64 = 8;
+/// Expired events gather for up to this long, so that a steady writer causes few commands.
+const EXPIRY_SLACK_NS: u64 = 60_000_000_000;
+
+/// Keeps `logs` up to date. Only trimming for space may take much longer than a round.
+pub(super) async fn trim(core: &Core, logs: &mut [Log]) -> MetaResult<()> {
+    let deadline = Instant::now() + ROUND_INTERVAL;
+    for log in logs.iter_mut() {
+        while Instant::now() < deadline && trim_obsolete(core, log).await? {}
+    }
+    let total: u64 = logs.iter().map(|log| log.bytes).sum();
+    let mut excess = if total > BYTES_MIN { total.saturating_sub(budget(core)) } else { 0 };
+    while excess > 0
+        && let Some(largest) = logs.iter_mut().max_by_key(|log| log.bytes)
+    {
+        match trim_page(core, largest, |_| true).await? {
+            0 => break,
+            freed => excess = excess.saturating_sub(freed),
+        }
+    }
+    Ok(())
+}
+
+fn budget(core: &Core) -> u64 {
+    if core.tight() {
+        return BYTES_MIN;
+    }
+    let free = core.kept.as_ref().and_then(|kept| kept.ballast().room().ok());
+    free.map_or(BYTES_MAX, |free| (free / FREE_SPACE_DIVISOR).clamp(BYTES_MIN, BYTES_MAX))
+}
+
+/// Returns whether it removed anything.
+async fn trim_obsolete(core: &Core, log: &mut Log) -> MetaResult<bool> {
+    let Some(oldest) = log.oldest else { return Ok(false) };
+    // No cursor reaches back past an interruption, but a webhook may still need those events.
+    let mut needed_from = log.first;
+    if log.first.saturating_add(1) < log.unbroken_from {
+        needed_from = core.view_applied(|kv| events::positions(kv, log.bucket).map(Ok))?.into_values().fold(log.unbroken_from, u64::min);
+    }
+    // The distance counts in both directions. Otherwise one event from a clock that was far ahead would keep all later ones.
+    let time = now(core);
+    let keep_ns = log.keep_ns.unwrap_or(DAY_NS).unsigned_abs();
+    if needed_from <= log.first && time.abs_diff(oldest) <= keep_ns + EXPIRY_SLACK_NS.min(keep_ns / 8) {
+        return Ok(false);
+    }
+    Ok(trim_page(core, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > keep_ns).await? > 0)
+}
+
+/// Removes the oldest events while they are obsolete, and returns their bytes. The read also spares the command a wait for the device.
+async fn trim_page(core: &Core, log: &mut Log, is_obsolete: impl Fn(&Stored) -> bool) -> MetaResult<u64> {
+    let Log { bucket, first, .. } = *log;
+    let read = || core.view_applied(|kv| events::stored_from(kv, bucket, first, usize::MAX).map(Ok));
+    let page = core.when_cached(Rows::Events(bucket, first), read).await?;
+    let obsolete = Vec::from_iter(page.into_iter().take_while(is_obsolete));
+    let Some(last) = obsolete.last() else { return Ok(0) };
+    step(core, EventChange::Trim { bucket, below: last.number + 1 }).await?;
+    *log = core.view_applied(|kv| Log::of(kv, bucket).map(Ok))?.unwrap_or_default();
+    Ok(obsolete.iter().map(|stored| stored.bytes).sum())
+}

@@ -1,0 +1,143 @@
+//! What S3 clients see of an event, and the rules and filters that select it.
+
+use super::{Action, Cause, Event};
+use crate::meta::{Kind, TimeNs, VersionId};
+use serde::{Deserialize, Serialize};
+
+/// AWS has the same limit for each bucket.
+pub const RULES_MAX: usize = 100;
+/// The rules of a bucket are one row.
+pub const RULES_BYTES_MAX: usize = 64 << 10;
+/// A listing hides longer paths.
+const KEY_BYTES_MAX: usize = 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NotificationKind {
+    Put,
+    Post,
+    Copy,
+    CompleteMultipartUpload,
+    Delete,
+    DeleteMarkerCreated,
+    Expired,
+    ExpiredWithMarker,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notification {
+    pub kind: NotificationKind,
+    pub key: String,
+    pub time: TimeNs,
+    pub incarnation: u32,
+    /// The number of its event. The two notifications of a rename share it.
+    pub number: u64,
+    pub content: Option<(u64, String)>,
+    pub version: Option<VersionId>,
+    pub is_incomplete: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Filter {
+    pub kinds: Vec<NotificationKind>,
+    pub prefix: String,
+    pub suffix: String,
+    /// The subscriber may list the versions under the prefix.
+    pub shows_versions: bool,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rule {
+    pub webhook: String,
+    pub filter: Filter,
+    /// This field and the next two are as the client wrote them.
+    pub id: String,
+    pub arn: String,
+    pub event_names: Vec<String>,
+    /// The access key that stored the rule. Empty after an import.
+    pub author: String,
+}
+
+impl Filter {
+    /// The notifications of an event that pass: at most one removal, and then at most one creation.
+    pub fn select(&self, number: u64, event: &Event) -> [Option<Notification>; 2] {
+        use NotificationKind as N;
+        let is_expiry = event.cause == Cause::Expiry;
+        let removal = match &event.action {
+            Action::Renamed { from } if event.is_object || event.kind == Kind::Dir => {
+                let removal = self.pass(if event.version.is_some() { N::DeleteMarkerCreated } else { N::Delete }, from, number, event);
+                removal.map(|removal| Notification { content: None, version: None, is_incomplete: false, ..removal })
+            }
+            _ if !event.is_object => None,
+            // Only a listing of versions shows such a name.
+            Action::VersionRemoved if !self.shows_versions => None,
+            Action::Removed | Action::VersionRemoved | Action::ObjectRemoved => {
+                self.pass(if is_expiry { N::Expired } else { N::Delete }, &event.path, number, event)
+            }
+            Action::MarkerCreated => {
+                self.pass(if is_expiry { N::ExpiredWithMarker } else { N::DeleteMarkerCreated }, &event.path, number, event)
+            }
+            Action::Created | Action::Renamed { .. } | Action::Uncovered | Action::Discarded => None,
+        };
+        if event.content.is_none() || !matches!(event.action, Action::Created | Action::Renamed { .. }) {
+            return [removal, None];
+        }
+        let kind = match event.cause {
+            Cause::Plain | Cause::Expiry => N::Put,
+            Cause::Form => N::Post,
+            Cause::Copy => N::Copy,
+            Cause::Upload => N::CompleteMultipartUpload,
+        };
+        [removal, self.pass(kind, &event.path, number, event)]
+    }
+
+    fn pass(&self, kind: NotificationKind, path: &[u8], number: u64, event: &Event) -> Option<Notification> {
+        if !self.kinds.contains(&kind) {
+            return None;
+        }
+        let mut key = std::borrow::Cow::from(str::from_utf8(path).ok()?);
+        if event.kind == Kind::Dir {
+            key.to_mut().push('/');
+        }
+        if key.len() > KEY_BYTES_MAX || !key.starts_with(&self.prefix) || !key.ends_with(&self.suffix) {
+            return None;
+        }
+        Some(Notification {
+            kind,
+            key: key.into(),
+            time: event.time,
+            incarnation: event.incarnation,
+            number,
+            content: event.content.clone(),
+            version: event.version.filter(|_| self.shows_versions),
+            is_incomplete: event.is_incomplete,
+        })
+    }
+}
+
+impl Rule {
+    /// What one webhook gets of an event. Each notification comes once, with the first rule that selects it.
+    pub fn select<'a>(rules: &'a [Rule], webhook: &str, number: u64, event: &Event) -> Vec<(&'a Rule, Notification)> {
+        let mut selected = [None, None];
+        for rule in rules.iter().filter(|rule| rule.webhook == webhook) {
+            for (slot, found) in selected.iter_mut().zip(rule.filter.select(number, event)) {
+                if slot.is_none() {
+                    *slot = found.map(|notification| (rule, notification));
+                }
+            }
+        }
+        selected.into_iter().flatten().collect()
+    }
+}
+
+impl Notification {
+    /// A later change has a greater text. All texts have the same length.
+    pub fn sequencer(&self) -> String {
+        format!("{:08X}{:016X}", self.incarnation, self.number)
+    }
+
+    /// Whether the two must arrive in order. The key of a directory stands for everything below it.
+    pub fn overlaps(&self, other: &Notification) -> bool {
+        let contains = |outer: &str, inner: &str| outer.ends_with('/') && inner.starts_with(outer);
+        self.key == other.key || contains(&self.key, &other.key) || contains(&other.key, &self.key)
+    }
+}

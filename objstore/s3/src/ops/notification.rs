@@ -1,0 +1,36 @@
+//! A bucket's notification rules.
+
+use crate::access::{Access, Caller};
+use crate::door::Inner;
+use crate::error;
+use crate::events::{self, rules};
+use holdfast_objstore_proto::events::EventChange;
+use holdfast_objstore_proto::meta::Command;
+use s3s::dto::{
+    GetBucketNotificationConfigurationInput as GetInput, GetBucketNotificationConfigurationOutput as GetOutput,
+    PutBucketNotificationConfigurationInput as PutInput, PutBucketNotificationConfigurationOutput as PutOutput,
+};
+use s3s::{S3Request, S3Response, S3Result};
+
+pub async fn get(door: &Inner, r: S3Request<GetInput>) -> S3Result<S3Response<GetOutput>> {
+    let mut output = GetOutput::default();
+    if events::require_level(door).is_ok() {
+        let bucket = Access::of(&r.extensions)?.bucket()?.id;
+        let stored = door.session().await?.meta.notification_rules(bucket).await.map_err(error::meta)?;
+        output.queue_configurations = Some(stored.into_iter().map(rules::describe).collect());
+    }
+    Ok(S3Response::new(output))
+}
+
+pub async fn put(door: &Inner, r: S3Request<PutInput>) -> S3Result<S3Response<PutOutput>> {
+    events::require_level(door)?;
+    let access = Access::of(&r.extensions)?;
+    let mut rules = rules::compile(r.input.notification_configuration)?;
+    for rule in &mut rules {
+        access.limit_filter(&r.extensions, &r.headers, &mut rule.filter)?;
+        rule.author = Caller::of(&r.extensions).access_key().unwrap_or("anonymous").into();
+    }
+    let change = EventChange::SetRules { bucket: access.bucket()?.id, rules };
+    door.commit(&*door.session().await?, Command::Events(Box::new(change))).await.map_err(error::meta)?;
+    Ok(S3Response::new(PutOutput::default()))
+}
