@@ -175,6 +175,24 @@ groups:
           summary: "The verification of the replica {{ $labels.bucket }} is overdue"
           runbook_url: file://@PREFIX@/share/doc/holdfast/docs/operate/second-site.md#verify-it
 
+      - alert: HoldfastWebhookBehind
+        expr: max by (job, webhook) (holdfast_webhook_lag_seconds) > 900
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The webhook {{ $labels.webhook }} is more than 15 minutes behind"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/use/events.md#a-webhook-is-failing
+
+      - alert: HoldfastWebhookLostEvents
+        expr: max by (job, webhook) (increase(holdfast_webhook_lost_events_total[1h])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The webhook {{ $labels.webhook }} has lost events"
+          runbook_url: file://@PREFIX@/share/doc/holdfast/docs/use/events.md#a-webhook-is-failing
+
       - alert: HoldfastCertificateExpires
         expr: holdfast_s3_certificate_expiry_timestamp_seconds - time() < 7 * 86400
         for: 10m

@@ -121,6 +121,8 @@ def exported_metrics(work: Path) -> str:
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = str(free.getsockname()[1])
     with running(work / "node", "--listen", port, "--init") as url:
+        # A family without series is not exported. Nothing is posted to this webhook.
+        holdfast("webhook", "create", "unused", "--url", url, "--data", work / "node")
         store = ["--store", "s3://home/prefix", "--store-endpoint", url, "--store-credentials", str(work / "node/credentials")]
         with running(work / "client", *store, "--cache-dir", work / "cache"):
             return "".join(holdfast("admin", "metrics", work / data).stdout for data in ("node", "client"))

@@ -44,6 +44,7 @@ LONG = [
     Suite("faults-recovery", e2e("restore backup_holds stale_metadata snapshot_restores manual")),
     Suite("faults-restarts-local", e2e("restarts.py::*local"), workers=2),
     Suite("faults-restarts-remote", e2e("restarts"), workers=2),
+    Suite("faults-events", e2e("events")),
     Suite("faults-losses", e2e("losses"), workers=2),
     Suite("faults-programs-crashed", e2e("loss_programs.py::*-crash-"), workers=2),
     Suite("faults-programs-evicted", e2e("loss_programs"), workers=2),

@@ -38,6 +38,7 @@ def test_alerts_use_existing_metrics_and_link_to_existing_sections(work):
         cluster.start()
         # A family without series is not exported.
         run(HOLDFAST, "quota", "set", "home", "--bytes", "1G", "--files", "10", "--data", cluster.data)
+        run(HOLDFAST, "webhook", "create", "unused", "--url", cluster.endpoint, "--data", cluster.data)
         exported = {name.partition("{")[0] for name in cluster.metrics()}
     finally:
         cluster.destroy()

@@ -39,6 +39,8 @@ CASES = {
     "ReplicaDiffers": ({"replica_differences": 0}, {"replica_differences": 1}),
     "ReplicaUnverified": ({"replica_verification_age_seconds": 61 * DAY, "replica_verification_interval_seconds": 0},
                           {"replica_verification_interval_seconds": 30 * DAY}),
+    "WebhookBehind": ({"webhook_lag_seconds": 800}, {"webhook_lag_seconds": 1000}),
+    "WebhookLostEvents": ({"webhook_lost_events_total": 3}, {"webhook_lost_events_total": "3+1"}),
     "CertificateExpires": ({"s3_certificate_expiry_timestamp_seconds": 12 * DAY}, {"s3_certificate_expiry_timestamp_seconds": 10 * DAY}),
 }
 

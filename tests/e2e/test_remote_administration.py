@@ -13,6 +13,7 @@ import pytest
 from cluster import HOLDFAST, REPO, run, wait_for
 from cluster_wire import Connection, Token, tcp
 from compat import RELEASE_3, require_release
+from event_consumers import Receiver
 from loopback import Site, address, cli, status_when
 from tiers import full
 
@@ -24,7 +25,7 @@ ANY, READS_CLUSTER, CHANGES_PREFIX, ONLY_FULL, NOBODY = set(FLAGS), {FULL, READE
 BUCKET_READS = [
     "snapshot list {b}-data", "snapshot schedule {b}-data", "snapshot restore {b}-data base --dry-run", "quota list {b}-data",
     "bucket delete {b}-old{n} --dry-run", "bucket delete {b}-old{n} --recursive --dry-run", "snapshot diff {b}-data base",
-    "bucket info {b}-data",
+    "bucket info {b}-data", "events {b}-data",
 ]
 BUCKET_CHANGES = [
     "bucket create {b}-new{n}", "bucket delete {b}-old{n}",
@@ -33,7 +34,7 @@ BUCKET_CHANGES = [
     "snapshot schedule {b}-data --every 1y --keep 2y", "snapshot schedule {b}-data --every 1y --remove",
     "quota remove {b}-data", "quota set {b}-data --bytes {n}G", "bucket clone {b}-data {b}-tree{n} --shape tree",
     "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
-    "token revoke {{b}_token}",
+    "token revoke {{b}_token}", "bucket set {b}-data --keep-events {n}d",
 ]
 COMMANDS = [
     *((row.replace("{b}", b), allowed) for row in BUCKET_READS for b, allowed in [("k8s", ANY), ("web", READS_CLUSTER)]),
@@ -58,6 +59,9 @@ COMMANDS = [
         "disk set 0 --class auto", "bucket set k8s-data --class any",
         "disk offline 0 --for 1h", "disk online 0", "disk clear 0",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
+    ("webhook list", READS_CLUSTER),
+    *((f"webhook {row}", ONLY_FULL) for row in [
+        "create new{n} --url {receiver} --bucket k8s-data", "set new{n} --url {receiver}", "test new{n}", "delete new{n}"]),
     ("replica status", ANY),
     *((f"replica {verb} k8s-data", CHANGES_PREFIX) for verb in ["sync", "verify", "promote"]),
     *((f"replica {verb} web-data", ONLY_FULL) for verb in ["sync", "pause", "resume", "set", "release"]),
@@ -123,13 +127,13 @@ def state(node):
         "schedules": [ask("snapshot", "schedule", b) for b in ["k8s-data", "web-data"]],
         "holds": [hold["id"] for hold in ask("admin", "meta", "holds")],
         "sessions": gateway_sessions(node),
-        **{what: ask(*what.split(), "list") for what in ["quota", "key", "cluster token"]},
+        **{what: ask(*what.split(), "list") for what in ["quota", "key", "cluster token", "webhook"]},
     }
 
 
 def prepare_round(site, node, n):
     """Creates what the commands of one round delete, and returns the values of their placeholders."""
-    values = {"n": n, "work": site.work}
+    values = {"n": n, "work": site.work, "receiver": site.enter_context(Receiver()).url}
     for b in ["k8s", "web"]:
         cli(node, "fs", "create", f"{b}-old{n}")
         cli(node, "snapshot", "create", f"{b}-data", f"old{n}")

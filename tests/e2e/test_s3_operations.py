@@ -37,7 +37,7 @@ IMPLEMENTED = {
     "PutObjectLockConfiguration", "PutObjectRetention",
     "DeleteBucketPolicy", "GetBucketPolicy", "GetBucketPolicyStatus", "PutBucketPolicy",
     "DeleteBucketOwnershipControls", "GetBucketOwnershipControls", "PutBucketOwnershipControls",
-    "DeleteBucketEncryption", "PutBucketEncryption",
+    "DeleteBucketEncryption", "PutBucketEncryption", "PutBucketNotification", "PutBucketNotificationConfiguration",
     "DeletePublicAccessBlock", "GetPublicAccessBlock", "PutPublicAccessBlock", *UNCONFIGURED,
 }
 
@@ -115,7 +115,7 @@ def test_a_write_that_is_not_understood_changes_nothing(shared, s3, method, quer
 def test_a_read_of_an_unknown_subresource_gets_no_listing(shared, s3):
     s3.put_object(Bucket="home", Key="kept", Body=b"kept")
     for path, query, status in [
-        ("/home", {"events": ""}, 501), ("/home", {"events": "s3:ObjectCreated:*", "prefix": ""}, 501), ("/", {"events": "a"}, 501),
+        ("/home", {"events": ""}, 400), ("/", {"events": "a"}, 501),
         ("/home", {"replication-metrics": "2"}, 501), ("/home", {"future": ""}, 501), ("/home/kept", {"lambdaArn": "a"}, 501),
         ("/home", {"prefix": "", "marker": "", "_": "17", "metadata": "true"}, 200), ("/", {"prefix": ""}, 200),
     ]:

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run
+from event_consumers import Receiver, get_rules
 from s3_access import gateway, http
 
 TOFU = shutil.which("tofu", path=os.pathsep.join([f"{sys.prefix}/terraform/bin", os.environ["PATH"]]))
@@ -34,7 +35,8 @@ def terraform(cluster, directory):
 
 @pytest.mark.timeout(1200)
 def test_terraform_applies_plans_no_change_and_destroys(work):
-    with gateway(work) as c:
+    with gateway(work) as c, Receiver() as receiver:
+        run(HOLDFAST, "webhook", "create", "thumbs", "--url", receiver.url, "--bucket", "home", "--data", c.data)
         tofu, s3 = terraform(c, Path(work, "terraform")), c.s3()
         tofu("init")
         for days in [1, 2]:
@@ -49,3 +51,4 @@ def test_terraform_applies_plans_no_change_and_destroys(work):
         run(HOLDFAST, "snapshot", "delete", "site", "monday", "--data", c.data)
         tofu("destroy", "-auto-approve")
         assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["home"]
+        assert get_rules(s3, "home") == []

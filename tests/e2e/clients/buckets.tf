@@ -185,3 +185,14 @@ resource "aws_s3_bucket_lifecycle_configuration" "vault" {
     expiration { days = 1 }
   }
 }
+
+# The test creates the webhook for the bucket that every cluster has.
+resource "aws_s3_bucket_notification" "home" {
+  bucket = "home"
+  queue {
+    queue_arn     = "arn:aws:sqs:us-east-1:000000000000:thumbs"
+    events        = ["s3:ObjectCreated:*", "s3:ObjectRemoved:Delete"]
+    filter_prefix = "in/${var.days}/"
+    filter_suffix = ".jpg"
+  }
+}
