@@ -54,7 +54,7 @@ def refusal(node, *args):
 
 @pytest.mark.parametrize("backend", backends.BACKENDS)
 def test_each_kind_of_write_reaches_every_consumer(work, backend):
-    with backends.running(backend, work, osds=1, mount=False) as c:
+    with backends.running(backend, work, osds=1, mount=False, env={"HOLDFAST_TEST_LIFECYCLE_DAY_SECONDS": "1"}) as c:
         s3 = c.s3()
         for bucket in [new_bucket(s3), "home"]:
             s3.put_object(Bucket=bucket, Key="earlier")
@@ -305,6 +305,11 @@ def test_listeners_share_a_reader_and_events_cost_no_command(work):
         action()
         return [c.metrics()[name] - before[name] for name in ["holdfast_meta_commands_total", "holdfast_meta_reads_total"]]
 
+    def is_quiet():
+        pings = listeners[-1].pings
+        commands, reads = growth(lambda: wait_for("two pings", lambda: listeners[-1].pings >= pings + 2))
+        return commands == 0 and reads < len(listeners) / 4
+
     with gateway(work) as c, Receiver() as receiver, contextlib.ExitStack() as stack:
         s3 = c.s3()
         bucket = new_bucket(s3)
@@ -312,12 +317,11 @@ def test_listeners_share_a_reader_and_events_cost_no_command(work):
         subscribe(c, bucket, receiver)
         listeners = [stack.enter_context(Listener(c, bucket, ping="1")) for _ in range(256)]
         assert "256 listeners" in Listener(c, bucket).error
-        pings = listeners[-1].pings
-        commands, reads = growth(lambda: wait_for("two pings", lambda: listeners[-1].pings >= pings + 2))
-        assert commands == 0 and reads < len(listeners) / 2
+        # Other background work commits now and then.
+        wait_for("two pings without a command", is_quiet)
 
         receiver.hang()
-        assert growth(lambda: [s3.put_object(Bucket=bucket, Key=str(n)) for n in range(20)])[0] == 20
+        assert growth(lambda: [s3.put_object(Bucket=bucket, Key=str(n)) for n in range(20)])[0] < 25
         assert all(len(listener.wait(20)) == 20 for listener in listeners)
         listeners.pop().__exit__()
         wait_for("the free slot", lambda: stack.enter_context(Listener(c, bucket)).status == 200)
@@ -333,7 +337,7 @@ def test_an_older_format_level_refuses_events_until_the_upgrade(work, receiver):
         assert outcome(put_rules, s3=s3, bucket="home", rules=[]) == "NotImplemented" and get_rules(s3, "home") == []
         for line in ["events home", "bucket set home --keep-events 1d", f"webhook create a --url {receiver.url}", "webhook delete a"]:
             assert "holdfast admin upgrade" in refusal(c, *line.split())
-        cli(c, "admin", "upgrade", "--yes")
+        cli(c, "admin", "upgrade")
         wait_for("the names to be indexed", lambda: cli(c, "events", "home", check=False).returncode == 0)
         subscribe(c, "home", receiver)
         s3.put_object(Bucket="home", Key="upgraded")

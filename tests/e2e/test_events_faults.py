@@ -1,5 +1,4 @@
 """Events and health messages while receivers, disks, mounts and leaders fail."""
-import contextlib
 import json
 import os
 import random
@@ -11,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, delete_folder, filesystem, wait_for
+from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
 from event_consumers import Listener, Receiver, cursor, feed, gap, get_rules, key_of, new_bucket, replay, subscribe, summary, warning, webhook
 from loopback import Site, address, cli, start_together, status_when
 from s3_access import create_key, gateway, outcome
@@ -116,14 +115,18 @@ def test_dead_consumers_neither_fill_a_small_device_nor_stop_deletes(work, recei
             assert len(stalled.records) < len(keys) and stalled.records == healthy.records[:len(stalled.records)]
         assert log_bytes() > 3 * MIB
 
-        with open(f"{point}/filler", "wb") as filler, contextlib.suppress(OSError):
-            os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(point).free)
-        wait_for("trimming", lambda: log_bytes() <= MIB)
+        run("fallocate", "--length", shutil.disk_usage(point).free - 20 * MIB, f"{point}/filler")
+        wait_for("trimming", lambda: log_bytes() <= 20 * MIB / 8)
         assert "trimmed" in gap(c, bucket, start) and len(feed(c, "home", small)) == 1
-        assert webhook(c, bucket)["lost"] + len(feed(c, bucket)) == len(keys)
-        wait_for("a full cluster", lambda: outcome(s3.put_object, Bucket=bucket, Key=os.urandom(4).hex(), Body=bytes(4 * MIB)) != "ok")
-        assert len(s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys[:1000]]})["Deleted"]) == 1000
-        wait_for("trimming", lambda: log_bytes() <= MIB)
+        wait_for("the count", lambda: webhook(c, bucket)["lost"] + len(feed(c, bucket)) == len(keys))
+
+        os.unlink(f"{point}/filler")
+        while (answer := outcome(s3.put_object, Bucket=bucket, Key=os.urandom(4).hex(), Body=bytes(8 * MIB))) == "ok":
+            pass
+        assert answer == "InsufficientStorage"
+        start = cursor(c, bucket)
+        assert len(s3.delete_objects(Bucket=bucket, Delete={"Objects": [{"Key": key} for key in keys[:500]]})["Deleted"]) == 500
+        assert len(feed(c, bucket, start)) == 500
 
 
 @pytest.mark.full
