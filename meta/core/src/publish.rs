@@ -46,9 +46,8 @@ pub(crate) fn publish(tx: &mut Tx, ctx: Ctx, p: &Publish) -> Done<Reply> {
     if size > FILE_BYTES_MAX {
         return Err(MetaError::FileTooLarge.into());
     }
-    if !p.extents.is_empty() || size != inode.size {
-        crate::finished::before_write(tx, ctx, p.ino, &mut inode)?;
-    }
+    // Even a Publish without data gives the file a new ETag.
+    crate::finished::before_write(tx, ctx, p.ino, &mut inode)?;
     let (claimed, extents) = match crate::packs::claim_member(tx, ctx, inode.bucket, p)? {
         Some((claimed, extent)) => (claimed, Cow::from(vec![extent])),
         None => (stripes::claim(tx, ctx, inode.bucket, &p.stripes, &p.inline)?, Cow::from(&p.extents)),

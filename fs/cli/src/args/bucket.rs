@@ -22,7 +22,7 @@ pub enum Fs {
         #[command(flatten)]
         of: Of,
     },
-    /// Change a bucket's erasure code, device class or retention of events. Its data follows in the background
+    /// Change a bucket's erasure code, device class or retention of versions and events. Its data follows in the background
     #[command(
         after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data\n  holdfast bucket set hot --class ssd --data ./data"
     )]
