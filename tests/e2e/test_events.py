@@ -42,7 +42,8 @@ def s3(shared):
 
 def find(root):
     kinds = {"f": "file", "d": "directory", "l": "symlink", "p": "special"}
-    rows = (line.split("\t") for line in run("find", root, "-mindepth", 1, "-printf", r"%P\t%y\t%s\n", errors="replace").stdout.splitlines())
+    listing = run("find", root, "-mindepth", 1, "-printf", r"%P\t%y\t%s\n", errors="replace").stdout
+    rows = (line.split("\t") for line in listing.splitlines())
     return {path: (kinds[kind], int(size) if kind == "f" else 0) for path, kind, size in rows}
 
 
@@ -150,7 +151,8 @@ def test_rules_read_back_and_select_each_record_once(shared, s3, receiver):
     bucket = new_bucket(s3)
     subscribe(shared, bucket, receiver)
     arn = f"arn:minio:sqs::{bucket}:webhook"
-    rules = [rule(arn, ["s3:ObjectCreated:*", "s3:ObjectAccessed:*"], prefix="in/", suffix=".jpg") | {"Id": "photos"}, rule(arn, prefix="in/a")]
+    rules = [rule(arn, ["s3:ObjectCreated:*", "s3:ObjectAccessed:*"], prefix="in/", suffix=".jpg") | {"Id": "photos"},
+             rule(arn, prefix="in/a")]
     put_rules(s3, bucket, rules)
     assert get_rules(s3, bucket) == rules
     for key in ["out/a.jpg", "in/b.txt", "in/a b.jpg"]:
@@ -372,4 +374,5 @@ def test_the_manual_and_its_receiver(work, receiver):
         cli(reader, "webhook", "set", "ops", "--url", receiver.url)
         cli(reader, "webhook", "test", "ops")
         _, headers, body = receiver.attempts[0]
-        assert [post(headers, body), post(headers, body.upper()), post(headers | {"webhook-id": "other"}, body), post({}, body)] == [204, 401, 401, 401]
+        assert post(headers, body) == 204
+        assert [post(headers, body.upper()), post(headers | {"webhook-id": "other"}, body), post({}, body)] == [401] * 3

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
-from event_consumers import Listener, Receiver, cursor, feed, gap, get_rules, key_of, new_bucket, replay, subscribe, summary, warning, webhook
+from event_consumers import (Listener, Receiver, cursor, feed, gap, get_rules, key_of, new_bucket, replay, subscribe, summary, warning,
+                             webhook)
 from loopback import Site, address, cli, start_together, status_when
 from s3_access import create_key, gateway, outcome
 from test_clocks import Clock
@@ -158,7 +159,8 @@ def test_the_file_of_a_crashed_mount_is_incomplete(site, receiver):
         Path(mount.path("whole")).write_text("whole")
         receiver.wait(1)
         mount.kill()
-    assert [(r["s3"]["object"]["key"], r["s3"]["object"].get("incomplete")) for r in receiver.wait(2, 120)] == [("whole", None), ("cut", True)]
+    objects = [record["s3"]["object"] for record in receiver.wait(2, 120)]
+    assert [(found["key"], found.get("incomplete")) for found in objects] == [("whole", None), ("cut", True)]
 
 
 @pytest.mark.root
@@ -183,7 +185,8 @@ def test_no_event_is_missing_or_invented_while_leaders_are_killed(site, receiver
     subscribe(gateway_node, "shared", receiver)
     listener = site.enter_context(Listener(gateway_node, "shared", create_key(nodes[0], "--read-only")))
     token, followed = site.token(nodes[0], "create", "feed", "--admin", "--read-only"), site.work / "followed"
-    command = [HOLDFAST, "events", "shared", "--all", "--follow", "--json", "--cluster", ",".join(map(address, "abc")), "--token-file", token]
+    command = [HOLDFAST, "events", "shared", "--all", "--follow", "--json",
+               "--cluster", ",".join(map(address, "abc")), "--token-file", token]
     site.callback(site.enter_context(subprocess.Popen(command, stdout=site.enter_context(followed.open("w")))).kill)
     nodes[1].s3().put_object(Bucket="shared", Key="seed")
     wait_for("the feed", followed.read_text)
@@ -209,7 +212,7 @@ def test_no_event_is_missing_or_invented_while_leaders_are_killed(site, receiver
 
 
 def posted(receiver, field, code=None, **fields):
-    """Waits for a health message that has the condition `code` in `field`, or else none but notes and warnings. It forgets all up to that."""
+    """Takes the health messages up to one with the condition `code` in `field`. Without a code, `field` may have only warnings."""
     def matches(message):
         codes = [found["code"] for found in message[field] if code or found["severity"] not in ("note", "warning")]
         return message.items() >= fields.items() and (code in codes if code else not codes)

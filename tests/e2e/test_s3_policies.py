@@ -32,7 +32,7 @@ ACTIONS = {
     "HeadObject": "GetObject", "GetObjectAttributes": "GetObject GetObjectAttributes", "DeleteObjects": "DeleteObject",
     "ListObjectVersions": "ListBucketVersions", "ListMultipartUploads": "ListBucketMultipartUploads",
     "ListParts": "ListMultipartUploadParts", "DeleteBucketCors": "PutBucketCors", "DeleteBucketTagging": "PutBucketTagging",
-    "DeleteBucketOwnershipControls": "PutBucketOwnershipControls",
+    "DeleteBucketOwnershipControls": "PutBucketOwnershipControls", "PutBucketNotificationConfiguration": "PutBucketNotification",
     **dict.fromkeys(["GetBucketLifecycle", "GetBucketLifecycleConfiguration"], "GetLifecycleConfiguration"),
     **dict.fromkeys(["PutBucketLifecycle", "PutBucketLifecycleConfiguration", "DeleteBucketLifecycle"], "PutLifecycleConfiguration"),
     **dict.fromkeys(["PutBucketEncryption", "DeleteBucketEncryption"], "PutEncryptionConfiguration"),

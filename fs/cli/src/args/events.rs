@@ -55,6 +55,7 @@ pub enum Webhook {
     /// Change a webhook. Waiting notifications go to the new URL
     #[command(
         group = ArgGroup::new("change").args(["url", "secret_file", "add_bucket", "remove_bucket", "health", "no_health"]).multiple(true).required(true),
+        override_usage = "holdfast webhook set [OPTIONS] <NAME>",
         after_help = "Example:\n  holdfast webhook set thumbs --url http://127.0.0.1:8081/hook --data ./data"
     )]
     Set {

@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub async fn run(args: Events) -> anyhow::Result<()> {
     let mut client = args.of.cluster.connect().await?;
     let after = args.after.map(|cursor| cursor.to_string());
-    let mut request = api::ReadEventsRequest { bucket: args.of.bucket.clone(), after, from_oldest: args.all };
+    let mut request = api::ListEventsRequest { bucket: args.of.bucket.clone(), after, from_oldest: args.all };
     let mut page = client.call(request.clone()).await?;
     if page.gap.is_none() {
         println!("{}", if args.json { json!({ "cursor": page.start }).to_string() } else { page.start.clone() });
@@ -56,7 +56,7 @@ pub async fn keep(client: &mut Client, bucket: &str, keep: Duration) -> anyhow::
 }
 
 /// Outlasts restarts and failovers. Only a refusal by the cluster ends it.
-async fn read_patiently(args: &Events, client: &mut Client, request: &api::ReadEventsRequest) -> anyhow::Result<api::ReadEventsReply> {
+async fn read_patiently(args: &Events, client: &mut Client, request: &api::ListEventsRequest) -> anyhow::Result<api::ListEventsReply> {
     let mut has_warned = false;
     loop {
         match client.call(request.clone()).await {

@@ -21,15 +21,15 @@ async fn keep(r: api::KeepEventsRequest, service: &Service) -> Result<api::Done>
     Ok(api::Done {})
 }
 
-call!(api::ReadEventsRequest, Metadata, read, |r| start(r).map(|_| Need::read(&r.bucket).reading())?);
-async fn read(r: api::ReadEventsRequest, service: &Service) -> Result<api::ReadEventsReply> {
+call!(api::ListEventsRequest, Metadata, read, |r| start(r).map(|_| Need::read(&r.bucket).reading())?);
+async fn read(r: api::ListEventsRequest, service: &Service) -> Result<api::ListEventsReply> {
     let start = start(&r)?;
     let found = async { service.read_events(service.bucket(&name(&r.bucket))?.id, start).await };
     let page = match found.await.map_err(|error| explain(error, service, &r.bucket, &[]))? {
         Ok(page) => page,
-        Err(gap) => return Ok(api::ReadEventsReply { gap: Some(gap.to_string()), ..Default::default() }),
+        Err(gap) => return Ok(api::ListEventsReply { gap: Some(gap.to_string()), ..Default::default() }),
     };
-    Ok(api::ReadEventsReply {
+    Ok(api::ListEventsReply {
         start: page.start.to_string(),
         events: page.numbered().map(|(number, event)| describe(Cursor { next: number + 1, ..page.start }, event)).collect(),
         next: page.end().to_string(),
@@ -38,7 +38,7 @@ async fn read(r: api::ReadEventsRequest, service: &Service) -> Result<api::ReadE
     })
 }
 
-fn start(request: &api::ReadEventsRequest) -> Result<Start> {
+fn start(request: &api::ListEventsRequest) -> Result<Start> {
     match &request.after {
         Some(cursor) => cursor.parse().map(Start::After).map_err(|why| Kind::Invalid.because(why)),
         None if request.from_oldest => Ok(Start::Oldest),

@@ -140,6 +140,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::ReapOrphan { ino, chunks_max: 1 },
         C::ReapOrphans { inos: vec![ino], chunks_max: 1 },
         C::RecordScan(Box::new(holdfast_objstore_proto::scan::ScanResult::Span(Default::default()))),
+        C::Events(Box::new(holdfast_objstore_proto::events::EventChange::SetRules { bucket, rules: Vec::new() })),
         C::ForgetStripes { stripes: vec![stripe().id] },
         C::SwapStripe { old: stripe(), new: stripe() },
         C::Pack(Pack { bucket, stripe: stripe(), members: Vec::new() }),

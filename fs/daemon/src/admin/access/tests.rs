@@ -49,11 +49,11 @@ fn visible<R: Call>(list: &str, rows: serde_json::Value) -> usize {
     json!(reply)[list].as_array().unwrap().len()
 }
 
-/// Each of the first four fields is absent, the number 1, or a bucket outside the prefix, a code, a path or a device class.
+/// Each of the first four fields is absent, the number 1, or a bucket outside the prefix, a code, a path, a device class or a URL.
 fn messages() -> Vec<Vec<u8>> {
     (1..=4u8).fold(vec![Vec::new()], |messages, field| {
         let text = |text: &str| [&[field << 3 | 2, text.len() as u8], text.as_bytes()].concat();
-        let values = [Vec::new(), vec![field << 3, 1], text("web-a"), text("2+1"), text("/x"), text("ssd")];
+        let values = [Vec::new(), vec![field << 3, 1], text("web-a"), text("2+1"), text("/x"), text("ssd"), text("http://127.0.0.1")];
         messages.iter().flat_map(|message| values.iter().map(move |value| [&message[..], value].concat())).collect()
     })
 }
