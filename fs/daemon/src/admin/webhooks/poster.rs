@@ -129,7 +129,7 @@ fn failure(reason: impl Into<String>) -> PostError {
 
 /// The text may quote the names in a receiver's certificate.
 fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), |source| root_cause(source))
+    error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), root_cause)
 }
 
 fn pool() -> Pool {

@@ -51,7 +51,7 @@ impl Targets {
         if node.mode.member().is_none() {
             return;
         }
-        let mut stored: Vec<Target> = with_file(node, |disk, path| files::read(disk, path)).await.unwrap_or_default();
+        let mut stored: Vec<Target> = with_file(node, files::read).await.unwrap_or_default();
         *self.0.lock() = stored.clone();
         let mut has_warned = false;
         loop {
