@@ -20,7 +20,7 @@ pub const MAP: &str = "cluster.map";
 pub(crate) const ADMIN_SOCKET: &str = "admin.sock";
 /// Only in a cluster that began as a single process.
 pub const SEALING: &str = "sealing.key";
-/// Only beside the metadata of a member whose cluster has had a webhook for health messages.
+/// Only beside the metadata of a member. It may be absent if no webhook wants health messages.
 pub const WEBHOOKS: &str = "health.webhooks";
 const HEADER: &str = "holdfast 1 ";
 

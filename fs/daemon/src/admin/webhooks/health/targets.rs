@@ -53,6 +53,7 @@ impl Targets {
         }
         let mut stored: Vec<Target> = with_file(node, files::read).await.unwrap_or_default();
         *self.0.lock() = stored.clone();
+        let mut stored_in = node.storage.osds.layout().home().to_owned();
         let mut has_warned = false;
         loop {
             sleep(REFRESH_INTERVAL).await;
@@ -62,11 +63,16 @@ impl Targets {
                 *self.0.lock() = webhooks.into_iter().map(Target::of).collect();
             }
             let targets = self.0.lock().clone();
-            if targets == stored {
+            // The metadata can move to another disk.
+            let home = node.storage.osds.layout().home().to_owned();
+            if targets == stored && home == stored_in {
                 continue;
             }
             match with_file(node, move |disk, path| Ok(disk.write_small(path, &files::encode(&targets)?, 0o600).map(|()| targets)?)).await {
-                Ok(written) => stored = written,
+                Ok(written) => {
+                    stored = written;
+                    stored_in = home;
+                }
                 Err(error) if !std::mem::replace(&mut has_warned, true) => tracing::warn!("cannot write {}: {error:#}", files::WEBHOOKS),
                 Err(_) => {}
             }
