@@ -140,6 +140,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::ReapOrphan { ino, chunks_max: 1 },
         C::ReapOrphans { inos: vec![ino], chunks_max: 1 },
         C::RecordScan(Box::new(holdfast_objstore_proto::scan::ScanResult::Span(Default::default()))),
+        C::Events(Box::new(holdfast_objstore_proto::events::EventChange::SetRules { bucket, rules: Vec::new() })),
         C::ForgetStripes { stripes: vec![stripe().id] },
         C::SwapStripe { old: stripe(), new: stripe() },
         C::Pack(Pack { bucket, stripe: stripe(), members: Vec::new() }),
@@ -248,6 +249,8 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
         (Right::Never, Call::StripesLive(vec![target.stripes[0].id])),
+        (Right::Never, Call::Events(bucket, holdfast_objstore_proto::events::Start::Now)),
+        (Right::Never, Call::NotificationRules(bucket)),
         (Right::Never, Call::Getattr(target.unused.0)),
     ];
     all.extend(readable.into_iter().map(|call| (Right::Read, call)));
