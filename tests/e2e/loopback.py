@@ -103,9 +103,9 @@ class Site(contextlib.ExitStack):
     def joiner(self, host, token, *flags):
         return self.node(host, "--join", address("a"), "--token-file", token, *flags)
 
-    def mount(self, name, hosts, bucket, token):
+    def mount(self, name, hosts, bucket, token, *flags):
         source = f"{','.join(map(address, hosts))}/{bucket}"
-        return self.process(name, "mount", source, "mnt", "--token-file", token, "--metrics", "0", mount=True)
+        return self.process(name, "mount", source, "mnt", "--token-file", token, "--metrics", "0", *flags, mount=True)
 
     def grow(self, founder, *flags):
         token = self.token(founder)

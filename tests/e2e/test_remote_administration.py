@@ -25,7 +25,7 @@ ANY, READS_CLUSTER, CHANGES_PREFIX, ONLY_FULL, NOBODY = set(FLAGS), {FULL, READE
 BUCKET_READS = [
     "snapshot list {b}-data", "snapshot schedule {b}-data", "snapshot restore {b}-data base --dry-run", "quota list {b}-data",
     "bucket delete {b}-old{n} --dry-run", "bucket delete {b}-old{n} --recursive --dry-run", "snapshot diff {b}-data base",
-    "bucket info {b}-data", "events {b}-data",
+    "bucket info {b}-data", "events {b}-data", "versions list {b}-data:/",
 ]
 BUCKET_CHANGES = [
     "bucket create {b}-new{n}", "bucket delete {b}-old{n}",
@@ -35,6 +35,7 @@ BUCKET_CHANGES = [
     "quota remove {b}-data", "quota set {b}-data --bytes {n}G", "bucket clone {b}-data {b}-tree{n} --shape tree",
     "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
     "token revoke {{b}_token}", "bucket set {b}-data --keep-events {n}d",
+    "bucket set {b}-data --keep-versions {n}d --yes", "versions restore {b}-data:/", "versions purge {b}-data:/ --yes",
 ]
 COMMANDS = [
     *((row.replace("{b}", b), allowed) for row in BUCKET_READS for b, allowed in [("k8s", ANY), ("web", READS_CLUSTER)]),
@@ -168,6 +169,7 @@ def test_every_command_with_every_token_through_a_failover(site, thorough):
     for bucket in ["k8s-data", "web-data"]:
         cli(first, "fs", "create", bucket)
         cli(first, "snapshot", "create", bucket, "base")
+        cli(first, "bucket", "set", bucket, "--keep-versions", "forever")
     tokens = {kind: admin_token(site, first, kind, *flags) for kind, flags in FLAGS.items()}
     invalid = {"expired": admin_token(site, first, "expired", "--expires", "1s"), "revoked": admin_token(site, first, "revoked")}
     cli(first, "cluster", "token", "revoke", "revoked")

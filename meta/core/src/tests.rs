@@ -17,6 +17,7 @@ mod model;
 mod namespace;
 mod objects;
 mod packs;
+mod paths;
 mod posix;
 mod quotas;
 mod reencoding;

@@ -114,7 +114,7 @@ pub enum Cluster {
         /// The part of a device's time that repair takes while clients saturate it, from 1% to 100% [default: 30%]
         #[arg(long, value_name = "PERCENT", value_parser = percentage)]
         repair_share: Option<u8>,
-        /// What S3's CreateBucket makes. A tree mounts read-write, and has no versioning [default: flat]
+        /// What S3's CreateBucket makes. A tree mounts read-write [default: flat]
         #[arg(long, value_name = "SHAPE", value_parser = ["flat", "tree"], ignore_case = true)]
         new_buckets: Option<String>,
         /// Declare that all disks are encrypted, so that S3 clients may ask for AES256. `=false` withdraws that
