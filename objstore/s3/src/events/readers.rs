@@ -102,8 +102,10 @@ async fn run(door: Arc<Inner>, id: (BucketId, String), mut cursor: Cursor) {
 /// `None` after a gap, or if the name no longer leads to the bucket.
 async fn read(door: &Inner, name: &str, cursor: Cursor) -> S3Result<Option<Arc<Update>>> {
     let page = door.session().await?.meta.events(cursor.bucket, Start::After(cursor)).await;
-    let Some((_, rules)) = door.rules.current(door, name).await?.filter(|(bucket, _)| bucket.id == cursor.bucket) else { return Ok(None) };
-    Ok(page.map_err(error::meta)?.ok().map(|page| Arc::new(Update { page, rules })))
+    let Some(current) = door.rules.current(door, name, None).await?.filter(|current| current.bucket.id == cursor.bucket) else {
+        return Ok(None);
+    };
+    Ok(page.map_err(error::meta)?.ok().map(|page| Arc::new(Update { page, rules: current.rules })))
 }
 
 impl Queue {
