@@ -144,7 +144,7 @@ def test_an_osd_stays_offline_across_a_crash_and_gets_only_what_it_missed(work, 
 
     path.rename(f"{work}/newest")
     os.rename(f"{work}/older", path)
-    assert "stale" in refusal(c, "online", 1) and states(c)[1] == "offline"
+    assert all("stale" in refusal(c, "online", 1) for _ in range(10)) and states(c)[1] == "offline"
     path.rename(f"{work}/older")
     os.rename(f"{work}/newest", path)
     cli(c, "disk", "online", 1)
@@ -174,6 +174,24 @@ def test_one_process_starts_without_an_offline_disk_and_rebuilds_when_the_time_i
     await_health(c)
     assert states(c.restart()) == ["up"] * 4
     assert_readable(c, range(12))
+
+
+@pytest.mark.full
+def test_a_lost_database_is_rebuilt_with_the_shards_of_offline_disks(work, stack):
+    c = started(stack, Cluster(work, dirs=[f"{work}/{n}" for n in range(6)], code="4+2", mount=False, env=SEPARATE))
+    put(c, range(3))
+    s3 = c.s3()
+    # A small snapshot is stored as whole copies.
+    for number in range(200):
+        s3.put_object(Bucket="home", Key=f"many/{number}", Metadata={"a": os.urandom(900).hex()})
+    cli(c, "meta", "snapshot")
+    for osd in [1, 2]:
+        cli(c, "disk", "offline", osd)
+    c.stop()
+    os.rename(c.dirs[0], f"{work}/away")
+    c.data = c.dirs[5]
+    assert states(c.start())[1:] == ["up"] * 5
+    assert_readable(c, range(3))
 
 
 @pytest.mark.full

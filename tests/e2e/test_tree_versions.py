@@ -140,6 +140,39 @@ def test_each_program_leaves_one_version_and_the_earlier_bytes(home, top, work):
     assert {path.name: path.read_text() for path in top.iterdir()} == dict.fromkeys(edits, "before")
 
 
+def test_changes_in_quick_succession_are_all_undone(home, top, work):
+    source = Path(work, "source")
+    for name in "abcd":
+        (source / name / "sub/empty").mkdir(parents=True)
+        (source / name / "sub/file").write_text(name)
+        (source / name / "sub/link").symlink_to("file")
+    run("cp", "-a", source, top / "t")
+    finish(home)
+    then = time.time()
+    script = """mv a ../old; rm -r ../old; mv b ../b1; mv ../b1 ../b2; mkdir ../x; mv c ../x/c; mv ../x ../y
+                ln -sfn empty d/sub/link; mv d/sub/file ../file; chown 77 ../file; chmod 666 ../file"""
+    run("bash", "-ec", script, cwd=top / "t")
+    finish(home)
+    versions("restore", top / "t", "--at", f"@{then}", "--overwrite")
+    assert run("rsync", "-naOAXci", "--delete", f"{source}/", top / "t").stdout == ""
+
+
+@pytest.mark.parametrize("options", ["rw", "dirsync"])
+def test_a_file_that_is_removed_right_after_a_write_keeps_that_write(work, options):
+    with Site(work) as site:
+        node = keep(site.adopt(Cluster(work, options=["-o", options])).start())
+        removed, replaced, other = paths = [Path(node.path(name)) for name in "abc"]
+        for path in paths:
+            path.write_text("first")
+        finish(node)
+        removed.write_text("second")
+        removed.unlink()
+        replaced.write_text("second")
+        other.rename(replaced)
+        finish(node)
+        assert contents(node, removed) == contents(node, replaced)[1:] == [b"second", b"first"]
+
+
 def test_an_open_file_has_a_provisional_id_until_it_is_closed(home, top):
     s3 = home.s3()
     where = {**HOME, "Key": f"{top.name}/open"}
@@ -163,7 +196,8 @@ def test_deleting_a_marker_undeletes_without_granting_anything(home, top):
 
     def undelete(name):
         key = f"{top.name}/{name}"
-        return outcome(s3.delete_object, **HOME, Key=key, VersionId=s3.list_object_versions(**HOME, Prefix=key)["DeleteMarkers"][0]["VersionId"])
+        marker = s3.list_object_versions(**HOME, Prefix=key)["DeleteMarkers"][0]
+        return outcome(s3.delete_object, **HOME, Key=key, VersionId=marker["VersionId"])
 
     for name in ["private/tool", "redirected/file", "moved", "taken"]:
         (top / name).parent.mkdir(mode=0o710, exist_ok=True)
@@ -207,7 +241,8 @@ def test_existing_files_are_kept_and_expiry_leaves_nothing(work):
         shutil.rmtree(tree)
         assert history(node.s3(), "tree/private/b") == {("tree/private/b", "null"): data}
         assert "never expire" in str(node.status()["warnings"])
-        assert "pass --yes" in run(HOLDFAST, "bucket", "set", "home", "--keep-versions", "1", "--data", node.data, input="", check=False).stderr
+        shortened = run(HOLDFAST, "bucket", "set", "home", "--keep-versions", "1", "--data", node.data, input="", check=False)
+        assert "pass --yes" in shortened.stderr
         cli(node, "bucket", "set", "home", "--keep-versions", "1", "--yes")
         wait_for("the versions to expire", lambda: json.loads(versions("list", node.mnt, "--json").stdout) == [])
         wait_for("the space to return", lambda: json.loads(cli(node, "bucket", "info", "home", "--json").stdout)["files"] == 0)
@@ -274,7 +309,6 @@ def test_the_manual_brings_a_deleted_file_back(cluster):
     for _, command, shown in steps("use/undelete.md", "From a version"):
         output = run("bash", "-ec", command.replace("holdfast", HOLDFAST, 1), cwd=cluster.work, env=env).stdout
         assert not missing(shown, output), (command, output)
-        finish(cluster)
 
 
 @pytest.mark.full

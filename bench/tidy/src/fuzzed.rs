@@ -40,6 +40,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("meta/server/src/image/root.rs", &["meta_snapshot_root"]),
     ("meta/core/src/record.rs", &["state_record"]),
     ("meta/core/src/keys.rs", &["state_damaged"]),
+    ("meta/core/src/paths.rs", &["state_damaged"]),
     ("meta/core/src/check/sort.rs", &["state_damaged"]),
     ("meta/core/src/dump.rs", &["state_row"]),
     ("meta/server/src/state/machine.rs", &["meta_request", "meta_reply", "meta_apply"]),

@@ -39,6 +39,8 @@ pub(crate) struct Delegations {
     kernel: Arc<Kernel>,
     /// Rung after the session is replaced, and after `refused` is set.
     session_changed: Notify,
+    /// Held from the end of a session until its losses are recorded. It is locked before everything else.
+    evicting: Mutex<()>,
     /// The cluster refuses a new session, so operations fail without waiting for one.
     refused: AtomicBool,
     /// Takes the generation of each evicted session to the task that opens the next one.
@@ -69,6 +71,7 @@ impl Delegations {
             losses: losses.clone(),
             kernel: kernel.clone(),
             session_changed: Notify::new(),
+            evicting: Mutex::default(),
             refused: AtomicBool::new(false),
             evictions,
             recent: Mutex::default(),

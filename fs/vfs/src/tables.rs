@@ -59,6 +59,8 @@ pub(crate) struct Tables {
     stripe_size: Mutex<(u64, Option<u32>)>,
     next_handle: AtomicU64,
     pub stopping: AtomicBool,
+    /// The leader has said so with a write delegation. The data of a removed file is then still needed.
+    pub keeps_versions: AtomicBool,
     /// After an unmount, the mount may still have dirty data.
     is_mounted: AtomicBool,
     peers: Peers<Tables>,
@@ -101,6 +103,7 @@ impl Tables {
             stripe_size: Mutex::default(),
             next_handle: AtomicU64::new(1 + start.earlier_processes * HANDLES_PER_PROCESS),
             stopping: AtomicBool::new(false),
+            keeps_versions: AtomicBool::new(false),
             is_mounted: AtomicBool::new(true),
             peers,
             metrics,
@@ -153,6 +156,10 @@ impl Tables {
 
     pub fn ledger(&self) -> &crate::ledger::Ledger {
         &self.config.ledger
+    }
+
+    pub(crate) fn keeps_versions(&self) -> bool {
+        self.keeps_versions.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_stopping(&self) -> bool {

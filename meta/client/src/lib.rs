@@ -21,7 +21,7 @@ pub use credit::SpaceCredit;
 pub use delegation::{
     ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, PREFETCH_MAX, Prefetched, Wanted,
 };
-pub use holdfast_meta_core::{limits, rules};
+pub use holdfast_meta_core::{finished::QUIET_NS, limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use holdfast_objstore_rpc::Appended;
 pub use located::{Located, LocatedObject, ObjectQuery};

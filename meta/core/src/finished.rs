@@ -161,6 +161,15 @@ pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inod
     Ok(())
 }
 
+/// Call it before a file's mode, owner or extended attributes change. Only its current versions follow such a change.
+pub(crate) fn before_access_change(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inode) -> Done<()> {
+    if inode.marks.has_versions && inode.kind() == Kind::File {
+        tree::separate(tx, ctx, ino, &Selection::Noncurrent)?;
+        *inode = dir::inode(tx, ino)?;
+    }
+    Ok(())
+}
+
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &HistoryChange) -> Done<Reply> {
     format_level(tx)?.require(Feature::TreeHistory)?;
     let items = match change {

@@ -23,7 +23,7 @@ mod worn;
 mod writes;
 
 pub use crate::record::Stats;
-pub use crate::versions::tree::{adds_versions, separations};
+pub use crate::versions::tree::{adds_versions, keeps_tree_versions, separations};
 pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
 pub use crate::xattr::xattrs;
 pub use admin::{

@@ -212,7 +212,13 @@ fn version_in_tree(
             placed_at(&object::locate_path(kv, &record, key)?, out);
         }
         VersionChange::Restore { .. } => {
-            placed_at(&object::locate_path(kv, &record, &key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key)))?, out);
+            let path = key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key));
+            match object::symlink_at(kv, &record, &path)? {
+                Some((dir, name, ino)) => {
+                    out.extend([Touch { ino: dir, kind: TouchKind::ChangeDir { name } }, Touch { ino, kind: TouchKind::ChangeFile }])
+                }
+                None => placed_at(&object::locate_path(kv, &record, &path)?, out),
+            }
         }
     }
     Ok(())

@@ -32,6 +32,9 @@ pub(crate) fn set(tx: &mut Tx, ctx: Ctx, change: &SetXattr) -> Done<Reply> {
     crate::versions::check_mutable(&inode)?;
     let xattrs = stored(tx, change.ino)?.changed(change)?;
     xattrs.validate(inode.kind())?;
+    if !change.is_hidden() {
+        crate::finished::before_access_change(tx, ctx, change.ino, &mut inode)?;
+    }
     store(tx, change.ino, &mut inode, &xattrs);
     if !change.is_hidden() {
         if let Some(acl) = change.access_acl() {

@@ -315,6 +315,25 @@ impl Layout {
         index != self.home && !self.is_on_devices() && !self.places.iter().any(|p| p.dir == index && !p.life.is_offline())
     }
 
+    /// At a startup without the database: its snapshot may need the shards of offline OSDs, and `disk online` needs a running process.
+    pub fn end_offline_if_needed(&mut self, disk: &holdfast_objstore_base::real::RealDisk) {
+        for (id, path) in self.osds.iter().filter(|_| self.lost_home.is_some()) {
+            let offline = self.places.iter_mut().find(|place| place.id == id.0 && place.life.is_offline());
+            let is_there = |place: &&mut OsdPlace| match place.device {
+                Some(_) if crate::devices::locate(place).as_ref() != Some(path) => false,
+                Some(_) => {
+                    disk.detach_device(path);
+                    disk.attach_device(path).inspect_err(|_| disk.attach_lost(path)).is_ok()
+                }
+                None => disk.exists(path),
+            };
+            if let Some(place) = offline.filter(is_there) {
+                tracing::warn!("{id} is online again, because the metadata database has to be rebuilt");
+                place.life.offline_until_ns = None;
+            }
+        }
+    }
+
     pub fn is_offline(&self, osd: OsdId) -> bool {
         self.place(osd).is_some_and(|place| place.life.is_offline())
     }

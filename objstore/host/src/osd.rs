@@ -131,7 +131,10 @@ pub async fn open_configured(
         Inspect::Damaged(why) => return Err(format!("{} is damaged: {why}", path.display()).into()),
         _ => return Err(format!("{} is not this OSD", path.display()).into()),
     }
-    let (osd, start) = Osd::open(disk.clone(), path, config).await?;
+    let (osd, start) = match Osd::open_from(disk.clone(), path, config, life.stable).await {
+        Err(error @ OpenError::Stale { .. }) => return Err(stale(path, &error.to_string()).into()),
+        opened => opened?,
+    };
     tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
     // Where places are not readable, records are gone for another reason.
     if start.recovery.faults.is_empty() && start.recovery.last_seq < life.stable {

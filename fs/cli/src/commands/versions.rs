@@ -44,7 +44,9 @@ pub async fn keep(client: &mut Client, bucket: &str, keeping: Keeping, yes: bool
     match keeping {
         Keeping::Days(days) => println!("{bucket} keeps deleted and overwritten files for {}", counted(days.into(), "day")),
         Keeping::Forever => println!("{bucket} keeps deleted and overwritten files until they are purged"),
-        Keeping::Off => println!("{bucket} keeps no further versions; its old ones stay until they expire or are purged"),
+        Keeping::Off => println!(
+            "{bucket} keeps no further versions; its old ones stay until they expire or are purged, but a change of a file replaces its version `null`"
+        ),
     }
     reply.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
     Ok(())

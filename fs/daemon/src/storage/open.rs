@@ -52,13 +52,14 @@ pub struct LogOptions {
 impl Storage {
     /// Opens the OSDs on the calling thread. Those on slow devices arrive later through [`Late`].
     pub async fn open(
-        layout: Layout,
+        mut layout: Layout,
         disk: RealDisk,
         locks: Arc<Locks>,
         store: Option<Arc<S3Store>>,
         shares: Shares,
         limits: Limits,
     ) -> anyhow::Result<(Late, Storage)> {
+        layout.end_offline_if_needed(&disk);
         let (disk, budget) = (Arc::new(disk), Budget::new(shares.files));
         let (states, late) = opening::open(&layout, disk.clone(), shares.memory).await?;
         let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), locks, shares));

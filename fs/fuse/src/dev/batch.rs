@@ -10,10 +10,8 @@ const REQUESTS_MAX: usize = 64;
 const READS_MAX: usize = 12;
 /// Moving this much data takes several times as long as waking another thread.
 const HEAVY_BYTES: usize = 256 << 10;
-/// Small reads and writes that together take several times as long as a hand-off. More arrive together when a thread falls behind.
-const SPREAD_COST_MIN: usize = 8;
-/// A request for a name or a handle costs about as much as this many of them.
-const NAME_COST: usize = 4;
+/// Requests for names and handles that together take several times as long as a hand-off.
+const SPREAD_NAMES_MIN: usize = 2;
 /// After this many batches of one calling thread, no other program is taken to be at work.
 const SOLE_CALLER_AFTER: u32 = 512;
 /// Smaller direct writes share stripes.
@@ -46,7 +44,7 @@ struct Totals {
     read_bytes: usize,
     large_write_bytes: usize,
     has_large_append: bool,
-    cost: usize,
+    names: usize,
     /// Requests that a program waits for, and the thread that sent the last one.
     awaited: usize,
     caller: u32,
@@ -104,7 +102,7 @@ impl Batch {
             }
             if !matches!(op, Op::Release(_) | Op::Releasedir(_)) {
                 (totals.awaited, totals.caller) = (totals.awaited + 1, context.pid);
-                totals.cost += if matches!(op, Op::Read(_) | Op::Write(_)) { 1 } else { NAME_COST };
+                totals.names += usize::from(!matches!(op, Op::Read(_) | Op::Write(_) | Op::Fsync(_)));
             }
         }
         self.taken.push(taken);
@@ -142,7 +140,8 @@ impl Batch {
     pub fn next_listener(&self, is_parallel: bool, threads: usize) -> Next {
         // A small request costs its caller about as much CPU time as the server. On two cores, a second thread would only take the caller's.
         let is_wide = threads >= SPREAD_CORES_MIN;
-        let is_heavy = is_wide && self.totals.cost >= SPREAD_COST_MIN || self.totals.read_bytes >= HEAVY_BYTES;
+        // Small writes share stripes, and syncs share commits. Their thread keeps the role until a full batch shows that it falls behind.
+        let is_heavy = is_wide && (self.is_full() || self.totals.names >= SPREAD_NAMES_MIN) || self.totals.read_bytes >= HEAVY_BYTES;
         // A write is answered before it is coded, so even a lone writer keeps two threads busy.
         if self.has_large_write() || is_heavy && is_parallel {
             Next::Following

@@ -256,7 +256,7 @@ impl<'a> Serving<'a> {
             Got::Request(Ok(Request { body: Body::Op(op, _), .. })) => {
                 batch::moves_data(op) || is_wide && !batch::is_ordered(op, self.filesystem)
             }
-            Got::Request(Ok(Request { body: Body::Forget(_), .. })) => is_wide,
+            Got::Request(Ok(Request { body: Body::Forget(_) | Body::Unknown(_), .. })) => is_wide,
             _ => false,
         }
     }

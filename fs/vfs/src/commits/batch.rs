@@ -12,6 +12,7 @@ use crate::inode::Inode;
 use crate::tables::queue::Entry;
 use crate::tables::session::Session;
 use futures::future::join_all;
+use holdfast_meta_client::QUIET_NS;
 use holdfast_meta_client::{MetaError, MetaResult};
 use holdfast_objstore_proto::meta::{Attr, BATCH_STEPS_MAX, Change, Command, Kind, Outcome, Reply, Step};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
@@ -58,7 +59,9 @@ impl Commits {
         if entries.iter().all(|entry| entry.replacement().is_none()) {
             dirty.retain(|_, inode| {
                 let st = inode.state.lock();
-                !st.is_nameless() || st.namespace.queued() > last
+                let is_transient =
+                    st.namespace.is_being_created() && st.attr.as_ref().is_some_and(|attr| attr.ctime - attr.btime < QUIET_NS);
+                !st.is_nameless() || st.namespace.queued() > last || self.tables.keeps_versions() && !is_transient
             });
         }
         self.delegations.pin_nameless(s, inodes.values()).await;

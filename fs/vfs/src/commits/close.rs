@@ -28,6 +28,7 @@ impl Commits {
         let s = self.tables.current_session();
         // If the session ends, the handle reports its own loss below.
         let _ = s.queue.wait_for_room().await;
+        self.delegations.await_recorded_losses(&s);
         self.closed(&handle.inode);
         // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
         let replaced = handle.inode.state.lock().take_replacement();

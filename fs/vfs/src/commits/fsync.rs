@@ -93,6 +93,7 @@ impl Commits {
         };
         // The commit waits for the metadata log, which can have an outage of its own.
         s.telling(inode.ino, written).await?;
+        self.delegations.await_recorded_losses(s);
         let mut st = inode.state.lock();
         st.note_if_synced();
         outcome(&st)

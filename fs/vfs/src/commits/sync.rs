@@ -91,7 +91,9 @@ impl Commits {
         let all = async {
             // A loss is recorded on the inodes, and reported below.
             let _ = s.queue.drain().await;
-            self.sync_active_inodes().await
+            let results = self.sync_active_inodes().await;
+            self.delegations.await_recorded_losses(&s);
+            results
         };
         let mut all = std::pin::pin!(all);
         let (mut before, mut idle) = (self.tables.metrics().write_progress(), Duration::ZERO);

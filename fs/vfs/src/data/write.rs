@@ -128,10 +128,11 @@ impl Writer {
             if !a.from_cache {
                 self.bound_dirty(inode).await;
             }
+            let s = self.tables.current_session();
             let need = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                let Some(at) = write.start(st)? else { return Ok(false) };
+                let Some(at) = write.start(st)?.filter(|_| !s.is_over()) else { return Ok(false) };
                 let plan = st.data.pages.plan(at, a.data.len());
                 if plan.charge_bytes <= charged {
                     let end = at + a.data.len() as u64;
@@ -154,7 +155,6 @@ impl Writer {
                     let departed = st.depart_runs(inode, filled);
                     drop(guard);
                     if !departed.is_empty() {
-                        let s = self.tables.current_session();
                         self.launch(&s, departed);
                     }
                     return Ok(true);

@@ -87,6 +87,9 @@ impl Delegations {
             // A file that is open for writing is held exclusively or not at all. Otherwise two mounts could each wait for the other's
             // recall with a page locked.
             if (using == Use::Read && st.writers > 0) || st.namespace.changed_after(granting.began_at) {
+                if let Some(stamp) = self.recent.lock().seen(inode.ino) {
+                    st.lease.seen_recall(stamp);
+                }
                 st.lease.decline(grant);
             } else if self.accept_grant(s, inode, &mut st, grant, using) {
                 let newer = st.session.own_change.take().filter(|own| own.change > attr.change);
@@ -180,6 +183,10 @@ impl Delegations {
     }
 
     pub(crate) fn acquired(&self, s: &Session, granting: &Granting<'_>, inode: &Inode, mut attr: Attr, grant: Grant, using: Use) -> Mode {
+        if attr.flags.intersects(InodeFlags::KEEPS_VERSIONS) {
+            self.tables.keeps_versions.store(true, std::sync::atomic::Ordering::Relaxed);
+            attr.flags = attr.flags.without(InodeFlags::KEEPS_VERSIONS);
+        }
         let is_limited = attr.flags.intersects(InodeFlags::QUOTA);
         if is_limited {
             // Before the grant, so that no write can use it unchecked.

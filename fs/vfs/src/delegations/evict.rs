@@ -15,10 +15,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Delegations {
-    /// The session of this generation is over. Never blocks.
+    /// The session of this generation is over. Call it without an inode's lock.
     pub(crate) fn evicted(&self, generation: u64) {
         let old = self.tables.current_session();
-        if old.generation != generation || !old.end() {
+        if old.generation != generation || old.is_over() {
+            return;
+        }
+        let _evicting = self.evicting.lock();
+        if !old.end() {
             return;
         }
         if self.tables.config.ledger.is_frozen() {
@@ -61,6 +65,13 @@ impl Delegations {
         }
         if !self.tables.is_stopping() {
             let _ = self.evictions.send(generation);
+        }
+    }
+
+    /// Call it before judging a wait that the end of `session` may have cut short. Another thread may still be recording the losses.
+    pub(crate) fn await_recorded_losses(&self, session: &Session) {
+        if session.is_over() {
+            drop(self.evicting.lock());
         }
     }
 

@@ -232,7 +232,9 @@ impl Lease {
 
     /// Gives the grant back of our own accord; answers its stamp if there was one.
     pub fn release(&mut self) -> Option<u64> {
-        let stamp = self.held.take().map(|held| held.stamp).max(self.declined.take()).max(self.share.take())?;
+        // After its recall, a release would hit a newer grant that another thread is about to install.
+        let declined = self.declined.take().filter(|stamp| *stamp > self.recalled);
+        let stamp = self.held.take().map(|held| held.stamp).max(declined).max(self.share.take())?;
         self.recalled = self.recalled.max(stamp);
         Some(stamp)
     }

@@ -203,6 +203,8 @@ impl Delegations {
             self.add_lock_user(lock.owner, a.handle);
             let raise = LockChange::Raise(self.tables.bucket.id, lock);
             outcome = locks.change(raise).await.map_err(|e| self.meta_error(s, e))?;
+            // A close on another thread may have removed the user, and sent its `Lower` first.
+            self.add_lock_user(lock.owner, a.handle);
             if outcome == LockOutcome::Handover {
                 let handover = locks.test(LockTest { bucket: self.tables.bucket.id, lock, wait: false });
                 // An upgrade cannot be undone, because the modes of its ranges are no longer known.

@@ -47,12 +47,12 @@ impl State {
 
 impl Delegations {
     /// False if the caller has to pin the file now. In the service's own process that costs nothing once the file exists there.
-    pub(crate) fn defer_pin(&self, inode: &Arc<Inode>) -> bool {
+    pub(crate) fn defer_pin(&self, inode: &Arc<Inode>, was_open: bool) -> bool {
         let (st, mut pins) = (inode.state.lock(), self.pins.lock());
         // The commit that leaves a file without a name pins it, if it has been open ever since that change.
         let defer = st.needs_pin()
             && st.lease.may_cache()
-            && (!st.is_nameless() || st.opens > 1 && st.namespace.queued() > 0)
+            && (!st.is_nameless() || was_open && st.namespace.queued() > 0)
             && pins.removals == 0
             && (self.tables.leased || st.namespace.is_being_created());
         if defer {

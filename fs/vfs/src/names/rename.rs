@@ -43,6 +43,9 @@ impl Names {
         };
         let (from, to) = (self.in_dir(a.parent)?, self.in_dir(a.new_parent)?);
         let s = self.delegations.session().await?;
+        if mode == RenameMode::Replace {
+            self.keep_contents(&s, &to.dir, &a.new_name).await?;
+        }
         let is_plain = whiteout.is_none() && mode != RenameMode::Exchange;
         let is_shared_dir = a.parent == a.new_parent && from.dir.state.lock().lease.usable_share().is_some();
         if !(is_plain && is_shared_dir && Box::pin(self.queue_claimed_removal(&s, &from.dir, &a.name, Some(&a.new_name))).await?) {

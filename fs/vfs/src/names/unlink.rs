@@ -3,6 +3,7 @@
 //! What always holds: a file that is open, on whichever mount, keeps its data until its last handle goes.
 //! What it leaves out: what becomes of data that was not written when the last name went (forgotten).
 
+use crate::inode::Inode;
 use crate::names::{Names, check_name};
 use crate::tables::session::{Session, unexpected};
 use crate::types::{NodeId, Result};
@@ -10,6 +11,7 @@ use bytes::Bytes;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Change, Reply};
+use std::sync::Arc;
 
 impl Names {
     pub async fn unlink(&self, parent: NodeId, name: Bytes) -> Result<()> {
@@ -24,6 +26,7 @@ impl Names {
         self.tables.metrics().vfs_ops.inc();
         check_name(name)?;
         let (op, s) = (self.in_dir(parent)?, self.delegations.session().await?);
+        self.keep_contents(&s, &op.dir, name).await?;
         if !self.queue_removal(&s, &op.dir, name, &change).await? {
             let (_changing, _removing) = (self.begin_change(&s, &[&op.dir]).await?, self.delegations.begin_removal(&s).await);
             op.dir.forget_name(name);
@@ -37,6 +40,24 @@ impl Names {
         }
         op.dir.name_removed(name);
         self.listing_changed(&op.dir).await;
+        Ok(())
+    }
+
+    /// In a bucket with versions, a file's dirty data is committed before the loss of its name, which makes the version.
+    pub(super) async fn keep_contents(&self, s: &Arc<Session>, dir: &Inode, name: &Bytes) -> Result<()> {
+        if !self.tables.keeps_versions() || !self.writer.has_active_inodes() {
+            return Ok(());
+        }
+        let Some(victim) = Box::pin(self.find(s, dir, name)).await?.0 else { return Ok(()) };
+        let is_queueing = self.commits.is_queueing(s);
+        let is_ordered = {
+            let mut st = victim.inode.state.lock();
+            !st.has_dirty_data() || st.is_data_queued() || is_queueing && self.commits.queue_data(s, &victim.inode, &mut st)
+        };
+        if !is_ordered {
+            // A failure is recorded on the file, and must not prevent its removal.
+            let _ = Box::pin(self.commits.sync_inode(&victim.inode)).await;
+        }
         Ok(())
     }
 

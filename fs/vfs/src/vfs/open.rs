@@ -40,18 +40,19 @@ impl Vfs {
         }
         // First the handle, so that the inode cannot go while it is being opened.
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
-        {
+        let was_open = {
             let mut st = inode.state.lock();
             st.opens += 1;
             st.writers += u32::from(writes);
-        }
+            st.opens > 1
+        };
         let id = self.tables.add_handle(Handle::new(inode.clone(), flags));
         let opened = async {
             if writes {
                 self.losses.adopt_foreign_loss(inode);
                 self.writer.announce_writer(&s, inode).await?;
             }
-            if !self.delegations.defer_pin(inode) {
+            if !self.delegations.defer_pin(inode, was_open) {
                 self.delegations.pin(&s, inode).await?;
             }
             if flags & libc::O_TRUNC != 0 {

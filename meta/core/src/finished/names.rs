@@ -58,12 +58,21 @@ pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
             depart(tx, ctx, &watched, path, old, change.new, arrival.and_then(|other| other.path.as_ref()))?;
         }
     }
+    let mut walks = Vec::new();
     for change in &changes {
         if let (Some(path), Some(new)) = (&change.path, change.new) {
             let departure = changes.iter().find(|other| other.old.is_some_and(|old| old.ino == new.ino));
             arrive(tx, ctx, &watched, path, new, change.old.is_some(), departure)?;
+            if let Some(departure) = departure
+                && new.kind == Kind::Dir
+                && dir::open(tx, new.ino)?.size > 0
+            {
+                walks.extend(walk::arrivals(tx, ctx, &watched, departure.path.as_ref(), path)?);
+            }
         }
     }
+    // Only now, because in an exchange each directory needs the other's earlier walks.
+    walks.into_iter().for_each(|(path, purpose)| walk::queue(tx, ctx, watched.id, &path, purpose));
     Ok(())
 }
 
@@ -93,6 +102,9 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
             return report(tx, ctx, watched.id, &PathChange { path, ino: old.ino, kind: old.kind, what: What::Discarded, version });
         }
     } else if watched.has_versions {
+        for (former, left) in walk::formers(tx, watched.id, path)? {
+            records::keep(tx, ctx, watched, &former, old.ino, is_young, left)?;
+        }
         records::keep(tx, ctx, watched, path, old.ino, is_young, ctx.leader_now)?;
         if inode.is_dir() && inode.size > 0 {
             walk::queue(tx, ctx, watched.id, path, Purpose::Departure);
@@ -114,8 +126,6 @@ fn arrive(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, new: Dentry, re
             return Ok(());
         }
         version = tree::keep_arrived(tx, ctx, watched, path, new.ino)?;
-    } else if new.kind == Kind::Dir && departure.is_some() && dir::open(tx, new.ino)?.size > 0 {
-        walk::queue(tx, ctx, watched.id, path, Purpose::Arrival { from: from.cloned() });
     }
     let what = from.map_or(What::Created, |from| What::MovedHere { from });
     report(tx, ctx, watched.id, &PathChange { path, ino: new.ino, kind: new.kind, what, version })

@@ -6,7 +6,7 @@ use super::{PathChange, Watched, What, report};
 use crate::apply::Ctx;
 use crate::fail::Done;
 use crate::kv::rows;
-use crate::record::{decode, encode};
+use crate::record::{decode, encode, load};
 use crate::tx::Tx;
 use crate::versions::tree::{self, records};
 use crate::{KvRead, StateError, keys, object, read};
@@ -14,12 +14,17 @@ use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
 use serde::{Deserialize, Serialize};
 
+/// A path that a directory has had, and when it left.
+pub(crate) type Former = (Name, TimeNs);
+/// A directory that is renamed faster than it is walked keeps this many of its oldest paths.
+const FORMERS_MAX: usize = 4;
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
     /// A directory has left the path. Its files' keys get delete markers.
     Departure,
-    /// A directory has come to the path. Its files get versions and events.
-    Arrival { from: Option<Name> },
+    /// A directory has come to the path. Its files get versions and events, and its other entries get records at their former paths.
+    Arrival { from: Vec<Former> },
     /// Versioning has begun. Existing files become null versions.
     Adoption,
     /// A replica has been promoted. The files that its source had not recorded yet get versions.
@@ -98,7 +103,51 @@ pub(super) fn step(tx: &mut Tx, ctx: Ctx, from: &[u8]) -> Done<Reply> {
     Ok(Reply::Done)
 }
 
+/// The former paths of an entry that is no file, at which a walk has still to record it.
+pub(super) fn formers(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<Vec<Former>, StateError> {
+    let mut found = Vec::new();
+    for end in (0..path.len()).filter(|end| path[*end] == b'/') {
+        let walk = load::<Walk>(kv, &key(bucket, &Purpose::Arrival { from: Vec::new() }, &path[..=end]))?;
+        found.extend(walk.iter().flat_map(|walk| walk.formers_of(path)));
+    }
+    found.sort_by_key(|(_, left)| *left);
+    found.truncate(FORMERS_MAX);
+    Ok(found)
+}
+
+/// The walks that a directory needs after its move to `to`. They take over the former paths of the walks that it has escaped.
+pub(super) fn arrivals(
+    kv: &dyn KvRead,
+    ctx: Ctx,
+    watched: &Watched,
+    from: Option<&Name>,
+    to: &Name,
+) -> Result<Vec<(Name, Purpose)>, StateError> {
+    let (mut own, mut walks) = (Vec::new(), Vec::new());
+    if let Some(from) = from.filter(|_| watched.has_versions) {
+        own = formers(kv, watched.id, from)?;
+        let below = key(watched.id, &Purpose::Arrival { from: Vec::new() }, &[from, &b"/"[..]].concat());
+        for (_, value) in rows(kv, &below, &keys::end_of(&below), HISTORY_ITEMS_MAX)? {
+            let Walk { prefix, purpose, .. } = decode(&value)?;
+            match (prefix.get(from.len()..prefix.len().saturating_sub(1)).unwrap_or_default(), purpose) {
+                ([], Purpose::Arrival { from }) => own.extend(from),
+                (rest, purpose) => walks.push(([to, rest].concat().into(), purpose)),
+            }
+        }
+        own.push((from.clone(), ctx.leader_now));
+        own.sort_by_key(|(_, left)| *left);
+        own.truncate(FORMERS_MAX);
+    }
+    walks.push((to.clone(), Purpose::Arrival { from: own }));
+    Ok(walks)
+}
+
 impl Walk {
+    fn formers_of(&self, path: &[u8]) -> Vec<Former> {
+        let (Purpose::Arrival { from }, Some(rest)) = (&self.purpose, path.strip_prefix(&self.prefix[..])) else { return Vec::new() };
+        from.iter().map(|(from, left)| ([from, &b"/"[..], rest].concat().into(), *left)).collect()
+    }
+
     fn visit_keys(&mut self, tx: &mut Tx, ctx: Ctx, watched: &Watched, max: usize) -> Done<usize> {
         let end = keys::end_of(&keys::version_head(self.bucket, &self.prefix));
         let page = rows(tx, &keys::version_head(self.bucket, &self.from), &end, max)?;
@@ -131,10 +180,11 @@ impl Walk {
                 }
                 version = tree::keep_found(tx, ctx, watched, &path, entry.ino, self.queued)?;
             }
-            let Purpose::Arrival { from } = &self.purpose else { continue };
-            if let Some(from) = from.as_ref().filter(|_| entry.kind != Kind::File && watched.has_versions) {
-                let former = [from, &b"/"[..], &path[self.prefix.len()..]].concat();
-                records::keep(tx, ctx, watched, &former, entry.ino, false, self.queued)?;
+            let Purpose::Arrival { .. } = self.purpose else { continue };
+            if entry.kind != Kind::File && watched.has_versions {
+                for (former, left) in self.formers_of(&path) {
+                    records::keep(tx, ctx, watched, &former, entry.ino, false, left)?;
+                }
             }
             report(tx, ctx, self.bucket, &PathChange { path: &path, ino: entry.ino, kind: entry.kind, what: What::Created, version })?;
         }

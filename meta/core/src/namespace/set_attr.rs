@@ -14,6 +14,9 @@ pub(crate) fn set_attr(tx: &mut Tx, ctx: Ctx, ino: InodeId, change: &AttrChange)
     if *change == AttrChange::default() {
         return Ok(Reply::Attr(inode.attr(ino)));
     }
+    if (change.mode, change.uid, change.gid) != (None, None, None) {
+        crate::finished::before_access_change(tx, ctx, ino, &mut inode)?;
+    }
     inode.change_by(tx, ino, ctx.now, |inode| {
         rules::set_attr(inode, change);
         Ok(())

@@ -142,3 +142,10 @@ pub(crate) fn entry_at(kv: &dyn KvRead, bucket: &BucketRecord, path: &[u8]) -> D
     }
     Ok(Some(entry))
 }
+
+/// The directory, the name and the inode of the symbolic link at `path`.
+pub(crate) fn symlink_at(kv: &dyn KvRead, bucket: &BucketRecord, path: &Name) -> Done<Option<(InodeId, Name, InodeId)>> {
+    let Ok(Some(Dentry { kind: Kind::Symlink, ino, .. })) = crate::fail::split(entry_at(kv, bucket, path))? else { return Ok(None) };
+    let Some(slash) = path.iter().rposition(|byte| *byte == b'/') else { return Ok(Some((bucket.root, path.clone(), ino))) };
+    Ok(entry_at(kv, bucket, &path[..slash])?.map(|dir| (dir.ino, path.slice(slash + 1..), ino)))
+}

@@ -140,7 +140,12 @@ impl<'a> Scope<'a> {
             Ok(None) => Restoration::Missing,
             Ok(Some(_)) if at.is_none() => return Ok(None),
             Ok(Some(found)) if Some(found.kind) == entry.kind => {
-                if found.kind != Kind::File || etag(self.kv, Some(found.ino))? == etag(self.kv, version.ino)? {
+                let is_same = match (found.kind, version.ino) {
+                    (Kind::File, _) => etag(self.kv, Some(found.ino))? == etag(self.kv, version.ino)?,
+                    (Kind::Symlink, Some(ino)) => dir::inode(self.kv, found.ino)?.body == dir::inode(self.kv, ino)?.body,
+                    _ => true,
+                };
+                if is_same {
                     return Ok(None);
                 }
                 Restoration::Changed

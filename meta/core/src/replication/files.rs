@@ -23,6 +23,9 @@ pub(crate) struct LocalFile {
     round: u64,
 }
 
+/// In the mode of a version whose writer was cut off.
+pub(super) const INCOMPLETE: u32 = 1 << 16;
+
 pub(crate) fn origin_key(ino: InodeId) -> Vec<u8> {
     keys::key(keys::ORIGIN, &[&ino.0.to_be_bytes()])
 }
@@ -86,7 +89,7 @@ impl Files {
         Ok(FileState {
             id: self.id(kv, ino)?,
             kind,
-            mode: inode.mode,
+            mode: inode.mode | if inode.marks.has_versions && inode.marks.is_incomplete { INCOMPLETE } else { 0 },
             uid: inode.uid,
             gid: inode.gid,
             rdev: inode.rdev,

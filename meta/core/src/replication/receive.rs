@@ -100,7 +100,7 @@ fn check_state(state: &FileState) -> Done<()> {
             && info.parts.len() <= PARTS_MAX.into()
             && parts <= state.size
     };
-    let is_valid = state.mode <= 0o7777
+    let is_valid = state.mode & !super::files::INCOMPLETE <= 0o7777
         && state.size <= if state.kind == Kind::File { FILE_BYTES_MAX } else { 0 }
         && state.info.as_ref().is_none_or(|info| matches!(state.kind, Kind::File | Kind::Dir) && fits(info))
         && !state.xattrs.0.keys().any(|name| name.starts_with(XATTR_HIDDEN_PREFIX));
@@ -202,7 +202,9 @@ impl Receiver {
             Body::Symlink { target } => (*target, inode.size) = (state.target.clone(), checked.size),
             Body::Fifo | Body::Socket | Body::CharDev | Body::BlockDev => {}
         }
-        (inode.mode, inode.uid, inode.gid, inode.rdev) = (mode, uid, gid, checked.rdev);
+        (inode.mode, inode.uid, inode.gid, inode.rdev) = (mode & 0o7777, uid, gid, checked.rdev);
+        inode.marks.is_incomplete =
+            mode & super::files::INCOMPLETE != 0 && crate::format_level(tx)?.has(holdfast_objstore_base::level::Feature::TreeHistory);
         [inode.atime, inode.mtime, inode.ctime, inode.btime] = state.times;
         inode.change += 1;
 

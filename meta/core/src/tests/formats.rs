@@ -44,6 +44,7 @@ fn records_are_the_bytes_the_format_page_draws() {
         number: 1,
         project: Default::default(),
         flags: Default::default(),
+        marks: Default::default(),
         stored: None,
         body: Body::file(),
     };

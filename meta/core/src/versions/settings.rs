@@ -60,7 +60,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
         _ => format_level(tx)?.has(Feature::TreeHistory),
     };
     if record.shape == Shape::Tree && !fits_tree {
-        return wrong_state("versioning, object lock and lifecycle rules need a flat bucket; protect a tree bucket with snapshots");
+        return wrong_state("at this format level, versioning and object lock need a flat bucket; run `holdfast admin upgrade`");
     }
     let mut settings = Settings::of(tx, bucket)?;
     let sets_versioning = matches!(change, ProtectionChange::EnableVersioning | ProtectionChange::SuspendVersioning);

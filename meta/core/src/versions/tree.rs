@@ -10,7 +10,7 @@ mod sharing;
 mod undelete;
 
 pub(crate) use key::Key;
-pub use requests::{adds_versions, separations};
+pub use requests::{adds_versions, keeps_tree_versions, separations};
 pub(crate) use requests::{change, delete, put};
 pub(crate) use sharing::{attach, detach, separate, separate_some, version_row, versions_of};
 

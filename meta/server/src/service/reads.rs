@@ -183,6 +183,12 @@ impl Core {
             {
                 attr.flags = attr.flags.with(InodeFlags::QUOTA);
             }
+            if let Ok(attr) = &mut found
+                && using == Using::Write
+                && read::keeps_tree_versions(kv, attr.bucket)?
+            {
+                attr.flags = attr.flags.with(InodeFlags::KEEPS_VERSIONS);
+            }
             Ok(found.map(|attr| {
                 let ask = if (using, attr.kind) == (Using::Write, Kind::Dir) { Ask::Delegate } else { Ask::Acquire(using) };
                 let mut rows = grants.lock();

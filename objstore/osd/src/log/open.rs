@@ -40,6 +40,10 @@ pub trait Visitor: Send {
     }
     /// Every record that counts, in order of sequence numbers.
     fn record(&mut self, record: Recovered<'_>) -> std::result::Result<(), String>;
+    /// The last chance to refuse an intact log unchanged. `seq_next` is the number that its next record will get.
+    fn end(&mut self, _seq_next: u64) -> std::result::Result<(), String> {
+        Ok(())
+    }
 }
 
 /// The outer error is damage of the slot. The inner one is the owner's refusal of an intact slot.
@@ -110,6 +114,9 @@ impl Log {
         }
         let torn = std::mem::take(&mut found.torn);
         let log = assemble(disk, dir, config, root, found, checkpoints, &tail, lost);
+        if recovery.faults.is_empty() {
+            visitor.end(log.0.state.lock().seq_next).map_err(Error::Refused)?;
+        }
         settle(&log.0, tail, &mut recovery).await?;
         for number in torn {
             mend_header(&log.0, number).await?;

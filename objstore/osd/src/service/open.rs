@@ -33,6 +33,8 @@ pub enum OpenError {
     Damaged(String, String),
     #[error("{0}: there is no room for a segment")]
     NoRoom(String),
+    #[error("its newest record is number {newest}, and {stable} was stable")]
+    Stale { newest: u64, stable: u64 },
     #[error(transparent)]
     Io(#[from] DiskError),
 }
@@ -74,10 +76,15 @@ impl Osd {
     /// Starts the OSD of `dir`: loads the newest checkpoint of its index and applies the records behind it. Faults do not
     /// stop it: they are in [`Start`], and their shards are not found. It must run within a runtime.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, config: Config) -> BoxFuture<'_, Result<(Osd, Start), OpenError>> {
-        Box::pin(Self::recover(disk, dir, config))
+        Self::open_from(disk, dir, config, 0)
     }
 
-    async fn recover(disk: Arc<dyn Disk>, dir: &Path, config: Config) -> Result<(Osd, Start), OpenError> {
+    /// The same, unless the log ends before the record `stable`. Opening it would make it look newer each time.
+    pub fn open_from(disk: Arc<dyn Disk>, dir: &Path, config: Config, stable: u64) -> BoxFuture<'_, Result<(Osd, Start), OpenError>> {
+        Box::pin(Self::recover(disk, dir, config, stable))
+    }
+
+    async fn recover(disk: Arc<dyn Disk>, dir: &Path, config: Config, stable: u64) -> Result<(Osd, Start), OpenError> {
         let name = dir.display().to_string();
         let superblock = match inspect(&*disk, dir)? {
             Inspect::Osd(s) => s,
@@ -95,7 +102,10 @@ impl Osd {
         let log_config = log_config(&*disk, &log_dir, root.segment_bytes, &config)?;
         let kind = log_config.kind.clone();
         let mut replay = Replay::new(config.blocking);
-        let (log, recovery) = Log::open(disk, &log_dir, log_config, &mut replay).await.map_err(|e| refused(&name, e))?;
+        replay.stable = stable;
+        let opened = Log::open(disk, &log_dir, log_config, &mut replay).await;
+        let (log, recovery) =
+            opened.map_err(|e| replay.stale_at.map_or_else(|| refused(&name, e), |newest| OpenError::Stale { newest, stable }))?;
         let Replay { mut index, bytes, unknown, checkpoint_bytes, .. } = replay;
         index.settle(&log.segments().iter().map(|s| s.life).collect());
         if unknown > 0 {

@@ -21,11 +21,15 @@ pub(super) struct Replay {
     pub unknown: u64,
     pub checkpoint_bytes: u64,
     blocking: Blocking,
+    /// A record that is known to have been stable.
+    pub stable: u64,
+    /// The newest record of a log that ends before it.
+    pub stale_at: Option<u64>,
 }
 
 impl Replay {
     pub fn new(blocking: Blocking) -> Self {
-        Self { index: Index::default(), bytes: 0, unknown: 0, checkpoint_bytes: 0, blocking }
+        Self { index: Index::default(), bytes: 0, unknown: 0, checkpoint_bytes: 0, blocking, stable: 0, stale_at: None }
     }
 
     fn start_from(&mut self, decoded: Result<Index, Bad>, bytes: usize) -> Result<(), String> {
@@ -36,6 +40,12 @@ impl Replay {
 }
 
 impl Visitor for Replay {
+    fn end(&mut self, seq_next: u64) -> Result<(), String> {
+        // The stable record may be the seal that a start writes.
+        self.stale_at = (seq_next < self.stable).then(|| seq_next - 1);
+        self.stale_at.map_or(Ok(()), |_| Err("it is stale".into()))
+    }
+
     fn checkpoint(&mut self, _from_seq: u64, bytes: Bytes) -> Result<(), String> {
         self.start_from(snapshot::decode(&bytes), bytes.len())
     }

@@ -22,6 +22,8 @@ impl InodeFlags {
     pub const VERSION: Self = Self(256);
     /// The inode's bucket has a quota. Never stored: only the reply to a request for a write delegation has it.
     pub const QUOTA: Self = Self(512);
+    /// The same for a bucket with versioning. Only at format level 6.
+    pub const KEEPS_VERSIONS: Self = Self(4096);
 
     pub fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0

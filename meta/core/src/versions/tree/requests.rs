@@ -170,6 +170,10 @@ pub fn separations(kv: &dyn KvRead, command: &Command) -> Result<Vec<Separation>
     Ok(needed)
 }
 
+pub fn keeps_tree_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, StateError> {
+    Ok(Settings::of(kv, bucket)?.is_versioned() && crate::finished::Watched::of(kv, bucket)?.is_some())
+}
+
 /// Whether `command` removes a name in a tree with versions, and so makes the metadata grow.
 pub fn adds_versions(kv: &dyn KvRead, command: &Command) -> Result<bool, StateError> {
     let (Command::Unlink { dir, .. } | Command::Rmdir { dir, .. } | Command::Rename { from_dir: dir, .. }) = command else {

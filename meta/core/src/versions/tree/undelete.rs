@@ -16,7 +16,7 @@ use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Kind, MetaError, Name, Owner, Selection, TimeNs};
 
 const SET_ID_BITS: u32 = 0o6000;
-/// For a directory without a record. Nobody but the file's owner gains access.
+/// For a directory without a record. Nobody but its parent's owner gains access.
 const PRIVATE_MODE: u32 = 0o700;
 
 #[derive(Clone, Copy)]
@@ -44,12 +44,19 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
     };
     let undelete = Undelete { ctx, watched, began };
     let path = key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key));
+    if overwrites
+        && dir::inode(tx, ino)?.kind() == Kind::Symlink
+        && let Some((parent, name, _)) = object::symlink_at(tx, &watched.record, &path)?
+    {
+        let (copy, inode) = blank_copy(tx, ctx, ino, parent)?;
+        return undelete.link(tx, parent, &name, copy, Inode { btime: ctx.now, ..inode });
+    }
     let spot = object::locate_path(tx, &watched.record, &path)?;
     if spot.found.is_some() && (!overwrites || records::is_record(key)) {
         return Err(MetaError::Exists.into());
     }
     let original = dir::inode(tx, ino)?;
-    let parent = undelete.make_parents(tx, &spot, Owner { uid: original.uid, gid: original.gid }, version.created)?;
+    let parent = undelete.make_parents(tx, &spot, version.created)?;
     if records::is_record(key) {
         let (copy, inode) = blank_copy(tx, ctx, ino, parent)?;
         return undelete.link(tx, parent, &spot.name, copy, Inode { btime: ctx.now, ..inode });
@@ -68,7 +75,7 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
 }
 
 impl Undelete<'_> {
-    fn make_parents(&self, tx: &mut Tx, spot: &Spot, owner: Owner, time: TimeNs) -> Done<InodeId> {
+    fn make_parents(&self, tx: &mut Tx, spot: &Spot, time: TimeNs) -> Done<InodeId> {
         let below: usize = spot.missing.iter().map(|name| name.len() + 1).sum();
         let mut end = spot.key.len() - usize::from(spot.is_dir) - spot.name.len() - below;
         let mut parent = spot.dir;
@@ -77,9 +84,10 @@ impl Undelete<'_> {
             let (ino, inode) = match records::directory_at(tx, self.watched.id, &spot.key[..end - 1], time)? {
                 Some(record) => blank_copy(tx, self.ctx, record, parent)?,
                 None => {
-                    let ino = ids::own_inode(tx)?;
+                    let (ino, above) = (ids::own_inode(tx)?, dir::open(tx, parent)?);
+                    let owner = Owner { uid: above.uid, gid: above.gid };
                     let new = rules::New { ino, kind: Kind::Dir, mode: PRIVATE_MODE, owner, rdev: 0, target: &[] };
-                    let attr = rules::new_attr(&dir::open(tx, parent)?.attr(parent), &new, self.ctx.now)?;
+                    let attr = rules::new_attr(&above.attr(parent), &new, self.ctx.now)?;
                     tx.delta.inodes += 1;
                     (ino, Inode::new(attr, Body::dir(parent, false, false)))
                 }

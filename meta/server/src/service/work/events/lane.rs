@@ -128,9 +128,7 @@ impl Lane {
             if window.wants_more(&log) {
                 self.read(core, settings, &log, &mut window).await?;
             }
-            while posts.len() < POSTS_MAX
-                && let Some(waiting) = window.next_to_post()
-            {
+            while let Some(waiting) = window.next_to_post() {
                 waiting.is_posting = true;
                 posts.push(self.post(&settings.endpoint, waiting.delivery.clone(), waiting.attempts));
             }
