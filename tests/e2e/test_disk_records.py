@@ -64,7 +64,7 @@ def test_the_open_page_shows_only_the_end_of_a_serial_number(work):
         script = f'mount -t tmpfs none /run && mkdir -p /run/udev/data && echo "$0" > {entry} && exec "$@"'
         node.command = lambda: ["unshare", "--mount", "sh", "-c", script, UDEV_ENTRY, *command]
         node.start()
-        for words in (["status"], ["disk", "list"]):
+        for words in (["status", "--all"], ["disk", "list"]):
             assert "drive: ata-Big_Disk_SECRET1234, model Big Disk, serial SECRET1234" in cli(node, *words).stdout
         _, page = node.get("/status.json")
         assert "Big Disk …1234" in page and "SECRET" not in page

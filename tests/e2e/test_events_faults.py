@@ -5,6 +5,7 @@ import random
 import shutil
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -48,10 +49,12 @@ def test_a_hung_receiver_shows_in_status_and_then_loses_counted_events(work, rec
         subscribe(c, bucket, receiver)
         start, lapsing = cursor(c, bucket), cursor(c, "home")
         receiver.hang()
+        began = time.monotonic()
         for n in range(40):
             s3.put_object(Bucket=bucket, Key=str(n))
         assert "no answer within 10 s" in wait_for("the warning", lambda: warning(c, "WebhookFailing"))
-        assert len({body for _, _, body in receiver.attempts}) == 16
+        # Each timeout gives the next 16 records a turn.
+        assert 16 <= len(receiver.attempts) <= 16 * (1 + (time.monotonic() - began) // 10)
         assert webhook(c, bucket)["backlog"] == 40 and not warning(c, "WebhookBehind")
         clock.shift(16 * 60)
         assert warning(c, "WebhookBehind") and c.metrics()[f'holdfast_webhook_lag_seconds{{webhook="{bucket}"}}'] > 900

@@ -5,6 +5,7 @@ The bounds hold on a busy machine and in an unoptimised build. Their margins cov
 """
 
 import contextlib
+import os
 from pathlib import Path
 
 import pytest
@@ -92,7 +93,9 @@ def test_a_1_mib_write_is_one_request_and_writes_its_bytes_once(counted):
 def test_creating_writing_and_closing_a_file_takes_few_requests(counted):
     with counted.probe("fuse", "fuse.create") as probe:
         counts = probe.count(lambda: on_small_files(counted.servers.mount, "create", 200))
-    assert counts["fuse.create"] == 1 and counts["fuse"] < 6.1, counts
+    # Linux 6.18 sends LOOKUP, CREATE, GETATTR, GETXATTR, WRITE, FLUSH and RELEASE, to release 0.4.0 too.
+    requests = 6 if int(os.uname().release.split(".")[0]) >= 7 else 7
+    assert counts["fuse.create"] == 1 and counts["fuse"] < requests + 0.1, counts
 
 
 def test_a_4_kib_write_is_one_request_and_one_device_write_without_a_flush(counted):

@@ -460,7 +460,6 @@ def test_unsupported_features_are_refused_not_ignored(s3):
     assert code(s3.put_object, Bucket="home", Key="e", Body=b"", ACL="aws-exec-read")[1] == 501
     assert code(s3.put_object, Bucket="home", Key="e", Body=b"", GrantRead="id=all")[1] == 501
     assert code(s3.get_object, Bucket="home", Key="e", VersionId="abc")[1] in (400, 404)
-    assert code(s3.put_bucket_versioning, Bucket="home", VersioningConfiguration={"Status": "Enabled"})[1] == 501
 
 
 def test_memory_stays_bounded_under_many_large_puts(shared, s3):

@@ -89,7 +89,7 @@ def test_a_mistake_anywhere_in_the_file_changes_nothing(old, work):
         empty = export(new)
         for right, wrong, message in [
             ('"read_only"', '"readonly"', "readonly"), ('"years": 2', '"years": 2, "years": 3', "duplicate"), ("1+0", "4+x", "code"),
-            ("s3:PutObject", "s3:PutObjects", "PutObjects"), ('"flat"', '"round"', "round"),
+            ("s3:PutObject", "s3:PutObjects", "PutObjects"), ('"flat"', '"round"', "flat or tree"),
             ('"Enabled"', '"Suspended"', "versioning"), ("<Days>7<", "<Days>0<", "Days"),
             ('"027"', '"9"', "umask"), ('"site"', '"vault"', "twice"), ("604800", "1", "schedule"),
         ]:

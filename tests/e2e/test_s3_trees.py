@@ -31,7 +31,7 @@ def test_create_bucket_makes_the_chosen_shape(work):
         command(c, "cluster", "set", "--new-buckets", "tree")
         s3.create_bucket(Bucket="after")
         s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
-        assert shapes(c) == {"home": "tree", "before": "flat", "after": "tree", "locked": "flat"}
+        assert shapes(c) == {"home": "tree", "before": "flat", "after": "tree", "locked": "tree"}
         assert "tree" in command(c, "cluster", "set").stdout
         s3.delete_bucket(Bucket="after")
 

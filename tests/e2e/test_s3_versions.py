@@ -221,13 +221,6 @@ def test_a_mount_shows_the_current_versions(shared):
     assert (point / "k").read_bytes() == b"first"
 
 
-def test_a_tree_bucket_points_to_snapshots(shared):
-    s3 = shared.s3()
-    with pytest.raises(ClientError, match=r"NotImplemented.*snapshots"):
-        set_versioning(s3, "home")
-    assert "Status" not in s3.get_bucket_versioning(Bucket="home")
-
-
 @pytest.mark.root
 def test_an_older_cluster_gets_versions_with_its_upgrade(work):
     with unpacked(work, "mirrored") as c:

@@ -127,7 +127,7 @@ async fn list(mut client: Client, json: bool) -> anyhow::Result<()> {
     if json {
         println!("{}", serde_json::to_string_pretty(&status["osds"])?);
     } else {
-        print!("{}", for_terminal(&status::osd_table(&serde_json::from_value::<Vec<_>>(status["osds"].clone())?)));
+        print!("{}", for_terminal(&status::osd_table(&serde_json::from_value::<Vec<_>>(status["osds"].clone())?, true)));
     }
     Ok(())
 }

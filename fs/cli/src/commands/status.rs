@@ -51,7 +51,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     }
     out += &node_table(&status);
     if s["store"].is_null() {
-        out += &format!("\n{}", osd_table(&status.osds));
+        out += &format!("\n{}", osd_table(&status.osds, all));
     }
     out += &format!("\n{}", super::fs::table(Bucket::all_in(s)));
     if !status.replicas.is_empty() {
@@ -281,7 +281,8 @@ fn format_line(status: &Value, all: bool) -> Option<String> {
 }
 
 /// A line for each OSD. Below it are the reason for its state, its drives and its errors.
-pub fn osd_table(osds: &[Osd]) -> String {
+/// Without `all`, only an OSD that needs attention shows its drives.
+pub fn osd_table(osds: &[Osd], all: bool) -> String {
     let has_classes = osds.iter().any(|osd| osd.device_class.as_ref().is_some_and(|class| class != "ssd"));
     let class_cell = |text: &str| if has_classes { format!("{text:<7}") } else { String::new() };
     let mut out = format!("{:<8} {:<10} {:>10} {:>10}  {}PATH\n", "OSD", "STATE", "USED", "FREE", class_cell("CLASS"));
@@ -293,12 +294,13 @@ pub fn osd_table(osds: &[Osd]) -> String {
             host.as_ref().map_or(String::new(), |host| format!("{host}:"))
         );
         out.extend(why.iter().map(|why| format!("         {why}\n")));
-        for Drive { name, model, serial } in drives {
+        let errors = errors.filter(|errors| *errors != ErrorCounts::default());
+        for Drive { name, model, serial } in drives.iter().filter(|_| all || state != "up" || errors.is_some()) {
             let model = model.as_ref().map_or(String::new(), |model| format!(", model {model}"));
             let serial = serial.as_ref().map_or(String::new(), |serial| format!(", serial {serial}"));
             out += &format!("         drive: {name}{model}{serial}\n");
         }
-        if let Some(ErrorCounts { read, write, checksum }) = errors.filter(|errors| *errors != ErrorCounts::default()) {
+        if let Some(ErrorCounts { read, write, checksum }) = errors {
             out += &format!("         errors: {read} read, {write} write, {checksum} checksum\n");
         }
     }

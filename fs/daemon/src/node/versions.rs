@@ -72,14 +72,17 @@ fn query<'a>(service: &Service, name: &str, path: &'a [u8], after: Option<&[u8]>
     let path = path.strip_prefix(b"/").unwrap_or(path);
     let path = path.strip_suffix(b"/").unwrap_or(path);
     let (began, below, key): (TimeNs, u64, Name) = match after {
-        Some(after) => postcard::from_bytes(after).map_err(api::malformed)?,
+        Some(after) => match after.as_chunks().0 {
+            [began, below, ..] => (TimeNs::from_be_bytes(*began), u64::from_be_bytes(*below), Name::copy_from_slice(&after[16..])),
+            _ => Err(api::malformed("the cursor is too short"))?,
+        },
         None => (now(), u64::MAX, Name::new()),
     };
     Ok((HistoryQuery { bucket: bucket(service, name)?.id, path, cursor: HistoryCursor { key, below } }, began))
 }
 
 fn page(versions: impl Iterator<Item = api::FileVersion>, next: Option<HistoryCursor>, began: TimeNs) -> api::VersionsPage {
-    let next = next.map(|cursor| postcard::to_extend(&(began, cursor.below, cursor.key), Vec::new()).expect("a cursor has a fixed shape"));
+    let next = next.map(|cursor| [&began.to_be_bytes(), &cursor.below.to_be_bytes(), &cursor.key[..]].concat());
     api::VersionsPage { versions: versions.collect(), next }
 }
 
@@ -112,9 +115,9 @@ async fn list(r: api::ListVersionsRequest, service: &Arc<Service>) -> Result<api
     Ok(page(entries.into_iter().map(|entry| describe(entry, None)), next, began))
 }
 
-call!(api::RestoreVersionsRequest, Metadata, restore, |r| match r.dry_run {
-    true => Need::change(&r.bucket).reading(),
-    false => Need::change(&r.bucket).setting(format!("restore versions of {}", quoted_path(&r.bucket, &r.path))),
+call!(api::RestoreVersionsRequest, Metadata, restore, |r| {
+    let intent = if r.dry_run { "plan to " } else { "" };
+    Need::change(&r.bucket).setting(format!("{intent}restore versions of {}", quoted_path(&r.bucket, &r.path)))
 });
 async fn restore(r: api::RestoreVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
     let (query, began) = query(service, &r.bucket, &r.path, r.after.as_deref())?;
@@ -130,9 +133,9 @@ async fn restore(r: api::RestoreVersionsRequest, service: &Arc<Service>) -> Resu
     Ok(page(entries.into_iter().map(|(entry, restoration)| describe(entry, Some(outcome(restoration)))), next, began))
 }
 
-call!(api::PurgeVersionsRequest, Metadata, purge, |r| match r.dry_run {
-    true => Need::change(&r.bucket).reading(),
-    false => Need::change(&r.bucket).setting(format!("purge the old versions of {}", quoted_path(&r.bucket, &r.path))),
+call!(api::PurgeVersionsRequest, Metadata, purge, |r| {
+    let intent = if r.dry_run { "plan to " } else { "" };
+    Need::change(&r.bucket).setting(format!("{intent}purge the old versions of {}", quoted_path(&r.bucket, &r.path)))
 });
 async fn purge(r: api::PurgeVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
     let (query, began) = query(service, &r.bucket, &r.path, r.after.as_deref())?;

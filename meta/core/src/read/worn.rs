@@ -235,6 +235,7 @@ struct Pass<'a> {
     kv: &'a dyn KvRead,
     bounds: WornBounds,
     victims: &'a BTreeSet<StripeId>,
+    unshares: bool,
     known: HashMap<StripeId, Known>,
     worn: Worn,
     looked: usize,
@@ -248,7 +249,7 @@ impl Pass<'_> {
         let found = stripes::find(self.kv, id)?;
         let is_chosen = !found.is_staged() && found.stored_in().any(|(stripe, _)| self.victims.contains(&stripe.id));
         // Each file would get a copy of its own. A shared member leaves its pack as a whole, once the pack is sparse or thin.
-        let known = (is_chosen && !is_shared(self.kv, &found)?).then(|| Arc::new(found));
+        let known = (is_chosen && (self.unshares || !is_shared(self.kv, &found)?)).then(|| Arc::new(found));
         self.known.insert(id, known.clone());
         Ok(known)
     }
@@ -324,19 +325,20 @@ pub fn gather_worn(
     bounds: WornBounds,
     victims: &BTreeSet<StripeId>,
 ) -> Result<MetaResult<Worn>, StateError> {
-    gather_worn_in(kv, from, bounds, victims, None)
+    gather_worn_in(kv, from, bounds, victims, None, false)
 }
 
-/// The same in only the given `files`, if any.
+/// The same in only the given `files`, if any. With `unshares`, it also takes runs that several files share.
 pub fn gather_worn_in(
     kv: &dyn KvRead,
     from: Cursor,
     bounds: WornBounds,
     victims: &BTreeSet<StripeId>,
     files: Option<&BTreeSet<InodeId>>,
+    unshares: bool,
 ) -> Result<MetaResult<Worn>, StateError> {
     let bounds = WornBounds { runs_max: bounds.runs_max.clamp(1, RUNS_MAX), bytes_max: bounds.bytes_max.max(1), ..bounds };
-    let mut pass = Pass { kv, bounds, victims, known: HashMap::new(), worn: Worn::none(), looked: 0 };
+    let mut pass = Pass { kv, bounds, victims, unshares, known: HashMap::new(), worn: Worn::none(), looked: 0 };
     let (mut at, mut inode): (Cursor, Option<(InodeId, Option<Inode>)>) = (from, None);
     let has_snapshots = snapshot::totals(kv)?.snapshots > 0;
     while let Some((ino, n)) = next_chunk(kv, at)? {

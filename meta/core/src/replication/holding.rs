@@ -133,7 +133,9 @@ impl Receiver {
         if !inode.marks.has_versions {
             self.count_loss(1, inode.mapped);
         }
-        dir::drop_link(tx, ino, inode, self.ctx.now).map(drop)
+        // A version outlives its name, with the ctime that the source has sent.
+        let time = if inode.marks.has_versions { inode.ctime } else { self.ctx.now };
+        dir::drop_link(tx, ino, inode, time).map(drop)
     }
 
     /// A user of the source cannot take the name in advance, because it contains this copy's id and the time of its point.

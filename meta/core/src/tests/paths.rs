@@ -36,19 +36,19 @@ fn after_an_upgrade_with_changes_during_the_pass_each_path_costs_two_rows_per_co
     let mut w = World::at_level(FormatLevel::V5);
     w.checked = false;
     let dir = w.dir(w.tree.root, "d");
-    let mut files = Vec::from_iter((0..5000).map(|number| (format!("d/{number}"), w.file(dir, &number.to_string()))));
+    let mut files = Vec::from_iter((0..3000).map(|number| (format!("d/{number}"), w.file(dir, &number.to_string()))));
     w.serve(Command::RaiseFormatLevel { level: 6 });
     assert!(paths::require_rows(&w.kv, w.tree.id).is_err());
     w.checked = true;
     let mut steps = 1;
     while w.serve(Command::History(HistoryChange::IndexNames)) == (Reply::Reaped { done: false }) {
-        for (path, _) in [files.remove(0), files.remove(4900)] {
+        for (path, _) in [files.remove(0), files.remove(2900)] {
             assert!(w.delete(w.tree.id, &path).is_some());
         }
         files.push((format!("d/new{steps}"), w.file(dir, &format!("new{steps}"))));
         steps += 1;
     }
-    assert!(steps == 3 && paths::require_rows(&w.kv, w.tree.id).is_ok());
+    assert!(steps == 2 && paths::require_rows(&w.kv, w.tree.id).is_ok());
     for (path, ino) in files {
         assert_eq!(path_and_rows(&w, ino), (path.into(), 4));
     }

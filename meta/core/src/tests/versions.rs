@@ -175,8 +175,8 @@ fn conditions_treat_a_delete_marker_as_absent() {
 }
 
 #[test]
-fn a_tree_refuses_versioning() {
-    let mut w = World::new();
+fn a_tree_refuses_versioning_below_level_6() {
+    let mut w = World::at_level(holdfast_objstore_base::level::FormatLevel::V5);
     w.fails_like(Command::Protect { bucket: w.tree.id, change: ProtectionChange::EnableVersioning }, MetaError::BucketState(String::new()));
 }
 

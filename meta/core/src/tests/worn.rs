@@ -179,7 +179,7 @@ fn an_overwrite_lists_its_stripe_and_file_until_the_stripe_ends() {
     w.write(file, 0, 700 << 10);
     assert_eq!((listed(&w), read::listed_files(&w.kv, &[old]).unwrap()), (vec![old], vec![file]));
     let few = WornBounds { pieces_max: 5, ..ALL };
-    let found = read::gather_worn_in(&w.kv, Cursor::default(), few, &[old].into(), Some(&[file].into())).unwrap().unwrap();
+    let found = read::gather_worn_in(&w.kv, Cursor::default(), few, &[old].into(), Some(&[file].into()), false).unwrap().unwrap();
     assert_eq!((found.bytes, found.next), (324 << 10, None));
     let relocate = w.relocate_of(&found);
     w.run(Command::Relocate(relocate));

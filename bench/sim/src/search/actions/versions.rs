@@ -148,6 +148,11 @@ async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
                 let _ = vfs.write(args).await;
                 vfs.release(handle);
             }
+            let moved =
+                RenameArgs { parent, name: name(entry), new_parent: attic, new_name: name(&format!("{directory}-{entry}")), flags: 0 };
+            if rng.below(3) == 0 && vfs.rename(moved).await.is_ok() {
+                continue;
+            }
             if fate == 1 || rng.coin() {
                 vfs.unlink(parent, name(entry)).await?;
             }

@@ -80,6 +80,8 @@ impl Rest {
 /// Over all maps, for the stripes that were chosen.
 #[derive(Default)]
 struct Pass {
+    /// Each file that shares a run gets a copy of its own.
+    unshares: bool,
     cursor: Cursor,
     /// How much alive they might be.
     below: u32,
@@ -273,7 +275,8 @@ impl Packer {
         let mut first: Option<read::Worn> = None;
         for _ in 0..LOOKS_MAX {
             let bounds = WornBounds { bytes_max: self.worn.bytes_max - bytes, runs_max: RUNS - runs.len(), pieces_max: PIECES };
-            let mut found = self.core.view(|kv| read::gather_worn_in(kv, cursor, bounds, &pass.victims, pass.files.as_ref()))?;
+            let mut found =
+                self.core.view(|kv| read::gather_worn_in(kv, cursor, bounds, &pass.victims, pass.files.as_ref(), pass.unshares))?;
             // Where little is worn each look is a long one.
             tokio::task::yield_now().await;
             let next = found.next;
@@ -303,6 +306,8 @@ impl Packer {
         };
         let mut pass = Pass { victims: BTreeSet::from([stripe]), left: u64::MAX, ..Pass::default() };
         loop {
+            // With little space, such files stay, and `admin unreadable` names them.
+            pass.unshares = !is_short(&self.store.room());
             let (found, mut runs, next) = self.gather_worn(&pass).await?;
             runs.retain(is_intact);
             // A root names the stripes of a metadata image.
