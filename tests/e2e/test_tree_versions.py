@@ -298,7 +298,7 @@ def test_a_scoped_mount_with_a_wrong_clock_destroys_no_locked_version(work):
             assert 0 < until.timestamp() - time.time() <= 86400
         replica(b, "sync")
         assert replica(b, "verify", "--deep")["differences"] == 0
-        cli(b, "replica", "promote", "copy", "--yes")
+        cli(b, "replica", "promote", "copy")
         assert history(b.s3(), "", bucket="copy") == everything
         assert {outcome(b.s3().delete_object, Bucket="copy", Key=key, VersionId=version) for key, version in locked} == {"AccessDenied"}
         cli(b, "meta", "check")

@@ -102,7 +102,11 @@ pub(crate) fn keep_found(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, i
 pub(crate) fn keep_at_all_names(tx: &mut Tx, ctx: Ctx, watched: &Watched, ino: InodeId) -> Done<()> {
     for link in paths::links(tx, ino, &[], if watched.has_versions { HISTORY_ITEMS_MAX } else { 0 })? {
         if let Some(path) = paths::path(tx, watched.record.root, link.dir, &link.name)? {
-            keep_found(tx, ctx, watched, &path, ino, ctx.leader_now)?;
+            // The service may have moved the current version to a copy already. A copy keeps the ETag.
+            let recorded = History::in_tree(tx, watched.id, &path)?.object();
+            if recorded != Some(ino) && super::etag(tx, recorded)? != super::etag(tx, Some(ino))? {
+                keep_found(tx, ctx, watched, &path, ino, ctx.leader_now)?;
+            }
         }
     }
     Ok(())
