@@ -135,9 +135,9 @@ impl KernelCache {
         self.old_pages.is_some() || self.is_inherited
     }
 
-    pub fn note_fill(&mut self, range: &Range<u64>) {
+    pub fn note_fill(&mut self, range: &Range<u64>, now_ns: u64) {
         self.had_pages = true;
-        self.invalidations.note_fill(range);
+        self.invalidations.note_fill(range, now_ns);
     }
 
     pub fn note_paged_write(&mut self) {

@@ -114,7 +114,7 @@ impl Reader {
                 }
             };
             if fills_cache {
-                inode.state.lock().kernel.note_fill(&range);
+                inode.state.lock().kernel.note_fill(&range, self.tables.clock.boot_ns());
             }
             let data = match mode {
                 Mode::Held if fills_shared_cache && !is_size_checked && range.end > inode.state.lock().size() => {

@@ -5,6 +5,7 @@
 //! | A request brought the page without a delegation | After the reply, because the request holds the page's lock |
 //! | A read filled the page while this mount's own write to it was waiting | Before the write returns |
 //! | The kernel guessed the offset of an append, or leaves pages alone after a direct write | The same, as far as page locks allow |
+//! | A read filled the page while an asynchronous direct write was on its way to the mount | Before the write returns |
 
 use crate::handle::Handle;
 use crate::inode::Inode;
@@ -18,6 +19,8 @@ use std::time::Duration;
 
 /// A write through the page cache may hold the lock of its last page. If an invalidation needs that lock, the write has to return first.
 const PAGED_WAIT_MAX: Duration = Duration::from_millis(200);
+/// Far longer than a request takes from its program to the mount.
+const RECENT_FILL_NS: u64 = 2_000_000_000;
 
 /// The invalidations that one inode owes to the kernel.
 #[derive(Default)]
@@ -28,6 +31,8 @@ pub struct Invalidations {
     due: Vec<(u64, Range<u64>)>,
     sending: bool,
     writes: Vec<WatchedWrite>,
+    /// Boot time. A direct write that arrives before it may have been overtaken by a fill.
+    overtaken_until_ns: u64,
 }
 
 struct WatchedWrite {
@@ -66,7 +71,8 @@ impl Invalidations {
     }
 
     /// A read is about to put `range` into the page cache.
-    pub fn note_fill(&mut self, range: &Range<u64>) {
+    pub fn note_fill(&mut self, range: &Range<u64>, now_ns: u64) {
+        self.overtaken_until_ns = now_ns + RECENT_FILL_NS;
         for write in &mut self.writes {
             let both = write.range.start.max(range.start)..write.range.end.min(range.end);
             if !both.is_empty() {
@@ -105,6 +111,15 @@ pub(crate) struct Uncache<'a> {
 }
 
 impl Kernel {
+    /// Call after a direct write has taken effect. Linux 6.18 drops the pages of an asynchronous one only before it sends it.
+    pub(crate) async fn uncache_overtaken(&self, inode: &Arc<Inode>, range: Range<u64>, arrived_ns: u64) {
+        if arrived_ns < inode.state.lock().kernel.invalidations.overtaken_until_ns {
+            drop(self.uncache_after(inode, range));
+            // A locked page may wait for a read that the kernel holds back behind these very writes.
+            let _ = Box::pin(tokio::time::timeout(PAGED_WAIT_MAX, inode.invalidated())).await;
+        }
+    }
+
     /// Call after a write on a shared mount has taken effect.
     pub(crate) async fn uncache_written(&self, watch: FillWatch<'_>, handle: &Handle, is_append: bool) {
         let (inode, range) = (watch.inode, watch.range.clone());

@@ -30,11 +30,15 @@ impl Vfs {
             _ => None,
         };
         let range = a.offset..a.offset.saturating_add(a.data.len() as u64);
-        let watch = (self.tables.is_shared() && handle.is_some()).then(|| inode.watch_fills(range));
+        let watch = (self.tables.is_shared() && handle.is_some()).then(|| inode.watch_fills(range.clone()));
+        let arrived_ns = handle.as_ref().filter(|handle| a.direct && !handle.is_paged()).map(|_| self.tables.clock.boot_ns());
         let Some(mut write) = self.admit(&a, handle.as_deref(), inode).await? else { return Ok(0) };
         while !self.try_write(&mut write).await? {}
         if let (Some(watch), Some(handle)) = (watch, &handle) {
             self.kernel.uncache_written(watch, handle, a.append).await;
+        }
+        if let Some(arrived_ns) = arrived_ns {
+            self.kernel.uncache_overtaken(inode, range, arrived_ns).await;
         }
         if a.kill_suidgid && inode.state.lock().data.take_shown_suid() {
             self.tables.notify.inval_inode(self.tables.node_of(inode.ino), -1, 0).await;
