@@ -78,6 +78,9 @@ impl Objects for Hung {
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {
         self.inner.prefetch(stripe, range);
     }
+    fn prefetch_fragments(&self, fragments: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) {
+        self.inner.prefetch_fragments(fragments);
+    }
     fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.awake().await;
