@@ -50,6 +50,6 @@ def test_every_link_and_anchor_resolves(book):
 def test_the_sidebar_and_the_search_find_a_task(book, work):
     with Browser(work) as browser:
         browser.open(f"{book.as_uri()}/index.html?search=ReadWritePaths")
-        browser.wait_for_text("[id$=searchresults]", "Prepare each host")
+        browser.wait_for_text("[id$=searchresults]", "The service of a node")
         browser.screenshot("book-search")
         assert "A disk failed" in browser.evaluate("document.querySelector('.sidebar').textContent")
