@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates the tables of the README, docs/reference/performance.md and docs/dev/TARGETS.md, and docs/charts, from bench/results."""
+"""Generates the figures of the README, docs/reference/performance.md and docs/dev/TARGETS.md, and docs/charts, from bench/results."""
 
 import argparse
 import json
@@ -13,12 +13,8 @@ from typing import Any
 
 from bench_charts import Bar, Panel, chart, number
 
-# The jobs that the README shows of its leading workloads. Each workload has markers of its own in the pages.
-WORKLOADS = {
-    "harddisks": ["write-many", "read-many", "mixed", "read-photos"],
-    "updated": ["randread-qd32", "update", "updated-randread", "updated-read"],
-    "sharing": ["own-file-1m", "one-file-regions-1m", "one-file-strided-47k", "one-directory"],
-}
+# These parts have markers of their own on the performance page.
+WORKLOADS = ("harddisks", "updated", "sharing")
 PARTS = {
     "harddisks": "Hard disks",
     "updated": "A large file",
@@ -146,12 +142,13 @@ class Part:
     def machine(self) -> str:
         return "{cores} cores ({cpu}), {kernel}".format(**self.environment)
 
-    def provenance(self) -> str:
+    def provenance(self, dated: bool = False) -> str:
         e = self.environment
+        date = f" on {e['date'][:10]}" if dated else ""
         commit = f" at commit `{e['commit']}`" if e.get("commit") else ""
         size = f", on a file of {e['file_bytes'] >> 20:,} MiB" if e["file_bytes"] else ""
         runtime = f" A timed job runs for {e['settings']['runtime']} in each round." if "runtime" in e["settings"] else ""
-        return f"Measured on {e['date'][:10]}{commit}, in {rounds(e['rounds'])}{size}.{runtime}"
+        return f"Measured{date}{commit}{',' if date or commit else ''} in {rounds(e['rounds'])}{size}.{runtime}"
 
     def notes(self, omitted: tuple[str, ...]) -> list[str]:
         return [note for note in self.environment["notes"] if not any(word in note for word in omitted)]
@@ -161,47 +158,34 @@ class Part:
         drives = [
             f"Drive: {drive['description']}, {e['filesystem']}. A flush takes {number(drive['flush_us'])} µs." for drive in e["drives"]
         ]
-        return "\n".join(f"- {line}" for line in [self.provenance(), f"Machine: {self.machine()}.", *drives, *self.notes(omitted)])
+        lines = [self.provenance(dated=True), f"Machine: {self.machine()}.", *drives, *self.notes(omitted)]
+        return "\n".join(f"- {line}" for line in lines)
 
     def method(self) -> str:
         """The setup as one paragraph, without the machine."""
         volume = self.environment["settings"].get("volume")
         return "\n".join([self.provenance(), *([f"The volume's limits are `{volume}`."] if volume else []), *self.notes(DEVELOPER_NOTES)])
 
-    def excerpt(self) -> list[str]:
-        """The README's table of a workload, with each peer's verdict and a count of the losses in all jobs."""
-        contests = {peer: self.headline(peer) for peer in PEERS if peer in self.columns}
-
-        def row(job: str) -> list[str]:
-            title = self.rows[job]["title"]
-            figures = [figure(self.cell(job, name)["stats"]) for name in self.public]
-            verdicts = [next((f"{factor(c.speed)}, {c.verdict()}" for c in each if c.title == title), "–") for each in contests.values()]
-            return [title, self.rows[job]["unit"], *figures, *verdicts]
-
-        head = ["Job", "Unit", *self.public, *(f"Against {peer}" for peer in contests)]
-        losses = [
-            f"Holdfast is slower than {peer} in {sum(c.verdict() == 'slower' for c in each)} of this workload's {len(each)} jobs."
-            for peer, each in contests.items()
-        ]
-        return [table(head, [row(job) for job in WORKLOADS[self.name]]), "\n".join([self.provenance(), *losses])]
-
     def rates(self) -> str:
         rows = [[row["title"], row["unit"], *(figure(self.cell(job, n)["stats"]) for n in self.public)] for job, row in self.rows.items()]
         return table(["Job", "Unit", *map(self.full_label, self.public)], rows)
 
-    def chart(self) -> str:
+    def chart(self, title: str) -> str:
+        limit = 100 if all(row["unit"] == "% of raw" for row in self.rows.values()) else None
         columns = [name for name in self.public if name != "pass"]
 
         def panel(job: str, row: Json) -> Panel:
             stats = [self.cell(job, name)["stats"] for name in columns]
-            return Panel(row["title"], row["unit"], [s and Bar(s["median"], s["min"], s["max"]) for s in stats])
+            return Panel(row["title"], row["unit"], [s and Bar(s["median"], s["min"], s["max"]) for s in stats], limit)
 
         better = "Shorter" if all(row["unit"] == "ms" for row in self.rows.values()) else "Longer"
-        caption = f"{better} bars are better. Bars are medians, and lines span the rounds. Each job has its own scale. {self.machine()}."
+        caption = f"{better} bars are better. Bars are medians, and lines span the rounds."
+        if not limit:
+            caption += f" Each job has its own scale. {self.machine()}."
         series = {
             self.full_label(name): "peer" if name in PEERS else "own" if name in (*self.own, "remote") else "disk" for name in columns
         }
-        return chart(PARTS[self.name], caption, series, [panel(job, row) for job, row in self.rows.items()])
+        return chart(title, caption, series, [panel(job, row) for job, row in self.rows.items()])
 
     def costs(self) -> str:
         def figures(cell: Json) -> list[str]:
@@ -332,15 +316,18 @@ class Disks:
         )
 
 
-def peer_table(parts: list[Part]) -> str:
-    rows = []
-    for peer in PEERS:
-        if contests := [contest for part in parts for contest in part.headline(peer)]:
-            verdicts, worst = [contest.verdict() for contest in contests], min(contests, key=lambda contest: contest.speed)
-            counts = [str(verdicts.count(verdict)) for verdict in ("faster", "tie", "slower")]
-            median = factor(statistics.median(contest.speed for contest in contests))
-            rows.append([peer, *counts, median, f"{factor(worst.speed)}{', a tie' if worst.is_tie else ''}: {worst.title}"])
-    return table(["Against", "Won", "Tied", "Lost", "Median job", "Worst job"], rows)
+def peer_contests(parts: list[Part]) -> list[Contest]:
+    return [contest for part in parts for column in part.own for peer in PEERS for contest in part.contests(column, peer)]
+
+
+def worst_loss(parts: list[Part]) -> str:
+    contests = peer_contests(parts)
+    losses = [contest for contest in contests if contest.verdict() == "slower"]
+    if not losses:
+        return "No measured job is clearly slower than on a peer." if contests else ""
+    worst = min(losses, key=lambda contest: contest.speed)
+    job = f'"{worst.title}" ({worst.subject})'
+    return f"**The worst loss** to a peer in any workload is {factor(worst.speed)} the speed of {worst.rival}, in {job}."
 
 
 def overheads(parts: list[Part]) -> str:
@@ -360,8 +347,7 @@ def overheads(parts: list[Part]) -> str:
 
 
 def losses_and_ties(parts: list[Part]) -> str:
-    contests = [contest for part in parts for column in part.own for peer in PEERS for contest in part.contests(column, peer)]
-    rows = [[c.subject, c.title, c.rival, factor(c.speed), c.verdict()] for c in contests if c.verdict() != "faster"]
+    rows = [[c.subject, c.title, c.rival, factor(c.speed), c.verdict()] for c in peer_contests(parts) if c.verdict() != "faster"]
     rows.sort(key=lambda row: row[-1] == "tie")
     return table(["Setup", "Job", "Peer", "Holdfast's median", "Result"], rows) if rows else "Holdfast is faster in every job above."
 
@@ -428,21 +414,6 @@ def methods(parts: list[Part]) -> dict[str, str]:
     return {part.name: "\n".join(once(line, part) for line in part.method().splitlines()) for part in parts}
 
 
-def small_file_headlines(parts: list[Part]) -> list[str]:
-    mount = next((part.environment for part in parts if part.name == "mount"), None)
-    size = (
-        f" The file is fresh and has only {mount['file_bytes'] >> 20:,} MiB, and timed jobs last {mount['settings']['runtime']}."
-        if mount
-        else ""
-    )
-    return [
-        f"On a virtual disk that is as fast as memory, the software is the limit.{size}",
-        overheads(parts),
-        "One host at 4+2 ran such short jobs beside three other systems, there and on six slow emulated volumes:",
-        peer_table(parts),
-    ]
-
-
 def targets_page(parts: list[Part], wanted: Json) -> list[str]:
     columns = [(part, column, jobs) for part in parts for column, jobs in wanted.get(part.name, {}).items()]
     targets = [Target(part, column, job, spec) for part, column, jobs in columns for job, specs in jobs.items() for spec in specs]
@@ -463,23 +434,26 @@ def generate(root: Path) -> dict[Path, str]:
     if not parts:
         return {}
     images = {name: f"![{PARTS[name]}: the results of each job as bars](../charts/{file})" for name, file in CHARTS.items()}
-    charts = {root / "docs/charts" / CHARTS[part.name]: part.chart() for part in parts if part.name in CHARTS}
+    charts = {root / "docs/charts" / CHARTS[part.name]: part.chart(PARTS[part.name]) for part in parts if part.name in CHARTS}
     workloads = [part for part in parts if part.name in WORKLOADS]
     public = [part for part in parts if part.name not in ("ram", *WORKLOADS)]
     method = methods(workloads + public)
     manual = [block for part in public for block in (f"## {PARTS[part.name]}", images.get(part.name, ""), part.rates(), method[part.name])]
-    readme = small_file_headlines(public)
+    readme = {"": [overheads(public), worst_loss(workloads + public)]}
+    if harddisks := next((part for part in parts if part.name == "harddisks"), None):
+        title = "Share of the raw speed of six emulated hard disks"
+        charts[root / "docs/charts/harddisks.svg"] = harddisks.chart(title)
+        readme["harddisks"] = [f"![{title}](docs/charts/harddisks.svg)", "\n".join(harddisks.notes(DEVELOPER_NOTES))]
     if (disks := Disks(results / "disks")).runs:
         image = "![The share of six disks' speed that Holdfast delivers, by kind of disk, on one host and on three](../charts/disks.svg)"
         charts[root / "docs/charts/disks.svg"] = disks.chart()
         manual = ["## By kind of disk", image, disks.rates(), disks.method(), *manual]
-        readme = [image.replace("](../", "](docs/"), *readme]
     manual += ["## Losses and ties", losses_and_ties(workloads + public)]
     wanted = tomllib.loads((results / "targets.toml").read_text())
     pages = {
         root / "docs/reference/performance.md": {"": manual} | {part.name: [part.rates(), method[part.name]] for part in workloads},
         root / "docs/dev/TARGETS.md": {"": targets_page([part for part in parts if part.name not in ("layouts", *WORKLOADS)], wanted)},
-        root / "README.md": {"": readme} | {part.name: part.excerpt() for part in workloads},
+        root / "README.md": readme,
     }
     return {page: splice(page, sections) for page, sections in pages.items()} | charts
 

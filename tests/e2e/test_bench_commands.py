@@ -329,7 +329,7 @@ def test_the_headlines_show_targets_misses_and_losses(work):
     readme = Path(work, "README.md").read_text()
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
     assert "| untar | 1.2× the time of pass | ≤ 1.5× | yes |" in targets and "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in targets
-    assert "meets 1 of 2" in targets and "| JuiceFS | 1 | 1 | 1 | 0.9× | 0.5×: find |" in readme
+    assert "meets 1 of 2" in targets and '0.5× the speed of JuiceFS, in "find"' in readme
     page = Path(work, "docs/reference/performance.md").read_text()
     assert "| find | JuiceFS | 0.5× | slower |" in page and "| stat | JuiceFS | 0.9× | tie |" in page and "| untar | JuiceFS" not in page
     labels = [label.text for label in ElementTree.parse(Path(work, "docs/charts/metadata.svg")).findall(".//{*}text")]
@@ -356,25 +356,30 @@ def test_one_run_fills_the_leading_workloads(work):
     flags = ["--preset", "tiny", "--without", "JuiceFS", "--out", f"{work}/bench/results"]
     run(sys.executable, REPO / "scripts/bench-all.py", work, "harddisks", "updated", "sharing", *flags, timeout=550)
     run(*generate)
-    for name in ("README.md", "docs/reference/performance.md"):
-        page = Path(work, name).read_text()
-        assert page.count("| Unit | raw | Holdfast |\n") == 2 and "| Unit | ext4 | Holdfast |\n" in page and "a file of 8 MiB" in page
+    page = Path(work, "docs/reference/performance.md").read_text()
+    assert page.count("| Unit | raw | Holdfast |\n") == 2 and "| Unit | ext4 | Holdfast |\n" in page and "a file of 8 MiB" in page
+    assert "twelve writers" in Path(work, "docs/charts/harddisks.svg").read_text()
 
 
-def test_a_leading_workload_shows_its_losses(work):
-    def row(job, rate):
-        rates = {"raw": 90, "Holdfast": rate, "JuiceFS": 20}
-        columns = [{"name": name, "stats": dict.fromkeys(["median", "min", "max"], value)} for name, value in rates.items()]
-        return {"job": job, "title": job, "unit": "IOPS", "columns": columns}
+def test_the_readme_charts_the_results_and_names_the_worst_loss_that_is_no_tie(work: str) -> None:
+    def row(job: str, median: int, highest: int) -> dict[str, object]:
+        stats = {"Holdfast": {"median": median, "min": median, "max": highest}, "JuiceFS": {"median": 20, "min": 19, "max": 21}}
+        return {"job": job, "title": job, "unit": "% of raw", "columns": [{"name": name, "stats": each} for name, each in stats.items()]}
 
-    generate = copy_docs(work)
-    environment = {"date": "2026-01-01", "rounds": 1, "file_bytes": 0, "settings": {}, "notes": []}
-    rows = [row("randread-qd32", 40), row("update", 10), row("updated-randread", 21), row("updated-read", 60), row("other", 5)]
-    Path(work, "bench/results/updated.json").write_text(json.dumps({"environment": environment, "rows": rows}))
-    run(*generate)
-    readme = Path(work, "README.md").read_text()
-    assert "| update | IOPS | 90 | 10 | 20 | 0.5×, slower |" in readme and "slower than JuiceFS in 2 of this workload's 5 jobs" in readme
-    assert "| A large file | other | JuiceFS | 0.25× | slower |" in Path(work, "docs/reference/performance.md").read_text()
+    def readme(*rows: dict[str, object]) -> str:
+        environment = {"date": "2026-01-01", "rounds": 3, "file_bytes": 0, "settings": {}, "notes": ["The setup."]}
+        Path(work, "bench/results/harddisks.json").write_text(json.dumps({"environment": environment, "rows": rows}))
+        run(*copy_docs(work))
+        return Path(work, "README.md").read_text()
+
+    tie = row("noisy", 2, 30)
+    assert "No measured job is clearly slower" in readme(tie, row("won", 40, 41))
+    text = readme(tie, row("lost", 10, 11), row("worst", 5, 6))
+    assert '0.25× the speed of JuiceFS, in "worst" (Hard disks)' in text and "The setup." in text
+    labels = {label.text for label in ElementTree.parse(Path(work, "docs/charts/harddisks.svg")).findall(".//{*}text")}
+    assert {"Holdfast", "JuiceFS", "worst (% of raw)", "5", "20", "100"} <= labels
+    page = Path(work, "docs/reference/performance.md").read_text()
+    assert "| Hard disks | lost | JuiceFS | 0.5× | slower |" in page and "2026-01-01" not in page
 
 
 @pytest.mark.full

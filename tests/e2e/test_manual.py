@@ -64,8 +64,8 @@ class Reader(Cluster):
     def enter(self, script):
         """Runs commands in order. `holdfast up` keeps running."""
         output = ""
-        for part in re.split(r"^(holdfast up .*)$", self.localize(script), flags=re.M):
-            if part.startswith("holdfast up "):
+        for part in re.split(r"^((?:target/release/)?holdfast up .*)$", self.localize(script), flags=re.M):
+            if part.removeprefix("target/release/").startswith("holdfast up "):
                 with confirming_terminal() as terminal:
                     self.up = f"{part} < {os.ttyname(terminal)}"
                     output += self.start().output + "\n"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import run, wait_for
+from cluster import AWS, HOLDFAST, run, wait_for
 from loopback import SUBNET, Site, cli, status_when, voters
 from s3_access import client, create_key, http, outcome
 from test_manual import CONTENT, Reader, confirming_terminal
@@ -96,6 +96,28 @@ def test_a_transcript_may_differ_in_figures_but_not_in_words_codes_or_tolerance(
     shown = ["space  1.5 GiB used in the code 4+2", "failures tolerated: 1 of the hosts", "taken ..."]
     assert missing(shown, "taken today\nspace 0 B used in the code 4+2\nmore\nfailures tolerated: 1 of the hosts") == []
     assert missing(shown, "space 0 B used in the code 2+2\nfailures tolerated: 0 of the hosts\nmade today") == shown
+
+
+def test_the_first_screen_of_the_readme(work: str) -> None:
+    """scripts/fresh-chroot.sh runs the two `make` commands. Links stand in for what they build."""
+    for name, program in {"target/release/holdfast": HOLDFAST, ".venv/bin/aws": AWS}.items():
+        Path(work, name).parent.mkdir(parents=True)
+        Path(work, name).symlink_to(program)
+    quickstart, test, start = blocks("../README.md", "Try it", "sh").split("\n", 2)
+    assert quickstart.startswith("make quickstart ") and test.startswith("make test ")
+    reader = Reader(work, "data", "mnt", PATH="/usr/bin:/bin")
+    try:
+        reader.enter(start)
+        assert "/_console/#link=" in replay("../README.md", "Try it", Terminal(reader))
+    finally:
+        reader.destroy()
+
+
+def test_getting_a_deleted_file_back(work: str) -> None:
+    with getting_started(work) as reader:
+        terminal = Terminal(reader)
+        for heading in ["From a version", "From a snapshot"]:
+            assert replay("use/undelete.md", heading, terminal) == "draft\n"
 
 
 def test_forming_and_monitoring_several_hosts(work):

@@ -15,7 +15,6 @@ from loopback import Site, cli
 from s3_access import outcome
 from test_clocks import Clock
 from test_replicas import follow, replica
-from transcripts import missing, steps
 
 pytestmark = pytest.mark.root
 MIB = 1 << 20
@@ -302,13 +301,6 @@ def test_a_scoped_mount_with_a_wrong_clock_destroys_no_locked_version(work):
         assert history(b.s3(), "", bucket="copy") == everything
         assert {outcome(b.s3().delete_object, Bucket="copy", Key=key, VersionId=version) for key, version in locked} == {"AccessDenied"}
         cli(b, "meta", "check")
-
-
-def test_the_manual_brings_a_deleted_file_back(cluster):
-    env = {**os.environ, "HOLDFAST_DATA": cluster.data}
-    for _, command, shown in steps("use/undelete.md", "From a version"):
-        output = run("bash", "-ec", command.replace("holdfast", HOLDFAST, 1), cwd=cluster.work, env=env).stdout
-        assert not missing(shown, output), (command, output)
 
 
 @pytest.mark.full
