@@ -369,9 +369,10 @@ def test_the_readme_charts_the_results_and_names_the_worst_loss_that_is_no_tie(w
     def readme(*rows: dict[str, object]) -> str:
         environment = {"date": "2026-01-01", "rounds": 3, "file_bytes": 0, "settings": {}, "notes": ["The setup."]}
         Path(work, "bench/results/harddisks.json").write_text(json.dumps({"environment": environment, "rows": rows}))
-        run(*copy_docs(work))
+        run(*generate)
         return Path(work, "README.md").read_text()
 
+    generate = copy_docs(work)
     tie = row("noisy", 2, 30)
     assert "No measured job is clearly slower" in readme(tie, row("won", 40, 41))
     text = readme(tie, row("lost", 10, 11), row("worst", 5, 6))

@@ -75,7 +75,7 @@ class Hosts(Site):
         """Shortens paths, and hides which node leads, and the names of this machine and its Python."""
         text = re.sub(rf"{re.escape(str(self.work))}/\w/", "/srv/", text).replace(f" {socket.gethostname()} ", " x ")
         text = re.sub(r"python[\d.]*", "python", text)
-        return re.sub(r"(?<= )[abc](?=[ :])", "NODE", re.sub(r"(?<= )(leader|voter)(?= +meta)", "VOTE", text))
+        return re.sub(r"(?<=[ (])[abc](?=[ :)])", "NODE", re.sub(r"(?<= )(leader|voter)(?= +meta)", "VOTE", text))
 
 
 @contextlib.contextmanager
