@@ -14,7 +14,7 @@ sharing    two mounts that write to one file or directory
 mount   1+0, 4+2, JuiceFS and SeaweedFS, in turns with a raw file and a FUSE passthrough
 ram     one stream and four streams at 1+0 and 4+2, with the OSDs in /dev/shm
 volume  1+0 on an emulated volume of 254 MiB/s and 1,014 IOPS
-hosts   a remote mount of three hosts in network namespaces, 4+2
+hosts   a remote mount of three nodes on loopback, 4+2
 s3      Holdfast and MinIO, both 4+2
 meta    metadata on the filesystem of DIR, a passthrough, 4+2, JuiceFS, SeaweedFS and a remote mount
 
@@ -27,12 +27,10 @@ import hashlib
 import json
 import os
 import signal
-import subprocess
 import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
@@ -41,13 +39,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
 from jobs import harddisks, sharing, updated
 from jobs.common import Holdfast, Report
-from jobs.peers import CodedMinio, juicefs, measured_round_trip, program, seaweedfs
-from jobs.results import Rounds, read_results, results
-from jobs.setups import COLUMNS, is_healthy, on_loopback
+from jobs.peers import CodedMinio, measured_round_trip, program
+from jobs.results import Rounds, read_results, results, run_bench
+from jobs.setups import COLUMNS, Build, filesystem, on_loopback, serving
 
 # Importing `jobs` has put tests/e2e on the path.
-from cluster import HOLDFAST, REPO, run, wait_for
-from multihost import PATIENCE, Lab, Node
+from cluster import HOLDFAST, REPO, run
 from s3_servers import BUCKET
 
 PRESETS = ["full", "short", "tiny"]
@@ -85,21 +82,7 @@ HARD_DISK_JOBS = {
     "mixed": "six readers and six writers",
     "read-photos": "whole files of 300 kB, read at random",
 }
-FILESYSTEMS = {"JuiceFS": juicefs, "SeaweedFS": seaweedfs}
-
-
-class Clusters(Lab):
-    """Several clusters on one bridge. The methods of `Lab` act on the latest one."""
-
-    earlier_hosts = 0
-
-    @property
-    def nodes(self) -> list[Node]:
-        return [host for host in self.hosts[self.earlier_hosts :] if isinstance(host, Node)]
-
-    def add(self, binary: str) -> list[Node]:
-        self.binary, self.earlier_hosts = binary, len(self.hosts)
-        return self.cluster()
+FILESYSTEMS = ["JuiceFS", "SeaweedFS"]
 
 
 @dataclass
@@ -119,19 +102,13 @@ class Part:
         jobs = SHORT_MOUNT_JOBS if (self.name, self.args.preset) == ("mount", "short") else JOBS.get(self.name, "")
         return flags + [f"--job={job}" for job in (self.args.jobs or jobs).split(",") if job]
 
-    def bench(self, *arguments: str | Path, prefix: Sequence[str] = ()) -> None:
+    def bench(self, *arguments: str | Path) -> None:
         """Runs `holdfast bench`. Its results are kept even if one target failed."""
-        report = self.work / "report/results.json"
-        with subprocess.Popen([*prefix, HOLDFAST, "bench", *arguments, *self.flags(), "--out", report.parent]) as child:
-            try:
-                child.wait()
-            finally:
-                child.terminate()
-                child.wait()
-        if report.exists():
-            self.save(read_results(self.work))
-        if child.returncode:
-            raise RuntimeError(f"holdfast bench exited with {child.returncode}")
+        try:
+            run_bench(self.work, *arguments, *self.flags(), tables=sys.stdout)
+        finally:
+            if (self.work / "report/results.json").exists():
+                self.save(read_results(self.work))
 
     def save(self, report: Report) -> None:
         report["environment"]["notes"] += self.notes
@@ -189,10 +166,11 @@ class Part:
 
     def other_peers(self) -> list[str]:
         peers = []
-        for name, start in FILESYSTEMS.items():
+        for name in FILESYSTEMS:
             if name not in self.args.without:
-                self.notes.append(self.servers.enter_context(start(self.work / name)))
-                peers += [f"--peer={name}={self.work / name}/client/mnt", f"--peer-data={name}={self.work / name}/objects"]
+                peer = self.servers.enter_context(filesystem(name.lower(), self.work / name))
+                self.notes.append(peer.note)
+                peers += [f"--peer={name}={peer.mount}", f"--peer-data={name}={peer.data[0]}"]
         return peers
 
     def mount(self) -> None:
@@ -206,22 +184,16 @@ class Part:
         self.bench("ceiling", self.work, "--code=1+0", "--volume=iops=1014,bps=254M")
 
     def hosts(self) -> None:
-        lab, flags = self.servers.enter_context(Clusters(self.work)), []
-        # A remote mount answers admin commands only in its network namespace, so the mounts and the harness share one.
-        prefix = lab.host("client").namespace.prefix
+        flags = []
         for name, binary in self.builds("mount").items():
-            nodes = lab.add(binary)
-            client, leader = lab.mount(name, start=False), lab.leader()
-            client.namespace.prefix = prefix
-            client.start()
-            wait_for("a healthy cluster", lambda leader=leader: is_healthy(leader), PATIENCE)
-            flags += [f"--pid={name}={host.process.pid}" for host in (*nodes, client)]
+            cluster = self.servers.enter_context(serving(self.work / name, "hosts", Build(binary)))
+            flags += [f"--pid={name}={server.process.pid}" for server in cluster.processes]
             if name == "mount":
-                flags += [f"--data={leader.data}", f"--mount={client.mnt}"]
+                flags += [f"--data={cluster.data[0]}", f"--mount={cluster.mount}"]
             else:
-                flags += [f"--peer={name}={client.mnt}", f"--peer-data={name}={leader.data}"]
-        self.notes.append("Three nodes with two OSDs each and the mount run in network namespaces. They share the cores and the disk.")
-        self.bench("ceiling", "--raw", self.work, *flags, prefix=prefix)
+                flags += [f"--peer={name}={cluster.mount}", f"--peer-data={name}={cluster.data[0]}"]
+        self.notes.append("Three nodes with two OSDs each and the mount talk over loopback. They share the cores and the disk.")
+        self.bench("ceiling", "--raw", self.work, *flags)
 
     def s3(self) -> None:
         version = run(program("minio"), "--version").stdout.split()[2]

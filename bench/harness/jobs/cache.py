@@ -21,7 +21,6 @@ import random
 import shutil
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 from functools import partial
 from multiprocessing.pool import Pool
 from pathlib import Path
@@ -29,9 +28,10 @@ from pathlib import Path
 from cluster import HOLDFAST, Cluster, drop_kernel_caches, run, wait_for
 from s3_servers import Minio
 
-from .common import MIB, Holdfast, Report, percent, positive
-from .disks import evict
-from .peers import juicefs_on, juicefs_storage, program
+from .common import MIB, Holdfast, Report, in_turns, percent, positive
+from .files import Files
+from .peers import Peer, juicefs_on, juicefs_storage, program
+from .setups import Filesystem, Servers, one_process
 from .store import delayed, on_store
 from .workloads import NOISE, read_noise, write_noise
 
@@ -42,44 +42,40 @@ READERS = 16
 STARTUP_SECONDS = 3
 
 
-@dataclass
-class System:
-    mount: Path
-    empty_memory: Callable[[], None]
+class PeerInMemory(Peer):
+    """A peer whose data stays in the page cache."""
+
+    def drop_caches(self) -> None:
+        drop_kernel_caches(self.mount)
+        for file in filter(Path.is_file, self.data[0].rglob("*")):
+            file.read_bytes()
 
 
-def small_files(mount: Path, count: int) -> list[Path]:
-    return [mount / "small" / str(number % 10) / str(number) for number in range(count)]
+def small_files(mount: Path, count: int) -> Files:
+    return Files(f"{mount}/small", count, per_dir=max(count // 10, 1))
 
 
-def write_small(path: Path) -> None:
-    path.write_bytes(NOISE[:SMALL_BYTES])
-
-
-def read_small(path: Path) -> None:
+def read_small(path: str) -> None:
     with open(path, "rb", buffering=0) as file:
         if file.read(MIB) != NOISE[:SMALL_BYTES]:
             raise RuntimeError(f"{path} has wrong data")
 
 
-def fill(mount: Path, pool: Pool, args: argparse.Namespace) -> None:
+def fill(mount: Path, args: argparse.Namespace) -> None:
     write_noise(mount / "large", args.mib)
-    files = small_files(mount, args.files)
-    for directory in {file.parent for file in files}:
-        directory.mkdir(parents=True)
-    pool.map(write_small, files)
+    small_files(mount, args.files).fill(lambda: NOISE[:SMALL_BYTES])
 
 
 def sequential(mount: Path, flags: int = 0) -> float:
-    return read_noise(mount / "large", (mount / "large").stat().st_size // MIB, flags)
+    return read_noise(mount / "large", (mount / "large").stat().st_size, flags)
 
 
 def small(mount: Path, count: int, pool: Pool | None = None) -> float:
     """Files per second."""
-    files = small_files(mount, count)
+    files = list(map(small_files(mount, count).path, range(count)))
     random.Random(1).shuffle(files)
     for file in files:
-        file.stat()
+        os.stat(file)
     start = time.monotonic()
     list(pool.map(read_small, files) if pool else map(read_small, files))
     return count / (time.monotonic() - start)
@@ -92,39 +88,25 @@ def cache_status(cluster: Cluster) -> Report:
 def cold(cached: Holdfast, uncached: Holdfast, cache_dir: Path, rounds: int, pause: float) -> Report:
     """Both restart before each pass, so neither has open connections."""
     rates: dict[str, list[int]] = {"with_cache": [], "without_cache": []}
-    for number in range(rounds):
-        for name, cluster in [("with_cache", cached), ("without_cache", uncached)][:: -1 if number % 2 else 1]:
-            cluster.stop()
-            if cluster is cached:
-                shutil.rmtree(cache_dir)
-            cluster.start()
-            time.sleep(pause)
-            rates[name].append(round(sequential(Path(cluster.mnt))))
-            wait_for("the cache's writes", lambda: not cache_status(cached)["queued_bytes"])
+    for name in in_turns(rounds, rates):
+        cluster = cached if name == "with_cache" else uncached
+        cluster.stop()
+        if cluster is cached:
+            shutil.rmtree(cache_dir)
+        cluster.start()
+        time.sleep(pause)
+        rates[name].append(round(sequential(Path(cluster.mnt))))
+        wait_for("the cache's writes", lambda: not cache_status(cached)["queued_bytes"])
     percent_kept = percent(rates["with_cache"], rates["without_cache"])
     return {"mib_s": rates, "percent": percent_kept, "cached_mib": cache_status(cached)["used_bytes"] // MIB}
 
 
-def warm(systems: dict[str, System], job: Callable[[Path], float], rounds: int) -> Report:
+def warm(systems: dict[str, Filesystem], job: Callable[[Path], float], rounds: int) -> Report:
     rates: dict[str, list[int]] = {name: [] for name in systems}
-    for number in range(rounds):
-        for name, system in list(systems.items())[:: -1 if number % 2 else 1]:
-            system.empty_memory()
-            rates[name].append(round(job(system.mount)))
+    for name in in_turns(rounds, systems):
+        systems[name].drop_caches()
+        rates[name].append(round(job(systems[name].mount)))
     return {"rates": rates, "percent_of": {name: percent(rates["holdfast"], rates[name]) for name in systems if name != "holdfast"}}
-
-
-def juicefs_systems(mount: Path, cache_dir: Path) -> dict[str, System]:
-    def on_disk() -> None:
-        drop_kernel_caches(str(mount))
-        evict(cache_dir)
-
-    def in_memory() -> None:
-        drop_kernel_caches(str(mount))
-        for file in filter(Path.is_file, cache_dir.rglob("*")):
-            file.read_bytes()
-
-    return {"juicefs": System(mount, on_disk), "juicefs_in_memory": System(mount, in_memory)}
 
 
 def juicefs_misses(mount: Path) -> int:
@@ -149,7 +131,7 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
         endpoint = stack.enter_context(delayed(minio, LATENCY_MS))
         cache_flags = ["--cache-dir", str(own_cache), "--cache-size", f"{cache_mib}M"]
         cached = stack.enter_context(on_store(minio, work / "cached", endpoint, args.memory, *cache_flags))
-        fill(Path(cached.mnt), pool, args)
+        fill(Path(cached.mnt), args)
         cached.sync()
         with on_store(minio, work / "uncached", endpoint, args.memory) as uncached:
             write_noise(uncached.path("large"), args.mib)
@@ -158,11 +140,11 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
             for name, pause in [("cold", STARTUP_SECONDS), ("cold_at_startup", 0)]:
                 report[name] = cold(cached, uncached, own_cache, args.rounds, pause)
 
-        local = stack.enter_context(Holdfast(work / "local", "1+0", "--memory", args.memory))
+        local = stack.enter_context(one_process(work / "local", "1+0", "--memory", args.memory))
         peer_flags = ["--cache-dir", str(peer_cache), "--cache-size", str(cache_mib), "--free-space-ratio", "0.01"]
-        report["peer"] = stack.enter_context(juicefs_on(work / "juicefs", *juicefs_storage(minio, endpoint), cache=peer_flags))
-        for mount in (Path(local.mnt), peer):
-            fill(mount, pool, args)
+        report["peer"] = stack.enter_context(juicefs_on(work / "juicefs", juicefs_storage(minio, endpoint), peer_flags, [peer]))
+        for mount in (local.mount, peer):
+            fill(mount, args)
         local.sync()
         run(HOLDFAST, "cache", "warm", cached.mnt, timeout=3600)
         # JuiceFS drops blocks that its disk cannot take at once.
@@ -170,8 +152,9 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
             run(program("juicefs"), "--no-agent", "warmup", "--threads", "8", peer, timeout=3600)
         run("sync", "--file-system", work)
 
-        systems = {name: System(Path(cluster.mnt), cluster.drop_caches) for name, cluster in [("holdfast", cached), ("local", local)]}
-        systems |= juicefs_systems(peer, peer_cache)
+        systems: dict[str, Filesystem] = {"holdfast": Servers("Holdfast with its disk cache", [cached]), "local": local}
+        systems["juicefs"] = Peer([peer], [peer_cache], report["peer"])
+        systems["juicefs_in_memory"] = PeerInMemory([peer], [peer_cache], report["peer"])
         jobs: dict[str, Callable[[Path], float]] = {
             "sequential": sequential,
             "sequential_direct": partial(sequential, flags=os.O_DIRECT),

@@ -21,15 +21,14 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import NamedTuple
 
-from cluster import run
-
-from .common import LIMIT_SECONDS, MIB, Holdfast, Report, add_list_flag, counter, positive, seconds
+from .common import MIB, Holdfast, Report, add_list_flag, counter, positive, seconds
 from .files import Files, forget_files
-from .results import read_results
-from .setups import Servers, serving
+from .results import read_results, run_bench
+from .setups import Servers, one_process, serving
 from .table import Table
 from .workloads import LargeFiles
 
@@ -59,61 +58,47 @@ def use_files(servers: Servers, count: int, shrink: int) -> Figures:
     return figures | {"stats_per_s": stat_rate(files, random.choices(range(files.count), k=STATS // shrink))}
 
 
-def inodes(home: Path, count: int, shrink: int) -> Figures:
-    with serving(home, "1+0", mount_flags=SMALL_TABLES) as servers:
-        return use_files(servers, count, shrink)
+def names(servers: Servers, count: int, shrink: int) -> Figures:
+    files = Files(str(servers.mount), count // shrink)
+    figures = create(servers, files)
+    for figure in ("listed_per_s", "listed_again_per_s"):
+        figures[figure] = files.count / seconds(lambda: files.walk(files.count, stat=False))
+    return figures
 
 
-def delegations(home: Path, count: int, shrink: int) -> Figures:
-    with serving(home, "remote", mount_flags=["--memory", "2G"], node_flags=SMALL_TABLES) as servers:
-        return use_files(servers, count, shrink)
-
-
-def names(home: Path, count: int, shrink: int) -> Figures:
-    with serving(home, "1+0", mount_flags=SMALL_TABLES) as servers:
-        files = Files(str(servers.mount), count // shrink)
-        figures = create(servers, files)
-        for figure in ("listed_per_s", "listed_again_per_s"):
-            figures[figure] = files.count / seconds(lambda: files.walk(files.count, stat=False))
-        return figures
-
-
-def database(home: Path, count: int, shrink: int) -> Figures:
-    with Holdfast(home, "1+0", "--meta-cache", "4M") as cluster:
-        files = Files(cluster.mnt, count // shrink, 1000)
-        figures = create(Servers([cluster]), files)
-        # Until a checkpoint, the rows are in memory outside the cache.
-        cluster.restart()
-        numbers = random.sample(range(files.count), min(files.count, STATS))
-        warming, measured = numbers[::2], numbers[1::2]
-        files.each(os.stat, warming)
-        forget_files(cluster)
-        before = counter(cluster, "meta_cold_reads")
-        figures["stats_per_s"] = stat_rate(files, measured)
-        return figures | {"misses_per_stat": (counter(cluster, "meta_cold_reads") - before) / len(measured)}
+def database(servers: Servers, count: int, shrink: int) -> Figures:
+    files = Files(servers.client.mnt, count // shrink, 1000)
+    figures = create(servers, files)
+    # Until a checkpoint, the rows are in memory outside the cache.
+    servers.client.restart()
+    numbers = random.sample(range(files.count), min(files.count, STATS))
+    warming, measured = numbers[::2], numbers[1::2]
+    files.each(os.stat, warming)
+    forget_files(servers.client)
+    before = counter(servers.client, "meta_cold_reads")
+    figures["stats_per_s"] = stat_rate(files, measured)
+    return figures | {"misses_per_stat": (counter(servers.client, "meta_cold_reads") - before) / len(measured)}
 
 
 def stream_bytes(streams: int, shrink: int) -> int:
     return max(DATA_MIB // shrink // streams, 1) * MIB
 
 
-def writers(home: Path, count: int, shrink: int) -> Figures:
-    with Holdfast(home, "4+2", *SMALL_BUFFERS) as cluster:
-        done = LargeFiles(Path(cluster.mnt), stream_bytes(count, shrink), count).run("write-buffered", "--thread")
-        stripes = counter(cluster, "vfs_stripes_written")
-        return {"mib_per_s": done.mib_s, "mib_per_stripe": done.user_bytes / MIB / max(stripes, 1)}
+def writers(servers: Servers, count: int, shrink: int) -> Figures:
+    done = LargeFiles(servers.mount, stream_bytes(count, shrink), count).run("write-buffered", "--thread")
+    stripes = counter(servers.client, "vfs_stripes_written")
+    return {"mib_per_s": done.mib_s, "mib_per_stripe": done.user_bytes / MIB / max(stripes, 1)}
 
 
-def readers(home: Path, count: int, shrink: int) -> Figures:
-    with Holdfast(home, "4+2", *SMALL_BUFFERS) as cluster:
-        size = stream_bytes(count, shrink)
-        file = LargeFiles(Path(cluster.mnt), size * count)
-        file.run("write-buffered")
-        cluster.drop_caches()
-        before = counter(cluster, "disk_read_bytes")
-        regions = [f"--filename_format={file.first}", f"--size={size}", f"--numjobs={count}", f"--offset_increment={size}"]
-        done = file.run("read-1m", "--thread", *regions)
-        return {"mib_per_s": done.mib_s, "amplification": (counter(cluster, "disk_read_bytes") - before) / done.user_bytes}
+def readers(servers: Servers, count: int, shrink: int) -> Figures:
+    size = stream_bytes(count, shrink)
+    file = LargeFiles(servers.mount, size * count)
+    file.run("write-buffered")
+    servers.drop_caches()
+    before = counter(servers.client, "disk_read_bytes")
+    regions = [f"--filename_format={file.first}", f"--size={size}", f"--numjobs={count}", f"--offset_increment={size}"]
+    done = file.run("read-1m", "--thread", *regions)
+    return {"mib_per_s": done.mib_s, "amplification": (counter(servers.client, "disk_read_bytes") - before) / done.user_bytes}
 
 
 def read_each_shard(cluster: Holdfast, large: LargeFiles) -> Figures:
@@ -128,44 +113,46 @@ def read_each_shard(cluster: Holdfast, large: LargeFiles) -> Figures:
     return {"reads_per_s": len(offsets) / elapsed, "device_reads": (counter(cluster, "disk_reads") - before) / len(offsets)}
 
 
-def headers(home: Path, uncached_percent: int, shrink: int) -> Figures:
-    with Holdfast(home, "4+2") as cluster:
-        file = LargeFiles(Path(cluster.mnt), stream_bytes(1, shrink))
-        file.run("write-buffered")
-        rounds = []
-        for _ in range(5):
-            cluster.restart()
-            if not uncached_percent:
-                read_each_shard(cluster, file)
-            rounds.append(read_each_shard(cluster, file))
-        return {figure: statistics.median(row[figure] for row in rounds) for figure in rounds[0]}
+def headers(servers: Servers, uncached_percent: int, shrink: int) -> Figures:
+    file = LargeFiles(servers.mount, stream_bytes(1, shrink))
+    file.run("write-buffered")
+    rounds = []
+    for _ in range(5):
+        servers.client.restart()
+        if not uncached_percent:
+            read_each_shard(servers.client, file)
+        rounds.append(read_each_shard(servers.client, file))
+    return {figure: statistics.median(row[figure] for row in rounds) for figure in rounds[0]}
 
 
-def transfers(home: Path, count: int, shrink: int) -> Figures:
-    with Holdfast(home, "4+2", *SMALL_BUFFERS, s3=True) as cluster:
-        target = [f"{cluster.endpoint}/home", "--credentials", f"{cluster.data}/credentials", "--out", str(home / "report")]
-        jobs = "--job put-4m --job get-4m --rounds 1 --unsigned-payload --keep".split()
-        sizes = f"--clients {count} --runtime {max(4 // shrink, 1)}s --objects {4000 // shrink}".split()
-        run(cluster.binary, "bench", "s3", *target, *jobs, *sizes, env=cluster.s3_env, timeout=LIMIT_SECONDS)
+def transfers(servers: Servers, count: int, shrink: int) -> Figures:
+    home = Path(servers.client.work)
+    target = [f"{servers.client.endpoint}/home", "--credentials", f"{servers.client.data}/credentials"]
+    jobs = "--job put-4m --job get-4m --rounds 1 --unsigned-payload --keep".split()
+    sizes = f"--clients {count} --runtime {max(4 // shrink, 1)}s --objects {4000 // shrink}".split()
+    run_bench(home, "s3", *target, *jobs, *sizes)
     rows = read_results(home)["rows"]
     return {f"{row['job'].removesuffix('-4m')}s_per_s": row["columns"][0]["stats"]["median"] for row in rows}
 
 
 class Cliff(NamedTuple):
-    figures: Callable[[Path, int, int], Figures]
+    figures: Callable[[Servers, int, int], Figures]
     below: int
     beyond: int
+    setup: Callable[[Path], AbstractContextManager[Servers]]
 
 
 CLIFFS = {
-    "inodes": Cliff(inodes, 4000, 80_000),
-    "names": Cliff(names, 7000, 190_000),
-    "database": Cliff(database, 5000, 100_000),
-    "delegations": Cliff(delegations, 6000, 125_000),
-    "writers": Cliff(writers, 2, 30),
-    "readers": Cliff(readers, 2, 40),
-    "headers": Cliff(headers, 0, 100),
-    "transfers": Cliff(transfers, 4, 80),
+    "inodes": Cliff(use_files, 4000, 80_000, lambda home: serving(home, "1+0", mount_flags=SMALL_TABLES)),
+    "names": Cliff(names, 7000, 190_000, lambda home: serving(home, "1+0", mount_flags=SMALL_TABLES)),
+    "database": Cliff(database, 5000, 100_000, lambda home: one_process(home, "1+0", "--meta-cache", "4M")),
+    "delegations": Cliff(
+        use_files, 6000, 125_000, lambda home: serving(home, "remote", mount_flags=["--memory=2G"], node_flags=SMALL_TABLES)
+    ),
+    "writers": Cliff(writers, 2, 30, lambda home: one_process(home, "4+2", *SMALL_BUFFERS)),
+    "readers": Cliff(readers, 2, 40, lambda home: one_process(home, "4+2", *SMALL_BUFFERS)),
+    "headers": Cliff(headers, 0, 100, lambda home: one_process(home, "4+2")),
+    "transfers": Cliff(transfers, 4, 80, lambda home: one_process(home, "4+2", *SMALL_BUFFERS, s3=True)),
 }
 
 
@@ -176,8 +163,8 @@ def flags(parser: argparse.ArgumentParser) -> None:
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
     def figures_at(cliff: Cliff, size: int) -> Figures:
-        with tempfile.TemporaryDirectory(dir=work) as home:
-            return cliff.figures(Path(home), size, args.shrink)
+        with tempfile.TemporaryDirectory(dir=work) as home, cliff.setup(Path(home)) as servers:
+            return cliff.figures(servers, size, args.shrink)
 
     report: Report = {}
     table = Table(28, ["below_limit", "beyond_limit", "percent"], [])

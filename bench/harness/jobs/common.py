@@ -27,18 +27,17 @@ class Holdfast(Cluster):
     """A cluster in `work/data` with one OSD for each shard, mounted on `work/mnt`. It runs during its `with` block.
 
     Without a code, only `options` say where the data goes. With `meta_apart`, the metadata is in `work/meta` and not with an OSD.
+    It has a session of its own, so that Ctrl-C stops the clients first. `own_session=False` keeps it in the job's session.
     """
 
     # As on a host of `multihost`, which runs the command in its network namespace.
     run = staticmethod(run)
     cli, status, metrics = Node.cli, Node.status, Node.metrics
 
-    # Ctrl-C then stops the clients first.
-    launcher = ["setsid"]
-
     def __init__(
         self, work: Path, code: str | None, *options: str, binary: str = HOLDFAST, meta_apart: bool = False, **settings: Any
     ) -> None:
+        self.launcher = ["setsid"] if settings.pop("own_session", True) else []
         super().__init__(work, shards(code) if code else None, code, options=options, **{"s3": False} | settings)
         work.mkdir(parents=True, exist_ok=True)
         self.binary = os.path.abspath(binary)
@@ -77,6 +76,12 @@ def seconds(work: Callable[[], object]) -> float:
     start = time.monotonic()
     work()
     return time.monotonic() - start
+
+
+def in_turns(rounds: int, sides: Collection[Any]) -> Iterator[Any]:
+    """Yields each side once in each round. The order alternates, so that no side always goes first."""
+    for number in range(rounds):
+        yield from reversed(list(sides)) if number % 2 else sides
 
 
 def percent(part: Sequence[float], whole: Sequence[float]) -> int:

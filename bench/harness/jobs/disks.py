@@ -119,12 +119,3 @@ def space_samples(directory: Path, interval_s: float) -> Iterator[list[int]]:
     with beside(1, sample):
         yield samples
     samples.append(allocated_bytes(directory))
-
-
-def evict(directory: Path) -> None:
-    """Removes the files below `directory` from the page cache. Their owner may delete them meanwhile."""
-    for path in directory.rglob("*"):
-        with contextlib.suppress(IsADirectoryError, FileNotFoundError), path.open("rb") as file:
-            # Dirty pages cannot be evicted.
-            os.fdatasync(file)
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

@@ -1,22 +1,16 @@
 """The everyday jobs of `holdfast bench meta` on a remote mount, with and without an added round trip.
 
-Two clusters of three nodes at 4+2 take turns, in a network namespace of the job. In the column `delayed`, every connection to a node
+Two clusters of three nodes at 4+2 take turns. In the column `delayed`, every connection to a node
 has the round trip added, also those between the nodes. The tables go to standard error.
 The JSON is the results.json of `bench meta`. Its added field `slowdown` has each job's time on `delayed`, divided by that on `remote`.
 """
 
 import argparse
 import contextlib
-import ctypes
-import subprocess
-import sys
 from pathlib import Path
 
-from cluster import HOLDFAST, run
-from netns import CLONE_NEWNET, IP, LIBC
-
 from .common import Report, listed
-from .results import read_results
+from .results import read_results, run_bench
 from .setups import add_build_flag, on_loopback
 from .table import Table
 
@@ -31,22 +25,14 @@ def flags(parser: argparse.ArgumentParser) -> None:
         parser.add_argument(f"--{flag}", default=default, help="as for `holdfast bench meta` (default: %(default)s)")
 
 
-def leave_the_network() -> None:
-    """Moves this thread, and the processes that it starts, to a namespace that has only loopback."""
-    if LIBC.unshare(CLONE_NEWNET) != 0:
-        raise OSError(ctypes.get_errno(), "cannot create a network namespace")
-    run(IP, "link", "set", "lo", "up")
-
-
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    command = [HOLDFAST, "bench", "meta", str(work), f"--out={work}/report", *(f"--job={job}" for job in args.jobs)]
+    command = [f"--job={job}" for job in args.jobs]
     command += [f"--{flag}={getattr(args, flag)}" for flag in PASSED_ON]
-    leave_the_network()
     with contextlib.ExitStack() as stack:
         for name, round_trip in {"remote": None, "delayed": args.round_trip}.items():
             servers = stack.enter_context(on_loopback(work / name, "4+2", build=args.build, round_trip=round_trip))
             command += [f"--peer={name}={servers.mount}", *(f"--peer-data={name}={node.data}" for node in servers.nodes)]
-        subprocess.run(command, stdout=sys.stderr, check=True)
+        run_bench(work, "meta", work, *command)
     results = read_results(work)
     results["environment"]["notes"].insert(0, f"remote and delayed have three nodes each at 4+2. delayed has {args.round_trip} added.")
     results["slowdown"] = {}

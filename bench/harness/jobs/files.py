@@ -12,6 +12,7 @@ failover                          with --failover: two more voters copy the meta
 """
 
 import argparse
+import functools
 import itertools
 import json
 import mmap
@@ -61,9 +62,12 @@ class Files:
         for number in numbers:
             action(self.path(number))
 
-    def in_parallel(self, action: Callable[[str], object]) -> None:
+    def fill(self, contents: Callable[[], bytes]) -> None:
+        """Creates the files, and writes each."""
+        self.create()
+        write = functools.partial(self.each, lambda path: Path(path).write_bytes(contents()))
         with ThreadPoolExecutor(THREADS) as pool:
-            list(pool.map(lambda numbers: self.each(action, numbers), batches(range(self.count), min(BATCH, -(-self.count // THREADS)))))
+            list(pool.map(write, batches(range(self.count), min(BATCH, -(-self.count // THREADS)))))
 
     def in_directories(self, action: Callable[..., object], numbers: range) -> None:
         """Calls `action(name, dir_fd=...)`, which saves the path walk. Creates missing directories."""

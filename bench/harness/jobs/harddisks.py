@@ -15,8 +15,6 @@ repaired meanwhile, and whether that work `outlasted` the readers. The rebuild f
 
 import argparse
 import contextlib
-import http.client
-import mmap
 import os
 import random
 import tempfile
@@ -25,18 +23,18 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from cluster import drop_kernel_caches, run, wait_for
+from cluster import wait_for
 
-from . import peers
 from .common import LIMIT_SECONDS, MIB, Report, add_list_flag, erasure_code, positive, regex, stored_per_byte
-from .disks import JOURNALED_MKFS, Device, emulated_device, evict, mounted, queue_setting
+from .disks import JOURNALED_MKFS, Device, emulated_device, mounted, queue_setting
 from .layouts import DISKS
-from .setups import BUCKET, Servers, add_build_flag, on_loopback, one_process
+from .setups import BUCKET, Servers, add_build_flag, filesystem
 from .table import Table
-from .workloads import NOISE
+from .workloads import NOISE, read_noise, transfer, write_noise
 
 HOLDFAST_SYSTEMS = ["one", "dirs", "hosts"]
 SYSTEMS = [*HOLDFAST_SYSTEMS, "juicefs", "plain"]
+FLAGS = {"one": ["--format-devices"], "hosts": ["--format-devices"], "juicefs": ["--buffer-size", "1024"]}
 DISK_MIB = 16 << 10
 BYTES_PER_SECOND = 180_000_000
 SEEK_SECONDS = 0.008
@@ -74,13 +72,13 @@ class System:
         self.name, self.home, self.args, self.stack = name, home, args, stack
         self.dirs: list[Path] = []
         self.devices = [self._add_disk(number) for number in range(DISKS)]
-        self.roots = self.dirs if name == "plain" else [home / "client/mnt"]
-        if name == "juicefs":
-            stack.enter_context(peers.coded_juicefs(home, self.dirs, "--buffer-size", "1024"))
-        elif name in HOLDFAST_SYSTEMS:
-            self.servers = stack.enter_context(self._holdfast())
-            self.node = self.servers.nodes[0]
-        if name not in HOLDFAST_SYSTEMS:
+        places = self.dirs or [device.path for device in self.devices]
+        setup = filesystem(name, home, args.code, *FLAGS.get(name, []), disks=places, build=args.build, meta_apart=True, s3=True)
+        self.filesystem = stack.enter_context(setup)
+        if isinstance(self.filesystem, Servers):
+            self.nodes = self.filesystem.nodes
+            self.node = self.nodes[0]
+        else:
             self.empty_caches()
 
     def _add_disk(self, number: int) -> Device:
@@ -96,29 +94,17 @@ class System:
             self.dirs[-1].mkdir()
         return device
 
-    def _holdfast(self) -> contextlib.AbstractContextManager[Servers]:
-        build = self.args.build
-        places = self.dirs or [device.path for device in self.devices]
-        flags = [] if self.dirs else ["--format-devices"]
-        if self.name == "hosts":
-            return on_loopback(self.home, self.args.code, *flags, build=build, disks=places, meta_apart=True, s3=True)
-        flags += build.mount_flags
-        return one_process(self.home / "client", self.args.code, *flags, binary=build.binary, dirs=places, meta_apart=True, s3=True)
-
     def empty_caches(self) -> None:
-        if self.name in HOLDFAST_SYSTEMS:
-            self.servers.client.restart()
-            return
-        if self.name == "juicefs":
-            drop_kernel_caches(self.roots[0])
-        for directory in self.dirs:
-            run("sync", "--file-system", directory)
-            evict(directory)
+        if isinstance(self.filesystem, Servers):
+            self.filesystem.client.restart()
+        else:
+            self.filesystem.settle()
+            self.filesystem.drop_caches()
 
-    def signed_paths(self, keys: Iterable[str]) -> list[str]:
+    def signed_urls(self, keys: Iterable[str]) -> list[str]:
         s3 = self.node.s3(signature_version="s3v4", defaults_mode="standard")
         bucket = BUCKET if self.name == "hosts" else "home"
-        return [s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}).removeprefix(self.node.endpoint) for key in keys]
+        return [s3.generate_presigned_url("get_object", {"Bucket": bucket, "Key": key}) for key in keys]
 
     def background(self) -> tuple[bool, int]:
         """Whether a scrub or a rebuild is in progress, and the bytes of the running scrub and of all repairs."""
@@ -153,9 +139,6 @@ class Load:
         self.overhead = {"plain": 1, "juicefs": 1.5}.get(system.name, stored_per_byte(args.code))
         self.sizes = {"one": args.mib * MIB, "photo": PHOTO_BYTES}
         self.sizes |= {name: max(args.mib // args.streams // parts, 1) * MIB for name, parts in [("many", 1), ("mixed", 1), ("direct", 2)]}
-        # Direct writes need an aligned buffer.
-        self.noise = mmap.mmap(-1, MIB)
-        self.noise.write(NOISE)
         self.urls: list[str] = []
 
     def run(self, job: str) -> float:
@@ -194,13 +177,11 @@ class Load:
         return 0
 
     def path(self, name: str, number: int) -> Path:
-        return self.system.roots[number % len(self.system.roots)] / f"{name}{number}"
+        return self.system.filesystem.mounts[number % len(self.system.filesystem.mounts)] / f"{name}{number}"
 
     def write(self, name: str, number: int, flags: int = 0) -> float:
-        with open(os.open(self.path(name, number), os.O_CREAT | os.O_WRONLY | flags, 0o644), "wb", 0) as file:
-            written = sum(file.write(self.noise) for _ in range(self.sizes[name] // MIB))
-            os.fsync(file)
-        return written * self.overhead / self.rate
+        write_noise(self.path(name, number), self.sizes[name] // MIB, flags)
+        return self.sizes[name] * self.overhead / self.rate
 
     def write_photos(self) -> float:
         def sync(number: int) -> float:
@@ -209,29 +190,16 @@ class Load:
             return PHOTO_BYTES * self.overhead / self.rate
 
         for number in range(self.args.photos):
-            self.path("photo", number).write_bytes(self.noise[:PHOTO_BYTES])
+            self.path("photo", number).write_bytes(NOISE[:PHOTO_BYTES])
         return together(sync, range(self.args.photos), PHOTO_THREADS)
 
     def read(self, name: str, number: int) -> float:
-        with self.path(name, number).open("rb", 0) as file:
-            return self.consume(file.readinto, self.sizes[name])
+        read_noise(self.path(name, number), self.sizes[name])
+        return self.sizes[name] / self.rate + self.seek
 
     def download(self, number: int) -> float:
-        gateway = self.system.node.endpoint.removeprefix("http://")
-        with contextlib.closing(http.client.HTTPConnection(gateway, timeout=LIMIT_SECONDS)) as connection:
-            connection.request("GET", self.urls[number])
-            response = connection.getresponse()
-            if response.status != 200:
-                raise RuntimeError(f"a download failed: {response.read()!r}")
-            return self.consume(response.readinto, self.sizes["many"])
-
-    def consume(self, read_into: Callable[[bytearray], int | None], expected: int) -> float:
-        buffer, total = bytearray(MIB), 0
-        while count := read_into(buffer):
-            total += count
-        if total != expected:
-            raise RuntimeError(f"read {total} bytes instead of {expected}")
-        return total / self.rate + self.seek
+        transfer(self.system.node.endpoint, "GET", [self.urls[number]], bytearray(MIB), self.sizes["many"])
+        return self.sizes["many"] / self.rate + self.seek
 
 
 def observe(system: System, load: Load, job: str) -> dict[str, float]:
@@ -239,12 +207,11 @@ def observe(system: System, load: Load, job: str) -> dict[str, float]:
         system.empty_caches()
     if job == "download-many":
         # A signature covers the gateway's port, which changes with a restart.
-        load.urls = system.signed_paths(f"many{number}" for number in range(load.args.streams))
+        load.urls = system.signed_urls(f"many{number}" for number in range(load.args.streams))
     if job.endswith("-degraded"):
-        system.servers.nodes[-1].kill()
+        system.nodes[-1].kill()
         # A commit waits for the election, if that node was the leader.
-        with load.path("marker", 0).open("wb") as marker:
-            os.fsync(marker)
+        write_noise(load.path("marker", 0), 0)
     system.settle()
     if job in BESIDE:
         system.node.cli(*BESIDE[job], timeout=LIMIT_SECONDS)

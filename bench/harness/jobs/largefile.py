@@ -38,8 +38,8 @@ def random_io(servers: Servers, file: LargeFiles, workload: str, seconds: float)
         "device_reads": round(reads, 2),
         "device_kib": round(sum(moved) / 1024, 1),
         "resident_mib": memory_mib(servers.client, "VmRSS"),
-        "disk_mib": sum(allocated_bytes(node.data) for node in servers.nodes) // MIB,
-        "metadata_mib": allocated_bytes(Path(servers.nodes[0].data, "meta")) // MIB,
+        "disk_mib": sum(map(allocated_bytes, servers.data)) // MIB,
+        "metadata_mib": allocated_bytes(servers.data[0] / "meta") // MIB,
     }
 
 

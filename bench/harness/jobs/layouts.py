@@ -12,46 +12,24 @@ The figures are operations per second, as the median over the rounds.
 """
 
 import argparse
-import contextlib
 import shutil
 import statistics
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from . import peers
 from .common import MIB, Report, add_list_flag, positive
 from .disks import emulated_disks
-from .setups import on_loopback, one_process
+from .setups import filesystem
 from .table import Table
 from .workloads import LargeFiles
 
+SYSTEMS = ["one", "hosts", "seaweedfs", "juicefs"]
 DISKS = 6
 # The first job creates the file. Small writes come last, because they fragment it.
 SEQUENTIAL = ["write-1m", "write-buffered", "read-1m", "read-buffered"]
 TIMED = ["read-128k", "read-4k", "read-4k-qd32", "write-4k-sync", "write-4k-qd32"]
-
-
-@contextlib.contextmanager
-def one(home: Path, disks: list[Path]) -> Iterator[str]:
-    with one_process(home / "client", "4+2", dirs=disks):
-        yield "Holdfast runs as one process at 4+2."
-
-
-@contextlib.contextmanager
-def hosts(home: Path, disks: list[Path]) -> Iterator[str]:
-    with on_loopback(home, "4+2", disks=disks):
-        yield "Holdfast runs as three nodes at 4+2 and a remote mount."
-
-
-SYSTEMS: dict[str, Callable[[Path, list[Path]], contextlib.AbstractContextManager[str]]] = {
-    "one": one,
-    "hosts": hosts,
-    "seaweedfs": peers.replicated_seaweedfs,
-    "juicefs": peers.coded_juicefs,
-}
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
@@ -88,8 +66,9 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     with emulated_disks(work, DISKS, args.volume, max(1536, 3 * args.mib)) as disks:
         for name in args.systems * args.rounds:
             dirs = [Path(tempfile.mkdtemp(dir=disk)) for disk in disks]
-            with tempfile.TemporaryDirectory(dir=work) as home, SYSTEMS[name](Path(home), dirs) as notes[name]:
-                rounds[name].append(rates(Path(home, "client/mnt"), disks, args))
+            with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), disks=dirs) as system:
+                notes[name] = system.note
+                rounds[name].append(rates(system.mount, disks, args))
             for directory in dirs:
                 shutil.rmtree(directory)
     table, jobs = Table(14, args.systems, list(notes.values())), {}

@@ -53,6 +53,6 @@ def measure(work: Path, args: argparse.Namespace) -> list[Report]:
     rows = []
     for code in args.codes:
         with tempfile.TemporaryDirectory(dir=work) as home, contextlib.ExitStack() as stack:
-            dirs = [stack.enter_context(filesystem(home, args.device_mib, f"device{n}")) + "/data" for n in range(shards(code))]
-            rows += overwrite(stack.enter_context(one_process(Path(home), code, dirs=dirs)), args)
+            dirs = [Path(stack.enter_context(filesystem(home, args.device_mib, f"device{n}")), "data") for n in range(shards(code))]
+            rows += overwrite(stack.enter_context(one_process(Path(home), code, disks=dirs)), args)
     return rows

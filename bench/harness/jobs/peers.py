@@ -9,11 +9,42 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
+from typing import NamedTuple
 
-from cluster import HOLDFAST, run, wait_for
+from cluster import HOLDFAST, drop_kernel_caches, run, wait_for
 from s3_servers import BUCKET, Minio, reserve_port
 
-from .common import seconds
+from .common import LIMIT_SECONDS, seconds
+
+
+class Peer(NamedTuple):
+    """Another filesystem, with the interface of `setups.Servers`. For plain directories, `mounts` and `data` are the same."""
+
+    mounts: Sequence[Path]
+    data: Sequence[Path]
+    note: str
+
+    @property
+    def mount(self) -> Path:
+        return self.mounts[0]
+
+    def settle(self) -> None:
+        run("sync", "--file-system", *self.data, timeout=LIMIT_SECONDS)
+
+    def drop_caches(self) -> None:
+        if self.mount not in self.data:
+            drop_kernel_caches(self.mount)
+        for directory in self.data:
+            evict(directory)
+
+
+def evict(directory: Path) -> None:
+    """Removes the files below `directory` from the page cache. Their owner may delete them meanwhile."""
+    for path in directory.rglob("*"):
+        with contextlib.suppress(IsADirectoryError, FileNotFoundError), path.open("rb") as file:
+            # Dirty pages cannot be evicted.
+            os.fdatasync(file)
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def program(name: str) -> str:
@@ -47,36 +78,35 @@ def server(home: Path, *command: str | Path, ready: str = "ready\n") -> Iterator
 
 
 @contextlib.contextmanager
-def juicefs_on(home: Path, *storage: str, cache: Sequence[str] = ("--cache-size", "0"), others: Sequence[Path] = ()) -> Iterator[str]:
-    """Mounts JuiceFS on `mnt` in `home/client` and in `others`, with these storage and cache flags. Yields its name and version."""
+def juicefs_on(home: Path, storage: Sequence[str], options: Sequence[str], points: Sequence[Path]) -> Iterator[str]:
+    """Mounts JuiceFS on `points`, which are named `mnt`, with these storage and mount flags. Yields its name and version."""
     command, address = [program("juicefs"), "--no-agent"], f"unix://{home}/redis/socket"
     redis = [program("redis-server"), *"--port 0 --unixsocket socket --appendonly yes --appendfsync always --save".split(), ""]
     with server(home / "redis", *redis, ready="eady to accept connections"):
         run(*command, "format", *storage, "--trash-days", "0", address, "bench")
-        flags = [*"--no-usage-report --no-syslog --backup-meta 0 --metrics 127.0.0.1:0".split(), *cache]
+        flags = [*"--no-usage-report --no-syslog --backup-meta 0 --metrics 127.0.0.1:0".split(), *options]
         with contextlib.ExitStack() as mounts:
-            for client in (home / "client", *others):
-                mounts.enter_context(server(client, *command, "mount", *flags, address, client / "mnt", ready="is ready at"))
+            for point in points:
+                mounts.enter_context(server(point.parent, *command, "mount", *flags, address, point, ready="is ready at"))
             yield f"JuiceFS {run(*command, 'version').stdout.split()[2].partition('+')[0]}"
 
 
 @contextlib.contextmanager
-def juicefs(home: Path, others: Sequence[Path] = ()) -> Iterator[str]:
-    """Mounts JuiceFS on `home/client/mnt`, with its objects in `home/objects`. Yields a description."""
-    with juicefs_on(home, "--storage", "file", "--bucket", f"{home}/objects/", others=others) as name:
-        yield f"{name} uses Redis with a synced log, and one copy in local files that it does not flush, with no disk cache."
+def juicefs(home: Path, *flags: str, disks: Sequence[Path] = (), mounts: int = 1) -> Iterator[Peer]:
+    """Its objects are in `home/objects`, or else in MinIO on six `disks`."""
+    points = [home / f"client{number}/mnt" for number in range(mounts)]
+    options = ["--cache-size", "0", *flags]
+    if disks:
+        with CodedMinio(home, disks) as minio, juicefs_on(home, juicefs_storage(minio, minio.endpoint), options, points) as name:
+            yield Peer(points, disks, f"{name} uses Redis with a synced log, and MinIO at 4+2, with no disk cache.")
+    else:
+        with juicefs_on(home, ["--storage", "file", "--bucket", f"{home}/objects/"], options, points) as name:
+            note = f"{name} uses Redis with a synced log, and one copy in local files that it does not flush, with no disk cache."
+            yield Peer(points, [home / "objects"], note)
 
 
 def juicefs_storage(minio: Minio, endpoint: str) -> list[str]:
     return ["--storage", "minio", "--bucket", f"{endpoint}/{BUCKET}", "--access-key", minio.key, "--secret-key", minio.secret]
-
-
-@contextlib.contextmanager
-def coded_juicefs(home: Path, disks: list[Path], *flags: str) -> Iterator[str]:
-    """The same on MinIO with six disks."""
-    with CodedMinio(home, disks) as minio:
-        with juicefs_on(home, *juicefs_storage(minio, minio.endpoint), cache=["--cache-size", "0", *flags]) as name:
-            yield f"{name} uses Redis with a synced log, and MinIO at 4+2, with no disk cache."
 
 
 def free_port(stack: contextlib.ExitStack) -> int:
@@ -84,11 +114,17 @@ def free_port(stack: contextlib.ExitStack) -> int:
 
 
 @contextlib.contextmanager
-def seaweedfs_on(home: Path, hosts: list[list[Path]], volumes: int, *options: str) -> Iterator[str]:
-    """Mounts SeaweedFS on `home/client/mnt`, with a volume server for each list of directories. Yields its name and version.
-
-    `volumes` is the number of volumes that its first write creates.
-    """
+def seaweedfs(home: Path, disks: Sequence[Path] = ()) -> Iterator[Peer]:
+    """Its volumes are in `home/objects`, or else on three servers that share six `disks`."""
+    if disks:
+        options = ["-volume.max=8", "-master.defaultReplication=001"]
+        layout = "three volume servers, a LevelDB filer, and two copies"
+    else:
+        disks = [home / "objects"]
+        disks[0].mkdir(parents=True)
+        options = ["-volume.max=0"]
+        layout = "one server with a LevelDB filer, and one copy"
+    hosts = [disks[start : start + 2] for start in range(0, len(disks), 2)]
     weed, mount, log = [program("weed"), "-logtostderr"], home / "client/mnt", home / "server/log"
     first, *others = (f"-dir={','.join(map(str, dirs))}" for dirs in hosts)
     with contextlib.ExitStack() as stack:
@@ -96,6 +132,7 @@ def seaweedfs_on(home: Path, hosts: list[list[Path]], volumes: int, *options: st
         stack.callback(Path(f"/tmp/seaweedfs-filer-grpc-{ports['filer.port.grpc']}.sock").unlink, missing_ok=True)
         flags = [
             *"-ip=127.0.0.1 -master.telemetry=false -master.peers=none -master.dir=. -filer -filer.localSocket=socket".split(),
+            "-master.volumeSizeLimitMB=1024",
             "-volume.preStopSeconds=0",
             *(f"-{name}={port}" for name, port in ports.items()),
         ]
@@ -109,26 +146,11 @@ def seaweedfs_on(home: Path, hosts: list[list[Path]], volumes: int, *options: st
         flags = [filer, f"-dir={mount}", f"-cacheDir={home}/client", "-cacheCapacityMB=0", "-localSocket=socket"]
         stack.enter_context(server(home / "client", *weed, "mount", *flags, ready="mounted "))
         wait_for("the SeaweedFS mount", mount.is_mount, 120)
-        # A new master takes 15 s for the first volumes, and parallel writes fail meanwhile.
+        # A new master takes 15 s for the first seven volumes, or six with two copies. Parallel writes fail meanwhile.
         (mount / "first").write_bytes(os.urandom(1 << 20))
-        wait_for("the SeaweedFS volumes", lambda: f"Registered Volume {volumes}" in log.read_text(), 120)
-        yield f"SeaweedFS {run(*weed, 'version').stdout.split()[2]}"
-
-
-@contextlib.contextmanager
-def seaweedfs(home: Path) -> Iterator[str]:
-    """Mounts SeaweedFS on `home/client/mnt`, with its volumes in `home/objects`. Yields a description."""
-    (home / "objects").mkdir(parents=True)
-    with seaweedfs_on(home, [[home / "objects"]], 7, "-master.volumeSizeLimitMB=1024", "-volume.max=0") as name:
-        yield f"{name} uses one server with a LevelDB filer, and one copy that it does not flush, with no disk cache."
-
-
-@contextlib.contextmanager
-def replicated_seaweedfs(home: Path, disks: list[Path]) -> Iterator[str]:
-    """The same with three volume servers on six disks."""
-    options = ["-master.volumeSizeLimitMB=1024", "-volume.max=8", "-master.defaultReplication=001"]
-    with seaweedfs_on(home, [disks[:2], disks[2:4], disks[4:]], 6, *options) as name:
-        yield f"{name} uses three volume servers, a LevelDB filer, and two copies that it does not flush, with no disk cache."
+        wait_for("the SeaweedFS volumes", lambda: f"Registered Volume {6 if others else 7}" in log.read_text(), 120)
+        version = run(*weed, "version").stdout.split()[2]
+        yield Peer([mount], disks, f"SeaweedFS {version} uses {layout} that it does not flush, with no disk cache.")
 
 
 class CodedMinio(Minio):

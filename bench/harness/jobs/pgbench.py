@@ -22,7 +22,7 @@ from pathlib import Path
 from cluster import run
 
 from .common import LIMIT_SECONDS, MIB, Report, add_list_flag, erasure_code, positive
-from .disks import evict
+from .peers import evict
 from .setups import filesystem
 from .table import Table
 
@@ -95,7 +95,7 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     work.chmod(0o711)
     size: dict[str, float] = {"database_mib": load(work, args.scale) // MIB}
     for name in args.systems:
-        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), args.code) as system:
+        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), args.code, own_session=False) as system:
             os.chmod(home, 0o711)
             systems[name] = size | rates(work, system.mount, Path(home), args)
         table.add(name, systems[name])

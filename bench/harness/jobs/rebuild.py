@@ -25,7 +25,7 @@ from cluster import wait_for
 
 from .common import LIMIT_SECONDS, MIB, Report, beside, counter, listed, matching, positive, shards
 from .files import Files
-from .setups import Servers, in_namespaces, one_process
+from .setups import Servers, on_loopback, one_process
 
 # The threads of each load.
 LOADS = {"idle": 0, "trickle": 1, "read": 8, "write": 8}
@@ -94,7 +94,7 @@ def rebuild(servers: Servers, files: Files, size: int, load: str) -> Report:
 def flags(parser: argparse.ArgumentParser) -> None:
     loads = listed(matching("|".join(LOADS), f"some of {', '.join(LOADS)}"))
     parser.add_argument("--load", type=loads, nargs="?", const="write", default=",".join(LOADS), help="default: %(default)s")
-    parser.add_argument("--hosts", type=positive, default=3, help="1 is a single process; more use network namespaces (default: 3)")
+    parser.add_argument("--hosts", type=positive, default=3, help="1 is a single process; more have a remote mount (default: 3)")
     parser.add_argument("--codes", type=listed(matching(r"[1-9]\d*\+[1-9]\d*", "a code with parity")), default="4+2", help="default: 4+2")
     parser.add_argument("--mib", type=positive, default=1024, help="the size of all files (default: %(default)s)")
     parser.add_argument("--size-kib", type=positive, default=256, help="the size of each file, a multiple of 4 (default: %(default)s)")
@@ -106,11 +106,12 @@ def measure(work: Path, args: argparse.Namespace) -> list[Report]:
         raise SystemExit("--size-kib must be a multiple of 4 that fits in --mib, and --hosts must divide the number of shards")
     for code in args.codes:
         with tempfile.TemporaryDirectory(dir=work) as home, contextlib.ExitStack() as stack:
-            setup = one_process(Path(home), code) if args.hosts == 1 else in_namespaces(Path(home), args.hosts, code)
-            servers = stack.enter_context(setup)
+            if args.hosts == 1:
+                servers = stack.enter_context(one_process(Path(home), code))
+            else:
+                servers = stack.enter_context(on_loopback(Path(home), code, hosts=args.hosts, own_session=False))
             files = Files(str(servers.mount), args.mib * MIB // size, 1000)
-            files.create()
-            files.in_parallel(lambda path: Path(path).write_bytes(os.urandom(size)))
+            files.fill(lambda: os.urandom(size))
             servers.sync()
             rows += [{"code": code, "hosts": args.hosts} | rebuild(servers, files, size, load) for load in args.load]
     return rows

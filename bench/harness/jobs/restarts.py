@@ -11,13 +11,12 @@ import statistics
 import subprocess
 import time
 from pathlib import Path
-from typing import Any
 
-from .common import Report, positive
+from .common import Holdfast, Report, positive
 from .counts import prepare
 from .disks import memory_disks
 from .probe import Probe
-from .setups import in_namespaces, one_process
+from .setups import one_process, serving
 
 COUNTS = ("fuse", "calls", "writes", "flushes")
 JOBS = ["read-4k-qd32", "create", "stat", "write-4k-sync"]
@@ -34,7 +33,7 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     report: Report = {}
     setups = {
         "local": one_process(work / "local", "4+2", "--supervise"),
-        "remote": in_namespaces(work / "remote", 3, "4+2", mount_flags=["--supervise"]),
+        "remote": serving(work / "remote", "hosts", mount_flags=["--supervise"]),
     }
     for kind, setup in setups.items():
         with setup as servers:
@@ -45,11 +44,10 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     return report
 
 
-def measure_pauses(server: Any, files: int, rounds: int) -> list[int]:
+def measure_pauses(server: Holdfast, files: int, rounds: int) -> list[int]:
     # Starting a command would close a copy of each descriptor, so the shell that runs them starts first.
-    prefix = server.namespace.prefix if hasattr(server, "namespace") else []
     script = 'while read -r _; do "$0" admin restart "$1" > /dev/null; echo $?; done'
-    command = [*prefix, "sh", "-c", script, server.binary, server.mnt]
+    command = ["sh", "-c", script, server.binary, server.mnt]
     shell = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
     assert shell.stdin and shell.stdout
     os.set_blocking(shell.stdout.fileno(), False)

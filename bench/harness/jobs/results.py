@@ -4,8 +4,11 @@ import json
 import os
 import platform
 import statistics
+import subprocess
+import sys
 import time
 from pathlib import Path
+from typing import TextIO
 
 from cluster import HOLDFAST, run
 
@@ -15,8 +18,19 @@ from .common import Report
 Rounds = dict[str, dict[str, list[float]]]
 
 
+def run_bench(work: Path, *arguments: str | Path, tables: TextIO = sys.stderr) -> None:
+    """Runs `holdfast bench`. If the job is interrupted, the command gets time to clean up."""
+    with subprocess.Popen([HOLDFAST, "bench", *arguments, f"--out={work}/report"], stdout=tables) as child:
+        try:
+            if child.wait():
+                raise SystemExit(f"holdfast bench exited with {child.returncode}")
+        finally:
+            child.terminate()
+            child.wait()
+
+
 def read_results(work: Path) -> Report:
-    """Reads what `holdfast bench` wrote to `work/report`, without the temporary path."""
+    """Reads what `run_bench` wrote to `work/report`, without the temporary path."""
     return dict(json.loads((work / "report/results.json").read_text().replace(str(work), "DIR")))
 
 

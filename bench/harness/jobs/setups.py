@@ -1,20 +1,22 @@
-"""The arrangements of processes that serve a mount. The jobs start their clusters here."""
+"""The arrangements of processes that serve a mount. The jobs start their clusters here.
+
+All listen on loopback. A job that cuts or shapes a link uses the network namespaces of `multihost.Lab` instead.
+"""
 
 import argparse
 import contextlib
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from cluster import HOLDFAST, drop_kernel_caches, run, wait_for
-from multihost import PATIENCE, Lab, Mount, Node
+from multihost import PATIENCE
 
 from . import peers
 from .background import Background
 from .common import LIMIT_SECONDS, Holdfast, shards
-from .disks import evict
 
 # The number of hosts, and the code.
 NETWORKED = {"remote": (1, "1+0"), "hosts": (3, "4+2")}
@@ -58,30 +60,13 @@ def add_builds_flag(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--binary", dest="builds", metavar="FILE[,OPTION...]", type=build, action="append", help=text)
 
 
-class OneProcess(Holdfast):
-    """It stays in the job's session. The scheduler can give each session a share of its own, which would shield it from busy loops."""
-
-    launcher = []
-
-
-class RemoteMount(Mount):
-    """A mount that answers commands as a node does."""
-
-    cli, status, metrics = Node.cli, Node.status, Node.metrics
-
-    @property
-    def data(self) -> str:
-        return self.mnt
-
-
 class LoopbackMount(Holdfast):
     """A remote mount on `work/mnt`. `source` has the addresses and the bucket."""
 
-    def __init__(self, work: Path, source: str, token: Path, build: Build) -> None:
-        super().__init__(work, None, binary=build.binary)
+    def __init__(self, work: Path, source: str, *flags: str, **settings: Any) -> None:
+        super().__init__(work, None, source, str(work / "mnt"), *flags, **settings)
         (work / "mnt").mkdir()
         self.data = self.mnt
-        self.options = [source, self.mnt, "--token-file", str(token), *build.mount_flags]
 
     def arguments(self) -> list[str]:
         return ["mount", *self.options]
@@ -90,11 +75,13 @@ class LoopbackMount(Holdfast):
 class Servers:
     """The processes of one cluster. Without `nodes`, the process of the mount is also the only node."""
 
-    def __init__(self, clients: Sequence[Any], nodes: Sequence[Any] = ()) -> None:
+    def __init__(self, note: str, clients: Sequence[Holdfast], nodes: Sequence[Holdfast] = ()) -> None:
+        self.note = note
         self.client = clients[0]
         self.mount = Path(self.client.mnt)
         self.mounts = [Path(client.mnt) for client in clients]
         self.nodes = nodes or clients
+        self.data = [Path(node.data) for node in self.nodes]
         self.processes = [*clients, *nodes]
         self.background = Background(self.processes)
 
@@ -105,7 +92,7 @@ class Servers:
         return [int(thread) for pid in [*started, *children] for thread in os.listdir(f"/proc/{pid}/task")]
 
     def sync(self) -> None:
-        self.client.run(self.client.binary, "admin", "sync", self.mount, timeout=LIMIT_SECONDS)
+        run(self.client.binary, "admin", "sync", self.mount, timeout=LIMIT_SECONDS)
 
     def settle(self) -> float:
         """Makes all writes durable, and waits for the background work. Returns how long that work lasted, in seconds."""
@@ -135,35 +122,28 @@ def serving(
     """Runs one of `SETUPS` in `work`. One process can instead have an OSD on each of `disks`.
 
     The process that serves the mount gets `mount_flags`, and any others get `node_flags`.
+    All stay in the job's session. The scheduler can give each session a share of its own, which would shield them from busy loops.
     """
-    flags = [*build.mount_flags, *mount_flags]
+    if setup in NETWORKED:
+        hosts, code = NETWORKED[setup]
+        with on_loopback(work, code, *node_flags, build=build, hosts=hosts, mount_flags=mount_flags, own_session=False) as servers:
+            wait_for("a healthy cluster", lambda: is_healthy(servers.nodes[0]), PATIENCE)
+            yield servers
+        return
     with contextlib.ExitStack() as stack:
-        if setup in NETWORKED:
-            yield stack.enter_context(in_namespaces(work, *NETWORKED[setup], build.binary, flags, node_flags))
-            return
-        if setup == "member":
-            flags += ["--init", "--listen", f"127.0.0.1:{peers.free_port(stack)}"]
-        code, dirs = "1+0" if setup == "member" else setup, [disk / "data" for disk in disks]
-        yield Servers([stack.enter_context(OneProcess(work, code, *flags, binary=build.binary, dirs=dirs))])
+        member = ["--init", "--listen", f"127.0.0.1:{peers.free_port(stack)}"] if setup == "member" else []
+        dirs = [disk / "data" for disk in disks]
+        with one_process(work, "1+0" if member else setup, *mount_flags, *member, build=build, disks=dirs, own_session=False) as servers:
+            yield servers
 
 
 @contextlib.contextmanager
-def one_process(work: Path, code: str, *flags: str, **settings: Any) -> Iterator[Servers]:
-    """Unlike with `serving`, the process has a session of its own, as a peer's server has."""
-    with Holdfast(work, code, *flags, **settings) as cluster:
-        yield Servers([cluster])
-
-
-@contextlib.contextmanager
-def in_namespaces(
-    work: Path, hosts: int, code: str, binary: str = HOLDFAST, mount_flags: Sequence[str] = (), node_flags: Sequence[str] = ()
+def one_process(
+    work: Path, code: str, *flags: str, build: Build = DEFAULT_BUILD, disks: Sequence[Path] = (), **settings: Any
 ) -> Iterator[Servers]:
-    """A remote mount and its nodes, each in a network namespace. There is one OSD for each shard."""
-    with Lab(work) as lab:
-        lab.binary = binary
-        nodes = lab.cluster([f"host{number}" for number in range(hosts)], shards(code) // hosts, code, options=node_flags)
-        wait_for("a healthy cluster", lambda: is_healthy(nodes[0]), PATIENCE)
-        yield Servers([RemoteMount(lab, "client", "shared", nodes[0].token("--client"), nodes, mount_flags).start()], nodes)
+    """By default the process has a session of its own, as a peer's server has."""
+    with Holdfast(work, code, *build.mount_flags, *flags, binary=build.binary, dirs=disks, **settings) as cluster:
+        yield Servers(f"Holdfast runs as one process at {code}{'' if disks else ' on one disk'}.", [cluster])
 
 
 @contextlib.contextmanager
@@ -175,16 +155,19 @@ def on_loopback(
     hosts: int = 3,
     disks: Sequence[Path] = (),
     mounts: int = 1,
+    mount_flags: Sequence[str] = (),
     round_trip: str | None = None,
+    own_session: bool = True,
     **settings: Any,
 ) -> Iterator[Servers]:
-    """Remote mounts and their nodes, in the job's network namespace. The first mount is on `work/client/mnt`.
+    """Remote mounts and their nodes, which are named `host0`, `host1` and so on.
 
     The nodes share `disks` equally, or else have one OSD for each shard. Each connection to a node has `round_trip` added.
     """
     token = work / "token"
     nodes: list[Holdfast] = []
     addresses: list[str] = []
+    process: dict[str, Any] = {"binary": build.binary, "own_session": own_session}
     work.mkdir(exist_ok=True)
     token.touch(0o600)
     with contextlib.ExitStack() as stack:
@@ -196,32 +179,34 @@ def on_loopback(
             flags += ["--join", addresses[0], "--token-file", str(token)] if nodes else ["--init"]
             flags += [] if disks else [f"--osds={shards(code) // hosts}"]
             own = disks[number * len(disks) // hosts : (number + 1) * len(disks) // hosts]
-            node = Holdfast(work / f"node{number}", None, *flags, binary=build.binary, dirs=own, mount=False, **settings)
-            nodes.append(stack.enter_context(node))
+            nodes.append(stack.enter_context(Holdfast(work / f"node{number}", None, *flags, dirs=own, mount=False, **process, **settings)))
             token.write_text(nodes[0].cli("cluster", "token").stdout)
-        wait_for("the voters", lambda: sum(member["voter"] for member in nodes[0].status()["nodes"]) == hosts, PATIENCE)
+        voters = max(count for count in (1, 3, 5) if count <= hosts)
+        wait_for("the voters", lambda: sum(member["voter"] for member in nodes[0].status()["nodes"]) == voters, PATIENCE)
         nodes[0].cli("bucket", "create", BUCKET, "--code", code)
         token.write_text(nodes[0].cli("cluster", "token", "--client").stdout)
         source = f"{','.join(addresses)}/{BUCKET}"
-        clients = [stack.enter_context(LoopbackMount(work / f"client{number or ''}", source, token, build)) for number in range(mounts)]
-        yield Servers(clients, nodes)
+        flags = [f"--token-file={token}", *build.mount_flags, *mount_flags]
+        clients = [stack.enter_context(LoopbackMount(work / f"client{number}", source, *flags, **process)) for number in range(mounts)]
+        yield Servers(f"Holdfast runs as {hosts} nodes at {code}{'' if disks else ' on one disk'}, with remote mounts.", clients, nodes)
 
 
-class Mounted(NamedTuple):
-    mount: Path
-    notes: list[str]
-    drop_caches: Callable[[], object]
-    settle: Callable[[], object] = lambda: None
+Filesystem = Servers | peers.Peer
 
 
-@contextlib.contextmanager
-def filesystem(system: str, home: Path, code: str = "4+2") -> Iterator[Mounted]:
-    """`holdfast` or `juicefs` with all data in `home`. Any other system is that directory itself."""
-    if system == "holdfast":
-        with serving(home, code) as servers:
-            yield Mounted(servers.mount, [f"Holdfast is one process at {code} on the same disk."], servers.drop_caches, servers.settle)
-    elif system == "juicefs":
-        with peers.juicefs(home) as note:
-            yield Mounted(home / "client/mnt", [note], lambda: evict(home / "objects"))
-    else:
-        yield Mounted(home, [], lambda: evict(home))
+def filesystem(
+    system: str, home: Path, code: str = "4+2", *flags: str, disks: Sequence[Path] = (), mounts: int = 1, **settings: Any
+) -> contextlib.AbstractContextManager[Filesystem]:
+    """One system of a comparison, with its data on `disks` or else in `home`. `code` and `settings` apply only to Holdfast."""
+    match system:
+        case "one" | "dirs" | "holdfast":
+            return one_process(home, code, *flags, disks=disks, **settings)
+        case "hosts":
+            return on_loopback(home, code, *flags, disks=disks, mounts=mounts, **settings)
+        case "juicefs":
+            return peers.juicefs(home, *flags, disks=disks, mounts=mounts)
+        case "seaweedfs":
+            return peers.seaweedfs(home, disks)
+    assert system in ("raw", "plain"), system
+    home.mkdir(exist_ok=True)
+    return contextlib.nullcontext(peers.Peer(disks or [home] * mounts, disks or [home], f"{system} is a local directory."))

@@ -3,12 +3,12 @@
 `scripts/deps.sh .venv full` installs MinIO.
 The direct client uses presigned URLs, persistent connections and reused buffers, and computes no checksum.
 Latency comes from a relay that holds each request for 20 ms. It does not limit the TCP window.
+`holdfast bench relay` copies every byte, which would take CPU time from the transfers.
 """
 
 import argparse
 import contextlib
 import fcntl
-import http.client
 import multiprocessing
 import os
 import random
@@ -23,8 +23,8 @@ from pathlib import Path
 from cluster import run, wait_for
 from s3_servers import BUCKET, Minio
 
-from .common import MIB, Holdfast, Report, memory_mib, percent, positive
-from .workloads import read_noise, write_archive, write_noise
+from .common import MIB, Holdfast, Report, in_turns, memory_mib, percent, positive
+from .workloads import read_noise, transfer, write_archive, write_noise
 
 # The part size of the aws cli, with more connections than its 10.
 PART_BYTES = 8 * MIB
@@ -84,32 +84,31 @@ def delayed(server: Minio, latency_ms: int) -> Iterator[str]:
 def direct(server: Minio, endpoint: str, method: str, size: int) -> float:
     """Transfers `size` bytes. Returns MiB per second."""
     sign = partial(server.connect(endpoint).generate_presigned_url, f"{method.lower()}_object")
-    paths = iter([sign({"Bucket": BUCKET, "Key": f"direct/{n}"}).removeprefix(endpoint) for n in range(size // PART_BYTES)])
-
-    def transfer(buffer: bytearray) -> None:
-        with contextlib.closing(http.client.HTTPConnection(endpoint.removeprefix("http://"))) as connection:
-            for path in paths:
-                connection.request(method, path, PART if method == "PUT" else None)
-                response = connection.getresponse()
-                received = sum(iter(partial(response.readinto, buffer), 0))
-                response.close()
-                if response.status >= 300 or received != (PART_BYTES if method == "GET" else 0):
-                    raise SystemExit(f"a direct {method} returned status {response.status} and {received} bytes")
-
+    urls = iter([sign({"Bucket": BUCKET, "Key": f"direct/{n}"}) for n in range(size // PART_BYTES)])
+    body = PART if method == "PUT" else None
+    reply_bytes = PART_BYTES if method == "GET" else 0
     buffers = [bytearray(MIB) for _ in range(CONNECTIONS)]
     start = time.monotonic()
     with ThreadPoolExecutor(CONNECTIONS) as pool:
-        list(pool.map(transfer, buffers))
+        list(pool.map(lambda buffer: transfer(endpoint, method, urls, buffer, reply_bytes, body), buffers))
     return size / MIB / (time.monotonic() - start)
 
 
-def write_file(cluster: Holdfast, mib: int) -> float:
-    return write_noise(cluster.path("file"), mib)
+def direct_turn(server: Minio, endpoint: str, mib: int) -> Report:
+    write = direct(server, endpoint, "PUT", mib * MIB)
+    read = direct(server, endpoint, "GET", mib * MIB)
+    direct(server, server.endpoint, "DELETE", mib * MIB)
+    return {"write": write, "read": read, "read_o_direct": read}
 
 
-def read_file(cluster: Holdfast, mib: int, flags: int = 0) -> float:
-    cluster.drop_caches()
-    return read_noise(cluster.path("file"), mib, flags)
+def mount_turn(server: Minio, cluster: Holdfast, mib: int) -> Report:
+    rates = {"write": write_noise(cluster.path("file"), mib)}
+    for job, flags in {"read": 0, "read_o_direct": os.O_DIRECT}.items():
+        cluster.drop_caches()
+        rates[job] = read_noise(cluster.path("file"), mib * MIB, flags)
+    os.unlink(cluster.path("file"))
+    wait_for("the objects to be deleted", lambda: not server.keys(f"{Path(cluster.work).name}/data"))
+    return rates
 
 
 def on_store(server: Minio, work: Path, endpoint: str, memory: str, *options: str, encrypt: bool = False) -> Holdfast:
@@ -122,40 +121,30 @@ def on_store(server: Minio, work: Path, endpoint: str, memory: str, *options: st
     return Holdfast(work, None, *server.flags(work.name, endpoint), "--memory", memory, *options)
 
 
-def compare(rounds: list[tuple[float, float]]) -> Report:
-    baseline, mount = ([round(rate, 1) for rate in side] for side in zip(*rounds, strict=True))
-    return {"direct_mib_s": baseline, "mount_mib_s": mount, "percent": percent(mount, baseline)}
+def compare(rounds: int, digits: int | None, **sides: Callable[[], Report]) -> Report:
+    """The rounded rates by job, side and round."""
+    rates: Report = {}
+    for side in in_turns(rounds, sides):
+        for job, rate in sides[side]().items():
+            rates.setdefault(job, {}).setdefault(side, []).append(round(rate, digits))
+    return rates
 
 
 def sequential(server: Minio, work: Path, latency_ms: int, args: argparse.Namespace) -> Report:
-    size, writes, reads, uncached = args.mib * MIB, [], [], []
     with delayed(server, latency_ms) as endpoint, on_store(server, work, endpoint, args.memory, encrypt=args.encrypt) as cluster:
-        for _ in range(args.rounds):
-            writes.append((direct(server, endpoint, "PUT", size), write_file(cluster, args.mib)))
-            reads.append((direct(server, endpoint, "GET", size), read_file(cluster, args.mib)))
-            uncached.append((reads[-1][0], read_file(cluster, args.mib, os.O_DIRECT)))
-            os.unlink(cluster.path("file"))
-            direct(server, server.endpoint, "DELETE", size)
-            wait_for("the objects to be deleted", lambda: not server.keys(f"{work.name}/data"))
-        return {"write": compare(writes), "read": compare(reads), "read_o_direct": compare(uncached),
-                "peak_rss_mib": memory_mib(cluster), "requests": cluster.status()["store"]["requests"]}
+        baseline = partial(direct_turn, server, endpoint, args.mib)
+        report = compare(args.rounds, digits=1, direct_mib_s=baseline, mount_mib_s=partial(mount_turn, server, cluster, args.mib))
+        for both in report.values():
+            both["percent"] = percent(both["mount_mib_s"], both["direct_mib_s"])
+        return report | {"peak_rss_mib": memory_mib(cluster), "requests": cluster.status()["store"]["requests"]}
 
 
 def encryption(server: Minio, work: Path, args: argparse.Namespace) -> Report:
     """The rates of a plain and an encrypted store, which take turns."""
     names = ["plain", "encrypted"]
-    uncached = partial(read_file, flags=os.O_DIRECT)
-    jobs: dict[str, Callable[[Holdfast, int], float]] = {"write": write_file, "read": read_file, "read_o_direct": uncached}
-    rates: dict[str, dict[str, list[int]]] = {job: {name: [] for name in names} for job in jobs}
     clusters = {name: on_store(server, work / name, server.endpoint, args.memory, encrypt=name == "encrypted") for name in names}
     with clusters["plain"], clusters["encrypted"]:
-        for number in range(args.rounds):
-            for job, transfer in jobs.items():
-                for name in names[:: -1 if number % 2 else 1]:
-                    rates[job][name].append(round(transfer(clusters[name], args.mib)))
-            for cluster in clusters.values():
-                os.unlink(cluster.path("file"))
-            wait_for("the objects to be deleted", lambda: not any(server.keys(f"{name}/data") for name in names))
+        rates = compare(args.rounds, digits=None, **{name: partial(mount_turn, server, clusters[name], args.mib) for name in names})
     return {"mib_s": rates, "percent": {job: percent(both["encrypted"], both["plain"]) for job, both in rates.items()}}
 
 

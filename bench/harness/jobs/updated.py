@@ -10,7 +10,7 @@ from pathlib import Path
 
 from .common import MIB, Report, add_list_flag, matching, positive
 from .results import results
-from .setups import COLUMNS, Mounted, filesystem
+from .setups import COLUMNS, Filesystem, filesystem
 from .table import Table
 from .workloads import LargeFiles
 
@@ -40,7 +40,7 @@ def flags(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--sustain", type=duration, default="30s", help="length of each round's updates (default: %(default)s)")
 
 
-def rates(system: Mounted, args: argparse.Namespace) -> dict[str, list[float]]:
+def rates(system: Filesystem, args: argparse.Namespace) -> dict[str, list[float]]:
     file = LargeFiles(system.mount, args.mib * MIB)
     file.run("write-1m")
     system.settle()
@@ -56,12 +56,12 @@ def rates(system: Mounted, args: argparse.Namespace) -> dict[str, list[float]]:
 def measure(work: Path, args: argparse.Namespace) -> Report:
     notes = [
         f"Each round updates the file for {args.sustain}, and the reads follow at once with empty caches. Random I/O is direct.",
-        "raw is a plain file. fio uses its own buffers, which can understate raw for large direct reads.",
+        "fio uses its own buffers, which can understate raw for large direct reads.",
     ]
     rounds = {}
     for name in args.systems:
-        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home)) as system:
-            notes += system.notes
+        with tempfile.TemporaryDirectory(dir=work) as home, filesystem(name, Path(home), own_session=False) as system:
+            notes.append(system.note)
             rounds[COLUMNS[name]] = rates(system, args)
     titles = {name: (title, unit) for name, (title, unit, *_) in (FRESH | UPDATED).items()}
     report, table = results(titles, rounds, notes, args.mib * MIB, runtime=args.runtime), Table(20, list(rounds), [])

@@ -1,5 +1,7 @@
-"""The client's side of the jobs: large files, small files and archives."""
+"""The client's side of the jobs: large files, small files, archives and objects."""
 
+import contextlib
+import http.client
 import io
 import json
 import mmap
@@ -33,6 +35,9 @@ FIO = {
 }
 FIO_COMMON = "--output-format=json --name=job --direct=1 --ioengine=psync --invalidate=0 --fallocate=none --group_reporting".split()
 NOISE = os.urandom(MIB)
+# Direct writes need an aligned buffer.
+ALIGNED_NOISE = mmap.mmap(-1, MIB)
+ALIGNED_NOISE.write(NOISE)
 SMALL_FILE = bytes(range(256)) * 16
 
 
@@ -84,26 +89,39 @@ class LargeFiles(NamedTuple):
         return self.run(workload, "--time_based", f"--runtime={round(seconds * 1000)}ms", *options)
 
 
-def write_noise(path: Path | str, mib: int) -> float:
-    """Writes a file through the page cache, and syncs it. Returns MiB per second."""
+def write_noise(path: Path | str, mib: int, flags: int = 0) -> float:
+    """Writes a file, and syncs it. Returns MiB per second."""
     start = time.monotonic()
-    with open(path, "wb", buffering=0) as file:
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | flags, 0o644), "wb", buffering=0) as file:
         for _ in range(mib):
-            file.write(NOISE)
+            file.write(ALIGNED_NOISE)
         os.fsync(file)
     return mib / (time.monotonic() - start)
 
 
-def read_noise(path: Path | str, mib: int, flags: int = 0) -> float:
-    """Reads and checks a file of `write_noise`. Returns MiB per second."""
+def read_noise(path: Path | str, size: int, flags: int = 0) -> float:
+    """Reads and checks a file with `size` bytes of `NOISE`. Returns MiB per second."""
     buffer = mmap.mmap(-1, MIB)
     start = time.monotonic()
     with open(os.open(path, os.O_RDONLY | flags), "rb", buffering=0) as file:
         received = sum(iter(lambda: file.readinto(buffer) or 0, 0))
     seconds = time.monotonic() - start
-    if received != mib * MIB or buffer[:] != NOISE:
+    if received != size or buffer[:size] != NOISE[:size]:
         raise SystemExit(f"{path} has wrong data")
-    return mib / seconds
+    return size / MIB / seconds
+
+
+def transfer(endpoint: str, method: str, urls: Iterable[str], buffer: bytearray, reply_bytes: int, body: bytes | None = None) -> None:
+    """Requests presigned URLs on one connection."""
+    with contextlib.closing(http.client.HTTPConnection(endpoint.removeprefix("http://"), timeout=LIMIT_SECONDS)) as connection:
+        for url in urls:
+            connection.request(method, url.removeprefix(endpoint), body)
+            with connection.getresponse() as response:
+                if response.status >= 300:
+                    raise SystemExit(f"a {method} returned status {response.status}: {response.read()!r}")
+                received = sum(iter(lambda: response.readinto(buffer), 0))
+            if received != reply_bytes:
+                raise SystemExit(f"a {method} returned {received} bytes instead of {reply_bytes}")
 
 
 def write_archive(path: Path, sizes: Iterable[int], per_directory: int) -> Path:
