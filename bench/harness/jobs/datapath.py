@@ -25,7 +25,7 @@ from pathlib import Path
 
 from cluster import run
 
-from .common import Report, matching, positive, regex
+from .common import Report, in_turns, matching, positive, regex
 from .disks import memory_disks
 from .setups import Build, add_builds_flag, serving
 from .table import Table, figure
@@ -98,13 +98,13 @@ def interleave(work: Path, group: Group, builds: list[Build], args: argparse.Nam
     results: dict[str, list[list[Figures]]] = collections.defaultdict(lambda: [[] for _ in builds])
     with contextlib.ExitStack() as stack:
         kept = [stack.enter_context(new_cluster(work, group, build, args)) for build in builds if group.keeps_cluster]
-        for number in range(min(args.rounds, args.aged_rounds) if group.turn is Turns.aged else args.rounds):
-            for index in range(len(builds))[:: -1 if number % 2 else 1]:
-                with contextlib.nullcontext(kept[index]) if kept else new_cluster(work, group, builds[index], args) as turns:
-                    for name, figures in group.turn(turns, group.jobs):
-                        results[name][index].append(figures)
-                    if kept:
-                        turns.servers.settle()
+        rounds = min(args.rounds, args.aged_rounds) if group.turn is Turns.aged else args.rounds
+        for index in in_turns(rounds, range(len(builds))):
+            with contextlib.nullcontext(kept[index]) if kept else new_cluster(work, group, builds[index], args) as turns:
+                for name, figures in group.turn(turns, group.jobs):
+                    results[name][index].append(figures)
+                if kept:
+                    turns.servers.settle()
     return results
 
 

@@ -11,7 +11,7 @@ import statistics
 from collections.abc import Callable
 from pathlib import Path
 
-from .common import Holdfast, Report, cpu_seconds, positive, run
+from .common import Holdfast, Report, cpu_seconds, in_turns, positive, run
 from .workloads import FOUR_IN_FLIGHT, LargeFiles, write_archive
 
 
@@ -34,18 +34,17 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
     limits = ["--bytes", args.limit, "--files", str(max(500_000, 2 * args.files))]
     variants = [False] if args.baseline_only else [False, True]
     seconds: dict[tuple[str, bool], list[float]] = {(name, is_limited): [] for name in workloads for is_limited in variants}
-    for number in range(args.rounds):
-        for is_limited in variants[:: -1 if number % 2 else 1]:
-            with Holdfast(work / "cluster", "4+2") as cluster:
-                file.directory.mkdir()
-                for path in ("/", "team") if is_limited else ():
-                    cluster.cli("quota", "set", "home", "--path", path, *limits)
-                for name, workload in workloads.items():
-                    before = cpu_seconds(cluster)
-                    workload()
-                    cluster.sync()
-                    seconds[name, is_limited].append(round(cpu_seconds(cluster) - before, 3))
-            shutil.rmtree(work / "cluster")
+    for is_limited in in_turns(args.rounds, variants):
+        with Holdfast(work / "cluster", "4+2") as cluster:
+            file.directory.mkdir()
+            for path in ("/", "team") if is_limited else ():
+                cluster.cli("quota", "set", "home", "--path", path, *limits)
+            for name, workload in workloads.items():
+                before = cpu_seconds(cluster)
+                workload()
+                cluster.sync()
+                seconds[name, is_limited].append(round(cpu_seconds(cluster) - before, 3))
+        shutil.rmtree(work / "cluster")
     report: Report = {name: {"cpu_seconds": seconds[name, False]} for name in workloads}
     for name in () if args.baseline_only else workloads:
         ratio = statistics.median(seconds[name, True]) / max(statistics.median(seconds[name, False]), 0.001)

@@ -32,6 +32,7 @@ from cluster import run
 
 from . import peers
 from .common import LIMIT_SECONDS, MIB, Holdfast, counter, memory_mib, seconds, wait_until_idle
+from .workloads import write_noise
 
 BLOCK = 4096
 PER_DIRECTORY = 1000
@@ -123,11 +124,6 @@ class Sites:
         self.report(f"{step}, beside rsync", ours | rsync | {"speedup": round(speedup, 2)}, speedup >= factor)
 
 
-def fill(path: Path, mib: int) -> None:
-    with open(path, "wb") as file:
-        file.writelines(os.urandom(MIB) for _ in range(mib))
-
-
 def overwrite(path: Path, offsets: range, size: int) -> None:
     with open(path, "r+b") as file:
         for offset in offsets:
@@ -135,7 +131,7 @@ def overwrite(path: Path, offsets: range, size: int) -> None:
 
 
 def large_copy(sites: Sites) -> None:
-    fill(sites.live / "large", sites.args.mib)
+    write_noise(sites.live / "large", sites.args.mib)
     # rsync goes first, while the source's caches are warm.
     rsync = sites.rsync()
     sites.compare(f"first copy of {sites.args.mib} MiB", sites.measure(), rsync, 1)
@@ -145,7 +141,7 @@ def large_copy(sites: Sites) -> None:
 def overwrites(sites: Sites) -> None:
     path = sites.live / "large"
     if not path.exists():
-        fill(path, sites.args.mib)
+        write_noise(path, sites.args.mib)
         sites.replicate()
     for percent in [1, 70]:
         offsets, before = range(0, sites.args.mib * MIB - 100 * BLOCK, 100 * BLOCK), int(counter(sites.source, "meta_compacted_bytes"))
@@ -169,7 +165,7 @@ def long_link(sites: Sites) -> None:
     sites.port = sites.stack.enter_context(link)
     mib = max(sites.args.mib // 4, 1)
     sites.replicate()
-    fill(sites.live / "large", mib)
+    write_noise(sites.live / "large", mib)
     ours = sites.measure()
     share = mib * MIB / ours["replica_s"] / LINK_BYTES_PER_S
     sites.report(f"{mib} MiB over the slow link", ours | {"share_of_link": round(share, 3)}, 0.8 <= share <= 1)
