@@ -190,6 +190,21 @@ def test_an_open_file_has_a_provisional_id_until_it_is_closed(home, top):
     assert s3.get_object(**where, VersionId=second)["Body"].read() == b"onetwo"
 
 
+def test_a_provisional_id_that_fits_two_versions_deletes_neither(home, top):
+    s3 = home.s3()
+    where = {**HOME, "Key": f"{top.name}/file"}
+    with open(top / "file", "wb", buffering=0) as file:
+        file.write(b"one")
+        provisional = s3.head_object(**where)["VersionId"]
+    finish(home)
+    (top / "file").rename(top / "away")
+    finish(home)
+    (top / "away").rename(top / "file")
+    finish(home)
+    assert [outcome(s3.delete_object, **where, VersionId=provisional) for _ in range(2)] == ["InvalidArgument"] * 2
+    assert contents(home, top / "file") == [b"one", b"one"]
+
+
 def test_deleting_a_marker_undeletes_without_granting_anything(home, top):
     s3 = home.s3()
 
@@ -297,6 +312,7 @@ def test_a_scoped_mount_with_a_wrong_clock_destroys_no_locked_version(work):
             assert 0 < until.timestamp() - time.time() <= 86400
         replica(b, "sync")
         assert replica(b, "verify", "--deep")["differences"] == 0
+        assert all(replica(b, "status")[field] > 0 for field in ("compared_bytes", "point_bytes"))
         cli(b, "replica", "promote", "copy")
         assert history(b.s3(), "", bucket="copy") == everything
         assert {outcome(b.s3().delete_object, Bucket="copy", Key=key, VersionId=version) for key, version in locked} == {"AccessDenied"}

@@ -61,9 +61,23 @@ impl Key {
         if id.is_none() || self.pending.map(|(pending, _)| pending) == id {
             return Ok(self.current());
         }
-        let (Some(VersionId::Sequence(alias @ PROVISIONAL..)), Some(head)) = (id, self.history.head) else {
-            return Ok(self.history.find(kv, id)?);
-        };
+        match id {
+            Some(VersionId::Sequence(alias @ PROVISIONAL..)) => Ok(self.with_alias(kv, alias, 1)?.pop()),
+            _ => Ok(self.history.find(kv, id)?),
+        }
+    }
+
+    /// Whether a provisional id fits several versions, as after a restore. They have the same bytes, so only a read may take any of them.
+    pub fn is_ambiguous(&self, kv: &dyn KvRead, id: Option<VersionId>) -> Done<bool> {
+        let Some(VersionId::Sequence(alias @ PROVISIONAL..)) = id else { return Ok(false) };
+        let is_pending = self.pending.map(|(pending, _)| pending) == id;
+        Ok(usize::from(is_pending) + self.with_alias(kv, alias, 2)?.len() > 1)
+    }
+
+    /// The newest `max` recorded versions that fit a provisional id.
+    fn with_alias(&self, kv: &dyn KvRead, alias: u64, max: usize) -> Done<Vec<(VersionId, Version)>> {
+        let mut found = Vec::new();
+        let Some(head) = self.history.head else { return Ok(found) };
         let versions = self.history.below(kv, u64::MAX, ALIASES_MAX)?;
         for (at, version) in versions.iter().enumerate() {
             let own = match version.ino {
@@ -71,10 +85,13 @@ impl Key {
                 None => versions.get(at + 1).map(|older| PROVISIONAL | older.sequence),
             };
             if own == Some(alias) {
-                return Ok(Some((head.id(version), *version)));
+                found.push((head.id(version), *version));
+            }
+            if found.len() == max {
+                break;
             }
         }
-        Ok(None)
+        Ok(found)
     }
 
     /// Records what is pending, also an unfinished file.

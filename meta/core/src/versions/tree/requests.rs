@@ -75,6 +75,9 @@ pub(crate) fn change(
         return change_null(tx, ctx, bucket, path, wanted, change);
     };
     let mut key = Key::load(tx, bucket, &watched.record, path)?;
+    if !matches!(change, VersionChange::Restore { .. }) && key.is_ambiguous(tx, wanted)? {
+        return Err(MetaError::Invalid("this provisional id fits several versions; list them for their final ids".into()).into());
+    }
     let mut found = key.find(tx, wanted)?;
     if found.is_some() && found == key.pending && !matches!(change, VersionChange::Header { .. }) {
         key.record(tx, ctx, &watched)?;
