@@ -19,6 +19,7 @@ use crate::losses::Losses;
 use crate::tables::Tables;
 use crate::tables::queue::{Entry, Next};
 use crate::tables::session::Session;
+use holdfast_objstore_base::exec;
 use holdfast_objstore_proto::meta::Step;
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
@@ -119,7 +120,8 @@ impl Commits {
         }
         self.tables.metrics().vfs_queued.inc();
         if needs_task {
-            self.tables.runtime.spawn(commit_until_empty(self.me.clone(), s.clone()));
+            // In a single process, the data thread also applies the batch.
+            exec::idle_helper().as_ref().unwrap_or(&self.tables.runtime).spawn(commit_until_empty(self.me.clone(), s.clone()));
         }
     }
 }

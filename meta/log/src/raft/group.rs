@@ -9,6 +9,7 @@
 //! | `peers` | the shared view and the channels to other members |
 //! | `wire` | messages and their validation |
 //! | `handler` | serving requests |
+//! | `proposals` | passing commands to openraft in rounds |
 //! | `heartbeat`, `election` | the leader's and the follower's timers |
 //! | `transfer` | sending and receiving images |
 //! | `membership` | changing the members |
@@ -20,26 +21,24 @@ mod handler;
 mod heartbeat;
 mod membership;
 pub(super) mod peers;
+mod proposals;
 mod rejoin;
 pub(super) mod transfer;
 mod upkeep;
 pub(super) mod view;
 pub(super) mod wire;
 
-use super::types::{Command, leader_id};
-use super::{COMMAND_BYTES_MAX, Config, RaftLog, mirror};
+use super::{Config, PROPOSALS_MAX, RaftLog, mirror};
 use crate::{Devices, Error, Kept, Leadership, Member, MemberChange, MetaLog, Mirror, Result};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_rpc::{Network, Service};
-use openraft::errors::ClientWriteError;
-use openraft::impls::ProgressResponder;
 use peers::Peers;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, mpsc};
 
 /// Append requests that may wait for the local disk at once.
 const APPENDS_MAX: usize = 32;
@@ -78,6 +77,7 @@ struct Local {
     /// The WAL directory beside the state.
     home: PathBuf,
     appends: Semaphore,
+    proposals: mpsc::Sender<proposals::Proposal>,
     incoming: Mutex<transfer::Incoming>,
     /// Held during a membership change.
     changing: Mutex<()>,
@@ -91,18 +91,21 @@ struct GroupLog(Arc<Local>);
 pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config: &Config) -> Arc<dyn MetaLog> {
     let Group { network, heartbeats, rejoining, .. } = peers.group.clone();
     let appends = Semaphore::new(APPENDS_MAX);
+    let (proposals, proposed) = mpsc::channel(PROPOSALS_MAX as usize);
     let local = Arc::new(Local {
         log,
         peers,
         runtime: Handle::current(),
         home,
         appends,
+        proposals,
         incoming: Mutex::default(),
         changing: Mutex::default(),
         closed: Mutex::default(),
     });
     local.spawn(&local.runtime, local.clone().track_raft());
     local.spawn(&local.runtime, local.clone().watch_storage());
+    local.spawn(&local.runtime, local.clone().append_in_rounds(proposed));
     local.spawn(&heartbeats, local.clone().send_heartbeats());
     local.spawn(&heartbeats, local.clone().run_elections(config.id as u64 ^ config.node.rotate_left(32)));
     if rejoining {
@@ -155,33 +158,6 @@ impl Local {
             biased;
             done = work => Some(done),
             () = self.peers.leadership.until(|now| (now.leading != Some(term)).then_some(())) => None,
-        }
-    }
-
-    async fn propose(&self, term: Term, bytes: Bytes) -> Result<Bytes> {
-        if bytes.len() > COMMAND_BYTES_MAX {
-            return Err(Error::Refused(format!("a command of {} bytes; the largest is {COMMAND_BYTES_MAX}", bytes.len())));
-        }
-        let admission = async {
-            let permit = self.log.in_flight.acquire().await.ok()?;
-            self.log.room().await.ok().map(|()| permit)
-        };
-        let permit = self.during(term, admission).await.flatten();
-        if permit.is_none() || !self.peers.read(|view, _| view.accepts_proposals(term)) {
-            // Callers may rely on the term being over when they see this error.
-            self.during(term, std::future::pending::<()>()).await;
-            return Err(self.not_leader());
-        }
-        self.log.wal.metrics.proposals.inc();
-        let (responder, reply) = ProgressResponder::complete_only();
-        let write = async {
-            self.log.raft.write(Command { now_ns: 0, bytes }).with_leader(leader_id(term)).responder(responder).await.ok()?;
-            reply.await.ok()
-        };
-        match self.during(term, write).await.flatten() {
-            Some(Ok(done)) => Ok(done.data),
-            Some(Err(ClientWriteError::ForwardToLeader(_))) => Err(self.not_leader()),
-            Some(Err(_)) | None => Err(Error::OutcomeUnknown),
         }
     }
 }

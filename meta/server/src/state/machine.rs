@@ -52,14 +52,15 @@ fn failed(e: StateError) -> Error {
 
 impl StateMachine for State {
     fn apply(&self, entries: &[Entry], tail: Bytes) -> Result<Vec<Bytes>> {
+        // Readers wait for the lock, so requests are decoded before it is taken, and freed after it.
+        let requests = Vec::from_iter(entries.iter().map(|entry| decode::<Request>(&entry.command)));
         self.update(|layers| {
             let mut replies = Vec::with_capacity(entries.len());
             let (was_empty, mut sparse) = (layers.staging.hold().is_none(), false);
-            for e in entries {
-                let request: Request =
-                    decode(&e.command).map_err(|why| StateError::new(format!("command {} cannot be decoded: {why}", e.index)))?;
-                self.watches.look(layers, &request)?;
-                let (reply, mut effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, &request)?;
+            for (e, request) in entries.iter().zip(&requests) {
+                let request = request.as_ref().map_err(|why| StateError::new(format!("command {} cannot be decoded: {why}", e.index)))?;
+                self.watches.look(layers, request)?;
+                let (reply, mut effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, request)?;
                 if matches!(request.command, Command::RaiseFormatLevel { .. }) {
                     self.publish_level(layers)?;
                 }

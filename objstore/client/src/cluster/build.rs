@@ -85,16 +85,22 @@ impl Cluster {
             return self.build_here(build).await;
         }
         let (builders, id, len) = (self.builders(), build.id, build.parts.last()?.end());
-        let builder = &builders[(id.counter as usize).checked_rem(builders.len())?];
-        builder.service.build(build).await.filter(|stripe| (stripe.id, stripe.len) == (id, len))
+        let builder = builders[(id.counter as usize).checked_rem(builders.len())?].service.clone();
+        // A fragmented chunk has hundreds of parts, which take a while to encode.
+        self.on_worker(async move { builder.build(build).await }).await.filter(|stripe| (stripe.id, stripe.len) == (id, len))
     }
 
     /// On the storage node.
     pub(crate) async fn build_here(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
-        let Some((worker, me)) = self.workers.next().zip(self.me.upgrade()) else { return self.build(build).await };
+        let me = self.me.upgrade()?;
+        self.on_worker(async move { me.build(build).await }).await
+    }
+
+    async fn on_worker(&self, build: impl Future<Output = Option<Arc<StripeMeta>>> + Send + 'static) -> Option<Arc<StripeMeta>> {
+        let Some(worker) = self.workers.next() else { return build.await };
         // The set cancels the task if the caller gives up.
         let mut task = JoinSet::new();
-        task.spawn_on(exec::background(maintenance(async move { me.build(build).await })), &worker);
+        task.spawn_on(exec::background(maintenance(build)), &worker);
         task.join_next().await?.ok()?
     }
 

@@ -112,7 +112,8 @@ impl Local {
             loop {
                 sleep(DRAIN_POLL).await;
                 let last = self.last_id().map(|id| id.index);
-                if self.applied_index() == last && self.successor().is_none_or(|(_, matched)| matched == last) {
+                let is_applied = !self.has_waiting_proposals() && self.applied_index() == last;
+                if is_applied && self.successor().is_none_or(|(_, matched)| matched == last) {
                     return;
                 }
             }

@@ -49,9 +49,11 @@ impl Commands {
             }
             let outcome = Outcome::default();
             table.started.insert(seq, outcome.clone());
+            // A mount's commands keep their order on one thread. Those of a gateway are independent. So is a Publish, because its
+            // mount sends no other command for that file until the reply.
+            let is_ordered = session.caching && !matches!(command, Command::Publish(_));
             let (work, done) = (execute(core.clone(), session.clone(), Number { seq, acked }, command), outcome.clone());
-            // A mount's commands keep their order on one thread. Those of a gateway are independent.
-            let runtime = if session.caching { core.runtime.clone() } else { tokio::runtime::Handle::current() };
+            let runtime = if is_ordered { core.runtime.clone() } else { tokio::runtime::Handle::current() };
             runtime.spawn(request::inherit(async move {
                 let result = work.await;
                 done.tell(|outcome| *outcome = Some(result));

@@ -265,8 +265,16 @@ impl Compactor {
     async fn plan(&self, id: ChunkId, fragments_min: usize) -> Result<Option<CompactionPlan>, Fault> {
         // A page that is read under the state's lock delays the next command, and with it every request.
         let rows = move |kv: &dyn holdfast_meta_core::KvRead| drop(read::plan_compaction(kv, id, fragments_min));
-        let _preloaded = self.core.state.preload(&self.core.runtime, vec![rows]).await;
-        Ok(self.core.view(|kv| read::plan_compaction(kv, id, fragments_min))?)
+        let preloaded = self.core.state.preload(&self.core.runtime, vec![rows]).await;
+        let core = self.core.clone();
+        let plan = move || core.view(|kv| read::plan_compaction(kv, id, fragments_min));
+        if preloaded.is_none() || self.width() == 1 {
+            return Ok(plan()?);
+        }
+        // The chunks of one step are planned at the same time.
+        let (sender, planned) = tokio::sync::oneshot::channel();
+        self.core.state.load(&self.core.runtime, true, move |_| drop(sender.send(plan()))).await;
+        Ok(planned.await.map_err(|_| Fault::Later("the metadata database does not answer".into()))??)
     }
 
     /// Adds the following chunks while they fit a full stripe, which repacking need not copy again. Returns the last one.
