@@ -132,7 +132,7 @@ def test_markup_in_names_stays_text(work):
     finally:
         c.destroy()
     status["nodes"][0]["host"] = status["osds"][0]["host"] = status["buckets"][0]["name"] = MARKUP
-    status["reasons"] = [MARKUP]
+    status["reasons"] = [MARKUP, f"run `{MARKUP}`"]
     status["nodes"][0]["zone"], status["zone_tolerance"] = "rack1", {"data": 1, "metadata": 0}
     client = dict.fromkeys(["session", "kind", "bucket", "calls_per_s", "read_bytes_per_s", "written_bytes_per_s"])
     status["clients"] = {"count": 1, "busiest": [client | {"host": MARKUP}]}
@@ -142,7 +142,7 @@ def test_markup_in_names_stays_text(work):
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
             browser.open(f"http://127.0.0.1:{server.server_port}/")
-            for selector in ("#process", "#reasons", "#nodes", "#osds", "#buckets", "#clients"):
+            for selector in ("#process", "#reasons", "#reasons code", "#nodes", "#osds", "#buckets", "#clients"):
                 browser.wait_for_text(selector, MARKUP)
             assert browser.evaluate("document.images.length") == 0
             assert "3 GiB to go" in browser.text("#repair")

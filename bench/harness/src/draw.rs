@@ -11,7 +11,7 @@ mod terminal;
 
 pub use terminal::terminal;
 
-use crate::results::{Benchmark, Column, Environment, Results, Stats};
+use crate::results::{Benchmark, Column, Environment, Results, Row, Stats};
 use anyhow::Context;
 use std::path::Path;
 
@@ -94,11 +94,28 @@ fn title(results: &Results) -> &'static str {
     }
 }
 
+/// What a report calls a column of `results.json`.
+fn shown_name<'a>(results: &Results, name: &'a str) -> &'a str {
+    match name {
+        _ if results.benchmark != Benchmark::Ceiling => name,
+        "raw" => "Disk",
+        "pass" => "FUSE only",
+        "mount" => "Holdfast",
+        _ => name,
+    }
+}
+
+fn with_shown_names(results: &Results, row: &Row) -> Row {
+    let columns = row.columns.iter().map(|column| Column { name: shown_name(results, &column.name).into(), ..column.clone() });
+    Row { columns: columns.collect(), ..row.clone() }
+}
+
 /// Explains the names of the targets, before a report uses them.
 fn introduction(results: &Results) -> &'static str {
     match results.benchmark {
         Benchmark::Ceiling => {
-            "raw is the disk without Holdfast. pass is a FUSE passthrough to that disk, which shows the cost of FUSE alone. mount is Holdfast."
+            "Disk is the storage without Holdfast. FUSE only is a passthrough to it. \
+             The notes and results.json call the three targets raw, pass and mount."
         }
         Benchmark::S3 => {
             "Each target is an endpoint. Except in get-4m-cold, GETs repeat over a set of objects, so a cache may answer them."

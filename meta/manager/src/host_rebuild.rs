@@ -58,8 +58,8 @@ impl std::fmt::Display for HostRebuild {
         match (self.possible, self.missing_osds, lacking_mib) {
             (true, ..) => write!(f, "could be rebuilt on the others"),
             (false, 0, 0) => write!(f, "could not be rebuilt: a code in use does not survive the loss of a host"),
-            (false, 0, mib) => write!(f, "could not be fully rebuilt: the others lack {mib} MiB"),
-            (false, osds, _) => write!(f, "could not be fully rebuilt: the others lack {osds} OSDs"),
+            (false, 0, mib) => write!(f, "has no spare host: a full rebuild would need {mib} MiB more"),
+            (false, osds, _) => write!(f, "has no spare host: a full rebuild would need {osds} more OSDs"),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The overview of a ceiling, and the SVG charts of one job. A target has the same colour in both of those.
 
 use super::html::escape;
-use super::tables::figure;
+use super::tables::{figure, parity_percent};
 use super::{median, number};
 use crate::results::{Results, Row, Timeline};
 
@@ -25,18 +25,25 @@ pub fn overview(results: &Results) -> String {
     let line = |row: &Row| {
         let percent = row.percent?;
         let pass = row.column("pass").and_then(|pass| pass.percent);
-        let mark = pass.map(|pass| format!("<i style=\"left:{:.1}%\"></i>", pass.min(100.0))).unwrap_or_default();
+        let mut mark = pass.map(|pass| format!("<i style=\"left:{:.1}%\"></i>", pass.min(100.0))).unwrap_or_default();
+        let parity = parity_percent(results).filter(|_| row.unit == "MiB/s" && row.job.contains("write"));
+        mark.extend(parity.map(|limit| format!("<i class=\"parity\" style=\"left:{limit:.1}%\"></i>")));
         let bar = format!("<span class=\"track\"><span style=\"width:{:.1}%\"></span>{mark}</span>", percent.min(100.0));
         let rate = format!("<span><strong>{} %</strong> · {} {}</span>", number(percent), median(&row.mount), escape(&row.unit));
-        let limit = row.limited_by.as_ref().map(|limit| format!("limited by {}", escape(limit))).unwrap_or_default();
+        let limit = if parity.is_some_and(|limit| percent > limit) {
+            "<strong>above the parity limit</strong>: Disk may be understated".into()
+        } else {
+            row.limited_by.as_ref().map(|limit| format!("limited by {}", escape(limit))).unwrap_or_default()
+        };
         Some(format!("<div><span>{}</span>{bar}{rate}<span>{limit}</span></div>\n", escape(row.label())))
     };
     let lines: String = results.rows.iter().filter_map(line).collect();
     if lines.is_empty() {
         return lines;
     }
-    let caption = "A full bar is the speed of raw, or more. A mark shows pass. Limits are inferred from the rates and the use of the CPU.";
-    format!("<h2>Holdfast's share of the raw speed</h2>\n<p>{caption}</p>\n<div class=\"overview\">\n{lines}</div>\n")
+    let caption = "A full bar is the speed of Disk, or more. A solid mark shows FUSE only, and a dotted one the parity limit. \
+                   Limits are inferred from the rates and the use of the CPU.";
+    format!("<h2>Holdfast's share of the disk's speed</h2>\n<p>{caption}</p>\n<div class=\"overview\">\n{lines}</div>\n")
 }
 
 /// A bar for each target's median, with the range of the rounds.

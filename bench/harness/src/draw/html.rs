@@ -1,8 +1,8 @@
 //! `report.html`: one file, charts as inline SVG, readable in light and dark.
 
 use super::tables::{Table, conditions, detailed, details, headlines, summary};
-use super::{charts, facts, introduction, legend, title};
-use crate::results::{Results, Row};
+use super::{charts, facts, introduction, legend, title, with_shown_names};
+use crate::results::{Benchmark, Results, Row};
 
 const STYLE: &str = include_str!("report.css");
 
@@ -11,10 +11,13 @@ pub fn html(results: &Results) -> String {
     out += "<meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n";
     out += &format!("<title>{0}</title>\n<style>\n{STYLE}</style>\n<h1>{0}</h1>\n", title(results));
     out += &element("p", introduction(results));
-    out.extend(headlines(results).iter().map(|line| format!("<p class=\"headline\">{}</p>\n", escape(line))));
-    out += &charts::overview(results);
     out += "<h2>Summary</h2>\n";
-    out += &table(&summary(results, Row::label));
+    out.extend(headlines(results).iter().map(|line| format!("<p class=\"headline\">{}</p>\n", escape(line))));
+    let overview = charts::overview(results);
+    out += &overview;
+    if overview.is_empty() || results.benchmark != Benchmark::Ceiling {
+        out += &table(&summary(results, Row::label));
+    }
     out += "<ul>\n";
     out.extend(results.environment.notes.iter().map(|note| element("li", note)));
     out += "</ul>\n<h2>Setup</h2>\n<dl>\n";
@@ -22,6 +25,7 @@ pub fn html(results: &Results) -> String {
     out += "</dl>\n";
     out.extend(legend().map(|line| element("p", line)));
     for row in detailed(results) {
+        let row = &with_shown_names(results, row);
         out.extend([element("h2", row.label()), element("p", &conditions(row))]);
         out.extend(row.fio_options.iter().map(|line| format!("<p>fio: <code>{}</code></p>\n", escape(line))));
         out += &format!("<div class=\"charts\">\n{}{}</div>\n{}", charts::bars(row), charts::timeline(row), table(&details(row)));

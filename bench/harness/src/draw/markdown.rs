@@ -1,7 +1,7 @@
 //! `report.md`.
 
 use super::tables::{Table, conditions, detailed, details, headlines, summary};
-use super::{facts, introduction, legend, title};
+use super::{facts, introduction, legend, title, with_shown_names};
 use crate::results::{Results, Row};
 
 pub fn markdown(results: &Results) -> String {
@@ -13,6 +13,7 @@ pub fn markdown(results: &Results) -> String {
     blocks.extend(["## Setup".into(), setup.join("\n")]);
     blocks.extend(legend().map(String::from));
     for row in detailed(results) {
+        let row = &with_shown_names(results, row);
         blocks.extend([format!("## {}", escape(row.label())), escape(&conditions(row))]);
         blocks.extend(row.fio_options.iter().map(|line| format!("fio: {}", escape(line))));
         blocks.push(table(&details(row)));

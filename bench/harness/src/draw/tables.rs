@@ -1,6 +1,6 @@
 //! The sentences and tables of a report, as plain text.
 
-use super::{median, number, optional, rounds, with_range};
+use super::{median, number, optional, rounds, shown_name, with_range};
 use crate::results::{Benchmark, Column, Latency, Results, Row, median_of};
 
 pub struct Table {
@@ -50,7 +50,7 @@ fn noise(results: &Results) -> Option<String> {
 }
 
 /// The share of `raw` that parity leaves for large writes. With several devices, `raw` already allows for parity.
-fn code_limit(results: &Results) -> Option<String> {
+pub fn parity_percent(results: &Results) -> Option<f64> {
     let e = &results.environment;
     let has_several_devices = results.rows.iter().any(|row| row.column("raw.1").is_some());
     if results.benchmark != Benchmark::Ceiling || e.other_device || has_several_devices {
@@ -58,7 +58,12 @@ fn code_limit(results: &Results) -> Option<String> {
     }
     let (k, m) = e.code.split_once('+')?;
     let (k, m) = (k.parse::<f64>().ok()?, m.parse::<f64>().ok()?);
-    (m > 0.0).then(|| format!("On one disk, the parity of {} limits large writes to {:.0} % of raw.", e.code, 100.0 * k / (k + m)))
+    (m > 0.0).then(|| 100.0 * k / (k + m))
+}
+
+fn code_limit(results: &Results) -> Option<String> {
+    let (code, percent) = (&results.environment.code, parity_percent(results)?);
+    Some(format!("On one disk, the parity of {code} limits large writes to {percent:.0} % of its speed."))
 }
 
 /// The worst, median and best job of each target.
@@ -78,7 +83,7 @@ fn outcomes(results: &Results) -> Vec<String> {
             }
             _ => String::new(),
         };
-        Some(format!("{name} reaches {median} % of the speed of {}{range}.", targets[0]))
+        Some(format!("{} reaches {median} % of the speed of {}{range}.", shown_name(results, name), shown_name(results, targets[0])))
     };
     targets.iter().filter(|name| **name != "pass").filter_map(sentence).collect()
 }
@@ -107,7 +112,9 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
         line
     };
     let counts: Vec<String> = targets.iter().flat_map(|name| [format!("{name} commands/op"), format!("{name} reads/op")]).collect();
-    let mut head = [&["job", "unit"], &targets[..], &["mount / pass", "verdict", "limited by", "busiest thread"]].concat();
+    let names = Vec::from_iter(targets.iter().map(|name| shown_name(results, name)));
+    let ratio = format!("{} / {}", shown_name(results, "mount"), shown_name(results, "pass"));
+    let mut head = [&["job", "unit"], &names[..], &[ratio.as_str(), "verdict", "limited by", "busiest thread"]].concat();
     head.extend(counts.iter().map(String::as_str));
     Table::new(&head, results.rows.iter().map(line), 2, 2 + targets.len())
 }
@@ -147,6 +154,7 @@ pub fn conditions(row: &Row) -> String {
         (!row.engine.is_empty()).then(|| format!("{}, depth {}, durability {}", row.engine, row.depth, row.durability)),
         row.buffer.as_ref().map(|buffer| if buffer.contiguous { "contiguous buffer" } else { "fio's own buffer" }.into()),
         row.cpu_us_per_op.map(|us| format!("{} CPU µs/op on the mount", number(us))),
+        row.busiest_thread.as_ref().map(|thread| format!("the thread {} allows {} {}", thread.name, number(thread.allows), row.unit)),
         Some(format!("load {:.1}, waiting {}", row.load, optional(row.cpu_pressure, " %"))),
         (!row.flagged_rounds.is_empty()).then(|| format!("flagged rounds: {}", rounds(&row.flagged_rounds))),
     ];

@@ -58,7 +58,7 @@ fn headlines(change: impl FnOnce(&mut Results)) -> Vec<String> {
 
 #[test]
 fn a_noisy_run_says_so_first() {
-    assert!(headlines(|_| {})[0].starts_with("mount reaches"));
+    assert!(headlines(|_| {})[0].starts_with("Holdfast reaches"));
     assert!(headlines(|results| results.environment.quick = true)[0].starts_with("This run was noisy"));
     assert!(headlines(|results| results.rows[0].flagged_rounds = vec![1, 2, 3])[0].contains("noisy. In 1 of 3 jobs"));
     assert!(headlines(|results| results.rows[0].raw.as_mut().unwrap().min = 1.0)[0].contains("noisy. In 1 of 3 jobs"));
@@ -67,7 +67,7 @@ fn a_noisy_run_says_so_first() {
 #[test]
 fn the_limit_of_the_code_is_shown_only_where_it_applies() {
     let limit = |lines: Vec<String>| lines.into_iter().find(|line| line.contains("parity"));
-    assert!(limit(headlines(|_| {})).unwrap().contains("4+2 limits large writes to 67 % of raw"));
+    assert!(limit(headlines(|_| {})).unwrap().contains("4+2 limits large writes to 67 % of its speed"));
     assert_eq!(limit(headlines(|results| results.environment.code = "1+0".into())), None);
     assert_eq!(limit(headlines(|results| results.environment.other_device = true)), None);
 }
@@ -79,7 +79,19 @@ fn a_ceiling_opens_with_a_chart_that_names_each_job_and_its_limit() {
     results.rows[0].limited_by = Some("the CPU".into());
     results.environment.settings.insert("settle".into(), "0ns".into());
     let rendered = render(&serde_json::to_string(&results).unwrap()).unwrap();
-    let parts = ["raw is the disk", "<div><span>large &lt;reads&gt;</span>", "limited by the CPU", "<table>", "settle: 0<"];
+    let parts = ["Disk is the storage", "<div><span>large &lt;reads&gt;</span>", "limited by the CPU", "settle: 0<", "<table>"];
     assert!(parts.map(|part| rendered.html.find(part).unwrap()).is_sorted());
     assert!(rendered.markdown.lines().any(|line| line.starts_with("| large") && line.ends_with("| the CPU |")));
+}
+
+#[test]
+fn a_large_write_shows_the_parity_limit_and_is_flagged_above_it() {
+    for (job, percent, expected) in
+        [("seq-write", 60.0, [true, false]), ("seq-write", 70.0, [true, true]), ("seq-read", 70.0, [false, false])]
+    {
+        let mut results: Results = serde_json::from_str(RESULTS).unwrap();
+        (results.rows[1].job, results.rows[1].percent) = (job.into(), Some(percent));
+        let html = render(&serde_json::to_string(&results).unwrap()).unwrap().html;
+        assert_eq!(["class=\"parity\" style=\"left:66.7%", "above the parity limit"].map(|part| html.contains(part)), expected, "{job}");
+    }
 }

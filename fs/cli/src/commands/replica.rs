@@ -151,12 +151,17 @@ async fn watch(client: &mut Client, bucket: &str, is_done: impl Fn(&api::Replica
     }
 }
 
-/// By the rate since the first call. Only a full copy knows its size.
+/// By the rate since the count of bytes last began. Only a full copy and a verification know their size.
 fn time_left(replica: &api::Replica, first_seen: &mut Option<(Instant, u64)>) -> Option<String> {
-    let copied = replica.round.as_ref()?.data_bytes;
-    let (since, copied_then) = *first_seen.get_or_insert((Instant::now(), copied));
-    let progress = copied.checked_sub(copied_then).filter(|bytes| *bytes > 0)?;
-    let rest = replica.round_bytes_max?.saturating_sub(copied);
+    let (done, total) = match (&replica.round, &replica.verifying) {
+        (Some(round), _) => (round.data_bytes, replica.round_bytes_max?),
+        (None, Some(_)) => (replica.compared_bytes?, replica.point_bytes?),
+        (None, None) => return None,
+    };
+    *first_seen = first_seen.filter(|(_, done_then)| *done_then <= done);
+    let (since, done_then) = *first_seen.get_or_insert((Instant::now(), done));
+    let progress = Some(done - done_then).filter(|bytes| *bytes > 0)?;
+    let rest = total.checked_sub(done)?;
     let seconds = since.elapsed().as_secs_f64() * rest as f64 / progress as f64;
     Some(format!("; up to {} and {} left", human(rest), span(seconds as u64)))
 }
@@ -203,7 +208,10 @@ fn activity(replica: &api::Replica) -> String {
     match (&replica.failure, &replica.round, &replica.verifying) {
         (Some(why), ..) => format!("{}: {why}", replica.state),
         (None, Some(round), _) => format!("{}, {} so far", replica.state, traffic(round)),
-        (None, None, Some(verifying)) => format!("{}, {} so far", replica.state, counted(verifying.items, "item")),
+        (None, None, Some(verifying)) => {
+            let done = replica.compared_bytes.filter(|bytes| *bytes > 0).map_or_else(|| counted(verifying.items, "item"), human);
+            format!("{}, {done} so far", replica.state)
+        }
         (None, None, None) => replica.state.clone(),
     }
 }
@@ -252,5 +260,26 @@ fn overview(all: &api::ListReplicasReply) -> String {
         (_, true) => table(&all.replicas),
         (true, false) => pins,
         (false, false) => format!("{}\n{pins}", table(&all.replicas)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_verification_shows_its_bytes_and_the_time_left() {
+        let at = |gib: u64| api::Replica {
+            state: "verifying".into(),
+            verifying: Some(Default::default()),
+            compared_bytes: Some(gib << 30),
+            point_bytes: Some(4 << 30),
+            ..Default::default()
+        };
+        let mut first_seen = None;
+        assert_eq!(activity(&at(3)), "verifying, 3.0 GiB so far");
+        assert_eq!(time_left(&at(3), &mut first_seen), None);
+        assert_eq!(time_left(&at(0), &mut first_seen), None, "a new leader counts from zero");
+        assert!(time_left(&at(1), &mut first_seen).unwrap().starts_with("; up to 3.0 GiB and "));
     }
 }

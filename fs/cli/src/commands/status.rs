@@ -1,6 +1,7 @@
 //! `holdfast status`: as a table for people, as JSON for programs. The JSON is made by the running process.
 
 use crate::args::Status;
+use crate::args::duration::counted;
 use crate::output::{ago, human, size, span, text, version, when};
 use crate::table::printable;
 use holdfast_fs_daemon::api::Bucket;
@@ -176,6 +177,8 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
     }
     lines.extend(s["address"].as_str().map(|url| ("s3", url.into())));
     lines.extend(s["mounts"][0].is_string().then(|| ("mounts", Vec::from_iter(items(&s["mounts"]).map(text)).join(" "))));
+    let mounts = status.sessions.iter().filter(|session| session.client == "mount").count();
+    lines.extend((has_hosts && mounts > 0).then(|| ("clients", format!("{} in the cluster", counted(mounts as u64, "mount")))));
     lines
 }
 
@@ -244,7 +247,11 @@ pub fn node_table(status: &Document) -> String {
     let rows = status.nodes.iter().map(|node| {
         let zone = has_zones.then(|| crate::table::or_dash(node.zone.clone()));
         let (release, node) = (version(node.release.release.as_deref(), node.release.commit.as_deref()), node.entry.clone());
-        let vote = if node.leader {
+        let subject = format!("the metadata of {} ", node.id);
+        let has_stopped = status.verdict.conditions.iter().any(|found| found.code == "ReplicaStopped" && found.text.starts_with(&subject));
+        let vote = if node.voter && has_stopped {
+            "stopped"
+        } else if node.leader {
             "leader"
         } else if node.voter {
             "voter"
@@ -286,7 +293,8 @@ pub fn osd_table(osds: &[Osd], all: bool) -> String {
     let has_classes = osds.iter().any(|osd| osd.device_class.as_ref().is_some_and(|class| class != "ssd"));
     let class_cell = |text: &str| if has_classes { format!("{text:<7}") } else { String::new() };
     let mut out = format!("{:<8} {:<10} {:>10} {:>10}  {}PATH\n", "OSD", "STATE", "USED", "FREE", class_cell("CLASS"));
-    for Osd { id, state, space, free, host, path, why, device_class, drives, errors, .. } in osds {
+    for osd @ Osd { id, space, free, host, path, why, device_class, drives, errors, .. } in osds {
+        let state = osd.shown_state();
         let class = class_cell(device_class.as_deref().unwrap_or("-"));
         let (used, free) = (human(space.allocated.unwrap_or(space.used)), human(*free));
         out += &format!(
@@ -373,6 +381,23 @@ mod tests {
             |all| Vec::from_iter(worker_table(&workers, all).lines().skip(2).map(|row| Vec::from_iter(row.split_whitespace()).join(" ")));
         assert_eq!(rows(true), ["reaper failing 7 stripes 2 stripes 9 s ago: no OSD", "restager running 1.5 GiB - -"]);
         assert_eq!(rows(false), rows(true)[..1]);
+    }
+
+    #[test]
+    fn a_table_shows_new_disks_stopped_voters_and_all_mounts() {
+        let node =
+            |id| serde_json::json!({"id": id, "host": "h", "address": "", "roles": [], "voter": true, "leader": false, "state": "up"});
+        let session = |client| serde_json::json!({"id": "", "client": client, "epoch": 1, "caching": true, "grants": 0, "open": 0});
+        let status = serde_json::json!({
+            "nodes": [node(1), node(12)],
+            "sessions": [session("mount"), session("s3"), session("mount")],
+            "osds": [{"id": "osd.1", "state": "damaged", "why": Osd::FILLING}, {"id": "osd.2", "state": "damaged", "why": "rot"}],
+            "conditions": [{"code": "ReplicaStopped", "severity": "degraded", "text": "the metadata of node.12 (host h) has stopped: EIO"}],
+        });
+        let shown = table(&status, false).unwrap();
+        for (start, word) in [("1 ", "voter"), ("12 ", "stopped"), ("osd.1", "rebuilding"), ("osd.2", "damaged"), ("clients", "2 mounts")] {
+            assert!(shown.lines().any(|line| line.starts_with(start) && line.contains(word)), "{word}: {shown}");
+        }
     }
 
     #[test]

@@ -84,7 +84,7 @@ fn with_disk_names(sentence: &str, osds: &[Osd]) -> String {
 /// Hides the `known` paths and every word that has a slash, which also covers URLs.
 fn without_paths(sentence: &str, known: &[&str]) -> String {
     let sentence = known.iter().fold(sentence.to_string(), |sentence, path| sentence.replace(path, "/"));
-    let hide = |word: &str| match word.contains('/') {
+    let hide = |word: &str| match word.contains('/') && !matches!(word.trim_start_matches('('), "Input/output" | "I/O") {
         true => format!("{HIDDEN}{}", &word[word.trim_end_matches([',', ':', ';', ')']).len()..]),
         false => word.to_string(),
     };
@@ -113,16 +113,17 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     let status = Status::deserialize(json)?;
     let known = paths_with_spaces(&status.osds, dirs);
     let sentences = |severities: &[Severity]| {
-        let wanted = status.verdict.conditions.iter().filter(|found| severities.contains(&found.severity));
+        let wanted =
+            severities.iter().flat_map(|severity| status.verdict.conditions.iter().filter(move |found| found.severity == *severity));
         Value::from_iter(wanted.map(|found| without_paths(&with_disk_names(&found.text, &status.osds), &known)))
     };
     let node = |Node { entry, release, zone, .. }: &Node| {
         json!({ "id": entry.id, "host": entry.host, "state": entry.state, "voter": entry.voter, "leader": entry.leader,
                 "release": release.release, "zone": zone })
     };
-    let osd = |Osd { id, host, state, free, space, device_class, drives, .. }: &Osd| {
+    let osd = |osd @ Osd { id, host, free, space, device_class, drives, .. }: &Osd| {
         // The allocated bytes count as used, as in `holdfast status`. The status field `used` counts whole segments.
-        json!({ "id": id, "host": host, "state": state, "used": space.allocated, "free": free, "total": space.total,
+        json!({ "id": id, "host": host, "state": osd.shown_state(), "used": space.allocated, "free": free, "total": space.total,
                 "device_class": device_class, "drives": Value::from_iter(drives.iter().filter_map(drive_label)) })
     };
     let bucket =
@@ -134,7 +135,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     };
     Ok(json!({
         "process": Process::deserialize(json)?,
-        "reasons": sentences(&[Severity::Ok, Severity::Degraded, Severity::Failed]),
+        "reasons": sentences(&[Severity::Failed, Severity::Degraded, Severity::Ok]),
         "warnings": sentences(&[Severity::Warning]),
         "space": status.space,
         "tolerance": status.tolerance,
@@ -158,6 +159,19 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failures_come_first_and_keep_the_name_of_their_error() {
+        let status = json!({
+            "health": "failed", "release": "0.5.0",
+            "conditions": [
+                { "code": "", "severity": "degraded", "text": "slow" },
+                { "code": "", "severity": "failed", "text": "Input/output/file: Input/output error" },
+            ],
+        });
+        let shown = document(&status, &[], Vec::new(), Rates::of([])).unwrap();
+        assert_eq!(shown["reasons"], json!(["(path hidden): Input/output error", "slow"]));
+    }
 
     #[test]
     fn the_document_has_the_zone_tolerance_and_the_classes() {

@@ -240,7 +240,7 @@ fn age_s(time: TimeNs) -> i64 {
     (RealClock.wall_ns() as TimeNs).saturating_sub(time).max(0) / SECOND_NS
 }
 
-fn describe(ReplicaStatus { bucket, replica, round, held, as_of, failure }: ReplicaStatus) -> api::Replica {
+fn describe(ReplicaStatus { bucket, replica, round, held, as_of, failure, compared_bytes, point_bytes }: ReplicaStatus) -> api::Replica {
     let (config, goal) = (&replica.config, round.as_ref().map(|round| round.goal));
     let state = match goal {
         _ if replica.is_promoted => "promoted",
@@ -282,6 +282,8 @@ fn describe(ReplicaStatus { bucket, replica, round, held, as_of, failure }: Repl
         verifying: replica.verifying.map(verification),
         verified: replica.verified.map(verification),
         copied_keys: None,
+        compared_bytes: Some(compared_bytes),
+        point_bytes,
         round_bytes_max: match goal {
             Some(Goal::Pull { base: None, contents, .. }) => contents.map(|contents| contents.bytes),
             _ => None,

@@ -259,8 +259,10 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
 
   const list = byId("reasons");
   const lost = osds.filter((osd) => osd.state === "lost");
-  const remedies = lost.map(({ id }) => `To rebuild ${id} on a new disk, run on its host: holdfast disk replace ${id.slice(4)} PATH`);
-  list.replaceChildren(...[...reasons, ...remedies, ...warnings.map((text) => `Warning: ${text}`)].map((text) => element("li", "", text)));
+  const remedies = lost.map(({ id }) => `To rebuild ${id} on a new disk, run on its host: \`holdfast disk replace ${id.slice(4)} PATH\``);
+  /** @param {string} text */
+  const item = (text) => element("li", "", ...text.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part)));
+  list.replaceChildren(...[...reasons, ...remedies, ...warnings.map((text) => `Warning: ${text}`)].map(item));
   list.hidden = !list.children.length;
 
   const { usable_total: total, usable_used: used, usable_free: free } = space;
@@ -317,6 +319,9 @@ function draw({ process, reasons, warnings, space, tolerance, nodes, osds, bucke
       osds.map((o) => [label(o), o.host, state(o.state), ...fill(o), ...(hasDrives ? [o.drives.join(", ")] : [])]),
     ),
   );
+  // The tables of failed hosts and disks move up, below the reasons.
+  for (const id of ["nodes", "osds"]) byId(id).style.order = byId(id).querySelector(".bad") ? "-1" : "";
+  list.style.order = "-2";
   byId("nodes").className = hasDrives ? "card wide" : "card half";
   byId("osds").className = nodes.length && !hasDrives ? "card half" : "card wide";
 }

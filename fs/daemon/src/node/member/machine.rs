@@ -86,7 +86,7 @@ impl Machine for LocalMachine {
             path: osd.path.display().to_string(),
             lost: osd.was_open() && osd.failure().is_some(),
             allocated_bytes: osd.allocated_bytes(),
-            damage: osd.damage().or_else(|| osd.rebuilding().then(|| "it is new and is being filled from the others".into())),
+            damage: osd.damage().or_else(|| osd.rebuilding().then(|| crate::node::Osd::FILLING.into())),
         };
         self.osds.list().into_iter().map(local).collect()
     }

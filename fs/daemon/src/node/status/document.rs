@@ -195,6 +195,16 @@ pub struct Osd {
     pub offline_until_ns: Option<u64>,
 }
 
+impl Osd {
+    /// What a node reports as the damage of a new OSD.
+    pub const FILLING: &str = "it is new and is being filled from the others";
+
+    /// The state for people. In the JSON of a networked cluster, a new OSD stays `damaged`.
+    pub fn shown_state(&self) -> &str {
+        if self.state == "damaged" && self.why.as_deref() == Some(Self::FILLING) { "rebuilding" } else { &self.state }
+    }
+}
+
 impl From<OsdStatus> for Osd {
     fn from(osd: OsdStatus) -> Self {
         let OsdStatus { id, node, host, path, state, why, used, live, free, total, debt, allocated, domain, corrupt_met, missing_met } =

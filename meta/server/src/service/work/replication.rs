@@ -91,6 +91,8 @@ struct Slot {
     /// When the last round began. The data of a source that is itself a replica is older than that.
     asked: Mutex<Option<TimeNs>>,
     measured: Mutex<damage::Measured>,
+    /// The bytes that this leader has compared in the latest verification.
+    compared_bytes: Mutex<u64>,
 }
 
 #[derive(Default)]

@@ -30,6 +30,10 @@ pub struct ReplicaStatus {
     pub as_of: TimeNs,
     /// Why the last turn failed. The leader keeps trying.
     pub failure: Option<String>,
+    /// The bytes that this leader has compared in the latest verification.
+    pub compared_bytes: u64,
+    /// The size of the point that the bucket shows, if it was counted.
+    pub point_bytes: Option<u64>,
 }
 
 #[derive(Debug, Clone)]
@@ -202,7 +206,9 @@ impl Service {
         let bucket = read::bucket_by_id(kv, id)?.map(|bucket| bucket.name).unwrap_or_default();
         let failure = self.core.work.replication.slots.lock().get(&id).and_then(|slot| slot.state.lock().failure.clone());
         let as_of = as_of(kv, &replica)?;
-        Ok(ReplicaStatus { bucket, replica, round: replication::round(kv, id)?, held, as_of, failure })
+        let compared_bytes = self.core.work.replication.slots.lock().get(&id).map_or(0, |slot| *slot.compared_bytes.lock());
+        let point_bytes = replication::point(kv, id, replica.base)?.and_then(|point| point.contents).map(|contents| contents.bytes);
+        Ok(ReplicaStatus { bucket, replica, round: replication::round(kv, id)?, held, as_of, failure, compared_bytes, point_bytes })
     }
 }
 

@@ -57,7 +57,7 @@ impl Service {
             Request::Survey { point, after, is_deep } => match pinned(core, bucket.id, token, Points { base: None, point })? {
                 Some(Comparison { point, .. }) => {
                     let items = verify::digests(core, &point, after.as_ref(), is_deep).await?.into_iter();
-                    let named = items.map(|(position, digest)| match digest {
+                    let named = items.map(|(position, digest, _)| match digest {
                         Ok(digest) => Ok((position, digest)),
                         Err(cause) => Err(unreadable::describe(Some(&position), cause)),
                     });

@@ -26,13 +26,13 @@ pub(super) fn is_due(core: &Core, replica: &Replica) -> bool {
     replica.last.is_some() && (replica.verifying.is_some() || is_scheduled)
 }
 
-/// The next items of a point. A deep digest covers the data, and is an error if that is unreadable.
+/// The next items of a point, with their bytes of data. A deep digest covers the data, and is an error if that is unreadable.
 pub(super) async fn digests(
     core: &Core,
     point: &Snapshot,
     after: Option<&Position>,
     is_deep: bool,
-) -> MetaResult<Vec<(Position, MetaResult<Digest>)>> {
+) -> MetaResult<Vec<(Position, MetaResult<Digest>, u64)>> {
     let items = core.view(|kv| replication::survey(kv, point, after, if is_deep { DEEP_BYTES } else { u64::MAX }))?;
     let read = |item: &SurveyItem| Ranges {
         ino: item.data.unwrap_or_default().0,
@@ -41,7 +41,11 @@ pub(super) async fn digests(
     };
     let reads = Vec::from_iter(items.iter().map(read));
     let results = data::read(core, &reads).await?;
-    Ok(items.into_iter().zip(results).map(|(item, data)| (item.position, data.map(|data| digest(&item.description, &data)))).collect())
+    Ok(items
+        .into_iter()
+        .zip(results)
+        .map(|(item, data)| (item.position, data.map(|data| digest(&item.description, &data)), item.data.unwrap_or_default().1))
+        .collect())
 }
 
 impl Turn {
@@ -52,6 +56,10 @@ impl Turn {
         };
         let (shown, source) = (self.shown()?, self.source().await?);
         let deadline = Instant::now() + TURN.min(Duration::from_nanos(replica.config.every_ns.unsigned_abs()));
+        let slot = self.core.work.replication.slot(self.bucket);
+        if progress.items == 0 {
+            *slot.compared_bytes.lock() = 0;
+        }
         while progress.ended.is_none() && Instant::now() < deadline {
             let request = Request::Survey { point: shown.id, after: progress.after.clone(), is_deep: progress.is_deep };
             let own = digests(&self.core, &shown.snapshot, progress.after.as_ref(), progress.is_deep);
@@ -64,7 +72,8 @@ impl Turn {
                 return malformed();
             }
             progress.ended = (theirs.is_empty() && own.is_empty()).then(|| now(&self.core));
-            compare(&mut progress, theirs, own);
+            let bytes = compare(&mut progress, theirs, own);
+            *slot.compared_bytes.lock() += bytes;
             tokio::task::yield_now().await;
         }
         self.change(ReplicationChange::Verified(progress)).await
@@ -72,10 +81,12 @@ impl Turn {
 }
 
 /// Compares up to the end of the page that ends first. An empty page has reached the end of its point.
-fn compare(progress: &mut Verification, theirs: Vec<(Position, Digest)>, own: Vec<(Position, MetaResult<Digest>)>) {
+/// Returns the bytes of the replica's data that this covers.
+fn compare(progress: &mut Verification, theirs: Vec<(Position, Digest)>, own: Vec<(Position, MetaResult<Digest>, u64)>) -> u64 {
     progress.after = theirs.last().map(|last| &last.0).into_iter().chain(own.last().map(|last| &last.0)).min().cloned();
     let mut items = BTreeMap::from_iter(theirs.into_iter().map(|(position, digest)| (position, (Some(digest), None))));
-    for (position, digest) in own {
+    let bytes = own.iter().filter(|(position, ..)| Some(position) <= progress.after.as_ref()).map(|(.., bytes)| bytes).sum();
+    for (position, digest, _) in own {
         items.entry(position).or_default().1 = Some(digest);
     }
     for (position, digests) in items.into_iter().take_while(|(position, _)| Some(position) <= progress.after.as_ref()) {
@@ -93,4 +104,5 @@ fn compare(progress: &mut Verification, theirs: Vec<(Position, Digest)>, own: Ve
             progress.examples.push(format!("/{:.1000}{part} {what}", position.text()));
         }
     }
+    bytes
 }
