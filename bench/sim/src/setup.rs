@@ -26,6 +26,8 @@ pub struct Setup {
     pub budget_bytes: u64,
     /// The age at which stripes are packed and files are compacted. `None` keeps the shipped thresholds and timers.
     pub cold_after: Option<Duration>,
+    /// Mounts cache almost nothing, and publish few extents at a time.
+    pub has_small_mounts: bool,
     /// The day of lifecycle rules.
     pub day: Duration,
     /// The wall clocks of the hosts are wrong by up to this much.
@@ -46,6 +48,7 @@ impl Default for Setup {
             log_segment_bytes: 256 << 10,
             budget_bytes: 32 << 20,
             cold_after: None,
+            has_small_mounts: false,
             day: Duration::from_secs(2),
             skew: Duration::ZERO,
         }
@@ -87,6 +90,13 @@ impl Setup {
     pub fn mount_config(&self) -> holdfast_fs_vfs::Config {
         let shipped = holdfast_fs_vfs::Config::default();
         match self.cold_after {
+            _ if self.has_small_mounts => holdfast_fs_vfs::Config {
+                map_cache_bytes: 4 << 10,
+                inline_cache_bytes_max: 16 << 10,
+                pending_extents_max: 3,
+                publish_extents_max: 4,
+                ..shipped
+            },
             Some(_) if self.segment_bytes < 4 << 20 => {
                 holdfast_fs_vfs::Config { inode_dirty_bytes_max: 256 << 10, pending_extents_max: 64, publish_extents_max: 8, ..shipped }
             }

@@ -17,6 +17,7 @@ pub mod replicas;
 mod settings;
 mod shared;
 pub mod snapshots;
+mod threads;
 pub mod versions;
 mod walks;
 
@@ -120,6 +121,10 @@ actions! {
     Files 2 Alone "idle" files::idle { seconds: OneOf(&[1, 3, 7, 25]) }
     Files 1 Alone "settle" properties::settle_step { thorough: Percent(30) }
     Races 5 Call "race" races::race { contend: Percent(30), calls: OneOf(&[8, 20]) }
+    Races 8 Call "threads" threads::run {
+        mount: MOUNT, mounts: OneOf(&[1, 1, 2, 3]), count: OneOf(&[2, 3, 8]), blocks: OneOf(&[1, 4]), cells: OneOf(&[1, 8, 8, 40]),
+        calls: OneOf(&[10, 30]), direct: OneOf(&[0, 50, 100]), reopens: OneOf(&[0, 10, 40]), gap: OneOf(&[0, 3, 3, 100])
+    }
     SharedWrites 10 Call "share" shared::share { file: Shared, mounts: OneOf(&[3, 5, 6, 7, 7]), calls: OneOf(&[2, 6, 30]), ends: Percent(50) }
     SharedWrites 8 Call "use" shared::use_once { mount: MOUNT, file: Shared, call: Below(shared::CALLS) }
     Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15) }
@@ -129,7 +134,8 @@ actions! {
     Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 20, 80, 400, 400]), sync: Percent(50) }
     Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(3), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
     Full 4 Call "fill" bulk::fill { mount: MOUNT, percent: OneOf(&[74, 90, 100, 100]) }
-    Full 2 Call "free" bulk::free { mount: MOUNT }
+    Files 3 Call "write-sparse" bulk::write_sparse { mount: MOUNT, mib: OneOf(&[12, 100, 100, 4096]) }
+    Files 3 Call "free" bulk::free { mount: MOUNT }
     Objects 10 Call "put" objects::put { place: Place, path: Path, kib: Kib, parts: Percent(20) }
     Objects 4 Call "get" objects::get { place: Place, path: Path }
     Objects 2 Call "delete" objects::delete { place: Place, path: Path }

@@ -576,3 +576,8 @@ impl<'a> User<'a> {
         }
     }
 }
+
+/// An ordinary write through the page cache.
+pub fn buffered(node: NodeId, handle: HandleId, offset: u64, data: bytes::Bytes) -> WriteArgs {
+    WriteArgs { node, handle, offset, data, append: false, direct: false, sync: false, kill_suidgid: false, from_cache: false }
+}

@@ -20,6 +20,8 @@ use holdfast_objstore_base::sim::Rng;
 /// | `place` | The bucket that the mounts start on |
 /// | `ruin` | The run ends with damage beyond the code |
 /// | `commits` | The committed state is judged after each program. Those reads also warm the leader's cache |
+/// | `jitter` | Messages and the kernel's invalidations take up to this many milliseconds longer |
+/// | `small_mounts` | Mounts cache almost nothing, and publish few extents at a time |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -39,6 +41,8 @@ pub const SETTINGS: &[&str] = &[
     "place",
     "ruin",
     "commits",
+    "jitter",
+    "small_mounts",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -192,6 +196,8 @@ impl Plan {
             focus[0] % 2,
             u64::from(rng.below(3) == 0 && has_faults),
             u64::from(rng.below(4) > 0),
+            pick(&mut rng, &[0, 3, 10]),
+            u64::from(rng.below(3) == 0),
         ];
         let settings = Values(SETTINGS.iter().copied().zip(values).collect());
 
@@ -204,6 +210,11 @@ impl Plan {
         if has(Feature::Versions) && generator.rng.below(4) > 0 {
             steps.push(generator.named("versioning"));
         }
+        // In production, rounds run all the time.
+        let has_rounds = has(Feature::Replicas) && generator.rng.coin();
+        if has_rounds {
+            steps.push(generator.named("replicate"));
+        }
         if is_about_space && has(Feature::Bulk) {
             steps.extend(generator.ageing());
         }
@@ -215,6 +226,9 @@ impl Plan {
                 steps.push(generator.work_for(&mut step));
             }
             steps.push(step);
+            if has_rounds && generator.rng.below(8) == 0 {
+                steps.push(generator.named("sync-replica"));
+            }
         }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";

@@ -12,11 +12,13 @@ use std::sync::{Arc, OnceLock, Weak};
 pub const PAGE_CELLS: usize = 8;
 const PAGE_BYTES: usize = PAGE_CELLS * CELL;
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Kernel(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
+    /// An invalidation of pages takes up to this long.
+    delay_ms_max: u64,
     vfs: OnceLock<Weak<Vfs>>,
     /// Held during a write-back, for which an invalidation waits.
     writing: tokio::sync::Mutex<()>,
@@ -38,6 +40,10 @@ struct Page {
 }
 
 impl Kernel {
+    pub fn new(delay_ms_max: u64) -> Kernel {
+        Kernel(Arc::new(Inner { delay_ms_max, ..Inner::default() }))
+    }
+
     pub fn attach(&self, vfs: &Arc<Vfs>) {
         self.0.vfs.get_or_init(|| Arc::downgrade(vfs));
     }
@@ -88,6 +94,10 @@ impl KernelNotify for Kernel {
         let kernel = self.clone();
         Box::pin(async move {
             if offset >= 0 {
+                let count = kernel.0.state.lock().invalidations.get(&node).copied().unwrap_or(0);
+                if let delay_ms @ 1.. = (node.0 ^ count) % (kernel.0.delay_ms_max + 1) {
+                    tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;
+                }
                 *kernel.0.state.lock().invalidations.entry(node).or_default() += 1;
                 kernel.write_back(node).await;
             }

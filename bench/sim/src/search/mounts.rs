@@ -116,7 +116,7 @@ impl Run {
     }
 
     async fn start_mount(&self, place: Place) -> Option<Rc<Mount>> {
-        let (number, kernel, site) = (self.clients.new_number(), Kernel::default(), site_of(place));
+        let (number, kernel, site) = (self.clients.new_number(), Kernel::new(self.settings.get("jitter")), site_of(place));
         let ((access, clock), name) = (self.connect(site, number).await?, self.primary_name(place)?);
         let (objects, config) =
             (Hung::over(access.objects.clone()), Config { group: access.group.clone(), ..self.site(site).setup.mount_config() });

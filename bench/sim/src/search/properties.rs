@@ -2,7 +2,7 @@
 //!
 //! | Property | Judged in |
 //! |---|---|
-//! | Kept, Ordered | `model` at every read, [`committed`] after every program, and [`kept`] at every audit |
+//! | Kept, Ordered | `model` at every read, [`committed`] after every program, [`shards`] all the time, and [`kept`] at every audit |
 //! | Told | [`told`], and the reference state's rule for `fsync` |
 //! | Harmless | [`harmless`] |
 //! | Bounded | [`bounded`] |
@@ -19,6 +19,7 @@ pub mod kept;
 pub mod live;
 pub mod replayed;
 mod ruin;
+pub mod shards;
 pub mod told;
 pub mod truthful;
 

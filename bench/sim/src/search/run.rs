@@ -25,6 +25,7 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::Roles;
 use holdfast_objstore_proto::meta::{Command, Shape};
+use holdfast_objstore_rpc::sim::Faults;
 use parking_lot::Mutex;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
@@ -39,12 +40,13 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 12] = [
+const REQUIRED_EVENTS: [&str; 13] = [
     "backups restored",
     "committed states judged",
     "feeds replayed",
     "files lost beyond the code",
     "gaps reported",
+    "overlapping syncs judged",
     "points read back",
     "tolerated losses inflicted",
     "trees undeleted",
@@ -181,6 +183,7 @@ impl Run {
             log_segment_bytes: if self.has_large_commands { 3328 << 10 } else { 320 << 10 },
             budget_bytes: if self.settings.is("tight_memory") { 512 << 10 } else { (32 << 20).max(value("segment_kib") << 12) },
             cold_after: Some(Duration::from_millis(value("cold_ms"))).filter(|age| !age.is_zero()),
+            has_small_mounts: self.settings.is("small_mounts"),
             day: Duration::from_secs(value("day")),
             skew: Duration::from_secs(value("skew").min(1)),
         }
@@ -199,6 +202,7 @@ impl Run {
             }
             world.change(Change::SetCode(setup.code)).await?;
             world.await_status("three voters", |status| status.health == "ok" && status.tolerance.metadata.hosts > 0).await?;
+            world.network.set_faults(self.calm_network());
             self.sites[0].get_or_init(|| Site::new(Layout::Hosts(world), setup));
         }
         for place in 0..3 {
@@ -296,13 +300,20 @@ impl Run {
         }
     }
 
+    /// The network between faults. With `jitter`, messages overtake each other.
+    pub fn calm_network(&self) -> Faults {
+        let calm = Faults::default();
+        Faults { delay_max: calm.delay_min + Duration::from_millis(self.settings.get("jitter")), ..calm }
+    }
+
     async fn watch(&self) -> Broken {
+        let mut listings = properties::shards::Listings::default();
         loop {
             for (number, site) in self.sites() {
                 site.background().inspect(|leader| leader.service.deliver_events_to(self.consumers.receivers[number].clone()));
                 site.background().inspect(|leader| leader.service.replicate_from(self.sources.link()));
             }
-            if let Err(broken) = properties::harmless::check_placements(self) {
+            if let Err(broken) = listings.check(self.site(0)).await.and(properties::harmless::check_placements(self)) {
                 return broken;
             }
             sleep(WATCH_EVERY).await;

@@ -2,15 +2,17 @@
 
 use super::files::{on_mount, tolerate, write_file};
 use crate::cluster::name;
+use crate::content::{self, CELL};
 use crate::search::feature::Feature;
-use crate::search::files::{CALLER, Done, User, find};
+use crate::search::files::{CALLER, Done, Stop, User, buffered, find};
 use crate::search::model::site_of;
+use crate::search::mounts::Claimed;
 use crate::search::plan::Values;
 use crate::search::properties::kept;
 use crate::search::run::Run;
 use crate::{Broken, stuck};
 use bytes::Bytes;
-use holdfast_fs_vfs::{CreateArgs, Error, OpenFlags, ROOT, WriteArgs};
+use holdfast_fs_vfs::{CreateArgs, Error, HandleId, NodeId, OpenFlags, ROOT, ReadArgs};
 
 /// One step writes at most this many KiB, so that a run stays short and a small cluster keeps room for repair.
 const SET_KIB_MAX: u64 = 12 << 10;
@@ -59,17 +61,61 @@ pub async fn thin(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
+/// Keeps other steps from deleting the ballast.
+pub fn claim_ballast<'a>(user: &User<'a>) -> Done<Claimed<'a>> {
+    user.claim_name("ballast")
+}
+
+/// Creates a file that the reference state does not track, and opens it. Returns its name first.
+pub async fn create_ballast(user: &User<'_>) -> Done<(String, NodeId, HandleId)> {
+    let parent = user.parent("ballast/").await?.0;
+    let number = user.run.clients.ballast.get();
+    user.run.clients.ballast.set(number + 1);
+    let open = OpenFlags { flags: libc::O_RDWR | libc::O_CREAT, kill_suidgid: false };
+    match user.call(user.vfs().create(CALLER, CreateArgs { parent, name: name(&number.to_string()), mode: 0o644, open })).await {
+        Ok(created) => Ok((number.to_string(), created.entry.attr.node, created.open.handle)),
+        Err(Error::NotFound | Error::Stale) => Err(Stop::Skipped),
+        Err(error) => Err(user.fail("create", error)),
+    }
+}
+
+/// Writes a few blocks far apart, as in a disk image, and reads them back. Each block crosses a multiple of 1 MiB.
+pub async fn write_sparse(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let (_, node, handle) = create_ballast(user).await?;
+        let vfs = user.vfs();
+        let block = |part: u64| (((step.get("mib") / part).max(1) << 20) - CELL as u64, content::make(run.recorder.write_id(), 0, 8));
+        let blocks = std::collections::BTreeMap::from([1, 2, 3].map(block));
+        let compare = async {
+            for (offset, data) in &blocks {
+                run.model.borrow_mut().written[site_of(user.place)] += data.len() as u64;
+                vfs.write(buffered(node, handle, *offset, data.clone())).await?;
+            }
+            vfs.fsync(handle, false).await?;
+            let mut is_equal = true;
+            for (&offset, data) in &blocks {
+                is_equal &= vfs.read(ReadArgs { node, handle, offset, len: data.len() as u32 }).await?.concat() == *data;
+            }
+            Ok(is_equal)
+        };
+        let is_equal = user.call(compare).await;
+        vfs.release(handle);
+        vfs.forget(&[(node, 1)]);
+        if is_equal.map_err(|error| user.fail("a sparse file", error))? {
+            Ok(())
+        } else {
+            Err(Stop::Broken(("Kept", "a sparse file has other bytes than were synced".into())))
+        }
+    })
+    .await
+}
+
 /// Writes a file that nobody reads, until `percent` of the space is used or a write fails.
 pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
-        let (parent, vfs, number) = (user.parent("ballast/").await?.0, user.vfs(), run.clients.ballast.get());
-        run.clients.ballast.set(number + 1);
-        let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT, kill_suidgid: false };
-        let created = match user.call(vfs.create(CALLER, CreateArgs { parent, name: name(&number.to_string()), mode: 0o644, open })).await {
-            Err(Error::NotFound | Error::Stale) => return Ok(()),
-            created => created.map_err(|error| user.fail("create", error))?,
-        };
-        let (node, handle, piece) = (created.entry.attr.node, created.open.handle, Bytes::from(vec![1; BALLAST_PIECE_BYTES]));
+        let (_, node, handle) = create_ballast(user).await?;
+        let vfs = user.vfs();
+        let piece = Bytes::from(vec![1; BALLAST_PIECE_BYTES]);
         let has_room = || {
             Some(vfs.statfs())
                 .is_some_and(|space| step.get("percent") == 100 || 100 * space.bavail > (100 - step.get("percent")) * space.blocks)
@@ -80,19 +126,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
                 .take_while(|_| has_room() && run.is_small(site_of(user.place)))
             {
                 run.model.borrow_mut().written[site_of(user.place)] += BALLAST_PIECE_BYTES as u64;
-                let data = piece.clone();
-                vfs.write(WriteArgs {
-                    node,
-                    handle,
-                    offset,
-                    data,
-                    append: false,
-                    direct: false,
-                    sync: false,
-                    kill_suidgid: false,
-                    from_cache: false,
-                })
-                .await?;
+                vfs.write(buffered(node, handle, offset, piece.clone())).await?;
             }
             vfs.fsync(handle, false).await
         };
@@ -108,6 +142,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
 }
 
 async fn remove_ballast(user: &User<'_>) -> Done {
+    let _claimed = claim_ballast(user)?;
     let (parent, count) = (user.parent("ballast/").await?.0, user.run.clients.ballast.get());
     for number in 0..count {
         match user.call(user.vfs().unlink(parent, name(&number.to_string()))).await {

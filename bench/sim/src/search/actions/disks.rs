@@ -219,11 +219,14 @@ pub async fn hold_drops(run: &Run, step: &Values) -> Result<(), Broken> {
     sleep(Duration::from_secs(3)).await;
     world.network.clear_intercept();
     let _ = site.drain(disk.osd, false).await;
-    for other in site.disks().iter().filter(|other| has_drops && other.osd != disk.osd).take(3) {
-        if site.drain(other.osd, true).await.is_ok() {
-            sleep(Duration::from_secs(8)).await;
-            let _ = site.drain(other.osd, false).await;
-        }
+    let others = (site.disks().len() as u64).saturating_sub(1).max(1);
+    if let Some(other) = choose(site, step.index("disk") + 1 + step.rng().below(others) as usize).filter(|_| has_drops)
+        && site.drain(other.osd, true).await.is_ok()
+    {
+        sleep(Duration::from_secs(8)).await;
+        let _ = site.drain(other.osd, false).await;
+        // The scan that follows a change of the map would repair the damage unseen.
+        sleep(Duration::from_secs(5)).await;
     }
     world.network.release();
     Ok(())

@@ -150,7 +150,7 @@ pub async fn lossy(run: &Run, step: &Values) -> Result<(), Broken> {
     begin_outage(run, run.site(0), false)?;
     world.network.set_faults(Faults { late_max: LATE_MAX, ..Faults::lossy() });
     sleep(seconds(step)).await;
-    world.network.set_faults(Faults::default());
+    world.network.set_faults(run.calm_network());
     sleep(LATE_MAX).await;
     Ok(())
 }

@@ -21,6 +21,8 @@ const SECOND_NS: i64 = 1_000_000_000;
 const ROUND_WAIT: Duration = Duration::from_secs(60);
 /// The product holds a point once half of at least 100 files are gone. The model counts only its own files, so it leaves a margin.
 const GOOD_POINT_FILES_MIN: usize = 120;
+/// The same for half of at least this much of their sizes.
+const GOOD_POINT_BYTES_MIN: u64 = 64 << 20;
 
 /// Rounds run on request, and a point expires soon after the next one. A replica that is `slow` is paused.
 fn config(source: Place, is_slow: bool) -> ReplicaConfig {
@@ -101,12 +103,18 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
     [place, twin_of(place)].into_iter().for_each(|place| run.effect(place, Feature::Replicas));
     if let (Some(before), Some(after)) = (before, shown().await?)
         && ended.replica.rounds == asked.replica.rounds + 1
-        && run.with(|model, doubts| model.point(before.id).loses_most_to(&model.point(after.id), GOOD_POINT_FILES_MIN, doubts))
+        && loses_most(run, &before, &after)
     {
         run.model.borrow_mut().bucket(place).good_points.insert(String::from_utf8_lossy(&before.snapshot.name).into());
         run.count("destructive rounds");
     }
     Ok(())
+}
+
+/// The reference state lacks the largest files. Their sizes come from the buckets' usage, which `meta check` verifies.
+fn loses_most(run: &Run, before: &Point, after: &Point) -> bool {
+    let has_shrunk = before.contents.zip(after.contents).is_some_and(|(old, new)| old.bytes >= GOOD_POINT_BYTES_MIN + 2 * new.bytes);
+    has_shrunk || run.with(|model, doubts| model.point(before.id).loses_most_to(&model.point(after.id), GOOD_POINT_FILES_MIN, doubts))
 }
 
 pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {

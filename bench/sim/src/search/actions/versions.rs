@@ -3,14 +3,14 @@
 use super::{PATHS, faults, path};
 use crate::cluster::name;
 use crate::content::{self, CELL};
-use crate::search::files::{CALLER, find};
+use crate::search::files::{CALLER, buffered, find};
 use crate::search::model::{Cells, Place, Tree, Version, site_of};
 use crate::search::plan::Values;
 use crate::search::properties::{self, kept};
 use crate::search::run::Run;
 use crate::search::site::{PATIENCE, poll};
 use crate::{Broken, stuck};
-use holdfast_fs_vfs::{Error, MknodArgs, OpenFlags, ROOT, RenameArgs, Vfs, WriteArgs};
+use holdfast_fs_vfs::{Error, MknodArgs, OpenFlags, ROOT, RenameArgs, Vfs};
 use holdfast_meta_core::finished;
 use holdfast_meta_server::{HistoryQuery, VersionRestore};
 use holdfast_objstore_base::clock::Clock;
@@ -134,18 +134,7 @@ async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
                 let handle = vfs.open(node, OpenFlags { flags, kill_suidgid: false }).await?.handle;
                 let data = content::make(run.recorder.write_id(), 0, 1);
                 run.model.borrow_mut().written[0] += (CELL + 8192) as u64;
-                let args = WriteArgs {
-                    node,
-                    handle,
-                    offset: 0,
-                    data,
-                    append: false,
-                    direct: false,
-                    sync: false,
-                    kill_suidgid: false,
-                    from_cache: false,
-                };
-                let _ = vfs.write(args).await;
+                let _ = vfs.write(buffered(node, handle, 0, data)).await;
                 vfs.release(handle);
             }
             let moved =

@@ -75,6 +75,16 @@ async fn check(run: &Run, place: Place, known: &mut Known) -> Option<Result<(), 
     Some(tree.audit(&found, &doubts, &mut 0))
 }
 
+/// The committed bytes of a file of at most one chunk, as of the call. `None` if they cannot be read now.
+pub async fn contents(run: &Run, place: Place, path: &str) -> Option<Vec<u8>> {
+    let site = run.site(site_of(place));
+    let leader = site.background().filter(|_| site.hurt.borrow().is_empty())?;
+    let bucket = leader.service.bucket(&run.primary_name(place)?).ok()?.id;
+    let (attr, _) = leader.service.read(|kv| read::resolve(kv, bucket, &name(path))).ok()?.ok()?;
+    let map = Map { size: attr.size, extents: leader.service.committed_extents(attr.ino, 0..1).ok()? };
+    timeout(READ_TIME_MAX, fetch(&leader, &map)).await.ok()?
+}
+
 fn capture(run: &Run, leader: &Background, place: Place) -> Option<Moment> {
     let _gate = run.gates[place].try_read().ok()?;
     let service = &leader.service;

@@ -1,0 +1,31 @@
+//! Kept, for single shards: a sound OSD deletes no shard that a record relies on. Repair would hide such a deletion from the audits.
+
+use super::facts::working_disks;
+use crate::Broken;
+use crate::search::site::Site;
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::shard::{OsdRun, ShardKey, ShardService};
+use std::collections::BTreeMap;
+
+/// The sorted listing of each OSD at the last look. A restart may lose unflushed shards, so a listing is valid for one run.
+#[derive(Default)]
+pub struct Listings(BTreeMap<OsdId, (Option<OsdRun>, Vec<ShardKey>)>);
+
+impl Listings {
+    pub async fn check(&mut self, site: &Site) -> Result<(), Broken> {
+        let mut before = std::mem::take(&mut self.0);
+        for disk in working_disks(site).into_iter().filter(|disk| !site.hurt.borrow().contains(&(disk.host, disk.device))) {
+            let Some(osd) = disk.state.as_ref().and_then(|state| state.osd.as_ref()) else { continue };
+            let Ok(keys) = osd.list(None, usize::MAX).await else { continue };
+            let earlier = before.remove(&disk.osd).filter(|(run, earlier)| *run == osd.run() && *earlier != keys);
+            for key in earlier.into_iter().flat_map(|(_, earlier)| earlier).filter(|key| keys.binary_search(key).is_err()) {
+                let Some(stripe) = site.background().and_then(|leader| leader.service.stripe(key.stripe).ok()?) else { continue };
+                if stripe.osds.get(usize::from(key.shard)) == Some(&disk.osd) && stripe.missing >> key.shard & 1 == 0 {
+                    return Err(("Kept", format!("{} has deleted shard {} of {stripe:?}", disk.osd, key.shard)));
+                }
+            }
+            self.0.insert(disk.osd, (osd.run(), keys));
+        }
+        Ok(())
+    }
+}
