@@ -2,6 +2,13 @@
 //!
 //! A permission check and a `stat` send the same request. Only the second needs the size and the times of a directory.
 
+use parking_lot::Mutex;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+
+/// The open files of recent callers, by their thread's number. A file belongs to its thread, and fails once that has ended.
+static RECENT: [Mutex<Option<(u32, File)>>; 32] = [const { Mutex::new(None) }; 32];
+
 /// None of these returns the attributes of a directory. Their numbers mean no such call in the 32-bit ABIs either.
 const ON_NAMES: &[libc::c_long] = &[
     libc::SYS_openat,
@@ -21,7 +28,51 @@ const ON_NAMES: &[libc::c_long] = &[
 /// False also if this process may not see the thread, or the thread is not asleep yet.
 pub(super) async fn is_on_names(thread: u32) -> bool {
     // The read blocks while the thread's process executes a program, which can wait for this mount.
-    let read = tokio::task::spawn_blocking(move || std::fs::read_to_string(format!("/proc/{thread}/task/{thread}/syscall"))).await;
-    let Ok(Ok(line)) = read else { return false };
-    line.split(' ').next().and_then(|number| number.parse().ok()).is_some_and(|number| ON_NAMES.contains(&number))
+    let number = tokio::task::spawn_blocking(move || number_of(thread)).await;
+    matches!(number, Ok(Some(number)) if ON_NAMES.contains(&number))
+}
+
+fn number_of(thread: u32) -> Option<libc::c_long> {
+    let slot = &RECENT[thread as usize % RECENT.len()];
+    let recent = slot.lock().take();
+    let file = match recent {
+        Some((known, file)) if known == thread => file,
+        _ => File::open(format!("/proc/{thread}/task/{thread}/syscall")).ok()?,
+    };
+    // A read at offset 0 makes the kernel look at the thread again.
+    let mut start = [0; 16];
+    let len = file.read_at(&mut start, 0).ok()?;
+    *slot.lock() = Some((thread, file));
+    std::str::from_utf8(&start[..len]).ok()?.split(' ').next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::{Read, Write};
+
+    #[test]
+    fn a_kept_file_shows_the_present_call() {
+        let (mut reader, mut writer) = std::io::pipe().unwrap();
+        let (tell, told) = std::sync::mpsc::channel();
+        let (stop, stopped) = std::sync::mpsc::channel::<()>();
+        let waiter = std::thread::spawn(move || {
+            // SAFETY: the call takes no arguments.
+            tell.send(unsafe { libc::gettid() } as u32).unwrap();
+            reader.read_exact(&mut [0]).unwrap();
+            stopped.recv().unwrap_err();
+        });
+        let thread = told.recv().unwrap();
+        let reaches = |number| {
+            (0..60_000).any(|_| {
+                std::thread::sleep(std::time::Duration::from_millis(1));
+                number_of(thread) == Some(number)
+            })
+        };
+        assert!(reaches(libc::SYS_read));
+        writer.write_all(&[0]).unwrap();
+        assert!(reaches(libc::SYS_futex));
+        drop(stop);
+        waiter.join().unwrap();
+    }
 }
