@@ -44,6 +44,7 @@ pub struct Metrics {
     pub checkpoint_pause_us: Counter,
     /// µs that folds took, pauses among them.
     pub checkpoint_us: Counter,
+    pub locked_us: Counter,
     /// Bytes the overlays take.
     pub overlay_bytes: Gauge,
     /// Deleted rows that scans of the state walked over because a checkpoint has not dropped them yet.
@@ -124,6 +125,7 @@ impl Metrics {
         r.register("checkpoint_pauses", "pauses of checkpoints", self.checkpoint_pauses.clone());
         r.register("checkpoint_pause_us", "microseconds that checkpoints paused", self.checkpoint_pause_us.clone());
         r.register("checkpoint_us", "microseconds that checkpoints took, including pauses", self.checkpoint_us.clone());
+        r.register("locked_us", "microseconds for which commands shut out readers", self.locked_us.clone());
         r.register("overlay_bytes", "memory of the changes since the last checkpoint", self.overlay_bytes.clone());
         r.register("hidden_rows", "deleted rows that scans walked over", self.hidden_rows.clone());
         r.register("cold_reads", "requests that waited for uncached database pages", self.cold_reads.clone());

@@ -10,6 +10,7 @@ mod coalesce;
 mod cold;
 mod cover;
 mod directories;
+mod draft;
 mod dump;
 mod event_logs;
 mod feed;
@@ -242,10 +243,23 @@ impl State {
 
     /// Changes the state as one batch; begins a checkpoint when it is time for one.
     pub(crate) fn update<T>(&self, change: impl FnOnce(&mut Layers) -> Result<T, StateError>) -> Result<T, StateError> {
+        self.prepare_and_update(|_| Ok(()), |layers, ()| change(layers))
+    }
+
+    /// The same in two steps. Readers go on during the first, and nothing else changes the state in between.
+    fn prepare_and_update<P, T>(
+        &self,
+        prepare: impl FnOnce(&Layers) -> Result<P, StateError>,
+        change: impl FnOnce(&mut Layers, P) -> Result<T, StateError>,
+    ) -> Result<T, StateError> {
         self.check()?;
         let (result, bytes) = {
-            let mut layers = self.layers.write();
-            let result = change(&mut layers).inspect_err(|e| self.fail(e));
+            let layers = self.layers.upgradable_read();
+            let prepared = prepare(&layers).inspect_err(|e| self.fail(e))?;
+            let mut layers = parking_lot::RwLockUpgradableReadGuard::upgrade(layers);
+            let locked = Instant::now();
+            let result = change(&mut layers, prepared).inspect_err(|e| self.fail(e));
+            self.metrics.locked_us.inc_by(locked.elapsed().as_micros() as u64);
             layers.generation += 1;
             self.count(&layers);
             (result, layers.active.bytes())

@@ -7,10 +7,11 @@
 //! What always holds: a committed command that cannot be decoded stops the service rather than being skipped: members must not differ.
 //! What it leaves out: what commands do (`meta/core`).
 
-use super::State;
+use super::draft::Draft;
+use super::{Layers, State};
 use crate::image::stream;
 use bytes::Bytes;
-use holdfast_meta_core::StateError;
+use holdfast_meta_core::{Effects, Kv, StateError};
 use holdfast_meta_log::{Entry, Error, Fill, ImageSink, ImageSource, Result, StateMachine};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{Command, Reply, Request};
@@ -18,6 +19,8 @@ use std::sync::Arc;
 
 /// Version of both encodings.
 const VERSION: u8 = 1;
+/// Fewer steps hold the lock for less time than it takes to wake a reader.
+const DRAFT_STEPS_MIN: usize = 4;
 
 pub(crate) fn encode_request(request: &Request) -> std::result::Result<Bytes, String> {
     encode(request)
@@ -50,17 +53,47 @@ fn failed(e: StateError) -> Error {
     Error::Failed(e.reason)
 }
 
+fn request_of(e: &Entry) -> std::result::Result<Request, StateError> {
+    decode(&e.command).map_err(|why| StateError::new(format!("command {} cannot be decoded: {why}", e.index)))
+}
+
+impl State {
+    fn run(&self, kv: &mut dyn Kv, e: &Entry, request: &Request) -> std::result::Result<(Reply, Effects), StateError> {
+        self.watches.look(kv, request)?;
+        holdfast_meta_core::apply_with(kv, e.index, e.now_ns, request)
+    }
+}
+
 impl StateMachine for State {
     fn apply(&self, entries: &[Entry], tail: Bytes) -> Result<Vec<Bytes>> {
         // Readers wait for the lock, so requests are decoded before it is taken, and freed after it.
-        let requests = Vec::from_iter(entries.iter().map(|entry| decode::<Request>(&entry.command)));
-        self.update(|layers| {
+        let requests = smallvec::SmallVec::<[_; 1]>::from_iter(entries.iter().map(request_of));
+        let is_long = requests.iter().flatten().map(|request| request.command.steps().len()).sum::<usize>() >= DRAFT_STEPS_MIN;
+        let draft = |layers: &Layers| {
+            let mut draft = Draft { kv: layers, writes: Default::default() };
+            let mut outcomes = Vec::new();
+            if is_long {
+                for (e, request) in entries.iter().zip(&requests) {
+                    outcomes.push(self.run(&mut draft, e, request.as_ref().map_err(StateError::clone)?)?);
+                }
+            }
+            Ok((draft.writes, outcomes.into_iter()))
+        };
+        self.prepare_and_update(draft, |layers, (writes, mut outcomes)| {
+            for (key, value) in writes {
+                match value {
+                    Some(value) => layers.put(&key, value),
+                    None => layers.delete(&key),
+                }
+            }
             let mut replies = Vec::with_capacity(entries.len());
             let (was_empty, mut sparse) = (layers.staging.hold().is_none(), false);
             for (e, request) in entries.iter().zip(&requests) {
-                let request = request.as_ref().map_err(|why| StateError::new(format!("command {} cannot be decoded: {why}", e.index)))?;
-                self.watches.look(layers, request)?;
-                let (reply, mut effects) = holdfast_meta_core::apply_with(layers, e.index, e.now_ns, request)?;
+                let request = request.as_ref().map_err(StateError::clone)?;
+                let (reply, mut effects) = match outcomes.next() {
+                    Some(outcome) => outcome,
+                    None => self.run(layers, e, request)?,
+                };
                 if matches!(request.command, Command::RaiseFormatLevel { .. }) {
                     self.publish_level(layers)?;
                 }
@@ -102,8 +135,7 @@ impl StateMachine for State {
             self.layers.write().staging.shown(e.command.len());
             return Ok(());
         }
-        let request: Request =
-            decode(&e.command).map_err(|why| failed(StateError::new(format!("command {} cannot be decoded: {why}", e.index))))?;
+        let request = request_of(e).map_err(failed)?;
         let mut layers = self.layers.write();
         layers.staging.show(e.index, super::inline_of(&request.command));
         layers.staging.shown(e.command.len());

@@ -3,7 +3,7 @@
 //! What always holds: a watch that is dropped leaves nothing behind; the state changes in the same way, watched or not.
 //! What it leaves out: commands of other members' clients, which nobody here watches.
 
-use super::{Layers, State};
+use super::State;
 use holdfast_meta_core::{StateError, Touch, touches};
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::Request;
@@ -22,7 +22,7 @@ pub(crate) struct Watch<'a> {
 
 impl Watches {
     /// Notes what a command is about to touch, if somebody watches it.
-    pub(super) fn look(&self, layers: &Layers, request: &Request) -> Result<(), StateError> {
+    pub(super) fn look(&self, layers: &dyn holdfast_meta_core::KvRead, request: &Request) -> Result<(), StateError> {
         let watched = |w: &Self| w.0.lock().contains_key(&(request.session, request.seq));
         if watched(self) {
             let touched = touches(layers, &request.command)?;
