@@ -225,8 +225,13 @@ impl Plan {
             if step.action.mode == Mode::Fault && generator.rng.coin() {
                 steps.push(generator.work_for(&mut step));
             }
+            // A round matters most on each side of a step that removes much.
+            let removes_much = matches!(step.action.name, "thin" | "free" | "restore");
+            if has_rounds && removes_much {
+                steps.push(generator.named("sync-replica"));
+            }
             steps.push(step);
-            if has_rounds && generator.rng.below(8) == 0 {
+            if has_rounds && (removes_much || generator.rng.below(16) == 0) {
                 steps.push(generator.named("sync-replica"));
             }
         }
