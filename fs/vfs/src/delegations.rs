@@ -136,16 +136,11 @@ impl SessionHold {
 impl Delegations {
     /// The session in force; waits for it while its lease is lapsed or the mount reconnects.
     pub(crate) async fn session(&self) -> Result<Arc<Session>> {
-        match self.usable_session() {
-            Some(s) => Ok(s),
-            None => Box::pin(self.next_usable_session()).await,
+        let s = self.tables.current_session();
+        if !s.is_over() && s.meta.lease_left() != Some(Duration::ZERO) && !self.losses.is_stopped() {
+            return Ok(s);
         }
-    }
-
-    /// The same without waiting.
-    pub(crate) fn usable_session(&self) -> Option<Arc<Session>> {
-        Some(self.tables.current_session())
-            .filter(|s| !s.is_over() && s.meta.lease_left() != Some(Duration::ZERO) && !self.losses.is_stopped())
+        Box::pin(self.next_usable_session()).await
     }
 
     async fn next_usable_session(&self) -> Result<Arc<Session>> {

@@ -66,9 +66,12 @@ pub(super) fn shares_core() -> bool {
     VISITOR.with_borrow(|visitor| visitor.origin.is_some())
 }
 
-/// Call it during a visit, instead of polling, when everything is answered and no request has come.
-/// Returns whether the caller sends one now.
+/// Call it during a visit, instead of polling, when everything is answered. A caller on this core has sent its next request by then.
+/// Returns whether there is one.
 pub(super) fn meet_caller(has_request: impl Fn() -> bool) -> bool {
+    if has_request() {
+        return true;
+    }
     // A caller in another control group does not always preempt this thread.
     std::thread::yield_now();
     let has_come = has_request();

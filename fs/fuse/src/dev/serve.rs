@@ -160,8 +160,6 @@ struct Serving<'a> {
     seat: usize,
     colocate: bool,
     pending: Pending<'a>,
-    /// The caller on this core had sent its last request before the first look, so the next one is read without a look.
-    is_caller_prompt: bool,
     batch: Batch,
     spin: Spin,
     /// Batches since the runtime last had a turn.
@@ -173,19 +171,7 @@ struct Serving<'a> {
 impl<'a> Serving<'a> {
     fn new(requests: &'a InFlight, filesystem: &'a dyn Filesystem, seat: usize) -> Self {
         let (pending, batch, spin) = (Pending::new(requests.ids), Batch::default(), Spin::new(POLL_WINDOW));
-        Self {
-            fd: &requests.fd,
-            filesystem,
-            requests,
-            seat,
-            colocate: false,
-            is_caller_prompt: false,
-            pending,
-            batch,
-            spin,
-            rounds: 0,
-            destroy: None,
-        }
+        Self { fd: &requests.fd, filesystem, requests, seat, colocate: false, pending, batch, spin, rounds: 0, destroy: None }
     }
 
     /// Makes everything durable before umount(2) returns. The kernel sends no SYNCFS for an unmount, and DESTROY only to `fuseblk`.
@@ -232,7 +218,6 @@ impl<'a> Serving<'a> {
                 Filled::NotOurs => Next::Home,
                 Filled::Ended(mount) => return Ok(mount),
             };
-            self.is_caller_prompt &= self.batch.awaited() > 0;
             if self.seat == HOME && self.batch.awaited() > 0 {
                 colocate::note_request(self.batch.lone_caller().filter(|_| was_idle), self.colocate);
             }
@@ -296,9 +281,7 @@ impl<'a> Serving<'a> {
             poll => poll.map_ok(Some),
         };
         let is_free = poll.is_pending() && self.seat == HOME && self.pending.len() == 0 && !requests.is_paused();
-        let is_visiting = is_free && colocate::shares_core();
-        self.is_caller_prompt = is_visiting && (self.is_caller_prompt || self.fd.is_readable());
-        let has_met = self.is_caller_prompt || is_visiting && colocate::meet_caller(|| self.fd.is_readable());
+        let has_met = is_free && colocate::shares_core() && colocate::meet_caller(|| self.fd.is_readable());
         // On the caller's core, polling would keep the caller from running.
         let spins = is_free && !has_met && !colocate::shares_core() && self.spin.should_poll(Instant::now());
         let has_request = has_met || spins && (0..LOOKS_PER_TURN).any(|_| self.fd.is_readable());

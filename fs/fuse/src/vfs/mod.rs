@@ -182,11 +182,6 @@ impl VfsAdapter {
             Some(_) if o.flags & libc::O_DIRECT != 0 => ReadKind::Direct,
             Some(_) => ReadKind::Plain,
         };
-        if kind == ReadKind::Plain
-            && let Some(parts) = self.vfs.read_cached(&args)
-        {
-            return Answer::Ready(Reply::Data(Parts::from_vec(parts)));
-        }
         later(async move { reply(self.vfs.read_for(args, kind).await, |parts| Reply::Data(Parts::from_vec(parts))) })
     }
 

@@ -12,7 +12,6 @@ use crate::data::{Reader, blocks};
 use crate::delegations::acquire::Mode;
 use crate::delegations::guesses::Want;
 use crate::error;
-use crate::error_log::Reads;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::types::{Error, ReadArgs, ReadKind, Result};
@@ -31,8 +30,6 @@ use std::sync::Arc;
 const READ_DEPTH: usize = 256;
 /// A stream waits for its map, so it reads this much more of it at a time.
 const STREAM_MAP_BYTES: u64 = 32 << 20;
-/// Cloud volumes count this much as one operation, so parts of this size cost no more than the whole.
-const PIPELINED_BYTES: u32 = 256 << 10;
 
 /// Where some bytes of a read come from.
 #[derive(Debug, Clone)]
@@ -56,25 +53,6 @@ fn may_have_moved(failed: &mut Vec<StripeId>, stripe: StripeId) -> bool {
     let first = !failed.contains(&stripe);
     failed.push(stripe);
     first
-}
-
-fn keeps_blocks(handle: &Handle, len: u32) -> bool {
-    !handle.is_paged() && handle.flags & libc::O_DIRECT == 0 && u64::from(len) <= blocks::READ_BYTES_MAX
-}
-
-/// Cuts long ranges, so that the device, the node and the mount work on different parts at the same time.
-fn pipelined(sources: Sources) -> Sources {
-    let mut parts = Sources::new();
-    for source in sources {
-        match source {
-            Source::Stripe(stripe, range) => {
-                let part = |start: u32| Source::Stripe(stripe.clone(), start..range.end.min(start + PIPELINED_BYTES));
-                parts.extend(range.clone().step_by(PIPELINED_BYTES as usize).map(part));
-            }
-            other => parts.push(other),
-        }
-    }
-    parts
 }
 
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
@@ -101,10 +79,7 @@ impl Drop for Reading<'_> {
 impl Reader {
     /// Up to `len` bytes from `offset`, fewer only at the end of the file, in pieces.
     pub async fn read(&self, a: ReadArgs) -> Result<Vec<Bytes>> {
-        match self.read_cached(&a) {
-            Some(data) => Ok(data),
-            None => self.read_for(a, ReadKind::Plain).await,
-        }
+        self.read_for(a, ReadKind::Plain).await
     }
 
     /// Like `read`, for any request of the kernel.
@@ -121,6 +96,8 @@ impl Reader {
         let inode = &handle.inode;
         inode.until(|st| st.session.admits_readers().then_some(())).await;
         let range = a.offset..a.offset.saturating_add(a.len as u64);
+        let is_uncached = kind != ReadKind::Plain || handle.is_paged() || handle.flags & libc::O_DIRECT != 0;
+        let keeps_blocks = !is_uncached && u64::from(a.len) <= blocks::READ_BYTES_MAX;
         let mut is_size_checked = false;
         loop {
             // A page that a writable mapping may dirty is read only under a grant that foreign readers recall.
@@ -149,7 +126,7 @@ impl Reader {
                     let _uncache = fills_cache.then(|| self.kernel.uncache_after(inode, range.clone()));
                     self.read_through(&handle, range.clone()).await?
                 }
-                Mode::Held => match self.read_held(&handle, range.clone(), kind).await? {
+                Mode::Held => match self.read_held(&handle, range.clone(), keeps_blocks).await? {
                     Some(data) => data,
                     None => continue,
                 },
@@ -162,30 +139,6 @@ impl Reader {
             self.tables.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
             return Ok(data);
         }
-    }
-
-    /// A plain read that needs no wait and no I/O, in one critical section. `None`: call [`Self::read_for`].
-    pub fn read_cached(&self, a: &ReadArgs) -> Option<Vec<Bytes>> {
-        let handle = self.tables.handle(a.handle).ok()?;
-        // A read of the first block counts as the use of a guess.
-        if a.offset == 0 || !handle.readable() || !keeps_blocks(&handle, a.len) {
-            return None;
-        }
-        self.delegations.usable_session()?;
-        let data = {
-            let st = handle.inode.state.lock();
-            let is_steady = st.lease.may_cache() && st.session.admits_readers() && !st.data.is_publishing_through();
-            if !is_steady || st.errors.reads() != Reads::Allowed {
-                return None;
-            }
-            let Layers::Ready(sources) = st.layers(a.offset..a.offset.saturating_add(a.len.into())) else { return None };
-            self.blocks.get(&sources)?
-        };
-        handle.check_lock().ok()?;
-        self.tables.metrics().vfs_ops.inc();
-        self.tables.metrics().vfs_block_hits.inc();
-        self.tables.count_read(&handle, data.iter().map(|piece| piece.len() as u64).sum());
-        Some(data)
     }
 
     /// Empties the cache of small reads, which the mounts of a process share.
@@ -219,8 +172,7 @@ impl Reader {
     }
 
     /// `None`: the grant went away, begin again.
-    async fn read_held(&self, handle: &Handle, range: Range<u64>, kind: ReadKind) -> Result<Option<Vec<Bytes>>> {
-        let keeps_blocks = kind == ReadKind::Plain && keeps_blocks(handle, (range.end - range.start) as u32);
+    async fn read_held(&self, handle: &Handle, range: Range<u64>, keeps_blocks: bool) -> Result<Option<Vec<Bytes>>> {
         let inode = &handle.inode;
         let _reading = {
             let mut st = inode.state.lock();
@@ -285,8 +237,6 @@ impl Reader {
             if ahead.is_sequential && is_fragmented(&sources) {
                 self.report_fragments(handle, range.start);
             }
-            let is_awaited_fault = kind == ReadKind::Fill && range.start > 0 && !ahead.hit && exec::policy() == exec::Policy::Alone;
-            let sources = if is_awaited_fault && self.gains_from_parts() { pipelined(sources) } else { sources };
             match self.fetch(sources, keeps_blocks).await {
                 Ok(data) => break data,
                 // Repair may have moved or rewritten it since the map was read.
@@ -315,11 +265,6 @@ impl Reader {
             tokio::task::yield_now().await;
         }
         Ok(Some(data))
-    }
-
-    /// A hard disk would seek for each part, and an S3 store would charge for it.
-    fn gains_from_parts(&self) -> bool {
-        self.tables.leased && !self.tables.config.batch_writeback && !self.tables.objects.has_hard_disks(Some(self.tables.bucket.id))
     }
 
     /// Looks through the layers, reading the map of `wanted` (at least `range`) where it is not known. `None`: the grant went away.

@@ -66,7 +66,6 @@ impl Vfs {
         to self.reader {
             pub fn map_cache_bytes(&self) -> usize;
             pub async fn read(&self, a: ReadArgs) -> Result<Vec<Bytes>>;
-            pub fn read_cached(&self, a: &ReadArgs) -> Option<Vec<Bytes>>;
             pub fn drop_blocks(&self);
             pub async fn read_for(&self, a: ReadArgs, kind: ReadKind) -> Result<Vec<Bytes>>;
             pub async fn lseek(&self, id: HandleId, offset: u64, seek: Seek) -> Result<u64>;
