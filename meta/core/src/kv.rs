@@ -1,7 +1,9 @@
 //! The ordered key-value state that `apply` runs on, and its simplest implementation.
 
+use crate::RowKey;
 use bytes::Bytes;
-use std::ops::ControlFlow;
+use std::collections::BTreeMap;
+use std::ops::{ControlFlow, Range};
 
 /// The state could not be read, or holds bytes that no version of this code wrote. Final: the service stops.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -39,6 +41,47 @@ pub trait KvRead {
 pub trait Kv: KvRead {
     fn put(&mut self, key: &[u8], value: Bytes);
     fn delete(&mut self, key: &[u8]);
+}
+
+/// Scans `kv` as it would be after `writes`, in which `None` deletes a row.
+pub fn scan_changed(
+    kv: &(impl KvRead + ?Sized),
+    writes: &BTreeMap<RowKey, Option<Bytes>>,
+    Range { start: from, end: to }: Range<&[u8]>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+) -> Result<(), StateError> {
+    if from >= to {
+        return Ok(());
+    }
+    let mut ours = writes.range(RowKey::new(from)..RowKey::new(to)).peekable();
+    let mut stopped = false;
+    kv.scan(from, to, &mut |k, v| {
+        while let Some((key, value)) = ours.next_if(|(key, _)| key.as_slice() < k) {
+            if let Some(value) = value
+                && visit(key, value).is_break()
+            {
+                stopped = true;
+                return ControlFlow::Break(());
+            }
+        }
+        let flow = match ours.next_if(|(key, _)| key.as_slice() == k) {
+            Some((_, None)) => ControlFlow::Continue(()),
+            Some((key, Some(value))) => visit(key, value),
+            None => visit(k, v),
+        };
+        stopped = flow.is_break();
+        flow
+    })?;
+    if !stopped {
+        for (key, value) in ours {
+            if let Some(value) = value
+                && visit(key, value).is_break()
+            {
+                break;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// The first `max` pairs with `from <= key < to`.

@@ -82,7 +82,7 @@ pub use incarnation::{incarnation, is_unconfirmed, raise_incarnation};
 pub use initialise::{initialise, initialise_at};
 #[cfg(feature = "testing")]
 pub use kv::MemKv;
-pub use kv::{Kv, KvRead, StateError};
+pub use kv::{Kv, KvRead, StateError, scan_changed};
 pub use level::format_level;
 pub use outage::outage_policy;
 pub use recovered::recovered_value;

@@ -38,6 +38,24 @@ async fn a_partitioned_leader_loses_its_lease_and_its_uncommitted_entries() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn commands_that_arrive_during_a_round_share_the_next_and_keep_their_order() {
+    let g = Members::new(2, 3).await;
+    let (leader, term) = g.leader().await;
+    g.converge().await;
+    g.net.set_faults(Faults { delay_min: SECOND / 20, delay_max: SECOND / 20, ..Faults::default() });
+    let records = || g.hosts[leader].config.metrics.wal_records();
+    let before = records();
+    let commands = Vec::from_iter((0..20u8).map(|number| Bytes::from(vec![number])));
+    let propose = async |command: &Bytes| {
+        sleep(Duration::from_millis(command[0].into())).await;
+        g.log(leader).propose_in(term, command.clone()).await.unwrap();
+    };
+    futures::future::join_all(commands.iter().map(propose)).await;
+    assert_eq!(records() - before, 2);
+    assert!(g.converge().await.ends_with(&commands));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_suspended_leader_reads_only_after_a_new_confirmation() {
     let g = Members::new(2, 3).await;
     let (leader, term) = g.leader().await;

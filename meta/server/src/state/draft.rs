@@ -2,7 +2,7 @@
 
 use super::Layers;
 use bytes::Bytes;
-use holdfast_meta_core::{Kv, KvRead, RowKey, StateError};
+use holdfast_meta_core::{Kv, KvRead, RowKey, StateError, scan_changed};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -18,38 +18,7 @@ impl KvRead for Draft<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), StateError> {
-        if from >= to {
-            return Ok(());
-        }
-        let mut ours = self.writes.range(RowKey::new(from)..RowKey::new(to)).peekable();
-        let mut stopped = false;
-        self.kv.scan(from, to, &mut |k, v| {
-            while let Some((key, value)) = ours.next_if(|(key, _)| key.as_slice() < k) {
-                if let Some(value) = value
-                    && visit(key, value).is_break()
-                {
-                    stopped = true;
-                    return ControlFlow::Break(());
-                }
-            }
-            let flow = match ours.next_if(|(key, _)| key.as_slice() == k) {
-                Some((_, None)) => ControlFlow::Continue(()),
-                Some((key, Some(value))) => visit(key, value),
-                None => visit(k, v),
-            };
-            stopped = flow.is_break();
-            flow
-        })?;
-        if !stopped {
-            for (key, value) in ours {
-                if let Some(value) = value
-                    && visit(key, value).is_break()
-                {
-                    break;
-                }
-            }
-        }
-        Ok(())
+        scan_changed(self.kv, &self.writes, from..to, visit)
     }
 }
 

@@ -132,9 +132,12 @@ impl Rewriter {
     /// The stripes of each job that storage nodes have built completely. Empty if none was asked.
     async fn build_elsewhere(&mut self, jobs: &[Job]) -> Result<Vec<Option<Vec<Arc<StripeMeta>>>>, Fault> {
         let (core, store) = (self.core.clone(), self.store.clone());
+        let is_on_ssds = |job: &Job| store.stripe_sizes(job.code).is_some_and(|sizes| !sizes.on_hard_disks);
         let is_suitable = |job: &Job| match job.content {
             Content::Staged(_) => false,
             Content::Members { .. } => job.code.is_some(),
+            // Chunks often fall due one by one.
+            Content::Runs(_) if job.purpose == Purpose::Compact && is_on_ssds(job) => job.code.is_some(),
             Content::Runs(_) => job.code.is_some() && (job.bytes() > STRIPE_BYTES_MAX.into() || jobs.len() > 1),
         };
         if jobs.is_empty() || !jobs.iter().all(is_suitable) || store.builders() < 2 || is_short(&store.room()) {
