@@ -235,6 +235,10 @@ impl Plan {
                 steps.push(generator.named("sync-replica"));
             }
         }
+        // A promotion ends what a replica has promised about its points.
+        if has_rounds {
+            steps.push(generator.named("settle"));
+        }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";
         let endings = ACTIONS.iter().filter(|action| is_ending(action) && has(action.feature));
