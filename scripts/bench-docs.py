@@ -327,7 +327,7 @@ def worst_loss(parts: list[Part]) -> str:
         return "No measured job is clearly slower than on a peer." if contests else ""
     worst = min(losses, key=lambda contest: contest.speed)
     job = f'"{worst.title}" ({worst.subject})'
-    return f"**The worst loss** to a peer in any workload is {factor(worst.speed)} the speed of {worst.rival}, in {job}."
+    return f"The worst loss to a peer in the standard workloads is {factor(worst.speed)} the speed of {worst.rival}, in {job}."
 
 
 def overheads(parts: list[Part]) -> str:
