@@ -246,9 +246,11 @@ async fn a_mount_that_reaches_only_followers_keeps_its_session_and_answers_recal
         for round in 0..2 {
             // The second round follows a failover.
             g.net.partition("a", leader_address(&g).await);
-            let commands = join_all((1..=20).map(|n| a.meta.submit(truncate(file, round * 20 + n))));
-            assert!(commands.await.iter().all(Result::is_ok), "seed {seed}");
+            // Commands start in order, but one that waits for a recall can be overtaken.
             stamp(&a, file).await;
+            let commands = join_all((1..=20).map(|n| a.meta.submit(truncate(file, round * 20 + n))));
+            let replies = commands.await;
+            assert!(replies.iter().all(Result::is_ok), "seed {seed}, round {round}: {replies:?}");
             sleep(2 * LEASE).await;
             let recalls = a.recalled().len();
             stamp(&b, file).await;
