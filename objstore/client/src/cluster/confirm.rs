@@ -9,6 +9,7 @@ use super::slot::Slots;
 use crate::{Error, Result};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use holdfast_objstore_proto::shard::{FlushToken, ShardKey};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -125,12 +126,21 @@ impl Cluster {
         if shards.absent.count_ones() > stripe.code.m as u32 {
             return Err(Error::Lost { stripe: stripe.id, why: "too many OSDs lost its shards before the flush".into() });
         }
-        if self.can_make_up(stripe, missing)
-            && let Some(restored) = Box::pin(self.make_up(stripe, missing, slots)).await
-        {
-            self.repair.degraded(stripe.id);
-            return Ok(restored);
+        let restored = match self.can_make_up(stripe, missing) {
+            true => Box::pin(self.make_up(stripe, missing, slots)).await,
+            false => Box::pin(self.rebuild_absent(stripe, shards, slots)).await,
+        };
+        restored.inspect(|_| self.repair.degraded(stripe.id)).ok_or(Error::Unavailable { up: short.up, need: short.need })
+    }
+
+    /// A full cluster has no space for a new stripe. An OSD that has lost a shard still has space for that shard.
+    async fn rebuild_absent(&self, stripe: &Arc<StripeMeta>, shards: Shards, slots: &Slots) -> Option<Arc<StripeMeta>> {
+        if shards.absent == 0 || shards.unconfirmed.count_ones() > stripe.code.m.into() {
+            return None;
         }
-        Err(Error::Unavailable { up: short.up, need: short.need })
+        let _memory = if stripe.len > STRIPE_BYTES_MAX { Some(self.reserve_memory(stripe.len).await) } else { None };
+        let mut rebuilt = stripe.clone();
+        let missing = self.make_again(&mut rebuilt, shards.unconfirmed, shards.absent).await;
+        below(&rebuilt, missing, slots).is_none().then_some(rebuilt)
     }
 }
