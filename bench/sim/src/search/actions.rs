@@ -76,6 +76,10 @@ pub struct Action {
 }
 
 impl Action {
+    pub fn may_stop_osds(&self) -> bool {
+        matches!(self.feature, Feature::Degraded | Feature::Outages) || matches!(self.name, "change-disk" | "restart" | "restore-metadata")
+    }
+
     /// These use a promise, so every plan with their feature ends with them.
     pub fn is_ending(&self) -> bool {
         matches!(self.name, "thin" | "undelete" | "inflict" | "restore-metadata" | "promote")
@@ -138,6 +142,7 @@ actions! {
     Files 3 Call "free" bulk::free { mount: MOUNT }
     Objects 10 Call "put" objects::put { place: Place, path: Path, kib: Kib, parts: Percent(20) }
     Objects 4 Call "get" objects::get { place: Place, path: Path }
+    Objects 3 Call "download" objects::download { place: Place, path: Path, seconds: OneOf(&[1, 3, 8]) }
     Objects 2 Call "delete" objects::delete { place: Place, path: Path }
     Objects 3 Call "copy-object" objects::copy { place: Place, path: Path, into: Place, to: Path }
     Objects 1 Call "tag" objects::tag { place: Place, path: Path }

@@ -62,6 +62,9 @@ const NETWORKED: [[u64; 5]; 7] =
 /// These features compete for space, and their faults need several of them in a certain order. One seed in four has little else.
 const SPACE: [Feature; 6] = [Feature::Bulk, Feature::Full, Feature::Copies, Feature::Clones, Feature::Backups, Feature::Repacking];
 
+/// The actions that change or remove the file at their `path`.
+const CHANGES: [&str; 8] = ["write", "update", "save", "truncate", "punch", "unlink", "put", "delete"];
+
 /// A segment that holds any stripe whole, as on a real device.
 const SEGMENT_KIB: u64 = 4352;
 
@@ -124,6 +127,28 @@ impl Generator {
         work.values.set("overlap", 1);
         fault.values.set("pause", self.rng.below(3 * work.values.get("gap")));
         work
+    }
+
+    /// Gives a download a large object, and changes that object while the download pauses.
+    fn around_download(&mut self, download: Step) -> [Step; 3] {
+        let (create, change) = (pick(&mut self.rng, &["write", "put"]), pick(&mut self.rng, &CHANGES));
+        let path = download.values.get("path");
+        let mut steps = [self.named(create), download, self.named(change)];
+        for (step, (pause, overlap)) in steps.iter_mut().zip([(0, 0), (0, 1), (500, 0)]) {
+            [("path", path), ("pause", pause), ("overlap", overlap)].into_iter().for_each(|(name, value)| step.values.set(name, value));
+        }
+        if !self.is_small {
+            steps[0].values.set("kib", pick(&mut self.rng, &[1024, 2500, 9000]));
+        }
+        steps
+    }
+
+    /// A source gains much data and loses it, with a round after each. Its replica promises to keep the point between.
+    fn damage_between_rounds(&mut self, has_bulk: bool) -> Vec<Step> {
+        let (add, remove) = if has_bulk && self.rng.coin() { ("make-many", "thin") } else { ("write-sparse", "free") };
+        let mut steps = Vec::from([add, "sync-replica", remove, "sync-replica"].map(|name| self.named(name)));
+        steps.iter_mut().for_each(|step| step.values.set("overlap", 0));
+        steps
     }
 
     /// Steps that leave a bucket with many files, and with dead bytes between them.
@@ -230,13 +255,17 @@ impl Plan {
             if has_rounds && removes_much {
                 steps.push(generator.named("sync-replica"));
             }
-            steps.push(step);
+            match step.action.name {
+                "download" => steps.extend(generator.around_download(step)),
+                _ => steps.push(step),
+            }
             if has_rounds && (removes_much || generator.rng.below(16) == 0) {
                 steps.push(generator.named("sync-replica"));
             }
         }
         // A promotion ends what a replica has promised about its points.
         if has_rounds {
+            steps.extend(generator.damage_between_rounds(has(Feature::Bulk)));
             steps.push(generator.named("settle"));
         }
         // A run ends by using a promise.

@@ -59,6 +59,9 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
         run.query(number, |service| Ok(crate::checkers::metadata(service))).await?.map_err(crate::stuck)??;
         metrics::count(site, &mut run.coverage.lock());
     }
+    if !is_synced {
+        live::check_write_back(run).await?;
+    }
     run.note(format_args!("the audit begins"));
     kept::audit(run, is_synced).await?;
     replayed::check(run).await?;

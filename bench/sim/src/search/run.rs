@@ -40,14 +40,16 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 13] = [
+const REQUIRED_EVENTS: [&str; 15] = [
     "backups restored",
     "committed states judged",
+    "destructive rounds",
     "feeds replayed",
     "files lost beyond the code",
     "gaps reported",
     "overlapping syncs judged",
     "points read back",
+    "slow downloads judged",
     "tolerated losses inflicted",
     "trees undeleted",
     "disks taken offline",
@@ -321,9 +323,13 @@ impl Run {
     }
 
     async fn take_steps(&self, steps: &[Step]) -> Result<(), Broken> {
-        let mut jobs = FuturesUnordered::new();
+        let (mut jobs, mut is_undisturbed) = (FuturesUnordered::new(), true);
         for (number, step) in (1..).zip(steps) {
             beside(&mut jobs, sleep(Duration::from_millis(step.values.get("pause")))).await?;
+            if is_undisturbed {
+                properties::shards::check_parity(self.site(0))?;
+                is_undisturbed = !step.action.may_stop_osds();
+            }
             self.note(format_args!("step {number}: {step}"));
             let (mode, (finished, has_finished)) = (step.action.mode, tokio::sync::oneshot::channel::<()>());
             let work = (step.action.run)(self, &step.values)
@@ -339,6 +345,9 @@ impl Run {
             }));
             let wait = if mode == Mode::Fault || step.values.is("overlap") { Duration::ZERO } else { STEP_WAIT };
             let _ = beside(&mut jobs, timeout(wait, has_finished)).await?;
+        }
+        if is_undisturbed {
+            properties::shards::check_parity(self.site(0))?;
         }
         self.note(format_args!("the end"));
         beside(&mut jobs, within(Box::pin(properties::finish(self)))).await?

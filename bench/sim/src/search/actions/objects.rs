@@ -8,7 +8,7 @@ use crate::search::files::{Done, Stop};
 use crate::search::model::{Cells, Change, EXPIRING, FileId, Outcome, Place, Targets, Version, site_of};
 use crate::search::mounts::{Claim, Claimed, Gateway};
 use crate::search::plan::Values;
-use crate::search::properties::kept::{get_object, get_version};
+use crate::search::properties::kept::{get_object, get_version, receive};
 use crate::search::properties::told::{self, Refusal};
 use crate::search::run::Run;
 use holdfast_objstore_base::clock::Clock;
@@ -167,6 +167,38 @@ pub async fn get(run: &Run, step: &Values) -> Result<(), Broken> {
         let seen =
             client.call(get_object(&client.gateway.door, &client.bucket, &key, None)).await.map_err(|error| client.fail(&error))??;
         Ok(run.with(|model, doubts| model.tree(client.place).check(&key, seen.as_deref(), doubts)).map(drop)?)
+    })
+    .await
+}
+
+/// A GET whose client pauses while other steps change the object. It returns the bytes of a prompt GET with the same ETag.
+/// In a tree, it may report the change instead.
+pub async fn download(run: &Run, step: &Values) -> Result<(), Broken> {
+    let key = path(step.get("path"));
+    on_bucket(run, step.index("place"), async |client| {
+        let (claimed, s3) = (client.claim(client.place, &key)?, client.gateway.door.operations());
+        let open = async || {
+            let input = GetObjectInput { bucket: client.bucket.clone(), key: key.clone(), ..Default::default() };
+            match client.call(s3.get_object(request(input))).await {
+                Err(error) if *error.code() == S3ErrorCode::NoSuchKey => Err(Stop::Skipped),
+                reply => reply.map(|reply| reply.output).map_err(|error| client.fail(&error)),
+            }
+        };
+        let prompt = open().await?;
+        let expected = client.call(receive(prompt.body)).await.map_err(|error| client.fail(&error))?;
+        let slow = open().await?;
+        drop(claimed);
+        tokio::time::sleep(Duration::from_secs(step.get("seconds"))).await;
+        let is_tree = !run.model.borrow_mut().bucket(client.place).is_flat;
+        match client.call(receive(slow.body)).await {
+            Ok(bytes) if slow.e_tag == prompt.e_tag && bytes != expected => {
+                return Err(Stop::Broken(("Kept", format!("a slow download of {key} has other bytes than its ETag"))));
+            }
+            Ok(_) => run.count("slow downloads judged"),
+            Err(error) if is_tree && error.message().is_some_and(|text| text.contains("changed while it was read")) => {}
+            Err(error) => return Err(client.fail(&error)),
+        }
+        Ok(())
     })
     .await
 }

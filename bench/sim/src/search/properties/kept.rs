@@ -12,7 +12,7 @@ use futures::TryStreamExt;
 use holdfast_fs_vfs::{Config, DirItem, Error, NoKernel, NodeId, OpenFlags, ROOT, Vfs};
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_s3::{Door, request};
-use s3s::dto::{GetObjectInput, ListObjectsV2Input};
+use s3s::dto::{GetObjectInput, ListObjectsV2Input, StreamingBlob};
 use s3s::{S3, S3Error, S3ErrorCode, S3Result};
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,15 +38,19 @@ pub async fn get_version(
         Err(error) if matches!(error.code(), S3ErrorCode::NoSuchKey | S3ErrorCode::NoSuchVersion) => return Ok(Ok(None)),
         reply => reply?.output,
     };
-    // Each piece holds memory of the gateway until it is dropped.
-    let copied = output.body.expect("a GET has a body").try_fold(Vec::new(), async |mut bytes, piece| {
-        bytes.extend_from_slice(&piece);
-        Ok(bytes)
-    });
-    let bytes = copied.await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, e.to_string()))?;
+    let bytes = receive(output.body).await?;
     Ok(content::read(0, &bytes)
         .map(|cells| Some((cells.into(), output.version_id)))
         .map_err(|why| ("right bytes", format!("{key}: {why}"))))
+}
+
+/// Copies the body of a GET. Each piece holds memory of the gateway until it is dropped.
+pub async fn receive(body: Option<StreamingBlob>) -> S3Result<Vec<u8>> {
+    let copied = body.expect("a GET has a body").try_fold(Vec::new(), async |mut bytes, piece| {
+        bytes.extend_from_slice(&piece);
+        Ok(bytes)
+    });
+    copied.await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, e.to_string()))
 }
 
 /// A mount that only the simulator uses.

@@ -6,7 +6,7 @@ use crate::history::End;
 use crate::search::actions::{bulk, faults::Busy};
 use crate::search::model::{site_of, twin_of};
 use crate::search::run::Run;
-use crate::search::site::{Site, poll};
+use crate::search::site::{PATIENCE, Site, poll};
 use crate::{Broken, stuck};
 use holdfast_objstore_proto::meta::HoldChange;
 use holdfast_objstore_proto::replication::ReplicationChange;
@@ -168,6 +168,17 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
     let (disks, renewed) = (site.disks(), site.renewed.take());
     site.hurt.borrow_mut().retain(|key| !renewed.contains(key) && disks.iter().any(|disk| (disk.host, disk.device) == *key));
     site.is_whole.set(true);
+    Ok(())
+}
+
+/// A fault can excuse a failed sync. On a healed cluster, each mount must still commit or drop all that it holds.
+pub async fn check_write_back(run: &Run) -> Result<(), Broken> {
+    for mount in run.clients.all() {
+        let drained = poll(PATIENCE, || (!mount.vfs.has_unsynced()).then_some(()));
+        if mount.access.power.during(drained).await == Some(None) {
+            return Err(("Live", format!("{} does not finish its write-back", mount.address)));
+        }
+    }
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Kept, for single shards: a sound OSD deletes no shard that a record relies on. Repair would hide such a deletion from the audits.
+//! Kept, for single shards: a stripe gets its parity, and a sound OSD deletes none of it. Repair would hide both faults from the audits.
 
 use super::facts::working_disks;
 use crate::Broken;
@@ -27,5 +27,15 @@ impl Listings {
             self.0.insert(disk.osd, (osd.run(), keys));
         }
         Ok(())
+    }
+}
+
+/// While every OSD has been in service, no stripe has less parity than the codes in use. A full OSD is no excuse.
+pub fn check_parity(site: &Site) -> Result<(), Broken> {
+    let stripes = site.background().and_then(|leader| leader.service.stripes(None, usize::MAX).ok()).unwrap_or_default();
+    let least = site.codes.borrow().iter().map(|code| code.m).min().unwrap_or(0);
+    match stripes.iter().find(|stripe| !stripe.is_bare() && stripe.code.m < least) {
+        Some(stripe) => Err(("Kept", format!("no OSD has failed, but {stripe:?} has fewer than {least} parity shards"))),
+        None => Ok(()),
     }
 }
