@@ -18,6 +18,9 @@ hosts   a remote mount of three nodes on loopback, 4+2
 s3      Holdfast and MinIO, both 4+2
 meta    metadata on the filesystem of DIR, a passthrough, 4+2, JuiceFS, SeaweedFS and a remote mount
 
+everyday  the everyday jobs of `bench meta` on the filesystem of DIR, a remote mount of three nodes and JuiceFS
+serial    the CPU time of the busiest thread for each kind of request
+
 --baseline adds the columns baseline-1+0 and baseline-4+2 to mount and ram, and the column baseline to hosts, s3 and meta.
 """
 
@@ -37,7 +40,7 @@ from types import ModuleType
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from jobs import harddisks, sharing, updated
+from jobs import harddisks, serial, sharing, updated
 from jobs.common import Holdfast, Report
 from jobs.peers import CodedMinio, measured_round_trip, program
 from jobs.results import Rounds, read_results, results, run_bench
@@ -62,8 +65,11 @@ FLAGS = {
     "hosts": FIO,
     "s3": {"rounds": "5 3 1", "runtime": "5s 1s 100ms", "objects": "2500 500 8"} | SETTLE,
     "meta": {"rounds": "3 3 1", "files": "10000 1500 10", "entries": "8820 1323 24"} | SETTLE,
+    "everyday": {"rounds": "3 3 1", "files": "10000 2000 40", "entries": "8820 1323 42"} | SETTLE,
+    "serial": {"rounds": "5 3 1", "mib": "64 64 1", "calls": "125 125 2"},
 }
 JOBS = {
+    "everyday": "everyday",
     "ram": "seq-read,seq-read-x4,seq-write,seq-write-x4",
     "volume": "first-write,randwrite-qd1,randwrite-qd32",
     "hosts": "first-write,seq-read,randread-qd1,seq-write,randwrite-qd1-fdatasync,randwrite-qd32",
@@ -82,7 +88,7 @@ HARD_DISK_JOBS = {
     "mixed": "six readers and six writers",
     "read-photos": "whole files of 300 kB, read at random",
 }
-FILESYSTEMS = ["JuiceFS", "SeaweedFS"]
+FILESYSTEMS = {"JuiceFS": "juicefs", "SeaweedFS": "seaweedfs"}
 
 
 @dataclass
@@ -124,7 +130,7 @@ class Part:
         module.flags(parser)
         systems = ",".join(system for system, column in columns.items() if column not in self.args.without)
         flags = [f"--{flag}={value}" for flag, value in settings.items()]
-        return module.measure(self.work, parser.parse_args([f"--systems={systems}", *flags]))
+        return module.measure(self.work, parser.parse_args([f"--systems={systems}", *flags] if columns else flags))
 
     def harddisks(self) -> None:
         settings = self.settings() | {"jobs": f"^({'|'.join(HARD_DISK_JOBS)})$"}
@@ -147,6 +153,9 @@ class Part:
     def sharing(self) -> None:
         self.save(self.job(sharing, COLUMNS, self.settings()))
 
+    def serial(self) -> None:
+        self.save(self.job(serial, {}, self.settings()))
+
     def builds(self, own: str) -> dict[str, str]:
         """The binary of each Holdfast column."""
         return {own: HOLDFAST} | ({"baseline": self.args.baseline} if self.args.baseline else {})
@@ -164,13 +173,13 @@ class Part:
             peers += self.holdfast_peer(f"baseline-{code}", code, self.args.baseline)
         return peers
 
-    def other_peers(self) -> list[str]:
+    def other_peers(self, systems: dict[str, str] = FILESYSTEMS) -> list[str]:
         peers = []
-        for name in FILESYSTEMS:
+        for name, system in systems.items():
             if name not in self.args.without:
-                peer = self.servers.enter_context(filesystem(name.lower(), self.work / name))
+                peer = self.servers.enter_context(filesystem(system, self.work / name))
                 self.notes.append(peer.note)
-                peers += [f"--peer={name}={peer.mount}", f"--peer-data={name}={peer.data[0]}"]
+                peers += [f"--peer={name}={peer.mount}", *(f"--peer-data={name}={data}" for data in peer.data)]
         return peers
 
     def mount(self) -> None:
@@ -227,6 +236,9 @@ class Part:
             peers.append(self.remote_peer())
         self.bench("meta", self.work, "--code=4+2", *peers)
 
+    def everyday(self) -> None:
+        self.bench("meta", self.work, *self.other_peers({"Holdfast": "hosts", "JuiceFS": "juicefs"}))
+
 
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -237,7 +249,7 @@ def arguments() -> argparse.Namespace:
     for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
         parser.add_argument(f"--{flag}", help="replaces the preset's value")
     parser.add_argument("--resume", action="store_true", help="keep the parts that were completed with the same binaries and options")
-    parser.add_argument("--jobs", help="the jobs to run, separated by commas; the first three parts always run all")
+    parser.add_argument("--jobs", help="the jobs to run, separated by commas; serial and the first three parts always run all")
     optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "remote"]
     parser.add_argument("--without", choices=optional, action="append", default=[], help="leave out a column")
     parser.add_argument("--baseline", metavar="[NAME=]BINARY", help="an earlier holdfast binary, and its description in the results")

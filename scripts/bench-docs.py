@@ -14,11 +14,13 @@ from typing import Any
 from bench_charts import Bar, Panel, chart, number
 
 # These parts have markers of their own on the performance page.
-WORKLOADS = ("harddisks", "updated", "sharing")
+WORKLOADS = ("harddisks", "updated", "sharing", "everyday", "serial")
 PARTS = {
     "harddisks": "Hard disks",
     "updated": "A large file",
     "sharing": "Several mounts",
+    "everyday": "Everyday programs",
+    "serial": "Many cores",
     "layouts": "Six limited devices",
     "mount": "Mount",
     "ram": "OSDs in RAM",

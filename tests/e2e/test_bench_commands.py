@@ -361,6 +361,18 @@ def test_one_run_fills_the_leading_workloads(work):
     assert "twelve writers" in Path(work, "docs/charts/harddisks.svg").read_text()
 
 
+@pytest.mark.full
+def test_one_run_fills_the_everyday_programs_and_the_serial_times(work):
+    generate = copy_docs(work)
+    flags = ["--preset", "tiny", "--without", "JuiceFS", "--out", f"{work}/bench/results"]
+    run(sys.executable, REPO / "scripts/bench-all.py", work, "everyday", "serial", *flags, timeout=550)
+    run(*generate)
+    page = Path(work, "docs/reference/performance.md").read_text()
+    assert page.count("\n| cold: ") == 8 and page.count(" | µs | ") == 9
+    rows = json.loads(Path(work, "bench/results/serial.json").read_text())["rows"]
+    assert all(column["stats"]["median"] > 0 for row in rows for column in row["columns"])
+
+
 def test_the_readme_charts_the_results_and_names_the_worst_loss_that_is_no_tie(work: str) -> None:
     def row(job: str, median: int, highest: int) -> dict[str, object]:
         stats = {"Holdfast": {"median": median, "min": median, "max": highest}, "JuiceFS": {"median": 20, "min": 19, "max": 21}}

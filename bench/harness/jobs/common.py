@@ -128,6 +128,21 @@ def cpu_seconds(node: Any) -> float:
     return time.clock_gettime(~node.process.pid << 3 | 2)
 
 
+def thread_ids(nodes: Iterable[Any]) -> list[int]:
+    """With `--supervise`, those of the supervisor and of its child."""
+    started = [node.process.pid for node in nodes]
+    children = [child for pid in started for child in run("pgrep", "-P", pid, check=False).stdout.split()]
+    return [int(thread) for pid in [*started, *children] for thread in os.listdir(f"/proc/{pid}/task")]
+
+
+def thread_seconds(nodes: Iterable[Any]) -> dict[int, float]:
+    used = {}
+    for thread in thread_ids(nodes):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
+            used[thread] = int(Path(f"/proc/{thread}/schedstat").read_text().split()[0]) / 1e9
+    return used
+
+
 def wait_until_idle(nodes: Sequence[Any], interval_s: float, limit_s: float = LIMIT_SECONDS) -> None:
     """Waits for an interval in which the processes use less than a tenth of a core."""
 

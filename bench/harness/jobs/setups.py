@@ -16,7 +16,7 @@ from multihost import PATIENCE
 
 from . import peers
 from .background import Background
-from .common import LIMIT_SECONDS, Holdfast, shards
+from .common import LIMIT_SECONDS, Holdfast, shards, thread_ids
 
 # The number of hosts, and the code.
 NETWORKED = {"remote": (1, "1+0"), "hosts": (3, "4+2")}
@@ -86,10 +86,7 @@ class Servers:
         self.background = Background(self.processes)
 
     def threads(self) -> list[int]:
-        """With `--supervise`, those of the supervisor and of its child."""
-        started = [server.process.pid for server in self.processes]
-        children = [child for pid in started for child in run("pgrep", "-P", pid, check=False).stdout.split()]
-        return [int(thread) for pid in [*started, *children] for thread in os.listdir(f"/proc/{pid}/task")]
+        return thread_ids(self.processes)
 
     def sync(self) -> None:
         run(self.client.binary, "admin", "sync", self.mount, timeout=LIMIT_SECONDS)
@@ -189,6 +186,19 @@ def on_loopback(
         flags = [f"--token-file={token}", *build.mount_flags, *mount_flags]
         clients = [stack.enter_context(LoopbackMount(work / f"client{number}", source, *flags, **process)) for number in range(mounts)]
         yield Servers(f"Holdfast runs as {hosts} nodes at {code}{'' if disks else ' on one disk'}, with remote mounts.", clients, nodes)
+
+
+@contextlib.contextmanager
+def gateway_of(servers: Servers, work: Path, *flags: str) -> Iterator[Holdfast]:
+    """A further node of a cluster on loopback. It only serves S3."""
+    first, token = servers.nodes[0], work / "token"
+    work.mkdir()
+    token.touch(0o600)
+    token.write_text(first.cli("cluster", "token").stdout)
+    address = next(flag for flag in first.options if flag.startswith("--advertise=")).partition("=")[2]
+    with contextlib.ExitStack() as stack:
+        own = ["--roles=gateway", "--host=gateway", f"--listen=127.0.0.1:{peers.free_port(stack)}", *flags]
+        yield stack.enter_context(Holdfast(work, None, f"--join={address}", f"--token-file={token}", *own, mount=False, s3=True))
 
 
 Filesystem = Servers | peers.Peer

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from cluster import drop_kernel_caches
 
-from .common import MIB, counters, cpu_seconds
+from .common import MIB, counters, cpu_seconds, thread_seconds
 from .disks import space_samples
 from .setups import Servers
 from .workloads import NEED_SMALL_FILES, Done, LargeFiles, on_small_files
@@ -28,14 +28,6 @@ def busy_loops(count: int) -> Iterator[None]:
             loop = stack.enter_context(subprocess.Popen(["setpriv", "--pdeathsig", "KILL", "sh", "-c", "while :; do :; done"]))
             stack.callback(loop.kill)
         yield
-
-
-def thread_seconds(servers: Servers) -> dict[int, float]:
-    seconds = {}
-    for thread in servers.threads():
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The thread has ended.
-            seconds[thread] = int(Path(f"/proc/{thread}/schedstat").read_text().split()[0]) / 1e9
-    return seconds
 
 
 class Turns:
@@ -106,9 +98,9 @@ class Turns:
         processes = self.servers.processes
         disk_before = sum(counters(processes, DISK_BYTES).values())
         with busy_loops(self.args.busy):
-            cpu_before, threads_before = sum(map(cpu_seconds, processes)), thread_seconds(self.servers)
+            cpu_before, threads_before = sum(map(cpu_seconds, processes)), thread_seconds(processes)
             done = workload()
-            threads, cpu = thread_seconds(self.servers), sum(map(cpu_seconds, processes)) - cpu_before
+            threads, cpu = thread_seconds(processes), sum(map(cpu_seconds, processes)) - cpu_before
         disk_bytes = sum(counters(processes, DISK_BYTES).values()) - disk_before
         busiest = max(seconds - threads_before.get(thread, 0) for thread, seconds in threads.items())
         figures = {
