@@ -7,6 +7,13 @@ static mut UNGUARDED: u64 = 0;
 /// Makes the threads take turns without synchronising them.
 static TURN: AtomicU8 = AtomicU8::new(0);
 
+/// A busy loop would push the racing access out of the sanitizer's history, which then drops the report.
+fn wait_for(turn: u8) {
+    while TURN.load(Relaxed) != turn {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+    }
+}
+
 fn main() {
     let bug = std::env::args().nth(1).unwrap_or_default();
     if bug == "address" {
@@ -21,12 +28,12 @@ fn main() {
     std::thread::scope(|scope| {
         for (turn, guarded) in (0..).zip([guarded.clone(), guarded]) {
             scope.spawn(move || {
-                while TURN.load(Relaxed) != turn {}
+                wait_for(turn);
                 if races {
                     unsafe { UNGUARDED += 1 };
                 }
                 TURN.fetch_add(1, Relaxed);
-                while TURN.load(Relaxed) != 2 {}
+                wait_for(2);
                 (0..1000).for_each(|_| *guarded.lock().unwrap() += 1);
             });
         }
