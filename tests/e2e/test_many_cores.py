@@ -12,6 +12,8 @@ from cluster import HOLDFAST, Cluster, run, wait_for
 from loopback import Site, cli
 
 pytestmark = pytest.mark.root
+# pytest's selection for each part. One run of all parts can exceed a test's time limit.
+CHECKS = {"histories": "linearizable", "models": "model", "restarts": "under_load and False", "crashes": "under_load and True"}
 
 
 def churn(top, other, seed):
@@ -62,7 +64,8 @@ def test_chunks_that_several_threads_compact_keep_their_bytes(work):
 @pytest.mark.full
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("threads", [8, 16])
-def test_the_checks_of_coherence_and_restarts_hold_with_many_threads(threads):
+@pytest.mark.parametrize("check", CHECKS)
+def test_the_checks_of_coherence_and_restarts_hold_with_many_threads(check, threads):
     files = [Path(__file__).with_name(f"test_{name}.py") for name in ["shares", "delegations", "restarts"]]
-    wanted = "linearizable or model or under_load"
+    wanted = CHECKS[check]
     run(sys.executable, "-m", "pytest", "-q", *files, "-k", wanted, env={**os.environ, "HOLDFAST_THREADS": str(threads)}, timeout=1700)

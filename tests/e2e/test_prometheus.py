@@ -71,6 +71,7 @@ def test_every_query_evaluates_against_a_scraped_cluster(lab):
     c.restart()
     a.cli("quota", "set", "shared", "--bytes", "1T", "--files", "1M")
     mount, server = lab.mount("x", options=flags), lab.host("prometheus")
+    a.cli("webhook", "create", "feed", "--url", f"http://{server.ip}:9090/unknown", "--bucket", "shared")
     job = {"job_name": "holdfast", "static_configs": [{"targets": [f"{host.ip}:9400" for host in (a, b, c, mount)]}]}
     config = {"global": {"scrape_interval": "2s", "evaluation_interval": "2s"}, "rule_files": [str(RULES)], "scrape_configs": [job]}
     Path(server.dir, "config.yml").write_text(json.dumps(config))
@@ -97,7 +98,7 @@ def test_every_query_evaluates_against_a_scraped_cluster(lab):
         return not queries
 
     with writing(mount.path("busy")):
-        wait_for("a value for every query", all_have_values)
+        wait_for(("a value for each of these queries", queries), all_have_values)
 
     def rules():
         return {rule["name"]: rule for group in api("rules")["groups"] for rule in group["rules"]}
