@@ -41,6 +41,14 @@ pub(crate) fn code(kv: &(impl KvRead + ?Sized), id: BucketId) -> Done<Option<Cod
     Ok(load::<BucketRecord>(kv, &keys::bucket(id))?.map(|b| b.code))
 }
 
+/// The code for copies of its files. The open files of a deleted bucket get the cluster's present code, if the cluster has a map.
+pub(crate) fn code_for_copies(kv: &dyn KvRead, id: BucketId) -> Done<Option<Code>> {
+    match code(kv, id)? {
+        None => Ok(shared::code_after_deletion(kv, &[])?),
+        code => Ok(code),
+    }
+}
+
 pub(crate) fn by_name(kv: &(impl KvRead + ?Sized), name: &[u8]) -> Done<(BucketId, BucketRecord)> {
     let id: BucketId = load(kv, &keys::bucket_name(name))?.ok_or(MetaError::NoSuchBucket)?;
     let record = load(kv, &keys::bucket(id))?.ok_or_else(|| broken(format!("{id} has a name and no record")))?;

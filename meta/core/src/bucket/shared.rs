@@ -8,7 +8,7 @@ use crate::tx::Tx;
 use crate::{KvRead, StateError, keys};
 use bytes::Bytes;
 use holdfast_objstore_proto::{BucketId, Code, StripeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn add(tx: &mut Tx, clone: BucketId, stripe: StripeId) {
     tx.put(keys::shared_stripe(clone, stripe), Bytes::new());
@@ -70,15 +70,16 @@ pub(crate) fn clones_of_each(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<Ve
     Ok(found)
 }
 
-/// The code with the most parity among the clones that took the stripe.
-pub(crate) fn code_of_clones(kv: &dyn KvRead, stripe: StripeId) -> Result<Option<Code>, StateError> {
+/// The code for a copy of these stripes of a deleted bucket: that with the most parity among the clones that took any, or else the cluster's.
+pub(crate) fn code_after_deletion(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<Option<Code>, StateError> {
     let mut codes = Vec::new();
-    for clone in clones(kv)? {
-        if kv.get(&keys::shared_stripe(clone, stripe))?.is_some() {
-            codes.extend(load::<BucketRecord>(kv, &keys::bucket(clone))?.map(|record| record.code));
-        }
+    for clone in BTreeSet::from_iter(clones_of_each(kv, stripes)?.into_iter().flatten()) {
+        codes.extend(load::<BucketRecord>(kv, &keys::bucket(clone))?.map(|record| record.code));
     }
-    Ok(codes.into_iter().max_by_key(|code| code.m))
+    match codes.into_iter().max_by_key(|code| code.m) {
+        None => Ok(crate::cluster_map(kv)?.map(|map| map.code)),
+        code => Ok(code),
+    }
 }
 
 /// Finds the bucket whose code a stripe should have.

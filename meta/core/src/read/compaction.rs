@@ -86,7 +86,7 @@ fn plan(kv: &dyn KvRead, id: ChunkId, fragments_min: usize) -> Done<Option<Compa
         return Ok(None);
     }
     let runs = moving.into_iter().map(|candidate| candidate.run).collect();
-    Ok(Some(CompactionPlan { bucket: inode.bucket, code: bucket::code(kv, inode.bucket)?, runs, truncated }))
+    Ok(Some(CompactionPlan { bucket: inode.bucket, code: bucket::code_for_copies(kv, inode.bucket)?, runs, truncated }))
 }
 
 fn is_worth_copying(moving: &[Candidate], fragments_min: usize) -> bool {

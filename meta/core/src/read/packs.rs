@@ -45,7 +45,7 @@ impl Place {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gathered {
     pub bucket: BucketId,
-    /// The bucket's code, or that of a clone which has outlived it. `None` when only open orphans are left of it.
+    /// The bucket's code, that of a clone which has outlived it, or else that of the cluster map. `None` without any of them.
     pub code: Option<Code>,
     pub places: Vec<Place>,
     /// Data bytes of them all.
@@ -135,7 +135,7 @@ impl<'a> Gathering<'a> {
         let Some(mut found) = self.found.filter(|f| !f.places.is_empty()) else { return Ok(Ok(None)) };
         found.last = self.last;
         found.code = match bucket::code(self.kv, found.bucket) {
-            Ok(None) => bucket::shared::code_of_clones(self.kv, found.places[0].stripe)?,
+            Ok(None) => bucket::shared::code_after_deletion(self.kv, &Vec::from_iter(found.places.iter().map(|place| place.stripe)))?,
             Ok(code) => code,
             Err(crate::fail::Fail::State(e)) => return Err(e),
             Err(crate::fail::Fail::Meta(e)) => return Ok(Err(e)),
@@ -312,7 +312,7 @@ pub fn separate_clones(kv: &dyn KvRead, found: &Gathered) -> Result<MetaResult<V
     for places in by_clones.into_values() {
         let code = match crate::target_code(kv, keepers.of(kv, places[0].stripe, found.bucket)?)? {
             Some((code, _)) => Some(code),
-            None => bucket::shared::code_of_clones(kv, places[0].stripe)?,
+            None => bucket::shared::code_after_deletion(kv, &[places[0].stripe])?,
         };
         groups.push(Gathered { code, bytes: places.iter().map(|place| u64::from(place.len)).sum(), places, ..*found });
     }

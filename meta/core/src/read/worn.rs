@@ -213,7 +213,7 @@ pub struct WornRun {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Worn {
     pub runs: Vec<WornRun>,
-    /// Of the runs, if there are any; the code is `None` when the bucket is gone.
+    /// Of the runs, if there are any; the code is `None` when the bucket is gone and the cluster has no map.
     pub bucket: BucketId,
     pub code: Option<Code>,
     pub bytes: u64,
@@ -379,7 +379,7 @@ pub fn gather_worn_in(
     }
     let mut worn = pass.worn;
     if !worn.runs.is_empty() {
-        worn.code = match bucket::code(kv, worn.bucket) {
+        worn.code = match bucket::code_for_copies(kv, worn.bucket) {
             Ok(code) => code,
             Err(crate::fail::Fail::State(e)) => return Err(e),
             Err(crate::fail::Fail::Meta(e)) => return Ok(Err(e)),

@@ -326,6 +326,24 @@ fn the_small_stripes_of_a_deleted_source_are_packed_in_the_code_of_its_clone() {
 }
 
 #[test]
+fn a_clone_decides_the_code_of_a_pack_whose_first_member_it_lacks() {
+    let mut w = World::new();
+    let (home, dir) = (w.tree.id, w.tree.root);
+    for n in ["orphan", "kept"] {
+        let file = w.file(dir, n);
+        w.write_inline(file, 0, 100);
+    }
+    w.run(Command::Unlink { dir, name: name("orphan") });
+    let clone = w.begin_clone(home, None, "copy");
+    w.finish_job(clone.id);
+    assert_eq!(w.serve(deletion(home, w.search_locks(home).unwrap())), Reply::Done);
+    w.finish_job(home);
+    let found = read::gather_staged(&w.kv, read::PackBounds { bytes_max: 1 << 20, members_max: 8 }).unwrap().unwrap().unwrap();
+    assert!(!shared::contains(&w.kv, clone.id, found.places[0].stripe).unwrap());
+    assert_eq!((found.places.len(), found.code), (2, Some(clone.code)));
+}
+
+#[test]
 fn deleting_a_source_starts_a_scan_for_its_clone_if_either_code_was_changed() {
     for changes_source in [false, true] {
         let mut w = World::new();
