@@ -35,7 +35,8 @@ class RecordingDisk:
         self.server = subprocess.Popen([FAULTDISK, "serve", self.dir, self.back, size, f"log={self.log}"], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         wait_for("the recording disk", lambda: os.path.exists(os.path.join(self.dir, "ctl")))
         self.loop, self.device = attach(os.path.join(self.dir, "disk"), device)
-        run("mkfs.ext4", "-q", "-F", self.loop)
+        # A discard is recorded as zeros, so every replay would write the whole disk.
+        run("mkfs.ext4", "-q", "-F", "-E", "nodiscard,lazy_itable_init=0", self.loop)
         run("mount", self.loop, self.point)
         self.ctl = open(os.path.join(self.dir, "ctl"), "wb", buffering=0)
 
