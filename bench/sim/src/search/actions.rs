@@ -3,6 +3,7 @@
 //! A step may come in any state. It does nothing if its subject is missing, and an operator's command may be refused.
 //! A fault does nothing if it would exceed what the guarantees cover.
 
+mod appends;
 mod backups;
 pub mod buckets;
 pub mod bulk;
@@ -12,6 +13,7 @@ pub mod faults;
 mod files;
 mod objects;
 mod offline;
+mod program;
 pub mod races;
 pub mod replicas;
 mod settings;
@@ -129,6 +131,10 @@ actions! {
         mount: MOUNT, mounts: OneOf(&[1, 1, 2, 3]), count: OneOf(&[2, 3, 8]), blocks: OneOf(&[1, 4]), cells: OneOf(&[1, 8, 8, 40]),
         calls: OneOf(&[10, 30]), direct: OneOf(&[0, 50, 100]), reopens: OneOf(&[0, 10, 40]), gap: OneOf(&[0, 3, 3, 100])
     }
+    Races 5 Call "appends" appends::run {
+        mount: MOUNT, mounts: OneOf(&[1, 2, 2, 3]), count: OneOf(&[2, 3, 6]), cells: OneOf(&[1, 3, 8, 40]),
+        calls: OneOf(&[10, 30]), direct: OneOf(&[0, 50, 100]), reopens: OneOf(&[0, 10, 40]), gap: OneOf(&[0, 3, 100, 1500])
+    }
     SharedWrites 10 Call "share" shared::share { file: Shared, mounts: OneOf(&[3, 5, 6, 7, 7]), calls: OneOf(&[2, 6, 30]), ends: Percent(50) }
     SharedWrites 8 Call "use" shared::use_once { mount: MOUNT, file: Shared, call: Below(shared::CALLS) }
     Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15) }
@@ -190,5 +196,6 @@ actions! {
     Outages 1 Fault "hold-drops" disks::hold_drops { disk: Below(12) }
     LostMounts 5 Fault "crash" faults::crash { mounts: OneOf(&[1, 2, 4, 1, 2, 4, 3, 5, 6, 7]) }
     LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }
+    LostMounts 2 Fault "stall-kernel" faults::stall_kernel { mount: MOUNT, seconds: OneOf(&[1, 4, 20, 40]), evict: Percent(50) }
     LostMounts 1 Fault "evict" faults::evict { mount: MOUNT, now: Percent(50) }
 }

@@ -120,7 +120,7 @@ impl Generator {
         self.step(actions::named(name).expect("the table has the action"))
     }
 
-    /// A write that is under way when `fault` begins.
+    /// A write that is under way when a fault or an operator's change begins.
     fn work_for(&mut self, fault: &mut Step) -> Step {
         let mut work = self.named("stream");
         work.values.set("mount", fault.values.get("mount"));
@@ -247,7 +247,7 @@ impl Plan {
             let mut left = generator.rng.below(weights.iter().sum());
             let chosen = weights.iter().position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none());
             let mut step = generator.step(&ACTIONS[chosen.expect("the draw is below the sum")]);
-            if step.action.mode == Mode::Fault && generator.rng.coin() {
+            if (step.action.mode == Mode::Fault || step.action.feature == Feature::Operating) && generator.rng.coin() {
                 steps.push(generator.work_for(&mut step));
             }
             // A round matters most on each side of a step that removes much.

@@ -8,6 +8,7 @@ use holdfast_objstore_base::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
+use tokio::sync::oneshot;
 
 pub const PAGE_CELLS: usize = 8;
 const PAGE_BYTES: usize = PAGE_CELLS * CELL;
@@ -31,6 +32,7 @@ struct State {
     invalidations: BTreeMap<NodeId, u64>,
     /// The stores that were written back, each with whether that succeeded.
     written: Vec<(WriteId, bool)>,
+    stall: Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>,
 }
 
 struct Page {
@@ -84,6 +86,13 @@ impl Kernel {
         }
     }
 
+    /// Holds up the next invalidation of pages. The receiver hears that it has begun, and dropping the sender lets it go on.
+    pub fn stall(&self) -> (oneshot::Receiver<()>, oneshot::Sender<()>) {
+        let ((begin, has_begun), (end, has_ended)) = (oneshot::channel(), oneshot::channel());
+        self.0.state.lock().stall = Some((begin, has_ended));
+        (has_begun, end)
+    }
+
     pub fn take_written(&self) -> Vec<(WriteId, bool)> {
         std::mem::take(&mut self.0.state.lock().written)
     }
@@ -94,6 +103,11 @@ impl KernelNotify for Kernel {
         let kernel = self.clone();
         Box::pin(async move {
             if offset >= 0 {
+                let stall = kernel.0.state.lock().stall.take();
+                if let Some((begin, has_ended)) = stall {
+                    let _ = begin.send(());
+                    let _ = has_ended.await;
+                }
                 let count = kernel.0.state.lock().invalidations.get(&node).copied().unwrap_or(0);
                 if let delay_ms @ 1.. = (node.0 ^ count) % (kernel.0.delay_ms_max + 1) {
                     tokio::time::sleep(std::time::Duration::from_millis(delay_ms)).await;

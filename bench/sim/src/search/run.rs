@@ -40,7 +40,7 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 15] = [
+const REQUIRED_EVENTS: [&str; 16] = [
     "backups restored",
     "committed states judged",
     "destructive rounds",
@@ -50,6 +50,7 @@ const REQUIRED_EVENTS: [&str; 15] = [
     "overlapping syncs judged",
     "points read back",
     "slow downloads judged",
+    "synced logs judged",
     "tolerated losses inflicted",
     "trees undeleted",
     "disks taken offline",

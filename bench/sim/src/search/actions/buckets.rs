@@ -45,7 +45,7 @@ pub async fn clone(run: &Run, step: &Values) -> Result<(), Broken> {
         await_jobs(run, 0).await?;
         if exists(run, 0, BUCKETS[clone]).await? {
             tree.versions.clear();
-            tree.keeps_versions = false;
+            (tree.keeps_versions, tree.is_versioned) = (false, false);
             run.model.borrow_mut().buckets.insert(clone, Bucket { name: BUCKETS[clone].into(), is_flat, tree, ..Bucket::default() });
             [place, clone].into_iter().for_each(|place| run.effect(place, Feature::Clones));
         }

@@ -18,6 +18,8 @@ use tokio::time::{sleep, timeout};
 
 /// A power cut that waits for a number of steps comes after this time at the latest.
 const STEPS_WAIT: Duration = Duration::from_secs(2);
+/// A stall ends unused if the mount invalidates nothing for this time.
+const STALL_WAIT: Duration = Duration::from_secs(10);
 const LATE_MAX: Duration = Duration::from_secs(10);
 
 /// Keeps other steps from stopping, starting or changing a host.
@@ -187,6 +189,26 @@ pub async fn isolate(run: &Run, step: &Values) -> Result<(), Broken> {
     }
     sleep(seconds(step)).await;
     world.map_or_else(|| mount.objects.hang(false), |world| world.network.rejoin(&mount.address));
+    Ok(())
+}
+
+/// The kernel takes `seconds` over a mount's next invalidation, as it does for a locked page. With `evict`, the operator evicts the
+/// mount meanwhile. Its programs go on.
+pub async fn stall_kernel(run: &Run, step: &Values) -> Result<(), Broken> {
+    let Some(mount) = run.clients.running(step.index("mount")) else { return Ok(()) };
+    let (has_begun, end) = mount.kernel.stall();
+    if !timeout(STALL_WAIT, has_begun).await.is_ok_and(|sent| sent.is_ok()) {
+        return Ok(());
+    }
+    strike(run, step.index("mount"));
+    run.count("invalidations stalled");
+    if step.is("evict") {
+        evict(run, &Values(vec![("mount", step.get("mount"))])).await?;
+    }
+    sleep(seconds(step)).await;
+    // The mount may have begun another session, which the same invalidation holds up.
+    strike(run, step.index("mount"));
+    drop(end);
     Ok(())
 }
 

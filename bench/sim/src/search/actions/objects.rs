@@ -86,9 +86,12 @@ impl<'a> Client<'a> {
             let versions = model.tree(place).versions.iter_mut().filter(|((of, _), _)| of == key);
             versions.for_each(|(_, version)| _ = version.superseded_ns.get_or_insert(now_ns));
         });
+        // Only a request that gets a version id of its own surely leaves the null version alone.
+        let null_id = (key.to_owned(), "null".to_owned());
+        let null = run.model.borrow_mut().tree(place).versions.remove(&null_id);
         let result = self.call(call).await;
         if !matches!(result, Ok(None)) {
-            // The former contents may stay as the null version, which the reference state does not track.
+            // The former contents may stay as a null version that the reference state does not track.
             run.model.borrow_mut().unreferenced += unversioned_bytes;
         }
         {
@@ -97,15 +100,19 @@ impl<'a> Client<'a> {
             bucket.has_new_writes |= result.is_ok() && created.is_some();
             let change = bucket.tree.names.get_mut(key).and_then(|name| name.changes.last_mut()).expect("the key is claimed");
             (change.outcome, change.answered) = (if result.is_ok() { Outcome::Done } else { Outcome::Unsure }, now);
-            if let (Ok(Some(id)), Some(file)) = (&result, created)
-                && id != "null"
-            {
+            let id = result.as_ref().ok().map(|id| id.as_deref().unwrap_or("null"));
+            let tree = &mut bucket.tree;
+            tree.versions.extend(null.filter(|_| id.is_some_and(|id| id != "null")).map(|null| (null_id, null)));
+            // A rule's delete marker, and a late request whose outcome is unknown, replace the null version.
+            let is_sure = tree.names[key].changes.iter().all(|change| change.outcome == Outcome::Done) && !tree.is_unknown;
+            let keeps_null = bucket.is_flat && tree.is_versioned && is_sure && !key.starts_with(EXPIRING);
+            if let (Some(id), Some(file)) = (id.filter(|id| *id != "null" || keeps_null), created) {
                 let cells = bucket.tree.files[&file].base.clone();
                 // A mount may replace it at any time.
                 let superseded_ns = (!bucket.is_flat).then_some(now_ns);
                 let version =
                     Version { cells, created_ns: now_ns, superseded_ns, is_held: Some(false), retained_ns: 0, may_be_deleted: false };
-                bucket.tree.versions.insert((key.into(), id.clone()), version);
+                bucket.tree.versions.insert((key.into(), id.into()), version);
             }
         }
         let version = result.map_err(|error| self.fail(&error))?;
@@ -288,6 +295,7 @@ pub async fn versioning(run: &Run, step: &Values) -> Result<(), Broken> {
         *run.model.borrow_mut().versioned.entry(client.place % 10).or_default() |= step.get("how") == 2;
         if client.call(s3.put_bucket_versioning(request(input.expect("it is whole")))).await.is_ok() {
             run.model.borrow_mut().tree(client.place).keeps_versions |= step.get("how") != 2;
+            run.model.borrow_mut().tree(client.place).is_versioned = true;
             run.effect(client.place, Feature::Versions);
         }
         if step.get("how") == 1 {

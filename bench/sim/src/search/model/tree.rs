@@ -16,6 +16,8 @@ pub struct Tree {
     pub versions: BTreeMap<(String, String), Version>,
     /// A request has enabled versioning.
     pub keeps_versions: bool,
+    /// A request has enabled or suspended versioning. From then on, a flat bucket's null versions are tracked.
+    pub is_versioned: bool,
     /// The simulator cannot know the contents. The next audit adopts what it reads.
     pub is_unknown: bool,
     /// The shortest age at which a lifecycle rule has ever deleted files here.
@@ -120,7 +122,8 @@ impl Tree {
         tree.names.iter_mut().for_each(|(path, name)| revert(&mut name.changes, earlier.names.get(path).map(|name| &name.changes)));
         tree.versions = earlier.versions.clone();
         tree.versions.retain(|id, version| {
-            self.versions.get(id).is_some_and(|now| now.may_be_deleted == version.may_be_deleted && now.is_held == version.is_held)
+            let is_same = |now: &Version| now.cells == version.cells && now.may_be_deleted == version.may_be_deleted;
+            self.versions.get(id).is_some_and(|now| is_same(now) && now.is_held == version.is_held)
         });
         tree
     }

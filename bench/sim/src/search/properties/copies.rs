@@ -1,8 +1,9 @@
 //! The background copies that the metadata has committed. With the OSDs' listings, they show which bytes are stored twice.
 
 use holdfast_objstore_proto::meta::{Command, Home};
-use holdfast_objstore_proto::{InodeId, StripeId};
+use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// The length of each stripe that is on the OSDs.
 pub type Stored = BTreeMap<StripeId, u64>;
@@ -17,6 +18,8 @@ pub struct Copies {
     member_bytes: BTreeMap<StripeId, u64>,
     /// For each source, the bytes that each new stripe has taken from it for one file.
     moved: BTreeMap<StripeId, BTreeMap<(Written, InodeId), u64>>,
+    /// The records that repair has replaced, each with its successor, since they were last taken.
+    pub swaps: Vec<(Arc<StripeMeta>, Arc<StripeMeta>)>,
 }
 
 fn exists((id, len): &Written, stored: &Stored) -> bool {
@@ -43,6 +46,7 @@ impl Copies {
                     }
                 }
             }
+            Command::SwapStripe { old, new } => self.swaps.push((old.clone(), new.clone())),
             _ => {}
         }
     }

@@ -48,6 +48,11 @@ fn placement(service: &Service, bucket: &str, path: &str) -> Option<(InodeId, (u
 /// While a networked cluster has an outage: an unchanged file that has moved to new stripes survives as many hosts as before.
 pub fn check_placements(run: &Run) -> Result<(), Broken> {
     let site = run.site(0);
+    // Repair may have put a shard on a worse host just before the copy. The copy must match what repair has left.
+    for (old, new) in std::mem::take(&mut run.copies.lock().swaps) {
+        let mut known = run.placements.0.borrow_mut();
+        known.values_mut().flat_map(|(_, stripes)| stripes).filter(|stripe| **stripe == old).for_each(|stripe| *stripe = new.clone());
+    }
     let Some(leader) = site.background().filter(|_| site.world().is_some()) else { return Ok(()) };
     if site.is_whole.get() || site.codes.borrow().len() > 1 || may_be_full(run, 0) {
         run.placements.clear();
