@@ -67,5 +67,8 @@ def test_chunks_that_several_threads_compact_keep_their_bytes(work):
 @pytest.mark.parametrize("check", CHECKS)
 def test_the_checks_of_coherence_and_restarts_hold_with_many_threads(check, threads):
     files = [Path(__file__).with_name(f"test_{name}.py") for name in ["shares", "delegations", "restarts"]]
-    wanted = CHECKS[check]
-    run(sys.executable, "-m", "pytest", "-q", *files, "-k", wanted, env={**os.environ, "HOLDFAST_THREADS": str(threads)}, timeout=1700)
+    environment = {**os.environ, "HOLDFAST_THREADS": str(threads)}
+    result = run(sys.executable, "-m", "pytest", "-q", *files, "-k", CHECKS[check], env=environment, timeout=1700, check=False)
+    # The failed assertion comes before the servers' logs, so the end of the output is not enough.
+    print(result.stdout, result.stderr)
+    assert result.returncode == 0

@@ -114,7 +114,9 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
 /// The reference state lacks the largest files. Their sizes come from the buckets' usage, which `meta check` verifies.
 fn loses_most(run: &Run, before: &Point, after: &Point) -> bool {
     let has_shrunk = before.contents.zip(after.contents).is_some_and(|(old, new)| old.bytes >= GOOD_POINT_BYTES_MIN + 2 * new.bytes);
-    has_shrunk || run.with(|model, doubts| model.point(before.id).loses_most_to(&model.point(after.id), GOOD_POINT_FILES_MIN, doubts))
+    let (old, new) = run.with(|model, _| (model.point(before.id), model.point(after.id)));
+    // A removed file that stays as a version is not lost.
+    has_shrunk || !new.is_versioned && old.loses_most_to(&new, GOOD_POINT_FILES_MIN, &run.doubts())
 }
 
 pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
