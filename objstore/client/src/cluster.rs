@@ -63,7 +63,7 @@ use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
 use slot::{Slot, Slots};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -101,6 +101,8 @@ pub struct Cluster {
     closed: AtomicBool,
     /// The data of the stripes that repair and repacking have in this process's memory.
     repair_memory: Budget,
+    /// The number of stripes that other hosts were asked to build. It selects the next host.
+    builds: AtomicUsize,
     delegation: delegate::Delegation,
     /// The source shards of large degraded reads.
     decode_memory: Budget,
@@ -159,6 +161,7 @@ impl Cluster {
             role,
             closed: AtomicBool::new(false),
             repair_memory: Budget::new((memory_bytes / 4).max(rebuild::MEMORY_BYTES)),
+            builds: AtomicUsize::new(0),
             delegation: Default::default(),
             decode_memory: Budget::new(memory_bytes / 4),
             memory_bytes,

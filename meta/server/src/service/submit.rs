@@ -102,7 +102,7 @@ impl Drop for ClaimedRoot<'_> {
 }
 
 impl Core {
-    /// Runs a session's command. Up to its first wait it runs in the caller's turn, so commands keep the order of the calls.
+    /// Runs a session's command. Up to its first wait it runs in the caller's turn, so commands start in the order of the calls.
     /// A remote session brings its own `number`.
     pub(crate) async fn submit(self: Arc<Self>, session: Arc<Session>, mut command: Command, number: Option<Number>) -> MetaResult<Reply> {
         let class = Class::of(&command).ok_or(MetaError::NotPermitted)?;

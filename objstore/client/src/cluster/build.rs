@@ -16,6 +16,7 @@ use holdfast_objstore_proto::gather::{Part, assemble};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use tokio::task::JoinSet;
 
 /// The memory for one stripe of background work.
@@ -79,13 +80,13 @@ impl Cluster {
         if self.is_networked() { self.builders().len() * (threads / 4).max(1) } else { threads }
     }
 
-    /// On the leader. Consecutive ids go to different hosts. The stripe is durable on return.
+    /// On the leader. The hosts take turns. The stripe is durable on return.
     pub async fn build_elsewhere(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
         if !self.is_networked() {
             return self.build_here(build).await;
         }
         let (builders, id, len) = (self.builders(), build.id, build.parts.last()?.end());
-        let builder = builders[(id.counter as usize).checked_rem(builders.len())?].service.clone();
+        let builder = builders[self.builds.fetch_add(1, Ordering::Relaxed).checked_rem(builders.len())?].service.clone();
         // A fragmented chunk has hundreds of parts, which take a while to encode.
         self.on_worker(async move { builder.build(build).await }).await.filter(|stripe| (stripe.id, stripe.len) == (id, len))
     }

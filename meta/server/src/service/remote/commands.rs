@@ -49,8 +49,8 @@ impl Commands {
             }
             let outcome = Outcome::default();
             table.started.insert(seq, outcome.clone());
-            // A mount's commands keep their order on one thread. Those of a gateway are independent. So is a Publish, because its
-            // mount sends no other command for that file until the reply.
+            // A mount's commands start in order, on one thread. Those of a gateway are independent. So is a Publish, because its
+            // mount changes neither the data nor the attributes of that file until the reply.
             let is_ordered = session.caching && !matches!(command, Command::Publish(_));
             let (work, done) = (execute(core.clone(), session.clone(), Number { seq, acked }, command), outcome.clone());
             let runtime = if is_ordered { core.runtime.clone() } else { tokio::runtime::Handle::current() };

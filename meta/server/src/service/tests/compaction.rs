@@ -181,6 +181,16 @@ async fn compaction_waits_while_its_copy_would_be_less_safe() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_leader_builds_a_chunk_that_a_storage_node_has_narrowed() {
+    let mut s = Scene::new(quick()).await;
+    s.store.has_isolated_builders.store(true, Ordering::SeqCst);
+    s.fragments(0, 600).await;
+    assert_eq!(s.settle().await.len(), 1);
+    assert_eq!((s.store.builds.load(Ordering::SeqCst), s.store.writes.load(Ordering::SeqCst)), (1, 1));
+    assert_eq!(s.client.meta.extents(s.file, 0..1).await.unwrap()[0].stripe.code.k, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn compaction_waits_for_credit_and_inline_writes_do_not() {
     let mut s = Scene::new(quick()).await;
     s.store.lacks_credit.store(true, Ordering::SeqCst);

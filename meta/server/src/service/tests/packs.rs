@@ -7,6 +7,8 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::{Rng, SimDisk};
 use holdfast_objstore_proto::meta::{Command, Extent, Inline, MetaError, MetaResult, Publish, Shape};
+use holdfast_objstore_proto::shard::StripeBuild;
+use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{Code, Codec, InodeId, OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +35,9 @@ pub struct Store {
     pub has_outage: AtomicBool,
     unprotected: Mutex<BTreeSet<StripeId>>,
     pub lacks_credit: AtomicBool,
+    /// Storage nodes build stripes, but reach too few OSDs for the wanted code.
+    pub has_isolated_builders: AtomicBool,
+    pub builds: AtomicUsize,
 }
 
 /// The service's two ways to it.
@@ -65,6 +70,24 @@ impl PackStore for To {
                 return Err("the test says so".into());
             }
             self.0.get(stripe.id, range).map(|d| vec![d]).ok_or_else(|| format!("{} is gone", stripe.id))
+        })
+    }
+
+    fn builders(&self) -> usize {
+        if self.0.has_isolated_builders.load(Ordering::SeqCst) { 2 } else { 0 }
+    }
+
+    fn stripe_sizes(&self, _: Option<Code>) -> Option<StripeSizes> {
+        (self.builders() > 0).then_some(StripeSizes { full: 4 << 20, now: 4 << 20, is_narrowed: false, on_hard_disks: false })
+    }
+
+    fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
+        Box::pin(async move {
+            let data = self.assemble(&build.parts).await.ok()?;
+            let stripe = stored(build.id, Code::new(build.code.k + 1, 0), data.len() as u32);
+            self.0.stripes.lock().insert(build.id, data);
+            self.0.builds.fetch_add(1, Ordering::SeqCst);
+            Some(Arc::new(stripe))
         })
     }
 

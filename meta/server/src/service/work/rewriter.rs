@@ -14,10 +14,10 @@ use super::store::{PackStore, PackWrite, Turn};
 use super::worn::is_short;
 use super::writer::Writer;
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{FutureExt, join_all};
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
-use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for};
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -148,8 +148,13 @@ impl Rewriter {
             let (stripes, code) = (job.stripes(), job.code.expect("checked above"));
             let first = writer.stripes(&core, stripes.len() as u64).await?;
             let (session, epoch, hint) = (writer.id, writer.epoch, Hint { bucket: job.bucket.0, ..Hint::default() });
-            let build =
-                |(counter, parts)| store.build(StripeBuild { id: StripeId { counter, ..first }, code, session, epoch, hint, parts });
+            // A node that reaches fewer OSDs than the leader narrows the code without need.
+            let is_narrowed = store.stripe_sizes(job.code).is_some_and(|sizes| sizes.is_narrowed);
+            let is_wanted = move |stripe: &Arc<StripeMeta>| is_narrowed || stripe.code == code_for(code, stripe.len);
+            let build = |(counter, parts)| {
+                let built = store.build(StripeBuild { id: StripeId { counter, ..first }, code, session, epoch, hint, parts });
+                built.map(move |stripe| stripe.filter(is_wanted))
+            };
             builds.push(join_all((first.counter..).zip(stripes).map(build).collect::<Vec<_>>()));
         }
         Ok(join_all(builds).await.into_iter().map(Option::from_iter).collect())
