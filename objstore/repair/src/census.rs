@@ -33,6 +33,8 @@ pub struct Census {
     pub unreachable: u64,
     /// Stripes that survive fewer failures than their code could on these OSDs.
     pub weak: u64,
+    /// Stripes in another code than their bucket's. The tolerance may rise when they are rewritten or deleted.
+    pub(crate) in_other_code: u64,
     /// The version of the topology when the pass began.
     pub topology: MapVersion,
     /// The zone failures that the weakest stripe survives, of those that the pass has read.
@@ -157,10 +159,12 @@ impl Shared {
 
     /// Whether the last census found flaws that repair or a deletion may have removed since. In a networked cluster the manager decides.
     pub(crate) fn is_census_outdated(&self) -> bool {
-        let Some(census) = self.walks.census.lock().clone().filter(|census| census.degraded + census.weak > 0) else { return false };
+        let has_flaws = |census: &Arc<Census>| census.degraded + census.weak + census.in_other_code > 0;
+        let Some(census) = self.walks.census.lock().clone().filter(has_flaws) else { return false };
         let walk = self.walks.state();
-        let has_rested = self.is_idle() && !walk.is_quiet && walk.recount_at <= Some(Instant::now());
-        has_rested && (!self.is_current(&census) || walk.total != self.records.count())
+        let is_current = self.is_current(&census);
+        let due_at = if is_current { walk.recount_at } else { walk.rested_at };
+        self.is_idle() && !walk.is_quiet && due_at <= Some(Instant::now()) && (!is_current || walk.total != self.records.count())
     }
 }
 

@@ -129,6 +129,7 @@ impl<'a> Pass<'a> {
         let mut s = shared.walks.state.lock();
         let is_stalled = is_reencoding && s.reencoded == Some(reencoded);
         s.recount_at = Some(now + rest.max(if is_stalled { STALLED_PAUSE } else { Duration::ZERO }));
+        s.rested_at = Some(now + rest);
         s.quiet_at = Some(now + rest.min(PAGE_PAUSE_MAX * pass.pages));
         s.reencoded = is_reencoding.then_some(reencoded);
         (s.seen, s.total, s.stranded) = (pass.seen, total, pass.stranded);
@@ -299,6 +300,7 @@ impl<'a> Pass<'a> {
                 None => tolerance.is_none_or(|own| self.possible.is_well_spread(stripe.code, own)),
             };
             self.census.weak += u64::from(!is_well_spread);
+            self.census.in_other_code += u64::from(page.in_other_code.contains(&stripe.id));
             if let Some(recording) = &self.recording {
                 complete.extend(self.tally.take_if(|tally| tally.summary.first != first_of(stripe.id)));
                 let is_staying = shards_on(stripe, &self.census.osds, |osd| osd.is_none_or(|osd| osd.leaving)) == 0;

@@ -232,8 +232,10 @@ impl Repair {
     }
 
     /// What the weakest stripe survives, if the last census is still true.
+    /// During a change of code, the last census always applies, because the new code says nothing about the old stripes.
     pub fn stored_tolerance(&self) -> Option<Tolerance> {
-        self.census().filter(|census| self.shared.is_current(census))?.tolerance
+        let is_reencoding = || !self.shared.records.reencodings().is_ok_and(|buckets| buckets.is_empty());
+        self.census().filter(|census| self.shared.is_current(census) || is_reencoding())?.tolerance
     }
 
     /// What keeps repair from changing the code of stripes now.

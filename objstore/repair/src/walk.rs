@@ -114,6 +114,8 @@ pub(crate) struct WalkState {
     pub stranded: usize,
     /// The earliest time for counting them again.
     pub recount_at: Option<Instant>,
+    /// The same for a census that repair has outdated. A stalled change of code does not delay it.
+    pub rested_at: Option<Instant>,
 }
 
 impl Walks {

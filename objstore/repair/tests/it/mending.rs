@@ -135,6 +135,30 @@ async fn an_osd_that_is_left_is_emptied() {
 }
 
 #[tokio::test]
+async fn the_old_tolerance_is_reported_until_a_change_of_code_has_ended() {
+    let mut rig = Rig::new(6).await;
+    rig.fill(40, 100_000).await;
+    rig.throttle(Duration::from_millis(5));
+    rig.repair.start();
+    rig.until("counted", || rig.repair.stored_tolerance().is_some()).await;
+    let before = rig.repair.stored_tolerance();
+    rig.map.change_code(Code::new(3, 3));
+    rig.repair.look_at_all();
+    let mut looks_midway = 0;
+    rig.until("all rewritten", || {
+        let shown = rig.repair.stored_tolerance();
+        let old = rig.map.stripes.lock().values().filter(|stripe| stripe.code == CODE).count();
+        assert!(old == 0 || shown == before, "{shown:?} with {old} stripes in the old code");
+        looks_midway += usize::from((1..40).contains(&old));
+        old == 0
+    })
+    .await;
+    assert!(looks_midway > 0);
+    rig.until("counted again", || rig.repair.stored_tolerance().is_some_and(|now| now.disks == 3)).await;
+    rig.repair.stop().await;
+}
+
+#[tokio::test]
 async fn stripes_written_narrower_are_written_again_when_osds_are_back() {
     let mut rig = Rig::new(4).await;
     let large = rig.fill(10, 150_000).await;
