@@ -50,7 +50,7 @@ impl Commits {
 
     pub(super) async fn sync_with_path(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_inode_in(&s, inode).await?;
+        self.sync_and_dequeue(&s, inode).await?;
         s.queue.commit_directory_renames().await
     }
 
@@ -59,7 +59,14 @@ impl Commits {
     /// Errors are recorded for the inode's handles as well, so a caller with a handle reports the handle's.
     pub(crate) async fn sync_inode(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_inode_in(&s, inode).await
+        self.sync_and_dequeue(&s, inode).await
+    }
+
+    /// Background write-back may queue the file during a sync. The ledger lists it as unsynced until that entry is committed.
+    async fn sync_and_dequeue(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+        self.sync_inode_in(s, inode).await?;
+        let queued = inode.state.lock().namespace.queued();
+        s.queue.commit_through(queued).await
     }
 
     /// The same with one session: when it is over, what is there is the next one's and stays.

@@ -4,11 +4,15 @@ use super::locks::{byte, lock};
 use super::shares::{File, create};
 use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
+use holdfast_fs_vfs::ledger::{self, Ledger, Record};
 use holdfast_fs_vfs::locks::LockMode::{Exclusive, Shared, Unlocked};
 use holdfast_fs_vfs::locks::LockReply::{Done, WouldBlock};
 use holdfast_fs_vfs::locks::{LockArgs, LockClass};
 use holdfast_fs_vfs::{Config, Error, ROOT, RenameArgs, Result, WriteArgs};
 use holdfast_objstore_client::fake::Point;
+use holdfast_objstore_rpc::sim::Faults;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::time::sleep;
 
 /// Long enough for the leader to learn that a closed file is finished.
@@ -292,4 +296,36 @@ async fn a_writer_that_returns_from_an_eviction_cannot_overwrite_its_successors_
     c.net.heal();
     assert_eq!(a.write(a.args(log, 0, "late")).await, Err(Error::Io));
     assert_eq!(contents(&b, "log").await.unwrap(), b"x");
+}
+
+/// A successor would report a loss, and refuse to read the file.
+#[tokio::test(start_paused = true)]
+async fn a_crash_right_after_fsync_finds_no_unsynced_record_of_the_file() {
+    let c = Cluster::new(1).await;
+    let memory = Arc::new(Vec::from_iter((0..1 << 16).map(|_| AtomicU64::new(0))));
+    let a = c.mount_with("a", 256 << 20, Config { ledger: Ledger::new(memory.clone()), ..Config::default() }).await;
+    let (file, directory) = (a.file("f").await, a.mkdir(ROOT, "d").await);
+    let is_unsynced = || {
+        let records = ledger::read(&memory).unwrap();
+        records.iter().any(|record| matches!(record, Record::Unsynced { ino, .. } if ino.0 == file.0.0))
+    };
+    c.net.set_faults(Faults { delay_max: SECOND / 10, ..Faults::default() });
+    let keep_the_queue_busy = async {
+        for number in 0.. {
+            a.mkdir(directory, &number.to_string()).await;
+            sleep(SECOND / 20).await;
+        }
+    };
+    let update = async {
+        for round in 0..50 {
+            a.put(file, 0, vec![round; 100]).await;
+            assert!(is_unsynced());
+            a.fsync(file.1, false).await.unwrap();
+            assert!(!is_unsynced(), "after round {round}");
+        }
+    };
+    tokio::select! {
+        () = keep_the_queue_busy => unreachable!(),
+        () = update => {}
+    }
 }
