@@ -84,7 +84,7 @@ impl Rewriter {
     }
 
     pub async fn run(&mut self, mut jobs: Vec<Job>) -> Result<Copied, Fault> {
-        let (mut copied, mut bytes) = (Copied::default(), 0);
+        let (mut copied, mut bytes, last_hold) = (Copied::default(), 0, self.last_hold()?);
         if jobs.iter().any(|job| !job.purpose.is_urgent()) {
             self.note_outage();
         }
@@ -104,10 +104,10 @@ impl Rewriter {
                 None => self.build_here(&mut job).await?,
             };
             copied.unreadable += u64::from(job.count() < count);
-            let is_less_safe = job.count() > 0 && self.lowers_redundancy(&job, &stripes);
-            if job.count() == 0 || is_less_safe {
+            let is_forbidden = job.count() > 0 && (self.lowers_redundancy(&job, &stripes) || self.is_newly_held(&job, last_hold)?);
+            if job.count() == 0 || is_forbidden {
                 has_garbage |= !stripes.is_empty();
-                copied.is_cut |= is_less_safe;
+                copied.is_cut |= is_forbidden;
                 continue;
             }
             copied.jobs += 1;

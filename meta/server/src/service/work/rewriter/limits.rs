@@ -7,7 +7,7 @@ use holdfast_meta_core::{read, snapshot};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
-use holdfast_objstore_proto::{Code, OsdId, StripeMeta};
+use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -81,9 +81,8 @@ impl Rewriter {
             let is_join = job.purpose == Purpose::Join;
             is_cut |= job.leave_out(|(stripe, _)| !is_join || stripe.len > COPIES_BYTES_MAX);
         }
-        if !self.may_copy_held(job.purpose, earlier_bytes + job.bytes())? {
-            let sources = BTreeSet::from_iter(job.sources().iter().map(|(stripe, _)| stripe.id));
-            let held = self.core.view(|kv| read::costly_to_copy(kv, &sources))?;
+        let held = self.held_sources(job, earlier_bytes)?;
+        if !held.is_empty() {
             is_cut |= job.leave_out(|(stripe, _)| held.contains(&stripe.id));
         }
         if let Some((_, reached)) = self.outage.reached.iter().find(|(code, _)| *code == job.code && self.keeps_redundancy(job)) {
@@ -93,7 +92,26 @@ impl Rewriter {
         Ok(is_cut)
     }
 
-    fn safer_sources(&self, job: &Job, than: Redundancy) -> BTreeSet<holdfast_objstore_proto::StripeId> {
+    /// The sources that must stay in place because a backup holds them.
+    fn held_sources(&self, job: &Job, earlier_bytes: u64) -> MetaResult<BTreeSet<StripeId>> {
+        if job.purpose.is_urgent() || self.may_copy_held(job.purpose, earlier_bytes + job.bytes())? {
+            return Ok(BTreeSet::new());
+        }
+        let sources = BTreeSet::from_iter(job.sources().iter().map(|(stripe, _)| stripe.id));
+        self.core.view(|kv| read::costly_to_copy(kv, &sources))
+    }
+
+    pub(super) fn last_hold(&self) -> MetaResult<u64> {
+        Ok(self.core.view_applied(|kv| snapshot::totals(kv).map(Ok))?.last_hold)
+    }
+
+    /// Whether a hold that is newer than `last_hold` forbids a job that is already built.
+    /// Older holds are not asked again: the job's own stripes have lowered the free space, so it could be built and discarded for ever.
+    pub(super) fn is_newly_held(&self, job: &Job, last_hold: u64) -> MetaResult<bool> {
+        Ok(self.last_hold()? != last_hold && !self.held_sources(job, 0)?.is_empty())
+    }
+
+    fn safer_sources(&self, job: &Job, than: Redundancy) -> BTreeSet<StripeId> {
         let mut sources = Vec::from_iter(job.sources().into_iter().map(|(stripe, _)| &**stripe));
         sources.sort_by_key(|stripe| stripe.id);
         sources.dedup_by_key(|stripe| stripe.id);
