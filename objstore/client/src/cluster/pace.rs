@@ -7,7 +7,7 @@ use super::Cluster;
 use crate::remote::Role;
 use crate::{Returning, StripeWrite};
 use futures::future::join_all;
-use holdfast_objstore_proto::stripe::shard_bytes;
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,11 +90,15 @@ impl Expected {
 }
 
 impl Stall {
-    /// Whether nothing more has been retired or rewritten since.
-    fn lasts(&self, now: Expected) -> bool {
+    /// `now`, without what is known to be stalled. Deletions and rewriting count separately, because each snapshot of the metadata
+    /// retires a stripe and adds a few dead bytes. That does not show that rewriting will go on.
+    fn subtract_from(&self, now: Expected) -> Expected {
         let mut stall = self.0.lock();
-        *stall = stall.filter(|then| now.pending <= then.pending && now.worn <= then.worn && now.rewritten == then.rewritten).map(|_| now);
-        stall.is_some()
+        *stall = stall.filter(|then| now.rewritten == then.rewritten);
+        let Some(then) = &mut *stall else { return now };
+        (then.pending, then.worn) = (then.pending.min(now.pending), then.worn.min(now.worn));
+        let is_worn_new = then.worn == 0 || now.worn > then.worn + u64::from(STRIPE_BYTES_MAX);
+        Expected { pending: now.pending - then.pending, worn: if is_worn_new { now.worn } else { 0 }, ..now }
     }
 }
 
@@ -151,7 +155,8 @@ impl Cluster {
         if now >= until {
             *self.stall.0.lock() = Some(expected);
         }
-        if self.stall.lasts(expected) || expected.pending == 0 && (write.background || expected.worn == 0) {
+        let expected = self.stall.subtract_from(expected);
+        if expected.pending == 0 && (write.background || expected.worn == 0) {
             return false;
         }
         let mut deleted = std::pin::pin!(self.deleted.notified());
@@ -170,6 +175,17 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_new_deletion_does_not_renew_the_wait_for_stalled_rewriting() {
+        let stall = Stall(Mutex::new(Some(Expected { pending: 1, worn: 9 << 20, rewritten: 5 })));
+        let awaited = |pending, worn, rewritten| {
+            let left = stall.subtract_from(Expected { pending, worn, rewritten });
+            (left.pending, left.worn)
+        };
+        assert_eq!((awaited(2, (9 << 20) + 4096, 5), awaited(1, 9 << 20, 5)), ((1, 0), (0, 0)));
+        assert_eq!((awaited(1, 20 << 20, 5), awaited(1, 9 << 20, 6)), ((0, 20 << 20), (1, 9 << 20)));
+    }
 
     #[test]
     fn consecutive_refusals_share_one_wait_for_the_reaper() {
