@@ -120,6 +120,19 @@ def wait_for(what, condition, seconds=60):
     raise AssertionError(f"not within {seconds} s: {what}")
 
 
+def suspend(pid):
+    """SIGSTOP only wakes one thread. The others run on until that one has got a core, so this waits until a thread has stopped."""
+    def has_stopped():
+        states = set()
+        for status in pathlib.Path(f"/proc/{pid}/task").glob("*/stat"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                states.add(status.read_text().rpartition(")")[2].split()[0])
+        return "T" in states or states <= {"Z", "X"}
+
+    os.kill(pid, signal.SIGSTOP)
+    wait_for("the process to stop", has_stopped)
+
+
 def copy_sparse(source, target):
     """Copies a directory without its sockets. Unlike a plain copytree, it does not write out the unused space of segments."""
     shutil.copytree(source, target, ignore=shutil.ignore_patterns("*.sock"), copy_function=lambda *paths: run("cp", "-p", "--sparse=always", *paths))

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster import HOLDFAST, run, wait_for
+from cluster import HOLDFAST, run, suspend, wait_for
 from loopback import Site, address, cli
 from multihost import unmount_below
 
@@ -120,13 +120,15 @@ class Rig(Site):
 @contextlib.contextmanager
 def paused(*pids):
     """A negative id names a process group."""
-    def send(number):
+    try:
         for pid in pids:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, number)
-
-    send(signal.SIGSTOP)
-    try:
+                if pid > 0:
+                    suspend(pid)
+                else:
+                    os.kill(pid, signal.SIGSTOP)
         yield
     finally:
-        send(signal.SIGCONT)
+        for pid in pids:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGCONT)

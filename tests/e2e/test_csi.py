@@ -15,7 +15,7 @@ import grpc
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import HOLDFAST, REPO, run, wait_for
+from cluster import HOLDFAST, REPO, run, suspend, wait_for
 from k8s_tools import tool
 from loopback import Site, address, cli
 from losses import Program
@@ -310,7 +310,7 @@ def test_an_outage_names_its_cause_and_keeps_unsynced_data(driver, parameters):
     volume, other = driver.create("busy", parameters=parameters), driver.create("other")
     root = driver.mount(volume)
     (root / "file").write_text("written")
-    driver.storage.process.send_signal(signal.SIGSTOP)
+    suspend(driver.storage.process.pid)
     wait_for("the condition", lambda: driver.stats(volume).volume_condition.abnormal, 120)
     assert "cannot reach the cluster's leader" in refusal(driver.publish, volume, "new") and not driver.path(volume, "new").exists()
     assert address("a") in refusal(driver.stage, other)
@@ -395,7 +395,7 @@ def test_kubelet_can_remove_a_subpath_in_an_outage_while_containers_wait(driver)
     with subprocess.Popen(["unshare", "--mount", "sh", "-ec", script, "sh", driver.path(volume), subpath], text=True,
                           stdin=subprocess.PIPE, stdout=subprocess.PIPE) as container:
         assert container.stdout.readline() == "ready\n"
-        driver.storage.process.send_signal(signal.SIGSTOP)
+        suspend(driver.storage.process.pid)
         try:
             wait_for("kubelet's error", lambda: "Input/output error" in run("stat", subpath, check=False, timeout=60).stderr, 120)
             print(file=container.stdin, flush=True)

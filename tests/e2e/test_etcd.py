@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import Cluster, kill_and_wait, run, wait_for
+from cluster import Cluster, kill_and_wait, run, suspend, wait_for
 from etcd_servers import PREFIX, LossyProxy, Site, check_files, cli, refusal, save_files, trim
 from test_crash import Writer
 
@@ -171,7 +171,7 @@ def test_losing_one_of_three_etcd_members_loses_nothing(site):
     writer.start()
     progress()
     # The first endpoint is the one in use.
-    etcd.members[0].process.send_signal(signal.SIGSTOP)
+    suspend(etcd.members[0].process.pid)
     progress()
     etcd.members[0].process.send_signal(signal.SIGCONT)
     etcd.leader().kill()
@@ -196,7 +196,7 @@ def test_operations_wait_out_an_outage_that_status_shows(site):
     etcd.start()
     assert waiting.wait(60) == 0
     # An expired lease does not end the term while nobody else wants it.
-    c.process.send_signal(signal.SIGSTOP)
+    suspend(c.process.pid)
     wait_for("the lease to expire", lambda: not etcd.values(f"{PREFIX}/state/leader"))
     c.process.send_signal(signal.SIGCONT)
     wait_for("a new lease", lambda: etcd.values(f"{PREFIX}/state/leader") and c.status()["health"] == "ok")

@@ -8,7 +8,7 @@ import threading
 import pytest
 
 import test_etcd
-from cluster import wait_for
+from cluster import suspend, wait_for
 from etcd_servers import PREFIX, check_files, cli, refusal, save_files, trim
 from s3_servers import Proxy
 from test_crash import Writer
@@ -51,7 +51,7 @@ def test_a_follower_behind_compaction_catches_up_and_replaces_a_removed_leader(s
     a = site.node("a", "--code", "1+0", osds=1).start()
     b = site.node("b", join=a, osds=1, mount=False).start()
     follower = site.node("c", "--roles", "meta", join=a, osds=None, mount=False).start()
-    follower.process.send_signal(signal.SIGSTOP)
+    suspend(follower.process.pid)
     files = save_files(a, "missed")
     trim(a)
     etcd.compact()
@@ -87,7 +87,7 @@ def test_a_leader_paused_in_garbage_collection_commits_and_deletes_nothing(site,
     wait_for("a deletion", lambda: "DELETE" in held)
     cli(old, "admin", "scrub", "--detach")
     wait_for("a listing", lambda: "LIST" in held)
-    old.process.send_signal(signal.SIGSTOP)
+    suspend(old.process.pid)
     late = subprocess.Popen(["mkdir", old.path("from-the-old-leader")])
     if not networked:
         new.start()

@@ -107,7 +107,6 @@ def test_a_move_that_loses_files_fails_and_keeps_its_source(rig):
         wait_for("the first files", lambda: (rig.point / "source").exists() and os.listdir(rig.point / "source"))
         # Between two of its calls, so that only the loss can make it fail.
         with paused(move.pid):
-            os.waitid(os.P_PID, move.pid, os.WSTOPPED | os.WNOWAIT)
             rig.crash(program, LOSE)
     assert program("os.mkdir('x')") == "ENOTCONN" and move.returncode == 1 and len(os.listdir(source)) == 1200
 

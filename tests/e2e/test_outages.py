@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import HOLDFAST, run, wait_for
+from cluster import HOLDFAST, run, suspend, wait_for
 from multihost import PATIENCE
 from s3_servers import Moto
 from signer import Signer
@@ -182,7 +182,7 @@ def test_s3_requests_behind_a_mount_that_waits_for_the_store_get_503(work):
         c = store.cluster(Path(work, "a"), "fs", "--outage-timeout", "3s")
         try:
             s3, body = c.start().s3(), os.urandom(1 << 20)
-            store.process.send_signal(signal.SIGSTOP)
+            suspend(store.process.pid)
             Path(c.path("file")).write_bytes(body)
             for request, arguments in ((s3.get_object, {"Key": "file"}), (s3.list_objects_v2, {}), (s3.delete_object, {"Key": "file"})):
                 with pytest.raises(ClientError, match="ServiceUnavailable"):

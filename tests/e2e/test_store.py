@@ -16,7 +16,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 import test_main_job as main_job
-from cluster import HOLDFAST, Cluster, run, wait_for, write_directly
+from cluster import HOLDFAST, Cluster, run, suspend, wait_for, write_directly
 from s3_servers import Moto, Proxy, reserve_port
 from test_crash import kill_rounds
 
@@ -397,7 +397,7 @@ def test_a_leader_paused_during_garbage_collection_deletes_nothing_live(site):
         return next((each for each in nodes if {(each, "LIST"), (each, "DELETE")} <= held), None)
 
     paused = wait_for("a collector at work", collecting, 120)
-    paused.process.send_signal(signal.SIGSTOP)
+    suspend(paused.process.pid)
     others = [each for each in nodes if each is not paused]
     for each in others:
         each.proxy.rule = None
