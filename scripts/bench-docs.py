@@ -153,7 +153,10 @@ class Part:
         return f"Measured{date}{commit}{',' if date or commit else ''} in {rounds(e['rounds'])}{size}.{runtime}"
 
     def notes(self, omitted: tuple[str, ...]) -> list[str]:
-        return [note for note in self.environment["notes"] if not any(word in note for word in omitted)]
+        notes = [note for note in self.environment["notes"] if not any(word in note for word in omitted)]
+        if "create-fsync" not in self.rows:
+            notes = ["No job waits for durability." if note.startswith("Only create-fsync") else note for note in notes]
+        return [note.replace("On dir,", f"On {self.label('dir')},") for note in notes]
 
     def setup(self, omitted: tuple[str, ...]) -> str:
         e = self.environment
@@ -329,7 +332,7 @@ def worst_loss(parts: list[Part]) -> str:
         return "No measured job is clearly slower than on a peer." if contests else ""
     worst = min(losses, key=lambda contest: contest.speed)
     job = f'"{worst.title}" ({worst.subject})'
-    return f"The worst loss to a peer in the standard workloads is {factor(worst.speed)} the speed of {worst.rival}, in {job}."
+    return f"**The worst loss** to a peer is {factor(worst.speed)} the speed of {worst.rival}, in {job}."
 
 
 def overheads(parts: list[Part]) -> str:
