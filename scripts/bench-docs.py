@@ -331,7 +331,8 @@ def worst_loss(parts: list[Part]) -> str:
     if not losses:
         return "No measured job is clearly slower than on a peer." if contests else ""
     worst = min(losses, key=lambda contest: contest.speed)
-    job = f'"{worst.title}" ({worst.subject})'
+    anchor = worst.subject.partition(",")[0].lower().replace(" ", "-")
+    job = f'"{worst.title}" ([{worst.subject}](docs/reference/performance.md#{anchor}))'
     return f"**The worst loss** to a peer is {factor(worst.speed)} the speed of {worst.rival}, in {job}."
 
 

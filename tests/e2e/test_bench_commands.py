@@ -388,7 +388,8 @@ def test_the_readme_charts_the_results_and_names_the_worst_loss_that_is_no_tie(w
     tie = row("noisy", 2, 30)
     assert "No measured job is clearly slower" in readme(tie, row("won", 40, 41))
     text = readme(tie, row("lost", 10, 11), row("worst", 5, 6))
-    assert '0.25× the speed of JuiceFS, in "worst" (Hard disks)' in text and "The setup." in text
+    assert '0.25× the speed of JuiceFS, in "worst" ([Hard disks](docs/reference/performance.md#hard-disks))' in text
+    assert "The setup." in text
     labels = {label.text for label in ElementTree.parse(Path(work, "docs/charts/harddisks.svg")).findall(".//{*}text")}
     assert {"Holdfast", "JuiceFS", "worst (% of raw)", "5", "20", "100"} <= labels
     page = Path(work, "docs/reference/performance.md").read_text()
