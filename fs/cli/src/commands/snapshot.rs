@@ -64,7 +64,7 @@ fn deletion_losses(bucket: &str, snapshots: &[api::Snapshot], names: &[String]) 
         let found = snapshots.iter().find(|snapshot| snapshot.name == *name);
         let found = found.with_context(|| format!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`"))?;
         let frees = found.unique_bytes.map_or(String::new(), |bytes| format!(", with {} that nothing else has", human(bytes)));
-        Ok(format!("the snapshot {name} of {bucket}, taken {}, is deleted{frees}", time(found.created_ns)))
+        Ok(format!("this would delete the snapshot {name} of {bucket}, taken {}{frees}", time(found.created_ns)))
     };
     names.iter().map(loss).collect()
 }
