@@ -158,7 +158,9 @@ class Run:
     def run_command(self, test: Test, recorder: Recorder, env: dict[str, str]) -> None:
         is_low = test.name.startswith(LOW_PRIORITY)
         command = ["nice", "-n", "15", *test.command] if is_low else test.command
-        limit, started = 600 if recorder.suite == DEFAULT.name and not is_low else 3600, time.monotonic()
+        # The random search needs over an hour of CPU time, and yields to everything else on the machine.
+        usual, low = (600, 3600) if recorder.suite == DEFAULT.name else (3600, 4 * 3600)
+        limit, started = low if is_low else usual, time.monotonic()
         with self.stage(test.name), tempfile.TemporaryFile("w+", errors="replace") as log:
             status, cpu = self.processes.call(command, limit, cwd=test.directory, env=env, stdout=log, stderr=log)
             log.seek(0)
