@@ -6,14 +6,16 @@ import hashlib
 import json
 import os
 import random
+import select
 import shutil
 import signal
+import socket
 import stat
 import subprocess
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
+from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, suspend, wait_for
 
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
 
@@ -568,6 +570,33 @@ def test_a_process_is_reached_when_the_folder_with_its_socket_goes(work):
         assert r.returncode == 1 and "no holdfast process serves" in r.stderr, r.stderr
     finally:
         c.destroy()
+
+
+def test_a_command_survives_a_closed_connection_to_another_process(work):
+    c = Cluster(work, osds=1, mount=False, s3=False)
+    with socket.socket(socket.AF_UNIX) as dying, socket.socket(socket.AF_UNIX) as foreign:
+        try:
+            c.start()
+            dying.bind(f"\0holdfast/dying.{os.getpid()}")
+            dying.listen()
+            dying.settimeout(0.05)
+            foreign.bind(b"\0\xff%d" % os.getpid())
+            os.rename(c.data, os.path.join(work, "away"))
+            # The right process answers only after the other one has closed.
+            suspend(c.process.pid)
+            command = subprocess.Popen([HOLDFAST, "status", "--data", c.data, "--json"], stdout=subprocess.PIPE)
+            with contextlib.ExitStack() as connections:
+                while not select.select([command.stdout], [], [], 0)[0]:
+                    with contextlib.suppress(TimeoutError, BrokenPipeError):
+                        peer = connections.enter_context(dying.accept()[0])
+                        peer.shutdown(socket.SHUT_RD)
+                        c.process.send_signal(signal.SIGCONT)
+                        # The command must acknowledge this HTTP/2 SETTINGS frame, and that write fails.
+                        peer.sendall(bytes([0, 0, 0, 4, 0, 0, 0, 0, 0]))
+            output = command.communicate()[0]
+            assert command.returncode == 0 and json.loads(output)["pid"] == c.process.pid
+        finally:
+            c.destroy()
 
 
 @pytest.mark.full

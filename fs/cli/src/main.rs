@@ -69,8 +69,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
     );
     if !leaves_work_behind {
         // Whoever reads the first line only wants no more, and no complaint. What serves, mounts or restores must not end so.
-        // SAFETY: no other thread is there yet, and the default action needs no handler.
-        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+        signals::exit_on_closed_output();
     }
     match cli.command {
         Command::Up(a) if a.check => commands::up::check(*a, arguments),

@@ -39,6 +39,26 @@ impl Signals {
     }
 }
 
+/// Lets SIGPIPE end the process only if its standard output or standard error has no reader.
+/// A vectored write to a closed connection raises the same signal. That write returns EPIPE, so the command can retry or report it.
+pub fn exit_on_closed_output() {
+    extern "C" fn handle(signal: libc::c_int) {
+        let mut outputs = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| libc::pollfd { fd, events: 0, revents: 0 });
+        // SAFETY: these calls are async-signal-safe, and `poll` gets the array's length. The interrupted code keeps its errno.
+        unsafe {
+            let errno = *libc::__errno_location();
+            libc::poll(outputs.as_mut_ptr(), outputs.len() as libc::nfds_t, 0);
+            if outputs.iter().any(|output| output.revents & (libc::POLLERR | libc::POLLHUP) != 0) {
+                libc::signal(signal, libc::SIG_DFL);
+                libc::raise(signal);
+            }
+            *libc::__errno_location() = errno;
+        }
+    }
+    // SAFETY: the handler has the required signature and shares no state.
+    unsafe { libc::signal(libc::SIGPIPE, handle as extern "C" fn(libc::c_int) as libc::sighandler_t) };
+}
+
 fn is_ignored(signal: libc::c_int) -> bool {
     let mut now = std::mem::MaybeUninit::<libc::sigaction>::zeroed();
     // SAFETY: without a new action the call only fills in the one in force; zeroes are a valid one.

@@ -9,6 +9,7 @@ use crate::node::Status;
 use crate::node::released::{self, NOT_A_NODE, SyncRequest};
 use crate::{api, unary};
 use anyhow::{Context, anyhow};
+use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{MountLine, RealDisk, mounts};
 use holdfast_objstore_host::{layout, lock, silent};
@@ -27,8 +28,10 @@ enum Route {
     Remote(Box<Remote>),
 }
 
-/// How long a process that may not be the one that is looked for may take to answer.
+/// The time to read the cluster file of another data directory.
 const ANOTHER_MAX: Duration = Duration::from_secs(3);
+/// The time for the machine's processes to report their status. A member may first wait for its leader, and then for the other nodes.
+const SEARCH_TIMEOUT: Duration = crate::node::status::LEADER_TIMEOUT.saturating_mul(2);
 
 impl Client {
     /// By any data directory of the cluster, or by any path on a mount.
@@ -126,17 +129,13 @@ impl Client {
 
     /// Asks every process that serves a cluster here.
     async fn whose(fits: impl Fn(&Status) -> bool) -> Option<Client> {
-        let asked = async |id: &str| {
-            let mut client = Client::over(socket::connect_by_name(id).ok()?).await.ok()?;
+        let asked = async |id: String| {
+            let mut client = Client::over(socket::connect_by_name(&id).ok()?).await.ok()?;
             fits(&client.typed_status().await.ok()?).then_some(client)
         };
-        for id in socket::served().ok()? {
-            // One that was killed while a device hangs is there until that answers, and says nothing.
-            if let Ok(Some(client)) = tokio::time::timeout(ANOTHER_MAX, asked(&id)).await {
-                return Some(client);
-            }
-        }
-        None
+        let answers: FuturesUnordered<_> = socket::served().ok()?.into_iter().map(asked).collect();
+        // One that was killed while a device hangs is there until that answers, and says nothing.
+        tokio::time::timeout(SEARCH_TIMEOUT, answers.filter_map(std::future::ready).next()).await.ok()?
     }
 
     async fn over(stream: UnixStream) -> anyhow::Result<Client> {

@@ -78,7 +78,9 @@ pub fn connect_by_name(id: &str) -> io::Result<UnixStream> {
 
 /// The ids of the clusters that are served on this machine.
 pub fn served() -> io::Result<Vec<String>> {
-    let table = std::fs::read_to_string("/proc/net/unix")?;
+    let table = std::fs::read("/proc/net/unix")?;
+    // Any program can give its socket a name that is not UTF-8.
+    let table = String::from_utf8_lossy(&table);
     let mut ids: Vec<String> = table.lines().filter_map(|l| Some(l.split_once(&format!(" @{PREFIX}"))?.1.to_string())).collect();
     ids.sort();
     // Each connection has a line as well.
