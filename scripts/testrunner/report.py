@@ -1,5 +1,6 @@
 """Prints the end of a run. The last line has the totals."""
 import os
+import re
 from collections import Counter
 from pathlib import Path
 
@@ -10,6 +11,12 @@ from .journal import Result
 def totals(results: list[Result]) -> str:
     counts = Counter(result.outcome for result in results)
     return f"{counts['passed'] + counts['flaky']} passed, {counts['failed']} failed, {counts['skipped']} skipped"
+
+
+def first_error(log: Path) -> str:
+    """The start of pytest's error or of a panic, for readers who get only the end of the report."""
+    found = re.search(r"^(E  |thread .* panicked at ).*(\n.*){,3}", log.read_text() if log.exists() else "", re.MULTILINE)
+    return "".join(f"    {line[:300]}\n" for line in found[0].splitlines()) if found else ""
 
 
 def print_report(results: list[Result], problems: dict[str, str], summaries: list[str], logs: Path) -> bool:
@@ -28,6 +35,7 @@ def print_report(results: list[Result], problems: dict[str, str], summaries: lis
         print(f"SKIPPED {count}: {reason}")
     for result in notable:
         print(f"{result.outcome.upper()} {result.name} ({result.detail})")
+        print(end=first_error(REPO / result.detail))
     print(*summaries, sep="\n")
     cpu = os.times()
     print(f"{cpu.children_user + cpu.children_system:.0f} s of CPU time; logs are in {logs.relative_to(REPO)}")

@@ -120,6 +120,7 @@ def test_failed_tests_run_again_and_a_pass_on_the_same_tree_is_flaky(w):
     w.write("target/fail-rust")
     assert w.run("", 1, (5, 2, 1)) == [FEW_SEEDS, "short", "test_first", "test_second", "test_skips"]
     assert all(text in w.output for text in ["planted in Python", "planted in Rust", "SKIPPED 1: no such device"])
+    assert all(f"planted in {language}" in w.output.partition("Slowest tests")[2] for language in ("Python", "Rust"))
     assert w.run("--failed fs", 0, (1, 0, 0)) == ["short"]
     assert "FLAKY fs/vfs/src::short" in w.output and "planted in Rust" in w.output
     w.write("a-fix")
