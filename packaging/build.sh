@@ -12,9 +12,10 @@ out=$(realpath "$2")
 cd "$(dirname "$0")"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-version=$("$binary" --version | cut -d' ' -f2)
-# The date orders the builds of one version, and the commit names the source.
-commit=$(TZ=UTC git log -1 --date=format-local:%Y%m%d%H%M --format=+git%cd.%h 2> /dev/null || true)
+identity=$("$binary" --version | tr -d '()')
+read -r _ version built_from <<< "$identity"
+# The date orders the builds of one version, and the commit names the binary's source.
+commit=$(TZ=UTC git log -1 --abbrev=8 --date=format-local:%Y%m%d%H%M --format=+git%cd.%h "${built_from%-dirty}" -- 2> /dev/null || true)
 deb_version=${version/-/\~}$commit
 # The generated usage lines depend on this variable.
 unset HOLDFAST_DATA

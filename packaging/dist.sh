@@ -19,7 +19,9 @@ trap 'rm -rf "$work"' EXIT
 mv "$work/holdfast-image.tar" "$work/holdfast-image-$version-linux-$(uname -m).tar"
 "$packaging/build.sh" "$binary" "$work" > /dev/null
 # A chart without dependencies is a plain archive of its directory, so this needs no Helm.
-tar -C "$packaging/helm" --owner=0 --group=0 --mode=u=rwX,go=rX --sort=name -czf "$work/holdfast-$version.tgz" holdfast
+# It names the chart's files, because an operator's values file in that directory may hold secrets.
+(cd "$packaging/helm" && tar --owner=0 --group=0 --mode=u=rwX,go=rX -czf "$work/holdfast-$version.tgz" \
+  holdfast/{Chart.yaml,values.yaml,values.schema.json} holdfast/templates/*.{yaml,tpl,txt})
 (cd "$work" && sha256sum holdfast* > SHA256SUMS)
 
 mkdir -p "$out"

@@ -86,7 +86,7 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
     prefix.mkdir(parents=True)
     if kind == "deb":
         assert "libc6" in run("dpkg-deb", "--field", package, "Depends").stdout
-        assert run("git", "-C", REPO, "log", "-1", "--format=%h").stdout in run("dpkg-deb", "--field", package, "Version").stdout
+        assert re.search(r"\((\w+)", run(HOLDFAST, "--version").stdout)[1] in run("dpkg-deb", "--field", package, "Version").stdout
         run("dpkg-deb", "--extract", package, work)
     else:
         run("tar", "-C", prefix, "--strip-components=1", "--no-overwrite-dir", "-xf", package)
@@ -144,7 +144,7 @@ def test_a_release_has_four_files_and_their_checksums(dist: pathlib.Path) -> Non
     with tarfile.open(image) as archive:
         assert json.load(archive.extractfile("manifest.json"))[0]["RepoTags"] == ["localhost/holdfast:latest"]
     with tarfile.open(chart) as archive:
-        assert {"holdfast/Chart.yaml", "holdfast/values.yaml", "holdfast/templates/storage.yaml"} <= set(archive.getnames())
+        assert sorted(archive.getnames()) == run("git", "ls-files", "holdfast", cwd=REPO / "packaging/helm").stdout.split()
     refused = run(REPO / "packaging/dist.sh", HOLDFAST, dist, check=False)
     assert refused.returncode == 1 and "is not empty" in refused.stderr
 
