@@ -47,7 +47,7 @@ impl Cluster {
             let Some(returning) = self.returning.get().filter(|r| r.worn() > 0) else { break };
             let now = Instant::now();
             let until = self.patience(&**returning, since, now);
-            if now >= until {
+            if self.stall.worth_awaiting(&**returning, now >= until).worn == 0 {
                 break;
             }
             let mut deleted = std::pin::pin!(self.deleted.notified());

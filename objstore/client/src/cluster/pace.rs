@@ -77,9 +77,9 @@ impl Progress {
 pub(crate) struct Stall(Mutex<Option<Expected>>);
 
 #[derive(Clone, Copy)]
-struct Expected {
+pub(super) struct Expected {
     pending: u64,
-    worn: u64,
+    pub worn: u64,
     rewritten: u64,
 }
 
@@ -90,6 +90,15 @@ impl Expected {
 }
 
 impl Stall {
+    /// The returning space that is not stalled. `has_timed_out` records all of it as stalled.
+    pub(super) fn worth_awaiting(&self, returning: &dyn Returning, has_timed_out: bool) -> Expected {
+        let expected = Expected::of(returning);
+        if has_timed_out {
+            *self.0.lock() = Some(expected);
+        }
+        self.subtract_from(expected)
+    }
+
     /// `now`, without what is known to be stalled. Deletions and rewriting count separately, because each snapshot of the metadata
     /// retires a stripe and adds a few dead bytes. That does not show that rewriting will go on.
     fn subtract_from(&self, now: Expected) -> Expected {
@@ -151,11 +160,7 @@ impl Cluster {
         if now < until && wait.deletes != deletes {
             return true;
         }
-        let expected = Expected::of(&**returning);
-        if now >= until {
-            *self.stall.0.lock() = Some(expected);
-        }
-        let expected = self.stall.subtract_from(expected);
+        let expected = self.stall.worth_awaiting(&**returning, now >= until);
         if expected.pending == 0 && (write.background || expected.worn == 0) {
             return false;
         }
