@@ -10,6 +10,7 @@ use crate::{Broken, content, stuck};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use holdfast_fs_vfs::{Config, DirItem, Error, NoKernel, NodeId, OpenFlags, ROOT, Vfs};
+use holdfast_meta_core::replication::{Role, newest_points};
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_s3::{Door, request};
 use s3s::dto::{GetObjectInput, ListObjectsV2Input, StreamingBlob};
@@ -167,9 +168,15 @@ async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Br
         return Err(("Kept", format!("the snapshot {gone} is gone")));
     }
     if let Ok(status) = run.query(site_of(place), |service| service.replica_status(&name)).await?
-        && let Some(point) = bucket.good_points.iter().find(|point| bucket.is_replica && status.held.iter().all(|held| held != *point))
+        && bucket.is_replica
     {
-        return Err(("Kept", format!("a round has destroyed most of the point {point}, which is not held")));
+        let points = run.query(site_of(place), |service| service.read(|kv| newest_points(kv, status.replica.bucket, usize::MAX))).await?;
+        // The unsent writes of a demoted bucket need no hold, as long as their retention has not started.
+        let permanent = points.map_err(stuck)?.into_iter().filter(|point| point.role == Role::Unsent && point.superseded.is_none());
+        let kept = Vec::from_iter(permanent.map(|point| point.snapshot.name).chain(status.held));
+        if let Some(point) = bucket.good_points.iter().find(|point| kept.iter().all(|name| name != *point)) {
+            return Err(("Kept", format!("a round has destroyed most of the point {point}, which is not held")));
+        }
     }
     // A snapshot of a flat bucket is read through its clones and restores.
     for (snapshot, tree) in bucket.snapshots.iter_mut().filter(|_| !bucket.is_flat) {
