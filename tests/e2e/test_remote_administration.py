@@ -407,6 +407,9 @@ def test_commands_and_processes_of_this_and_the_last_release_understand_each_oth
     for command in ["fs list", "snapshot list kept", "snapshot schedule kept", "quota list", "key list", "cluster token --list",
                     "admin meta holds", "admin locks", "admin unreadable"]:
         ours, theirs = (as_json(run(binary, *command.split(), "--data", node.data, "--json")) for binary in [HOLDFAST, old])
+        if command == "admin unreadable" and process_is_old:
+            # This field is newer than that release.
+            assert ours.pop("at_risk") == []
         assert ours and without_absent(ours) == without_absent(theirs), command
     assert "already exists" in run(other, "fs", "create", "kept", "--data", node.data, check=False).stderr
     assert ("older release" if process_is_old else "admin upgrade") in cli(node, "cluster", "token", "--admin", check=False).stderr
