@@ -142,6 +142,9 @@ impl Vfs {
         };
         if is_taken {
             self.complete(write).await?;
+        } else if self.tables.is_stopping() && self.tables.current_session().is_over() {
+            // A shutdown leaves the delegations in place, and no session follows it.
+            return Err(Error::Io);
         } else {
             let before = std::mem::replace(&mut write.errors, inode.state.lock().errors.seq);
             write.handle.filter(|_| write.errors != before).map_or(Ok(()), Handle::check)?;

@@ -384,6 +384,18 @@ async fn what_a_dropped_sync_has_published_is_not_published_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_after_the_shutdown_fails() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let f = m.file("f").await;
+    m.put(f, 0, vec![1; 100]).await;
+    m.shutdown().await.unwrap();
+    for (from_cache, direct) in [(true, false), (false, false), (false, true)] {
+        assert_eq!(m.write(WriteArgs { from_cache, direct, ..m.args(f, 0, vec![2; 100]) }).await, Err(Error::Io));
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_drain_that_gets_nothing_done_gives_up() {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.sync_stalled"]);
     let rig = Rig::new().await;
