@@ -11,6 +11,7 @@ mod content;
 pub mod coverage;
 mod devices;
 mod history;
+mod livelock;
 mod logs;
 pub mod multinode;
 mod network;
@@ -61,7 +62,7 @@ fn in_virtual_time<T>(seed: u64, keep: bool, work: impl AsyncFnOnce(SimClock, Ar
         let clock = SimClock::start();
         let trace = Arc::new(Trace::new(clock, keep));
         let _logs = logs::capture(trace.clone());
-        let result = Box::pin(work(clock, trace.clone())).await;
+        let result = livelock::guard(livelock::CPU_TIME_MAX, Box::pin(work(clock, trace.clone()))).await;
         result.map_err(|(promise, why)| Failure { seed, promise, why, digest: trace.digest().0, trace: trace.lines() })
     })
 }
