@@ -11,6 +11,7 @@ use crate::{Error, Objects, Result};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{OsdId, StripeMeta, shard};
 use smallvec::{SmallVec, smallvec};
 use std::sync::Arc;
@@ -57,20 +58,25 @@ pub(super) async fn flush_together(slots: SmallVec<[Arc<Slot>; 6]>) -> SmallVec<
 
 impl Cluster {
     pub(crate) async fn flush_stripes(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+        self.flush_in_place(&mut stripes).await.map(|()| stripes)
+    }
+
+    /// After an error, `stripes` has the new records of those that were rebuilt or narrowed.
+    async fn flush_in_place(&self, stripes: &mut [Arc<StripeMeta>]) -> Result<()> {
         if stripes.is_empty() {
-            return Ok(stripes);
+            return Ok(());
         }
         self.metrics.flushes.inc();
         let (mut until, mut last) = (None, false);
         loop {
             let slots = self.slots();
-            match self.flush_with(&mut stripes, &slots, last).await {
-                Ok(()) => return Ok(stripes),
+            match self.flush_with(stripes, &slots, last).await {
+                Ok(()) => return Ok(()),
                 Err(e) if last => return Err(e),
                 Err(_) => {}
             }
             let now = Instant::now();
-            last = now >= *until.get_or_insert(now + CHANGE_MAX) || !self.are_changing(&stripes, &slots);
+            last = now >= *until.get_or_insert(now + CHANGE_MAX) || !self.are_changing(stripes, &slots);
             if !last {
                 failpoint::reached("client.flush_again");
                 tokio::time::sleep(LOOK_AGAIN).await;
@@ -78,15 +84,33 @@ impl Cluster {
         }
     }
 
-    /// Waits for OSDs that were given up because they hung. The failure of a device that answers is final.
-    pub(super) async fn flush_local_without_limit(&self, stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+    /// Waits for OSDs that were given up because they hung, and for the space to replace the shards of failed ones.
+    pub(super) async fn flush_local_without_limit(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+        // Space may be freed during an attempt, so only one that also began with space is final.
+        let mut began_with_space = false;
         loop {
             let was_expected = self.expects_return();
-            match self.flush_stripes(stripes.clone()).await {
-                Err(Error::Unavailable { .. }) if was_expected || self.expects_return() => tokio::time::sleep(RETURN_CHECK).await,
-                flushed => return flushed,
+            match self.flush_in_place(&mut stripes).await {
+                Err(Error::Unavailable { .. }) if was_expected || self.expects_return() => {}
+                Err(Error::Unavailable { up, .. })
+                    if self.are_restorable(&stripes, up) && !(began_with_space && self.has_space_for(&stripes)) => {}
+                flushed => return flushed.map(|()| stripes),
             }
+            tokio::time::sleep(RETURN_CHECK).await;
+            began_with_space = self.has_space_for(&stripes);
         }
+    }
+
+    /// Whether each stripe could be decoded from `stable` shards, and enough OSDs work to mirror it.
+    fn are_restorable(&self, stripes: &[Arc<StripeMeta>], stable: usize) -> bool {
+        let working = self.slots().list.iter().filter(|slot| slot.failure().is_none()).count();
+        working >= 2 && stripes.iter().all(|stripe| stable >= stripe.code.k.into())
+    }
+
+    /// Whether every working OSD could take a whole copy of any of the stripes.
+    fn has_space_for(&self, stripes: &[Arc<StripeMeta>]) -> bool {
+        let bytes = stripes.iter().map(|stripe| stripe.len).fold(STRIPE_BYTES_MAX, u32::max);
+        self.slots().list.iter().all(|slot| slot.failure().is_some() || slot.service.space().free > bytes.into())
     }
 
     /// One try, with the OSDs there are now; the last one makes up for what failed.
