@@ -102,17 +102,7 @@ impl Background {
         self.repair.start();
         if self.collector.is_none() && self.unconfirmed.load(Ordering::Acquire) {
             let (service, objects, repair) = (self.service.clone(), self.packs.objects.clone(), self.repair.clone());
-            *self.locating.lock() = Some(tokio::spawn(async move {
-                match crate::locate_shards(&service, &objects).await {
-                    // Stripes of expired holds may have gone.
-                    Ok(crate::Located { corrected: 0, .. }) => repair.look_at_all(),
-                    Ok(crate::Located { corrected: stripes, .. }) => {
-                        tracing::info!(stripes, "found shards that had moved since the metadata was saved");
-                        repair.look_at_all();
-                    }
-                    Err(error) => tracing::warn!(%error, "the search for moved shards failed; `holdfast meta confirm` repeats it"),
-                }
-            }));
+            *self.locating.lock() = Some(tokio::spawn(async move { crate::locate::as_osds_return(&service, &objects, &repair).await }));
         }
         let (osds, runtime) = (self.osds.clone(), tokio::runtime::Handle::current());
         match &self.collector {

@@ -1,7 +1,7 @@
 //! Finds the shards that have moved since restored metadata was backed up.
 //!
-//! A pass runs at startup and before a confirmation, so that files are readable and have their redundancy again. Repair makes the same
-//! search for single stripes whose OSD returns later.
+//! A pass runs at startup, when an OSD that it lacked returns, and before a confirmation. Files are then readable and have their
+//! redundancy again. Repair makes the same search for single stripes.
 
 use crate::Background;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -9,7 +9,9 @@ use holdfast_meta_client::MetaResult;
 use holdfast_meta_server::Service;
 use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_repair::Repair;
 use holdfast_objstore_repair::locate::{Finding, search};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +21,7 @@ const STRIPES_AT_ONCE: usize = 32;
 const ATTEMPTS: usize = 3;
 /// How long a confirmation waits for repair to examine the corrected stripes.
 const REPAIR_WAIT: Duration = Duration::from_secs(5);
+const OSD_POLL: Duration = Duration::from_millis(250);
 
 /// Numbers of stripes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -47,6 +50,31 @@ pub async fn locate_shards(service: &Service, objects: &Cluster) -> MetaResult<L
             sum.in_doubt += located.in_doubt;
             sum.missing += located.missing;
             sum.unreachable += located.unreachable;
+        }
+    }
+}
+
+/// Searches at once, and again after an OSD has returned, until every stripe is found. The restored node starts before the others.
+/// Repair's scan compares only keys, so it misses a stripe that was encoded again on the same OSDs.
+pub(crate) async fn as_osds_return(service: &Service, objects: &Cluster, repair: &Repair) {
+    let up = || BTreeSet::from_iter(objects.standing().iter().filter(|osd| osd.up).map(|osd| osd.osd));
+    loop {
+        let mut searched = up();
+        let located = match locate_shards(service, objects).await {
+            Ok(located) => located,
+            Err(error) => return tracing::warn!(%error, "the search for moved shards failed; `holdfast meta confirm` repeats it"),
+        };
+        if located.corrected > 0 {
+            tracing::info!(stripes = located.corrected, "found shards that had moved since the metadata was saved");
+        }
+        // Even without a correction, stripes of expired holds may have gone.
+        repair.look_at_all();
+        if located.in_doubt + located.missing + located.unreachable == 0 {
+            return;
+        }
+        searched = &searched & &up();
+        while up().is_subset(&searched) {
+            tokio::time::sleep(OSD_POLL).await;
         }
     }
 }

@@ -5,6 +5,7 @@
 //! What it leaves out: shards that nobody told of; a walk finds them ([`crate::walk`]).
 
 use crate::cursor::KEYS;
+use crate::queue::Job;
 use crate::repair::Shared;
 use futures::future::join_all;
 use holdfast_objstore_proto::shard::ShardKey;
@@ -124,9 +125,14 @@ impl Shared {
         for strays in strays.chunks(STRAYS_AT_ONCE) {
             let checks: Vec<_> = strays.iter().map(|(stripe, _, key)| self.may_need_stray(stripe, key.shard)).collect();
             // A later walk finds those again that stay.
-            dead.extend(
-                strays.iter().zip(join_all(checks).await).filter(|(_, is_needed)| !is_needed).map(|((_, osd, key), _)| (*osd, *key)),
-            );
+            for ((stripe, osd, key), is_needed) in strays.iter().zip(join_all(checks).await) {
+                if !is_needed {
+                    dead.push((*osd, *key));
+                } else if !self.queue.is_stuck(stripe.id) {
+                    // The recorded keys may hold another encoding, which the scan cannot see.
+                    self.queue.push(Job::of(stripe, 0));
+                }
+            }
         }
         if !dead.is_empty() {
             match self.objects.discard(dead.clone()).await {
