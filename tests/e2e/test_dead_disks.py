@@ -8,7 +8,7 @@ import struct
 import pytest
 
 from cluster import Cluster, filesystem, run, wait_for
-from loopback import cli, status_when
+from loopback import cli
 from test_lost_disks import Hosts
 from test_ok_to_stop import answer
 from tiers import full
@@ -69,10 +69,16 @@ def test_a_voter_with_a_dead_first_disk_is_degraded_on_every_host(work, name, wr
             c.s3().put_object(Bucket="shared", Key="later", Body=BODY)
         assert answer(c, "c")
 
-        wait_for("both failures", lambda: len(causes(c.status())) >= 2, 60)
-        statuses = [status_when(node, lambda status: len(causes(status)) >= 2) for node in nodes]
+        def shows_both(status):
+            # A new leader lists every OSD until the nodes have reported to it.
+            return len(causes(status)) >= 2 and all(osd["state"] != "unknown" for osd in status["osds"])
+
+        def agreed():
+            statuses = [node.status() for node in nodes]
+            return all(shows_both(status) and causes(status) == causes(statuses[0]) for status in statuses) and statuses
+
+        statuses = wait_for("both failures, in the same words on every host", agreed, 120)
         assert [status["health"] for status in statuses] == ["degraded"] * 3
-        assert [causes(status) for status in statuses] == [causes(statuses[0])] * 3
         assert len(causes(statuses[0])) == 2 and "restart this node" in causes(statuses[0])[1]
         assert "1 of 3 voters would be left" in answer(c, "c")
         unmount(point)

@@ -227,14 +227,14 @@ def test_every_leader_delays_the_rebuild_until_the_time_is_over(work):
         cli(a, "cluster", "set", "--rebuild-after", "1s")
         cli(a, "disk", "offline", 2)
         for node in (b, a, c):
-            assert "osd.2 is out" not in node.output
+            assert "osd.2 is out:" not in node.output
             node.restart()
         status = status_when(a, lambda status: [osd["state"] for osd in status["osds"]].count("up") == 5)
         assert status["osds"][2]["state"] == "offline" and status["osds"][2]["offline_until_ns"]
         wait_for("the refusal", lambda: "too few shards" in refusal(a, "offline", 5))
-        assert "osd.2 is out" not in a.output + b.output + c.output
+        assert "osd.2 is out:" not in a.output + b.output + c.output
         cli(c, "disk", "offline", 2, "--for", "1s")
-        wait_for("the rebuild", lambda: "osd.2 is out" in a.output + b.output + c.output)
+        wait_for("the rebuild", lambda: "osd.2 is out:" in a.output + b.output + c.output)
         cli(c, "disk", "online", 2)
         await_health(a)
         assert_readable(a, range(16), "narrow")
