@@ -70,6 +70,8 @@ impl Vfs {
         }
         // The sync that will follow runs within the write. Started after the answer, it costs the thread more sleeps than it saves time.
         let is_followed = handle.is_some_and(Handle::writes) && args.direct && args.data.len() <= INLINE_BYTES_MAX;
+        // Only a sync that the program has asked for may overtake queued changes.
+        let is_followed = is_followed && self.tables.current_session().queue.is_drained();
         let durability = match handle {
             Some(h) if args.sync || h.syncs() || is_followed => Durability::Now,
             _ => Durability::Later,
