@@ -24,8 +24,10 @@ impl FormatLevel {
     pub const V5: FormatLevel = FormatLevel(5);
     /// The formats and messages of release 0.5.0. No process of release 0.4.0 is connected.
     pub const V6: FormatLevel = FormatLevel(6);
+    /// The formats and messages of release 0.6.0. No process of release 0.5.0 is connected.
+    pub const V7: FormatLevel = FormatLevel(7);
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V6;
+    pub const NEWEST: FormatLevel = FormatLevel::V7;
 }
 
 /// What the levels from 5 on allow. Check for a feature, not for a number. `docs/dev/formats/levels.md` describes the formats.

@@ -23,7 +23,9 @@ impl Protocol {
     pub const V4: Protocol = Protocol(4);
     /// The messages of release 0.5.0. Format level 6 guarantees this version.
     pub const V5: Protocol = Protocol(5);
-    pub const NEWEST: Protocol = Protocol::V5;
+    /// The messages of release 0.6.0. Format level 7 guarantees this version.
+    pub const V6: Protocol = Protocol(6);
+    pub const NEWEST: Protocol = Protocol::V6;
 }
 
 /// A build of Holdfast, as it introduces itself. A later release may append fields, which this one ignores.
