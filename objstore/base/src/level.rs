@@ -83,6 +83,8 @@ pub enum Feature {
     TreeHistory,
     /// One call returns a bucket, its rules, an object and the start of its map.
     WholeLookups,
+    /// Temporary keys that name a user of an identity provider, and the policy variable for that user.
+    SignIn,
 }
 
 impl Feature {
@@ -96,6 +98,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
+            SignIn => FormatLevel::V7,
         }
     }
 }
