@@ -22,7 +22,7 @@ WITH_CLIPPY = {"RUSTC_WORKSPACE_WRAPPER": str(REPO / "scripts/testrunner/rustc.s
 HUGE_PAGES = {"MALLOC_CONF": "thp:always,metadata_thp:always,dirty_decay_ms:-1"}
 EVERYTHING = ["build", "--keep-going", "--workspace", "--bins", "--examples", "--tests"]
 # An example enables the features of dev-dependencies, as a test does.
-PROGRAMS = ["build", "--keep-going", "--workspace", "--bin=holdfast", "--bin=faultdisk", "--example=sdk_client"]
+PROGRAMS = ["build", "--keep-going", "--workspace", "--bin=holdfast", "--bin=faultdisk", "--bin=races", "--example=sdk_client"]
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ class Build:
             if executable := message.get("executable"):
                 if message["profile"]["test"]:
                     self.test_executables[Path(message["target"]["src_path"])] = executable
-                elif message["target"]["name"] in ("holdfast", "faultdisk", "sdk_client"):
+                elif message["target"]["name"] in ("holdfast", "faultdisk", "races", "sdk_client"):
                     self.programs[message["target"]["name"].upper()] = executable
             elif message["reason"] == "compiler-message":
                 diagnostic = message["message"]

@@ -76,7 +76,7 @@ class Run:
         commands = cargo.commands_for(targets)
         if self.selection.needs_everything():
             commands = [cargo.EVERYTHING]
-        elif programs and not {"HOLDFAST", "FAULTDISK", "SDK_CLIENT"} <= os.environ.keys():
+        elif programs and not {"HOLDFAST", "FAULTDISK", "RACES", "SDK_CLIENT"} <= os.environ.keys():
             commands.append(cargo.PROGRAMS)
         for command in commands:
             self.say(f"cargo {' '.join(command)}")

@@ -62,7 +62,9 @@ fn long() {
 }
 mod seeds;
 """
-PACKAGES = {"fs/cli": "holdfast", "bench/faultdisk": "faultdisk", "bench/features": "holdfast-bench-features", "fs/vfs": "vfs"}
+PACKAGES = {
+    "fs/cli": "holdfast", "bench/faultdisk": "faultdisk", "bench/races": "races", "bench/features": "holdfast-bench-features", "fs/vfs": "vfs",
+}
 FILES = {
     ".gitignore": "target\n__pycache__\n",
     "rustfmt.toml": "disable_all_formatting = true\n",
@@ -83,7 +85,7 @@ FILES = {
 class Workspace:
     def __init__(self, root):
         self.root, self.runner = root, [sys.executable, root / "scripts/run_tests.py"]
-        foreign = ("HOLDFAST", "FAULTDISK", "SDK_CLIENT", "PYTEST", "CARGO_TARGET", "GIT_")
+        foreign = ("HOLDFAST", "FAULTDISK", "RACES", "SDK_CLIENT", "PYTEST", "CARGO_TARGET", "GIT_")
         env = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
         self.options = {"cwd": root, "env": env | {"VENV": sys.prefix, "HOLDFAST_TEST_WORKERS": "1"}}
         for name, text in FILES.items():

@@ -89,6 +89,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ),
     ("bench/tidy", &[]),
     ("bench/features", &[]),
+    ("bench/races", &["objstore-base"]),
 ];
 
 /// What only some crates may name: runtimes, bindings, HTTP, the control protocol.

@@ -23,11 +23,11 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
 #[test]
 fn the_features_package_enables_the_features_of_the_workspace() {
     let workspace = features(&["--workspace"]);
-    // Nothing depends on this package, so it is named too.
-    let partial = features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-features", "-pholdfast-bench-tidy"]);
+    // Nothing depends on the last two packages, so they are named too.
+    let partial = features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-features", "-pholdfast-bench-tidy", "-pholdfast-bench-races"]);
     let missing: Vec<_> = workspace.difference(&partial).collect();
     assert!(missing.is_empty(), "add dev-dependencies to bench/features/Cargo.toml that enable {missing:#?}");
-    assert_ne!(features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-tidy"]), workspace, "bench/features is not needed");
+    assert_ne!(features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-tidy", "-pholdfast-bench-races"]), workspace, "bench/features is not needed");
 }
 
 /// The files from which cargo builds the test executables of a package.

@@ -5,6 +5,7 @@
 //! directory locks that the next process needs.
 
 use crate::dev::DevFd;
+use crate::sleeper::Sleeper;
 use parking_lot::Mutex;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -18,7 +19,7 @@ pub(crate) struct Isolated {
 }
 
 struct Writer {
-    messages: SyncSender<Vec<u8>>,
+    messages: SyncSender<(Vec<u8>, Sleeper)>,
     results: Receiver<io::Result<()>>,
 }
 
@@ -28,10 +29,10 @@ impl Isolated {
     }
 
     /// Blocks, but can be killed.
-    pub fn write(&self, message: Vec<u8>) -> io::Result<()> {
+    pub fn write(&self, message: Vec<u8>, sleeper: Sleeper) -> io::Result<()> {
         let idle = self.idle.lock().pop();
         let writer = idle.map_or_else(|| Writer::start(self.device.as_raw_fd()), Ok)?;
-        writer.messages.send(message).map_err(io::Error::other)?;
+        writer.messages.send((message, sleeper)).map_err(io::Error::other)?;
         let result = writer.results.recv().map_err(io::Error::other)?;
         self.idle.lock().push(writer);
         result
@@ -41,13 +42,13 @@ impl Isolated {
 impl Writer {
     /// The caller keeps `device` open until the first result.
     fn start(device: RawFd) -> io::Result<Self> {
-        let ((messages, received), (reply, results)) = (mpsc::sync_channel::<Vec<u8>>(1), mpsc::sync_channel(1));
+        let ((messages, received), (reply, results)) = (mpsc::sync_channel::<(Vec<u8>, Sleeper)>(1), mpsc::sync_channel(1));
         std::thread::Builder::new().name("fuse-notify".into()).spawn(move || {
             keep_only(device);
             // SAFETY: a message comes only while its sender has the device open.
             let device = unsafe { BorrowedFd::borrow_raw(device) };
-            for message in received {
-                let _ = reply.send(nix::unistd::write(device, &message).map(drop).map_err(io::Error::from));
+            for (message, sleeper) in received {
+                let _ = reply.send(sleeper.during(|| nix::unistd::write(device, &message)).map(drop).map_err(io::Error::from));
             }
         })?;
         Ok(Self { messages, results })

@@ -9,6 +9,7 @@
 use crate::dev::DevFd;
 use crate::isolated::Isolated;
 use crate::op::NodeId;
+use crate::sleeper::Sleeper;
 use crate::wire::{InvalEntryOut, InvalInodeOut, OutHeader, notify};
 use crate::writebacks::Writebacks;
 use bytes::Bytes;
@@ -59,9 +60,10 @@ pub trait Notify: Send + Sync + 'static {
 pub(crate) enum Message {
     Inode { node: NodeId, offset: i64, len: i64 },
     Entry { parent: NodeId, name: Bytes },
+    DropEntry { parent: NodeId, name: Bytes },
 }
 
-type Queued = (Message, oneshot::Sender<NotifyResult>);
+type Queued = (Message, Sleeper, oneshot::Sender<NotifyResult>);
 
 /// The real [`Notify`]. Its threads end when all clones are gone, or when the mount is.
 #[derive(Clone)]
@@ -81,7 +83,7 @@ struct Writers<W> {
     spare: AtomicUsize,
 }
 
-impl<W: Fn(&Message) -> io::Result<()> + Send + Sync + 'static> Writers<W> {
+impl<W: Fn(&Message, &Sleeper) -> io::Result<()> + Send + Sync + 'static> Writers<W> {
     fn start(write: W, threads_max: usize) -> io::Result<mpsc::Sender<Queued>> {
         let (sender, queue) = mpsc::channel(QUEUE_MAX);
         Arc::new(Self { write, queue: Mutex::new(queue), idle: AtomicUsize::new(0), spare: AtomicUsize::new(threads_max) }).grow()?;
@@ -99,13 +101,13 @@ impl<W: Fn(&Message) -> io::Result<()> + Send + Sync + 'static> Writers<W> {
     fn run(self: Arc<Self>) {
         loop {
             self.idle.fetch_add(1, Ordering::SeqCst);
-            let Some((message, done)) = self.queue.lock().blocking_recv() else { return };
+            let Some((message, sleeper, done)) = self.queue.lock().blocking_recv() else { return };
             if self.idle.fetch_sub(1, Ordering::SeqCst) == 1
                 && let Err(error) = self.grow()
             {
                 tracing::warn!(%error, "cannot start another thread for kernel notifications");
             }
-            let result = outcome((self.write)(&message));
+            let result = outcome((self.write)(&message, &sleeper));
             // A receiver that has gone away wanted the deed, not the word.
             let _ = done.send(result);
             if result == Err(NotifyError::Gone) {
@@ -119,29 +121,29 @@ impl Notifier {
     /// Writes to `device` without keeping it open, so that the connection ends with its binding.
     pub(crate) fn on(device: &Arc<DevFd>, writebacks: Writebacks) -> io::Result<Self> {
         let device = Arc::downgrade(device);
-        Self::start_with(writebacks, move |message| {
+        Self::start_with(writebacks, move |message, sleeper| {
             let gone = || io::Error::from_raw_os_error(libc::ENODEV);
             let device = device.upgrade().ok_or_else(gone)?;
             // After an unmount, older kernels answer ENOENT and newer ones EINVAL. Both have other meanings on a live mount.
-            with_bytes(message, |parts| device.write(parts)).map_err(|e| if device.is_disconnected() { gone() } else { e })
+            with_bytes(message, |parts| sleeper.during(|| device.write(parts))).map_err(|e| if device.is_disconnected() { gone() } else { e })
         })
     }
 
     /// The same for a mount that can outlive this process.
     pub(crate) fn through(writers: &Arc<Isolated>, writebacks: Writebacks) -> io::Result<Self> {
         let writers = Arc::downgrade(writers);
-        Self::start_with(writebacks, move |message| {
+        Self::start_with(writebacks, move |message, sleeper| {
             let gone = || io::Error::from_raw_os_error(libc::ENODEV);
             let writers = writers.upgrade().ok_or_else(gone)?;
-            let write = |parts: &[io::IoSlice<'_>]| writers.write(parts.iter().flat_map(|part| part.iter().copied()).collect());
+            let write = |parts: &[io::IoSlice<'_>]| writers.write(parts.iter().flat_map(|part| part.iter().copied()).collect(), sleeper.clone());
             with_bytes(message, write).map_err(|e| if writers.device.is_disconnected() { gone() } else { e })
         })
     }
 
-    fn start_with(writebacks: Writebacks, write: impl Fn(&Message) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
+    fn start_with(writebacks: Writebacks, write: impl Fn(&Message, &Sleeper) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
         let sent = writebacks.clone();
-        let notifier = Self::start(move |message| {
-            write(message)?;
+        let notifier = Self::start(move |message, sleeper| {
+            write(message, sleeper)?;
             if let Message::Inode { node, offset: 0.., .. } = message {
                 sent.wait_for_sent(*node);
             }
@@ -161,7 +163,7 @@ impl Notifier {
         })
     }
 
-    fn start(write: impl Fn(&Message) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
+    fn start(write: impl Fn(&Message, &Sleeper) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
         Ok(Self {
             inodes: Writers::start(write.clone(), INODE_WRITERS_MAX)?,
             names: Writers::start(write, 1)?,
@@ -169,14 +171,30 @@ impl Notifier {
         })
     }
 
+    /// [`Notify::inval_inode`], with a way to see that it sleeps in the kernel.
+    pub fn inval_pages(&self, node: NodeId, offset: i64, len: i64) -> (BoxFuture<'static, NotifyResult>, Sleeper) {
+        let sleeper = Sleeper::default();
+        (self.send_as(Message::Inode { node, offset, len }, sleeper.clone()), sleeper)
+    }
+
+    /// Drops a name and the unused ones below it, and detaches their mounts. Takes the directory's lock.
+    pub fn drop_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, NotifyResult> {
+        self.send(Message::DropEntry { parent, name })
+    }
+
     fn send(&self, message: Message) -> BoxFuture<'static, NotifyResult> {
+        self.send_as(message, Sleeper::default())
+    }
+
+    fn send_as(&self, message: Message, sleeper: Sleeper) -> BoxFuture<'static, NotifyResult> {
         let queue = match message {
-            Message::Inode { .. } => self.inodes.clone(),
+            // A lookup waits for a dropped name, and an earlier expiry may be waiting for that lookup's lock.
+            Message::Inode { .. } | Message::DropEntry { .. } => self.inodes.clone(),
             Message::Entry { .. } => self.names.clone(),
         };
         Box::pin(async move {
             let (tx, rx) = oneshot::channel();
-            queue.send((message, tx)).await.map_err(|_| NotifyError::Gone)?;
+            queue.send((message, sleeper, tx)).await.map_err(|_| NotifyError::Gone)?;
             rx.await.unwrap_or(Err(NotifyError::Gone))
         })
     }
@@ -217,8 +235,9 @@ fn with_bytes(message: &Message, write: impl FnOnce(&[io::IoSlice<'_>]) -> io::R
             let h = head(24, notify::INVAL_INODE);
             write(&[io::IoSlice::new(h.as_bytes()), io::IoSlice::new(body.as_bytes())])
         }
-        Message::Entry { parent, name } => {
-            let body = InvalEntryOut { parent: parent.0, namelen: name.len() as u32, flags: notify::EXPIRE_ONLY };
+        Message::Entry { parent, name } | Message::DropEntry { parent, name } => {
+            let flags = if matches!(message, Message::Entry { .. }) { notify::EXPIRE_ONLY } else { 0 };
+            let body = InvalEntryOut { parent: parent.0, namelen: name.len() as u32, flags };
             let h = head(16 + name.len() + 1, notify::INVAL_ENTRY);
             write(&[io::IoSlice::new(h.as_bytes()), io::IoSlice::new(body.as_bytes()), io::IoSlice::new(name), io::IoSlice::new(&[0])])
         }
@@ -237,7 +256,7 @@ mod tests {
     fn notifications_are_written_in_order_and_not_cached_is_success() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let log = seen.clone();
-        let n = Notifier::start(move |m| {
+        let n = Notifier::start(move |m, _| {
             log.lock().push(m.clone());
             Err(io::Error::from_raw_os_error(libc::ENOENT))
         })
@@ -254,7 +273,7 @@ mod tests {
     #[test]
     fn a_blocked_invalidation_does_not_delay_other_inodes() {
         let all_inside = Arc::new(std::sync::Barrier::new(3));
-        let n = Notifier::start(move |_| {
+        let n = Notifier::start(move |_, _| {
             all_inside.wait();
             Ok(())
         })
@@ -265,7 +284,7 @@ mod tests {
 
     #[test]
     fn the_end_of_the_mount_ends_the_notifier_and_every_waiter() {
-        let n = Notifier::start(|_| Err(io::Error::from_raw_os_error(libc::ENODEV))).unwrap();
+        let n = Notifier::start(|_, _| Err(io::Error::from_raw_os_error(libc::ENODEV))).unwrap();
         rt().block_on(async {
             assert_eq!(n.inval_inode(NodeId(5), 0, 0).await, Err(NotifyError::Gone));
             assert_eq!(n.inval_inode(NodeId(5), 0, 0).await, Err(NotifyError::Gone));

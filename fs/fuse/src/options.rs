@@ -73,6 +73,8 @@ pub struct MountOptions {
     pub threads: Option<u16>,
     /// A large direct write is answered before the devices have it.
     pub write_behind: bool,
+    /// On a remote mount, read-write descriptors use the page cache.
+    pub cache_rw: bool,
     /// The serving thread may move to the core of a lone caller.
     pub colocate: bool,
     /// Options such as `context="…"`, as the kernel takes them.
@@ -111,6 +113,7 @@ impl Default for MountOptions {
             max_background: 128,
             threads: None,
             write_behind: true,
+            cache_rw: false,
             colocate: true,
             selinux: Vec::new(),
             for_containers: false,
@@ -190,6 +193,8 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "dirsync" => o.dirsync = true,
         "write_behind" => o.write_behind = true,
         "nowrite_behind" => o.write_behind = false,
+        "cache_rw" => o.cache_rw = true,
+        "nocache_rw" => o.cache_rw = false,
         "colocate" => o.colocate = true,
         "nocolocate" => o.colocate = false,
         // Older releases ignore an option with this prefix, so the CSI driver can pass it to any of them.

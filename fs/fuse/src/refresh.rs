@@ -61,13 +61,21 @@ impl Refresher {
 
     /// `caller` is a thread that may have the inode open.
     pub fn refresh(&self, node: NodeId, caller: u32) -> BoxFuture<'static, Refreshed> {
-        self.on_own_thread(move |mount| mount.refresh(node, caller))
+        self.refresh_with(move |mount| mount.refresh(node, caller))
+    }
+
+    /// The size that the kernel has stored for `node`. This sends no request for that inode.
+    pub fn stored_size(&self, node: NodeId, caller: u32) -> BoxFuture<'static, Option<u64>> {
+        let size = self.on_own_thread(move |mount| {
+            mount.as_own(|| statx(mount.open(node, caller)?.as_raw_fd(), c"", libc::AT_STATX_DONT_SYNC)).map(|found| found.stx_size)
+        });
+        Box::pin(async move { size.await??.ok() })
     }
 
     /// Has the kernel look up a name in the root.
     pub fn look_up(&self, name: &[u8]) -> BoxFuture<'static, Refreshed> {
         let name = PathBuf::from(OsStr::from_bytes(name));
-        self.on_own_thread(move |mount| mount.look_up(&name).map_or(Refreshed::Unreachable, |_| Refreshed::Stored))
+        self.refresh_with(move |mount| mount.look_up(&name).map_or(Refreshed::Unreachable, |_| Refreshed::Stored))
     }
 
     /// Blocks while `work` sends requests through the mount's root. `work` must not log or wake a task.
@@ -81,20 +89,24 @@ impl Refresher {
         })
     }
 
-    /// `work` must not log or wake a task.
-    fn on_own_thread(&self, work: impl FnOnce(&Mount) -> Refreshed + Send + 'static) -> BoxFuture<'static, Refreshed> {
+    fn refresh_with(&self, work: impl FnOnce(&Mount) -> Refreshed + Send + 'static) -> BoxFuture<'static, Refreshed> {
+        let refreshed = self.on_own_thread(work);
+        Box::pin(async move { refreshed.await.map_or(Refreshed::Discarded, |refreshed| refreshed.unwrap_or(Refreshed::Unreachable)) })
+    }
+
+    /// `work` must not log or wake a task. The result is `None` without a thread, and `Some(None)` without a descriptor table for it.
+    fn on_own_thread<T: Send + 'static>(&self, work: impl FnOnce(&Mount) -> T + Send + 'static) -> BoxFuture<'static, Option<Option<T>>> {
         let (mount, (sender, receiver)) = (self.0.clone(), oneshot::channel());
         let builder = || std::thread::Builder::new().name("fuse-refresh".into());
-        let unshared = move || if unshare_descriptors() { work(&mount) } else { Refreshed::Unreachable };
+        let unshared = move || unshare_descriptors().then(|| work(&mount));
         // Waking a task writes to a descriptor of the shared table, so a second thread reports the result.
         let started = builder().spawn(move || {
-            let refreshed = builder().spawn(unshared).ok().and_then(|thread| thread.join().ok());
-            let _ = sender.send(refreshed.unwrap_or(Refreshed::Discarded));
+            let _ = sender.send(builder().spawn(unshared).ok().and_then(|thread| thread.join().ok()));
         });
         if let Err(error) = started {
             tracing::warn!(%error, "cannot start a thread to refresh the kernel's attributes");
         }
-        Box::pin(async move { receiver.await.unwrap_or(Refreshed::Discarded) })
+        Box::pin(async move { receiver.await.ok().flatten() })
     }
 }
 
@@ -125,8 +137,11 @@ impl Mount {
     }
 
     fn refresh(&self, node: NodeId, caller: u32) -> Refreshed {
-        let open = || self.open_by_handle(node).or_else(|_| self.open_through(caller, node));
-        self.as_own(|| fetch_until_stored(&open()?)).unwrap_or(Refreshed::Unreachable)
+        self.as_own(|| fetch_until_stored(&self.open(node, caller)?)).unwrap_or(Refreshed::Unreachable)
+    }
+
+    fn open(&self, node: NodeId, caller: u32) -> io::Result<File> {
+        self.open_by_handle(node).or_else(|_| self.open_through(caller, node))
     }
 
     /// Needs CAP_DAC_READ_SEARCH. The mount point is opened each time, because an open descriptor would block its unmount.

@@ -7,6 +7,7 @@ mod detach;
 mod evict;
 pub(crate) mod guesses;
 mod lapse;
+mod late_releases;
 pub(crate) mod lease;
 pub mod locks;
 mod lost_locks;

@@ -3,8 +3,14 @@
 //! [`KernelCache`] is this part's state in an inode. Other parts report events through its methods.
 
 mod append;
+pub(crate) mod growth;
 mod inherited;
+mod links;
 pub(crate) mod names;
+pub(crate) mod ordering;
+mod pages;
+pub(crate) mod places;
+mod range_set;
 pub(crate) mod refresh;
 mod uncache;
 mod unreported;
@@ -13,7 +19,11 @@ use crate::error_log::Reads;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::append::KernelSize;
+use crate::kernel::growth::Growth;
+use crate::kernel::links::Links;
 use crate::kernel::names::CachedNames;
+use crate::kernel::pages::Pages;
+use crate::kernel::places::Place;
 use crate::kernel::refresh::{KernelAttrs, Outdated};
 use crate::kernel::uncache::Invalidations;
 use crate::losses::Losses;
@@ -21,7 +31,7 @@ use crate::tables::Tables;
 use crate::types::{FileAttr, KernelFeatures};
 use holdfast_objstore_proto::meta::{Attr, Kind};
 use std::ops::Range;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -31,11 +41,13 @@ pub(crate) struct Kernel {
     features: OnceLock<KernelFeatures>,
     /// The refresh of a changed mode or owner has found an inode unreachable.
     unrefreshed_access: Arc<AtomicBool>,
+    /// See [`Self::begin_removal`].
+    removals: AtomicUsize,
 }
 
 impl Kernel {
     pub fn new(tables: &Arc<Tables>, losses: &Arc<Losses>) -> Arc<Self> {
-        Arc::new(Self { tables: tables.clone(), losses: losses.clone(), features: OnceLock::new(), unrefreshed_access: Arc::default() })
+        Arc::new(Self { tables: tables.clone(), losses: losses.clone(), features: OnceLock::new(), unrefreshed_access: Arc::default(), removals: AtomicUsize::new(0) })
     }
 }
 
@@ -46,6 +58,10 @@ pub(crate) struct KernelCache {
     in_kernel: bool,
     size: KernelSize,
     attrs: KernelAttrs,
+    growth: Growth,
+    links: Links,
+    pages: Pages,
+    place: Option<Box<Place>>,
     /// Of those, the writable ones whose pages the kernel keeps: a mapping may dirty them without a word to us.
     write_opens: u32,
     /// What was read or written during a recall, which the kernel may have kept.
@@ -61,12 +77,8 @@ pub(crate) struct KernelCache {
     listed: bool,
     /// The kernel may have added entries to that listing without a delegation.
     listing_is_stale: bool,
-    /// The kernel may have pages or names from the mount's previous process.
-    is_inherited: bool,
     /// See `note_held`.
     held: crate::ledger::Note,
-    /// A read or write has gone through the page cache.
-    had_pages: bool,
 }
 
 impl KernelCache {
@@ -94,6 +106,12 @@ impl KernelCache {
 
     pub fn yield_size(&mut self, size: u64) {
         self.size.yield_at(size);
+        self.forget_sizes_before_writes();
+    }
+
+    /// Other mounts may extend the file from now on.
+    fn forget_sizes_before_writes(&mut self) {
+        self.pages.changes.iter_mut().for_each(|change| change.size_before = None);
     }
 
     pub fn forget_size(&mut self) {
@@ -127,25 +145,35 @@ impl KernelCache {
         self.write_opens -= u32::from(handle.is_cached() && handle.writable());
     }
 
+    /// The kernel drops the file's pages when it opens a descriptor without `keep_cache`, and when it maps a direct one.
+    /// That ends with the last close.
+    pub fn set_drops_pages(&mut self, drops: bool) {
+        self.pages.drops_by_itself = drops;
+    }
+
     pub fn is_inherited(&self) -> bool {
-        self.is_inherited
+        self.pages.is_inherited
     }
 
     pub fn has_pages_of_earlier_session(&self) -> bool {
-        self.old_pages.is_some() || self.is_inherited
-    }
-
-    pub fn note_fill(&mut self, range: &Range<u64>, now_ns: u64) {
-        self.had_pages = true;
-        self.invalidations.note_fill(range, now_ns);
+        self.old_pages.is_some() || self.pages.is_inherited
     }
 
     pub fn note_paged_write(&mut self) {
-        self.had_pages = true;
+        self.pages.has_had_any = true;
     }
 
     pub fn may_have_pages(&self) -> bool {
-        self.had_pages || self.is_inherited
+        self.pages.may_exist()
+    }
+
+    pub fn has_filled_pages(&self) -> bool {
+        self.pages.has_fills()
+    }
+
+    /// Whether the mount is serving a read into the page cache, or a write-back.
+    pub fn has_pages_in_transfer(&self) -> bool {
+        self.pages.is_in_transfer(&(0..u64::MAX))
     }
 
     /// What the kernel may have cached since a recall began, or since the previous call.
@@ -196,6 +224,7 @@ impl KernelCache {
 
     pub fn session_ended(&mut self, generation: u64) {
         self.forget_size_and_listing();
+        self.forget_sizes_before_writes();
         // Without a writable handle, nothing is mapped for writing.
         self.void_pages = (self.write_opens > 0).then_some(generation);
         self.old_pages = Some(generation);
@@ -253,7 +282,7 @@ impl Kernel {
         (st.overlay(committed, self.tables.node_of(inode.ino)), valid)
     }
 
-    pub(crate) async fn collect_mapped_stores(&self, inode: &Inode) {
+    pub(crate) async fn collect_mapped_stores(&self, inode: &Arc<Inode>) {
         let may_have_stores = {
             let st = inode.state.lock();
             st.lease.may_buffer() && st.writers > 0 && st.kernel.may_have_pages()
@@ -262,7 +291,7 @@ impl Kernel {
             return;
         }
         let arrived = async {
-            let _ = self.tables.runtime.spawn(self.tables.notify.inval_inode(self.tables.node_of(inode.ino), 0, 0)).await;
+            let _ = self.tables.runtime.spawn(self.drop_pages(inode, 0..u64::MAX)).await;
             self.mapped_pages_arrived(inode).await;
         };
         // A recall commits the stores too. Afterwards, a page fault may hold a page's lock while it waits for another mount.
@@ -278,8 +307,10 @@ impl Kernel {
         let mut inodes: Vec<_> = self.tables.inodes.iter().map(|i| (i.state.lock().kernel.void_pages().is_none(), i.ino, i.kind)).collect();
         inodes.sort_unstable_by_key(|i| (i.0, i.1));
         for (_, ino, kind) in inodes {
-            let node = self.tables.node_of(ino);
-            self.tables.notify.inval_inode(node, 0, 0).await;
+            match self.tables.cached_inode(ino) {
+                Some(inode) => self.drop_pages(&inode, 0..u64::MAX).await,
+                None => self.tables.notify.inval_inode(self.tables.node_of(ino), 0, 0).await,
+            }
             let Some(inode) = self.tables.inodes.get(&ino).map(|i| i.clone()) else { continue };
             self.mapped_pages_arrived(&inode).await;
             inode.state.lock().kernel.pages_dropped(generation);

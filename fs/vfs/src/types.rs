@@ -324,12 +324,20 @@ pub trait KernelNotify: Send + Sync + 'static {
     /// FUSE_NOTIFY_INVAL_INODE. `offset < 0`: attributes only. Otherwise also pages of `[offset, offset + len)`, `len` 0: to the end;
     /// dirty mapped pages come back as WRITEs before it completes.
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()>;
+    /// [`Self::inval_inode`] for pages, with a way to see that it is blocked.
+    fn inval_pages(&self, node: NodeId, offset: i64, len: i64) -> PageInvalidation {
+        PageInvalidation { done: self.inval_inode(node, offset, len), is_asleep: Box::new(|| true) }
+    }
     /// Completes when the mapped pages that the kernel was already writing back during [`Self::inval_inode`] have arrived too.
     fn written_back(&self, _node: NodeId) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
     /// FUSE_NOTIFY_INVAL_ENTRY with FUSE_EXPIRE_ONLY. Takes the directory's lock in the kernel.
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()>;
+    /// The same without FUSE_EXPIRE_ONLY: the kernel frees the name and all unused ones below it, and detaches their mounts.
+    fn drop_entry(&self, _parent: NodeId, _name: Bytes) -> BoxFuture<'static, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// Drops the attributes of many nodes, and the listings of those that are marked as directories. It waits for no request.
     fn inval_attrs_and_listings(&self, nodes: Vec<(NodeId, bool)>) -> BoxFuture<'static, ()> {
         let each = Vec::from_iter(nodes.into_iter().map(|(node, is_dir)| self.inval_inode(node, if is_dir { 0 } else { -1 }, 0)));
@@ -343,6 +351,10 @@ pub trait KernelNotify: Send + Sync + 'static {
     fn refresh_inode(&self, _node: NodeId, _thread: u32) -> BoxFuture<'static, Refreshed> {
         Box::pin(std::future::ready(Refreshed::Stored))
     }
+    /// The size that the kernel has for `node` now, unless this process cannot name the inode. `thread` may have it open.
+    fn stored_size(&self, _node: NodeId, _thread: u32) -> BoxFuture<'static, Option<u64>> {
+        Box::pin(std::future::ready(None))
+    }
     /// Has the kernel look up a name in the root, as a program would.
     fn look_up_in_root(&self, _name: Bytes) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
@@ -351,6 +363,13 @@ pub trait KernelNotify: Send + Sync + 'static {
     fn is_refresher(&self, _thread: u32) -> bool {
         false
     }
+}
+
+/// The result of [`KernelNotify::inval_pages`].
+pub struct PageInvalidation {
+    pub done: BoxFuture<'static, ()>,
+    /// Whether it sleeps in the kernel, as it does on a locked page. True also if that cannot be observed.
+    pub is_asleep: Box<dyn Fn() -> bool + Send + Sync>,
 }
 
 /// The outcome of [`KernelNotify::refresh_inode`].
@@ -372,11 +391,12 @@ pub struct KernelFeatures {
     pub expires_absent_names: bool,
     /// FOPEN_DIRECT_IO handles can be mapped, and their writes drop cached pages (Linux 6.6). Otherwise that flag is not used.
     pub coherent_direct_io: bool,
+    pub page_bytes: u64,
 }
 
 impl Default for KernelFeatures {
     fn default() -> Self {
-        Self { expires_names: true, expires_absent_names: true, coherent_direct_io: true }
+        Self { expires_names: true, expires_absent_names: true, coherent_direct_io: true, page_bytes: 4096 }
     }
 }
 
@@ -429,6 +449,8 @@ pub struct Config {
     pub batch_writeback: bool,
     /// A large direct write is answered before the devices have it.
     pub write_behind: bool,
+    /// On a remote mount, a read-write descriptor that is opened under a delegation uses the page cache.
+    pub cache_rw: bool,
     /// Every change of names and attributes is committed before it returns.
     pub dirsync: bool,
     /// The name of the directory of snapshots at the root, if the mount has one.
@@ -472,6 +494,7 @@ impl Default for Config {
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,
             write_behind: true,
+            cache_rw: false,
             dirsync: false,
             snapdir: Some(Bytes::from_static(b".snapshots")),
             subdir: Vec::new(),

@@ -1,8 +1,8 @@
 //! Between a vfs and the kernel above it: the vfs is made before there is a mount, so its notifications go to whatever mount comes.
 
 use bytes::Bytes;
-use holdfast_fs_fuse::{Notifier, Notify, NotifyError, Refresher};
-use holdfast_fs_vfs::{KernelNotify, NodeId, Refreshed, Task};
+use holdfast_fs_fuse::{Notifier, Notify, NotifyError, Refresher, Sleeper};
+use holdfast_fs_vfs::{KernelNotify, NodeId, PageInvalidation, Refreshed, Task};
 use holdfast_objstore_base::BoxFuture;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -35,22 +35,41 @@ fn done(what: &str, result: Result<(), NotifyError>) {
     }
 }
 
+fn when_done(what: &'static str, sent: Option<BoxFuture<'static, Result<(), NotifyError>>>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if let Some(sent) = sent {
+            done(what, sent.await);
+        }
+    })
+}
+
 impl KernelNotify for Kernel {
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()> {
         let sent = self.0.get().map(|(n, _)| n.inval_inode(holdfast_fs_fuse::NodeId(node.0), offset, len));
-        Box::pin(async move {
-            if let Some(s) = sent {
-                done("invalidating an inode", s.await);
-            }
-        })
+        when_done("invalidating an inode", sent)
     }
     fn inval_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()> {
         let sent = self.0.get().map(|(n, _)| n.inval_entry(holdfast_fs_fuse::NodeId(parent.0), name));
-        Box::pin(async move {
-            if let Some(s) = sent {
-                done("invalidating a name", s.await);
-            }
-        })
+        when_done("invalidating a name", sent)
+    }
+
+    fn inval_pages(&self, node: NodeId, offset: i64, len: i64) -> PageInvalidation {
+        let (sent, sleeper) = self.0.get().map(|(n, _)| n.inval_pages(holdfast_fs_fuse::NodeId(node.0), offset, len)).unzip();
+        PageInvalidation {
+            done: when_done("invalidating an inode", sent),
+            is_asleep: Box::new(move || sleeper.as_ref().is_some_and(Sleeper::is_asleep)),
+        }
+    }
+
+    fn drop_entry(&self, parent: NodeId, name: Bytes) -> BoxFuture<'static, ()> {
+        when_done("dropping a name", self.0.get().map(|(n, _)| n.drop_entry(holdfast_fs_fuse::NodeId(parent.0), name)))
+    }
+
+    fn stored_size(&self, node: NodeId, thread: u32) -> BoxFuture<'static, Option<u64>> {
+        match self.0.get() {
+            Some((_, refresher)) => refresher.stored_size(holdfast_fs_fuse::NodeId(node.0), thread),
+            None => Box::pin(std::future::ready(None)),
+        }
     }
 
     fn inval_attrs_and_listings(&self, nodes: Vec<(NodeId, bool)>) -> BoxFuture<'static, ()> {

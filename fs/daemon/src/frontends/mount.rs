@@ -221,6 +221,7 @@ impl Opened {
             reports_to_authors: on_loss.is_none(),
             dirsync: options.dirsync,
             write_behind: options.write_behind,
+            cache_rw: options.cache_rw,
             snapdir,
             subdir,
             snapshot: options.snapshot.clone().map(Bytes::from),

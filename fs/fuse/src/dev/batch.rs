@@ -66,7 +66,8 @@ pub(super) fn is_large_write(op: &Op) -> bool {
 /// Whether the data thread must serve it. close(2) does not wait for its RELEASE, which must still precede the next lock request.
 pub(super) fn is_ordered(op: &Op, filesystem: &dyn Filesystem) -> bool {
     match op {
-        Op::Write(write) => write.flags & libc::O_APPEND != 0 && write.flags & libc::O_DIRECT != 0,
+        // The kernel names a lock owner only in writes that bypass the page cache, with or without O_DIRECT.
+        Op::Write(write) => write.flags & libc::O_APPEND != 0 && (write.lock_owner.is_some() || write.flags & libc::O_DIRECT != 0),
         Op::Release(release) => filesystem.may_hold_locks(release),
         _ => matches!(op, Op::Setlk(_) | Op::Getlk(_)),
     }

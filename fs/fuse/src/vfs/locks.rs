@@ -38,7 +38,9 @@ impl VfsAdapter {
         let (interrupt, interrupted) = oneshot::channel();
         self.interrupts.lock().insert(unique, interrupt);
         later(async move {
-            let result = self.vfs.set_lock(args, async { _ = interrupted.await }).await;
+            // A call that does not wait for another lock never returns EINTR on a local filesystem.
+            let interrupted = async { if args.wait { _ = interrupted.await } else { std::future::pending().await } };
+            let result = self.vfs.set_lock(args, interrupted).await;
             self.interrupts.lock().remove(&unique);
             reply(result, |reply| match reply {
                 LockReply::Done => Reply::Empty,

@@ -166,7 +166,7 @@ impl VfsAdapter {
             Op::Getlk(o) => self.test_lock(o),
             Op::Setlk(o) => self.set_lock(c.unique, &o),
             Op::Read(o) => self.read(o),
-            Op::Write(o) => self.write(o),
+            Op::Write(o) => self.write(c.pid, o),
             Op::Syncfs => later(async move { empty(self.vfs.syncfs_for(c.uid).await) }),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(c, op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(c, op),
@@ -185,7 +185,7 @@ impl VfsAdapter {
         later(async move { reply(self.vfs.read_for(args, kind).await, |parts| Reply::Data(Parts::from_vec(parts))) })
     }
 
-    fn write(&self, o: op::Write) -> Answer<'_> {
+    fn write(&self, thread: u32, o: op::Write) -> Answer<'_> {
         let args = WriteArgs {
             node: node(o.ino),
             handle: handle(o.handle),
@@ -199,7 +199,7 @@ impl VfsAdapter {
             from_cache: o.cached,
         };
         later(async move {
-            let written = self.vfs.write(args).await;
+            let written = self.vfs.write_for(thread, args).await;
             if written.is_ok()
                 && !o.cached
                 && self.wind_down.syncs_writes()

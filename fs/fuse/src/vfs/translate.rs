@@ -19,6 +19,8 @@ pub(super) fn features(kernel: &KernelInfo) -> KernelFeatures {
         expires_names: kernel.flags & flags::HAS_EXPIRE_ONLY != 0,
         expires_absent_names: kernel.minor < MINOR_SKIPS_NEGATIVE_ENTRIES,
         coherent_direct_io: kernel.flags & flags::DIRECT_IO_ALLOW_MMAP != 0,
+        // SAFETY: the call takes only an integer.
+        page_bytes: unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64,
     }
 }
 

@@ -17,7 +17,7 @@ impl Commits {
         self.delegations.await_lease().await?;
         if !handle.inode.state.lock().is_clean() && self.writer.is_tight(0) {
             self.writer.write_back_buffered().await;
-            let synced = self.sync_with_path(&handle.inode).await;
+            let synced = self.sync_inode(&handle.inode).await;
             return handle.check_at_close().and(synced);
         }
         if handle.inode.state.lock().share().is_some() {

@@ -7,6 +7,12 @@ use crate::tables::session::Session;
 use crate::types::{Caller, Error, HandleId, NodeId, Result};
 use std::sync::Arc;
 
+/// Background write-back may queue the file during a sync. The ledger lists it as unsynced until that entry is committed.
+async fn dequeue(s: &Session, inode: &Inode) -> Result<()> {
+    let queued = inode.state.lock().namespace.queued();
+    s.queue.commit_through(queued).await
+}
+
 impl Commits {
     /// Returns when all that was written before the call is on stable media and reachable. So are the file's name and path.
     /// `datasync` saves nothing here: data and what reaches it are one Publish.
@@ -48,28 +54,25 @@ impl Commits {
         handle.check().and(synced)
     }
 
-    pub(super) async fn sync_with_path(&self, inode: &Arc<Inode>) -> Result<()> {
+    /// For a program's own sync, which may overtake the queued changes of other files.
+    async fn sync_with_path(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_and_dequeue(&s, inode).await?;
+        self.sync_inode_in(&s, inode).await?;
+        dequeue(&s, inode).await?;
         s.queue.commit_directory_renames().await
     }
 
     /// Makes all of an inode durable and reachable: what was written before the call is published when it returns.
+    /// Its data never becomes durable before the entries that are queued now.
     ///
     /// Errors are recorded for the inode's handles as well, so a caller with a handle reports the handle's.
     pub(crate) async fn sync_inode(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_and_dequeue(&s, inode).await
+        self.sync_in_order(&s, inode).await?;
+        dequeue(&s, inode).await
     }
 
-    /// Background write-back may queue the file during a sync. The ledger lists it as unsynced until that entry is committed.
-    async fn sync_and_dequeue(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
-        self.sync_inode_in(s, inode).await?;
-        let queued = inode.state.lock().namespace.queued();
-        s.queue.commit_through(queued).await
-    }
-
-    /// The same with one session: when it is over, what is there is the next one's and stays.
+    /// Publishes the inode without regard to other queued changes. When the session is over, what is there is the next one's and stays.
     pub(crate) async fn sync_inode_in(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
         let (queued, errors) = {
             let mut st = inode.state.lock();

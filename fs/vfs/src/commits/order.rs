@@ -2,7 +2,7 @@
 //!
 //! | Cause | Committed first |
 //! |---|---|
-//! | A recall, a peek, a share, a write without a delegation, background write-back | The queue, which has the files that were closed earlier |
+//! | A recall, a peek, a share, a write without a delegation, background write-back, any sync for the mount's own purposes | The queue, which has the files that were closed earlier |
 //! | Another mount takes a lock that this one has released, or a page that a mapping here has changed | Every change of this mount |
 //!
 //! Only an `fsync` of a delegated file passes the queue, as it passes other files on a local filesystem.

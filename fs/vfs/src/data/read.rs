@@ -94,10 +94,13 @@ impl Reader {
             return Err(Error::BadHandle);
         }
         let inode = &handle.inode;
-        inode.until(|st| st.session.admits_readers().then_some(())).await;
         let range = a.offset..a.offset.saturating_add(a.len as u64);
-        let is_uncached = kind != ReadKind::Plain || handle.is_paged() || handle.flags & libc::O_DIRECT != 0;
-        let keeps_blocks = !is_uncached && u64::from(a.len) <= blocks::READ_BYTES_MAX;
+        let _fill = fills_cache.then(|| inode.begin_fill(range.clone(), fills_shared_cache));
+        inode.until(|st| st.session.admits_readers().then_some(())).await;
+        let bypasses_pages = kind == ReadKind::Plain && !handle.is_paged() && handle.flags & libc::O_DIRECT == 0;
+        // On a remote mount, a read after a write makes the kernel drop all pages of the file.
+        let loses_pages = fills_cache && self.tables.config.cache_rw && self.tables.leased && handle.is_paged() && handle.writable();
+        let keeps_blocks = (bypasses_pages || loses_pages) && u64::from(a.len) <= blocks::READ_BYTES_MAX;
         let mut is_size_checked = false;
         loop {
             // A page that a writable mapping may dirty is read only under a grant that foreign readers recall.
@@ -113,9 +116,6 @@ impl Reader {
                     mode => mode,
                 }
             };
-            if fills_cache {
-                inode.state.lock().kernel.note_fill(&range, self.tables.clock.boot_ns());
-            }
             let data = match mode {
                 Mode::Held if fills_shared_cache && !is_size_checked && range.end > inode.state.lock().size() => {
                     self.kernel.refresh_before_short_read(inode).await;

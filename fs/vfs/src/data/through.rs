@@ -2,12 +2,11 @@
 
 use crate::data::Writer;
 use crate::data::publish::refused;
-use crate::data::write::FILE_BYTES_MAX;
+use crate::data::write::{Admitted, FILE_BYTES_MAX};
 use crate::garbage::Unnamed;
 use crate::inode::Inode;
 use crate::tables::session::unexpected;
-use crate::types::{Error, Result};
-use bytes::Bytes;
+use crate::types::{Error, Result, WriteArgs};
 use holdfast_meta_client::{MetaError, Use};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::StripeMeta;
@@ -21,7 +20,9 @@ const THROUGH_TRIES: usize = 1000;
 impl Writer {
     /// Without a grant: durable and published before the reply, against others who may do the same. False: a grant came meanwhile, under which others of
     /// this mount may have written what is not committed: begin again.
-    pub(crate) async fn write_through(&self, inode: &Arc<Inode>, offset: Option<u64>, data: &Bytes, kill_suidgid: bool) -> Result<bool> {
+    pub(crate) async fn write_through(&self, write: &Admitted<'_>) -> Result<bool> {
+        let Admitted { inode, offset, .. } = *write;
+        let WriteArgs { ref data, kill_suidgid, .. } = *write.args;
         let s = self.delegations.session().await?;
         let mut written = Unnamed { garbage: &self.garbage, stripes: Vec::new() };
         let (mut inline, mut bare) = (Vec::new(), None);
@@ -78,6 +79,7 @@ impl Writer {
                     let end = offset.map_or(attr.size, |at| at + len);
                     self.delegations.learned(&s, inode, &attr);
                     let mut st = inode.state.lock();
+                    write.place(&mut st, end - len);
                     st.data.map.forget();
                     st.kept_meanwhile(&(end - len..end));
                     if st.lease.is_held() && !s.is_over() {

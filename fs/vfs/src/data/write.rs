@@ -9,6 +9,7 @@ use crate::data::pending::whole;
 use crate::data::route::Durability;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
+use crate::kernel::ordering::ChangeId;
 use crate::types::{Error, Result, WriteArgs};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -25,6 +26,8 @@ pub(crate) struct Admitted<'a> {
     pub args: &'a WriteArgs,
     /// `None` for the kernel's write-back, which takes whichever handle it finds, or none.
     pub handle: Option<&'a Handle>,
+    /// `None` for the kernel's write-back.
+    pub change: Option<ChangeId>,
     pub inode: &'a Arc<Inode>,
     pub len: u64,
     /// `None` for an append.
@@ -54,6 +57,13 @@ impl Admitted<'_> {
     fn may_buffer(&self, st: &State) -> bool {
         let is_delegated = st.lease.may_buffer() && !st.data.is_publishing_through();
         is_delegated || self.may_use_share() && self.range().is_some_and(|range| st.has_claimed(&range))
+    }
+
+    /// Records where it starts. Call it before the size rises.
+    pub fn place(&self, st: &mut State, at: u64) {
+        if let Some(change) = self.change {
+            st.place_change(change, at..at + self.len);
+        }
     }
 
     /// The offset at which it starts, or `None` if it must begin again. Ask in the critical section that takes the data.
@@ -97,6 +107,7 @@ impl Writer {
             let mut st = inode.state.lock();
             let Some(at) = write.start(&st)?.filter(|_| !s.is_over()) else { return Ok(false) };
             let range = at..at + write.len;
+            write.place(&mut st, at);
             // What is dirty there is older: it departs first, so that this write lies over it.
             let below = st.data.pages.take_overlapping(range.clone());
             let below = st.depart_runs(inode, below);
@@ -136,6 +147,7 @@ impl Writer {
                 let plan = st.data.pages.plan(at, a.data.len());
                 if plan.charge_bytes <= charged {
                     let end = at + a.data.len() as u64;
+                    write.place(st, at);
                     let was_clean = st.data.pages.is_empty();
                     st.data.pages.stripe_bytes = stripe_bytes;
                     let copied = st.data.pages.apply(plan, &a.data, charge.take());
@@ -201,6 +213,9 @@ impl Writer {
                 let range = start + from as u64..start + from as u64 + len;
                 if range.end > FILE_BYTES_MAX {
                     return Err(Error::FileTooLarge);
+                }
+                if from == 0 {
+                    write.place(st, start);
                 }
                 // What is dirty there is older: it departs first, so that this write lies over it.
                 let below = st.data.pages.take_overlapping(range.clone());

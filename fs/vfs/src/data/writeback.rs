@@ -430,6 +430,8 @@ impl Writer {
     /// Publishes what has landed, so that what is pending stays bounded; the handles hear of failures.
     pub(super) async fn publish_pending(&self, inode: &Arc<Inode>) {
         let Ok(s) = self.delegations.session().await else { return };
+        // Only a program's own sync may overtake queued changes. If they are lost, so is the session.
+        let _ = s.queue.drain().await;
         let _ = self.publish(&s, inode).await;
         self.bury_dead(inode);
     }

@@ -7,6 +7,7 @@
 //! conflicting requests of other mounts wait a moment for that release.
 
 use crate::delegations::Delegations;
+use crate::delegations::late_releases::LateReleases;
 use crate::delegations::noted_locks::NotedLocks;
 use crate::ledger::Note;
 use crate::ledger::record::Record;
@@ -69,6 +70,7 @@ pub(crate) struct MountLocks {
     /// The record locks that each owner id waits for.
     waiting: Mutex<BTreeMap<u64, Vec<Lock>>>,
     noted: Mutex<NotedLocks>,
+    late: LateReleases,
 }
 
 impl MountLocks {
@@ -148,8 +150,26 @@ impl Delegations {
         self.tables.metrics().vfs_ops.inc();
         let s = self.session().await?;
         let test = LockTest { bucket: self.tables.bucket.id, lock: self.lock_of(&a)?, wait: false };
-        let conflict = service(&s)?.test(test).await.map_err(|e| self.meta_error(&s, e))?;
+        let locks = service(&s)?;
+        self.await_late_releases(&s, locks, test.lock).await;
+        let mut conflict = locks.test(test).await.map_err(|e| self.meta_error(&s, e))?;
+        if conflict.is_some_and(|(holder, held)| holder == s.id && !self.locks.users.lock().contains_key(&held.owner)) {
+            // The question has overtaken this mount's own release. Changes apply in order, and no handle has this number.
+            let nobody = LockOwner { class: LockClass::Flock, id: u64::MAX, ..test.lock.owner };
+            locks.change(LockChange::Lower(unlock_all(nobody))).await.map_err(|e| self.meta_error(&s, e))?;
+            conflict = locks.test(test).await.map_err(|e| self.meta_error(&s, e))?;
+        }
         Ok(conflict.map(|(holder, held)| if holder == s.id { held } else { Lock { pid: 0, ..held } }))
+    }
+
+    /// Waits for the closed handles of this mount whose locks conflict with `lock`.
+    async fn await_late_releases(&self, s: &Session, locks: &dyn Locks, lock: Lock) {
+        for id in self.locks.late.handles_of(lock.owner.ino) {
+            let owners = self.lock_owners(self.tables.node_of(lock.owner.ino), id);
+            if locks.table().lock().conflicts(s.id, lock).any(|(holder, held)| holder == s.id && owners.contains(&held.owner)) {
+                Box::pin(self.locks.late.wait(lock.owner.ino, id, &self.tables)).await;
+            }
+        }
     }
 
     /// Takes, converts or releases a lock. `interrupt` ends a wait, but not an attempt that the leader may have granted.
@@ -184,6 +204,9 @@ impl Delegations {
         let mut outcome = LockOutcome::Applied;
         if lock.mode != LockMode::Unlocked {
             let handle = self.tables.handle(a.handle)?;
+            if !a.wait {
+                self.await_late_releases(s, locks, lock).await;
+            }
             if self.lost_locks.has_unaware_holder(lock.owner.ino) {
                 if !a.wait {
                     return Ok(Some(LockReply::WouldBlock));
@@ -334,6 +357,7 @@ impl Delegations {
             let s = self.tables.current_session();
             let Ok(locks) = service(&s) else { return };
             if locks.table().lock().exceeds(s.id, unlock_all(owner)) {
+                self.locks.late.note_close(handle, &self.tables);
                 let _ = tokio::time::timeout(CLOSE_WAIT_MAX, locks.change(LockChange::Closing(owner))).await;
             }
         }
@@ -355,6 +379,11 @@ impl Delegations {
 
     /// Ends the locks that an open file owns.
     pub(crate) fn release_locks(&self, ino: InodeId, handle: HandleId) {
+        self.end_locks_of(ino, handle);
+        self.locks.late.released(ino, handle);
+    }
+
+    fn end_locks_of(&self, ino: InodeId, handle: HandleId) {
         self.lost_locks.noticed(handle);
         if !self.locks.in_use.load(Ordering::Acquire) {
             return;

@@ -12,18 +12,19 @@ use std::sync::Arc;
 
 impl KernelCache {
     pub fn inherit(&mut self) {
-        self.is_inherited = true;
+        self.pages.is_inherited = true;
     }
 
     pub fn handle_adopted(&mut self, may_dirty_pages: bool) {
         self.write_opens += u32::from(may_dirty_pages);
+        self.set_drops_pages(true);
     }
 }
 
 impl Kernel {
     /// Call it after a change of the delegation or of the handles. An inherited record stays until its pages are gone.
     pub(crate) fn note_held(&self, inode: &Inode, st: &mut State) {
-        if !self.tables.config.ledger.is_kept() || st.kernel.is_inherited && st.kernel.held.is_kept() && !st.lease.may_buffer() {
+        if !self.tables.config.ledger.is_kept() || st.kernel.is_inherited() && st.kernel.held.is_kept() && !st.lease.may_buffer() {
             return;
         }
         let writes = st.lease.may_buffer();
@@ -45,13 +46,13 @@ impl Kernel {
     }
 
     pub(crate) async fn drop_inherited(&self, inode: &Arc<Inode>) {
-        if !inode.state.lock().kernel.is_inherited {
+        if !inode.state.lock().kernel.is_inherited() {
             return;
         }
         match inode.kind {
             Kind::Dir => self.expire_names(inode, None).await,
-            _ => self.tables.notify.inval_inode(self.tables.node_of(inode.ino), 0, 0).await,
+            _ => self.drop_pages(inode, 0..u64::MAX).await,
         }
-        inode.state.lock().kernel.is_inherited = false;
+        inode.state.lock().kernel.pages.is_inherited = false;
     }
 }

@@ -19,6 +19,8 @@ use std::time::Duration;
 const WRITE_WAIT_MAX: Duration = Duration::from_millis(20);
 /// The same for a read of the last page, which is always locked.
 const READ_WAIT_MAX: Duration = Duration::from_millis(100);
+/// The same for a write that holds no page lock. It is reached only if the kernel holds back a read that the refresh needs.
+const GROWTH_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A set of attributes whose values in the kernel may be outdated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -119,6 +121,18 @@ impl Inode {
         if self.state.lock().kernel.attrs.refreshing.is_some() {
             let ended = self.until(|st| st.kernel.attrs.refreshing.is_none().then_some(()));
             let _ = Box::pin(tokio::time::timeout(WRITE_WAIT_MAX, ended)).await;
+        }
+    }
+
+    /// Waits for the running refresh. It may still zero the cached bytes beyond its size, which the caller is about to expose.
+    pub(super) async fn await_refresh(&self) {
+        let ended = {
+            let attrs = &self.state.lock().kernel.attrs;
+            attrs.refreshing.map(|_| attrs.refreshes_ended)
+        };
+        if let Some(before) = ended {
+            let ended = self.until(|st| (st.kernel.attrs.refreshes_ended > before).then_some(()));
+            let _ = Box::pin(tokio::time::timeout(GROWTH_WAIT_MAX, ended)).await;
         }
     }
 }

@@ -1,26 +1,18 @@
-//! Invalidates pages that may be stale although no recall will come.
-//!
-//! | Cause | Invalidation |
-//! |---|---|
-//! | A request brought the page without a delegation | After the reply, because the request holds the page's lock |
-//! | A read filled the page while this mount's own write to it was waiting | Before the write returns |
-//! | The kernel guessed the offset of an append, or leaves pages alone after a direct write | The same, as far as page locks allow |
-//! | A read filled the page while an asynchronous direct write was on its way to the mount | Before the write returns |
+//! Invalidates pages: for a caller that waits, for a request that may hold a page's lock itself, and after a reply.
 
-use crate::handle::Handle;
 use crate::inode::Inode;
 use crate::kernel::Kernel;
-use crate::tables::Tables;
-use crate::types::{KernelNotify, NodeId};
+use crate::kernel::range_set::hull;
+use crate::types::PageInvalidation;
+use holdfast_objstore_base::BoxFuture;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::{Instant, timeout};
 
-/// A write through the page cache may hold the lock of its last page. If an invalidation needs that lock, the write has to return first.
-const PAGED_WAIT_MAX: Duration = Duration::from_millis(200);
-/// Far longer than a request takes from its program to the mount.
-const RECENT_FILL_NS: u64 = 2_000_000_000;
+/// How often a request looks whether its invalidation is blocked.
+const LOOK: Duration = Duration::from_millis(1);
 
 /// The invalidations that one inode owes to the kernel.
 #[derive(Default)]
@@ -30,33 +22,6 @@ pub struct Invalidations {
     /// Page invalidations that can start. One task merges and sends them, so an inode occupies one notifier thread.
     due: Vec<(u64, Range<u64>)>,
     sending: bool,
-    writes: Vec<WatchedWrite>,
-    /// Boot time. A direct write that arrives before it may have been overtaken by a fill.
-    overtaken_until_ns: u64,
-}
-
-struct WatchedWrite {
-    id: u64,
-    range: Range<u64>,
-    /// The part of `range` that reads have put into the page cache since the write arrived.
-    filled: Option<Range<u64>>,
-}
-
-/// Watches for reads that overtake a write, while it lives.
-pub(crate) struct FillWatch<'a> {
-    inode: &'a Arc<Inode>,
-    id: u64,
-    range: Range<u64>,
-}
-
-impl Drop for FillWatch<'_> {
-    fn drop(&mut self) {
-        self.inode.state.lock().kernel.invalidations.writes.retain(|write| write.id != self.id);
-    }
-}
-
-fn hull(a: Range<u64>, b: Range<u64>) -> Range<u64> {
-    a.start.min(b.start)..a.end.max(b.end)
 }
 
 impl Invalidations {
@@ -69,27 +34,9 @@ impl Invalidations {
     pub fn is_empty(&self) -> bool {
         self.owed.is_empty()
     }
-
-    /// A read is about to put `range` into the page cache.
-    pub fn note_fill(&mut self, range: &Range<u64>, now_ns: u64) {
-        self.overtaken_until_ns = now_ns + RECENT_FILL_NS;
-        for write in &mut self.writes {
-            let both = write.range.start.max(range.start)..write.range.end.min(range.end);
-            if !both.is_empty() {
-                write.filled = write.filled.take().into_iter().chain([both]).reduce(hull);
-            }
-        }
-    }
 }
 
 impl Inode {
-    pub(crate) fn watch_fills(self: &Arc<Self>, range: Range<u64>) -> FillWatch<'_> {
-        let invalidations = &mut self.state.lock().kernel.invalidations;
-        invalidations.next += 1;
-        invalidations.writes.push(WatchedWrite { id: invalidations.next, range: range.clone(), filled: None });
-        FillWatch { inode: self, id: invalidations.next, range }
-    }
-
     pub(crate) fn end_invalidation(&self, ticket: u64) {
         self.state.lock().kernel.invalidations.owed.remove(&ticket);
         self.changed.notify_waiters();
@@ -102,53 +49,92 @@ impl Inode {
     }
 }
 
+/// Keeps an invalidation listed in the inode's pages.
+struct Listed {
+    inode: Arc<Inode>,
+    id: u64,
+    is_done: bool,
+}
+
+impl Listed {
+    async fn during(mut self, invalidation: BoxFuture<'static, ()>) {
+        invalidation.await;
+        self.is_done = true;
+    }
+}
+
+impl Drop for Listed {
+    fn drop(&mut self) {
+        self.inode.state.lock().kernel.pages.end_invalidation(self.id, self.is_done);
+    }
+}
+
 /// Invalidates a range of pages when dropped.
 pub(crate) struct Uncache<'a> {
-    tables: &'a Tables,
+    kernel: &'a Arc<Kernel>,
     inode: &'a Arc<Inode>,
     ticket: u64,
     range: Range<u64>,
 }
 
 impl Kernel {
-    /// Call after a direct write has taken effect. Linux 6.18 drops the pages of an asynchronous one only before it sends it.
-    pub(crate) async fn uncache_overtaken(&self, inode: &Arc<Inode>, range: Range<u64>, arrived_ns: u64) {
-        if arrived_ns < inode.state.lock().kernel.invalidations.overtaken_until_ns {
-            drop(self.uncache_after(inode, range));
-            // A locked page may wait for a read that the kernel holds back behind these very writes.
-            let _ = Box::pin(tokio::time::timeout(PAGED_WAIT_MAX, inode.invalidated())).await;
-        }
+    pub(super) fn whole_pages(&self, range: &Range<u64>) -> Range<u64> {
+        let page_bytes = self.features().page_bytes;
+        range.start - range.start % page_bytes..range.end.checked_next_multiple_of(page_bytes).unwrap_or(u64::MAX)
     }
 
-    /// Call after a write on a shared mount has taken effect.
-    pub(crate) async fn uncache_written(&self, watch: FillWatch<'_>, handle: &Handle, is_append: bool) {
-        let (inode, range) = (watch.inode, watch.range.clone());
-        let (filled, is_misplaced) = {
-            let mut st = inode.state.lock();
-            let filled = st.kernel.invalidations.writes.iter_mut().find(|write| write.id == watch.id).and_then(|write| write.filled.take());
-            (filled, is_append && st.size() != range.end)
-        };
-        drop(watch);
-        if !handle.is_paged() {
-            let is_left_alone = !self.features().coherent_direct_io;
-            if let Some(stale) = if is_left_alone { Some(range.start..u64::MAX) } else { filled } {
-                drop(self.uncache_after(inode, stale));
-                inode.invalidated().await;
+    fn invalidation(&self, inode: &Arc<Inode>, range: Range<u64>) -> PageInvalidation {
+        let id = inode.state.lock().kernel.pages.begin_invalidation(&self.whole_pages(&range));
+        let listed = Listed { inode: inode.clone(), id, is_done: false };
+        // A length of 0 reaches to the end of the file.
+        let len = if range.end > i64::MAX as u64 { 0 } else { (range.end - range.start) as i64 };
+        let sent = self.tables.notify.inval_pages(self.tables.node_of(inode.ino), range.start as i64, len);
+        PageInvalidation { done: Box::pin(listed.during(sent.done)), ..sent }
+    }
+
+    /// Completes when the kernel has written back and dropped the pages of `range`. It waits for their locks.
+    pub(crate) fn drop_pages(&self, inode: &Arc<Inode>, range: Range<u64>) -> BoxFuture<'static, ()> {
+        self.invalidation(inode, range).done
+    }
+
+    /// Like [`Self::drop_pages`], for a request whose answer the invalidation may need. A slow invalidation is awaited without a limit.
+    /// One that sleeps in the kernel for `wait`, while no page of it waits for the mount, continues after the answer.
+    pub(super) async fn drop_pages_unless_deadlocked(&self, inode: &Arc<Inode>, range: Range<u64>, wait: Duration) {
+        let pages = self.whole_pages(&range);
+        let PageInvalidation { mut done, is_asleep } = self.invalidation(inode, range);
+        let mut stuck_since = None;
+        while timeout(LOOK, &mut done).await.is_err() {
+            let is_in_transfer = inode.state.lock().kernel.pages.is_in_transfer(&pages);
+            if is_in_transfer || !is_asleep() {
+                stuck_since = None;
+            } else if stuck_since.get_or_insert_with(Instant::now).elapsed() >= wait {
+                let ticket = inode.state.lock().kernel.invalidations.begin();
+                let inode = inode.clone();
+                self.tables.runtime.spawn(async move {
+                    done.await;
+                    inode.end_invalidation(ticket);
+                });
+                return;
             }
-            return;
-        }
-        if let Some(stale) = filled {
-            drop(self.uncache_after(inode, stale));
-            let _ = Box::pin(tokio::time::timeout(PAGED_WAIT_MAX, inode.invalidated())).await;
-        }
-        if is_misplaced {
-            drop(self.uncache_after(inode, range.start..u64::MAX));
         }
     }
 
     /// Hold the result during a request that goes through the page cache without a grant.
-    pub(crate) fn uncache_after<'a>(&'a self, inode: &'a Arc<Inode>, range: Range<u64>) -> Uncache<'a> {
-        Uncache { tables: &self.tables, inode, ticket: inode.state.lock().kernel.invalidations.begin(), range }
+    pub(crate) fn uncache_after<'a>(self: &'a Arc<Self>, inode: &'a Arc<Inode>, range: Range<u64>) -> Uncache<'a> {
+        Uncache { kernel: self, inode, ticket: inode.state.lock().kernel.invalidations.begin(), range }
+    }
+
+    async fn send_due(self: Arc<Self>, inode: Arc<Inode>) {
+        loop {
+            let due = {
+                let invalidations = &mut inode.state.lock().kernel.invalidations;
+                invalidations.sending = !invalidations.due.is_empty();
+                std::mem::take(&mut invalidations.due)
+            };
+            let Some(all) = due.iter().map(|(_, range)| range.clone()).reduce(hull) else { return };
+            self.drop_pages(&inode, all).await;
+            due.into_iter().for_each(|(ticket, _)| inode.end_invalidation(ticket));
+        }
     }
 }
 
@@ -160,21 +146,7 @@ impl Drop for Uncache<'_> {
             std::mem::replace(&mut invalidations.sending, true)
         };
         if !sending {
-            self.tables.runtime.spawn(send_due(self.tables.notify.clone(), self.tables.node_of(self.inode.ino), self.inode.clone()));
+            self.kernel.tables.runtime.spawn(self.kernel.clone().send_due(self.inode.clone()));
         }
-    }
-}
-
-async fn send_due(notify: Arc<dyn KernelNotify>, node: NodeId, inode: Arc<Inode>) {
-    loop {
-        let due = {
-            let invalidations = &mut inode.state.lock().kernel.invalidations;
-            invalidations.sending = !invalidations.due.is_empty();
-            std::mem::take(&mut invalidations.due)
-        };
-        let Some(all) = due.iter().map(|(_, range)| range.clone()).reduce(hull) else { return };
-        // A length of 0 reaches to the end of the file.
-        notify.inval_inode(node, all.start as i64, i64::try_from(all.end - all.start).unwrap_or(0)).await;
-        due.into_iter().for_each(|(ticket, _)| inode.end_invalidation(ticket));
     }
 }

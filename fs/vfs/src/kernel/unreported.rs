@@ -5,6 +5,7 @@ use crate::kernel::Kernel;
 use crate::kernel::append::KernelSize;
 use crate::types::NodeId;
 use bytes::Bytes;
+use std::sync::Arc;
 
 impl Kernel {
     /// An error of `node` reached no program. If it reported lost data, the handles must hear of that loss again.
@@ -27,7 +28,7 @@ impl Kernel {
     }
 
     /// Invalidates the kernel's view of `node`, and of `name` in it.
-    pub fn changed_unreported(&self, node: NodeId, name: Option<Bytes>) {
+    pub fn changed_unreported(self: &Arc<Self>, node: NodeId, name: Option<Bytes>) {
         let Ok(inode) = self.tables.inode(node) else { return };
         inode.state.lock().kernel.size = KernelSize::Unknown;
         drop(self.uncache_after(&inode, 0..u64::MAX));

@@ -224,6 +224,7 @@ impl Names {
         let mut st = inode.state.lock();
         let Some(mut attr) = st.draft_of_victim(s, now) else { return Ok(false) };
         remove_entry(&mut dir_attr, &mut attr, matches!(change, Change::Rmdir { .. }), now).map_err(from_meta)?;
+        st.note_removed_link(inode.kind, dir.ino, name, attr.nlink);
         (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
         self.entries_of(&mut parent).remove(name);
         self.commits.enqueue(s, Some(Step { at: now, change: change.clone() }), &mut [(dir, &mut parent), (inode, &mut st)]);

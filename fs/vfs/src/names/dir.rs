@@ -71,7 +71,11 @@ impl Names {
     }
 
     fn listed_entry(&self, s: &Session, dir: &Inode, entry: &DirEntry, grant: Grant) -> Option<EntryReply> {
-        let found = self.find_cached(entry.ino).filter(|found| !found.has_outdated_size_in_use())?;
+        let found = self.find_cached(entry.ino)?;
+        if found.has_outdated_size_in_use() || found.inode.state.lock().may_overtake_write() || found.former_place(dir).is_some() {
+            return None;
+        }
+        found.place_at(dir, &entry.name);
         Some(found.into_reply(self.kernel.name_valid(s, dir, &entry.name, grant, UNKNOWN_THREAD)))
     }
 

@@ -15,6 +15,7 @@ impl Names {
         if inode.kind == Kind::Dir {
             return Err(Error::NotPermitted);
         }
+        inode.state.lock().confirm_removed_links();
         let dir = self.in_dir(new_parent)?;
         let s = self.delegations.session().await?;
         let attr = match self.queue_link(&s, &dir.dir, &new_name, &inode).await? {

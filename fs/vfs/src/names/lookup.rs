@@ -3,6 +3,7 @@
 use crate::delegations::guesses::Want;
 use crate::delegations::recent::Granting;
 use crate::inode::Inode;
+use crate::kernel::places::Place;
 use crate::kernel::refresh::{Outdated, Waiter};
 use crate::names::Names;
 use crate::names::dircache::Slot;
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use holdfast_meta_client::limits::NAME_BYTES_MAX as NAME_MAX;
 use holdfast_meta_client::{Grant, MetaError, Use};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::Attr;
+use holdfast_objstore_proto::meta::{Attr, Kind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +29,20 @@ impl Found<'_> {
     pub fn has_outdated_size_in_use(&self) -> bool {
         let st = self.inode.state.lock();
         st.opens > 0 && st.kernel.has_outdated_size()
+    }
+
+    /// The kernel's name of a directory that another mount has moved into `parent`.
+    pub fn former_place(&self, parent: &Inode) -> Option<Place> {
+        let st = self.inode.state.lock();
+        // One lookup is this value's.
+        st.kernel.place_outside(parent.ino).filter(|_| st.lookups > 1)
+    }
+
+    /// Records the name under which a reply shows a directory.
+    pub fn place_at(&self, parent: &Inode, name: &[u8]) {
+        if self.inode.kind == Kind::Dir {
+            self.inode.state.lock().kernel.place_at(parent.ino, name);
+        }
     }
 
     /// Counts a lookup for the kernel.
@@ -73,11 +88,24 @@ impl Names {
         }
         Ok(match self.find(&s, &op.dir, &name).await? {
             (Some(found), grant) => {
-                self.delegations.note_use(&mut found.inode.state.lock(), Want::Name);
-                if found.has_outdated_size_in_use() {
-                    Box::pin(self.kernel.refresh(&found.inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false })).await;
+                let size = {
+                    let mut st = found.inode.state.lock();
+                    self.delegations.note_use(&mut st, Want::Name);
+                    st.attr.as_ref().unwrap_or(&found.attr).size
+                };
+                let waiter = Waiter { thread: caller.pid, has_descriptor: false };
+                let is_outdated = found.has_outdated_size_in_use()
+                    && Box::pin(self.kernel.refresh(&found.inode, Outdated::SIZE, waiter)).await.meets(Outdated::SIZE);
+                let limit = if is_outdated { None } else { Some(self.kernel.size_limit(&found.inode, size, caller.pid, false).await) };
+                match found.former_place(&op.dir) {
+                    Some(old) => Box::pin(self.leave_place(&s, &found, old, Place { parent: op.dir.ino, name: name.clone() })).await,
+                    None => found.place_at(&op.dir, &name),
                 }
-                LookupReply::Found(found.into_reply(self.kernel.name_valid(&s, &op.dir, &name, grant, caller.pid)))
+                let mut entry = found.into_reply(self.kernel.name_valid(&s, &op.dir, &name, grant, caller.pid));
+                if let Some(limit) = limit {
+                    limit.apply(&mut entry.attr, &mut entry.attr_valid);
+                }
+                LookupReply::Found(entry)
             }
             (None, _) if self.is_snapdir(parent, &name) => match Box::pin(self.enter_snapdir()).await {
                 // The first snapshot recalls no name.
@@ -87,6 +115,19 @@ impl Names {
             (None, _) if !self.kernel.features().expires_absent_names => LookupReply::Absent { entry_valid: Duration::ZERO },
             (None, grant) => LookupReply::Absent { entry_valid: self.kernel.name_valid(&s, &op.dir, &name, grant, caller.pid) },
         })
+    }
+
+    /// Has the kernel drop the old name of a moved directory, unless it has given that name to another directory since.
+    async fn leave_place(&self, s: &Session, moved: &Found<'_>, old: Place, new: Place) {
+        let successor = match self.in_dir(self.tables.node_of(old.parent)) {
+            Ok(parent) => self.find(s, &parent.dir, &old.name).await.ok().and_then(|(found, _)| found),
+            Err(_) => None,
+        };
+        if successor.is_some_and(|other| other.inode.state.lock().kernel.is_at(old.parent, &old.name)) {
+            moved.inode.state.lock().kernel.place_at(new.parent, &new.name);
+        } else {
+            self.kernel.drop_place(&moved.inode, old, new).await;
+        }
     }
 
     /// The inode that a name has now, and the grant under which that answer stays true.
@@ -181,7 +222,12 @@ impl Names {
     }
 
     pub(crate) fn entry_of(&self, inode: &Arc<Inode>, committed: &Attr, entry_valid: Duration) -> EntryReply {
-        let (attr, attr_valid) = self.kernel.attr_of(inode, committed);
+        let (mut attr, mut attr_valid) = self.kernel.attr_of(inode, committed);
+        if self.kernel.may_lower_links(inode, attr.nlink) {
+            // No program sees attributes that have expired.
+            attr.nlink += 1;
+            attr_valid = Duration::ZERO;
+        }
         EntryReply { attr, attr_valid, entry_valid }
     }
 }

@@ -81,6 +81,9 @@ impl Names {
                 (self.tables.looked_up(attr.ino, attr.kind), attr)
             }
         };
+        if new.kind == Kind::Dir {
+            inode.state.lock().kernel.place_at(dir.dir.ino, name);
+        }
         let attr = self.named(&dir.dir, &inode, attr, new.using).await;
         let entry_valid = self.kernel.name_valid(&s, &dir.dir, name, dir.grant, caller.pid);
         self.inherit_xattrs(&dir.dir, dir.grant, &inode, &attr);

@@ -158,6 +158,9 @@ impl Names {
 
         source.attr = Some(source_attr);
         st.attr = Some(attr);
+        if moved.kind == Kind::Dir {
+            st.kernel.place_at(to.dir.ino, to.name);
+        }
         if changes_parent && let Some(cache) = &mut st.namespace.entries {
             cache.set_parent(to.dir.ino);
         }
@@ -180,6 +183,7 @@ impl Names {
             locked.push((to.dir, &mut **destination));
         }
         if let Some((victim, replaced)) = victim.zip(replaced.as_mut()) {
+            replaced.note_removed_link(victim.kind, to.dir.ino, to.name, replaced_attr.as_ref().map_or(0, |attr| attr.nlink));
             replaced.attr = replaced_attr;
             locked.push((victim, &mut **replaced));
         }

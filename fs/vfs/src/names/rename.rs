@@ -88,7 +88,7 @@ impl Names {
     async fn commit_rename(&self, s: &Arc<Session>, rename: Rename<'_>, whiteout: Option<Owner>) -> Result<()> {
         let Rename { from: Place { dir: from, name }, to: Place { dir: to, name: new_name }, mode, .. } = rename;
         let (from_dir, to_dir) = (from.ino, to.ino);
-        let rename = match whiteout {
+        let command = match whiteout {
             None => Command::Rename { from_dir, from: name.clone(), to_dir, to: new_name.clone(), mode },
             Some(owner) => {
                 let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(s, e))?;
@@ -96,23 +96,27 @@ impl Names {
             }
         };
         let (_changing, _removing) = (self.begin_change(s, &[&**from, &**to]).await?, self.delegations.begin_removal(s).await);
+        let _unlinking = self.kernel.begin_removal();
         from.forget_name(name);
         to.forget_name(new_name);
-        let (moved, replaced) = match self.delegations.submit(s, rename).await? {
+        let (moved, replaced) = match self.delegations.submit(s, command).await? {
             Reply::Renamed { moved, replaced } => (moved, replaced),
             other => return Err(unexpected(other)),
         };
         if let Some((ino, nlink)) = replaced {
-            self.links_changed(ino, Some(nlink));
+            self.link_removed(ino, to, new_name, nlink);
             self.fetch_ctime(s, ino).await;
         }
-        let mut moved = Vec::from_iter(self.tables.cached_inode(moved));
+        let mut moved = Vec::from_iter(self.tables.cached_inode(moved).map(|inode| (inode, rename.to)));
         if mode == RenameMode::Exchange
             && let Ok((Some(other), _)) = self.find(s, from, name).await
         {
-            moved.push(other.inode.clone());
+            moved.push((other.inode.clone(), rename.from));
         }
-        for inode in moved {
+        for (inode, place) in moved {
+            if inode.kind == Kind::Dir {
+                inode.state.lock().kernel.place_at(place.dir.ino, place.name);
+            }
             self.links_changed(inode.ino, None);
             // A directory's listing includes its parent.
             inode.state.lock().namespace.entries.iter_mut().for_each(|cache| cache.drop_listing());

@@ -29,10 +29,11 @@ impl Names {
         self.keep_contents(&s, &op.dir, name).await?;
         if !self.queue_removal(&s, &op.dir, name, &change).await? {
             let (_changing, _removing) = (self.begin_change(&s, &[&op.dir]).await?, self.delegations.begin_removal(&s).await);
+            let _unlinking = self.kernel.begin_removal();
             op.dir.forget_name(name);
             match self.delegations.submit(&s, change.into()).await? {
                 Reply::Unlinked { ino, nlink } => {
-                    self.links_changed(ino, Some(nlink));
+                    self.link_removed(ino, &op.dir, name, nlink);
                     self.fetch_ctime(&s, ino).await;
                 }
                 other => return Err(unexpected(other)),
@@ -59,6 +60,14 @@ impl Names {
             let _ = Box::pin(self.commits.sync_inode(&victim.inode)).await;
         }
         Ok(())
+    }
+
+    /// A synchronous command has removed `name` of the inode, which has `nlink` links left.
+    pub(super) fn link_removed(&self, ino: InodeId, dir: &Inode, name: &[u8], nlink: u32) {
+        if let Some(inode) = self.tables.cached_inode(ino) {
+            inode.state.lock().note_removed_link(inode.kind, dir.ino, name, nlink);
+        }
+        self.links_changed(ino, Some(nlink));
     }
 
     /// A synchronous command has added, removed or moved a name of the inode.

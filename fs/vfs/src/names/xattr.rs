@@ -1,4 +1,5 @@
-//! Extended attributes and POSIX ACLs. Changes of ACLs, capabilities and long values are committed before they return.
+//! Extended attributes and POSIX ACLs. A change is committed before it returns, unless the creation of its inode is still queued.
+//! Changes of ACLs, capabilities and long values are never queued.
 
 use crate::inode::Inode;
 use crate::names::Names;
@@ -113,7 +114,8 @@ impl Names {
     async fn queue_xattr(&self, s: &Arc<Session>, inode: &Arc<Inode>, change: &SetXattr) -> Result<bool> {
         let is_plain = xattr_flag(&change.name) == InodeFlags::OTHER_XATTRS
             && change.value.as_ref().is_none_or(|value| value.len() <= QUEUED_BYTES_MAX);
-        if !is_plain || !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, inode).await? {
+        let is_new = inode.state.lock().namespace.is_being_created();
+        if !is_plain || !is_new || !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, inode).await? {
             return Ok(false);
         }
         if inode.state.lock().known_xattrs().is_none() {
@@ -126,7 +128,7 @@ impl Names {
         let mut st = inode.state.lock();
         let changed =
             st.known_xattrs().and_then(|xattrs| xattrs.changed(&change).ok()).filter(|xattrs| xattrs.validate(inode.kind).is_ok());
-        let Some((mut attr, xattrs)) = st.draft(s, now).filter(|attr| attr.nlink > 0).zip(changed) else { return Ok(false) };
+        let Some((mut attr, xattrs)) = st.draft(s, now).filter(|attr| attr.nlink > 0 && st.namespace.is_being_created()).zip(changed) else { return Ok(false) };
         attr.flags = attr.flags.without(InodeFlags::OTHER_XATTRS);
         if xattrs.flags().intersects(InodeFlags::OTHER_XATTRS) {
             attr.flags = attr.flags.with(InodeFlags::OTHER_XATTRS);

@@ -127,7 +127,7 @@ impl Recalls {
         }
         // It fails only if the file or the session is gone.
         let _ = yielding.session.telling(inode.ino, self.delegations.pin(yielding.session, inode)).await;
-        self.beside_reads(yielding, self.tables.notify.inval_inode(node, 0, 0)).await;
+        self.beside_reads(yielding, self.kernel.drop_pages(inode, 0..u64::MAX)).await;
         let mapped_pages = || yielding.session.telling(inode.ino, self.kernel.mapped_pages_arrived(inode));
         mapped_pages().await;
         for round in 0.. {
@@ -162,7 +162,7 @@ impl Recalls {
                 read
             };
             let Some(read) = read else { continue };
-            let mut inval = self.tables.notify.inval_inode(node, read.start as i64, (read.end - read.start) as i64);
+            let mut inval = self.kernel.drop_pages(inode, read);
             if tokio::time::timeout(GATE_WAIT, &mut inval).await.is_err() {
                 // Its pages belong to readers or writers who wait at the gate: let them through, they count as a new round.
                 yielding.open();

@@ -4,6 +4,7 @@ use crate::kernel::refresh::{Outdated, Waiter};
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenReply, Result};
 use crate::vfs::Vfs;
 use holdfast_objstore_proto::meta::{InodeFlags, Kind};
+use std::time::Duration;
 
 impl Vfs {
     /// Runs a request of `thread` that changes a name. `created` gives the new inode, if no descriptor will report its loss.
@@ -43,12 +44,35 @@ impl Vfs {
             inode.check_readable(id).await?;
         }
         // The kernel uses the size only of open files, and `open_for` refreshes it.
-        let needed = Outdated::ACCESS.with(Outdated::SIZE, inode.state.lock().opens > 0);
+        let (needed, size) = {
+            let st = inode.state.lock();
+            (Outdated::ACCESS.with(Outdated::SIZE, st.opens > 0), st.attr.as_ref().unwrap_or(&attr).size)
+        };
         let discarded = self.kernel.refresh(&inode, needed, Waiter { thread: caller.pid, has_descriptor: handle.is_some() }).await;
         if discarded.meets(Outdated::ACCESS) && handle.is_none() && caller.uid != 0 {
             return Err(Error::Stale);
         }
-        Ok(self.names.attr_reply(&inode, &attr))
+        if inode.kind == Kind::Dir {
+            return Ok(self.names.attr_reply(&inode, &attr));
+        }
+        let is_refresher = self.tables.notify.is_refresher(caller.pid);
+        let limit = if is_refresher || discarded.meets(Outdated::SIZE) {
+            None
+        } else {
+            Some(self.kernel.size_limit(&inode, size, caller.pid, handle.is_none()).await)
+        };
+        let AttrReply { mut attr, mut attr_valid } = self.names.attr_reply(&inode, &attr);
+        limit.unwrap_or_else(|| inode.state.lock().size_before_writes()).apply(&mut attr, &mut attr_valid);
+        if self.kernel.may_lower_links(&inode, attr.nlink) {
+            attr_valid = Duration::ZERO;
+            if is_refresher {
+                attr.nlink += 1;
+            } else {
+                // `stat` returns this reply, so it keeps the true count. The invalidation makes the kernel discard it.
+                self.tables.notify.inval_inode(node, -1, 0).await;
+            }
+        }
+        Ok(AttrReply { attr, attr_valid })
     }
 
     /// Whether [`Vfs::access_under_share`] may have an answer.

@@ -71,8 +71,9 @@ impl Vfs {
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
             let uncached = self.kernel.features().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
             // The page cache shows a write before we have it, and splits an append at page borders. Other mounts would notice both.
+            let is_read_write = flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_RDWR;
             let direct_io = if self.kernel.features().coherent_direct_io {
-                uncached || has_peer || self.tables.leased && writes
+                uncached || has_peer || self.tables.leased && writes && !(is_read_write && self.tables.config.cache_rw)
             } else {
                 // Such a kernel cannot map a direct handle, so only those qualify that cannot be mapped anyway.
                 (has_peer || self.tables.leased) && flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY | libc::O_APPEND
@@ -87,6 +88,9 @@ impl Vfs {
             }
             self.kernel.note_held(inode, &mut st);
             let keep_cache = !shared && !st.kernel.has_pages_of_earlier_session();
+            if direct_io || !keep_cache {
+                st.kernel.set_drops_pages(true);
+            }
             Ok(OpenReply { handle: id, direct_io, keep_cache, parallel_direct_writes: uncached })
         };
         let opened = opened.await;
@@ -114,6 +118,7 @@ impl Vfs {
             if st.opens == 0 {
                 self.delegations.unpin(inode, &mut st);
                 self.kernel.note_held(inode, &mut st);
+                st.kernel.set_drops_pages(false);
             }
             st.kernel.released(&handle);
             st.opens == 0

@@ -96,17 +96,21 @@ impl Vfs {
     /// Returns the number of bytes changed.
     async fn change_range(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
         self.delegations.hold(inode, Use::Write).await?;
+        let len = if change.content == RangeContent::Unchanged { 0 } else { change.len };
+        let in_kernel = self.kernel.begin_range_change(inode, change.offset..change.offset.saturating_add(len));
+        in_kernel.follow_write_backs().await;
+        let changed = self.commit_ranges(inode, change).await;
+        self.kernel.end_change(in_kernel, changed.is_err()).await;
+        changed
+    }
+
+    async fn commit_ranges(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
         self.commits.sync_inode(inode).await?;
         let mut done = 0;
         while done < change.len {
-            match self.commit_range(inode, change.after(done)).await {
-                Ok(0) => break,
-                Ok(len) => done += len,
-                Err(error) => {
-                    // After an error the kernel keeps its pages, although part of the range may have changed.
-                    drop(self.kernel.uncache_after(inode, change.offset..change.offset.saturating_add(change.len)));
-                    return Err(error);
-                }
+            match self.commit_range(inode, change.after(done)).await? {
+                0 => break,
+                len => done += len,
             }
         }
         Ok(done)

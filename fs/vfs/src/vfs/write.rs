@@ -6,6 +6,8 @@ use crate::data::write::{Admitted, FILE_BYTES_MAX};
 use crate::delegations::acquire::Mode;
 use crate::handle::Handle;
 use crate::inode::Inode;
+use crate::kernel::names::UNKNOWN_THREAD;
+use crate::kernel::ordering::ChangeId;
 use crate::recalls::claims::RangeClaim;
 use crate::types::{Error, Result, WriteArgs};
 use crate::vfs::Vfs;
@@ -16,30 +18,45 @@ use std::sync::Arc;
 impl Vfs {
     /// Writes all of `data` and answers its length. Errors of earlier background writes come first, once.
     pub async fn write(&self, a: WriteArgs) -> Result<u32> {
+        self.write_for(UNKNOWN_THREAD, a).await
+    }
+
+    /// [`Vfs::write`] for a request of the kernel.
+    pub async fn write_for(&self, thread: u32, a: WriteArgs) -> Result<u32> {
         self.tables.metrics().vfs_ops.inc();
-        let handle = if a.from_cache { None } else { Some(self.tables.handle(a.handle)?) };
-        let inode = match &handle {
-            Some(h) => &h.inode,
-            None => &self.tables.inode(a.node)?,
+        if a.from_cache {
+            return Box::pin(self.write_back_pages(a)).await;
+        }
+        let handle = self.tables.handle(a.handle)?;
+        let change = self.kernel.begin_write(&handle, &a, thread);
+        // The kernel sends the parts of an asynchronous append together.
+        let _turn = if a.append && change.bypasses_cache() {
+            Some(Box::pin(tokio::task::unconstrained(handle.append_turn.lock())).await)
+        } else {
+            None
         };
-        let _turn = match &handle {
-            // Only the last part is small. It waits for the others, but small appends may still share a stripe.
-            Some(h) if a.append && a.direct => {
-                Some(Box::pin(tokio::task::unconstrained(h.append_turn.lock())).await).filter(|_| a.data.len() > BATCHED_WRITE_BYTES_MAX)
-            }
-            _ => None,
-        };
-        let range = a.offset..a.offset.saturating_add(a.data.len() as u64);
-        let watch = (self.tables.is_shared() && handle.is_some()).then(|| inode.watch_fills(range.clone()));
-        let arrived_ns = handle.as_ref().filter(|handle| a.direct && !handle.is_paged()).map(|_| self.tables.clock.boot_ns());
-        let Some(mut write) = self.admit(&a, handle.as_deref(), inode).await? else { return Ok(0) };
+        change.follow_write_backs().await;
+        let written = self.store(&a, Some((&handle, change.id())), &handle.inode).await;
+        self.kernel.end_change(change, written.is_err()).await;
+        written
+    }
+
+    /// Takes the dirty pages of a mapping.
+    async fn write_back_pages(&self, a: WriteArgs) -> Result<u32> {
+        let inode = self.tables.inode(a.node)?;
+        let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
+        let (_transfer, parts) = inode.begin_write_back(a.offset..a.offset.saturating_add(len.into()));
+        for part in parts {
+            let data = a.data.slice((part.start - a.offset) as usize..(part.end - a.offset) as usize);
+            self.store(&WriteArgs { offset: part.start, data, ..a }, None, &inode).await?;
+        }
+        Ok(len)
+    }
+
+    /// `source` is `None` for the kernel's write-back.
+    async fn store(&self, a: &WriteArgs, source: Option<(&Handle, ChangeId)>, inode: &Arc<Inode>) -> Result<u32> {
+        let Some(mut write) = self.admit(a, source, inode).await? else { return Ok(0) };
         while !self.try_write(&mut write).await? {}
-        if let (Some(watch), Some(handle)) = (watch, &handle) {
-            self.kernel.uncache_written(watch, handle, a.append).await;
-        }
-        if let Some(arrived_ns) = arrived_ns {
-            self.kernel.uncache_overtaken(inode, range, arrived_ns).await;
-        }
         if a.kill_suidgid && inode.state.lock().data.take_shown_suid() {
             self.tables.notify.inval_inode(self.tables.node_of(inode.ino), -1, 0).await;
         }
@@ -48,7 +65,8 @@ impl Vfs {
     }
 
     /// `None` if there is nothing to write.
-    async fn admit<'a>(&self, args: &'a WriteArgs, handle: Option<&'a Handle>, inode: &'a Arc<Inode>) -> Result<Option<Admitted<'a>>> {
+    async fn admit<'a>(&self, args: &'a WriteArgs, source: Option<(&'a Handle, ChangeId)>, inode: &'a Arc<Inode>) -> Result<Option<Admitted<'a>>> {
+        let (handle, change) = source.unzip();
         let errors = inode.state.lock().errors.seq;
         let len = u32::try_from(args.data.len()).map_err(|_| Error::Invalid)?;
         if let Some(h) = handle {
@@ -77,7 +95,7 @@ impl Vfs {
             _ => Durability::Later,
         };
         let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
-        Ok(Some(Admitted { args, handle, inode, len: len.into(), offset, durability, errors, sent_in }))
+        Ok(Some(Admitted { args, handle, change, inode, len: len.into(), offset, durability, errors, sent_in }))
     }
 
     /// What mappings dirtied before an eviction is lost like the rest: it must not come back with the next session.
@@ -132,7 +150,7 @@ impl Vfs {
         let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.writer.gathers(write);
         let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
             Route::Through => {
-                let is_written = Box::pin(self.writer.write_through(inode, write.offset, &args.data, args.kill_suidgid)).await?;
+                let is_written = Box::pin(self.writer.write_through(write)).await?;
                 if is_written && (write.is_paged() || args.from_cache) {
                     drop(self.kernel.uncache_after(inode, 0..u64::MAX));
                 }

@@ -1,0 +1,172 @@
+"""The random search through the real kernel. A seed draws the mounts, and bench/races draws the calls that run on them.
+
+It uses only the standard library, because tests/kernel also runs it on Linux 6.1.
+"""
+import contextlib
+import json
+import os
+import random
+import re
+import shlex
+import shutil
+import socket
+import subprocess
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+from signer import Signer, raw, sha
+
+# The seeds of one set-up are consecutive, and start at a multiple of this number.
+PLANS_PER_SETUP = 10
+HAS_DIRECT_MAPPINGS = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)
+ANONYMOUS_ACCESS = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": "arn:aws:s3:::home/*"}
+
+
+@dataclass(frozen=True)
+class Programs:
+    holdfast: str
+    races: str
+    # The library of pauses.c.
+    pauses: str
+
+
+@dataclass(frozen=True)
+class Setup:
+    is_remote: bool = False
+    mounts: int = 1
+    binding: str = "dev"
+    threads: int = 16
+    has_pauses: bool = True
+    has_cache_rw: bool = False
+
+    @classmethod
+    def draw(cls, seed):
+        rng = random.Random(seed // PLANS_PER_SETUP)
+        is_remote = rng.random() < 0.6
+        return cls(
+            is_remote=is_remote,
+            mounts=rng.choice([1, 2]),
+            binding=rng.choice(["dev", "dev", "dev", "fuser"]),
+            threads=rng.choice([2, 16]),
+            has_pauses=rng.random() < 0.7,
+            has_cache_rw=is_remote and rng.random() < 0.35,
+        )
+
+    def limits(self):
+        """The calls that the manual rules out on these mounts."""
+        if self.mounts == 1:
+            return []
+        # With fuser, each kernel keeps its own locks. The page cache splits an append, so that other mounts can come between the parts.
+        limits = ["locks"] if self.binding == "fuser" else []
+        if self.has_cache_rw or not HAS_DIRECT_MAPPINGS:
+            limits.append("w-append-setfl+all-mounts-write")
+        if not HAS_DIRECT_MAPPINGS:
+            limits.append("w-append-read-write+all-mounts-write")
+        return limits
+
+
+class Mounts(contextlib.ExitStack):
+    """A new cluster in the directory `work`, with the mounts of a set-up."""
+
+    def __init__(self, programs, setup, work):
+        super().__init__()
+        self.programs, self.setup, self.work = programs, setup, Path(work)
+        self.points = [self.work / f"mount{number}" for number in range(setup.mounts)]
+        self.logs = []
+
+    def __enter__(self):
+        try:
+            self.start()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def spawn(self, *arguments):
+        """Returns what the process has printed before it was ready."""
+        environment = os.environ | ({"LD_PRELOAD": self.programs.pauses} if self.setup.has_pauses else {})
+        log = self.work / f"{len(self.logs)}.log"
+        self.logs.append(log)
+        with log.open("w") as output:
+            command = [self.programs.holdfast, *map(str, arguments), "--threads", str(self.setup.threads), "--memory", "256M"]
+            process = subprocess.Popen(command, stdout=output, stderr=output, env=environment)
+        self.callback(process.wait)
+        self.callback(process.kill)
+        while "ready" not in log.read_text().splitlines():
+            assert process.poll() is None, log.read_text()
+            time.sleep(0.02)
+        return log.read_text()
+
+    def holdfast(self, *arguments):
+        return subprocess.check_output([self.programs.holdfast, *map(str, arguments)])
+
+    def start(self):
+        self.work.mkdir()
+        self.callback(shutil.rmtree, self.work)
+        data, token = self.work / "data", self.work / "token"
+        options = ["-o", f"binding={self.setup.binding}" + ",cache_rw" * self.setup.has_cache_rw]
+        for point in self.points:
+            point.mkdir()
+        server = ["up", data, "--osds", 1, "--s3", "127.0.0.1:0"]
+        if self.setup.is_remote:
+            with socket.create_server(("127.0.0.1", 0)) as free:
+                address = f"127.0.0.1:{free.getsockname()[1]}"
+            # The lease outlasts the stalls of a busy or emulated machine.
+            printed = self.spawn(*server, "--init", "--listen", address, "--lease", "120s")
+            token.write_bytes(self.holdfast("cluster", "token", "--client", "--data", data))
+        else:
+            printed = self.spawn(*server, "--mount", self.points[0], *options)
+        for point in self.points:
+            if self.setup.is_remote:
+                self.spawn("mount", f"{address}/home", point, "--token-file", token, *options)
+            elif point != self.points[0]:
+                self.holdfast("mount", data, point, "--background", *options)
+            # The first call also ends the requests of a thread that hangs.
+            self.callback(subprocess.run, ["umount", "-l", point], capture_output=True)
+            self.callback(subprocess.run, ["umount", "-f", point], capture_output=True)
+        self.endpoint = re.search(r"^s3: (\S+)", printed, re.MULTILINE)[1]
+        self.keys = re.findall(r"^aws_\w+ *= *(\S+)", (data / "credentials").read_text(), re.MULTILINE)
+        policy = json.dumps({"Version": "2012-10-17", "Statement": [ANONYMOUS_ACCESS]}).encode()
+        headers, _ = Signer(self).headers("PUT", "/home", sha(policy), query="policy=")
+        status, text = raw(self, "PUT", "/home?policy=", headers, policy)
+        assert status < 300, text
+
+    def race(self, seed, millis, *arguments):
+        """Returns the description of a fault, or None."""
+        name = f"seed{seed}"
+        location = f"{self.endpoint.removeprefix('http://')}/home/{name}"
+        arguments = [*arguments, "--without", " ".join(self.setup.limits()), "--s3", location]
+        if fault := race(self.programs, [point / name for point in self.points], seed, millis, *arguments):
+            return "\n".join([f"seed {seed} on {self.setup}", fault, *(log.read_text()[-1500:] for log in self.logs)])
+        return None
+
+
+def race(programs, directories, seed, millis, *arguments):
+    """Runs one plan in a new directory. Returns the description of a fault, or None."""
+    directories[0].mkdir()
+    command = [programs.races, "--seed", str(seed), "--millis", str(millis), *arguments, *map(str, directories)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        # A process with a hung thread cannot exit, so only its output says when it has ended.
+        output = process.stdout.readline() + process.stdout.readline()
+        if "hangs" in output:
+            subprocess.run(["umount", "-f", *(directory.parent for directory in directories)], capture_output=True)
+        output += process.stdout.read()
+    if process.returncode:
+        return f"{shlex.join(command)}\n{output}exit status {process.returncode}"
+    shutil.rmtree(directories[0])
+    return None
+
+
+def search(programs, work, first_seed, seconds, millis):
+    """Runs consecutive seeds for about `seconds`, or up to the first fault. Returns the number of plans that passed."""
+    end, seed = time.monotonic() + seconds, first_seed
+    while seed == first_seed or time.monotonic() < end:
+        with Mounts(programs, Setup.draw(seed), Path(work, str(seed))) as mounts:
+            while True:
+                fault = mounts.race(seed, millis)
+                assert not fault, fault
+                seed += 1
+                if seed % PLANS_PER_SETUP == 0 or time.monotonic() > end:
+                    break
+    return seed - first_seed

@@ -1,0 +1,87 @@
+"""Threads that share files through the real kernel read what has been written. docs/dev/KERNEL-COHERENCE.md describes the search."""
+import os
+import random
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST, REPO, run
+from conftest import PREFIX
+from kernel_search import PLANS_PER_SETUP, Mounts, Programs, Setup, race, search
+
+pytestmark = pytest.mark.root
+
+RACES = os.environ.get("RACES", str(REPO / "target/release/races"))
+# Each plan has shown a fault on its set-up.
+SAVED_PLANS = {
+    "local": (Setup(), [
+        "slots w-plain w-direct-aio r-read-write r-reopen whole-pages",
+        "slots w-plain r-read-only n-map-direct across-pages",
+        "slots w-map w-punch r-map one-page",
+        "log w-append r-map four-appenders",
+        "links w-unlink w-rename-over r-list r-fstat",
+        "locks w-try r-lock-again n-read-ahead flock",
+    ]),
+    "remote": (Setup(is_remote=True), [
+        "slots w-plain w-map r-read-write one-page",
+        "log w-append r-read-only one-appender",
+        "locks w-wait r-query ofd",
+    ]),
+    "two-remote": (Setup(is_remote=True, mounts=2), [
+        "log w-append r-read-only four-appenders all-mounts-write",
+        "parts w-aio r-next-mount n-follow 24-mib",
+        "moves w-move w-move-and-recreate r-read n-rename",
+    ]),
+}
+
+
+def build_programs(work):
+    library = f"{work}/pauses.so"
+    run("gcc", "-O1", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("pauses.c"))
+    return Programs(HOLDFAST, RACES, library)
+
+
+@pytest.fixture
+def programs(work):
+    return build_programs(work)
+
+
+@pytest.fixture
+def memory(work):
+    """A directory for the OSDs. In memory, a plan makes many times as many calls."""
+    with tempfile.TemporaryDirectory(prefix=PREFIX, dir="/dev/shm" if os.statvfs("/dev/shm").f_bavail > 1 << 18 else work) as directory:
+        yield Path(directory)
+
+
+@pytest.mark.parametrize("millis", [1000, pytest.param(10_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("name", SAVED_PLANS)
+def test_saved_plans_pass(programs, memory, name, millis):
+    setup, plans = SAVED_PLANS[name]
+    with Mounts(programs, setup, memory / name) as mounts:
+        faults = [mounts.race(seed, millis, "--plan", plan) for seed, plan in enumerate(plans)]
+    assert not any(faults), "\n\n".join(filter(None, faults))
+
+
+@pytest.mark.parametrize("seed", [0, 10, 20, 30])
+def test_fixed_seeds_pass(programs, memory, seed):
+    with Mounts(programs, Setup.draw(seed), memory / "mounts") as mounts:
+        for plan_seed in range(seed, seed + PLANS_PER_SETUP):
+            fault = mounts.race(plan_seed, 400)
+            assert not fault, fault
+
+
+@pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.full)])
+def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
+    for seed in range(seeds):
+        fault = race(programs, [Path(work, str(seed))], seed, 200)
+        assert not fault, fault
+
+
+@pytest.mark.full
+@pytest.mark.timeout(4 * 3600)
+def test_fresh_seeds_pass(programs, memory):
+    first = int(os.environ.get("HOLDFAST_KERNEL_SEED", random.randrange(10**9) * PLANS_PER_SETUP))
+    plans = search(programs, memory, first, int(os.environ.get("HOLDFAST_KERNEL_SECONDS", 1200)), 1500)
+    print(f"{plans} plans from seed {first}")
+    assert plans > 0
