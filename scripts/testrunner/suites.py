@@ -68,6 +68,7 @@ LONG = [
     Suite("kubernetes-driver", e2e("csi helm"), workers=2, tools=("kubernetes-tests",)),
     Suite("kubernetes-demo", e2e("kubernetes.py::test_the_demo"), workers=1, tools=("kubernetes-tests",)),
     Suite("kubernetes-cluster", e2e("kubernetes"), workers=1, tools=("kubernetes-tests",)),
+    Suite("kernel-search", e2e("kernel_search"), workers=1),
     Suite("kernel-remote", ("tests/kernel/*[[]remote*",), workers=1, tools=("kernel",)),
     Suite("kernel-local", ("tests/kernel/*",), workers=1, tools=("kernel",)),
     Suite("sanitizers-address", ("sanitizers::address",)),

@@ -99,7 +99,7 @@ class Mounts(contextlib.ExitStack):
         return log.read_text()
 
     def holdfast(self, *arguments):
-        return subprocess.check_output([self.programs.holdfast, *map(str, arguments)])
+        return subprocess.run([self.programs.holdfast, *map(str, arguments)], check=True, capture_output=True).stdout
 
     def start(self):
         self.work.mkdir()
@@ -158,10 +158,14 @@ def race(programs, directories, seed, millis, *arguments):
     return None
 
 
-def search(programs, work, first_seed, seconds, millis):
+def first_seed():
+    return int(os.environ.get("HOLDFAST_KERNEL_SEED", random.randrange(10**9) * PLANS_PER_SETUP))
+
+
+def search(programs, work, first, seconds, millis):
     """Runs consecutive seeds for about `seconds`, or up to the first fault. Returns the number of plans that passed."""
-    end, seed = time.monotonic() + seconds, first_seed
-    while seed == first_seed or time.monotonic() < end:
+    end, seed = time.monotonic() + seconds, first
+    while seed == first or time.monotonic() < end:
         with Mounts(programs, Setup.draw(seed), Path(work, str(seed))) as mounts:
             while True:
                 fault = mounts.race(seed, millis)
@@ -169,4 +173,4 @@ def search(programs, work, first_seed, seconds, millis):
                 seed += 1
                 if seed % PLANS_PER_SETUP == 0 or time.monotonic() > end:
                     break
-    return seed - first_seed
+    return seed - first

@@ -202,33 +202,6 @@ def a_former_owner_cannot_change_the_mode(directories, rounds):
 
 
 @check
-def readers_of_a_growing_file_see_only_its_bytes(directories, rounds):
-    def only_x(data):
-        assert set(data) <= set(b"x"), f"{len(data) - data.count(b'x')} of {len(data)} bytes are wrong"
-
-    def mapped(fd):
-        with mmap.mmap(fd, 0, prot=mmap.PROT_READ) as mapping:
-            return mapping[:]
-
-    (directories[0] / "file").write_bytes(b"x")
-    with (
-        descriptors(directories[1:], "file", os.O_RDONLY) as [b, c],
-        descriptors(directories[:1], "file", os.O_WRONLY | os.O_APPEND) as [a],
-        background(
-            lambda: (os.fstat(b), only_x(sent(b))),
-            lambda: only_x(os.pread(b, 1 << 20, 0)),
-            lambda: ((directories[1] / "file").stat(), os.listdir(directories[1])),
-            lambda: only_x(mapped(c)),
-        ),
-    ):
-        for n in range(rounds):
-            os.write(a, b"x" * (1 + n % 97))
-            if n % 4 == 0:
-                size = os.fstat(b).st_size
-                assert sent(b) == b"x" * size == b"x" * os.fstat(a).st_size
-
-
-@check
 def one_of_two_equal_renames_succeeds(directories, rounds):
     for name in ("todo", "taken"):
         (directories[0] / name).mkdir()

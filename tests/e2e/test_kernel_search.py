@@ -1,6 +1,5 @@
 """Threads that share files through the real kernel read what has been written. docs/dev/KERNEL-COHERENCE.md describes the search."""
 import os
-import random
 import tempfile
 from pathlib import Path
 
@@ -8,28 +7,28 @@ import pytest
 
 from cluster import HOLDFAST, REPO, run
 from conftest import PREFIX
-from kernel_search import PLANS_PER_SETUP, Mounts, Programs, Setup, race, search
+from kernel_search import PLANS_PER_SETUP, Mounts, Programs, Setup, first_seed, race, search
 
 pytestmark = pytest.mark.root
 
 RACES = os.environ.get("RACES", str(REPO / "target/release/races"))
-# Each plan has shown a fault on its set-up.
+# Each plan has shown a fault on its set-up, or covers a rule that the fixed seeds miss.
 SAVED_PLANS = {
     "local": (Setup(), [
         "slots w-plain w-direct-aio r-read-write r-reopen whole-pages",
         "slots w-plain r-read-only n-map-direct across-pages",
-        "slots w-map w-punch r-map one-page",
         "log w-append r-map four-appenders",
         "links w-unlink w-rename-over r-list r-fstat",
         "locks w-try r-lock-again n-read-ahead flock",
     ]),
     "remote": (Setup(is_remote=True), [
         "slots w-plain w-map r-read-write one-page",
-        "log w-append r-read-only one-appender",
+        "log w-append r-read-only r-reopen four-appenders",
         "locks w-wait r-query ofd",
     ]),
     "two-remote": (Setup(is_remote=True, mounts=2), [
         "log w-append r-read-only four-appenders all-mounts-write",
+        "log w-append r-sendfile r-map n-list one-appender",
         "parts w-aio r-next-mount n-follow 24-mib",
         "moves w-move w-move-and-recreate r-read n-rename",
     ]),
@@ -63,7 +62,7 @@ def test_saved_plans_pass(programs, memory, name, millis):
     assert not any(faults), "\n\n".join(filter(None, faults))
 
 
-@pytest.mark.parametrize("seed", [0, 10, 20, 30])
+@pytest.mark.parametrize("seed", [0, 20, 30, 90])
 def test_fixed_seeds_pass(programs, memory, seed):
     with Mounts(programs, Setup.draw(seed), memory / "mounts") as mounts:
         for plan_seed in range(seed, seed + PLANS_PER_SETUP):
@@ -81,7 +80,7 @@ def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
 @pytest.mark.full
 @pytest.mark.timeout(4 * 3600)
 def test_fresh_seeds_pass(programs, memory):
-    first = int(os.environ.get("HOLDFAST_KERNEL_SEED", random.randrange(10**9) * PLANS_PER_SETUP))
+    first = first_seed()
     plans = search(programs, memory, first, int(os.environ.get("HOLDFAST_KERNEL_SECONDS", 1200)), 1500)
     print(f"{plans} plans from seed {first}")
     assert plans > 0

@@ -63,7 +63,8 @@ fn long() {
 mod seeds;
 """
 PACKAGES = {
-    "fs/cli": "holdfast", "bench/faultdisk": "faultdisk", "bench/races": "races", "bench/features": "holdfast-bench-features", "fs/vfs": "vfs",
+    "fs/cli": "holdfast", "bench/faultdisk": "faultdisk", "bench/races": "races",
+    "bench/features": "holdfast-bench-features", "fs/vfs": "vfs",
 }
 FILES = {
     ".gitignore": "target\n__pycache__\n",

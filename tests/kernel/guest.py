@@ -12,6 +12,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
+import kernel_search
 import restart_load
 import several_mounts
 from kernel_cases import CASES, Directory, opened, request
@@ -139,6 +140,14 @@ def restarts_cause_no_error(restarted: str, other: str) -> None:
     load.process.wait()
 
 
+def search() -> None:
+    """The kernel's command line sets the two variables."""
+    programs = kernel_search.Programs("holdfast", "races", "/bin/pauses.so")
+    seed = int(os.environ["seed"])
+    plans = kernel_search.search(programs, "/disk", seed, int(os.environ["seconds"]), 2000)
+    print(f"{plans} plans from seed {seed}", flush=True)
+
+
 def first_boot() -> None:
     report("syncfs", syncfs_is_refused)
     for binding in ("dev", "fuser"):
@@ -157,6 +166,8 @@ if __name__ == "__main__":
         first_boot()
     elif sys.argv[1] == "second":
         report("get", get_objects)
+    elif sys.argv[1] == "search":
+        report("search", search)
     elif sys.argv[1] == "writeback":
         for options in WRITEBACK_OPTIONS:
             report(options, check_writeback, options)

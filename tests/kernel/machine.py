@@ -1,6 +1,7 @@
 """An emulated machine with Debian 12's Linux 6.1, one disk and no network.
 
-The kernel package is unpacked, never installed. The root filesystem is an initramfs with busybox, Python, holdfast and guest.py.
+The kernel package is unpacked, never installed.
+The root filesystem is an initramfs with busybox, Python, holdfast, the kernel search and guest.py.
 """
 import json
 import os
@@ -8,6 +9,8 @@ import re
 import shutil
 import subprocess
 from pathlib import Path
+
+from kernel_search import Programs
 
 HERE = Path(__file__).resolve().parent
 PYTHON = "/usr/bin/python3"
@@ -56,24 +59,25 @@ def libraries(programs: list[str]) -> set[str]:
 
 
 class Machine:
-    def __init__(self, work: Path, package: str, holdfast: str) -> None:
+    def __init__(self, work: Path, package: str, programs: Programs) -> None:
         self.work = work
         output("apt-get", "download", package, cwd=work)
         output("dpkg-deb", "--extract", next(work.glob("*.deb")), work / "kernel")
-        self.build_initramfs(holdfast)
+        self.build_initramfs(programs)
         output("/sbin/mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-O", "encrypt", work / "disk", "512M")
 
-    def build_initramfs(self, holdfast: str) -> None:
+    def build_initramfs(self, ours: Programs) -> None:
         root = self.work / "root"
         for name in ("bin", "dev", "disk", "mnt", "modules", "proc", "sys"):
             (root / name).mkdir(parents=True)
         files = ["/bin/busybox", PYTHON, *python_files()]
-        programs = [holdfast, *(f for f in files if not f.endswith((".py", ".pyc")))]
+        programs = [ours.holdfast, ours.races, *(f for f in files if not f.endswith((".py", ".pyc")))]
         for file in {*files, *libraries(programs)}:
             copy = root / file.lstrip("/")
             copy.parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(file, copy)
-        output("strip", "-o", root / "bin/holdfast", holdfast)
+        for name, program in (("holdfast", ours.holdfast), ("races", ours.races), ("pauses.so", ours.pauses)):
+            output("strip", "-o", root / "bin" / name, program)
         for module in (self.work / "kernel").rglob("*.ko"):
             if module.stem in MODULES:
                 shutil.copy(module, root / "modules")
@@ -81,14 +85,14 @@ class Machine:
         (root / "init").chmod(0o755)
         output("sh", "-c", "find . | busybox cpio -o -H newc -R 0:0 > ../initramfs", cwd=root)
 
-    def boot(self, phase: str) -> dict[str, str]:
+    def boot(self, phase: str, variables: str = "") -> dict[str, str]:
         """Runs one phase of guest.py, which ends with a power cut. Returns "ok" or a traceback for each check."""
         # The guest's clock runs on while other tests take its CPU. Without root, nice only warns.
         command: list[str | Path] = [
             "nice", "-n", "-10",
             "qemu-system-x86_64", "-accel", "tcg", "-m", "1024", "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot",
             "-kernel", next(self.work.glob("kernel/boot/vmlinuz-*")), "-initrd", "initramfs",
-            "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests phase={phase}",
+            "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests phase={phase} {variables}",
             "-drive", "file=disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=disk",
             "-serial", "file:console", "-serial", "file:results",
         ]

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST
 from guest import WRITEBACK_CHECKS, WRITEBACK_OPTIONS
 from kernel_cases import CASES
+from kernel_search import first_seed
 from machine import TOOLS, Machine, kernel_package
 from several_mounts import CHECKS
+from test_kernel_search import build_programs
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3000)]
 
@@ -25,7 +26,7 @@ def machine():
     if not (package := kernel_package()):
         pytest.skip("apt lists no Linux 6.1: these tests need Debian 12 on amd64, after apt-get update")
     with tempfile.TemporaryDirectory(prefix="holdfast-kernel.", dir=os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")) as work:
-        yield Machine(Path(work), package, HOLDFAST)
+        yield Machine(Path(work), package, build_programs(work))
 
 
 @pytest.fixture(scope="module")
@@ -74,6 +75,10 @@ def test_recalls_wait_for_writeback_on_linux_6_1(writeback, options, name):
 def test_planned_restarts_on_linux_6_1(mounts):
     kind, results = mounts
     require(results, f"{kind}-restarts")
+
+
+def test_fresh_seeds_of_the_search_on_linux_6_1(machine):
+    require(machine.boot("search", f"seed={first_seed()} seconds=300"), "search")
 
 
 def test_syncfs_is_refused_on_linux_6_1(results):

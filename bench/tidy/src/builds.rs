@@ -27,7 +27,11 @@ fn the_features_package_enables_the_features_of_the_workspace() {
     let partial = features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-features", "-pholdfast-bench-tidy", "-pholdfast-bench-races"]);
     let missing: Vec<_> = workspace.difference(&partial).collect();
     assert!(missing.is_empty(), "add dev-dependencies to bench/features/Cargo.toml that enable {missing:#?}");
-    assert_ne!(features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-tidy", "-pholdfast-bench-races"]), workspace, "bench/features is not needed");
+    assert_ne!(
+        features(&["-pholdfast", "-pfaultdisk", "-pholdfast-bench-tidy", "-pholdfast-bench-races"]),
+        workspace,
+        "bench/features is not needed"
+    );
 }
 
 /// The files from which cargo builds the test executables of a package.

@@ -125,7 +125,8 @@ impl Notifier {
             let gone = || io::Error::from_raw_os_error(libc::ENODEV);
             let device = device.upgrade().ok_or_else(gone)?;
             // After an unmount, older kernels answer ENOENT and newer ones EINVAL. Both have other meanings on a live mount.
-            with_bytes(message, |parts| sleeper.during(|| device.write(parts))).map_err(|e| if device.is_disconnected() { gone() } else { e })
+            with_bytes(message, |parts| sleeper.during(|| device.write(parts)))
+                .map_err(|e| if device.is_disconnected() { gone() } else { e })
         })
     }
 
@@ -135,12 +136,16 @@ impl Notifier {
         Self::start_with(writebacks, move |message, sleeper| {
             let gone = || io::Error::from_raw_os_error(libc::ENODEV);
             let writers = writers.upgrade().ok_or_else(gone)?;
-            let write = |parts: &[io::IoSlice<'_>]| writers.write(parts.iter().flat_map(|part| part.iter().copied()).collect(), sleeper.clone());
+            let write =
+                |parts: &[io::IoSlice<'_>]| writers.write(parts.iter().flat_map(|part| part.iter().copied()).collect(), sleeper.clone());
             with_bytes(message, write).map_err(|e| if writers.device.is_disconnected() { gone() } else { e })
         })
     }
 
-    fn start_with(writebacks: Writebacks, write: impl Fn(&Message, &Sleeper) -> io::Result<()> + Clone + Send + Sync + 'static) -> io::Result<Self> {
+    fn start_with(
+        writebacks: Writebacks,
+        write: impl Fn(&Message, &Sleeper) -> io::Result<()> + Clone + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         let sent = writebacks.clone();
         let notifier = Self::start(move |message, sleeper| {
             write(message, sleeper)?;

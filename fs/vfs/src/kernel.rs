@@ -47,7 +47,13 @@ pub(crate) struct Kernel {
 
 impl Kernel {
     pub fn new(tables: &Arc<Tables>, losses: &Arc<Losses>) -> Arc<Self> {
-        Arc::new(Self { tables: tables.clone(), losses: losses.clone(), features: OnceLock::new(), unrefreshed_access: Arc::default(), removals: AtomicUsize::new(0) })
+        Arc::new(Self {
+            tables: tables.clone(),
+            losses: losses.clone(),
+            features: OnceLock::new(),
+            unrefreshed_access: Arc::default(),
+            removals: AtomicUsize::new(0),
+        })
     }
 }
 

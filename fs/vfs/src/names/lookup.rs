@@ -222,12 +222,9 @@ impl Names {
     }
 
     pub(crate) fn entry_of(&self, inode: &Arc<Inode>, committed: &Attr, entry_valid: Duration) -> EntryReply {
-        let (mut attr, mut attr_valid) = self.kernel.attr_of(inode, committed);
-        if self.kernel.may_lower_links(inode, attr.nlink) {
-            // No program sees attributes that have expired.
-            attr.nlink += 1;
-            attr_valid = Duration::ZERO;
-        }
-        EntryReply { attr, attr_valid, entry_valid }
+        let (attr, attr_valid) = self.kernel.attr_of(inode, committed);
+        let pending_unlinks = u32::from(self.kernel.may_lower_links(inode, attr.nlink));
+        let attr_valid = if pending_unlinks > 0 { Duration::ZERO } else { attr_valid };
+        EntryReply { attr, attr_valid, entry_valid, pending_unlinks }
     }
 }

@@ -128,7 +128,10 @@ impl Names {
         let mut st = inode.state.lock();
         let changed =
             st.known_xattrs().and_then(|xattrs| xattrs.changed(&change).ok()).filter(|xattrs| xattrs.validate(inode.kind).is_ok());
-        let Some((mut attr, xattrs)) = st.draft(s, now).filter(|attr| attr.nlink > 0 && st.namespace.is_being_created()).zip(changed) else { return Ok(false) };
+        let Some((mut attr, xattrs)) = st.draft(s, now).filter(|attr| attr.nlink > 0 && st.namespace.is_being_created()).zip(changed)
+        else {
+            return Ok(false);
+        };
         attr.flags = attr.flags.without(InodeFlags::OTHER_XATTRS);
         if xattrs.flags().intersects(InodeFlags::OTHER_XATTRS) {
             attr.flags = attr.flags.with(InodeFlags::OTHER_XATTRS);

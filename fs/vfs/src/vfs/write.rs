@@ -65,7 +65,12 @@ impl Vfs {
     }
 
     /// `None` if there is nothing to write.
-    async fn admit<'a>(&self, args: &'a WriteArgs, source: Option<(&'a Handle, ChangeId)>, inode: &'a Arc<Inode>) -> Result<Option<Admitted<'a>>> {
+    async fn admit<'a>(
+        &self,
+        args: &'a WriteArgs,
+        source: Option<(&'a Handle, ChangeId)>,
+        inode: &'a Arc<Inode>,
+    ) -> Result<Option<Admitted<'a>>> {
         let (handle, change) = source.unzip();
         let errors = inode.state.lock().errors.seq;
         let len = u32::try_from(args.data.len()).map_err(|_| Error::Invalid)?;

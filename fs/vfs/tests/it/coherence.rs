@@ -404,7 +404,9 @@ async fn a_write_through_that_a_grant_overtakes_begins_again_under_it() {
     });
     slow.parked(At::GetAttr).await;
     slow.deny(false);
-    m.write(WriteArgs { append: true, ..m.args(f, 0, vec![3; 50]) }).await.unwrap();
+    // The appends of one handle take turns.
+    let second = (f.0, m.open_as(f.0, libc::O_WRONLY | libc::O_APPEND).await);
+    m.write(WriteArgs { append: true, ..m.args(second, 0, vec![3; 50]) }).await.unwrap();
     slow.open(At::GetAttr);
     assert_eq!(soon(through).await.unwrap(), Ok(100));
     let want = [vec![1; 100], vec![3; 50], vec![2; 100]].concat();

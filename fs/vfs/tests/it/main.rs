@@ -15,6 +15,7 @@ mod large_stripes;
 mod maps;
 mod model;
 mod names;
+mod pages;
 mod peers;
 mod quotas;
 mod remote;

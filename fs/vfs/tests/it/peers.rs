@@ -51,19 +51,6 @@ async fn a_page_of_a_contended_file_is_invalidated_before_the_next_write_returns
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_direct_write_invalidates_its_pages_only_after_a_recent_fill() {
-    let rig = Rig::new().await;
-    let m = rig.mount().await;
-    let (node, handle) = m.file("f").await;
-    let direct = (node, m.open_as(node, libc::O_RDWR | libc::O_DIRECT).await);
-    for has_filled in [false, true] {
-        m.put_direct(direct, 4096, vec![1; 4096]).await;
-        assert_eq!(m.kernel.notes.lock().contains(&Note::Inode(node, 4096, 4096)), has_filled);
-        m.read_for(ReadArgs { node, handle, offset: 4096, len: 4096 }, holdfast_fs_vfs::ReadKind::Fill).await.unwrap();
-    }
-}
-
 #[tokio::test]
 async fn only_another_mounts_change_costs_a_refresh() {
     let rig = Rig::new().await;

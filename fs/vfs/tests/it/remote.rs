@@ -3,6 +3,7 @@
 mod everyday;
 mod locks;
 mod losses;
+mod order;
 mod shares;
 
 use crate::rig::*;

@@ -191,8 +191,11 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
             let call = async {
                 let rename = RenameArgs { parent, name: entry.clone(), new_parent: parent, new_name: other.clone(), flags: 0 };
                 let make = |kind| MknodArgs { parent, name: entry.clone(), kind, mode: 0o755, rdev: 0 };
+                let xattr =
+                    SetXattrArgs { name: name("user.x"), value: entry.clone(), condition: XattrCondition::Always, clear_sgid: false };
                 match kind {
-                    0 => vfs.mknod(CALLER, make(Kind::Dir)).await.map(drop),
+                    // Only the xattr of a new inode is queued.
+                    0 => vfs.setxattr(vfs.mknod(CALLER, make(Kind::Dir)).await?.attr.node, xattr).await,
                     1 => vfs.rmdir(parent, entry).await,
                     2 => vfs.symlink(CALLER, parent, entry, other).await.map(drop),
                     3 => vfs.unlink(parent, entry).await,
@@ -213,13 +216,7 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
                         .removexattr(parent, name("user.x"))
                         .await
                         .or_else(|error| if error == Error::NoAttribute { Ok(()) } else { Err(error) }),
-                    7 => {
-                        vfs.setxattr(
-                            parent,
-                            SetXattrArgs { name: name("user.x"), value: entry, condition: XattrCondition::Always, clear_sgid: false },
-                        )
-                        .await
-                    }
+                    7 => vfs.setxattr(parent, xattr).await,
                     _ => {
                         let made = vfs.tmpfile(CALLER, parent, 0o644, libc::O_RDWR).await?;
                         let linked = async {

@@ -247,7 +247,7 @@ async fn an_open_file_without_a_name_outlives_the_reaper_and_a_failover() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overwriting_allocating_and_labelling_files_share_commits() {
+async fn overwriting_and_allocating_files_and_labelling_new_ones_share_commits() {
     let c = Cluster::new(1).await;
     let a = c.mount("a").await;
     let mut nodes = Vec::new();
@@ -262,6 +262,9 @@ async fn overwriting_allocating_and_labelling_files_share_commits() {
         a.put(file, 2, "new").await;
         assert_eq!(a.get(file, 0, 99).await, b"\0\0new\0\0\0\0\0");
         a.close(file).await;
+    }
+    for (n, node) in nodes.iter_mut().enumerate() {
+        *node = a.save(ROOT, &format!("new{n}"), b"").await;
         for key in ["user.a", "user.b"] {
             let args = SetXattrArgs { name: name(key), value: name(key), condition: XattrCondition::IfAbsent, clear_sgid: false };
             a.setxattr(*node, args).await.unwrap();
@@ -274,7 +277,7 @@ async fn overwriting_allocating_and_labelling_files_share_commits() {
     assert!(counts[0] <= 3 && counts[1] == 0, "{counts:?}");
     let b = c.mount("b").await;
     assert_eq!(b.contents(ROOT, "99").await, b"\0\0new\0\0\0\0\0");
-    assert_eq!(b.listxattr(nodes[99], || false).await, Ok(vec![name("user.b")]));
+    assert_eq!(b.listxattr(b.node(ROOT, "new99").await, || false).await, Ok(vec![name("user.b")]));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,0 +1,98 @@
+//! The order between a file's changes and the kernel's pages. `bench/races` checks the same rules through a real kernel.
+
+use crate::rig::*;
+use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, ReadArgs, ReadKind, WriteArgs};
+use holdfast_objstore_client::Error as Fault;
+use holdfast_objstore_client::fake::Point;
+use tokio::sync::oneshot;
+
+impl Mount {
+    async fn fault(&self, (node, handle): (NodeId, HandleId), offset: u64) {
+        self.read_for(ReadArgs { node, handle, offset, len: 4096 }, ReadKind::Fill).await.unwrap();
+    }
+
+    /// The offsets and lengths of the invalidations since the previous call.
+    fn invalidations(&self) -> Vec<(i64, i64)> {
+        let notes = std::mem::take(&mut *self.kernel.notes.lock());
+        notes.into_iter().filter_map(|note| if let Note::Inode(_, offset, len) = note { Some((offset, len)) } else { None }).collect()
+    }
+}
+
+#[tokio::test]
+async fn a_direct_write_invalidates_a_filled_page_once_however_old_the_fill_is() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let cached = m.file("f").await;
+    let direct = (cached.0, m.open_as(cached.0, libc::O_RDWR | libc::O_DIRECT).await);
+    m.put_direct(direct, 0, vec![1; 16384]).await;
+    assert_eq!(m.invalidations(), []);
+    m.fault(cached, 4096).await;
+    rig.clock.advance(60_000_000_000);
+    m.put_direct(direct, 0, vec![2; 16384]).await;
+    assert_eq!(m.invalidations(), [(4096, 4096)]);
+    m.put_direct(direct, 0, vec![3; 16384]).await;
+    assert_eq!(m.invalidations(), []);
+}
+
+#[tokio::test]
+async fn a_lone_program_keeps_the_pages_that_it_reads_and_writes() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let file = m.file("f").await;
+    for _ in 0..3 {
+        m.put(file, 0, vec![1; 4096]).await;
+        m.fault(file, 0).await;
+    }
+    assert_eq!(m.invalidations(), []);
+}
+
+#[tokio::test]
+async fn the_write_back_of_a_stale_page_does_not_undo_a_write() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let mapped = m.file("f").await;
+    let direct = (mapped.0, m.open_as(mapped.0, libc::O_RDWR | libc::O_DIRECT).await);
+    m.put(mapped, 0, "old old").await;
+    m.fault(mapped, 0).await;
+    let (begin, has_begun) = oneshot::channel();
+    let (end, has_ended) = oneshot::channel::<()>();
+    let first = parking_lot::Mutex::new(Some((begin, has_ended)));
+    *m.kernel.hook.lock() = Some(Box::new(move |_, _| {
+        let (begin, has_ended) = first.lock().take()?;
+        begin.send(()).unwrap();
+        Some(Box::pin(async { _ = has_ended.await }))
+    }));
+    let launder = async {
+        has_begun.await.unwrap();
+        m.write(WriteArgs { from_cache: true, ..m.args(mapped, 0, "old MAP") }).await.unwrap();
+        drop(end);
+    };
+    tokio::join!(m.put_direct(direct, 0, "NEW"), launder);
+    assert_eq!(m.get(direct, 0, 99).await, b"NEW MAP");
+}
+
+#[tokio::test]
+async fn a_failed_cached_write_leaves_no_page() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let file = m.file("f").await;
+    rig.fake.fail_next(Point::Write, Fault::Full);
+    assert_eq!(m.write(WriteArgs { sync: true, ..m.args(file, 4096, vec![1; 4096]) }).await, Err(Error::NoSpace));
+    assert!(m.invalidations().contains(&(4096, 4096)));
+}
+
+#[tokio::test]
+async fn no_reply_lets_the_kernel_subtract_a_link_twice() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let (node, _) = m.file("first").await;
+    m.link(node, ROOT, name("second")).await.unwrap();
+    m.unlink(ROOT, name("first")).await.unwrap();
+    let early = m.find(ROOT, "second").await.unwrap();
+    assert_eq!((early.attr.nlink, early.pending_unlinks, early.attr_valid.is_zero()), (1, 1, true));
+    assert_eq!(m.getattr_for(WHO, node, None).await.unwrap().attr.nlink, 1);
+    assert!(m.kernel.notes.lock().ends_with(&[Note::Entry(ROOT, name("first")), Note::Inode(node, -1, 0)]));
+    // The expiry of the name shows that the removal has finished.
+    tokio::task::yield_now().await;
+    assert_eq!(m.find(ROOT, "second").await.unwrap().pending_unlinks, 0);
+}

@@ -1,0 +1,62 @@
+//! What a lost mount keeps of calls that commit for their own purposes.
+
+use super::{Cluster, SECOND};
+use crate::rig::*;
+use holdfast_fs_vfs::{CopyArgs, ROOT, RenameArgs, SetXattrArgs};
+use holdfast_objstore_client::fake::Point;
+use holdfast_objstore_proto::meta::XattrCondition;
+use tokio::time::timeout;
+
+fn xattr(key: &str, value: &[u8]) -> SetXattrArgs {
+    SetXattrArgs { name: name(key), value: value.to_vec().into(), condition: XattrCondition::Always, clear_sgid: false }
+}
+
+/// The closed files need the devices, which are held. The index is small enough to travel in a command.
+#[tokio::test(start_paused = true)]
+async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() {
+    for call in ["punch", "copy", "capability", "replace", "fsync"] {
+        let c = Cluster::new(1).await;
+        let a = c.mount("a").await;
+        let index = a.file("index").await;
+        let other = a.file("other").await;
+        let devices = c.fake.hold(Point::Write);
+        for number in 0..20 {
+            let file = a.make(ROOT, &number.to_string(), libc::O_WRONLY).await;
+            a.put(file, 0, noise(number, 100_000)).await;
+            a.flush(file.1).await.unwrap();
+            a.release(file.1);
+        }
+        a.put(index, 0, "done").await;
+        let calling = async {
+            match call {
+                "punch" => a.fallocate(index.1, libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, 100, 100).await,
+                "copy" => {
+                    a.copy_file_range(CopyArgs { from: index.1, from_offset: 0, to: other.1, to_offset: 0, len: 1 << 20 }).await.map(drop)
+                }
+                "capability" => a.setxattr(index.0, xattr("security.capability", &[0; 20])).await,
+                "replace" => {
+                    a.rename(RenameArgs { parent: ROOT, name: name("index"), new_parent: ROOT, new_name: name("other"), flags: 0 }).await
+                }
+                _ => a.fsync(index.1, false).await,
+            }
+        };
+        let _ = timeout(SECOND, calling).await;
+        c.net.isolate("a");
+        drop(devices);
+        let b = c.mount("b").await;
+        let stored = b.find(ROOT, "index").await.unwrap().attr.size;
+        assert_eq!((stored, b.find(ROOT, "19").await), (if call == "fsync" { 4 } else { 0 }, None), "{call}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_xattr_of_a_committed_file_is_durable_when_the_call_returns() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let (node, _) = a.file("f").await;
+    a.setxattr(node, xattr("user.kept", b"value")).await.unwrap();
+    c.net.isolate("a");
+    let b = c.mount("b").await;
+    b.find(ROOT, "f").await.unwrap();
+    assert_eq!(b.getxattr(node, b"user.kept").await, Ok(name("value")));
+}
