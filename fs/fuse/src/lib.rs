@@ -32,6 +32,7 @@ pub mod null;
 pub mod op;
 mod options;
 mod orphan;
+mod own_threads;
 pub mod passthrough;
 mod place;
 mod pool;

@@ -1,10 +1,9 @@
 //! Has the kernel fetch an inode's attributes until it stores them. The VFS decides when that is needed.
 //!
 //! FUSE has no notification that sets attributes, so a thread of this process calls statx(2) on its own mount.
-//! That thread has a descriptor table of its own. A thread that waits for a FUSE reply cannot be killed, and with the shared table it
-//! would keep /dev/fuse open after the death of the process, and so wait for ever.
 
 use crate::op::NodeId;
+use crate::own_threads::{self, Failure, OwnThreads, unshare_descriptors};
 use crate::place::Place;
 use holdfast_fs_vfs::Refreshed;
 use holdfast_objstore_base::BoxFuture;
@@ -18,7 +17,6 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 
 /// The kernel discards every reply during a write that extends a file through the page cache. This outlasts a commit, but not a stream.
 const ATTEMPTS_MAX: u32 = 100;
@@ -39,7 +37,7 @@ struct FileHandle {
 
 /// Refreshes inodes of one mount. Clones share their threads' identities.
 #[derive(Clone)]
-pub struct Refresher(Arc<Mount>);
+pub struct Refresher(Arc<Mount>, OwnThreads);
 
 struct Mount {
     place: Place,
@@ -51,7 +49,7 @@ impl Refresher {
     /// `place` must have its present path. This sends no request.
     pub(crate) fn at(place: &Place) -> Self {
         let device = stored_at(&place.path).ok().map(|root| device_of(&root));
-        Self(Arc::new(Mount { place: place.clone(), device, threads: Mutex::default() }))
+        Self(Arc::new(Mount { place: place.clone(), device, threads: Mutex::default() }), OwnThreads::default())
     }
 
     /// Whether a request from `thread` is part of a refresh.
@@ -69,7 +67,7 @@ impl Refresher {
         let size = self.on_own_thread(move |mount| {
             mount.as_own(|| statx(mount.open(node, caller)?.as_raw_fd(), c"", libc::AT_STATX_DONT_SYNC)).map(|found| found.stx_size)
         });
-        Box::pin(async move { size.await??.ok() })
+        Box::pin(async move { size.await.ok()?.ok() })
     }
 
     /// Has the kernel look up a name in the root.
@@ -84,36 +82,24 @@ impl Refresher {
             let root = unshare_descriptors().then(|| self.0.open_root())?.ok()?;
             Some(self.0.as_own(|| work(&root)))
         };
-        std::thread::scope(|scope| {
-            std::thread::Builder::new().name("fuse-refresh".into()).spawn_scoped(scope, unshared).ok()?.join().ok()?
-        })
+        std::thread::scope(|scope| own_threads::builder().spawn_scoped(scope, unshared).ok()?.join().ok()?)
     }
 
     fn refresh_with(&self, work: impl FnOnce(&Mount) -> Refreshed + Send + 'static) -> BoxFuture<'static, Refreshed> {
         let refreshed = self.on_own_thread(work);
-        Box::pin(async move { refreshed.await.map_or(Refreshed::Discarded, |refreshed| refreshed.unwrap_or(Refreshed::Unreachable)) })
+        Box::pin(async move {
+            refreshed.await.unwrap_or_else(|failure| match failure {
+                Failure::NoThread => Refreshed::Discarded,
+                Failure::NoTable => Refreshed::Unreachable,
+            })
+        })
     }
 
-    /// `work` must not log or wake a task. The result is `None` without a thread, and `Some(None)` without a descriptor table for it.
-    fn on_own_thread<T: Send + 'static>(&self, work: impl FnOnce(&Mount) -> T + Send + 'static) -> BoxFuture<'static, Option<Option<T>>> {
-        let (mount, (sender, receiver)) = (self.0.clone(), oneshot::channel());
-        let builder = || std::thread::Builder::new().name("fuse-refresh".into());
-        let unshared = move || unshare_descriptors().then(|| work(&mount));
-        // Waking a task writes to a descriptor of the shared table, so a second thread reports the result.
-        let started = builder().spawn(move || {
-            let _ = sender.send(builder().spawn(unshared).ok().and_then(|thread| thread.join().ok()));
-        });
-        if let Err(error) = started {
-            tracing::warn!(%error, "cannot start a thread to refresh the kernel's attributes");
-        }
-        Box::pin(async move { receiver.await.ok().flatten() })
+    /// `work` must not log or wake a task.
+    fn on_own_thread<T: Send + 'static>(&self, work: impl FnOnce(&Mount) -> T + Send + 'static) -> BoxFuture<'static, Result<T, Failure>> {
+        let mount = self.0.clone();
+        self.1.run(move || work(&mount))
     }
-}
-
-/// Only a new thread may call it.
-fn unshare_descriptors() -> bool {
-    // SAFETY: this closes descriptors only in a new table of the calling thread, which owns none and uses no other thread's.
-    unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_UNSHARE) == 0 }
 }
 
 impl Mount {

@@ -23,7 +23,7 @@ use crate::kernel::growth::Growth;
 use crate::kernel::links::Links;
 use crate::kernel::names::CachedNames;
 use crate::kernel::pages::Pages;
-use crate::kernel::places::Place;
+use crate::kernel::places::{Finders, Places};
 use crate::kernel::refresh::{KernelAttrs, Outdated};
 use crate::kernel::uncache::Invalidations;
 use crate::losses::Losses;
@@ -43,6 +43,7 @@ pub(crate) struct Kernel {
     unrefreshed_access: Arc<AtomicBool>,
     /// See [`Self::begin_removal`].
     removals: AtomicUsize,
+    finders: Finders,
 }
 
 impl Kernel {
@@ -53,6 +54,7 @@ impl Kernel {
             features: OnceLock::new(),
             unrefreshed_access: Arc::default(),
             removals: AtomicUsize::new(0),
+            finders: Finders::default(),
         })
     }
 }
@@ -67,7 +69,8 @@ pub(crate) struct KernelCache {
     growth: Growth,
     links: Links,
     pages: Pages,
-    place: Option<Box<Place>>,
+    /// Only a directory has them.
+    places: Option<Box<Places>>,
     /// Of those, the writable ones whose pages the kernel keeps: a mapping may dirty them without a word to us.
     write_opens: u32,
     /// What was read or written during a recall, which the kernel may have kept.
@@ -280,6 +283,7 @@ impl Kernel {
             Some(own) => st.kernel.attrs.record_own(own),
             None => st.kernel.attrs.observe(committed),
         }
+        st.kernel.links.report(st.attr.as_ref().unwrap_or(committed).nlink, &self.removals);
         st.namespace.report_flags(st.attr.as_ref().unwrap_or(committed).flags);
         // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
         let current = st.attr.is_some() && (!contended || (st.kernel.in_kernel && st.kernel.invalidations.is_empty()));

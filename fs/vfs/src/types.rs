@@ -132,8 +132,6 @@ pub struct EntryReply {
     pub attr_valid: Duration,
     /// How long the kernel may keep the name.
     pub entry_valid: Duration,
-    /// Removed links that the kernel may still subtract, so it must get that many more. No program sees them: `attr_valid` is zero.
-    pub pending_unlinks: u32,
 }
 
 /// The answer to a lookup.

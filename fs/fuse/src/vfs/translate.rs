@@ -106,8 +106,7 @@ pub(super) fn created(r: CreateReply) -> Reply {
 }
 
 pub(super) fn entry(e: &EntryReply) -> Entry {
-    let attr = Attr { nlink: e.attr.nlink + e.pending_unlinks, ..attr(&e.attr) };
-    Entry { node: op::NodeId(e.attr.node.0), generation: 0, entry_valid: e.entry_valid, attr_valid: e.attr_valid, attr }
+    Entry { node: op::NodeId(e.attr.node.0), generation: 0, entry_valid: e.entry_valid, attr_valid: e.attr_valid, attr: attr(&e.attr) }
 }
 
 pub(super) fn opened(r: &OpenReply) -> Opened {

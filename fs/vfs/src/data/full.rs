@@ -193,7 +193,7 @@ impl Writer {
             };
             if overwritten >= OVERWRITTEN_BYTES_MAX && is_rested() {
                 self.early.overwritten.store(0, Ordering::Relaxed);
-                self.make_room(&self.tables.metrics().vfs_overwrite_publishes);
+                self.publish_overwrites();
             }
         }
         let hidden = self.early.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
@@ -202,6 +202,20 @@ impl Writer {
         }
         self.early.hidden.store(0, Ordering::Relaxed);
         self.make_room(&self.tables.metrics().vfs_room_publishes);
+    }
+
+    /// Nothing waits for this space, so the queued changes go first.
+    fn publish_overwrites(&self) {
+        let s = self.tables.current_session();
+        if s.queue.is_drained() {
+            self.make_room(&self.tables.metrics().vfs_overwrite_publishes);
+        } else if let Some(me) = self.me.upgrade() {
+            self.tables.runtime.spawn(async move {
+                if s.queue.drain().await.is_ok() {
+                    me.make_room(&me.tables.metrics().vfs_overwrite_publishes);
+                }
+            });
+        }
     }
 
     /// Has what has landed published, in the background; whether there is any, or is being published already.
@@ -228,7 +242,7 @@ impl Writer {
         self.tables.runtime.spawn(async move {
             let started = me.tables.clock.boot_ns();
             for inode in landed {
-                me.publish_pending(&inode).await;
+                me.publish_ahead_of_queue(&inode).await;
             }
             let now = me.tables.clock.boot_ns();
             me.early.rested_at.store(now + (now.saturating_sub(started) * REST_FACTOR).min(REST_NS_MAX), Ordering::Relaxed);

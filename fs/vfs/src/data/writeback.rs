@@ -429,9 +429,14 @@ impl Writer {
 
     /// Publishes what has landed, so that what is pending stays bounded; the handles hear of failures.
     pub(super) async fn publish_pending(&self, inode: &Arc<Inode>) {
+        // The queued changes go first. If they are lost, so is the session.
+        let _ = self.tables.current_session().queue.drain().await;
+        self.publish_ahead_of_queue(inode).await;
+    }
+
+    /// Only to free space, for which the queue itself may be waiting.
+    pub(super) async fn publish_ahead_of_queue(&self, inode: &Arc<Inode>) {
         let Ok(s) = self.delegations.session().await else { return };
-        // Only a program's own sync may overtake queued changes. If they are lost, so is the session.
-        let _ = s.queue.drain().await;
         let _ = self.publish(&s, inode).await;
         self.bury_dead(inode);
     }

@@ -83,6 +83,9 @@ impl Kernel {
     pub(crate) async fn size_limit(&self, inode: &Inode, size: u64, thread: u32, is_stat: bool) -> SizeLimit {
         let (write, writes, latest) = {
             let mut st = inode.state.lock();
+            if st.kernel.attrs.is_size_unrefreshed {
+                return st.size_before_writes();
+            }
             let Some(write) = st.overtaken_write(thread, is_stat) else {
                 return if st.opens > 0 { SizeLimit(size) } else { SizeLimit::NONE };
             };

@@ -2,7 +2,7 @@
 //!
 //! The kernel lowers its link count when the removing thread runs again, some time after the mount has answered. If it has stored the lower
 //! count from another reply by then, a file with one name counts as deleted, and link(2) refuses it.
-//! Until the removal is known to have finished, a reply therefore has one link more, or is one that the kernel discards.
+//! Until the removal is known to have finished, the kernel is therefore made to discard such replies. `stat` still returns them.
 
 use crate::inode::{Inode, State};
 use crate::kernel::Kernel;
@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 #[derive(Default)]
 pub(super) struct Links {
-    /// The count in the latest reply that no removal could affect.
-    reported: u32,
+    /// The count that the kernel has once it has finished its removals, or 0 if that is unknown.
+    stored: u32,
     removals: u32,
     unconfirmed: Option<Box<Removal>>,
 }
@@ -24,6 +24,20 @@ struct Removal {
     dir: InodeId,
     name: Bytes,
     is_awaited: bool,
+}
+
+impl Links {
+    /// Whether `nlink` may be the result of a command whose reply the mount has not seen yet.
+    fn may_be_early(&self, nlink: u32, commands: &AtomicUsize) -> bool {
+        nlink < self.stored && commands.load(Ordering::SeqCst) > 0
+    }
+
+    /// A reply carries `nlink`.
+    pub fn report(&mut self, nlink: u32, commands: &AtomicUsize) {
+        if self.unconfirmed.is_none() && !self.may_be_early(nlink, commands) {
+            self.stored = nlink;
+        }
+    }
 }
 
 /// A command is removing a name, and the mount does not know yet from which file.
@@ -38,9 +52,13 @@ impl Drop for Removing<'_> {
 impl State {
     /// The inode loses `name` in `dir`, and keeps `nlink` links. Call it in the critical section that lowers the count.
     pub(crate) fn note_removed_link(&mut self, kind: Kind, dir: InodeId, name: &[u8], nlink: u32) {
-        if kind != Kind::Dir && nlink > 0 {
-            let links = &mut self.kernel.links;
-            links.removals = links.removals.wrapping_add(1);
+        let links = &mut self.kernel.links;
+        // The kernel has missed a link of another mount, and needs the next reply.
+        let is_too_low = (1..=nlink).contains(&links.stored);
+        links.stored = nlink;
+        links.removals = links.removals.wrapping_add(1);
+        links.unconfirmed = None;
+        if kind != Kind::Dir && nlink > 0 && !is_too_low {
             links.unconfirmed = Some(Box::new(Removal { dir, name: Bytes::copy_from_slice(name), is_awaited: false }));
         }
     }
@@ -48,7 +66,6 @@ impl State {
     /// The kernel has sent a request that needs the inode's lock, which a removal holds until it has finished.
     pub(crate) fn confirm_removed_links(&mut self) {
         self.kernel.links.unconfirmed = None;
-        self.kernel.links.reported = 0;
     }
 }
 
@@ -64,16 +81,9 @@ impl Kernel {
         if inode.kind == Kind::Dir || nlink == 0 {
             return false;
         }
-        let is_removing = self.removals.load(Ordering::SeqCst) > 0;
         let mut st = inode.state.lock();
         let links = &mut st.kernel.links;
-        let Some(removal) = &mut links.unconfirmed else {
-            let may_be_removed = is_removing && nlink < links.reported;
-            if !may_be_removed {
-                links.reported = nlink;
-            }
-            return may_be_removed;
-        };
+        let Some(removal) = &mut links.unconfirmed else { return links.may_be_early(nlink, &self.removals) };
         if !std::mem::replace(&mut removal.is_awaited, true) {
             // An expiry takes the directory's lock, which the removal holds too.
             let dir = self.tables.node_of(removal.dir);
@@ -91,5 +101,10 @@ impl Kernel {
             });
         }
         true
+    }
+
+    /// Makes the kernel discard the attributes in the replies to all requests that it has sent so far.
+    pub(crate) async fn discard_replies(&self, inode: &Inode) {
+        self.tables.notify.inval_inode(self.tables.node_of(inode.ino), -1, 0).await;
     }
 }

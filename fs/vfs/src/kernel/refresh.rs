@@ -68,6 +68,8 @@ pub struct KernelAttrs {
     refreshes_ended: u64,
     /// The latest change of mode, owner or ACL could not be refreshed, so the kernel may never have stored it.
     pub(super) is_access_unrefreshed: bool,
+    /// The latest refresh of the size has failed, so only an ordinary reply can bring it.
+    pub(super) is_size_unrefreshed: bool,
 }
 
 impl KernelAttrs {
@@ -193,6 +195,7 @@ impl KernelAttrs {
     fn end_refresh(&mut self, refreshed: Refreshed, waiter: Waiter) {
         let covered = self.refreshing.take().unwrap_or_default();
         self.refreshes_ended += 1;
+        self.is_size_unrefreshed = refreshed != Refreshed::Stored && (self.is_size_unrefreshed || covered.meets(Outdated::SIZE));
         match refreshed {
             Refreshed::Stored => self.is_access_unrefreshed = false,
             Refreshed::Unreachable => self.is_access_unrefreshed |= covered.meets(Outdated::ACCESS),

@@ -72,11 +72,17 @@ impl Names {
 
     fn listed_entry(&self, s: &Session, dir: &Inode, entry: &DirEntry, grant: Grant) -> Option<EntryReply> {
         let found = self.find_cached(entry.ino)?;
-        if found.has_outdated_size_in_use() || found.inode.state.lock().may_overtake_write() || found.former_place(dir).is_some() {
+        let inode = found.inode.clone();
+        let has_moved = inode.kind == Kind::Dir && inode.state.lock().kernel.found_at(dir.ino, &entry.name);
+        if has_moved || found.has_outdated_size_in_use() || inode.state.lock().may_overtake_write() {
             return None;
         }
-        found.place_at(dir, &entry.name);
-        Some(found.into_reply(self.kernel.name_valid(s, dir, &entry.name, grant, UNKNOWN_THREAD)))
+        let reply = found.into_reply(self.kernel.name_valid(s, dir, &entry.name, grant, UNKNOWN_THREAD));
+        if self.kernel.may_lower_links(&inode, reply.attr.nlink) {
+            inode.state.lock().remove_lookups(1);
+            return None;
+        }
+        Some(reply)
     }
 
     /// The kernel checks its cached listing only at offset 0, so a reader that seeks would miss this mount's own change.

@@ -3,7 +3,6 @@
 use crate::delegations::guesses::Want;
 use crate::delegations::recent::Granting;
 use crate::inode::Inode;
-use crate::kernel::places::Place;
 use crate::kernel::refresh::{Outdated, Waiter};
 use crate::names::Names;
 use crate::names::dircache::Slot;
@@ -29,20 +28,6 @@ impl Found<'_> {
     pub fn has_outdated_size_in_use(&self) -> bool {
         let st = self.inode.state.lock();
         st.opens > 0 && st.kernel.has_outdated_size()
-    }
-
-    /// The kernel's name of a directory that another mount has moved into `parent`.
-    pub fn former_place(&self, parent: &Inode) -> Option<Place> {
-        let st = self.inode.state.lock();
-        // One lookup is this value's.
-        st.kernel.place_outside(parent.ino).filter(|_| st.lookups > 1)
-    }
-
-    /// Records the name under which a reply shows a directory.
-    pub fn place_at(&self, parent: &Inode, name: &[u8]) {
-        if self.inode.kind == Kind::Dir {
-            self.inode.state.lock().kernel.place_at(parent.ino, name);
-        }
     }
 
     /// Counts a lookup for the kernel.
@@ -74,6 +59,9 @@ impl Names {
         let op = self.in_dir(parent)?;
         self.recalls.bound_cache().await;
         let s = self.delegations.session().await?;
+        if let Some(moved) = self.kernel.take_found_directory(caller.pid) {
+            Box::pin(self.drop_former_name(&s, moved)).await;
+        }
         if matches!(&name[..], b"." | b"..") {
             s.settle(&op.dir).await?;
             if name == ".." {
@@ -88,22 +76,25 @@ impl Names {
         }
         Ok(match self.find(&s, &op.dir, &name).await? {
             (Some(found), grant) => {
+                let inode = found.inode.clone();
                 let size = {
-                    let mut st = found.inode.state.lock();
+                    let mut st = inode.state.lock();
                     self.delegations.note_use(&mut st, Want::Name);
                     st.attr.as_ref().unwrap_or(&found.attr).size
                 };
-                let waiter = Waiter { thread: caller.pid, has_descriptor: false };
-                let is_outdated = found.has_outdated_size_in_use()
-                    && Box::pin(self.kernel.refresh(&found.inode, Outdated::SIZE, waiter)).await.meets(Outdated::SIZE);
-                let limit = if is_outdated { None } else { Some(self.kernel.size_limit(&found.inode, size, caller.pid, false).await) };
-                match found.former_place(&op.dir) {
-                    Some(old) => Box::pin(self.leave_place(&s, &found, old, Place { parent: op.dir.ino, name: name.clone() })).await,
-                    None => found.place_at(&op.dir, &name),
+                if found.has_outdated_size_in_use() {
+                    Box::pin(self.kernel.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false })).await;
+                }
+                let limit = self.kernel.size_limit(&inode, size, caller.pid, false).await;
+                if inode.kind == Kind::Dir {
+                    self.kernel.found_directory(caller.pid, &inode, op.dir.ino, &name);
                 }
                 let mut entry = found.into_reply(self.kernel.name_valid(&s, &op.dir, &name, grant, caller.pid));
-                if let Some(limit) = limit {
-                    limit.apply(&mut entry.attr, &mut entry.attr_valid);
+                limit.apply(&mut entry.attr, &mut entry.attr_valid);
+                if self.kernel.may_lower_links(&inode, entry.attr.nlink) {
+                    // An expiry of the name could overtake this wait.
+                    entry.entry_valid = Duration::ZERO;
+                    self.kernel.discard_replies(&inode).await;
                 }
                 LookupReply::Found(entry)
             }
@@ -118,15 +109,12 @@ impl Names {
     }
 
     /// Has the kernel drop the old name of a moved directory, unless it has given that name to another directory since.
-    async fn leave_place(&self, s: &Session, moved: &Found<'_>, old: Place, new: Place) {
-        let successor = match self.in_dir(self.tables.node_of(old.parent)) {
-            Ok(parent) => self.find(s, &parent.dir, &old.name).await.ok().and_then(|(found, _)| found),
-            Err(_) => None,
-        };
-        if successor.is_some_and(|other| other.inode.state.lock().kernel.is_at(old.parent, &old.name)) {
-            moved.inode.state.lock().kernel.place_at(new.parent, &new.name);
-        } else {
-            self.kernel.drop_place(&moved.inode, old, new).await;
+    async fn drop_former_name(&self, s: &Session, moved: InodeId) {
+        let Some(old) = self.tables.cached_inode(moved).and_then(|dir| dir.state.lock().kernel.take_former_place()) else { return };
+        let Ok(parent) = self.in_dir(self.tables.node_of(old.parent)) else { return };
+        let successor = self.find(s, &parent.dir, &old.name).await.ok().and_then(|(found, _)| found);
+        if !successor.is_some_and(|other| other.inode.state.lock().kernel.is_at(old.parent, &old.name)) {
+            self.kernel.drop_place(old).await;
         }
     }
 
@@ -223,8 +211,6 @@ impl Names {
 
     pub(crate) fn entry_of(&self, inode: &Arc<Inode>, committed: &Attr, entry_valid: Duration) -> EntryReply {
         let (attr, attr_valid) = self.kernel.attr_of(inode, committed);
-        let pending_unlinks = u32::from(self.kernel.may_lower_links(inode, attr.nlink));
-        let attr_valid = if pending_unlinks > 0 { Duration::ZERO } else { attr_valid };
-        EntryReply { attr, attr_valid, entry_valid, pending_unlinks }
+        EntryReply { attr, attr_valid, entry_valid }
     }
 }

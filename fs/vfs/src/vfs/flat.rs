@@ -238,7 +238,7 @@ impl FlatView {
         known.set_lookups(known.lookups.saturating_add(1));
         drop(directories);
         let AttrReply { attr, attr_valid } = self.directory_attr(node);
-        EntryReply { attr, attr_valid, entry_valid: Duration::ZERO, pending_unlinks: 0 }
+        EntryReply { attr, attr_valid, entry_valid: Duration::ZERO }
     }
 
     pub fn forget(&self, node: NodeId, lookups: u64) {

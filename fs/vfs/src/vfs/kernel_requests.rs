@@ -4,7 +4,6 @@ use crate::kernel::refresh::{Outdated, Waiter};
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenReply, Result};
 use crate::vfs::Vfs;
 use holdfast_objstore_proto::meta::{InodeFlags, Kind};
-use std::time::Duration;
 
 impl Vfs {
     /// Runs a request of `thread` that changes a name. `created` gives the new inode, if no descriptor will report its loss.
@@ -55,24 +54,18 @@ impl Vfs {
         if inode.kind == Kind::Dir {
             return Ok(self.names.attr_reply(&inode, &attr));
         }
-        let is_refresher = self.tables.notify.is_refresher(caller.pid);
-        let limit = if is_refresher || discarded.meets(Outdated::SIZE) {
-            None
-        } else {
-            Some(self.kernel.size_limit(&inode, size, caller.pid, handle.is_none()).await)
-        };
-        let AttrReply { mut attr, mut attr_valid } = self.names.attr_reply(&inode, &attr);
-        limit.unwrap_or_else(|| inode.state.lock().size_before_writes()).apply(&mut attr, &mut attr_valid);
-        if self.kernel.may_lower_links(&inode, attr.nlink) {
-            attr_valid = Duration::ZERO;
-            if is_refresher {
-                attr.nlink += 1;
-            } else {
-                // `stat` returns this reply, so it keeps the true count. The invalidation makes the kernel discard it.
-                self.tables.notify.inval_inode(node, -1, 0).await;
-            }
+        if self.tables.notify.is_refresher(caller.pid) {
+            let mut reply = self.names.attr_reply(&inode, &attr);
+            inode.state.lock().size_before_writes().apply(&mut reply.attr, &mut reply.attr_valid);
+            return Ok(reply);
         }
-        Ok(AttrReply { attr, attr_valid })
+        let limit = self.kernel.size_limit(&inode, size, caller.pid, handle.is_none()).await;
+        let mut reply = self.names.attr_reply(&inode, &attr);
+        limit.apply(&mut reply.attr, &mut reply.attr_valid);
+        if self.kernel.may_lower_links(&inode, reply.attr.nlink) {
+            self.kernel.discard_replies(&inode).await;
+        }
+        Ok(reply)
     }
 
     /// Whether [`Vfs::access_under_share`] may have an answer.

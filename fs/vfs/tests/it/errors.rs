@@ -118,6 +118,21 @@ async fn a_write_without_room_is_made_again_once_what_it_overwrites_was_let_go()
 }
 
 #[tokio::test]
+async fn a_queued_file_gets_the_space_that_the_commit_of_another_file_frees() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let overwritten = m.file("overwritten").await;
+    m.put_direct(overwritten, 0, vec![1; 8192]).await;
+    let queued = m.make(ROOT, "queued", libc::O_WRONLY).await;
+    m.put(queued, 0, vec![2; 200_000]).await;
+    rig.fake.fail_next(Point::Write, Fault::Full);
+    m.flush(queued.1).await.unwrap();
+    assert_eq!(soon(m.fsync(queued.1, false)).await, Ok(()));
+    assert_eq!(m.metrics().vfs_room_publishes.get(), 1);
+    assert_eq!(m.all(queued.0).await, [2; 200_000]);
+}
+
+#[tokio::test]
 async fn what_would_hide_much_of_the_room_there_is_is_published_early() {
     const MIB: usize = 1 << 20;
     let rig = Rig::new().await;

@@ -88,11 +88,14 @@ async fn no_reply_lets_the_kernel_subtract_a_link_twice() {
     let (node, _) = m.file("first").await;
     m.link(node, ROOT, name("second")).await.unwrap();
     m.unlink(ROOT, name("first")).await.unwrap();
-    let early = m.find(ROOT, "second").await.unwrap();
-    assert_eq!((early.attr.nlink, early.pending_unlinks, early.attr_valid.is_zero()), (1, 1, true));
+    let discard = Note::Inode(node, -1, 0);
+    m.invalidations();
+    assert_eq!(m.find(ROOT, "second").await.unwrap().attr.nlink, 1);
     assert_eq!(m.getattr_for(WHO, node, None).await.unwrap().attr.nlink, 1);
-    assert!(m.kernel.notes.lock().ends_with(&[Note::Entry(ROOT, name("first")), Note::Inode(node, -1, 0)]));
+    assert_eq!(*m.kernel.notes.lock(), [Note::Entry(ROOT, name("first")), discard.clone(), discard]);
+    m.invalidations();
     // The expiry of the name shows that the removal has finished.
     tokio::task::yield_now().await;
-    assert_eq!(m.find(ROOT, "second").await.unwrap().pending_unlinks, 0);
+    m.find(ROOT, "second").await.unwrap();
+    assert_eq!(m.invalidations(), []);
 }
