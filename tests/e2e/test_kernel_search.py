@@ -20,6 +20,7 @@ SAVED_PLANS = {
         "log w-append r-map four-appenders",
         "links w-unlink w-rename-over r-list r-fstat",
         "locks w-try r-lock-again n-read-ahead flock",
+        "slots w-map r-s3 whole-pages",
     ]),
     "remote": (Setup(is_remote=True), [
         "slots w-plain w-map r-read-write one-page",

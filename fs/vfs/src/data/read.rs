@@ -112,7 +112,10 @@ impl Reader {
                 Box::pin(self.delegations.hold_for_page(inode, true)).await?
             } else {
                 match self.delegations.hold_any(inode, using).await? {
-                    Mode::Through(_) if fills_shared_cache => Box::pin(self.delegations.hold_for_page(inode, false)).await?,
+                    // S3 readers contend for the files of a bucket's only mount too.
+                    Mode::Through(_) if fills_shared_cache || fills_cache && using == Use::Write => {
+                        Box::pin(self.delegations.hold_for_page(inode, false)).await?
+                    }
                     mode => mode,
                 }
             };
