@@ -14,7 +14,7 @@ use zerocopy::{FromBytes, IntoBytes};
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A 2 MiB read is one request where the kernel allows it.
-const READ_PAGES_MAX: u16 = 512;
+const READ_BYTES_MAX: u32 = 2 << 20;
 
 /// What was agreed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,11 +52,17 @@ pub(crate) fn fuzz(bytes: &[u8]) {
     let _ = parse(bytes);
 }
 
+/// The kernel lowers this to `fs.fuse.max_pages_limit`. It bounds a READ, while `max_write` also bounds a WRITE.
+fn max_pages(max_write: u32, page_bytes: u32) -> u16 {
+    let bytes = if max_write == *MAX_WRITE_RANGE.end() { READ_BYTES_MAX } else { max_write };
+    (bytes / page_bytes).max(1) as u16
+}
+
 fn reply(kernel: &KernelInfo, want: InitReply, o: &MountOptions) -> (InitOut, u64) {
     let kept_by_kernel = if o.local_lock { flags::POSIX_LOCKS | flags::FLOCK_LOCKS } else { 0 };
     let flags = want.flags & kernel.flags & !kept_by_kernel;
-    // The kernel lowers this to `fs.fuse.max_pages_limit`. It bounds a READ, while `max_write` also bounds a WRITE.
-    let pages = if o.max_write == *MAX_WRITE_RANGE.end() { READ_PAGES_MAX } else { (o.max_write / 4096) as u16 };
+    // SAFETY: sysconf has no preconditions.
+    let page_bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u32;
     let out = InitOut {
         major: MAJOR,
         minor: kernel.minor.min(MINOR),
@@ -66,7 +72,7 @@ fn reply(kernel: &KernelInfo, want: InitReply, o: &MountOptions) -> (InitOut, u6
         congestion_threshold: (u32::from(o.max_background) * 3 / 4).max(1) as u16,
         max_write: o.max_write,
         time_gran: want.time_gran_ns.max(1),
-        max_pages: pages,
+        max_pages: max_pages(o.max_write, page_bytes),
         flags2: (flags >> 32) as u32,
         ..InitOut::default()
     };
@@ -124,10 +130,17 @@ mod tests {
         assert_eq!(flags, flags::WANTED);
         assert_eq!(flags & (flags::WRITEBACK_CACHE | flags::POSIX_LOCKS | flags::FLOCK_LOCKS), 0);
         assert_eq!(u64::from(out.flags2) << 32, flags::DIRECT_IO_ALLOW_MMAP);
-        assert_eq!((out.max_pages, out.minor), (512, 45));
+        assert_eq!(out.minor, 45);
         let poor = KernelInfo { minor: 31, flags: flags::ASYNC_READ, ..OFFER };
         let (out, flags) = reply(&poor, InitReply::default(), &o);
         assert_eq!((flags, out.minor), (flags::ASYNC_READ, 31));
+    }
+
+    #[test]
+    fn a_request_has_the_same_limit_in_bytes_with_every_page_size() {
+        let page_sizes = [4 << 10, 16 << 10, 64 << 10];
+        assert_eq!(page_sizes.map(|page| max_pages(1 << 20, page)), [512, 128, 32]);
+        assert_eq!(page_sizes.map(|page| max_pages(132 << 10, page)), [33, 8, 2]);
     }
 
     #[test]

@@ -15,7 +15,8 @@ const ON_NAMES: &[libc::c_long] = &[
     libc::SYS_mkdirat,
     libc::SYS_unlinkat,
     libc::SYS_renameat2,
-    #[cfg(target_arch = "x86_64")]
+    // The C library calls this for `rename` on arm64.
+    #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     libc::SYS_renameat,
     #[cfg(target_arch = "x86_64")]
     libc::SYS_rename,
