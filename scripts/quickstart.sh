@@ -47,7 +47,7 @@ cmp "$work/big.bin" "$work/mnt/big.bin"
 cp "$work/mnt/big.bin" "$work/mnt/from-the-mount.bin"
 "$aws" --endpoint-url "$endpoint" s3 cp --no-progress s3://home/from-the-mount.bin "$work/back.bin"
 cmp "$work/big.bin" "$work/back.bin"
-echo "both doors agree"
+echo "the mount and S3 return the same bytes"
 echo "This file was written through the mount." > "$work/mnt/hello.txt"
 
 say "holdfast status --data ./data"

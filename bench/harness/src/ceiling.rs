@@ -15,7 +15,7 @@ use crate::daemon::Daemon;
 use crate::drive;
 use crate::fio::Fio;
 use crate::hosts;
-use crate::job::{Job, Kind};
+use crate::job::{Job, Kind, add_settled_read};
 use crate::ladder::Ladder;
 use crate::machine::{free_bytes, mount_of};
 use crate::options::{ClusterOptions, Common, FioOptions, Named, check_unique, values_of};
@@ -69,7 +69,10 @@ pub struct CeilingOptions {
     pub pids: Vec<Named<u32>>,
 }
 
-pub fn ceiling(common: Common, options: CeilingOptions) -> anyhow::Result<()> {
+pub fn ceiling(common: Common, mut options: CeilingOptions) -> anyhow::Result<()> {
+    if options.fio.settle.is_zero() {
+        add_settled_read(&mut options.jobs);
+    }
     let fio = Fio::find(Path::new("fio"))?;
     let mut session = Session::start(common)?;
     let work = Scratch::make(&std::env::temp_dir())?;
@@ -165,7 +168,7 @@ impl Run<'_> {
             return self.interleave(target, &dirs);
         }
         self.session.environment.other_device = true;
-        self.session.note("raw is not on the disks of the OSDs, so there are no percentages. Use --raw, or a temporary cluster.");
+        self.session.note("Disk is not the storage of the OSDs, so there are no percentages. Use --raw, or a temporary cluster.");
         for device in osds.into_iter().flatten().filter(|osd| is_block_device(osd)) {
             self.session.environment.drives.push(drive::inspect(device)?);
         }
@@ -252,7 +255,7 @@ impl Run<'_> {
 
     /// `alike` run each job at the same time as the first device.
     fn raw_devices(&mut self, cells: &mut [Cell], devices: &[PathBuf], alike: &[PathBuf]) -> anyhow::Result<()> {
-        self.session.note("raw was measured on the block devices before formatting, not in turns with the mount.");
+        self.session.note("Disk was measured on the block devices before formatting, not in turns with Holdfast.");
         self.session.environment.drives = devices.iter().map(|device| drive::probe(device)).collect::<anyhow::Result<_>>()?;
         self.ladder.disks = [devices, alike].concat();
         let mut targets: Vec<Target> =

@@ -3,6 +3,7 @@
 //! What always holds: the same results give the same bytes; no report loads anything from elsewhere.
 //! What it leaves out: measuring.
 
+mod ceiling;
 mod charts;
 mod html;
 mod markdown;
@@ -86,7 +87,7 @@ fn facts(e: &Environment) -> Vec<(&'static str, String)> {
 
 fn title(results: &Results) -> &'static str {
     match results.benchmark {
-        Benchmark::Ceiling => "Holdfast beside its ceilings",
+        Benchmark::Ceiling => "Holdfast beside the disk's own speed",
         Benchmark::S3 => "S3 benchmark",
         Benchmark::Meta => "Metadata benchmark",
         Benchmark::Compare => "Comparison of two builds",
@@ -95,28 +96,38 @@ fn title(results: &Results) -> &'static str {
 }
 
 /// What a report calls a column of `results.json`.
-fn shown_name<'a>(results: &Results, name: &'a str) -> &'a str {
+fn shown_name(results: &Results, name: &str) -> String {
     match name {
-        _ if results.benchmark != Benchmark::Ceiling => name,
-        "raw" => "Disk",
-        "pass" => "FUSE only",
-        "mount" => "Holdfast",
-        _ => name,
+        _ if results.benchmark != Benchmark::Ceiling => name.into(),
+        "raw" => "Disk".into(),
+        "pass" => "FUSE only".into(),
+        "mount" => "Holdfast".into(),
+        _ => name.strip_prefix("raw.").map_or(name.into(), |number| format!("Disk {number}")),
     }
 }
 
+/// The machine and the date on one line.
+fn subtitle(e: &Environment) -> String {
+    let code = if e.code.is_empty() { String::new() } else { format!("code {}", e.code) };
+    let parts = [format!("{}, {} cores", e.cpu, e.cores), e.filesystem.clone(), code, e.date.chars().take(10).collect()];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" · ")
+}
+
+/// The notes, without those that repeat the limit of each job.
+fn notes(results: &Results) -> Vec<&str> {
+    let has_limits = results.rows.iter().any(|row| row.limited_by.is_some());
+    results.environment.notes.iter().map(String::as_str).filter(|note| !(has_limits && note.starts_with("Limited by "))).collect()
+}
+
 fn with_shown_names(results: &Results, row: &Row) -> Row {
-    let columns = row.columns.iter().map(|column| Column { name: shown_name(results, &column.name).into(), ..column.clone() });
+    let columns = row.columns.iter().map(|column| Column { name: shown_name(results, &column.name), ..column.clone() });
     Row { columns: columns.collect(), ..row.clone() }
 }
 
 /// Explains the names of the targets, before a report uses them.
 fn introduction(results: &Results) -> &'static str {
     match results.benchmark {
-        Benchmark::Ceiling => {
-            "Disk is the storage without Holdfast. FUSE only is a passthrough to it. \
-             The notes and results.json call the three targets raw, pass and mount."
-        }
+        Benchmark::Ceiling => "Disk is the same storage without Holdfast. FUSE only is a passthrough to it, which shows the cost of FUSE.",
         Benchmark::S3 => {
             "Each target is an endpoint. Except in get-4m-cold, GETs repeat over a set of objects, so a cache may answer them."
         }
@@ -131,9 +142,9 @@ fn introduction(results: &Results) -> &'static str {
 fn legend() -> [&'static str; 3] {
     [
         "Figures are medians of the rounds, with the lowest and highest round. A percentage is speed relative to the first target.",
-        "Device B/B is the bytes that the benchmark's disks read and wrote per user byte. Settled B/B includes later background work.",
+        "Disk traffic is the bytes that the disks read and wrote, divided by the bytes of the job.",
         "With device-written durability, a write counts when the devices have it. With fdatasync, it counts when they have flushed it. \
-         Waiting is the share of time in which some task waited for a CPU. In flagged rounds, other processes used the CPU.",
+         CPU pressure is the share of time in which some task waited for a CPU.",
     ]
 }
 
@@ -170,13 +181,6 @@ fn with_range(stats: &Option<Stats>) -> String {
 
 fn optional(x: Option<f64>, unit: &str) -> String {
     x.map_or("–".into(), |x| format!("{}{unit}", number(x)))
-}
-
-fn rounds(flagged: &[u32]) -> String {
-    match flagged {
-        [] => "–".into(),
-        some => some.iter().map(u32::to_string).collect::<Vec<_>>().join(", "),
-    }
 }
 
 #[cfg(test)]

@@ -24,6 +24,8 @@ pub enum Kind {
     NewFiles,
     /// Runs once for `--runtime`, straight after overwrites that last for `--sustain`.
     Updated,
+    /// Like `Timed`, after a wait for background work that `--settle` cannot turn off.
+    Settled,
     /// Runs as written. Jobs with the same number come from one file and share a directory.
     User(usize),
 }
@@ -99,6 +101,14 @@ pub fn degraded_jobs() -> Vec<Job> {
         Job { name, claim: format!("{}, with one host down", job.claim), is_degraded: true, ..job }
     };
     embedded().into_iter().filter(|job| ["seq-read", "seq-write"].contains(&job.name.as_str())).map(degraded).collect()
+}
+
+/// For a run that does not wait for background work. `aged-read` then precedes compaction, so a second job reads again after it.
+pub fn add_settled_read(jobs: &mut Vec<Job>) {
+    let Some(at) = jobs.iter().position(|job| job.name == "aged-read" && job.kind == Kind::Timed) else { return };
+    let claim = "the same reads after a pause for compaction".into();
+    jobs.insert(at + 1, Job { name: "settled-read".into(), claim, kind: Kind::Settled, ..jobs[at].clone() });
+    jobs[at].claim = jobs[at].claim.replace(" after ", " straight after ");
 }
 
 /// Resolves the `--job` arguments, which are names of built-in jobs or paths. An empty list selects all built-in jobs.

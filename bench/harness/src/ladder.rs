@@ -26,6 +26,8 @@ const BYTES_PER_SECOND_MIN: u64 = MIB;
 /// For the progress bar: fio's startup, and a typical write rate.
 const STARTUP_SECONDS: f64 = 0.4;
 const TYPICAL_BYTES_PER_SECOND: f64 = 4e8;
+/// The longest pause before a [`Kind::Settled`] job. It keeps a quick run short.
+const COMPACTION_WAIT: Duration = Duration::from_secs(30);
 
 /// A state of a target's files that a built-in job needs.
 #[derive(PartialEq, Eq, Hash)]
@@ -67,7 +69,7 @@ impl Ladder<'_> {
         for job in self.jobs {
             let rounds = rounds(job, session);
             let seconds = match job.kind {
-                Kind::Timed => runtime.as_secs_f64(),
+                Kind::Timed | Kind::Settled => runtime.as_secs_f64(),
                 Kind::Sustained => sustain.as_secs_f64(),
                 Kind::Updated => (sustain + runtime).as_secs_f64(),
                 Kind::OnePass | Kind::NewFiles => file_bytes as f64 / TYPICAL_BYTES_PER_SECOND,
@@ -86,7 +88,7 @@ impl Ladder<'_> {
             let buffer = self.buffers.describe(job);
             if let Some(reason) = &buffer.reason {
                 let jobs = if matches!(job.kind, Kind::User(_)) { &job.name } else { "Jobs with blocks over 4 KiB" };
-                session.note(&format!("{jobs} had no contiguous buffer ({reason}). raw may understate the disk there."));
+                session.note(&format!("{jobs} had no contiguous buffer ({reason}). Their figures for Disk may be too low."));
             }
             cells.push(Cell::new(Row { fio_options, buffer: Some(buffer), ..job.row() }, seconds));
         }
@@ -154,6 +156,9 @@ impl Ladder<'_> {
             prepared.extend(states);
             target.settle(self.options.settle, session)?;
         }
+        if job.kind == Kind::Settled {
+            target.settle(COMPACTION_WAIT, session)?;
+        }
         Ok(())
     }
 
@@ -191,7 +196,7 @@ impl Ladder<'_> {
                     section.set("size", offset(round + 1) - offset(round));
                 }
                 Kind::OnePass | Kind::NewFiles => self.resize(section, Duration::ZERO),
-                Kind::Timed | Kind::Sustained | Kind::Updated => {
+                Kind::Timed | Kind::Settled | Kind::Sustained | Kind::Updated => {
                     self.resize(section, self.runtime(job));
                     section.set("time_based", u8::from(!job.reads));
                 }

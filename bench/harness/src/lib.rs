@@ -58,8 +58,9 @@ pub use sharing::{SharingOptions, sharing};
 pub mod for_tests {
     //! Internals for the integration tests.
     pub use crate::buffer::Buffers;
+    pub use crate::draw::terminal;
     pub use crate::fio::{Fio, parse};
-    pub use crate::job::embedded;
+    pub use crate::job::{add_settled_read, embedded};
     pub use crate::ladder::Ladder;
     pub use crate::session::Session;
     pub use crate::target::Target;

@@ -34,7 +34,7 @@ impl Layout {
         ));
         if self.volumes > 1 {
             session.setting("volumes", self.volumes);
-            session.note("The job ran on all devices at once, and raw.1 is their mean. One small request at a time can use only one.");
+            session.note("The job ran on all devices at once, and Disk 1 is their mean. One small request at a time can use only one.");
         }
         if let Some(round_trip) = self.round_trip {
             session.setting("hosts", HOSTS);

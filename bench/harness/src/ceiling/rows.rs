@@ -34,7 +34,7 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     let devices = measured * alike;
     if devices > 1 {
         cell.series[0].name = raw_name(0, devices);
-        session.note("raw is the sum of the devices raw.1, raw.2 and so on. For writes it is divided by the code's overhead, (K+M)/K.");
+        session.note("Disk is the sum of Disk 1, Disk 2 and so on. For writes it is divided by the code's overhead, (K+M)/K.");
         let (overhead, samples) = combine(&cell.series[..measured], alike, &session.environment.code).unzip();
         cell.row.overhead = overhead;
         cell.series.rotate_left(measured);
@@ -54,7 +54,7 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     }
     let [raw, pass, mount] = ["raw", "pass", "mount"].map(|name| row.column(name).cloned().unwrap_or_default());
     if pass.percent.is_some_and(|percent| percent > 120.0) {
-        session.note("pass beat raw by over 20 % in some jobs. There, raw is not the limit of the disk, so compare the mount with pass.");
+        session.note("FUSE only beat Disk by over 20 % in some jobs. Disk is no ceiling there, so compare Holdfast with FUSE only.");
     }
     let row = Row {
         durability: row.durability.on(&session.environment.filesystem),

@@ -1,9 +1,9 @@
-//! The overview of a ceiling, and the SVG charts of one job. A target has the same colour in both of those.
+//! The charts of one job. A target has the same colour in all of them.
 
 use super::html::escape;
-use super::tables::{figure, parity_percent};
-use super::{median, number};
-use crate::results::{Results, Row, Timeline};
+use super::number;
+use super::tables::figure;
+use crate::results::{Row, Timeline};
 
 const COLOURS: [&str; 8] = ["#8b95a3", "#4f93d6", "#12a075", "#e08a1e", "#c264b0", "#d4553f", "#8a7be0", "#a39a25"];
 const WIDTH: f64 = 500.0;
@@ -20,30 +20,13 @@ fn text(x: f64, y: f64, anchor: &str, text: &str) -> String {
     format!("<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{}</text>\n", escape(text))
 }
 
-/// A bar for the mount's share of raw in each job that has one. It is HTML, so that long job names wrap.
-pub fn overview(results: &Results) -> String {
-    let line = |row: &Row| {
-        let percent = row.percent?;
-        let pass = row.column("pass").and_then(|pass| pass.percent);
-        let mut mark = pass.map(|pass| format!("<i style=\"left:{:.1}%\"></i>", pass.min(100.0))).unwrap_or_default();
-        let parity = parity_percent(results).filter(|_| row.unit == "MiB/s" && row.job.contains("write"));
-        mark.extend(parity.map(|limit| format!("<i class=\"parity\" style=\"left:{limit:.1}%\"></i>")));
-        let bar = format!("<span class=\"track\"><span style=\"width:{:.1}%\"></span>{mark}</span>", percent.min(100.0));
-        let rate = format!("<span><strong>{} %</strong> · {} {}</span>", number(percent), median(&row.mount), escape(&row.unit));
-        let limit = if parity.is_some_and(|limit| percent > limit) {
-            "<strong>above the parity limit</strong>: Disk may be understated".into()
-        } else {
-            row.limited_by.as_ref().map(|limit| format!("limited by {}", escape(limit))).unwrap_or_default()
-        };
-        Some(format!("<div><span>{}</span>{bar}{rate}<span>{limit}</span></div>\n", escape(row.label())))
-    };
-    let lines: String = results.rows.iter().filter_map(line).collect();
-    if lines.is_empty() {
-        return lines;
-    }
-    let caption = "A full bar is the speed of Disk, or more. A solid mark shows FUSE only, and a dotted one the parity limit. \
-                   Limits are inferred from the rates and the use of the CPU.";
-    format!("<h2>Holdfast's share of the disk's speed</h2>\n<p>{caption}</p>\n<div class=\"overview\">\n{lines}</div>\n")
+/// A bar for the mount's share of the disk's rate, with marks for the passthrough and the `parity` limit. It is HTML, so that it stretches.
+pub fn share(row: &Row, parity: Option<f64>) -> String {
+    let Some(percent) = row.percent else { return "<span></span>".into() };
+    let pass = row.column("pass").and_then(|pass| pass.percent);
+    let mut marks = pass.map(|pass| format!("<i style=\"left:{:.1}%\"></i>", pass.min(100.0))).unwrap_or_default();
+    marks.extend(parity.map(|limit| format!("<i class=\"parity\" style=\"left:{limit:.1}%\"></i>")));
+    format!("<span class=\"track\"><span style=\"width:{:.1}%\"></span>{marks}</span>", percent.min(100.0))
 }
 
 /// A bar for each target's median, with the range of the rounds.

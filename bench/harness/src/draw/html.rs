@@ -1,36 +1,80 @@
 //! `report.html`: one file, charts as inline SVG, readable in light and dark.
 
-use super::tables::{Table, conditions, detailed, details, headlines, summary};
-use super::{charts, facts, introduction, legend, title, with_shown_names};
+use super::tables::{Table, conditions, detailed, details, figure, findings, noise, parity_percent, summary, targets};
+use super::{ceiling, charts, facts, introduction, legend, median, notes, number, subtitle, title, with_shown_names};
 use crate::results::{Benchmark, Results, Row};
 
 const STYLE: &str = include_str!("report.css");
+const MARKS: &str = "A full bar is the speed of Disk, or more. A solid mark shows FUSE only, and a dotted one the parity limit. \
+                     Limits are inferred from the rates and the use of the CPU. Select a job for its details.";
 
 pub fn html(results: &Results) -> String {
     let mut out = String::from("<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n");
     out += "<meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n";
     out += &format!("<title>{0}</title>\n<style>\n{STYLE}</style>\n<h1>{0}</h1>\n", title(results));
-    out += &element("p", introduction(results));
-    out += "<h2>Summary</h2>\n";
-    out.extend(headlines(results).iter().map(|line| format!("<p class=\"headline\">{}</p>\n", escape(line))));
-    let overview = charts::overview(results);
-    out += &overview;
-    if overview.is_empty() || results.benchmark != Benchmark::Ceiling {
-        out += &table(&summary(results, Row::label));
+    out += &element("p", &subtitle(&results.environment));
+    out.extend(noise(results).map(|line| format!("<p class=\"warning\">{}</p>\n", escape(&line))));
+    out += &leads(results);
+    out.extend(findings(results).iter().map(|line| format!("<p class=\"finding\">{}</p>\n", escape(line))));
+    out += "<h2>Jobs</h2>\n";
+    if results.benchmark == Benchmark::Ceiling {
+        out += &element("p", &format!("{} {MARKS}", introduction(results)));
+        for (title, rows) in ceiling::groups(results) {
+            out += &element("h3", title);
+            out += "<div class=\"job head\"><span></span><span></span><span>Share</span><span>Holdfast</span><span>Disk</span>\
+                    <span>Limited by</span></div>\n";
+            out.extend(rows.into_iter().map(|row| folded(" class=\"job\"", &job_line(results, row), &job_details(results, row))));
+        }
+    } else {
+        out.extend([element("p", introduction(results)), table(&summary(results, Row::label)), element("h2", "Details")]);
+        out.extend(detailed(results).map(|row| folded("", &escape(row.label()), &job_details(results, row))));
     }
-    out += "<ul>\n";
-    out.extend(results.environment.notes.iter().map(|note| element("li", note)));
-    out += "</ul>\n<h2>Setup</h2>\n<dl>\n";
-    out.extend(facts(&results.environment).iter().flat_map(|(label, text)| [element("dt", label), element("dd", text)]));
-    out += "</dl>\n";
-    out.extend(legend().map(|line| element("p", line)));
-    for row in detailed(results) {
-        let row = &with_shown_names(results, row);
-        out.extend([element("h2", row.label()), element("p", &conditions(row))]);
-        out.extend(row.fio_options.iter().map(|line| format!("<p>fio: <code>{}</code></p>\n", escape(line))));
-        out += &format!("<div class=\"charts\">\n{}{}</div>\n{}", charts::bars(row), charts::timeline(row), table(&details(row)));
+    let notes: String = notes(results).into_iter().map(|note| element("li", note)).collect();
+    if !notes.is_empty() {
+        out += &format!("<h2>Notes</h2>\n<ul>\n{notes}</ul>\n");
     }
+    let facts: String = facts(&results.environment).iter().flat_map(|(label, text)| [element("dt", label), element("dd", text)]).collect();
+    out += "<h2>Setup</h2>\n";
+    out += &folded("", "Machine and command", &format!("<dl>\n{facts}</dl>\n"));
+    out += &folded("", "How to read the details", &legend().map(|line| element("p", line)).concat());
     out + "</html>\n"
+}
+
+fn leads(results: &Results) -> String {
+    let card = |(title, row): (&str, &Row)| {
+        let rate = element("strong", &ceiling::rate(row));
+        let parts = [element("h2", title), rate, element("p", &ceiling::beside_disk(row)), element("small", row.label())];
+        format!("<div>\n{}</div>\n", parts.concat())
+    };
+    let cards: String = ceiling::leads(results).into_iter().map(card).collect();
+    if cards.is_empty() { cards } else { format!("<div class=\"leads\">\n{cards}</div>\n") }
+}
+
+/// The cells of one job of a ceiling. Peers stand below its name.
+fn job_line(results: &Results, row: &Row) -> String {
+    let parity = parity_percent(results).filter(|_| row.unit == "MiB/s" && row.job.contains("write"));
+    let peers = targets(results).into_iter().filter(|name| !["raw", "pass", "mount"].contains(name)).filter_map(|name| row.column(name));
+    let mut remarks = Vec::from_iter(peers.map(|peer| format!("{}: {}", peer.name, figure(peer))));
+    if parity.zip(row.percent).is_some_and(|(limit, percent)| percent > limit) {
+        remarks.push("This is above the parity limit, so Disk may be understated".into());
+    }
+    let remarks: String = remarks.iter().map(|remark| element("small", remark)).collect();
+    let share = row.percent.map_or("–".into(), |percent| format!("{} %", number(percent)));
+    let disk = if row.raw.is_some() { format!("{} {}", median(&row.raw), row.unit) } else { "–".into() };
+    let cells = [share, ceiling::rate(row), disk, ceiling::limit(row).unwrap_or("–").into()].map(|cell| element("span", &cell));
+    format!("<span>{}{remarks}</span>{}{}", escape(row.label()), charts::share(row, parity), cells.concat())
+}
+
+fn job_details(results: &Results, row: &Row) -> String {
+    let row = &with_shown_names(results, row);
+    let mut out = element("p", &conditions(row));
+    out.extend(row.fio_options.iter().map(|line| format!("<p>fio: <code>{}</code></p>\n", escape(line))));
+    out + format!("<div class=\"charts\">\n{}{}</div>\n{}", charts::bars(row), charts::timeline(row), table(&details(row))).as_str()
+}
+
+/// All arguments are HTML.
+fn folded(attributes: &str, summary: &str, body: &str) -> String {
+    format!("<details><summary{attributes}>{summary}</summary>\n{body}</details>\n")
 }
 
 fn element(tag: &str, text: &str) -> String {

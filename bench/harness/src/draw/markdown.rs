@@ -1,16 +1,21 @@
 //! `report.md`.
 
-use super::tables::{Table, conditions, detailed, details, headlines, summary};
-use super::{facts, introduction, legend, title, with_shown_names};
+use super::tables::{Table, conditions, detailed, details, findings, noise, summary};
+use super::{ceiling, facts, introduction, legend, notes, subtitle, title, with_shown_names};
 use crate::results::{Results, Row};
 
 pub fn markdown(results: &Results) -> String {
-    let mut blocks = vec![format!("# {}", title(results)), introduction(results).into(), "## Summary".into()];
-    blocks.extend(headlines(results).iter().map(|line| escape(line)));
-    blocks.push(table(&summary(results, Row::label)));
-    blocks.extend(results.environment.notes.iter().map(|note| format!("- {}", escape(note))));
+    let mut blocks = vec![format!("# {}", title(results)), escape(&subtitle(&results.environment))];
+    blocks.extend(noise(results).map(|line| format!("> {line}")));
+    let lead = |(title, row): (&str, &Row)| {
+        format!("- {title}: **{}**, {} ({})", escape(&ceiling::rate(row)), escape(&ceiling::beside_disk(row)), escape(row.label()))
+    };
+    blocks.push(ceiling::leads(results).into_iter().map(lead).collect::<Vec<_>>().join("\n"));
+    blocks.extend(findings(results).iter().map(|line| escape(line)));
+    blocks.extend(["## Jobs".into(), introduction(results).into(), table(&summary(results, Row::label))]);
+    blocks.push(notes(results).into_iter().map(|note| format!("- {}", escape(note))).collect::<Vec<_>>().join("\n"));
     let setup: Vec<String> = facts(&results.environment).iter().map(|(label, text)| format!("- **{label}**: {}", escape(text))).collect();
-    blocks.extend(["## Setup".into(), setup.join("\n")]);
+    blocks.extend(["<details><summary>Setup and details</summary>".into(), "## Setup".into(), setup.join("\n")]);
     blocks.extend(legend().map(String::from));
     for row in detailed(results) {
         let row = &with_shown_names(results, row);
@@ -18,11 +23,18 @@ pub fn markdown(results: &Results) -> String {
         blocks.extend(row.fio_options.iter().map(|line| format!("fio: {}", escape(line))));
         blocks.push(table(&details(row)));
     }
-    blocks.join("\n\n") + "\n"
+    blocks.retain(|block| !block.is_empty());
+    blocks.join("\n\n") + "\n\n</details>\n"
 }
 
 fn table(table: &Table) -> String {
-    let line = |cells: &Vec<String>| format!("| {} |", cells.iter().map(|cell| escape(cell)).collect::<Vec<_>>().join(" | "));
+    let line = |cells: &Vec<String>| {
+        let mut escaped = Vec::from_iter(cells.iter().map(|cell| escape(cell)));
+        if Table::is_title(cells) {
+            escaped[0] = format!("**{}**", escaped[0]);
+        }
+        format!("| {} |", escaped.join(" | "))
+    };
     let mut lines: Vec<String> = table.lines.iter().map(line).collect();
     lines.insert(1, format!("|{}{}", "---|".repeat(table.labels), "--:|".repeat(table.lines[0].len() - table.labels)));
     lines.join("\n")

@@ -1,6 +1,6 @@
 //! The sentences and tables of a report, as plain text.
 
-use super::{median, number, optional, rounds, shown_name, with_range};
+use super::{ceiling, median, number, optional, shown_name, with_range};
 use crate::results::{Benchmark, Column, Latency, Results, Row, median_of};
 
 pub struct Table {
@@ -22,20 +22,27 @@ impl Table {
         }
         Table { lines, labels }
     }
+
+    /// Whether a line is the title of a group of jobs.
+    pub fn is_title(line: &[String]) -> bool {
+        line[1..].iter().all(String::is_empty)
+    }
 }
 
 /// The targets of the summary, without the single devices of a ceiling.
-fn targets(results: &Results) -> Vec<&str> {
+pub fn targets(results: &Results) -> Vec<&str> {
     let names = results.rows.iter().take(1).flat_map(|row| &row.columns).map(|column| column.name.as_str());
     names.filter(|name| results.benchmark != Benchmark::Ceiling || !name.starts_with("raw.")).collect()
 }
 
-pub fn headlines(results: &Results) -> Vec<String> {
-    noise(results).into_iter().chain(outcomes(results)).chain(code_limit(results)).collect()
+/// The sentences that follow the leading figures.
+pub fn findings(results: &Results) -> Vec<String> {
+    let first = ceiling::main_limit(results).into_iter().chain(outcomes(results));
+    first.chain(ceiling::recovery(results)).chain(code_limit(results)).collect()
 }
 
 /// A warning for a quick run, or if at least a third of the timed jobs were disturbed.
-fn noise(results: &Results) -> Option<String> {
+pub fn noise(results: &Results) -> Option<String> {
     let is_disturbed = |row: &&Row| {
         2 * row.flagged_rounds.len() > results.environment.rounds as usize
             || row.columns.iter().filter_map(|column| column.stats).any(|stats| stats.max > 2.0 * stats.min)
@@ -78,6 +85,10 @@ fn outcomes(results: &Results) -> Vec<String> {
         jobs.sort_by(|a, b| a.0.total_cmp(&b.0));
         let median = number(median_of(&jobs.iter().map(|job| job.0).collect::<Vec<_>>())?);
         let range = match jobs[..] {
+            // The groups of a ceiling show which jobs those are.
+            [(low, _), .., (high, _)] if results.benchmark == Benchmark::Ceiling => {
+                format!(" in the median job. The jobs range from {} % to {} %", number(low), number(high))
+            }
             [(low, worst), .., (high, best)] => {
                 format!(" in the median job. Worst: {} % ({worst}). Best: {} % ({best})", number(low), number(high))
             }
@@ -99,12 +110,8 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
     let line = |row: &Row| {
         let mut line = vec![name(row).to_string(), row.unit.clone()];
         line.extend(targets.iter().map(|name| row.column(name).map_or("–".into(), figure)));
-        line.push(optional(row.percent_of_pass, " %"));
         line.push(row.regressed.map_or("–", |regressed| if regressed { "FAIL" } else { "ok" }).into());
-        line.push(row.limited_by.clone().unwrap_or_default());
-        line.push(
-            row.busiest_thread.as_ref().map(|thread| format!("{} allows {}", thread.name, number(thread.allows))).unwrap_or_default(),
-        );
+        line.push(ceiling::limit(row).unwrap_or_default().into());
         for name in &targets {
             let counts = row.column(name).map_or([None; 2], |column| [column.commands_per_op, column.leader_reads_per_op]);
             line.extend(counts.map(|count| count.map_or("–".into(), |count| count.to_string())));
@@ -113,10 +120,16 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
     };
     let counts: Vec<String> = targets.iter().flat_map(|name| [format!("{name} commands/op"), format!("{name} reads/op")]).collect();
     let names = Vec::from_iter(targets.iter().map(|name| shown_name(results, name)));
-    let ratio = format!("{} / {}", shown_name(results, "mount"), shown_name(results, "pass"));
-    let mut head = [&["job", "unit"], &names[..], &[ratio.as_str(), "verdict", "limited by", "busiest thread"]].concat();
-    head.extend(counts.iter().map(String::as_str));
-    Table::new(&head, results.rows.iter().map(line), 2, 2 + targets.len())
+    let mut head = vec!["job", "unit"];
+    head.extend(names.iter().map(String::as_str).chain(["verdict", "limited by"]).chain(counts.iter().map(String::as_str)));
+    let mut lines = Vec::new();
+    for (title, rows) in ceiling::groups(results) {
+        if !title.is_empty() {
+            lines.push(std::iter::once(title.to_string()).chain(vec![String::new(); head.len() - 1]).collect());
+        }
+        lines.extend(rows.into_iter().map(line));
+    }
+    Table::new(&head, lines.into_iter(), 2, 2 + targets.len())
 }
 
 pub fn details(row: &Row) -> Table {
@@ -126,8 +139,8 @@ pub fn details(row: &Row) -> Table {
         let means = column.latency_us.values().filter_map(|l| l.mean.map(number)).collect::<Vec<_>>().join(" / ");
         let mut line =
             vec![column.name.clone(), with_range(&column.stats), calls, means, latency(|l| l.p50), latency(|l| l.p99), latency(|l| l.p999)];
-        let costs = [column.device_bytes_per_byte, column.settled_bytes_per_byte, column.client_cpu_us_per_op, column.server_cpu_us_per_op];
-        line.extend(costs.map(|cost| optional(cost, "")));
+        line.extend([column.device_bytes_per_byte, column.settled_bytes_per_byte].map(|traffic| optional(traffic, "×")));
+        line.extend([column.client_cpu_us_per_op, column.server_cpu_us_per_op].map(|cost| optional(cost, "")));
         line.push(optional(column.bytes_per_seek.map(|bytes| bytes / 1024.0), ""));
         line
     };
@@ -139,8 +152,8 @@ pub fn details(row: &Row) -> Table {
         "p50 µs",
         "p99 µs",
         "p99.9 µs",
-        "device B/B",
-        "settled B/B",
+        "disk traffic",
+        "with later background work",
         "client CPU µs/op",
         "server CPU µs/op",
         "KiB per seek",
@@ -148,17 +161,23 @@ pub fn details(row: &Row) -> Table {
     Table::new(&head, row.columns.iter().map(line), 1, 2)
 }
 
+/// How a job ran, and what limited it.
 pub fn conditions(row: &Row) -> String {
-    let parts = [
-        (row.label() != row.job).then(|| format!("job {}", row.job)),
-        (!row.engine.is_empty()).then(|| format!("{}, depth {}, durability {}", row.engine, row.depth, row.durability)),
-        row.buffer.as_ref().map(|buffer| if buffer.contiguous { "contiguous buffer" } else { "fio's own buffer" }.into()),
-        row.cpu_us_per_op.map(|us| format!("{} CPU µs/op on the mount", number(us))),
-        row.busiest_thread.as_ref().map(|thread| format!("the thread {} allows {} {}", thread.name, number(thread.allows), row.unit)),
-        Some(format!("load {:.1}, waiting {}", row.load, optional(row.cpu_pressure, " %"))),
-        (!row.flagged_rounds.is_empty()).then(|| format!("flagged rounds: {}", rounds(&row.flagged_rounds))),
+    let flagged = Vec::from_iter(row.flagged_rounds.iter().map(u32::to_string));
+    let sentences = [
+        (row.label() != row.job).then(|| format!("Job {}.", row.job)),
+        (!row.engine.is_empty()).then(|| format!("Engine {}, {} in flight, durability {}.", row.engine, row.depth, row.durability)),
+        row.buffer.as_ref().filter(|buffer| !buffer.contiguous).map(|_| "fio used its own buffer.".into()),
+        row.limited_by.as_ref().map(|limit| format!("Limited by {limit}.")),
+        row.percent_of_pass.map(|percent| format!("Holdfast reaches {} % of FUSE only.", number(percent))),
+        row.cpu_us_per_op.map(|us| format!("An operation on the mount takes {} µs of CPU time.", number(us))),
+        row.busiest_thread.as_ref().map(|thread| {
+            format!("Holdfast's busiest thread ({}) would fill a core at {} {}.", thread.name, number(thread.allows), row.unit)
+        }),
+        Some(format!("Load average {:.1}, CPU pressure {}.", row.load, optional(row.cpu_pressure, " %"))),
+        (!flagged.is_empty()).then(|| format!("Rounds in which other processes used the CPU: {}.", flagged.join(", "))),
     ];
-    parts.into_iter().flatten().collect::<Vec<_>>().join(" · ")
+    sentences.into_iter().flatten().collect::<Vec<_>>().join(" ")
 }
 
 /// The rows that have more to show than their line in the summary.

@@ -1,23 +1,63 @@
 //! The summary printed at the end of a run.
 
-use super::tables::{Table, headlines, summary};
+use super::tables::{Table, findings, noise, summary};
+use super::{ceiling, notes};
 use crate::results::Results;
 
-/// The headlines, one aligned line per job, then the notes.
+const WIDTH: usize = 100;
+const GAP: &str = "  ";
+
+/// The leading figures, the findings, one aligned line per job, then the notes.
 pub fn terminal(results: &Results) -> String {
-    let Table { lines, labels } = summary(results, |row| &row.job);
-    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..lines[0].len()).map(width).collect();
-    let mut text: String = headlines(results).into_iter().map(|line| line + "\n").collect();
-    for line in &lines {
-        for (column, (cell, width)) in line.iter().zip(&widths).enumerate() {
-            // Words to the left, figures to the right.
-            let pad = " ".repeat(width - cell.chars().count());
-            text += &if column < labels { format!("{cell}{pad}  ") } else { format!("{pad}{cell}  ") };
-        }
-        text.truncate(text.trim_end().len());
-        text.push('\n');
+    let lead = |(title, row)| format!("{title:<16}{GAP}{:>14}{GAP}{}\n", ceiling::rate(row), ceiling::beside_disk(row));
+    let mut blocks: Vec<String> = vec![
+        noise(results).iter().map(|line| wrapped(line, "")).collect(),
+        ceiling::leads(results).into_iter().map(lead).collect(),
+        findings(results).iter().map(|line| wrapped(line, "")).collect(),
+    ];
+    blocks.extend(aligned(summary(results, |row| &row.job)));
+    blocks.push(notes(results).into_iter().map(|note| wrapped(&format!("note: {note}"), "      ")).collect());
+    blocks.retain(|block| !block.is_empty());
+    blocks.join("\n")
+}
+
+/// Columns that do not fit continue in another block, which repeats the names of the jobs.
+fn aligned(Table { mut lines, labels }: Table) -> Vec<String> {
+    if lines.iter().any(|line| Table::is_title(line)) {
+        lines[1..].iter_mut().filter(|line| !Table::is_title(line)).for_each(|line| line[0].insert_str(0, GAP));
     }
-    results.environment.notes.iter().for_each(|note| text += &format!("note: {note}\n"));
-    text
+    let width = |column: usize| lines.iter().map(|line| line[column].chars().count()).max().unwrap_or(0);
+    let mut blocks = Vec::new();
+    let mut columns = (1..lines[0].len()).peekable();
+    while let Some(first) = columns.next() {
+        let mut shown = vec![0, first];
+        while let Some(next) = columns.next_if(|next| shown.iter().map(|at| width(*at) + GAP.len()).sum::<usize>() + width(*next) <= WIDTH)
+        {
+            shown.push(next);
+        }
+        let widths = Vec::from_iter(shown.iter().map(|column| width(*column)));
+        let text = |line: &Vec<String>| {
+            // Words to the left, figures to the right.
+            let cells = shown.iter().zip(&widths).map(|(column, width)| {
+                let pad = " ".repeat(width - line[*column].chars().count());
+                if *column < labels { format!("{}{pad}", line[*column]) } else { format!("{pad}{}", line[*column]) }
+            });
+            format!("{}\n", cells.collect::<Vec<_>>().join(GAP).trim_end())
+        };
+        blocks.push(lines.iter().map(text).collect());
+    }
+    blocks
+}
+
+/// Breaks a sentence at spaces, but not before a percent sign. Later lines start with `indent`.
+fn wrapped(sentence: &str, indent: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    for word in sentence.replace(" %", "\0%").split(' ').map(|word| word.replace('\0', " ")) {
+        match lines.last_mut() {
+            Some(line) if line.chars().count() + word.chars().count() < WIDTH => *line += &format!(" {word}"),
+            Some(_) => lines.push(format!("{indent}{word}")),
+            None => lines.push(word),
+        }
+    }
+    lines.join("\n") + "\n"
 }

@@ -1,6 +1,7 @@
 //! Reports from a stored results file, byte for byte. `BLESS=1 cargo test -p holdfast-bench-harness` writes them anew.
 
-use holdfast_bench_harness::{Results, render, render_beside};
+use holdfast_bench_harness::for_tests::{add_settled_read, embedded, terminal};
+use holdfast_bench_harness::{Results, Row, render, render_beside};
 
 const RESULTS: &str = include_str!("golden/results.json");
 
@@ -53,7 +54,9 @@ fn headlines(change: impl FnOnce(&mut Results)) -> Vec<String> {
     let mut results: Results = serde_json::from_str(RESULTS).unwrap();
     change(&mut results);
     let html = render(&serde_json::to_string(&results).unwrap()).unwrap().html;
-    html.lines().filter_map(|line| line.strip_prefix("<p class=\"headline\">")).map(String::from).collect()
+    let headline =
+        |line: &str| ["warning", "finding"].iter().find_map(|class| line.strip_prefix(&format!("<p class=\"{class}\">")).map(String::from));
+    html.lines().filter_map(headline).collect()
 }
 
 #[test]
@@ -72,16 +75,60 @@ fn the_limit_of_the_code_is_shown_only_where_it_applies() {
     assert_eq!(limit(headlines(|results| results.environment.other_device = true)), None);
 }
 
+/// Every built-in job, each with the figures of one measured row. The CPU limits all but the reads after overwrites.
+fn all_jobs() -> Results {
+    let mut results: Results = serde_json::from_str(include_str!("../../../results/mount.json")).unwrap();
+    let mut jobs = embedded();
+    add_settled_read(&mut jobs);
+    let measured = results.rows[0].clone();
+    results.rows.clear();
+    for job in jobs {
+        let (percent, limit) = if job.name == "aged-read" { (6.0, "the thread data-2") } else { (60.0, "the CPU") };
+        let row = Row { job: job.name, title: job.claim, unit: job.unit.into(), ..measured.clone() };
+        results.rows.push(Row { percent: Some(percent), limited_by: Some(limit.into()), ..row });
+    }
+    results
+}
+
 #[test]
-fn a_ceiling_opens_with_a_chart_that_names_each_job_and_its_limit() {
-    let mut results: Results = serde_json::from_str(RESULTS).unwrap();
-    results.rows[0].title = "large <reads>".into();
-    results.rows[0].limited_by = Some("the CPU".into());
+fn a_ceiling_leads_with_four_figures_and_its_limit_and_folds_the_details() {
+    let mut results = all_jobs();
+    results.rows[0].title = "large <writes>".into();
     results.environment.settings.insert("settle".into(), "0ns".into());
     let rendered = render(&serde_json::to_string(&results).unwrap()).unwrap();
-    let parts = ["Disk is the storage", "<div><span>large &lt;reads&gt;</span>", "limited by the CPU", "settle: 0<", "<table>"];
-    assert!(parts.map(|part| rendered.html.find(part).unwrap()).is_sorted());
-    assert!(rendered.markdown.lines().any(|line| line.starts_with("| large") && line.ends_with("| the CPU |")));
+    let parts = [
+        "Streaming reads",
+        "60 % of the disk's",
+        "Streaming writes",
+        "Small reads",
+        "Durable writes",
+        "limited by the CPU in 28 of 29 jobs, and by one thread in 1.",
+        "6 % straight after random overwrites, and 60 % after a pause",
+        "large &lt;writes",
+        "Random reads",
+        "Sustained overwrites",
+        "settle: 0",
+    ];
+    for text in [&rendered.html, &rendered.markdown] {
+        assert!(parts.map(|part| text.find(part).expect(part)).is_sorted());
+    }
+    let unfolded: String = rendered.html.split("</details>").map(|part| part.split("</summary>").next().unwrap()).collect();
+    assert_eq!(unfolded.matches("<summary class=\"job\">").count(), results.rows.len());
+    assert!(["<svg", "<table", "data-2"].iter().all(|detail| rendered.html.contains(detail) && !unfolded.contains(detail)));
+}
+
+#[test]
+fn the_terminal_has_every_figure_within_100_columns() {
+    let mut results = all_jobs();
+    results.environment.notes.push("a long note of 5 % ".repeat(20));
+    let widest = |text: &str| text.lines().map(|line| line.chars().count()).max().unwrap();
+    let text = terminal(&results);
+    assert!(widest(&text) <= 100 && text.contains("SeaweedFS") && text.matches("  settled-read ").count() == 2, "{text}");
+    assert_eq!(text.matches("5 %").count() - terminal(&all_jobs()).matches("5 %").count(), 20);
+
+    results.rows.iter_mut().for_each(|row| row.columns.retain(|column| ["raw", "pass", "mount"].contains(&column.name.as_str())));
+    let text = terminal(&results);
+    assert!(widest(&text) <= 100 && text.matches("  settled-read ").count() == 1, "{text}");
 }
 
 #[test]

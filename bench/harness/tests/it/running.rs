@@ -1,7 +1,7 @@
 //! Whole runs over plain folders with a stand-in for fio, which notes how it was called and answers with figures that
 //! depend on the folder.
 
-use holdfast_bench_harness::for_tests::{Buffers, Fio, Ladder, Session, Target, embedded};
+use holdfast_bench_harness::for_tests::{Buffers, Fio, Ladder, Session, Target, add_settled_read, embedded};
 use holdfast_bench_harness::{Common, FioOptions, Row};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -28,7 +28,9 @@ fn measure(jobs: &[&str], targets: &[&str]) -> (Vec<Row>, Vec<String>, Vec<Strin
     let (work, program) = (dir.path(), dir.path().join("fio"));
     std::fs::write(&program, STAND_IN).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
-    let jobs: Vec<_> = embedded().into_iter().filter(|job| jobs.contains(&job.name.as_str())).collect();
+    let mut all = embedded();
+    add_settled_read(&mut all);
+    let jobs: Vec<_> = all.into_iter().filter(|job| jobs.contains(&job.name.as_str())).collect();
     let targets: Vec<_> = targets.iter().map(|name| Target::at(name, &work.join(name))).collect();
     let common_file = targets[0].path.join("holdfast-fio.dat");
     std::fs::create_dir(&targets[0].path).unwrap();
@@ -80,6 +82,13 @@ fn measured_writes_replace_the_preparation_and_reads_make_one_pass() {
         measure(&["aged-read"], &["a"]).1,
         ["a [prepare] size=67108864 [age] time_based=1 size=67108864 runtime=9000ms", read, read]
     );
+}
+
+#[test]
+fn the_second_read_of_an_aged_file_overwrites_nothing() {
+    let (rows, calls, _) = measure(&["aged-read", "settled-read"], &["a"]);
+    assert_eq!(calls[1..], ["a [aged-read] size=67108864 runtime=1000ms time_based=0"; 4]);
+    assert!(rows[0].title.contains("straight after") && rows[1].job == "settled-read");
 }
 
 #[test]
