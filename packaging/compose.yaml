@@ -19,6 +19,8 @@ services:
     environment:
       HOLDFAST_ROOT_ACCESS_KEY: ${HOLDFAST_ROOT_ACCESS_KEY:?choose an access key}
       HOLDFAST_ROOT_SECRET_KEY: ${HOLDFAST_ROOT_SECRET_KEY:?choose a secret key}
+      HOLDFAST_CREATE_BUCKET: ${HOLDFAST_CREATE_BUCKET:-}
+      HOLDFAST_CREATE_BUCKET_NODES: "3"
     # The token shows that the cluster exists. From then on, this node must not found another one if it loses its volume.
     entrypoint: [sh, -c]
     command:

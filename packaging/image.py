@@ -99,10 +99,10 @@ def holdfast_process(version: str) -> dict[str, Any]:
     return {
         "User": f"{UID}:{UID}",
         "Entrypoint": ["holdfast"],
-        "Cmd": ["up", "/data", "--s3", "0.0.0.0:9000", "--metrics", "0.0.0.0:9400"],
+        "Cmd": ["up", "/data", "--s3", "0.0.0.0:9000", "--console", "0.0.0.0:9001", "--metrics", "0.0.0.0:9400"],
         "Env": ["PATH=/usr/bin:/bin", "HOLDFAST_DATA=/data"],
         "WorkingDir": "/",
-        "ExposedPorts": {f"{port}/tcp": {} for port in (7400, 9000, 9400)},
+        "ExposedPorts": {f"{port}/tcp": {} for port in (7400, 9000, 9001, 9400)},
         "Volumes": {"/data": {}},
         "Labels": {"org.opencontainers.image.title": "Holdfast", "org.opencontainers.image.version": version},
     }

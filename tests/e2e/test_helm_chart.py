@@ -84,6 +84,14 @@ def test_values_reach_their_objects():
     assert yaml.safe_load((k8s_cluster.CHART / "Chart.yaml").read_text())["appVersion"] == run(HOLDFAST, "--version").stdout.split()[1]
 
 
+def test_buckets_wait_for_all_nodes():
+    assert "CREATE_BUCKET" not in helm("template").stdout
+    node = pods(render("--set", "storage.buckets={photos,logs.eu},storage.replicas=5"))["holdfast"]["containers"][0]
+    variables = {each["name"]: each.get("value") for each in node["env"]}
+    assert (variables["HOLDFAST_CREATE_BUCKET"], variables["HOLDFAST_CREATE_BUCKET_NODES"]) == ("photos,logs.eu", "5")
+    assert all("buckets" in helm("template", "--set", f"storage.buckets={{{name}}}", check=False).stderr for name in ("Photos", "a..b"))
+
+
 def test_the_console_is_off_unless_it_is_enabled():
     assert "console" not in helm("template").stdout
     objects = render("--set", "console.enabled=true")

@@ -85,10 +85,10 @@ def cleanup(lab):
 
 
 def test_the_default_command_serves_s3_as_another_user_with_preset_keys(lab, bundle, cleanup):
-    node = Container(lab, "one", bundle, cleanup, ["one:/data"], KEYS).start()
-    node.s3().put_object(Bucket="home", Key="key", Body=b"data")
+    node = Container(lab, "one", bundle, cleanup, ["one:/data"], KEYS | {"HOLDFAST_CREATE_BUCKET": "photos"}).start()
+    node.s3().put_object(Bucket="photos", Key="key", Body=b"data")
     assert re.search(r"^Uid:\s+7400\s", node.execute("cat", "/proc/1/status"), re.M)
-    assert node.restart().s3().get_object(Bucket="home", Key="key")["Body"].read() == b"data"
+    assert node.restart().s3().get_object(Bucket="photos", Key="key")["Body"].read() == b"data"
     node.stop()
 
 
@@ -98,7 +98,8 @@ def test_the_container_of_the_manual_prints_its_generated_keys(lab, bundle, clea
     node = Container(lab, "one", bundle, cleanup, re.findall(r" -v (\S+)", start), {}).start()
     assert "aws_secret_access_key = " in node.execute(*show_keys.removeprefix("docker exec holdfast ").split())
     assert node.execute("holdfast", "status").startswith("health ")
-    assert {port: node.http(int(port), "/")[0] for port in re.findall(r" -p \S+:(\d+)", start)} == {"9000": 403, "9400": 200}
+    assert {port: node.http(int(port), "/")[0] for port in re.findall(r" -p \S+:(\d+)", start)} == {"9000": 403, "9001": 307, "9400": 200}
+    assert re.match(r"http://(localhost|127.0.0.1):9001/", node.execute("holdfast", "console"))
     node.stop()
 
 

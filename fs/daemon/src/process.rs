@@ -1,5 +1,6 @@
 //! A `holdfast up` process from the main thread. `run` lists the steps of the startup, and `Process::stop` undoes them.
 
+mod buckets;
 mod check;
 mod recovery;
 pub mod remote;
@@ -100,6 +101,7 @@ fn run<F: Foreground>(
     // 1. Check everything that can be refused. Only the access log is written.
     open_files::require((options.dirs.len() + options.meta.len()) as u64)?;
     store::check_flags(&options)?;
+    buckets::check(&options.new_buckets)?;
     cache::check(options.cache.as_ref().filter(|_| inherited.is_empty()), options.mount.as_deref())?;
     // A successor goes on without files that its predecessor could do without. `status` reports them.
     options
@@ -232,6 +234,9 @@ fn run<F: Foreground>(
                 process.tasks.spawn(crate::admin::backups::run_schedule(node.clone(), backups));
             }
             process.resume_mounts(inherited).await?;
+            if let Some(later) = buckets::create(node.clone(), options.new_buckets).await {
+                process.tasks.spawn(later);
+            }
             if let Some(mount) = to_mount {
                 process.mount = Some(process.control.mounts.start_first(mount, options.bucket).await?);
             }

@@ -28,6 +28,7 @@ pub struct Options {
     pub code: Option<Code>,
     pub mount: Option<PathBuf>,
     pub bucket: String,
+    pub new_buckets: NewBuckets,
     pub options: Vec<String>,
     pub s3: Option<SocketAddr>,
     pub gateway: GatewayOptions,
@@ -45,6 +46,13 @@ pub struct Options {
     pub loss: LossOptions,
     pub backups: Option<BackupOptions>,
     pub cache: Option<CacheOptions>,
+}
+
+/// `--create-bucket` and `--create-bucket-nodes`.
+pub struct NewBuckets {
+    pub names: Vec<String>,
+    /// A bucket keeps its first code, so its creation waits for this many nodes.
+    pub nodes: Option<u16>,
 }
 
 /// `--cache-dir` and `--cache-size`.

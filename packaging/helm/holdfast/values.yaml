@@ -28,6 +28,8 @@ storage:
     group: 6
   # The flag --memory. Empty for 1G, or half of the memory limit if that is less.
   memory: ""
+  # Buckets to create once all nodes have joined. A deleted one returns empty when a node starts, unless it is removed here.
+  buckets: []
   extraArgs: []
   resources:
     requests: {cpu: 100m, memory: 1Gi}

@@ -38,6 +38,13 @@ pub struct Up {
     /// Bucket to mount. One that was created over S3 mounts read-only
     #[arg(long, value_name = "NAME", requires = "mount", default_value = "home")]
     pub bucket: String,
+    /// Create this bucket at each startup unless it exists, as `holdfast bucket create` does. Repeat the flag or use commas
+    #[arg(long, value_name = "NAME", env = "HOLDFAST_CREATE_BUCKET", hide_env_values = true, value_delimiter = ',')]
+    pub create_bucket: Vec<String>,
+    /// Create those buckets only once this many nodes have joined, so that they get the code of the whole cluster
+    #[arg(long, value_name = "COUNT", env = "HOLDFAST_CREATE_BUCKET_NODES", hide_env_values = true, requires = "listen")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..))]
+    pub create_bucket_nodes: Option<u16>,
     /// Mount options, as for mount(8): syncfs (makes `sync -f` durable), ro, noexec, nodev, nosuid, binding=dev|fuser, …
     #[arg(short = 'o', long = "options", value_name = "OPTIONS", requires = "mount")]
     pub options: Vec<String>,

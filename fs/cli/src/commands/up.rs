@@ -5,7 +5,7 @@
 use crate::args::{Network, Up};
 use crate::prompt::{self, Asking};
 use crate::signals::Signals;
-use holdfast_fs_daemon::settings::{Limits, NetworkOptions, Options};
+use holdfast_fs_daemon::settings::{Limits, NetworkOptions, NewBuckets, Options};
 use holdfast_fs_daemon::{process, storage, supervision};
 use std::os::unix::process::CommandExt;
 
@@ -55,6 +55,9 @@ fn once_again(variables: &[(&str, &str)]) -> anyhow::Error {
 
 pub(super) fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
     let cache = args.cache.options(&mut args.options)?;
+    // Compose passes a variable without a value as an empty one.
+    let names = args.create_bucket.iter().flat_map(|names| names.split_whitespace()).map(String::from).collect();
+    let new_buckets = NewBuckets { names, nodes: args.create_bucket_nodes };
     let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, etcd, .. } = args;
     let (roles, store) = (network.roles(), store.options());
     let Network { listen, init, join, token_file, advertise, host, zone, lease, .. } = network;
@@ -66,6 +69,7 @@ pub(super) fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
         code,
         mount,
         bucket,
+        new_buckets,
         options,
         s3,
         gateway: args.gateway.options(asking)?,

@@ -1,6 +1,6 @@
 //! `holdfast up --check`: the refusals of a startup, without the startup.
 
-use super::{recovery, startup};
+use super::{buckets, recovery, startup};
 use crate::frontends::{gateway, mount};
 use crate::settings::{Options, secrets};
 use crate::storage::{cache, store};
@@ -54,6 +54,7 @@ pub fn check_restart(options: &Options) -> anyhow::Result<()> {
 
 fn check_flags_and_files(options: &Options) -> anyhow::Result<()> {
     store::check_flags(options)?;
+    buckets::check(&options.new_buckets)?;
     let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
     options.backups.iter().try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;

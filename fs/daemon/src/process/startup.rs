@@ -85,7 +85,8 @@ pub fn examine(
     }
     if let Some(m) = mount {
         keep_apart(&holdfast_fs_fuse::check_mountpoint(m)?, &layout, disk)?;
-        if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME {
+        let is_created = args.new_buckets.names.contains(&args.bucket) && args.new_buckets.nodes.unwrap_or(1) == 1;
+        if layout.fresh && !joins && recovered.is_none() && args.bucket.as_bytes() != holdfast_fs_node::HOME && !is_created {
             bail!(
                 "there is no bucket {} to mount in a new cluster; start without --bucket and create it with `holdfast bucket create`",
                 args.bucket

@@ -132,6 +132,10 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: NODES, value: {{ include "holdfast.addresses" . | quote }}}
             - {name: HOLDFAST_DATA, value: /data/node}
+            {{- with $storage.buckets }}
+            - {name: HOLDFAST_CREATE_BUCKET, value: {{ join "," . | quote }}}
+            - {name: HOLDFAST_CREATE_BUCKET_NODES, value: {{ $storage.replicas | quote }}}
+            {{- end }}
             - {name: HOLDFAST_ROOT_ACCESS_KEY_FILE, value: /root-key/AWS_ACCESS_KEY_ID}
             - {name: HOLDFAST_ROOT_SECRET_KEY_FILE, value: /root-key/AWS_SECRET_ACCESS_KEY}
           ports:
