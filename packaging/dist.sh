@@ -18,6 +18,11 @@ trap 'rm -rf "$work"' EXIT
 "$packaging/image.py" "$binary" "$work" > /dev/null
 mv "$work/holdfast-image.tar" "$work/holdfast-image-$version-linux-$(uname -m).tar"
 "$packaging/build.sh" "$binary" "$work" > /dev/null
+# GitHub would replace the tilde of a prerelease in the file's name, which SHA256SUMS could then not find.
+for package in "$work"/*.deb; do
+  name=${package##*/}
+  [[ $name != *~* ]] || mv "$package" "$work/${name//\~/.}"
+done
 # A chart without dependencies is a plain archive of its directory, so this needs no Helm.
 # It names the chart's files, because an operator's values file in that directory may hold secrets.
 (cd "$packaging/helm" && tar --owner=0 --group=0 --mode=u=rwX,go=rX -czf "$work/holdfast-$version.tgz" \

@@ -1,7 +1,7 @@
 # docs/dev/RELEASING.md describes these jobs. They have not run on GitHub.
 name: CI
 
-on: push
+on: [push, pull_request]
 
 permissions:
   contents: read
@@ -23,9 +23,13 @@ jobs:
         run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/run
 
   dist:
-    if: github.ref_type == 'tag'
-    needs: test
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - { arch: amd64, runner: ubuntu-24.04 }
+          - { arch: arm64, runner: ubuntu-24.04-arm }
+    runs-on: ${{ matrix.runner }}
     # The files need the glibc of their build or a newer one, and the runner's is newer than Debian 12's.
     container: rust:1.95-bookworm
     timeout-minutes: 90
@@ -37,28 +41,46 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make dist
       - name: Compare the tag with the version
+        if: github.ref_type == 'tag'
         run: |
           version=$(target/release/holdfast --version | cut -d' ' -f2)
           [ "${GITHUB_REF_NAME#v}" = "$version" ] || { echo "the tag $GITHUB_REF_NAME is not version $version" >&2; exit 1; }
       - uses: actions/upload-artifact@v5
+        if: github.ref_type == 'tag'
         with:
-          name: dist
+          name: dist-${{ matrix.arch }}
           path: target/dist
           if-no-files-found: error
 
   release:
-    needs: dist
+    if: github.ref_type == 'tag'
+    needs: [test, dist]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:
       contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+      GH_REPO: ${{ github.repository }}
     steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - uses: actions/download-artifact@v5
         with:
-          name: dist
-      - run: sha256sum -c SHA256SUMS
+          pattern: dist-*
+          path: built
+      # Both architectures have the same chart.
+      - name: Check and merge the files
+        run: |
+          mkdir dist
+          for files in built/*; do (cd "$files" && sha256sum -c SHA256SUMS && cp holdfast* ../../dist); done
+          cd dist && sha256sum holdfast* > SHA256SUMS
       - name: Create a draft release
-        env:
-          GH_TOKEN: ${{ github.token }}
-          GH_REPO: ${{ github.repository }}
-        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "CHANGELOG.md lists the changes." holdfast* SHA256SUMS
+        run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "CHANGELOG.md lists the changes." dist/*
+      - name: Push the image and the chart
+        run: |
+          buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<< "$GH_TOKEN"
+          helm registry login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<< "$GH_TOKEN"
+          packaging/publish.sh dist "ghcr.io/$GITHUB_REPOSITORY"
