@@ -5,7 +5,7 @@ Run it as root with .venv/bin/python, after `make deps build` and `scripts/bench
 A part that fails does not stop the others, and --resume measures only the parts that are left.
 scripts/bench-docs.py turns the results into the tables of the manual.
 
-The README leads with these three. Each runs the job of that name on raw storage, Holdfast and JuiceFS:
+The performance page leads with these three. Each runs the job of that name on raw storage, Holdfast and JuiceFS:
 
 harddisks  many streams and small files on six emulated hard disks; it needs 9 GiB of memory
 updated    a file of 10 GiB, before and after random updates; it needs 30 GiB in DIR
@@ -42,7 +42,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
 from jobs import harddisks, serial, sharing, updated
 from jobs.common import Holdfast, Report
-from jobs.peers import CodedMinio, measured_round_trip, program
+from jobs.peers import CodedMinio, find_program, measured_round_trip, program
 from jobs.results import Rounds, read_results, results, run_bench
 from jobs.setups import COLUMNS, Build, filesystem, on_loopback, serving
 
@@ -264,6 +264,9 @@ def arguments() -> argparse.Namespace:
         if not os.path.isfile(binary) or not os.access(binary, os.X_OK):
             parser.error(f"cannot run {args.baseline}")
         args.baseline_name = name or args.baseline_name or run(args.baseline, "--version").stdout.strip()
+    if "JuiceFS" not in args.without and not find_program("juicefs"):
+        print("juicefs is not on the PATH, so its column is left out", file=sys.stderr)
+        args.without.append("JuiceFS")
     if os.geteuid() != 0:
         parser.error("mounts, loop devices and network namespaces need root")
     return args

@@ -10,7 +10,12 @@ PANEL_WIDTH = (WIDTH - 2 * MARGIN) // COLUMNS
 SCALE_WIDTH = PANEL_WIDTH - 76
 BAR_PITCH, TITLE_HEIGHT, AXIS_HEIGHT = 14, 34, 32
 # The colours stay distinct under the common forms of colour blindness.
-COLOURS = {"disk": ["#a3aab3"], "own": ["#2b83c6", "#8fcdf2"], "peer": ["#e69f00", "#cc79a7"], "writes": ["#d55e00", "#f3b58a"]}
+COLOURS = {
+    "disk": ["#a3aab3", "#d5d9de"],
+    "own": ["#2b83c6", "#8fcdf2", "#17466b"],
+    "peer": ["#e69f00", "#cc79a7"],
+    "writes": ["#d55e00", "#f3b58a", "#7a3600"],
+}
 
 
 @dataclass
@@ -84,7 +89,7 @@ def chart(title: str, caption: str, series: dict[str, str], panels: list[Panel])
         text(MARGIN, 42, caption),
     ]
     for index, (name, colour) in enumerate(zip(series, colours, strict=True)):
-        left = MARGIN + 150 * index
+        left = MARGIN + 144 * index
         shapes += [f'<rect x="{left}" y="56" width="14" height="14" fill="{colour}"/>', text(left + 20, 68, name, ' class="legend"')]
     for index, panel in enumerate(panels):
         row, column = divmod(index, COLUMNS)

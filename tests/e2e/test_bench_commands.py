@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import re
 import shlex
 import shutil
 import signal
@@ -70,13 +71,15 @@ def test_a_temporary_cluster_with_a_peer_and_a_job_file(work, place):
     assert list(rows["<b>"]["columns"]["mount"]["latency_us"]) == ["sync", "write"]
     page = Path(work, "report/report.html").read_text()
     assert "<dd>holdfast bench ceiling " in page and "fio: <code>[&lt;b&gt;] " in page
-    assert "<b>" not in page and page.index("Summary") < page.index("flush latency") < page.index("over time") < page.index("p99.9")
+    assert "<b>" not in page
+    assert page.index("Streaming writes") < page.index("over time") < page.index("p99.9") < page.index("flush latency")
 
 
 @pytest.mark.full
 def test_every_built_in_job_gets_a_percentage(work, place):
     _, rows = bench(work, "ceiling", place, *TINY)
-    assert {name for name, row in rows.items() if row["percent"] is not None} == {path.stem for path in REPO.glob("fio-jobs/*.fio")}
+    jobs = {path.stem for path in REPO.glob("fio-jobs/*.fio")} | {"settled-read"}
+    assert {name for name, row in rows.items() if row["percent"] is not None} == jobs
 
 
 def test_bad_input_is_refused_before_any_measurement(work, place):
@@ -328,12 +331,13 @@ def test_the_headlines_show_targets_misses_and_losses(work):
     run(*generate, "--check")
     readme = Path(work, "README.md").read_text()
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
-    assert "| untar | 1.2× the time of pass | ≤ 1.5× | yes |" in targets and "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in targets
-    assert "meets 1 of 2" in targets and '0.5× the speed of JuiceFS, in "find"' in readme
+    assert "| untar | 1.2× the time of FUSE only | ≤ 1.5× | yes |" in targets
+    assert "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in targets
+    assert "meets 1 of 2" in targets and 'reaches 8.3 % of the speed without Holdfast: "untar"' in readme
     page = Path(work, "docs/reference/performance.md").read_text()
-    assert "| find | JuiceFS | 0.5× | slower |" in page and "| stat | JuiceFS | 0.9× | tie |" in page and "| untar | JuiceFS" not in page
+    assert "wins 1, ties 1 and loses these" in page and "| find | JuiceFS | 0.5× |" in page and "| stat | JuiceFS" not in page
     labels = [label.text for label in ElementTree.parse(Path(work, "docs/charts/metadata.svg")).findall(".//{*}text")]
-    assert {"ext4", "Holdfast 4+2", "JuiceFS", "untar (ms)", "0", "12", "50"} <= set(labels)
+    assert {"ext4", "FUSE only", "Holdfast 4+2", "JuiceFS", "untar (ms)", "0", "12", "50"} <= set(labels)
 
 
 @pytest.mark.full
@@ -344,8 +348,10 @@ def test_the_measuring_script_feeds_the_generator(work):
         run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
-    assert "| raw | pass | Holdfast 1+0 | Holdfast 4+2 |" in page and "## Three hosts" in page
-    assert "| pass | Holdfast 4+2 | Holdfast remote |" in page and "baseline" not in page
+    assert "| Disk | FUSE only | Holdfast 4+2 |" in page and "## Three hosts" in page and "baseline" not in page
+    for chart, column in {"mount": "Holdfast 1+0", "metadata": "Holdfast remote"}.items():
+        assert column in Path(work, f"docs/charts/{chart}.svg").read_text()
+    assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", Path(work, "README.md").read_text())
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
     assert "baseline is same." in targets and "× the median" in targets
 
@@ -357,7 +363,7 @@ def test_one_run_fills_the_leading_workloads(work):
     run(sys.executable, REPO / "scripts/bench-all.py", work, "harddisks", "updated", "sharing", *flags, timeout=550)
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
-    assert page.count("| Unit | raw | Holdfast |\n") == 2 and "| Unit | ext4 | Holdfast |\n" in page and "a file of 8 MiB" in page
+    assert page.count("| Unit | Disk | Holdfast |\n") == 2 and "| Unit | ext4 | Holdfast |\n" in page and "| 8 MiB |" in page
     assert "twelve writers" in Path(work, "docs/charts/harddisks.svg").read_text()
 
 
@@ -373,27 +379,25 @@ def test_one_run_fills_the_everyday_programs_and_the_serial_times(work):
     assert all(column["stats"]["median"] > 0 for row in rows for column in row["columns"])
 
 
-def test_the_readme_charts_the_results_and_names_the_worst_loss_that_is_no_tie(work: str) -> None:
+def test_the_readme_charts_the_results_and_the_page_lists_the_losses_that_are_no_tie(work: str) -> None:
     def row(job: str, median: int, highest: int) -> dict[str, object]:
         stats = {"Holdfast": {"median": median, "min": median, "max": highest}, "JuiceFS": {"median": 20, "min": 19, "max": 21}}
         return {"job": job, "title": job, "unit": "% of raw", "columns": [{"name": name, "stats": each} for name, each in stats.items()]}
 
-    def readme(*rows: dict[str, object]) -> str:
+    def page(*rows: dict[str, object]) -> str:
         environment = {"date": "2026-01-01", "rounds": 3, "file_bytes": 0, "settings": {}, "notes": ["The setup."]}
         Path(work, "bench/results/harddisks.json").write_text(json.dumps({"environment": environment, "rows": rows}))
         run(*generate)
-        return Path(work, "README.md").read_text()
+        return Path(work, "docs/reference/performance.md").read_text()
 
     generate = copy_docs(work)
     tie = row("noisy", 2, 30)
-    assert "No measured job is clearly slower" in readme(tie, row("won", 40, 41))
-    text = readme(tie, row("lost", 10, 11), row("worst", 5, 6))
-    assert '0.25× the speed of JuiceFS, in "worst" ([Hard disks](docs/reference/performance.md#hard-disks))' in text
-    assert "The setup." in text
+    assert "wins 1, ties 1 and loses none" in page(tie, row("won", 40, 41))
+    text = page(tie, row("lost", 10, 11), row("worst", 5, 6))
+    assert "| Hard disks | worst | JuiceFS | 0.25× |\n| Hard disks | lost | JuiceFS | 0.5× |\n\n" in text
+    assert "The setup." in text and "2026-01-01" not in text and "harddisks.svg" in Path(work, "README.md").read_text()
     labels = {label.text for label in ElementTree.parse(Path(work, "docs/charts/harddisks.svg")).findall(".//{*}text")}
-    assert {"Holdfast", "JuiceFS", "worst (% of raw)", "5", "20", "100"} <= labels
-    page = Path(work, "docs/reference/performance.md").read_text()
-    assert "| Hard disks | lost | JuiceFS | 0.5× | slower |" in page and "2026-01-01" not in page
+    assert {"Holdfast", "JuiceFS", "worst (% of Disk)", "5", "20", "100"} <= labels
 
 
 @pytest.mark.full

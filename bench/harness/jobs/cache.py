@@ -1,6 +1,7 @@
 """Reads through the disk cache from a store with 20 ms of latency, beside JuiceFS with its cache and a local 1+0 mount.
 
-`scripts/bench-deps.sh .venv` installs JuiceFS, Redis and MinIO. Both filesystems use one MinIO behind the relay of the job `store`.
+`scripts/bench-deps.sh .venv` installs Redis and MinIO. JuiceFS is left out unless `juicefs` is on the PATH.
+Both filesystems use one MinIO behind the relay of the job `store`.
 
 sequential, sequential_direct   one file in reads of 1 MiB, buffered and with O_DIRECT
 small, small_16                 files of 100 KiB in shuffled order, by one process and by 16
@@ -30,7 +31,7 @@ from s3_servers import Minio
 
 from .common import MIB, Holdfast, Report, in_turns, percent, positive
 from .files import Files
-from .peers import Peer, juicefs_on, juicefs_storage, program
+from .peers import Peer, find_program, juicefs_on, juicefs_storage
 from .setups import Filesystem, Servers, one_process
 from .store import delayed, on_store
 from .workloads import NOISE, read_noise, write_noise
@@ -141,28 +142,30 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
                 report[name] = cold(cached, uncached, own_cache, args.rounds, pause)
 
         local = stack.enter_context(one_process(work / "local", "1+0", "--memory", args.memory))
-        peer_flags = ["--cache-dir", str(peer_cache), "--cache-size", str(cache_mib), "--free-space-ratio", "0.01"]
-        report["peer"] = stack.enter_context(juicefs_on(work / "juicefs", juicefs_storage(minio, endpoint), peer_flags, [peer]))
-        for mount in (local.mount, peer):
-            fill(mount, args)
+        fill(local.mount, args)
         local.sync()
         run(HOLDFAST, "cache", "warm", cached.mnt, timeout=3600)
-        # JuiceFS drops blocks that its disk cannot take at once.
-        for _ in range(2):
-            run(program("juicefs"), "--no-agent", "warmup", "--threads", "8", peer, timeout=3600)
+        systems: dict[str, Filesystem] = {"holdfast": Servers("Holdfast with its disk cache", [cached]), "local": local}
+        misses: dict[str, Callable[[], int]] = {"holdfast_bytes": lambda: cache_status(cached)["miss_bytes"]}
+        if juicefs := find_program("juicefs"):
+            peer_flags = ["--cache-dir", str(peer_cache), "--cache-size", str(cache_mib), "--free-space-ratio", "0.01"]
+            report["peer"] = stack.enter_context(juicefs_on(work / "juicefs", juicefs_storage(minio, endpoint), peer_flags, [peer]))
+            fill(peer, args)
+            # JuiceFS drops blocks that its disk cannot take at once.
+            for _ in range(2):
+                run(juicefs, "--no-agent", "warmup", "--threads", "8", peer, timeout=3600)
+            systems["juicefs"] = Peer([peer], [peer_cache], report["peer"])
+            systems["juicefs_in_memory"] = PeerInMemory([peer], [peer_cache], report["peer"])
+            misses["juicefs_blocks"] = partial(juicefs_misses, peer)
         run("sync", "--file-system", work)
 
-        systems: dict[str, Filesystem] = {"holdfast": Servers("Holdfast with its disk cache", [cached]), "local": local}
-        systems["juicefs"] = Peer([peer], [peer_cache], report["peer"])
-        systems["juicefs_in_memory"] = PeerInMemory([peer], [peer_cache], report["peer"])
         jobs: dict[str, Callable[[Path], float]] = {
             "sequential": sequential,
             "sequential_direct": partial(sequential, flags=os.O_DIRECT),
             "small": partial(small, count=args.files),
             f"small_{READERS}": partial(small, count=args.files, pool=pool),
         }
-        before = cache_status(cached)["miss_bytes"], juicefs_misses(peer)
+        before = {name: count() for name, count in misses.items()}
         report |= {name: warm(systems, job, args.rounds) for name, job in jobs.items()}
-        missed = cache_status(cached)["miss_bytes"] - before[0], juicefs_misses(peer) - before[1]
-        report["warm_misses"] = {"holdfast_bytes": missed[0], "juicefs_blocks": missed[1]}
+        report["warm_misses"] = {name: count() - before[name] for name, count in misses.items()}
     return report

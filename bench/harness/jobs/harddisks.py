@@ -3,7 +3,7 @@
 one      one Holdfast process on the block devices
 dirs     the same on ext4
 hosts    a remote mount of three Holdfast nodes, with two block devices each
-juicefs  JuiceFS on MinIO at 4+2; it needs `scripts/bench-deps.sh .venv`
+juicefs  JuiceFS on MinIO at 4+2; it needs `juicefs` on the PATH, and `scripts/bench-deps.sh .venv`
 plain    files spread over the disks' ext4, with 8 MiB of read-ahead and no redundancy
 
 A disk moves 180 MB/s, seeks in 8 ms and serves the nearest of 32 requests. Metadata lies in DIR. HOLDFAST emulates the disks.

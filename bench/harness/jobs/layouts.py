@@ -6,7 +6,7 @@ seaweedfs  three volume servers with two devices each, and two copies
 juicefs    one MinIO server at 4+2
 
 Each system runs alone on empty ext4 filesystems. Holdfast keeps its metadata there, and the peers keep theirs in DIR.
-The peers need `scripts/bench-deps.sh .venv`.
+The peers need `scripts/bench-deps.sh .venv`, and JuiceFS also `juicefs` on the PATH.
 The time of a write job includes a sync of all devices, because the peers do not flush. Each read job starts with empty kernel caches.
 The figures are operations per second, as the median over the rounds.
 """
@@ -21,6 +21,7 @@ from pathlib import Path
 
 from .common import MIB, Report, add_list_flag, positive
 from .disks import emulated_disks
+from .peers import installed
 from .setups import filesystem
 from .table import Table
 from .workloads import LargeFiles
@@ -33,7 +34,7 @@ TIMED = ["read-128k", "read-4k", "read-4k-qd32", "write-4k-sync", "write-4k-qd32
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    add_list_flag(parser, "--systems", SYSTEMS)
+    add_list_flag(parser, "--systems", SYSTEMS, installed(SYSTEMS))
     parser.add_argument("--volume", metavar="LIMITS", default="cloud,bps=60M", help="as for `bench ceiling` (default: %(default)s)")
     parser.add_argument("--mib", type=positive, default=512, help="size of the file (default: %(default)s)")
     parser.add_argument("--seconds", type=positive, default=2, help="length of a random job (default: %(default)s)")

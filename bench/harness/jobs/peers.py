@@ -47,11 +47,19 @@ def evict(directory: Path) -> None:
             os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
-def program(name: str) -> str:
+def find_program(name: str) -> str | None:
     directories = [f"{sys.prefix}/{prefix}bin" for prefix in ("", "redis/", "minio/", "seaweedfs/")]
-    return shutil.which(name, path=os.pathsep.join([*directories, os.environ["PATH"]])) or sys.exit(
-        f"{name} is missing: run `scripts/bench-deps.sh .venv`"
-    )
+    return shutil.which(name, path=os.pathsep.join([*directories, os.environ["PATH"]]))
+
+
+def program(name: str) -> str:
+    remedy = "install it on the PATH" if name == "juicefs" else "run `scripts/bench-deps.sh .venv`"
+    return find_program(name) or sys.exit(f"{name} is missing: {remedy}")
+
+
+def installed(systems: Sequence[str]) -> str:
+    """The default of `--systems`. JuiceFS is optional."""
+    return ",".join(system for system in systems if system != "juicefs" or find_program(system))
 
 
 @contextlib.contextmanager

@@ -2,7 +2,7 @@
 
 plain     the filesystem of DIR
 holdfast  one process, with all OSDs in DIR
-juicefs   Redis and one unflushed copy in DIR; it needs `scripts/bench-deps.sh .venv`
+juicefs   Redis and one unflushed copy in DIR; it needs `juicefs` on the PATH, and `scripts/bench-deps.sh .venv`
 
 The database is loaded once, in DIR. Each system gets a copy, runs the TPC-B-like script and then only selects.
 PostgreSQL has default settings and runs as `nobody`.
@@ -22,7 +22,7 @@ from pathlib import Path
 from cluster import run
 
 from .common import LIMIT_SECONDS, MIB, Report, add_list_flag, erasure_code, positive
-from .peers import evict
+from .peers import evict, installed
 from .setups import filesystem
 from .table import Table
 
@@ -31,7 +31,7 @@ USER = "nobody"
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
-    add_list_flag(parser, "--systems", SYSTEMS)
+    add_list_flag(parser, "--systems", SYSTEMS, installed(SYSTEMS))
     parser.add_argument("--scale", type=positive, default=350, help="about 15 MiB each (default: %(default)s)")
     parser.add_argument("--clients", type=positive, default=16, help="default: %(default)s")
     parser.add_argument("--seconds", type=positive, default=60, help="length of each run (default: %(default)s)")

@@ -2,7 +2,7 @@
 
 raw       one directory of DIR's filesystem, with as many writers
 holdfast  remote mounts of three nodes at 4+2
-juicefs   mounts of one JuiceFS; it needs `scripts/bench-deps.sh .venv`
+juicefs   mounts of one JuiceFS; it needs `juicefs` on the PATH, and `scripts/bench-deps.sh .venv`
 
 `holdfast bench sharing` of HOLDFAST runs the jobs and verifies the data. The JSON is its results.json.
 """
