@@ -18,13 +18,14 @@ from cluster import HOLDFAST, REPO, Cluster, run
 from dataset import Dataset
 from protections import ProtectedDataset
 from repacked import RepackedDataset
+from versioned import VersionedDataset
 
 sys.path.append(str(REPO / "scripts"))
 
 from testrunner import releases  # noqa: E402
 
-RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5 = releases.COMMITS
-NEWEST_LEVEL = 6
+RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6 = releases.COMMITS
+NEWEST_LEVEL = 7
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
 # Arguments of Cluster. Directories are relative to the fixture.
@@ -54,7 +55,10 @@ FIXTURES_4 = REPO / "tests/fixtures/level4"
 # The same for the fifth release.
 SHAPES_5: dict[str, dict[str, Any]] = {"repacked": {"dirs": ["data"], "osds": 6, "code": "4+2"}}
 FIXTURES_5 = REPO / "tests/fixtures/level5"
-DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset}
+# And for the sixth.
+SHAPES_6: dict[str, dict[str, Any]] = {"versions": SHAPES_5["repacked"]}
+FIXTURES_6 = REPO / "tests/fixtures/level6"
+DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset}
 EXTERNAL = {"dirs": ["data"], "osds": None}
 
 
@@ -71,7 +75,7 @@ class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | {"external": EXTERNAL})[name]
+        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | {"external": EXTERNAL})[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import HOLDFAST, run
-from compat import SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, FixtureCluster, attached, extract
+from compat import SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, SHAPES_6, FixtureCluster, attached, extract
 from dataset import Dataset
 from etcd_servers import PREFIX, Site
 from multihost import Lab
@@ -20,11 +20,12 @@ NAMES_2 = [*SHAPES_2, "nodes", "external"]
 NAMES_3 = [*SHAPES_3, "nodes3", "encrypted"]
 NAMES_4 = [*SHAPES_4, "nodes4", "cached"]
 NAMES_5 = [*SHAPES_5, "nodes5", "vault"]
+NAMES_6 = [*SHAPES_6, "nodes6", "vault6"]
 # These are on etcd and an encrypted store.
-ENCRYPTED = ("encrypted", "cached", "vault")
-# The zones of `nodes5`.
+ENCRYPTED = ("encrypted", "cached", "vault", "vault6")
+# The zones of `nodes5` and `nodes6`.
 ZONES = ["east", "middle", "west"]
-# The replica in `vault`, and that of `home` at the second site of `nodes5`.
+# The replica in `vault` and `vault6`, and that of `home` at the second site of `nodes5` and `nodes6`.
 REPLICA = "follower"
 # The admin tokens of `nodes4`, with their flags.
 ADMIN_TOKENS = {"admin": [], "reader": ["--read-only"], "prefix": ["--prefix", "k8s-"], "revoked": []}
@@ -137,7 +138,7 @@ def external(root: Path) -> Iterator[FixtureCluster]:
 
 def shaped(root: Path, name: str) -> contextlib.AbstractContextManager[Any]:
     """The stopped cluster in `root`, with the shape of the named fixture."""
-    if name in ("nodes", "nodes3", "nodes4", "nodes5"):
+    if name.startswith("nodes"):
         return three_nodes(root)
     return external(root) if name in ("external", *ENCRYPTED) else attached(root, name)
 

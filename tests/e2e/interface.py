@@ -10,6 +10,7 @@ from typing import Any
 from cluster import HOLDFAST, run, wait_for
 from compat import FixtureCluster, attached
 from compat_backends import ThreeNodes, cache_flags, external, three_nodes
+from event_consumers import Receiver, put_rules, rule
 from loopback import Site, address, cli
 from protections import TEN_YEARS, ProtectedDataset
 
@@ -24,7 +25,8 @@ MOUNT_OPTIONS_5 = "on_loss=continue,on-loss=stop,x-holdfast.containers"
 PARTS_2 = ("single", "nodes", "external")
 PARTS_3 = (*PARTS_2, "protection")
 PARTS_4 = (*PARTS_3, "administration")
-PARTS = (*PARTS_4, "replication")
+PARTS_5 = (*PARTS_4, "replication")
+PARTS = (*PARTS_5, "history")
 # Released commands that the help of their parent does not list.
 UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
@@ -200,7 +202,41 @@ def observe_replication(site: Site) -> set[str]:
     return names | observe_process("promoted", run, target.data, "replica promote copy", "snapshot list", "key list")
 
 
+def observe_history(c: FixtureCluster, receiver: Receiver) -> set[str]:
+    """The interface that release 0.5.0 added: versions in trees, events, webhooks and changes of keys."""
+    c.options += ["--console", "127.0.0.1:0"]
+    s3 = c.start().s3()
+    c.cli("bucket", "set", "home", "--keep-versions", "7d", "--keep-events", "1d")
+    c.cli("webhook", "create", "hook", "--url", receiver.url, "--bucket", "home", "--health")
+    c.cli("key", "create", "reports", "--read-only")
+    put_rules(s3, "home", [rule("hook")])
+    for key in ("kept", "kept", "deleted"):
+        s3.put_object(Bucket="home", Key=key, Body=b"data")
+    s3.delete_object(Bucket="home", Key="deleted")
+    receiver.wait(4)
+    c.cli("webhook", "test", "hook")
+    wait_for("a health message", lambda: any(message.get("type") == "health" for message in list(receiver.messages)))
+
+    names = {f"history: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", c.output, re.M)}
+    for _, headers, body in list(receiver.attempts):
+        names.update(f"webhook header {header.lower()}" for header in headers if header.lower().startswith("webhook-"))
+        # The conditions depend on the machine.
+        message = {name: [] if name in ("conditions", "raised", "cleared") else value for name, value in json.loads(body).items()}
+        names.update(json_fields(f"webhook {message.get('type', 'event')} $", message))
+    for line in c.cli("events", "home", "--all", "--json").stdout.splitlines():
+        names.update(json_fields("events $", json.loads(line)))
+    names |= observe_process("history", run, c.data, "versions list home:/", "versions restore home:/deleted", "webhook list",
+                             "versions purge home:/kept --yes", "key set reports --new-secret", "bucket info home", "disk list")
+    for command in ("versions restore home:/ --dry-run", "versions list missing:/", "events missing", "events home --after 17",
+                    "webhook test missing", "webhook delete hook", "key set missing --read-only", "disk clear 0", "console"):
+        names.add(f"history: exit {command}: {c.cli(*command.split(), check=False).returncode}")
+    return names
+
+
 def observe_part(part: str, root: Path) -> set[str]:
+    if part == "history":
+        with Receiver() as receiver, attached(root, "backup") as c:
+            return observe_history(c, receiver)
     if part == "replication":
         with Site(root) as site:
             return observe_replication(site)

@@ -8,7 +8,7 @@ from typing import Any
 import interface
 from cluster import AWS, run
 from compat import FIXTURES_5, RELEASE_5, attached
-from compat_backends import NAMES_5, REPLICA, ZONES
+from compat_backends import ENCRYPTED, NAMES_5, REPLICA, ZONES, ThreeNodes
 from dataset import BUCKET, content, digest
 from loopback import Site, address
 from making import make_archive, populate_level_3, save_definitions, save_interface, settle
@@ -36,9 +36,9 @@ def issue_temporary_key(c: Any) -> list[str]:
     return [issued[field] for field in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
 
 
-def replicate_to_second_site(c: Any) -> None:
+def replicate_to_second_site(c: Any, flags: tuple[str, ...]) -> None:
     target = c.second_site().init()
-    token = c.nodes[0].token("create", "site-d", "--replica", "--bucket", f"home,{VERSIONED}")
+    token = c.nodes[0].token("create", "site-d", "--replica", "--bucket", f"home,{VERSIONED}", *flags)
     for name, bucket in [(REPLICA, "home"), (VERSIONED, VERSIONED)]:
         target.cli("replica", "create", name, "--from", f"{c.nodes[0].address}/{bucket}", "--token-file", token, *SCHEDULE)
         target.cli("replica", "sync", name)
@@ -60,41 +60,55 @@ def replicate_from_lost_site(c: Any) -> None:
     c.dataset.points.append({"file": digest(data)})
 
 
-def fill(c: Any, name: str) -> None:
-    if name == "nodes5":
+def start(c: Any) -> None:
+    if isinstance(c, ThreeNodes):
         for node, zone in zip(c.nodes, ZONES, strict=True):
             node.options = [*node.options, "--zone", zone]
         c.found()
     else:
         c.start()
-    assert c.status()["newest_format_level"] == 5, "HOLDFAST must name the binary of release 0.4.0"
-    c.dataset = RepackedDataset()
+
+
+def populate_level_5(c: Any, name: str) -> None:
     populate_level_3(c, name)
     c.dataset.populate_level_4(c)
     c.dataset.populate_level_5(c)
-    if name != "vault":
+    if name not in ENCRYPTED:
         c.dataset.populate_stripes(c)
+
+
+def finish(c: Any, name: str, replica_flags: tuple[str, ...] = ()) -> None:
+    """Adds what only this shape of cluster has, and kills it."""
     settle(c, name)
     c.dataset.queue_changes(c)
     c.dataset.verify(c)
-    if name == "repacked":
+    if isinstance(c, ThreeNodes):
+        replicate_to_second_site(c, replica_flags)
+        c.kill()
+    elif name in ENCRYPTED:
+        replicate_from_lost_site(c)
+        c.kill()
+    else:
         c.dataset.back_up(c, c.backup)
         (c.root / "settings.json").write_text(c.cli("cluster", "export", "--with-secrets").stdout)
-    elif name == "nodes5":
-        replicate_to_second_site(c)
-    else:
-        replicate_from_lost_site(c)
-    c.kill()
-    if name == "repacked":
+        c.kill()
         c.dataset.temporary_key = issue_temporary_key(c)
+
+
+def fill(c: Any, name: str) -> None:
+    start(c)
+    assert c.status()["newest_format_level"] == 5, "HOLDFAST must name the binary of release 0.4.0"
+    c.dataset = RepackedDataset()
+    populate_level_5(c, name)
+    finish(c, name)
 
 
 def main(names: list[str]) -> None:
     FIXTURES_5.mkdir(exist_ok=True)
-    for name in names or [*NAMES_5, *interface.PARTS, "definitions"]:
+    for name in names or [*NAMES_5, *interface.PARTS_5, "definitions"]:
         if name == "definitions":
             save_definitions(FIXTURES_5, RELEASE_5)
-        elif name in interface.PARTS:
+        elif name in interface.PARTS_5:
             save_interface(FIXTURES_5, name)
         else:
             # A large stripe needs large segments.

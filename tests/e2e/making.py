@@ -13,6 +13,9 @@ from cluster import REPO, filesystem, run, wait_for
 from compat_backends import ENCRYPTED, shaped
 from make_fixtures import pack
 
+# The drives depend on the machine. A leader has these labels only once it has called another node's OSD.
+UNSTABLE = (".drives[]", "node: label holdfast_osd_client_duration_seconds")
+
 
 @contextlib.contextmanager
 def scratch(mib: int = 1024) -> Iterator[Path]:
@@ -65,7 +68,7 @@ def save_interface(directory: Path, part: str) -> None:
             return interface.observe_part(part, root)
 
     # Some fields and labels depend on timing.
-    save(directory / f"interface-{part}.txt", observe() & observe())
+    save(directory / f"interface-{part}.txt", {line for line in observe() & observe() if not any(text in line for text in UNSTABLE)})
 
 
 def save_definitions(directory: Path, commit: str) -> None:

@@ -1,6 +1,9 @@
 """Data and programs from the releases keep working."""
+import base64
+import contextlib
 import copy
 import errno
+import hmac
 import json
 import shutil
 from pathlib import Path
@@ -10,18 +13,21 @@ import pytest
 import definitions
 import interface
 from cluster import HOLDFAST, REPO, wait_for
-from compat import FIXTURES, FIXTURES_4, FIXTURES_5, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of, unpacked
+from compat import FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of, unpacked
 from compat_backends import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture
 from dataset import digest
+from event_consumers import Receiver, summary
+from netns import CLONE_NEWNET, LIBC, in_new_thread
 from protections import LIFECYCLE, VERSIONED, ask
 from tiers import full
+from versioned import WEBHOOK, WEBHOOK_PORT, events
 
 pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
-                                  "nodes", full("protected"), full("cloned"), "repacked",
-                                  *map(full, ["nodes3", "nodes4", "nodes5", "external", "reencoding", *ENCRYPTED])])
+                                  "nodes", full("protected"), full("cloned"), "repacked", "versions",
+                                  *map(full, ["nodes3", "nodes4", "nodes5", "nodes6", "external", "reencoding", *ENCRYPTED])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)
     with fixture(work, name) as c:
@@ -43,7 +49,8 @@ def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
         assert c.status()["scrub"]["deep"]["faults"] == 0
 
 
-@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked"])])
+@pytest.mark.parametrize("name", ["killed", "queued",
+                                  *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked", "versions"])])
 def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
     with unpacked(work, name) as c:
         c.admin("upgrade")
@@ -75,7 +82,7 @@ def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, 
 
 
 @pytest.mark.parametrize("upgraded", [full(False), True])
-@pytest.mark.parametrize("name", ["protected", full("cloned"), full("repacked")])
+@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions"])])
 def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
     with unpacked(work, name) as c:
         backed_up = copy.deepcopy(c.dataset)
@@ -173,8 +180,9 @@ def regular(files):
 
 
 @pytest.mark.full
-def test_a_released_replica_keeps_its_points_and_follows_its_source(work):
-    with fixture(work, "nodes5") as c:
+@pytest.mark.parametrize("name", ["nodes5", "nodes6"])
+def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
+    with fixture(work, name) as c:
         c.start()
         target = c.second_site().start()
         assert sorted(node["zone"] for node in c.status()["nodes"]) == ZONES
@@ -184,9 +192,9 @@ def test_a_released_replica_keeps_its_points_and_follows_its_source(work):
             if upgraded:
                 upgraded.cli("admin", "upgrade")
             c.dataset.modify(c)
-            for name in (REPLICA, VERSIONED):
-                target.cli("replica", "sync", name)
-                target.cli("replica", "verify", name, "--deep")
+            for bucket in (REPLICA, VERSIONED):
+                target.cli("replica", "sync", bucket)
+                target.cli("replica", "verify", bucket, "--deep")
             assert contents(target.s3(), REPLICA) == regular(c.dataset.files)
         for number, (point, files) in enumerate(zip(points[-2:], c.dataset.points, strict=True)):
             target.cli("bucket", "clone", REPLICA, f"point-{number}", "--snapshot", point)
@@ -196,13 +204,59 @@ def test_a_released_replica_keeps_its_points_and_follows_its_source(work):
 
 
 @pytest.mark.full
-def test_a_released_replica_is_recovered_from_its_store_alone(work):
-    with fixture(work, "vault") as c:
+def test_a_released_replica_is_promoted_with_its_versions_and_keys(work):
+    with fixture(work, "nodes6") as c:
+        target = c.second_site().start()
+        target.cli("replica", "promote", REPLICA, VERSIONED, "--with-keys")
+        assert c.dataset.read_versions(target.s3(), REPLICA) == c.dataset.kept
+        c.dataset.verify_changed_key(target)
+
+
+class FixtureReceiver(Receiver):
+    """Listens at the address that the fixtures' webhook has. Create it only in a namespace of the lab."""
+
+    def server_bind(self):
+        self.server_address = ("127.0.0.1", WEBHOOK_PORT)
+        super().server_bind()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["versions", "nodes6", "vault6"])
+def test_a_released_webhook_and_cursor_continue(work, name):
+    def delivered():
+        return {key for receiver in receivers for _, key in summary(receiver.records())}
+
+    with fixture(work, name) as c, contextlib.ExitStack() as stack:
+        c.start()
+        if name == "nodes6":
+            receivers = [stack.enter_context(in_new_thread(LIBC.setns, [n.namespace.fd, CLONE_NEWNET], FixtureReceiver)) for n in c.nodes]
+            wait_for("the event that has waited", lambda: "hook/waiting" in delivered(), 120)
+            wait_for("a health message", lambda: any(m.get("type") == "health" for r in receivers for m in list(r.messages)), 120)
+        else:
+            receivers = [stack.enter_context(Receiver())]
+            c.cli("webhook", "set", WEBHOOK, "--url", receivers[0].url)
+        for key in ("hook/before", "hook/after"):
+            c.s3().put_object(Bucket="home", Key=key)
+            wait_for(key, lambda key=key: key in delivered())
+            feed = events(c, "--after", c.dataset.cursor)
+            assert feed[:len(c.dataset.events)] == c.dataset.events and ["created", "file", key, None, 0] in feed
+            c.admin("upgrade")
+        for _, headers, body in (attempt for receiver in receivers for attempt in list(receiver.attempts)):
+            signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+            signature = base64.b64encode(hmac.digest(c.dataset.webhook_secret.encode(), signed, "sha256")).decode()
+            assert f"v1,{signature}" in headers["webhook-signature"].split()
+        c.stop()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["vault", "vault6"])
+def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
+    with fixture(work, name) as c:
         shutil.rmtree(c.data)
         c.options = [*c.options[2:], "--recover"]
         c.start()
         c.admin("meta", "confirm")
-        for level in (5, NEWEST_LEVEL):
+        for level in (level_of(name), NEWEST_LEVEL):
             c.assert_level(level)
             assert [contents(c.s3(), REPLICA)] == c.dataset.points
             c.dataset.verify(c)
@@ -211,9 +265,10 @@ def test_a_released_replica_is_recovered_from_its_store_alone(work):
 
 
 @pytest.mark.full
-def test_a_released_export_is_imported(work):
-    root, dataset = extract(work, "repacked")
-    with attached(Path(work), "repacked") as c:
+@pytest.mark.parametrize("name", ["repacked", "versions"])
+def test_a_released_export_is_imported(work, name):
+    root, dataset = extract(work, name)
+    with attached(Path(work), name) as c:
         c.start()
         c.cli("cluster", "set", "--disks-encrypted")
         c.cli("cluster", "import", root / "settings.json")
@@ -226,7 +281,7 @@ def test_a_released_export_is_imported(work):
         assert c.s3().get_bucket_lifecycle_configuration(Bucket=VERSIONED)["Rules"] == LIFECYCLE
 
 
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6], ids=lambda directory: directory.name)
 def test_released_grpc_definitions_and_chart_values_remain(directory):
     released = set((directory / "definitions.txt").read_text().splitlines())
     assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
@@ -266,7 +321,7 @@ def test_released_flags_json_fields_and_metric_names_remain(work):
 @pytest.mark.parametrize("part", interface.PARTS)
 def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
     files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
-    assert len(files) == 1 + sum(part in parts for parts in (interface.PARTS_2, interface.PARTS_3, interface.PARTS_4))
+    assert len(files) == 1 + sum(part in parts for parts in (interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5))
     if part == "single":
         files.append(FIXTURES / "interface.txt")
     released = {line for file in files for line in file.read_text().splitlines()}

@@ -1,4 +1,4 @@
-"""Administrative calls between nodes of this release and of 0.3.0, which forwards JSON."""
+"""Administrative calls between nodes of this release and of earlier ones. Release 0.3.0 forwards JSON."""
 import json
 import os
 
@@ -6,7 +6,7 @@ import boto3
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import RELEASE_4, RELEASE_5, require_release
+from compat import RELEASE_4, RELEASE_5, RELEASE_6, require_release
 from loopback import Site, cli, status_when
 
 pytestmark = pytest.mark.full
@@ -32,7 +32,7 @@ def run_as(node, binary):
 
 
 @pytest.mark.parametrize("leader_is_old", [True, False])
-@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5])
+@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6])
 def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(work, commit, leader_is_old):
     def ask(node, command):
         return json.loads(cli(node, *command.split(), "--json").stdout)

@@ -1,18 +1,18 @@
-"""The chart accepts the values of releases 0.3.0 and 0.4.0."""
+"""The chart accepts the values of release 0.3.0 and later."""
 import shutil
 
 import pytest
 import yaml
 
 from cluster import run
-from compat import FIXTURES_4, FIXTURES_5
+from compat import FIXTURES_4, FIXTURES_5, FIXTURES_6
 from k8s_tools import k8s_cluster, tool
 
 pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("reused", [False, True])
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6], ids=lambda directory: directory.name)
 def test_the_chart_renders_with_the_released_values(tmp_path, directory, reused):
     chart, values = shutil.copytree(k8s_cluster.CHART, tmp_path / "holdfast"), directory / "values.yaml"
     if reused:

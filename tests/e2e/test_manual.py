@@ -13,7 +13,7 @@ import textwrap
 
 import pytest
 
-from cluster import AWS, HOLDFAST, Cluster, run, wait_for
+from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
 from compat import NEWEST_LEVEL, unpacked
 from loopback import Site, status_when, voters
 from s3_access import create_key, key_command
@@ -77,9 +77,20 @@ class Reader(Cluster):
     def follow(self, page, heading, figures_vary=False):
         script = blocks(page, heading, "sh")
         assert script, f"{page} has no commands under {heading}"
-        output = self.enter(script)
+        with self.selecting_as_on(page):
+            output = self.enter(script)
         self.expect(page, heading, output, figures_vary)
         return output
+
+    @contextlib.contextmanager
+    def selecting_as_on(self, page):
+        """Sets HOLDFAST_DATA if the page says to."""
+        if "HOLDFAST_DATA" in (REPO / "docs" / page).read_text():
+            self.env["HOLDFAST_DATA"] = self.data
+        try:
+            yield
+        finally:
+            self.env.pop("HOLDFAST_DATA", None)
 
     def expect(self, page, heading, output, figures_vary=False):
         if figures_vary:
@@ -208,13 +219,13 @@ def test_forming_a_cluster_on_block_devices_and_replacing_one(work):
 
 
 def test_upgrading(work):
-    with unpacked(work, "repacked") as cluster:
+    with unpacked(work, "versions") as cluster:
         reader = Reader(cluster.work, "data", "mnt")
         (cluster.root / "backup").mkdir()
         cluster.start()
         reader.follow("operate/upgrade.md", "Install the new release")
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
-        cluster.restart().assert_level(5)
+        cluster.restart().assert_level(6)
         reader.follow("operate/upgrade.md", "Raise the format level")
         cluster.assert_level(NEWEST_LEVEL)
         cluster.dataset.verify(cluster)

@@ -214,7 +214,8 @@ def test_the_examples_of_the_command_line_page(work):
 def test_a_team_gets_a_limited_bucket(work):
     with getting_started(work) as reader:
         Path(work, "keep.json").write_text(blocks("use/buckets.md", "Give a team a limited bucket", "json"))
-        assert "home" not in replay("use/buckets.md", "Give a team a limited bucket", Terminal(reader))
+        with reader.selecting_as_on("use/buckets.md"):
+            assert "home" not in replay("use/buckets.md", "Give a team a limited bucket", Terminal(reader))
         team = client(reader, key_in(f"{work}/design.credentials"))
         assert [outcome(call, Bucket="design") for call in (team.delete_bucket_policy, team.delete_bucket)] == ["AccessDenied"] * 2
         assert [outcome(team.put_object, Bucket=name, Key="a", Body=CONTENT) for name in ("design", "home")] == ["ok", "AccessDenied"]

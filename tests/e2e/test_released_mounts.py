@@ -1,4 +1,4 @@
-"""A supervised mount of release 0.3.0 or 0.4.0 restarts into this build while programs use it. Its supervisor stays the release."""
+"""A supervised mount of release 0.3.0 or later restarts into this build while programs use it. Its supervisor stays the release."""
 import contextlib
 import os
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from compat import NEWEST_LEVEL, RELEASE_4, RELEASE_5, require_release
+from compat import NEWEST_LEVEL, RELEASE_4, RELEASE_5, RELEASE_6, require_release
 from restart_load import Load
 from test_restarts import Supervised, local
 
@@ -43,7 +43,7 @@ def assert_runs(served, binary):
 
 
 @pytest.mark.parametrize("kind", ["local", "remote", "member"])
-@pytest.mark.parametrize(("commit", "level"), [(RELEASE_4, 4), (RELEASE_5, 5)], ids=[RELEASE_4, RELEASE_5])
+@pytest.mark.parametrize(("commit", "level"), [(RELEASE_4, 4), (RELEASE_5, 5), (RELEASE_6, 6)], ids=[RELEASE_4, RELEASE_5, RELEASE_6])
 def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind, commit, level):
     old, installed = require_release(commit), Path(lab.work, "holdfast")
     install(installed, old)

@@ -1,4 +1,4 @@
-"""A site of release 0.4.0 replicates with a site of this build, which is at the newest format level."""
+"""A site of release 0.4.0 or later replicates with a site of this build, which is at the newest format level."""
 import json
 import os
 from pathlib import Path
@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run
-from compat import NEWEST_LEVEL, RELEASE_5, require_release
+from compat import NEWEST_LEVEL, RELEASE_5, RELEASE_6, require_release
 from loopback import Site, address
 from test_replicas import objects
 
@@ -40,12 +40,13 @@ class Peer:
 
 @pytest.mark.full
 @pytest.mark.parametrize("first", ["released", "new"])
-def test_sites_of_two_releases_replicate_switch_and_fail_back(work, first):
-    binaries = [require_release(RELEASE_5), HOLDFAST]
+@pytest.mark.parametrize(("commit", "level"), [(RELEASE_5, 5), (RELEASE_6, 6)], ids=[RELEASE_5, RELEASE_6])
+def test_sites_of_two_releases_replicate_switch_and_fail_back(work, commit, level, first):
+    binaries = [require_release(commit), HOLDFAST]
     with Site(work) as site:
         old, new = (Peer(site, host, binary) for host, binary in zip("ab", binaries, strict=True))
         levels = [json.loads(Path(peer.node.data, "holdfast.json").read_text())["level"]["committed"] for peer in (old, new)]
-        assert levels == [5, NEWEST_LEVEL]
+        assert levels == [level, NEWEST_LEVEL]
         source, target = (old, new) if first == "released" else (new, old)
         source.put("first")
         target.follow("create", source)

@@ -54,6 +54,8 @@ fn an_upgrade_waits_for_every_node_and_mount_and_then_reaches_them_all() {
     upgrade_from(&third, "0.3.0 (40f9d604)");
     let fourth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V4, newest_level: 5, name: "0.4.0+6709e4d5".into() };
     upgrade_from(&fourth, "0.4.0 (6709e4d5)");
+    let fifth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V5, newest_level: 6, name: "0.5.0+9c8a9cfa".into() };
+    upgrade_from(&fifth, "0.5.0 (9c8a9cfa)");
 }
 
 fn upgrade_from(release: &Release, name: &str) {
