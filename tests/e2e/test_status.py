@@ -58,3 +58,13 @@ def test_status_and_df_keep_the_last_known_space_of_stopped_nodes_and_status_say
     # Other tests use the same filesystem.
     assert space["usable_free"] == pytest.approx(before["usable_free"], rel=0.25)
     assert space["usable_free"] == pytest.approx(df.f_bavail * df.f_frsize, rel=0.25)
+
+
+def test_a_new_leader_does_not_advise_replacing_osds_that_have_yet_to_report(site):
+    a = site.node("a", "--init", "--osds", 2).start()
+    site.joiner("b", site.token(a), "--roles", "osd", "--osds", 1).start().kill()
+    status = status_when(a.restart())
+    texts = [found["text"] for found in status["conditions"]]
+    # A slow machine may have marked the node down already.
+    assert status["osds"][2]["state"] in ("unknown", "down") and not any("replace" in text for text in texts), texts
+    assert status["osds"][2]["state"] == "down" or "osd.2 on b has not reported to the leader yet" in texts

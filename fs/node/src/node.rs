@@ -292,13 +292,18 @@ impl Node {
     async fn send_heartbeats(&self) {
         loop {
             let sent = self.client.link.call_leader(Call::Heartbeat(self.heartbeat()), HEARTBEAT_TIMEOUT);
+            // The outcome shows at once, so that `status` does not keep the error of an election until the next heartbeat.
+            let recorded = async {
+                let sent = timeout(HEARTBEAT_TIMEOUT, sent).await;
+                match &sent {
+                    Ok(Ok(_)) => self.heartbeats_sent.advance(1),
+                    Ok(Err(e)) => self.heartbeats_sent.fail(e),
+                    Err(_) => self.heartbeats_sent.fail("no leader answered in time"),
+                }
+                sent
+            };
             // The next heartbeat replaces a failed one.
-            let (sent, ()) = futures::join!(timeout(HEARTBEAT_TIMEOUT, sent), sleep(self.config.heartbeat_every));
-            match &sent {
-                Ok(Ok(_)) => self.heartbeats_sent.advance(1),
-                Ok(Err(e)) => self.heartbeats_sent.fail(e),
-                Err(_) => self.heartbeats_sent.fail("no leader answered in time"),
-            }
+            let (sent, ()) = futures::join!(recorded, sleep(self.config.heartbeat_every));
             if matches!(sent, Ok(Err(Error::Refused(why))) if is_twin_refusal(&why)) {
                 // A report waits until the leader knows whether the other process is still running.
                 let _ = self.report().await;

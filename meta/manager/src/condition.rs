@@ -39,6 +39,8 @@ macro_rules! conditions {
 conditions! {
     Degraded NodeDown(node: String) "{node} is down";
     Degraded OsdUnreachable(osd: OsdId, host: String) "{osd} on {host} does not answer the leader";
+    Degraded OsdUnreported(osd: OsdId, host: String) "{osd} on {host} has not reported to the leader yet"
+        or "{osd} on {host}: its node has not reported it";
     Degraded OsdOutOfService(osd: OsdId, host: String, why: String)
         "{osd} on {host}: {why}; next step: reconnect its disk and restart, or run `holdfast disk replace {osd} NEW_DISK` there"
         or "{osd} on {host}: {why}";

@@ -229,9 +229,8 @@ impl Manager {
                     status.add(Condition::OsdUnreachable(*id, shown.host.clone()));
                 }
                 "offline" => status.add(Condition::OsdOffline(*id)),
-                "failed" | "lost" | "unknown" => {
-                    status.add(Condition::OsdOutOfService(*id, shown.host.clone(), shown.why.clone().unwrap_or_default()))
-                }
+                "unknown" => status.add(Condition::OsdUnreported(*id, shown.host.clone())),
+                "failed" | "lost" => status.add(Condition::OsdOutOfService(*id, shown.host.clone(), shown.why.clone().unwrap_or_default())),
                 _ => {}
             }
             status.osds.push(shown);

@@ -54,7 +54,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     if s["store"].is_null() {
         out += &format!("\n{}", osd_table(&status.osds, all));
     }
-    out += &format!("\n{}", super::fs::table(Bucket::all_in(s)));
+    out += &format!("\n{}", bucket_table(Bucket::all_in(s), all));
     if !status.replicas.is_empty() {
         out += &format!("\n{}", super::replica::table(&status.replicas));
     }
@@ -73,6 +73,18 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
         }
     }
     Ok(out)
+}
+
+/// Without `all`, many buckets would push the health off the screen.
+fn bucket_table(mut buckets: Vec<Bucket>, all: bool) -> String {
+    const SHOWN_MAX: usize = 20;
+    if all || buckets.len() <= SHOWN_MAX {
+        return super::fs::table(buckets);
+    }
+    let hidden = counted((buckets.len() - SHOWN_MAX) as u64, "smaller bucket");
+    buckets.sort_by_key(|bucket| std::cmp::Reverse(bucket.bytes));
+    buckets.truncate(SHOWN_MAX);
+    super::fs::table(buckets) + &format!("and {hidden}; `holdfast bucket list` shows all\n")
 }
 
 /// Labels and their texts.

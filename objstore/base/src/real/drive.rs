@@ -77,8 +77,8 @@ pub(crate) fn parse_udev(entry: &[u8]) -> Drive {
     Drive {
         name: values("S:disk/by-id/").min_by_key(rank).unwrap_or_default(),
         model: values("E:ID_MODEL=").next().map(|model| model.replace('_', " ")),
-        // On a SAS drive, the short serial is the WWN and not the number on the label.
-        serial: values("E:ID_SCSI_SERIAL=").chain(values("E:ID_SERIAL_SHORT=")).next(),
+        // On a SAS drive, the short serial is the WWN and not the number on the label. The rules of sg3_utils set only the first key.
+        serial: ["E:SCSI_IDENT_SERIAL=", "E:ID_SCSI_SERIAL=", "E:ID_SERIAL_SHORT="].into_iter().flat_map(values).next(),
     }
 }
 
@@ -145,6 +145,12 @@ mod tests {
             std::os::unix::fs::symlink(root.path().join(target), prepared(name)).unwrap();
         }
         root
+    }
+
+    #[test]
+    fn the_rules_of_sg3_utils_give_the_serial_number_and_not_the_wwn() {
+        let drive = parse_udev(b"E:ID_SERIAL_SHORT=5000c500a1b2c3d4\nE:SCSI_IDENT_SERIAL=ZA1B2C3D\n");
+        assert_eq!(drive.serial.as_deref(), Some("ZA1B2C3D"));
     }
 
     #[test]
