@@ -100,10 +100,23 @@ def test_mistakes_change_nothing_and_odd_paths_reach_systemd(lab):
     assert 'dirs = ["/srv/new"]' in machines("a", "holdfast init /srv/new --listen 10.0.0.1 --check")
     assert machines("a", "ls /srv; find /srv ! -user root; test ! -e /etc/holdfast") == "secret\nused\n"
 
-    machines("a", f"""cd /srv; holdfast init '100% "a\\b"' --listen 10.0.0.1; {START}; holdfast bucket create found""")
+    machines("a", f"""mkdir '/srv/100% "a\\b"'; cd /srv/100*; new_disk disk; holdfast init disk --listen 10.0.0.1
+                      {START}; holdfast bucket create found""")
     assert r'ReadWritePaths="-/srv/100%% \"a\\b\""' in machines("a", f"cat {DROP_IN}")
     if shutil.which("systemd-analyze"):
         assert r'ReadWritePaths: -/srv/100% "a\b"' in machines("a", VERIFY)
+
+
+def test_root_reaches_a_node_whose_first_disk_is_lost_and_the_unit_binds_no_disk(lab):
+    machines = installed(lab, "a")
+    machines("a", f"new_disk /srv/one; new_disk /srv/two; holdfast init /srv/{{one,two}}/holdfast --listen 10.0.0.1; {START}")
+    assert [line for line in machines("a", f"cat {DROP_IN}").splitlines() if "=" in line] == ['ReadWritePaths="-/srv"']
+    cluster = cluster_id(machines, "a")
+    machines("a", "umount -l /srv/one")
+    for prefix in ["", "HOLDFAST_DATA=/srv/one/holdfast", "HOLDFAST_DATA=/srv/two/holdfast"]:
+        assert cluster_id(machines, "a", prefix) == cluster
+    machines("a", "end_unit KILL holdfast-node")
+    assert "holdfast up" not in refusal(machines, "a", "holdfast status")
 
 
 @pytest.mark.full
@@ -125,7 +138,7 @@ def test_the_consent_to_format_a_device_is_not_stored(lab):
         assert set(tomllib.loads(machines("a", f"cat {CONFIG}"))) == {"dirs", "meta", "listen"}
         if shutil.which("systemd-analyze"):
             dump = machines("a", VERIFY)
-            assert "DeviceAllow: block-* rw" in dump and "SupplementaryGroups: disk" in dump and "ReadWritePaths: -/srv/meta" in dump
+            assert "DeviceAllow: block-* rw" in dump and "SupplementaryGroups: disk" in dump and "ProtectSystem: full" in dump
 
 
 @pytest.mark.full

@@ -63,7 +63,7 @@ impl Client {
             return Client::over(stream).await;
         }
         // That folder may be lost under the process.
-        if let Ok(stream) = socket::connect_by_name(&socket::node_name(&file.cluster, file.node())) {
+        if let Ok(stream) = socket::connect_to_one_of(&socket::node_name(&file.cluster, file.node()), &socket::other_users(dir)) {
             return Client::over(stream).await;
         }
         // Where another folder knows more, the metadata has moved since.
@@ -111,7 +111,7 @@ impl Client {
     }
 
     async fn that_mounts(point: &str) -> Option<Client> {
-        Client::whose(|status| status.more["mounts"].as_array().is_some_and(|all| all.iter().any(|m| m == point))).await
+        Client::whose(&[], |status| status.more["mounts"].as_array().is_some_and(|all| all.iter().any(|m| m == point))).await
     }
 
     /// By a data folder that does not tell its cluster any more.
@@ -121,16 +121,16 @@ impl Client {
             let rest = path.strip_prefix(dir).ok().and_then(Path::to_str);
             rest.is_some_and(|name| name == "meta" || name.strip_prefix("osd.").is_some_and(|id| id.parse::<u16>().is_ok()))
         };
-        Client::whose(|status| {
+        Client::whose(&socket::other_users(dir), |status| {
             inside(&status.metadata.path) || status.osds.iter().any(|osd| osd.node == status.node && inside(osd.path.as_ref()))
         })
         .await
     }
 
-    /// Asks every process that serves a cluster here.
-    async fn whose(fits: impl Fn(&Status) -> bool) -> Option<Client> {
+    /// Asks every process that serves a cluster here, as this user or one of `users`.
+    async fn whose(users: &[libc::uid_t], fits: impl Fn(&Status) -> bool) -> Option<Client> {
         let asked = async |id: String| {
-            let mut client = Client::over(socket::connect_by_name(&id).ok()?).await.ok()?;
+            let mut client = Client::over(socket::connect_to_one_of(&id, users).ok()?).await.ok()?;
             fits(&client.typed_status().await.ok()?).then_some(client)
         };
         let answers: FuturesUnordered<_> = socket::served().ok()?.into_iter().map(asked).collect();
@@ -213,7 +213,8 @@ fn connect_to_mount(point: &Path, entry: Option<&MountLine>) -> io::Result<UnixS
 
 fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
     let serves = lock::is_held(home);
-    let on_devices = layout::read(&RealDisk::new(), home).is_ok_and(|f| f.is_some_and(|f| f.osds.iter().any(|o| o.device.is_some())));
+    let file = layout::read(&RealDisk::new(), home).ok().flatten();
+    let on_devices = file.as_ref().is_some_and(|f| f.osds.iter().any(|o| o.device.is_some()));
     let meta = if on_devices { "--meta " } else { "" };
     let is_member = crate::storage::files::is_member(home);
     let home = home.display();
@@ -222,6 +223,10 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
             anyhow!("only root and the user who runs the holdfast process of {home} may ask it; run this as that user")
         }
         _ if serves => anyhow!("the holdfast process of {home} is starting or stopping; try again in a moment"),
+        // `holdfast up` with only that directory would found a new cluster.
+        _ if file.is_none() => {
+            anyhow!("no holdfast process serves {home}, and that directory is lost; start the process as before, with all its directories")
+        }
         _ if is_member => anyhow!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster"),
         _ => anyhow!("no holdfast process serves {home}; start it with: holdfast up {meta}{home}"),
     }

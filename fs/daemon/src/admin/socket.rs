@@ -2,7 +2,8 @@
 //! abstract one named after the cluster for when that folder is lost under a serving process. A socket in each folder would keep its
 //! filesystem from being unmounted.
 //!
-//! What always holds: through the abstract socket, which has no mode, only the same user and root are heard, and believed.
+//! What always holds: through the abstract socket, which has no mode, only the same user and root are heard. A client believes
+//! a process of its own user. Root also believes the user of the packaged service, and the owner of the directory that it has named.
 
 use crate::storage::files::ADMIN_SOCKET as NAME;
 use holdfast_objstore_base::checksum::crc32c;
@@ -11,6 +12,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
 
@@ -65,12 +67,28 @@ pub fn bind_by_name(name: &str) -> io::Result<UnixListener> {
 
 /// The process that serves the cluster `id` (hex).
 pub fn connect_by_name(id: &str) -> io::Result<UnixStream> {
+    connect_to_one_of(id, &[])
+}
+
+/// The users other than the caller whose process may serve `dir`. Only root has any, because their processes hear nobody else.
+pub fn other_users(dir: &Path) -> Vec<libc::uid_t> {
+    if own_uid() != 0 {
+        return Vec::new();
+    }
+    // A lost disk no longer tells its owner.
+    let service = nix::unistd::User::from_name("holdfast").ok().flatten().map(|user| user.uid.as_raw());
+    service.into_iter().chain(dir.metadata().ok().map(|found| found.uid())).collect()
+}
+
+/// [`connect_by_name`], where the process may also belong to one of `users`.
+pub fn connect_to_one_of(id: &str, users: &[libc::uid_t]) -> io::Result<UnixStream> {
     let address = std::os::unix::net::SocketAddr::from_abstract_name(format!("{PREFIX}{id}"))?;
     let stream = std::os::unix::net::UnixStream::connect_addr(&address)?;
     stream.set_nonblocking(true)?;
     let stream = UnixStream::from_std(stream)?;
-    // Each side must trust the other, which holds only between processes of one user.
-    match stream.peer_cred()?.uid() == own_uid() {
+    // Anybody can take an abstract name.
+    let peer = stream.peer_cred()?.uid();
+    match peer == own_uid() || users.contains(&peer) {
         true => Ok(stream),
         false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "another user's process holds the cluster's admin socket name")),
     }
