@@ -207,6 +207,7 @@ if wants clients; then
   unpack_tree exports samba samba-common samba-vfs-modules smbclient nfs-ganesha nfs-ganesha-vfs libnfs-utils || [ "$(id -u)" != 0 ]
   pip_install .holdfast-arrow pyarrow==26.0.1
   pip_install .holdfast-minio minio==7.2.20
+  pip_install .holdfast-receivers aws-lambda-powertools==3.37.0 pydantic==2.14.4 standardwebhooks==1.1.0
   pip_install .holdfast-barman barman==3.19.1 psycopg2-binary==2.9.13
   conda_install mc mc minio-client=2025.08.13.08.35.41
   ! command -v npm >/dev/null || npm_install javascript @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0

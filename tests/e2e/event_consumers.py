@@ -21,7 +21,10 @@ serial = itertools.count()
 
 
 class Receiver(http.server.ThreadingHTTPServer):
-    """`answer(message)` gives the status, and may block. `attempts` has every request, and `messages` the acknowledged bodies."""
+    """`answer(message)` gives the status, and may block. `attempts` has every request, and `messages` the acknowledged bodies.
+
+    Each response has the further `headers`.
+    """
 
     request_queue_size = 128
 
@@ -32,6 +35,7 @@ class Receiver(http.server.ThreadingHTTPServer):
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}/hook"
         self.attempts, self.messages = [], []
         self.answer = lambda message: 200
+        self.headers = {}
         self.released = threading.Event()
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
@@ -73,6 +77,8 @@ class Handler(http.server.BaseHTTPRequestHandler):
             self.server.messages.append(message)
         self.send_response(status)
         self.send_header("Location", self.server.url + "/redirected")
+        for name, value in self.server.headers.items():
+            self.send_header(name, value)
         self.send_header("Content-Length", len(RESPONSE_BODY))
         self.end_headers()
         self.wfile.write(RESPONSE_BODY.encode())

@@ -139,11 +139,12 @@ def test_changes_through_a_mount_replay_to_find(shared, s3, receiver):
     with Listener(shared, "home") as listener:
         at_cwd, exchange = -100, 2
         assert ctypes.CDLL(None).renameat2(at_cwd, bytes(root / "new"), at_cwd, bytes(root / "moved"), exchange) == 0
-        assert sorted(listener.wait(4)) == [(PUT, "moved/sub/b"), (PUT, "new"), (DELETE, "moved"), (DELETE, "new/")]
+        removed = [(DELETE, "moved"), (DELETE, "new/"), (DELETE, "new/sub/b")]
+        assert sorted(listener.wait(5)) == [(PUT, "moved/sub/b"), (PUT, "new"), *removed]
         for key in ["moved/", "empty/"]:
             s3.put_object(Bucket="home", Key=key)
             s3.delete_object(Bucket="home", Key=key)
-        assert listener.wait(8)[4:] == [(PUT, "moved/"), (DELETE, "moved/"), (PUT, "empty/"), (DELETE, "empty/")]
+        assert listener.wait(9)[5:] == [(PUT, "moved/"), (DELETE, "moved/"), (PUT, "empty/"), (DELETE, "empty/")]
     assert replay(feed(shared, "home"), listed) == find(root)
 
 

@@ -74,7 +74,7 @@ def test_a_hung_receiver_shows_in_status_and_then_loses_counted_events(work, rec
 def test_a_record_is_skipped_after_ten_rejections(work, receiver):
     with gateway(work) as c:
         subscribe(c, "home", receiver)
-        receiver.answer = lambda message: 200 if message["Records"][0]["s3"]["object"]["size"] else random.choice([400, 413, 422])
+        receiver.answer = lambda message: 200 if message["Records"][0]["s3"]["object"]["size"] else random.choice([413, 422])
         for body in [b"", b"data"]:
             c.s3().put_object(Bucket="home", Key="key", Body=body)
         receiver.wait(1, 120)

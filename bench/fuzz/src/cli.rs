@@ -226,16 +226,20 @@ fn settings_file(bytes: &[u8]) {
 }
 
 fn event_texts() -> Vec<Vec<u8>> {
-    ["https://user:p%40ss@[::1]:8443/hook?token=a", "2-1-18f0c2a4b5d6e7f8"].map(Vec::from).to_vec()
+    ["https://user:p%40ss@[::1]:8443/hook?token=a", "2-1-18f0c2a4b5d6e7f8", "whsec_AAECAwQFBgcICQoLDA0ODw=="].map(Vec::from).to_vec()
 }
 
 /// The part of a URL that is shown has no password, path or query.
 fn event_text(bytes: &[u8]) {
+    use holdfast_fs_daemon::admin::webhooks::credentials::{secret_text, signing_key};
     let text = String::from_utf8_lossy(bytes);
     if let Ok(url) = holdfast_fs_daemon::admin::webhooks::url::Url::parse(&text) {
         assert!(url.origin.split_once("://").is_some_and(|(_, address)| !address.contains(['@', '/', '?'])));
         assert!(url.uri.to_string().starts_with(&format!("{}/", url.origin)));
     }
+    // An exported secret gives the same key again.
+    assert_eq!(signing_key(&secret_text(bytes)), bytes);
+    let _ = signing_key(&text);
     if let Ok(cursor) = text.parse::<holdfast_objstore_proto::events::Cursor>() {
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
     }

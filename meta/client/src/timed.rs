@@ -45,6 +45,7 @@ impl Timed {
         match command {
             Command::Create { .. } | Command::CreateUnnamed { .. } | Command::Link { .. } => Self::Create,
             Command::Unlink { .. } | Command::Rmdir { .. } | Command::DeleteObject { .. } => Self::Remove,
+            Command::DeleteObjectWithAgent { .. } => Self::Remove,
             Command::Rename { .. } | Command::RenameWithWhiteout { .. } => Self::Rename,
             Command::SetAttr { .. } | Command::SetXattr(_) | Command::Truncate { .. } => Self::Setattr,
             Command::Publish(_) | Command::Write(..) => Self::Publish,

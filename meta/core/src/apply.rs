@@ -60,7 +60,7 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 /// Runs one command. The caller commits the transaction, also after a failure.
 pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
-    tx.cause = crate::events::cause_of(command);
+    tx.request = crate::events::request_of(command);
     let may_refuse = !ctx.is_queued && crate::quota::may_refuse(command);
     let settled = run(&mut tx, ctx, command).and_then(|reply| {
         crate::events::record_object_changes(&mut tx, ctx, command)?;
@@ -125,8 +125,10 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::DeleteBucket { name } => bucket::delete(tx, ctx, name),
         C::Bucket(change) => bucket::job::change(tx, ctx, change),
 
-        C::PutObject(p) | C::PutObjectWithUmask(p, _) => object::put(tx, ctx, &crate::events::without_cause(p)),
-        C::DeleteObject { bucket, key, condition } => object::delete(tx, ctx, *bucket, key, condition),
+        C::PutObject(p) | C::PutObjectWithUmask(p, _) => object::put(tx, ctx, &crate::events::without_marks(p)),
+        C::DeleteObject { bucket, key, condition } | C::DeleteObjectWithAgent { bucket, key, condition, .. } => {
+            object::delete(tx, ctx, *bucket, key, condition)
+        }
         C::SetObjectHeader { bucket, key, name, value } => object::set_header(tx, *bucket, key, name, value.as_deref()),
         C::CreateUpload { bucket, key, info } => upload::create(tx, ctx, *bucket, key, info),
         C::PutPart { bucket, upload, number, size, etag, checksums, extents, stripes, inline } => {
@@ -135,6 +137,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         }
         C::CompleteUpload { bucket, upload, ino, parts, info, owner, part_bytes_min, condition }
         | C::CompleteUploadWithUmask { bucket, upload, ino, parts, info, owner, part_bytes_min, condition, .. } => {
+            let info = &crate::events::info_without_marks(info);
             let join = upload::Join { ino: *ino, parts, info, owner: *owner, part_bytes_min: *part_bytes_min, condition };
             upload::complete(tx, ctx, *bucket, *upload, join)
         }

@@ -196,6 +196,7 @@ families! {
     POINT "point" [U32("bucket"), U64("snapshot")] of::<crate::replication::Point>;
     PINS "point-pins" [U32("bucket"), U64("token")] of::<crate::replication::Pins>;
     LOCAL_FILE "local-file" [U32("bucket"), U64("site"), U64("origin")] of::<crate::replication::files::LocalFile>;
+    PROMOTIONS "promotions" [U32("bucket")] of::<crate::replication::Promotions>;
     EVENT "event" [U32("bucket"), U64("number")] of::<holdfast_objstore_proto::events::Event>;
     EVENT_LOG "event-log" [U32("bucket")] of::<crate::events::Log>;
     EVENT_RULES "notification-rules" [U32("bucket")] of::<crate::events::Rules>;

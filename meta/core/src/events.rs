@@ -11,14 +11,14 @@ mod read;
 mod tree;
 mod webhooks;
 
-pub(crate) use cause::{cause_of, without_cause};
+pub(crate) use cause::{info_without_marks, request_of, without_marks};
 pub(crate) use delivery::{Positions, Rules};
 pub use delivery::{positions, rules};
 pub use log::{Log, is_recording, logs};
-pub(crate) use log::{bucket_deleted, interrupt, stored_bytes};
+pub(crate) use log::{bucket_deleted, interrupt, resume, stored_bytes};
 pub(crate) use objects::record_object_changes;
 pub use read::{Stored, page, stored_from};
-pub(crate) use tree::record_path_change;
+pub(crate) use tree::{record_left_with_directory, record_path_change};
 pub use webhooks::{webhook, webhooks};
 
 use crate::apply::Ctx;

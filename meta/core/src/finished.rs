@@ -125,6 +125,14 @@ fn begin(tx: &mut Tx, ctx: Ctx, ino: InodeId, is_new: bool) {
     tx.effects.has_tree_work = true;
 }
 
+/// An event has told of an earlier file at this file's path.
+pub(crate) fn count_as_reported(tx: &mut Tx, ino: InodeId) -> Done<()> {
+    if let Some(row) = row(tx, ino)?.filter(|row| row.is_unreported) {
+        tx.put(key(ino), encode(&Unfinished { is_unreported: false, ..row }));
+    }
+    Ok(())
+}
+
 /// A mount gives an inode its first name.
 pub(crate) fn note_creation(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &Inode) -> Done<()> {
     if inode.kind() == Kind::File && names::watched(tx, inode.bucket)?.is_some() {

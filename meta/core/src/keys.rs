@@ -107,6 +107,7 @@ pub(crate) const ROUND: u8 = 0xd2;
 pub(crate) const POINT: u8 = 0xd3;
 pub(crate) const PINS: u8 = 0xd4;
 pub(crate) const LOCAL_FILE: u8 = 0xd5;
+pub(crate) const PROMOTIONS: u8 = 0xd6;
 pub(crate) const EVENT: u8 = 0xe0;
 pub(crate) const EVENT_LOG: u8 = 0xe1;
 pub(crate) const EVENT_RULES: u8 = 0xe2;
@@ -214,6 +215,7 @@ pub(crate) const FAMILIES: &[u8] = &[
     POINT,
     PINS,
     LOCAL_FILE,
+    PROMOTIONS,
     EVENT,
     EVENT_LOG,
     EVENT_RULES,

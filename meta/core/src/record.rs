@@ -127,6 +127,7 @@ records! {
     crate::replication::Round => "replica round",
     crate::replication::Point => "point",
     crate::replication::Pins => "point pins",
+    crate::replication::Promotions => "promotions",
     crate::replication::files::LocalFile => "local file",
     holdfast_objstore_proto::events::Event => "event",
     crate::events::Log => "event log",

@@ -11,6 +11,7 @@ mod held;
 mod holding;
 mod objects;
 pub(crate) mod points;
+mod promotions;
 mod quota;
 mod receive;
 mod replica;
@@ -18,12 +19,13 @@ mod round;
 mod survey;
 mod writes;
 
-pub use changes::{ChunkDifference, Comparison, LockChange, Loss, Measurement, Page, sampled_holes};
+pub use changes::{ChunkDifference, Comparison, LockChange, LockChanges, Loss, Measurement, Page, UnsharedChunk, sampled_holes};
 pub use excess::excess;
 pub use files::{similar_inode, was_received_in};
 pub(crate) use guard::{check_command, check_writable, readable};
 pub use held::{held_by, held_points, hold_token, leader_holds};
 pub use points::{Pins, Point, Role, all_pins, contents, expired, find_point, newest_points, pins, point, point_expiry, transient_points};
+pub use promotions::{Promotions, promotions};
 pub use replica::{Replica, Summary, check_config, copied_keys, own_settings, received_settings, replica, replicas};
 pub(crate) use replica::{bucket_deleted, point_allowance, store_copied_keys};
 pub use round::{Goal, HELD_MAX, Round, Stage, Traffic, round};
@@ -98,6 +100,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Replicati
         C::Confirm(asked) => replica::update(tx, bucket, |replica| replica.confirm(*asked)),
         C::Verified(progress) => replica::update(tx, bucket, |replica| replica.record_verification(progress)),
         C::Promote { at, settings } => replica::promote(tx, ctx, bucket, *at, settings.as_ref()),
+        C::Follow(number) => promotions::follow(tx, bucket, *number),
     }?;
     if cfg!(debug_assertions) {
         assert_invariants(tx, bucket, change)?;

@@ -100,7 +100,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
                 placed(kv, *bucket, &u.key, out)?;
             }
         }
-        C::DeleteObject { bucket, key, .. } => {
+        C::DeleteObject { bucket, key, .. } | C::DeleteObjectWithAgent { bucket, key, .. } => {
             let record: BucketRecord = bucket::by_id(kv, *bucket)?;
             replaced_null(kv, *bucket, record.root, key, out)?;
             if let Some(found) = object::find(kv, &record, key)? {

@@ -8,7 +8,7 @@ use crate::snapshot::{self, Totals};
 use crate::usage::Ledger;
 use crate::{Kv, KvRead, RowKey, StateError, keys};
 use bytes::Bytes;
-use holdfast_objstore_proto::events::Cause;
+use holdfast_objstore_proto::events::Details;
 use holdfast_objstore_proto::{BucketId, InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -17,8 +17,8 @@ use std::sync::Arc;
 pub(crate) struct Tx<'a> {
     kv: &'a mut dyn Kv,
     writes: BTreeMap<RowKey, Option<Bytes>>,
-    /// The kind of request, for events.
-    pub cause: Cause,
+    /// The kind of request and its client, for events.
+    pub request: Details,
     /// How the counters change.
     pub delta: Delta,
     /// What becomes of inline bytes.
@@ -78,7 +78,7 @@ impl<'a> Tx<'a> {
         Self {
             kv,
             writes,
-            cause: Cause::Plain,
+            request: Details::default(),
             delta,
             effects,
             in_place,

@@ -57,7 +57,12 @@ fn replica_messages() -> Vec<Vec<u8>> {
     let wanted = wire::Wanted { ino: InodeId(5), chunk: 6, digest: Some([7; 32]) };
     vec![
         wire::encode(&wire::Request::Begin(wire::Begin { point, bases: vec![point], settings: None, needs_primary: true })),
-        wire::encode(&wire::Request::Read(wire::Points { base: None, point }, vec![wanted])),
+        wire::encode(&wire::Request::Read(
+            wire::Points { base: None, point },
+            vec![wanted],
+            holdfast_meta_client::Appended(vec![Some(InodeId(4))]),
+        )),
+        wire::encode(&wire::Reply::ReadShared(vec![Some(Patch::default())], vec![vec![0..1, 2..3]])),
         wire::encode(&wire::Reply::Read(vec![None, Some(Patch { holes: vec![0..1, 2..3], data: vec![4..5, 6..7] })])),
         wire::encode(&wire::Request::Inspect(vec![point])),
         wire::encode(&wire::Reply::Standing(wire::Standing {
@@ -66,6 +71,7 @@ fn replica_messages() -> Vec<Vec<u8>> {
             has_changed: true,
             pinned: vec![point],
             contents: None,
+            promotions: Default::default(),
         })),
         wire::encode(&wire::Reply::Survey(vec![(position, [8; 32])])),
     ]

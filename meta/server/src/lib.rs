@@ -29,13 +29,13 @@ pub use format::{FormatError, format, format_joining, format_rejoining};
 pub use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
 pub use holdfast_meta_core::read::{HistoryCursor, HistoryEntry, Restoration, StripeUse};
 pub use metrics::Metrics;
+pub use service::{Blame, Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use service::{
     BucketJob, ClientStatus, CodeUse, CompactionConfig, DeletionPlan, Deps, DiffPage, Difference, DifferenceKind, ListedKeys, Location,
     LockStatus, NoStripes, OpenError, OsdUse, OverdueSchedule, PackStore, PackWrite, PathInfo, Protection, Quota, RecallStatus, Redundancy,
     Release, RepackStatus, Replica, RestoreAction, RestoreCounts, RestorePlan, Room, Service, SessionStatus, SnapshotRestore,
     SnapshotStatus, SnapshotStore, Snapshots, Status, StripeReaper, Turn,
 };
-pub use service::{Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use service::{HistoryQuery, VersionRestore};
 pub use service::{Promotion, ReplicaStatus, Source, Sources, replication_wire};
 pub use state::StateConfig;

@@ -59,7 +59,7 @@ pub use quota::Quota;
 pub use replica::Replica;
 pub use restore::{RestoreAction, RestoreCounts, RestorePlan, SnapshotRestore};
 pub use status::{SessionStatus, Status};
-pub use work::events::{Delivery, EventStatus, PostError, Receivers, WebhookStatus};
+pub use work::events::{Blame, Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use work::replication::{Promotion, ReplicaStatus, Source, Sources, wire as replication_wire};
 pub use work::{
     CompactionConfig, NoStripes, OverdueSchedule, PackStore, PackWrite, Redundancy, RepackStatus, Room, SnapshotStatus, SnapshotStore,

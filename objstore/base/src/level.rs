@@ -70,6 +70,14 @@ pub enum Feature {
     ReplicaResults,
     /// Event logs, notification rules and webhooks.
     Events,
+    /// Events with the object's headers and the client's name, and a removal for each key below a renamed directory.
+    EventDetails,
+    /// A bearer token in a webhook's sealed URL.
+    BearerTokens,
+    /// Each promotion of a replica has a number, and names the one that it replaces.
+    NumberedPromotions,
+    /// The versions that one round of a replica receives share their data.
+    SharedVersions,
     /// A cluster with an S3 store shows there within seconds that it is running.
     StoreHeartbeats,
     /// Stored drive names and error counts, and OSDs that are offline.
@@ -92,6 +100,7 @@ impl Feature {
         use Feature::*;
         match self {
             DiskRecords => FormatLevel::V6,
+            EventDetails | BearerTokens | NumberedPromotions | SharedVersions => FormatLevel::V7,
             LargeStripes | Reclamation | GivenUpStripes | ScanRecords | RemoteBuilds | Shares | MapParts | Topology | OutagePolicy
             | DeviceIdentity | ScopedTokens | S3Identities | TreeObjects | StoredCopies | LinksWithinQuotas | Replication => {
                 FormatLevel::V5

@@ -2,21 +2,27 @@
 //!
 //! The encodings are positional, so only append variants. `docs/dev/formats/events.md` describes the rows.
 
+mod affixes;
 mod cursor;
+mod details;
 mod notification;
 mod webhook;
 
+pub use affixes::Syntax;
 pub use cursor::{Cursor, Gap};
-pub use notification::{Filter, Notification, NotificationKind, RULES_BYTES_MAX, RULES_MAX, Rule};
+pub use details::Details;
+pub use notification::{Filter, Notification, NotificationKind, RULES_BYTES_MAX, RULES_MAX, Rule, Shows};
 pub use webhook::{Endpoint, Webhook, WebhookChange, check_webhook_name};
 
 use crate::BucketId;
 use crate::meta::{Kind, Name, TimeNs, VersionId};
 use serde::{Deserialize, Serialize};
 
-/// The entry of a new object's record that marks it as a form upload. The commit removes this entry and the next.
+/// The entry of a new object's record that marks it as a form upload. The commit removes this entry and the next two.
 pub const FORM_HEADER: &str = "holdfast-form";
 pub const COPY_HEADER: &str = "holdfast-copy";
+/// Its value is the request's User-Agent. It needs `Feature::EventDetails`.
+pub const AGENT_HEADER: &str = "holdfast-agent";
 
 /// One change of one name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,7 +31,8 @@ pub struct Event {
     pub time: TimeNs,
     /// Restored metadata assigns the same numbers again, in a higher incarnation.
     pub incarnation: u32,
-    pub cause: Cause,
+    #[serde(rename = "cause")]
+    pub details: Details,
     pub action: Action,
     /// A key, or a path from the root of a tree. The path of a directory has no final slash.
     pub path: Name,
@@ -69,6 +76,8 @@ pub enum Action {
     Discarded,
     /// A directory is no longer an object, and stays.
     ObjectRemoved,
+    /// The key is gone, because a directory above it was renamed. Only listeners hear of it. It needs `Feature::EventDetails`.
+    LeftWithDirectory,
 }
 
 /// Every change replies `Done`.
@@ -104,6 +113,11 @@ pub enum EventChange {
 }
 
 impl EventChange {
+    /// Whether a release without `Feature::EventDetails` could not decode it.
+    pub fn shows_metadata(&self) -> bool {
+        matches!(self, Self::SetRules { rules, .. } if rules.iter().any(|rule| rule.filter.shows.metadata))
+    }
+
     /// The bucket whose recording this change may start.
     pub fn starts_recording(&self) -> Option<BucketId> {
         match self {

@@ -138,6 +138,18 @@ pub enum Content {
     Patch(Patch),
     /// The same chunk of this inode in a snapshot of the bucket.
     Shared(InodeId),
+    /// A patch, and then ranges from the same chunk of a file that the round has stored before. It needs `Feature::SharedVersions`.
+    Derived { patch: Patch, like: FileId, ranges: Vec<Range<u32>> },
+}
+
+impl Content {
+    /// Its part of the page's stripe.
+    pub fn data_bytes(&self) -> u64 {
+        match self {
+            Self::Patch(patch) | Self::Derived { patch, .. } => patch.data_bytes(),
+            Self::Shared(_) => 0,
+        }
+    }
 }
 
 /// A replica applies the first three fields. The others stay inactive until a promotion asks for them.
@@ -284,6 +296,17 @@ pub enum ReplicationChange {
         at: u64,
         settings: Option<BucketSettings>,
     },
+    /// The source is the primary through the promotion with this number. It needs `Feature::NumberedPromotions`.
+    Follow(Option<u64>),
+}
+
+impl ReplicationChange {
+    pub fn needs_level_7(&self) -> bool {
+        match self {
+            Self::Receive(page) => page.contents.iter().any(|content| matches!(content, Content::Derived { .. })),
+            other => matches!(other, Self::Follow(_)),
+        }
+    }
 }
 
 impl Position {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize};
 
 /// An older receiver ignores its bytes. A message of an older sender lacks them, and the field then has its default value.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Appended<T>(pub T);
 
 impl<'de, T: Deserialize<'de> + Default> Deserialize<'de> for Appended<T> {

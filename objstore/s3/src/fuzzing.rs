@@ -362,6 +362,7 @@ fn subscription(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = crate::http::listen::parse_options(&Query::parse(&text));
     for rule in rules::imported_rules(&text).into_iter().flatten().flatten() {
+        let _ = rule.syntax().matches(&rule.filter.prefix, &rule.filter.suffix, &text);
         let queue_configurations = Some(vec![rules::describe(rule.clone())]);
         assert_eq!(
             rules::compile(s3s::dto::NotificationConfiguration { queue_configurations, ..Default::default() }).ok(),

@@ -43,7 +43,7 @@ commands! {
     LostMounts: Evict;
     Clones: DeleteBucket Bucket;
     Objects: PutObject DeleteObject CreateUpload PutPart CompleteUpload AbortUpload SetObjectHeader PutObjectWithUmask
-        CompleteUploadWithUmask;
+        CompleteUploadWithUmask DeleteObjectWithAgent;
     Degraded: SwapStripe SetDiskRecords;
     Copies: ChangeRange;
     Operating: CreateAccessKey DeleteAccessKey SetRepairShare S3 SetOutagePolicy ChangeTopology;
@@ -69,7 +69,7 @@ changes! {
     QuotaChange: Set BeginCensus Count Counted;
     RepackChange: Split List Unlist SetPaused;
     ReplicationChange: Pin Unpin Attach Demote Configure RequestRound RequestVerification ReleaseHeld Begin RollBack Receive Advance
-        Confirm Verified Promote;
+        Confirm Verified Promote Follow;
     RestoreStep: Copy Link Remove Attributes;
     SnapshotChange: Create Delete Purge Schedule CreateBeforeRestore;
     TopologyChange: Zone OsdClass BucketClass;

@@ -46,15 +46,21 @@ pub enum Webhook {
         /// Post changes of the cluster's health, and an hourly heartbeat
         #[arg(long)]
         health: bool,
-        /// Sign messages with the text in this file. - is standard input [default: print a new secret]
+        /// Sign messages with the secret in this file. - is standard input [default: print a new secret]
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
+        /// Print the new secret as whsec_..., which the libraries of Standard Webhooks take
+        #[arg(long, conflicts_with = "secret_file")]
+        standard_secret: bool,
+        /// Send the token in this file as `Authorization: Bearer`. - is standard input
+        #[arg(long, value_name = "FILE")]
+        bearer_token_file: Option<PathBuf>,
         #[command(flatten)]
         of: Of,
     },
     /// Change a webhook. Waiting notifications go to the new URL
     #[command(
-        group = ArgGroup::new("change").args(["url", "secret_file", "add_bucket", "remove_bucket", "health", "no_health"]).multiple(true).required(true),
+        group = ArgGroup::new("change").args(["url", "secret_file", "bearer_token_file", "no_bearer_token", "add_bucket", "remove_bucket", "health", "no_health"]).multiple(true).required(true),
         override_usage = "holdfast webhook set [OPTIONS] <NAME>",
         after_help = "Example:\n  holdfast webhook set thumbs --url http://127.0.0.1:8081/hook --data ./data"
     )]
@@ -64,9 +70,15 @@ pub enum Webhook {
         /// Where messages are posted
         #[arg(long)]
         url: Option<String>,
-        /// Sign messages with the text in this file. - is standard input
+        /// Sign messages with the secret in this file. - is standard input
         #[arg(long, value_name = "FILE")]
         secret_file: Option<PathBuf>,
+        /// Send the token in this file as `Authorization: Bearer`. - is standard input
+        #[arg(long, value_name = "FILE")]
+        bearer_token_file: Option<PathBuf>,
+        /// Stop sending a bearer token
+        #[arg(long, conflicts_with = "bearer_token_file")]
+        no_bearer_token: bool,
         /// Let the notification rules of this bucket use it
         #[arg(long, value_name = "NAME", value_delimiter = ',', value_parser = bucket)]
         add_bucket: Vec<String>,

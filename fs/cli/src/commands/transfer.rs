@@ -1,6 +1,7 @@
 //! `holdfast cluster export` and `import`.
 
 mod earlier;
+mod webhooks;
 
 use super::token::make_output_private;
 use crate::input;
@@ -23,12 +24,16 @@ pub async fn export(mut client: Client, with_secrets: bool) -> anyhow::Result<()
         let entry = client.call(api::GetBucketSettingsRequest { name }).await?.json;
         buckets.push(serde_json::from_str(&entry).context("the cluster has settings that this release does not know")?);
     }
+    let webhooks = webhooks::export(&mut client, with_secrets).await?;
     if with_secrets {
         make_output_private().context("other users could read the secrets")?;
     } else if !keys.is_empty() {
         eprintln!("note: the secret keys are left out; pass --with-secrets if another cluster is to take over the keys");
     }
-    println!("{}", serde_json::to_string_pretty(&SettingsFile { holdfast_settings: VERSION, new_buckets, buckets, keys })?);
+    if !with_secrets && !webhooks.is_empty() {
+        eprintln!("note: the URLs and secrets of the webhooks are left out; pass --with-secrets if another cluster is to use them");
+    }
+    println!("{}", serde_json::to_string_pretty(&SettingsFile { holdfast_settings: VERSION, new_buckets, buckets, keys, webhooks })?);
     Ok(())
 }
 
@@ -56,7 +61,8 @@ fn entries(directory: &Path) -> anyhow::Result<Vec<(String, PathBuf)>> {
 
 pub async fn import(mut client: Client, mut given: Conversion, dry_run: bool) -> anyhow::Result<()> {
     let outdated = earlier::find(&mut client, &mut given).await.context("nothing was changed")?;
-    let mut report = Report { changes: Vec::new(), notes: given.notes, obstacles: given.obstacles, dry_run: true };
+    let mut report =
+        Report { changes: Vec::new(), notes: given.notes, obstacles: given.obstacles, new_webhooks: Vec::new(), dry_run: true };
     let checked = report.pass(&mut client, &given.settings, &outdated).await;
     report.notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
     report.obstacles.extend(checked.err().map(|e| format!("{e:#}")));
@@ -84,6 +90,8 @@ struct Report {
     changes: Vec<String>,
     notes: Vec<String>,
     obstacles: Vec<String>,
+    /// The webhooks that this pass has created, or would create.
+    new_webhooks: Vec<String>,
     dry_run: bool,
 }
 
@@ -104,9 +112,19 @@ impl Report {
             }
             self.changes.push(format!("cluster: set new-buckets to {shape}"));
         }
+        // A rule needs its webhook, and a webhook can list only buckets that exist.
+        let known = if settings.webhooks.is_empty() { Vec::new() } else { client.call(api::RevealWebhooksRequest {}).await?.webhooks };
+        for webhook in &settings.webhooks {
+            let result = self.webhook(client, webhook, &known).await;
+            self.record(result.with_context(|| format!("webhook {}", webhook.name)))?;
+        }
         for bucket in &settings.buckets {
             let result = self.bucket(client, bucket).await;
             self.record(result.with_context(|| format!("bucket {}", bucket.name)))?;
+        }
+        for webhook in &settings.webhooks {
+            let result = self.webhook_buckets(client, webhook, &known, settings).await;
+            self.record(result.with_context(|| format!("webhook {}", webhook.name)))?;
         }
         for key in &settings.keys {
             let result = self.key(client, key, outdated.replaced.contains(&key.access_key)).await;
@@ -126,7 +144,9 @@ impl Report {
     }
 
     async fn bucket(&mut self, client: &mut Client, bucket: &BucketEntry) -> anyhow::Result<()> {
-        let reply = client.call(api::ImportBucketRequest { json: serde_json::to_string(bucket)?, dry_run: self.dry_run }).await?;
+        let new_webhooks = self.new_webhooks.clone();
+        let reply =
+            client.call(api::ImportBucketRequest { json: serde_json::to_string(bucket)?, dry_run: self.dry_run, new_webhooks }).await?;
         self.changes.extend(reply.changes.iter().map(|change| format!("bucket {}: {change}", bucket.name)));
         self.notes.extend(reply.notes.iter().map(|note| format!("bucket {}: {note}", bucket.name)));
         Ok(())

@@ -12,8 +12,16 @@ use std::path::PathBuf;
 
 pub async fn run(command: Webhook) -> anyhow::Result<()> {
     match command {
-        Webhook::Create { name, url, bucket, health, secret_file, of } => {
-            let request = api::CreateWebhookRequest { name: name.clone(), url, secret: secret(secret_file)?, buckets: bucket, health };
+        Webhook::Create { name, url, bucket, health, secret_file, standard_secret, bearer_token_file, of } => {
+            let request = api::CreateWebhookRequest {
+                name: name.clone(),
+                url,
+                secret: secret(secret_file)?,
+                buckets: bucket,
+                health,
+                standard_secret,
+                bearer_token: bearer_token(bearer_token_file)?,
+            };
             let reply = of.connect().await?.call(request).await?;
             eprintln!("created the webhook {name}; notification rules name it as arn:minio:sqs::{name}:webhook");
             if let Some(secret) = reply.secret {
@@ -21,10 +29,29 @@ pub async fn run(command: Webhook) -> anyhow::Result<()> {
                 println!("{secret}");
             }
         }
-        Webhook::Set { name, url, secret_file, add_bucket: add_buckets, remove_bucket: remove_buckets, health, no_health, of } => {
+        Webhook::Set {
+            name,
+            url,
+            secret_file,
+            bearer_token_file,
+            no_bearer_token,
+            add_bucket: add_buckets,
+            remove_bucket: remove_buckets,
+            health,
+            no_health,
+            of,
+        } => {
             let health = if health || no_health { Some(health) } else { None };
-            let request =
-                api::SetWebhookRequest { name: name.clone(), url, secret: secret(secret_file)?, add_buckets, remove_buckets, health };
+            let bearer_token = if no_bearer_token { Some(String::new()) } else { bearer_token(bearer_token_file)? };
+            let request = api::SetWebhookRequest {
+                name: name.clone(),
+                url,
+                secret: secret(secret_file)?,
+                add_buckets,
+                remove_buckets,
+                health,
+                bearer_token,
+            };
             of.connect().await?.call(request).await?;
             println!("changed the webhook {name}");
         }
@@ -96,6 +123,12 @@ async fn deletion_losses(client: &mut Client, name: &str) -> anyhow::Result<Vec<
 
 fn secret(file: Option<PathBuf>) -> anyhow::Result<Option<String>> {
     file.map(|path| Ok(crate::input::read(&path)?.trim().into())).transpose()
+}
+
+fn bearer_token(file: Option<PathBuf>) -> anyhow::Result<Option<String>> {
+    let token = secret(file)?;
+    anyhow::ensure!(token.as_deref() != Some(""), "the file with the bearer token is empty");
+    Ok(token)
 }
 
 fn cell(text: String) -> String {

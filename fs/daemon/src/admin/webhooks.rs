@@ -1,9 +1,13 @@
 //! The parts of webhooks that need the sealing key or the network: the calls that set and test one, and the posting of messages.
 
 mod calls;
+pub mod credentials;
+mod failures;
 mod health;
 mod poster;
 pub mod url;
+
+pub use calls::check_change;
 
 use super::control::Cluster;
 use poster::Poster;

@@ -31,7 +31,7 @@ async fn read(r: api::ListEventsRequest, service: &Service) -> Result<api::ListE
     };
     Ok(api::ListEventsReply {
         start: page.start.to_string(),
-        events: page.numbered().map(|(number, event)| describe(Cursor { next: number + 1, ..page.start }, event)).collect(),
+        events: page.numbered().filter_map(|(number, event)| describe(Cursor { next: number + 1, ..page.start }, event)).collect(),
         next: page.end().to_string(),
         has_more: page.has_more,
         gap: None,
@@ -46,13 +46,15 @@ fn start(request: &api::ListEventsRequest) -> Result<Start> {
     }
 }
 
-fn describe(cursor: Cursor, event: &Event) -> api::Event {
+fn describe(cursor: Cursor, event: &Event) -> Option<api::Event> {
     let (change, from) = match &event.action {
         Action::Created | Action::Uncovered => ("created", None),
         Action::Removed | Action::MarkerCreated | Action::Discarded => ("removed", None),
         Action::Renamed { from } => ("renamed", Some(&from[..])),
         Action::ObjectRemoved => ("object-removed", None),
         Action::VersionRemoved => ("version-removed", None),
+        // The rename of the directory stands for everything below it.
+        Action::LeftWithDirectory => return None,
     };
     let kind = match event.kind {
         meta::Kind::File => "file",
@@ -61,7 +63,7 @@ fn describe(cursor: Cursor, event: &Event) -> api::Event {
         _ => "special",
     };
     let (size, etag) = event.content.clone().unzip();
-    api::Event {
+    Some(api::Event {
         cursor: cursor.to_string(),
         time_ns: event.time,
         change: change.into(),
@@ -72,8 +74,8 @@ fn describe(cursor: Cursor, event: &Event) -> api::Event {
         etag,
         version_id: event.version.map(|version| version.to_string()),
         incomplete: event.is_incomplete,
-        expired: event.cause == Cause::Expiry,
+        expired: event.details.cause == Cause::Expiry,
         raw_path: api::raw(&event.path),
         raw_from: from.and_then(api::raw),
-    }
+    })
 }

@@ -13,11 +13,11 @@ use crate::api::{self, Kind, Result};
 use file::{BucketEntry, QuotaEntry, ScheduleEntry};
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaService, NoEvents};
-use holdfast_meta_core::{read, s3_settings};
+use holdfast_meta_core::{events, read, s3_settings};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::events::Rule;
+use holdfast_objstore_proto::events::{EventChange, Rule};
 use holdfast_objstore_proto::meta::{self, Bucket, Command, Shape};
 use holdfast_objstore_s3::{BucketSettings, SettingChange};
 use std::sync::Arc;
@@ -46,7 +46,8 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
             .map(|s| ScheduleEntry { every_seconds: seconds(s.every_ns), keep_seconds: seconds(s.keep_ns) })
             .collect(),
         s3: BucketSettings::of(&attributes?, &protection?)?,
-        notifications: None,
+        notifications: notifications::export(service, bucket.id)?,
+        keep_events_seconds: service.read(|kv| events::Log::of(kv, bucket.id))?.and_then(|log| log.keep_ns).map(seconds),
     })
 }
 
@@ -56,6 +57,7 @@ enum Step {
     Schedule(ScheduleEntry),
     S3(&'static str, SettingChange),
     Notifications(Vec<Rule>),
+    KeepEvents { seconds: u64 },
 }
 
 call!(api::ImportBucketRequest, Leader, import, |r| {
@@ -68,7 +70,7 @@ async fn import(r: api::ImportBucketRequest, node: &LocalNode) -> Result<api::Im
     check_name(&entry.name)?;
     let code = code_for(node, entry.code.as_deref()).await;
     let imported = node.as_leader(move |service| async move {
-        let (steps, notes) = plan(&service, &entry, code)?;
+        let (steps, notes) = plan(&service, &entry, code, if r.dry_run { &r.new_webhooks } else { &[] })?;
         let changes = steps.iter().map(Step::phrase).collect();
         if !r.dry_run && !steps.is_empty() {
             let session = service.connect("admin", false, Arc::new(NoEvents)).await?;
@@ -94,7 +96,7 @@ async fn code_for(node: &LocalNode, wanted: Option<&str>) -> Result<Code> {
 }
 
 /// The steps, and notes on what stays different. Only a new bucket needs the `code`.
-fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(Vec<Step>, Vec<String>)> {
+fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks: &[String]) -> Result<(Vec<Step>, Vec<String>)> {
     let (mut steps, mut notes) = (Vec::new(), Vec::new());
     let needs_flat = entry.s3.need_versions() && !service.format_level()?.has(Feature::TreeHistory);
     let wanted = entry.shape.as_deref().map(buckets::shape).transpose()?.or(needs_flat.then_some(Shape::Flat));
@@ -129,7 +131,11 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>) -> Result<(V
     let changes = entry.s3.changes(&entry.name, &current.s3).map_err(|why| Kind::Invalid.because(format!("{why:.500}")))?;
     steps.extend(changes.into_iter().map(|(setting, change)| Step::S3(setting, change)));
     if let Some(xml) = &entry.notifications {
-        steps.extend(notifications::plan(service, &entry.name, xml, &mut notes)?.map(Step::Notifications));
+        steps.extend(notifications::plan(service, &entry.name, xml, new_webhooks, &mut notes)?.map(Step::Notifications));
+    }
+    if let Some(seconds) = entry.keep_events_seconds.filter(|seconds| Some(*seconds) != current.keep_events_seconds) {
+        service.format_level()?.require(Feature::Events)?;
+        steps.push(Step::KeepEvents { seconds });
     }
     Ok((steps, notes))
 }
@@ -141,6 +147,7 @@ impl Step {
             Step::Quota(quota) => format!("set the quota of /{}", quota.names().join("/")),
             Step::Schedule(schedule) => format!("take a snapshot every {} s", schedule.every_seconds),
             Step::Notifications(_) => "set notifications".into(),
+            Step::KeepEvents { seconds } => format!("keep its events for {seconds} s"),
             Step::S3(setting, _) => format!("set {setting}"),
         }
     }
@@ -163,6 +170,10 @@ async fn apply(service: &Service, session: &Arc<dyn Meta>, bucket: &str, steps: 
                 service.schedule_snapshots(&bucket, Duration::from_secs(every_seconds), Some(Duration::from_secs(keep_seconds))).await?;
             }
             Step::Notifications(rules) => notifications::apply(service, service.bucket(&bucket)?.id, rules).await?,
+            Step::KeepEvents { seconds } => {
+                let keep_ns = Some(i64::try_from(seconds.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX));
+                service.change_events(EventChange::Keep { bucket: service.bucket(&bucket)?.id, keep_ns }).await?;
+            }
             Step::S3(_, change) => _ = session.submit(change.command(&service.bucket(&bucket)?)).await?,
         }
     }

@@ -49,6 +49,10 @@ pub(super) fn check(r: &mut Report) {
         let exists = r.has(&keys::bucket(bucket_of(key)));
         r.expect(exists, || format!("{} has copied keys and does not exist", bucket_of(key)));
     });
+    r.each(keys::PROMOTIONS, |r, key, _: crate::replication::Promotions| {
+        let exists = r.has(&keys::bucket(bucket_of(key)));
+        r.expect(exists, || format!("{} has promotions and does not exist", bucket_of(key)));
+    });
     r.count::<BucketSettings>(keys::SOURCE_SETTINGS);
     files(r);
 }

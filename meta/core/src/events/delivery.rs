@@ -5,7 +5,8 @@ use crate::apply::Ctx;
 use crate::fail::{Done, invalid};
 use crate::record::{encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, keys};
+use crate::{KvRead, StateError, format_level, keys};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{Progress, RULES_BYTES_MAX, RULES_MAX, Rule};
 use serde::{Deserialize, Serialize};
@@ -69,7 +70,11 @@ pub(super) fn advance(tx: &mut Tx, ctx: Ctx, progress: &Progress) -> Done<()> {
 }
 
 pub(super) fn count_undelivered(tx: &mut Tx, ctx: Ctx, bucket: BucketId, trimmed: &[Stored]) -> Done<()> {
-    let rules = rules(tx, bucket)?;
+    let mut rules = rules(tx, bucket)?;
+    // All voters must count alike, and release 0.5.0 reads every filter literally. So does a rule without an ARN.
+    if !format_level(tx)?.has(Feature::EventDetails) {
+        rules.iter_mut().for_each(|rule| rule.arn.clear());
+    }
     for (name, position) in positions(tx, bucket)? {
         let own = Vec::from_iter(rules.iter().filter(|rule| rule.webhook == name).cloned());
         let waiting = trimmed.iter().filter(|stored| stored.number >= position);

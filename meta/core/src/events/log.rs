@@ -6,9 +6,10 @@ use crate::fail::Done;
 use crate::record::{decode, encode, load};
 use crate::replication::Site;
 use crate::tx::Tx;
-use crate::{KvRead, StateError, dir, keys, kv, object};
+use crate::{KvRead, StateError, dir, format_level, keys, kv, object};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Action, Event};
-use holdfast_objstore_proto::meta::{Kind, Name, TimeNs, VersionId};
+use holdfast_objstore_proto::meta::{Kind, Name, TAGS_HEADER, TimeNs, VersionId};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -98,12 +99,17 @@ pub(super) fn append(tx: &mut Tx, ctx: Ctx, bucket: BucketId, new: NewEvent) -> 
     let NewEvent { action, path, kind, is_object, content, version } = new;
     let time = ctx.leader_now;
     let incarnation = crate::incarnation(tx)?;
-    let mut event =
-        Event { time, incarnation, cause: tx.cause, action, path, kind, is_object, content: None, is_incomplete: false, version };
+    let details = tx.request.clone();
+    let mut event = Event { time, incarnation, details, action, path, kind, is_object, content: None, is_incomplete: false, version };
     if let Some(ino) = content {
         let inode = dir::inode(tx, ino)?;
-        event.content = Some((object::attr_of(ino, &inode).size, object::etag_of(ino, &inode, object::info(tx, ino)?.as_ref())));
+        let info = object::with_etag(ino, &inode, object::info(tx, ino)?);
+        event.content = Some((object::attr_of(ino, &inode).size, info.etag.unwrap_or_default()));
         event.is_incomplete = inode.marks.is_incomplete;
+        if format_level(tx)?.has(Feature::EventDetails) {
+            event.details.headers = info.headers;
+            event.details.headers.retain(|(name, _)| name == TAGS_HEADER || !name.starts_with("holdfast-"));
+        }
     }
     let value = encode(&event);
     log.bytes = log.bytes.saturating_add(stored_bytes(&value));
@@ -133,6 +139,18 @@ pub(super) fn configure(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: impl Fn
 /// The bucket is about to change without events.
 pub(crate) fn interrupt(tx: &mut Tx, bucket: BucketId) -> Done<()> {
     if let Some(mut log) = Log::of(tx, bucket)? {
+        log.interrupt();
+        log.store(tx);
+    }
+    Ok(())
+}
+
+/// A replica has been promoted. Its numbers continue at the time, which is above those that the other site has used meanwhile.
+pub(crate) fn resume(tx: &mut Tx, ctx: Ctx, bucket: BucketId) -> Done<()> {
+    if format_level(tx)?.has(Feature::EventDetails)
+        && let Some(mut log) = Log::of(tx, bucket)?
+    {
+        log.next = log.next.max(ctx.now.max(0).unsigned_abs());
         log.interrupt();
         log.store(tx);
     }

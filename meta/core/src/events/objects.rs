@@ -67,6 +67,7 @@ fn bucket_of(kv: &dyn KvRead, command: &Command) -> Done<Option<BucketId>> {
     Ok(match command {
         C::PutObject(put) | C::PutObjectWithUmask(put, _) => Some(put.bucket),
         C::DeleteObject { bucket, .. }
+        | C::DeleteObjectWithAgent { bucket, .. }
         | C::History(HistoryChange::Purge { bucket, .. })
         | C::CompleteUpload { bucket, .. }
         | C::CompleteUploadWithUmask { bucket, .. }
@@ -84,7 +85,7 @@ fn keys_of(kv: &dyn KvRead, bucket: BucketId, flat_root: Option<InodeId>, comman
     let mut add = |key: &Name, sequence: Option<u64>| keys.entry(key.clone()).or_default().extend(sequence);
     match command {
         C::PutObject(put) | C::PutObjectWithUmask(put, _) => add(&put.key, None),
-        C::DeleteObject { key, .. } => add(key, None),
+        C::DeleteObject { key, .. } | C::DeleteObjectWithAgent { key, .. } => add(key, None),
         C::CompleteUpload { upload, .. } | C::CompleteUploadWithUmask { upload, .. } => {
             if let Ok(upload) = split(upload::open(kv, bucket, *upload))? {
                 add(&upload.key, None);

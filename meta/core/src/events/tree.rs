@@ -5,13 +5,15 @@
 use super::log::{self, NewEvent};
 use crate::apply::Ctx;
 use crate::fail::{Done, split};
-use crate::finished::{self, PathChange, What};
+use crate::finished::{self, PathChange, Watched, What};
+use crate::record::Dentry;
 use crate::tx::Tx;
 use crate::versions::tree::Recording;
-use crate::{bucket, object};
+use crate::{bucket, format_level, object, paths};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::Action;
-use holdfast_objstore_proto::meta::Kind;
+use holdfast_objstore_proto::meta::{Kind, Name};
 
 pub(crate) fn record_path_change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &PathChange) -> Done<()> {
     if !log::is_recording(tx, bucket)? {
@@ -39,6 +41,25 @@ pub(crate) fn record_path_change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change
     };
     let content = if has_arrived && is_object { Some(ino) } else { None };
     log::append(tx, ctx, bucket, NewEvent { action, path: path.clone(), kind, is_object, content, version })
+}
+
+/// Tells listeners that an entry is no longer at a path that it had before a directory above it was renamed.
+pub(crate) fn record_left_with_directory(tx: &mut Tx, ctx: Ctx, watched: &Watched, former: Name, entry: Dentry) -> Done<()> {
+    let is_object = entry.kind == Kind::File || entry.kind == Kind::Dir && object::info(tx.before(), entry.ino)?.is_some();
+    if !is_object || former.len() > paths::PATH_BYTES_MAX {
+        return Ok(());
+    }
+    if !format_level(tx)?.has(Feature::EventDetails) || !log::is_recording(tx, watched.id)? {
+        return Ok(());
+    }
+    match split(object::entry_at(tx, &watched.record, &former))? {
+        // The key exists again. Listeners still know the earlier file, so they must hear if this one goes before it has finished.
+        Ok(Some(Dentry { ino, kind: Kind::File, .. })) if entry.kind == Kind::File => return finished::count_as_reported(tx, ino),
+        Ok(Some(Dentry { ino, kind: Kind::Dir, .. })) if entry.kind == Kind::Dir && object::info(tx, ino)?.is_some() => return Ok(()),
+        _ => {}
+    }
+    let event = NewEvent { action: Action::LeftWithDirectory, path: former, kind: entry.kind, is_object, content: None, version: None };
+    log::append(tx, ctx, watched.id, event)
 }
 
 fn is_free(tx: &Tx, bucket: BucketId, path: &[u8]) -> Done<bool> {

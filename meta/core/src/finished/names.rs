@@ -55,6 +55,7 @@ pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
     for change in &changes {
         if let (Some(path), Some(old)) = (&change.path, change.old) {
             let arrival = changes.iter().find(|other| other.new.is_some_and(|new| new.ino == old.ino));
+            walk::report_unvisited(tx, ctx, &watched, path, old)?;
             depart(tx, ctx, &watched, path, old, change.new, arrival.and_then(|other| other.path.as_ref()))?;
         }
     }

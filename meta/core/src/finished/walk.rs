@@ -4,12 +4,14 @@
 
 use super::{PathChange, Watched, What, report};
 use crate::apply::Ctx;
+use crate::events::record_left_with_directory;
 use crate::fail::Done;
 use crate::kv::rows;
-use crate::record::{decode, encode, load};
+use crate::record::{Dentry, decode, encode, load};
 use crate::tx::Tx;
 use crate::versions::tree::{self, records};
-use crate::{KvRead, StateError, keys, object, read};
+use crate::{KvRead, StateError, format_level, keys, object, read};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
 use serde::{Deserialize, Serialize};
@@ -115,6 +117,18 @@ pub(super) fn formers(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<
     Ok(found)
 }
 
+/// An entry leaves its path. The walks that have not reached it will not find it, so its former paths are reported now.
+pub(super) fn report_unvisited(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], entry: Dentry) -> Done<()> {
+    let own_key = if entry.kind == Kind::Dir { [path, b"/"].concat() } else { path.to_vec() };
+    for end in (0..path.len()).filter(|end| path[*end] == b'/') {
+        let walk = load::<Walk>(tx, &key(watched.id, &Purpose::Arrival { from: Vec::new() }, &path[..=end]))?;
+        if let Some(walk) = walk.filter(|walk| walk.from[..] <= own_key[..]) {
+            walk.report_formers(tx, ctx, watched, path, entry)?;
+        }
+    }
+    Ok(())
+}
+
 /// The walks that a directory needs after its move to `to`. They take over the former paths of the walks that it has escaped.
 pub(super) fn arrivals(
     kv: &dyn KvRead,
@@ -124,7 +138,8 @@ pub(super) fn arrivals(
     to: &Name,
 ) -> Result<Vec<(Name, Purpose)>, StateError> {
     let (mut own, mut walks) = (Vec::new(), Vec::new());
-    if let Some(from) = from.filter(|_| watched.has_versions) {
+    let keeps_formers = watched.has_versions || format_level(kv)?.has(Feature::EventDetails);
+    if let Some(from) = from.filter(|_| keeps_formers) {
         own = formers(kv, watched.id, from)?;
         let below = key(watched.id, &Purpose::Arrival { from: Vec::new() }, &[from, &b"/"[..]].concat());
         for (_, value) in rows(kv, &below, &keys::end_of(&below), HISTORY_ITEMS_MAX)? {
@@ -146,6 +161,10 @@ impl Walk {
     fn formers_of(&self, path: &[u8]) -> Vec<Former> {
         let (Purpose::Arrival { from }, Some(rest)) = (&self.purpose, path.strip_prefix(&self.prefix[..])) else { return Vec::new() };
         from.iter().map(|(from, left)| ([from, &b"/"[..], rest].concat().into(), *left)).collect()
+    }
+
+    fn report_formers(&self, tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], entry: Dentry) -> Done<()> {
+        self.formers_of(path).into_iter().try_for_each(|(former, _)| record_left_with_directory(tx, ctx, watched, former, entry))
     }
 
     fn visit_keys(&mut self, tx: &mut Tx, ctx: Ctx, watched: &Watched, max: usize) -> Done<usize> {
@@ -173,6 +192,7 @@ impl Walk {
                 }
                 continue;
             }
+            self.report_formers(tx, ctx, watched, &path, *entry)?;
             let mut version = None;
             if entry.kind == Kind::File {
                 if super::row(tx, entry.ino)?.is_some() {

@@ -108,7 +108,7 @@ fn mount_subject(command: &Command, changed: &[InodeId]) -> Option<InodeId> {
         C::Batch(steps) => steps.first().map(|step| step.change.subject()),
         C::Write(_, publish) => Some(publish.ino),
         C::PutObject(_) | C::PutObjectWithUmask(..) | C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. } => None,
-        C::DeleteObject { .. } | C::Expire(_) => None,
+        C::DeleteObject { .. } | C::DeleteObjectWithAgent { .. } | C::Expire(_) => None,
         _ => changed.first().copied(),
     }
 }

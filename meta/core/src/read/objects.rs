@@ -130,9 +130,9 @@ pub fn keep_open_directories(
     is_open: &dyn Fn(InodeId) -> bool,
 ) -> Result<MetaResult<Vec<SetXattr>>, StateError> {
     let (id, deleted) = match command {
-        Command::DeleteObject { bucket, key, .. } | Command::ChangeVersion { bucket, key, change: VersionChange::Delete { .. }, .. } => {
-            (*bucket, vec![key])
-        }
+        Command::DeleteObject { bucket, key, .. }
+        | Command::DeleteObjectWithAgent { bucket, key, .. }
+        | Command::ChangeVersion { bucket, key, change: VersionChange::Delete { .. }, .. } => (*bucket, vec![key]),
         Command::Expire(step) => {
             (step.bucket, step.versions.iter().filter(|(_, number)| number & IS_VERSION == 0).map(|(key, _)| key).collect())
         }

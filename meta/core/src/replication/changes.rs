@@ -11,7 +11,7 @@ mod loss;
 mod tree;
 
 pub use chunks::ChunkDifference;
-pub use locks::LockChange;
+pub use locks::{LockChange, LockChanges, UnsharedChunk};
 pub use loss::{Loss, Measurement, sampled_holes};
 
 use super::files::Files;

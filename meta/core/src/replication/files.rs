@@ -127,13 +127,19 @@ pub fn similar_inode(
             (None, None) => return Ok(None),
         };
         let Some((key, sequence)) = version else { return Ok(None) };
-        if let Some(known) = files.history(&view, &key)?.newest(&view, |version| version.sequence <= sequence && version.ino.is_some())? {
-            return Ok(known.ino);
+        let known = files.history(&view, &key)?.newest(&view, |version| version.sequence <= sequence && version.ino.is_some())?;
+        if let Some(same) = known.filter(|known| known.sequence == sequence) {
+            return Ok(same.ino);
         }
-        // The file was renamed. The ETag of a mount's file has its inode number, and a copy has the same birth time.
+        // The file may have been renamed. The ETag of a mount's file has its inode number, and a copy has the same birth time.
         let number = info.and_then(|info| info.etag).and_then(|etag| u64::from_str_radix(etag.split_once('-')?.0, 16).ok());
-        let Some(number) = number else { return Ok(None) };
-        Ok(files.find(kv, FileId { ino: InodeId(number), ..id })?.map(|(ino, _)| ino))
+        if let Some(number) = number
+            && let Some((original, _)) = files.find(kv, FileId { ino: InodeId(number), ..id })?
+            && is_in_point(original)?
+        {
+            return Ok(Some(original));
+        }
+        Ok(known.and_then(|known| known.ino))
     }))
 }
 

@@ -27,6 +27,7 @@ pub(crate) fn check_command(tx: &mut Tx, command: &Command) -> Done<()> {
         C::PutObject(put) | C::PutObjectWithUmask(put, _) => return check_bucket(tx, put.bucket),
         C::Expire(step) => return check_bucket(tx, step.bucket),
         C::DeleteObject { bucket, .. }
+        | C::DeleteObjectWithAgent { bucket, .. }
         | C::SetObjectHeader { bucket, .. }
         | C::CreateUpload { bucket, .. }
         | C::CompleteUpload { bucket, .. }

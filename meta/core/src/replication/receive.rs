@@ -10,7 +10,7 @@ use crate::apply::Ctx;
 use crate::chunk::Allowance;
 use crate::fail::{Done, Fail, invalid};
 use crate::limits::{FILE_BYTES_MAX, INFO_BYTES_MAX, PARTS_MAX};
-use crate::map::CHUNK;
+use crate::map::{self, CHUNK};
 use crate::record::{Body, Inode, Piece, encode, load};
 use crate::snapshot::reads::of_inode;
 use crate::snapshot::space::map_in;
@@ -67,7 +67,7 @@ pub(super) fn page(tx: &mut Tx, ctx: Ctx, bucket: BucketId, page: &ReceivedPage)
 
 /// The stripe id and the length of each content's data.
 fn members(page: &ReceivedPage) -> Done<Vec<(StripeId, u32)>> {
-    let lengths = page.contents.iter().map(|content| if let Content::Patch(patch) = content { patch.data_bytes() } else { 0 });
+    let lengths = page.contents.iter().map(Content::data_bytes);
     let (first, len) = page.stripe.as_ref().map(|stripe| (stripe.id, stripe.len)).unwrap_or_default();
     if page.records.len().max(page.contents.len()) > PAGE_RECORDS_MAX || lengths.clone().sum::<u64>() != u64::from(len) {
         return invalid("the source has sent a page that is too long, or does not match its data");
@@ -126,6 +126,11 @@ impl Receiver {
             Record::Chunk { file, chunk, .. } => match contents.next().filter(|_| *chunk < u32::MAX) {
                 Some((Content::Patch(patch), stripe)) => self.patch(tx, *file, *chunk, patch, stripe),
                 Some((Content::Shared(source), _)) => self.share(tx, *file, *chunk, *source),
+                Some((Content::Derived { patch, like, ranges }, stripe)) => {
+                    let shared = self.pieces_of(tx, *like, *chunk, ranges)?;
+                    self.patch(tx, *file, *chunk, patch, stripe)?;
+                    self.write(tx, *file, *chunk, &[], &shared)
+                }
                 None => invalid("a chunk has no content"),
             },
             Record::Holes { file, chunks } => self.punch(tx, *file, chunks.clone()),
@@ -264,6 +269,17 @@ impl Receiver {
             at += range.len() as u32;
         }
         if *patch == Patch::default() { Ok(()) } else { self.write(tx, file, chunk, &patch.holes, &pieces) }
+    }
+
+    /// What a file of the working tree has in these ranges of a chunk.
+    fn pieces_of(&self, tx: &Tx, file: FileId, chunk: u32, ranges: &[Range<u32>]) -> Done<Vec<Piece>> {
+        crate::format_level(tx)?.require(holdfast_objstore_base::level::Feature::SharedVersions)?;
+        let (ino, inode) = self.known(tx, file)?;
+        let all = if inode.kind() == Kind::File && are_ordered(ranges) { map_in(tx, ino, &inode, chunk)? } else { Vec::new() };
+        let pieces = Vec::from_iter(ranges.iter().flat_map(|range| map::within(&all, range.start, range.end)));
+        let is_complete =
+            pieces.iter().map(|piece| piece.len as usize).sum::<usize>() == ranges.iter().map(|range| range.len()).sum::<usize>();
+        if is_complete && !pieces.is_empty() { Ok(pieces) } else { invalid("it shares data that the replica does not have") }
     }
 
     fn share(&mut self, tx: &mut Tx, file: FileId, chunk: u32, source: InodeId) -> Done<()> {

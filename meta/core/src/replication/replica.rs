@@ -228,6 +228,8 @@ pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings
     for point in kept {
         points::store(tx, &points::Point { superseded: None, ..point });
     }
+    super::promotions::count(tx, ctx, &replica)?;
+    crate::events::resume(tx, ctx, bucket)?;
     replica.config.sealed_token = Default::default();
     Replica { is_promoted: true, is_demoted: false, verifying: None, ..replica }.store(tx);
     versions::tree::promoted(tx, ctx, bucket)?;
@@ -299,7 +301,7 @@ pub(crate) fn bucket_deleted(tx: &mut Tx, bucket: BucketId) -> Done<()> {
     if Site::of(tx, bucket)?.is_none() {
         return Ok(());
     }
-    for family in [keys::SITE, keys::REPLICA, keys::ROUND, keys::PINS, keys::COPIED_KEYS] {
+    for family in [keys::SITE, keys::REPLICA, keys::ROUND, keys::PINS, keys::PROMOTIONS, keys::COPIED_KEYS] {
         let prefix = bucket_key(family, bucket);
         rows(tx, &prefix, &keys::end_of(&prefix), usize::MAX)?.into_iter().for_each(|(key, _)| tx.delete(key));
     }

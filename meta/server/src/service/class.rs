@@ -29,7 +29,7 @@ impl Class {
             C::PutPart { .. } => by_inode(Stripes).growing(true),
             C::PutObject(_) => by_path(Stripes).growing(true),
             C::CompleteUpload { .. } => by_path(Orphans).growing(true),
-            C::DeleteObject { .. } => by_path(Orphans),
+            C::DeleteObject { .. } | C::DeleteObjectWithAgent { .. } => by_path(Orphans),
 
             // Neither is a Batch, because the mount has acknowledged its steps.
             C::Batch(steps) if steps.iter().any(|step| matches!(step.change, Change::Empty { .. })) => by_inode(Orphans),

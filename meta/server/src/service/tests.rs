@@ -10,6 +10,7 @@ mod conformance;
 mod diff;
 mod doubt;
 mod dumps;
+mod events;
 mod group;
 mod images;
 mod inspect;

@@ -94,7 +94,7 @@ pub(crate) struct Work {
     pub buckets: buckets::Buckets,
     finishing: finishing::Finishing,
     replication: replication::Replication,
-    events: events::Events,
+    pub(super) events: events::Events,
     /// Set while restored metadata is unconfirmed.
     unconfirmed: OnceLock<Arc<AtomicBool>>,
     packing: AtomicBool,

@@ -1,6 +1,6 @@
 //! What S3 clients see of an event, and the rules and filters that select it.
 
-use super::{Action, Cause, Event};
+use super::{Action, Cause, Event, Syntax};
 use crate::meta::{Kind, TimeNs, VersionId};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,9 @@ pub struct Notification {
     pub content: Option<(u64, String)>,
     pub version: Option<VersionId>,
     pub is_incomplete: bool,
+    pub user_agent: String,
+    /// Those of a new object. `None` unless the filter shows them.
+    pub headers: Option<Vec<(String, String)>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,8 +44,29 @@ pub struct Filter {
     pub kinds: Vec<NotificationKind>,
     pub prefix: String,
     pub suffix: String,
+    pub shows: Shows,
+}
+
+/// What a subscriber may learn beyond a listing. It is stored as one byte, whose lowest bit was a boolean at format level 6.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u8", into = "u8")]
+pub struct Shows {
     /// The subscriber may list the versions under the prefix.
-    pub shows_versions: bool,
+    pub versions: bool,
+    /// It may read the objects. A stored rule needs `Feature::EventDetails` for this.
+    pub metadata: bool,
+}
+
+impl From<u8> for Shows {
+    fn from(bits: u8) -> Self {
+        Self { versions: bits & 1 != 0, metadata: bits & 2 != 0 }
+    }
+}
+
+impl From<Shows> for u8 {
+    fn from(shows: Shows) -> Self {
+        u8::from(shows.versions) | (u8::from(shows.metadata) << 1)
+    }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,39 +82,52 @@ pub struct Rule {
 }
 
 impl Filter {
-    /// The notifications of an event that pass: at most one removal, and then at most one creation.
-    pub fn select(&self, number: u64, event: &Event) -> [Option<Notification>; 2] {
+    /// The notifications of an event that a webhook gets: at most one removal, and then at most one creation.
+    pub fn select(&self, syntax: Syntax, number: u64, event: &Event) -> [Option<Notification>; 2] {
+        self.select_as(&event.action, syntax, number, event)
+    }
+
+    /// The same for a listener. MinIO's clients mirror the current objects, and take each removal for that of the whole key.
+    pub fn select_for_listener(&self, number: u64, event: &Event) -> [Option<Notification>; 2] {
+        match &event.action {
+            Action::VersionRemoved => [None, None],
+            Action::Uncovered => self.select_as(&Action::Created, Syntax::Minio, number, event),
+            Action::LeftWithDirectory => self.select_as(&Action::Removed, Syntax::Minio, number, event),
+            action => self.select_as(action, Syntax::Minio, number, event),
+        }
+    }
+
+    fn select_as(&self, action: &Action, syntax: Syntax, number: u64, event: &Event) -> [Option<Notification>; 2] {
         use NotificationKind as N;
-        let is_expiry = event.cause == Cause::Expiry;
-        let removal = match &event.action {
+        let pass = |kind: N, path: &[u8]| self.pass(kind, path, syntax, number, event);
+        let is_expiry = event.details.cause == Cause::Expiry;
+        let removal = match action {
             Action::Renamed { from } if event.is_object || event.kind == Kind::Dir => {
-                let removal = self.pass(if event.version.is_some() { N::DeleteMarkerCreated } else { N::Delete }, from, number, event);
-                removal.map(|removal| Notification { content: None, version: None, is_incomplete: false, ..removal })
+                let removal = pass(if event.version.is_some() { N::DeleteMarkerCreated } else { N::Delete }, from);
+                removal.map(|removal| Notification { content: None, version: None, is_incomplete: false, headers: None, ..removal })
             }
             _ if !event.is_object => None,
             // Only a listing of versions shows such a name.
-            Action::VersionRemoved if !self.shows_versions => None,
+            Action::VersionRemoved if !self.shows.versions => None,
             Action::Removed | Action::VersionRemoved | Action::ObjectRemoved => {
-                self.pass(if is_expiry { N::Expired } else { N::Delete }, &event.path, number, event)
+                pass(if is_expiry { N::Expired } else { N::Delete }, &event.path)
             }
-            Action::MarkerCreated => {
-                self.pass(if is_expiry { N::ExpiredWithMarker } else { N::DeleteMarkerCreated }, &event.path, number, event)
-            }
-            Action::Created | Action::Renamed { .. } | Action::Uncovered | Action::Discarded => None,
+            Action::MarkerCreated => pass(if is_expiry { N::ExpiredWithMarker } else { N::DeleteMarkerCreated }, &event.path),
+            Action::Created | Action::Renamed { .. } | Action::Uncovered | Action::Discarded | Action::LeftWithDirectory => None,
         };
-        if event.content.is_none() || !matches!(event.action, Action::Created | Action::Renamed { .. }) {
+        if event.content.is_none() || !matches!(action, Action::Created | Action::Renamed { .. }) {
             return [removal, None];
         }
-        let kind = match event.cause {
+        let kind = match event.details.cause {
             Cause::Plain | Cause::Expiry => N::Put,
             Cause::Form => N::Post,
             Cause::Copy => N::Copy,
             Cause::Upload => N::CompleteMultipartUpload,
         };
-        [removal, self.pass(kind, &event.path, number, event)]
+        [removal, pass(kind, &event.path)]
     }
 
-    fn pass(&self, kind: NotificationKind, path: &[u8], number: u64, event: &Event) -> Option<Notification> {
+    fn pass(&self, kind: NotificationKind, path: &[u8], syntax: Syntax, number: u64, event: &Event) -> Option<Notification> {
         if !self.kinds.contains(&kind) {
             return None;
         }
@@ -98,9 +135,10 @@ impl Filter {
         if event.kind == Kind::Dir {
             key.to_mut().push('/');
         }
-        if key.len() > KEY_BYTES_MAX || !key.starts_with(&self.prefix) || !key.ends_with(&self.suffix) {
+        if key.len() > KEY_BYTES_MAX || !syntax.matches(&self.prefix, &self.suffix, &key) {
             return None;
         }
+        let shows_headers = self.shows.metadata && event.content.is_some();
         Some(Notification {
             kind,
             key: key.into(),
@@ -108,18 +146,24 @@ impl Filter {
             incarnation: event.incarnation,
             number,
             content: event.content.clone(),
-            version: event.version.filter(|_| self.shows_versions),
+            version: event.version.filter(|_| self.shows.versions),
             is_incomplete: event.is_incomplete,
+            user_agent: event.details.user_agent.clone(),
+            headers: shows_headers.then(|| event.details.headers.clone()),
         })
     }
 }
 
 impl Rule {
+    pub fn syntax(&self) -> Syntax {
+        Syntax::of_arn(&self.arn)
+    }
+
     /// What one webhook gets of an event. Each notification comes once, with the first rule that selects it.
     pub fn select<'a>(rules: &'a [Rule], webhook: &str, number: u64, event: &Event) -> Vec<(&'a Rule, Notification)> {
         let mut selected = [None, None];
         for rule in rules.iter().filter(|rule| rule.webhook == webhook) {
-            for (slot, found) in selected.iter_mut().zip(rule.filter.select(number, event)) {
+            for (slot, found) in selected.iter_mut().zip(rule.filter.select(rule.syntax(), number, event)) {
                 if slot.is_none() {
                     *slot = found.map(|notification| (rule, notification));
                 }

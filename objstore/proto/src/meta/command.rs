@@ -195,6 +195,8 @@ pub enum Command {
     SetDiskRecords(Vec<(crate::OsdId, Option<crate::disks::DiskRecord>)>),
     /// Needs format level 6. Replies `Done`.
     Events(Box<crate::events::EventChange>),
+    /// `DeleteObject` whose event names the client. Needs format level 7.
+    DeleteObjectWithAgent { bucket: BucketId, key: Name, condition: Condition, user_agent: String },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

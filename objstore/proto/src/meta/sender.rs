@@ -45,11 +45,14 @@ impl Command {
             C::ChangeVersion { change: super::VersionChange::Restore { .. }, .. } => (Unscoped, L::V6),
             C::Restore(_) | C::Protect { .. } | C::ChangeVersion { .. } | C::Expire(_) => (Unscoped, L::V3),
 
+            C::DeleteObjectWithAgent { .. } => (Unscoped, L::V7),
+            C::Events(change) if change.shows_metadata() => (Unscoped, L::V7),
             C::Events(change) if matches!(**change, crate::events::EventChange::SetRules { .. }) => (Unscoped, L::V6),
             C::Events(_) => (Service, L::V6),
 
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
             C::OpenLeasedSession { .. } => (ServiceForSession, L::V2),
+            C::Replication(_, change) if change.needs_level_7() => (ServiceForSession, L::V7),
             C::Repack(_) | C::Replication(..) => (ServiceForSession, L::V5),
 
             C::Evict { .. } | C::ReapOrphan { .. } | C::ForgetStripes { .. } | C::SwapStripe { .. } => (Service, L::V1),

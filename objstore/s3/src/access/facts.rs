@@ -46,6 +46,10 @@ impl Channel {
         Self { client, referer: headers.get(REFERER).cloned(), user_agent: headers.get(USER_AGENT).cloned() }
     }
 
+    pub fn user_agent(&self) -> Option<&HeaderValue> {
+        self.user_agent.as_ref()
+    }
+
     pub fn is_https(&self) -> bool {
         self.client.is_https
     }

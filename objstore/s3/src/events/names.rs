@@ -1,6 +1,6 @@
 //! The names of events, as AWS and MinIO write them.
 
-use holdfast_objstore_proto::events::{Filter, NotificationKind as N};
+use holdfast_objstore_proto::events::{Filter, NotificationKind as N, Shows};
 use s3s::{S3Result, s3_error};
 
 const KINDS: [N; 8] =
@@ -37,7 +37,7 @@ pub fn as_in_minio(kind: N) -> N {
     }
 }
 
-/// `shown_as` gives the kind under which the subscriber receives a notification. The filter hides versions.
+/// `shown_as` gives the kind under which the subscriber receives a notification. The filter hides versions and metadata.
 pub fn filter(names: &[impl AsRef<str>], prefix: &str, suffix: &str, shown_as: fn(N) -> N) -> S3Result<Filter> {
     if prefix.len().max(suffix.len()) > AFFIX_BYTES_MAX {
         return Err(s3_error!(InvalidArgument, "A prefix or a suffix has at most {AFFIX_BYTES_MAX} bytes."));
@@ -53,7 +53,7 @@ pub fn filter(names: &[impl AsRef<str>], prefix: &str, suffix: &str, shown_as: f
     if kinds.is_empty() {
         return Err(s3_error!(InvalidArgument, "These events never occur, because reads and attribute changes are not recorded. {hint}"));
     }
-    Ok(Filter { kinds, prefix: prefix.into(), suffix: suffix.into(), shows_versions: false })
+    Ok(Filter { kinds, prefix: prefix.into(), suffix: suffix.into(), shows: Shows::default() })
 }
 
 fn matches(given: &str, known: &str) -> bool {

@@ -6,8 +6,8 @@ use crate::access::rules::Rules;
 use crate::door::Inner;
 use crate::error;
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::events::{Cursor, Page, Start};
-use holdfast_objstore_proto::meta::Bucket;
+use holdfast_objstore_proto::events::{Action, Cursor, Notification, Page, Start};
+use holdfast_objstore_proto::meta::{Bucket, Kind, Name};
 use parking_lot::Mutex;
 use s3s::{S3Result, s3_error};
 use std::collections::HashMap;
@@ -38,6 +38,25 @@ pub struct Update {
     pub page: Page,
     /// Read after the page, so no event passes under a policy that was replaced before the event.
     pub rules: Arc<Rules>,
+    /// The number of the page's last event that puts a file at each path.
+    arrivals: HashMap<Name, u64>,
+}
+
+impl Update {
+    fn new(mut page: Page, rules: Arc<Rules>) -> Self {
+        // The next event may uncover an older version of the key, so the two go into one page.
+        if page.has_more && page.events.len() > 1 {
+            page.events.pop_if(|event| event.action == Action::Removed && event.version.is_some());
+        }
+        let files = page.numbered().filter(|(_, event)| event.kind == Kind::File && event.content.is_some());
+        let arrivals = files.map(|(number, event)| (event.path.clone(), number)).collect();
+        Self { page, rules, arrivals }
+    }
+
+    /// Whether it reports the removal of a key that exists again. A mirror would run that removal beside the copy, and may lose the copy.
+    pub fn is_outdated(&self, notification: &Notification) -> bool {
+        notification.content.is_none() && self.arrivals.get(notification.key.as_bytes()).is_some_and(|last| *last > notification.number)
+    }
 }
 
 pub struct Subscription {
@@ -105,7 +124,7 @@ async fn read(door: &Inner, name: &str, cursor: Cursor) -> S3Result<Option<Arc<U
     let Some(current) = door.rules.current(door, name, None).await?.filter(|current| current.bucket.id == cursor.bucket) else {
         return Ok(None);
     };
-    Ok(page.map_err(error::meta)?.ok().map(|page| Arc::new(Update { page, rules: current.rules })))
+    Ok(page.map_err(error::meta)?.ok().map(|page| Arc::new(Update::new(page, current.rules))))
 }
 
 impl Queue {

@@ -1,4 +1,4 @@
-//! A notification as JSON. The fields about the writer are present for strict parsers, and empty.
+//! A notification as JSON. Of the writer, only MinIO's records name the user agent. The other fields are there for strict parsers.
 //!
 //! | Receiver | `eventName` | The key `a b/c+` |
 //! |---|---|---|
@@ -7,12 +7,18 @@
 //! | A listener | `s3:ObjectCreated:Put` | `a b/c+` |
 
 use super::{names, rules};
+use crate::info::{KEPT, show_headers};
 use holdfast_objstore_base::date;
 use holdfast_objstore_proto::events::Notification;
-use serde_json::{Value, json};
+use holdfast_objstore_proto::meta::ObjectInfo;
+use hyper::HeaderMap;
+use hyper::header::HeaderName;
+use serde_json::{Map, Value, json};
 
 /// MinIO gives every rule this id.
 const DEFAULT_RULE_ID: &str = "Config";
+/// The writer's address is not recorded, but parsers insist on a valid one.
+const UNKNOWN_ADDRESS: &str = "0.0.0.0";
 
 pub fn webhook_body(bucket: &str, arn: &str, rule_id: &str, notification: &Notification) -> String {
     let rule_id = if rule_id.is_empty() { DEFAULT_RULE_ID } else { rule_id };
@@ -30,6 +36,10 @@ pub fn webhook_body(bucket: &str, arn: &str, rule_id: &str, notification: &Notif
     if let Value::Object(fields) = &mut record {
         fields.remove("source");
     }
+    if let Value::Object(fields) = &mut record["s3"]["object"] {
+        fields.remove("contentType");
+        fields.remove("userMetadata");
+    }
     json!({ "Records": [record] }).to_string()
 }
 
@@ -42,6 +52,11 @@ fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notificat
     if let Some((size, etag)) = &notification.content {
         object["size"] = (*size).into();
         object["eTag"] = etag.as_str().into();
+    }
+    if let Some(headers) = &notification.headers {
+        let metadata = user_metadata(headers);
+        object["contentType"] = metadata["content-type"].clone();
+        object["userMetadata"] = metadata.into();
     }
     if let Some(version) = notification.version {
         object["versionId"] = version.to_string().into();
@@ -57,7 +72,7 @@ fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notificat
         "eventTime": format!("{}.{:03}Z", date::iso(time_ns).trim_end_matches('Z'), time_ns / 1_000_000 % 1000),
         "eventName": format!("s3:{}", names::name(names::as_in_minio(notification.kind))),
         "userIdentity": { "principalId": "" },
-        "requestParameters": { "sourceIPAddress": "" },
+        "requestParameters": { "sourceIPAddress": UNKNOWN_ADDRESS },
         "responseElements": { "x-amz-request-id": "", "x-amz-id-2": "" },
         "s3": {
             "s3SchemaVersion": "1.0",
@@ -65,6 +80,23 @@ fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notificat
             "bucket": { "name": bucket, "ownerIdentity": { "principalId": "" }, "arn": format!("arn:aws:s3:::{bucket}") },
             "object": object,
         },
-        "source": { "host": "", "port": "", "userAgent": "" },
+        "source": { "host": "", "port": "", "userAgent": notification.user_agent },
     })
+}
+
+/// The headers that a GET would show. MinIO writes the standard ones in lower case, and the others as in `X-Amz-Meta-Name`.
+fn user_metadata(headers: &[(String, String)]) -> Map<String, Value> {
+    let mut shown = HeaderMap::new();
+    show_headers(&ObjectInfo { headers: headers.to_vec(), ..ObjectInfo::default() }, &mut shown);
+    let entry = |name: &HeaderName| {
+        let values = Vec::from_iter(shown.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())));
+        let name = if KEPT.contains(&name.as_str()) { name.to_string() } else { capitalized(name.as_str()) };
+        (name, Value::from(values.join(",")))
+    };
+    shown.keys().map(entry).collect()
+}
+
+fn capitalized(name: &str) -> String {
+    let previous = std::iter::once('-').chain(name.chars());
+    name.chars().zip(previous).map(|(letter, previous)| if previous == '-' { letter.to_ascii_uppercase() } else { letter }).collect()
 }

@@ -2,15 +2,16 @@
 
 use super::names;
 use crate::portable::{reason, xml};
-use holdfast_objstore_proto::events::{RULES_MAX, Rule, check_webhook_name};
+use holdfast_objstore_proto::events::{RULES_MAX, Rule, Syntax, check_webhook_name};
 use s3s::dto::{FilterRule, NotificationConfiguration, NotificationConfigurationFilter, QueueConfiguration, S3KeyFilter};
+use s3s::xml::{Serialize, Serializer};
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeSet;
 
 /// For an id or an ARN.
 const TEXT_BYTES_MAX: usize = 255;
 
-/// The rules have no author, and hide versions.
+/// The rules have no author, and hide versions and metadata.
 pub fn compile(configuration: NotificationConfiguration) -> S3Result<Vec<Rule>> {
     let NotificationConfiguration {
         event_bridge_configuration,
@@ -39,6 +40,15 @@ pub fn imported_rules(text: &str) -> Result<Vec<Result<Rule, String>>, String> {
     Ok(queues.into_iter().map(|queue| rule(queue).map_err(reason)).collect())
 }
 
+/// The document that [`imported_rules`] reads.
+pub fn exported_rules(rules: Vec<Rule>) -> Result<String, String> {
+    let configuration =
+        NotificationConfiguration { queue_configurations: Some(rules.into_iter().map(describe).collect()), ..Default::default() };
+    let mut document = Vec::new();
+    configuration.serialize(&mut Serializer::new(&mut document)).map_err(|error| error.to_string())?;
+    String::from_utf8(document).map_err(|error| error.to_string())
+}
+
 pub fn describe(rule: Rule) -> QueueConfiguration {
     let affixes = [("prefix", rule.filter.prefix), ("suffix", rule.filter.suffix)].into_iter().filter(|(_, value)| !value.is_empty());
     let affixes = Vec::from_iter(affixes.map(|(name, value)| FilterRule { name: Some(name.to_string().into()), value: Some(value) }));
@@ -53,7 +63,7 @@ pub fn describe(rule: Rule) -> QueueConfiguration {
 
 /// Such a rule gets MinIO's records, and any other gets those of AWS.
 pub fn is_minio(arn: &str) -> bool {
-    arn.starts_with("arn:minio:")
+    Syntax::of_arn(arn) == Syntax::Minio
 }
 
 fn rule(queue: QueueConfiguration) -> S3Result<Rule> {

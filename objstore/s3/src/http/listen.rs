@@ -13,7 +13,7 @@ use crate::events::{self, names, record};
 use crate::policy::Action;
 use crate::service::Timed;
 use bytes::Bytes;
-use holdfast_objstore_proto::events::Filter;
+use holdfast_objstore_proto::events::{Filter, Syntax};
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Response};
@@ -91,11 +91,12 @@ impl Listener {
         if Caller::of(&head.extensions).is_anonymous() || authenticate::signing(&head.headers, query).is_version_2 {
             return Err(s3_error!(AccessDenied, "Listening needs a request with Signature Version 4."));
         }
-        let listing = Kind::Listing { prefix: query.get("prefix"), delimiter: None, max_keys: None };
+        let listed = query.get("prefix").and_then(|prefix| Syntax::Minio.listed_prefixes(prefix).pop());
+        let listing = Kind::Listing { prefix: listed.as_deref(), delimiter: None, max_keys: None };
         let need = Need::bucket(Action::ListenBucketNotification, &bucket, listing);
         let access = access::authorize(&door, &head.extensions, &head.headers, need).await?;
         let mut options = parse_options(query)?;
-        access.limit_filter(&head.extensions, &head.headers, &mut options.filter)?;
+        access.limit_listener(&head.extensions, &head.headers, &mut options.filter)?;
         let subscription = readers::subscribe(&door, &access.bucket()?).await?;
         let session_token = authenticate::session_token(&head, query).map(Into::into);
         Ok(Self {
@@ -137,8 +138,11 @@ impl Listener {
         let Some(update) = &self.current else { return lines };
         let first = self.subscription.first;
         for (number, event) in update.page.numbered().filter(|(number, _)| *number >= first) {
-            lines
-                .extend(self.options.filter.select(number, event).iter().flatten().map(|found| record::listener_line(&self.bucket, found)));
+            let selected = self.options.filter.select_for_listener(number, event).into_iter().flatten();
+            for mut found in selected.filter(|found| !update.is_outdated(found)) {
+                found.headers.take_if(|stored| !self.access.may_read(&self.head.extensions, &self.head.headers, &found.key, stored));
+                lines += &record::listener_line(&self.bucket, &found);
+            }
             self.subscription.first = number.saturating_add(1);
             if lines.len() >= CHUNK_BYTES {
                 break;

@@ -78,7 +78,7 @@ pub async fn complete(
     let bucket = door.bucket(&session, &i.bucket).await?;
     // A retry after success finds no upload; metadata remembers what it answered.
     let mut condition = conditions.direct.clone();
-    let info = match all_parts(&session, bucket.id, id).await {
+    let mut info = match all_parts(&session, bucket.id, id).await {
         Ok((upload, stored)) => {
             if upload.key != i.key.as_bytes() {
                 return Err(S3ErrorCode::NoSuchUpload.into());
@@ -99,6 +99,7 @@ pub async fn complete(
         Err(e) => return Err(e),
     };
     let (checksums, expected_etag) = (info.checksums.clone(), info.etag.clone());
+    crate::events::mark_agent(door, &mut info, &r.extensions, &r.headers);
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let caller = Caller::of(&r.extensions);
     let command = Command::CompleteUpload {

@@ -120,6 +120,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         }
         let checksums = info.checksums.clone();
         crate::events::mark(door, &mut info, COPY_HEADER);
+        crate::events::mark_agent(door, &mut info, &r.extensions, &r.headers);
         let caller = Caller::of(&r.extensions);
         let put = PutObject {
             bucket: bucket.id,

@@ -3,7 +3,7 @@
 use crate::access::Access;
 use crate::conditions::WriteConditions;
 use crate::door::{Inner, Session};
-use crate::{directories, error, versioning};
+use crate::{directories, error, events, versioning};
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_proto::meta::{Bucket, Command, Condition, Governance, Reply, VersionChange, VersionId};
 use s3s::dto::*;
@@ -22,7 +22,8 @@ pub async fn one(door: &Arc<Inner>, r: S3Request<DeleteObjectInput>) -> S3Result
     let governance = access.governance(&i.key, i.version_id.as_deref(), None, i.bypass_governance_retention);
     let session = door.session().await?;
     let bucket = access.bucket()?;
-    let marker = remove(door, &session, &bucket, (&i.key, i.version_id.as_deref()), condition, governance).await?;
+    let user_agent = events::user_agent(door, &r.extensions, &r.headers);
+    let marker = remove(door, &session, &bucket, (&i.key, i.version_id.as_deref()), condition, governance, user_agent).await?;
     let (delete_marker, version_id) = (marker.map(|_| true), marker.map(|id| id.to_string()).or(i.version_id));
     Ok(S3Response::new(DeleteObjectOutput { delete_marker, version_id, request_charged: None }))
 }
@@ -35,13 +36,17 @@ async fn remove(
     (key, version): (&str, Option<&str>),
     condition: Condition,
     governance: Governance,
+    user_agent: Option<String>,
 ) -> S3Result<Option<VersionId>> {
     let version = versioning::parse_id(version)?;
     let command = if version.is_some() && versioning::is_available(door, bucket) {
         Command::ChangeVersion { bucket: bucket.id, key: super::key(key), version, change: VersionChange::Delete { condition, governance } }
     } else {
         versioning::check_null(version)?;
-        Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition }
+        match user_agent {
+            Some(user_agent) => Command::DeleteObjectWithAgent { bucket: bucket.id, key: super::key(key), condition, user_agent },
+            None => Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition },
+        }
     };
     match door.commit(session, command).await.map_err(error::meta)? {
         Reply::MarkerAdded(marker) => Ok(Some(marker)),
@@ -71,15 +76,17 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
     let bucket = access.bucket()?;
     let quiet = delete.quiet.unwrap_or(false);
     let bypass = r.input.bypass_governance_retention;
+    let user_agent = events::user_agent(door, &r.extensions, &r.headers);
     let done: Vec<(ObjectIdentifier, S3Result<Option<VersionId>>)> = stream::iter(delete.objects)
         .map(|o| {
             let (door, session, bucket) = (door.clone(), session.clone(), &bucket);
+            let user_agent = user_agent.clone();
             async move {
                 let (version, etag) = (o.version_id.as_deref(), o.e_tag.as_ref());
                 let result = match access.check_deletion(&door, &o.key, version, etag).await.and_then(|()| condition_of(&o)) {
                     Ok(condition) => {
-                        remove(&door, &session, bucket, (&o.key, version), condition, access.governance(&o.key, version, etag, bypass))
-                            .await
+                        let governance = access.governance(&o.key, version, etag, bypass);
+                        remove(&door, &session, bucket, (&o.key, version), condition, governance, user_agent).await
                     }
                     Err(e) => Err(e),
                 };

@@ -4,6 +4,7 @@ use crate::access::{Access, Caller};
 use crate::door::Inner;
 use crate::error;
 use crate::events::{self, rules};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::EventChange;
 use holdfast_objstore_proto::meta::Command;
 use s3s::dto::{
@@ -27,7 +28,8 @@ pub async fn put(door: &Inner, r: S3Request<PutInput>) -> S3Result<S3Response<Pu
     let access = Access::of(&r.extensions)?;
     let mut rules = rules::compile(r.input.notification_configuration)?;
     for rule in &mut rules {
-        access.limit_filter(&r.extensions, &r.headers, &mut rule.filter)?;
+        access.limit_rule(&r.extensions, &r.headers, rule)?;
+        rule.filter.shows.metadata &= door.config.level.has(Feature::EventDetails);
         rule.author = Caller::of(&r.extensions).access_key().unwrap_or("anonymous").into();
     }
     let change = EventChange::SetRules { bucket: access.bucket()?.id, rules };

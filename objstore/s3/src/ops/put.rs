@@ -45,6 +45,7 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     if r.extensions.get::<events::FromForm>().is_some() {
         events::mark(door, &mut info, FORM_HEADER);
     }
+    events::mark_agent(door, &mut info, &r.extensions, &r.headers);
     let caller = Caller::of(&r.extensions);
     let condition = conditions.for_commit(&session, bucket.id, &r.input.key).await?;
     let command = |stripes| {

@@ -119,6 +119,12 @@ impl Policy {
         allowing.map(|statement| statement.effect_on(sender)).max().unwrap_or(Verdict::Silent)
     }
 
+    /// Whether a statement about the action is a Deny, or has a condition or a NotResource.
+    pub fn has_exceptions(&self, action: Action) -> bool {
+        let is_plain = |statement: &Statement| !statement.denies && !statement.resources.negated && statement.conditions.is_empty();
+        self.statements.iter().any(|statement| statement.actions.contains(action) && !is_plain(statement))
+    }
+
     /// Whether a statement allows something to unknown senders.
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(|statement| {

@@ -10,7 +10,9 @@ use holdfast_meta_core::{KvRead, StateError, events, read};
 use holdfast_meta_server::{Delivery, PostError, Receivers};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::events::{Action, Cursor, Endpoint, Event, EventChange, Filter, Gap, NotificationKind as N, Rule, Start};
+use holdfast_objstore_proto::events::{
+    Action, Cursor, Endpoint, Event, EventChange, Filter, Gap, NotificationKind as N, Rule, Shows, Start, Syntax,
+};
 use holdfast_objstore_proto::meta::{Kind, ListItem, ListQuery, Name};
 use parking_lot::Mutex;
 use std::cell::{Cell, RefCell};
@@ -64,7 +66,7 @@ impl Receivers for Receiver {
                     numbers.push(notification.number);
                 }
             }
-            if count % 7 < 2 { Err(PostError { reason: "no answer".into(), is_rejection: false }) } else { Ok(()) }
+            if count % 7 < 2 { Err(PostError { reason: "no answer".into(), ..PostError::default() }) } else { Ok(()) }
         })
     }
 }
@@ -85,7 +87,8 @@ impl Consumers {
 pub fn rule() -> Rule {
     let kinds =
         vec![N::Put, N::Post, N::Copy, N::CompleteMultipartUpload, N::Delete, N::DeleteMarkerCreated, N::Expired, N::ExpiredWithMarker];
-    Rule { webhook: WEBHOOK.into(), filter: Filter { kinds, shows_versions: true, ..Filter::default() }, ..Rule::default() }
+    let shows = Shows { versions: true, metadata: false };
+    Rule { webhook: WEBHOOK.into(), filter: Filter { kinds, shows, ..Filter::default() }, ..Rule::default() }
 }
 
 /// Catches up, or else starts at `cursor`. As for a real consumer, the listing is newer than the cursor.
@@ -181,7 +184,7 @@ fn check_cause(run: &Run, gap: Gap) -> Result<(), Broken> {
 impl Feed {
     fn replay(&mut self, number: u64, event: &Event) {
         if let Some((_, expected)) = &mut self.expected {
-            for notification in rule().filter.select(number, event).into_iter().flatten() {
+            for notification in rule().filter.select(Syntax::Literal, number, event).into_iter().flatten() {
                 expected.entry(notification.key).or_default().push(number);
             }
         }
@@ -193,7 +196,8 @@ impl Feed {
         };
         match &event.action {
             Action::VersionRemoved | Action::ObjectRemoved => return,
-            Action::Removed | Action::MarkerCreated | Action::Discarded => return remove(&event.path),
+            Action::LeftWithDirectory if event.kind == Kind::Dir => return,
+            Action::Removed | Action::MarkerCreated | Action::Discarded | Action::LeftWithDirectory => return remove(&event.path),
             Action::Renamed { from } => remove(from),
             Action::Created | Action::Uncovered => {}
         }

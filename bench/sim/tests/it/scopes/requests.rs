@@ -121,6 +121,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::PutObject(put(bucket, own)),
         C::PutObjectWithUmask(put(bucket, own), 0),
         C::DeleteObject { bucket, key: KEY, condition: condition() },
+        C::DeleteObjectWithAgent { bucket, key: KEY, condition: condition(), user_agent: "a".into() },
         C::SetObjectHeader { bucket, key: KEY, name: "a".into(), value: None },
         C::CreateUpload { bucket, key: KEY, info: info() },
         C::PutPart { bucket, upload, number: 1, size, etag, checksums, extents, stripes, inline },

@@ -136,6 +136,7 @@ impl Receiver {
                     tracing::warn!("a health message to the webhook {} failed: {}", target.name, error.reason);
                 }
                 let pause = self.failure.as_ref().map_or(CHECK_INTERVAL, |earlier| RETRY_PAUSE_MAX.min(2 * earlier.pause));
+                let pause = pause.max(error.retry_after.unwrap_or_default());
                 self.failure = Some(Failure { reason: error.reason, at: Instant::now(), pause });
             }
         }

@@ -1,7 +1,9 @@
-//! Signs a message and posts it once. The signature is HMAC-SHA256 over `ID.TIMESTAMP.BODY`, with the secret as its key.
+//! Signs a message and posts it once. The signature is HMAC-SHA256 over `ID.TIMESTAMP.BODY`, with the sealed key.
 //!
 //! It follows no redirect, and verifies TLS against the system's certificates. Of a response, it reports only the status code.
 
+use super::credentials::Address;
+use super::failures::{self, failure};
 use super::url::Url;
 use crate::admin::control::Cluster;
 use crate::node::keys::Keyring;
@@ -24,21 +26,21 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
+use parking_lot::Mutex;
 use rustls::{ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
-use std::error::Error;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// A body within these limits is read and discarded, so that its connection can be used again.
 const DRAIN_BYTES_MAX: usize = 16 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
-/// These codes blame the message. Any other failure is retried until the event is trimmed.
-const REJECTIONS: [u16; 3] = [400, 413, 422];
+/// Reading the system's certificates takes milliseconds, so failures repeat it at most this often.
+const RELOAD_PAUSE: Duration = Duration::from_secs(5);
 
 type Pool = Client<HttpsConnector<HttpConnector>, String>;
 
@@ -46,14 +48,14 @@ pub(super) struct Poster {
     cluster: u128,
     keyring: Weak<Keyring>,
     runtime: Handle,
-    /// A process without webhooks never reads the certificates.
-    pool: Arc<LazyLock<Pool>>,
+    /// With the time of its creation. A process without webhooks never reads the certificates.
+    pool: Mutex<(Arc<LazyLock<Pool>>, Instant)>,
 }
 
 impl Poster {
     pub fn new(control: &Cluster) -> Self {
         let keyring = Arc::downgrade(&control.keyring);
-        Self { cluster: control.node.storage.layout.cluster, keyring, runtime: Handle::current(), pool: Arc::new(LazyLock::new(pool)) }
+        Self { cluster: control.node.storage.layout.cluster, keyring, runtime: Handle::current(), pool: Mutex::new(lazy_pool()) }
     }
 
     /// For a message that is never repeated.
@@ -65,14 +67,20 @@ impl Poster {
         let request = self.request(endpoint, id, body).map_err(failure)?;
         // Dropping the set cancels the exchange.
         let mut task = JoinSet::new();
-        task.spawn_on(exchange(self.pool.clone(), request), &self.runtime);
-        task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(failure("the node is stopping")))
+        let pool = self.pool.lock().0.clone();
+        task.spawn_on(exchange(pool, request), &self.runtime);
+        let outcome = task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(failure("the node is stopping")));
+        if outcome.as_ref().is_err_and(failures::is_about_certificates) && self.pool.lock().1.elapsed() >= RELOAD_PAUSE {
+            *self.pool.lock() = lazy_pool();
+        }
+        outcome
     }
 
     fn request(&self, endpoint: &Endpoint, id: &str, body: String) -> Result<Request<String>, &'static str> {
         let lost = "it was sealed with a key that is lost; give `holdfast webhook set` its --url and --secret-file";
         let open = |sealed: &Secret| self.keyring.upgrade().and_then(|keyring| keyring.open(&sealed.0)).ok_or(lost);
-        let url = Url::parse(&String::from_utf8_lossy(&open(&endpoint.url)?))?;
+        let address = Address::decode(&open(&endpoint.url)?);
+        let url = Url::parse(&address.url)?;
         let timestamp = RealClock.wall_ns() / 1_000_000_000;
         let mac = Hmac::<Sha256>::new_from_slice(&open(&endpoint.secret)?).expect("HMAC takes a key of any length");
         let signature = mac.chain_update(format!("{id}.{timestamp}.")).chain_update(&body).finalize().into_bytes();
@@ -82,7 +90,7 @@ impl Poster {
             .header("webhook-id", id)
             .header("webhook-timestamp", timestamp)
             .header("webhook-signature", format!("v1,{}", STANDARD.encode(signature)));
-        if let Some(authorization) = url.authorization {
+        if let Some(authorization) = address.bearer_token.map(|token| format!("Bearer {token}")).or(url.authorization) {
             request = request.header(AUTHORIZATION, authorization);
         }
         request.body(body).map_err(|_| "its URL is malformed")
@@ -109,27 +117,14 @@ pub(super) fn random_text<const BYTES: usize>() -> String {
 async fn exchange(pool: Arc<LazyLock<Pool>>, request: Request<String>) -> Result<(), PostError> {
     let response =
         timeout(TIMEOUT, pool.request(request)).await.map_err(|_| failure(format!("no answer within {} s", TIMEOUT.as_secs())))?;
-    let response = response.map_err(|error| failure(root_cause(&error)))?;
-    let status = response.status();
-    let mut body = Limited::new(response.into_body(), DRAIN_BYTES_MAX);
+    let (head, body) = response.map_err(|error| failures::of_connection(&error))?.into_parts();
+    let mut body = Limited::new(body, DRAIN_BYTES_MAX);
     let _ = timeout(DRAIN_TIMEOUT, async { while body.frame().await.is_some_and(|frame| frame.is_ok()) {} }).await;
-    if status.is_success() {
-        return Ok(());
-    }
-    let hint = if status.is_redirection() { ", and redirects are not followed" } else { "" };
-    Err(PostError {
-        reason: format!("it answered with HTTP {}{hint}", status.as_u16()),
-        is_rejection: REJECTIONS.contains(&status.as_u16()),
-    })
+    if head.status.is_success() { Ok(()) } else { Err(failures::of_response(head.status, &head.headers)) }
 }
 
-fn failure(reason: impl Into<String>) -> PostError {
-    PostError { reason: reason.into(), is_rejection: false }
-}
-
-/// The text may quote the names in a receiver's certificate.
-fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), root_cause)
+fn lazy_pool() -> (Arc<LazyLock<Pool>>, Instant) {
+    (Arc::new(LazyLock::new(pool)), Instant::now())
 }
 
 fn pool() -> Pool {

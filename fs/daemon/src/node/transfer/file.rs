@@ -24,6 +24,23 @@ pub struct SettingsFile {
     pub new_buckets: Option<String>,
     pub buckets: Vec<BucketEntry>,
     pub keys: Vec<KeyEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub webhooks: Vec<WebhookEntry>,
+}
+
+/// The path and the query of a URL may be secret, so only an export with secrets has the three optional values.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct WebhookEntry {
+    pub name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub secret: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bearer_token: Option<String>,
+    pub buckets: Vec<String>,
+    pub health: bool,
 }
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
@@ -36,9 +53,11 @@ pub struct BucketEntry {
     pub quotas: Vec<QuotaEntry>,
     pub schedules: Vec<ScheduleEntry>,
     pub s3: BucketSettings,
-    /// S3's XML document. An export leaves it out, as it does the webhooks.
+    /// S3's XML document.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub notifications: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keep_events_seconds: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
@@ -97,8 +116,9 @@ impl SettingsFile {
         ensure!(file.holdfast_settings == VERSION, "it needs \"holdfast_settings\": {VERSION}, as `holdfast cluster export` writes it");
         file.new_buckets.as_deref().map(buckets::shape).transpose().context("new_buckets")?;
         let mut seen = BTreeSet::new();
-        for (kind, name) in file.buckets.iter().map(|b| ("bucket", &b.name)).chain(file.keys.iter().map(|key| ("key", &key.access_key))) {
-            ensure!(!name.is_empty(), "every bucket needs a name, and every key an access_key");
+        let names = file.buckets.iter().map(|b| ("bucket", &b.name)).chain(file.keys.iter().map(|key| ("key", &key.access_key)));
+        for (kind, name) in names.chain(file.webhooks.iter().map(|webhook| ("webhook", &webhook.name))) {
+            ensure!(!name.is_empty(), "every webhook and every bucket needs a name, and every key an access_key");
             ensure!(seen.insert((kind, name)), "the {kind} {name} is listed twice");
         }
         Ok(file)
@@ -117,6 +137,9 @@ impl BucketEntry {
             || directories.windows(2).any(|two| two[1].starts_with(&two[0]))
         {
             return Err("the paths of quotas cannot be nested, or contain . or ..".into());
+        }
+        if self.keep_events_seconds == Some(0) {
+            return Err("events are kept for at least one second".into());
         }
         let is_valid = |s: &ScheduleEntry| {
             s.every_seconds > 0 && (s.every_seconds..=s.every_seconds.saturating_mul(SCHEDULED_SNAPSHOTS_MAX)).contains(&s.keep_seconds)

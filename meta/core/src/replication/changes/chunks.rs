@@ -34,6 +34,15 @@ impl Comparison {
             ChunkDifference::of(old.as_ref().zip(before.as_ref()), (&new, &after), ino, chunk)
         }))
     }
+
+    /// The ranges of a chunk at which two files of the point refer to the same data.
+    pub fn shared_ranges(&self, kv: &dyn KvRead, [ino, like]: [InodeId; 2], chunk: u32) -> Result<MetaResult<Vec<Range<u32>>>, StateError> {
+        split(self.views(kv).and_then(|(_, view)| {
+            let own = map_in(&view, ino, &publish::file(&view, ino)?, chunk)?;
+            let other = map_in(&view, like, &publish::file(&view, like)?, chunk)?;
+            Ok(divide(&own, &without(&own, &other)).0)
+        }))
+    }
 }
 
 fn append(ranges: &mut Vec<Range<u32>>, next: Range<u32>) {

@@ -10,6 +10,7 @@ use crate::{KvRead, StateError, bucket, chunk, dir};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{MetaResult, ObjectLock, TimeNs};
 use holdfast_objstore_proto::replication::Record;
+use std::ops::Range;
 
 /// What happens to a locked version, from harmless to harmful.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -21,18 +22,19 @@ pub enum LockChange {
     Vanished,
 }
 
-/// A version in a tree moves to a copy when its file changes. The replica shares the data of an honest copy with the older point.
-fn have_same_map((base, before): (&View, InodeId), (point, after): (&View, InodeId)) -> Done<bool> {
-    let old = dir::inode(base, before)?;
-    let new = dir::inode(point, after)?;
-    let mut from = 0;
-    while let Some(index) = chunk::next(base, before, &old, from)?.into_iter().chain(chunk::next(point, after, &new, from)?).min() {
-        if map_in(base, before, &old, index)? != map_in(point, after, &new, index)? {
-            return Ok(false);
-        }
-        from = index + 1;
-    }
-    Ok(old.size == new.size)
+/// What one page does to the locked versions.
+pub struct LockChanges {
+    pub worst: LockChange,
+    /// The inodes in the base and in the point of each version that has moved. In a tree, a version moves to a copy when its file
+    /// changes. It has vanished unless the two have the same bytes.
+    pub moved: Vec<[InodeId; 2]>,
+}
+
+/// A chunk in which a moved version refers to other stripes than before.
+pub struct UnsharedChunk {
+    pub chunk: u32,
+    /// The ranges with data, in the base and in the point.
+    pub ranges: [Vec<Range<u32>>; 2],
 }
 
 impl Comparison {
@@ -40,12 +42,37 @@ impl Comparison {
         Ok(Settings::of(kv, self.point.bucket)?.has_lock)
     }
 
-    /// The worst change among the records of one page. A retention counts if it ends after `time`.
-    pub fn lock_change(&self, kv: &dyn KvRead, records: &[Record], time: TimeNs) -> Result<MetaResult<LockChange>, StateError> {
-        split(self.worst_lock_change(kv, records, time / 1_000_000))
+    /// A retention counts if it ends after `time`.
+    pub fn lock_changes(&self, kv: &dyn KvRead, records: &[Record], time: TimeNs) -> Result<MetaResult<LockChanges>, StateError> {
+        let mut moved = Vec::new();
+        split(self.worst_lock_change(kv, records, time / 1_000_000, &mut moved).map(|worst| LockChanges { worst, moved }))
     }
 
-    fn worst_lock_change(&self, kv: &dyn KvRead, records: &[Record], time_ms: i64) -> Done<LockChange> {
+    /// The first such chunk from `from` on. The replica usually shares all data of an honest copy with the older point.
+    pub fn next_unshared_chunk(
+        &self,
+        kv: &dyn KvRead,
+        [before, after]: [InodeId; 2],
+        mut from: u32,
+    ) -> Result<MetaResult<Option<UnsharedChunk>>, StateError> {
+        split(self.views(kv).and_then(|(base, point)| {
+            let Some(base) = base else { return Ok(None) };
+            let old = dir::inode(&base, before)?;
+            let new = dir::inode(&point, after)?;
+            while let Some(index) = chunk::next(&base, before, &old, from)?.into_iter().chain(chunk::next(&point, after, &new, from)?).min()
+            {
+                let maps = [map_in(&base, before, &old, index)?, map_in(&point, after, &new, index)?];
+                if maps[0] != maps[1] {
+                    let ranges = maps.map(|map| Vec::from_iter(map.iter().map(|piece| piece.start..piece.end())));
+                    return Ok(Some(UnsharedChunk { chunk: index, ranges }));
+                }
+                from = index + 1;
+            }
+            Ok(None)
+        }))
+    }
+
+    fn worst_lock_change(&self, kv: &dyn KvRead, records: &[Record], time_ms: i64, moved: &mut Vec<[InodeId; 2]>) -> Done<LockChange> {
         let (Some(base), point) = self.views(kv)? else { return Ok(LockChange::None) };
         let root = bucket::by_id(kv, self.point.bucket)?.flat_root();
         let binds = |lock: ObjectLock| lock.legal_hold == Some(true) || lock.retention.is_some_and(|kept| kept.until_ms > time_ms);
@@ -58,13 +85,14 @@ impl Comparison {
             };
             let find = |view: &View| -> Done<_> { Ok(History::of(view, self.point.bucket, root, key)?.at(view, sequence)?) };
             let Some(old) = find(&base)?.filter(|old| binds(old.lock)) else { continue };
-            let mut new = find(&point)?;
-            if let Some(moved) = new.filter(|new| new.ino != old.ino) {
-                let is_same = match old.ino.zip(moved.ino).filter(|_| root.is_none()) {
-                    Some((before, after)) => have_same_map((&base, before), (&point, after))?,
-                    None => false,
-                };
-                new = is_same.then_some(moved);
+            let new = find(&point)?;
+            if let Some(copy) = new.filter(|new| new.ino != old.ino) {
+                match old.ino.zip(copy.ino).filter(|_| root.is_none()) {
+                    Some((before, after)) if dir::inode(&base, before)?.size == dir::inode(&point, after)?.size => {
+                        moved.push([before, after]);
+                    }
+                    _ => return Ok(LockChange::Vanished),
+                }
             }
             match new {
                 // Lifting a legal hold leaves `Some(false)`.

@@ -6,5 +6,6 @@ mod histories;
 mod obstacles;
 mod protection;
 mod roles;
-mod site;
+pub(super) mod site;
+mod versions;
 mod workload;

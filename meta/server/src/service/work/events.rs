@@ -1,14 +1,15 @@
 //! The leader's work on event logs: it serves readers, delivers notifications to webhooks, and trims.
 //!
-//! The worker runs one lane for each bucket and webhook. It commits their progress once a second, and nothing while the logs are idle.
+//! The worker runs one lane for each bucket and webhook. It commits their progress once a second, and reads no row while the logs are idle.
 //! The process supplies HTTP as [`Receivers`].
 
 mod feed;
 mod lane;
+mod rest;
 mod status;
 mod trimming;
 
-pub use lane::{Delivery, PostError, Receivers};
+pub use lane::{Blame, Delivery, PostError, Receivers};
 pub use status::{EventStatus, WebhookStatus};
 
 use super::super::core::Core;
@@ -20,6 +21,7 @@ use holdfast_objstore_proto::events::{EventChange, Progress};
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use lane::Lane;
 use parking_lot::Mutex;
+use rest::Rest;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -37,6 +39,8 @@ pub(crate) struct Events {
     last_reads: feed::LastReads,
     /// By webhook: why its last health message failed.
     health_failures: Mutex<BTreeMap<String, String>>,
+    #[cfg(test)]
+    pub rounds: Mutex<u64>,
 }
 
 impl Default for Events {
@@ -47,6 +51,8 @@ impl Default for Events {
             lanes: Mutex::default(),
             last_reads: feed::LastReads::default(),
             health_failures: Mutex::default(),
+            #[cfg(test)]
+            rounds: Mutex::default(),
         }
     }
 }
@@ -54,8 +60,15 @@ impl Default for Events {
 impl Service {
     /// Starts the delivery to webhooks. Only the first call has an effect.
     pub fn deliver_events_to(&self, receivers: Arc<dyn Receivers>) {
-        self.core.work.events.receivers.get_or_init(|| receivers);
+        if self.core.work.events.receivers.set(receivers).is_ok() {
+            wake_worker(&self.core);
+        }
     }
+}
+
+/// Asks for a round, as a change of a log does.
+fn wake_worker(core: &Core) {
+    core.state.event_logs.any_changed.notify_one();
 }
 
 pub(super) async fn run(core: Arc<Core>) {
@@ -67,9 +80,10 @@ pub(super) async fn run(core: Arc<Core>) {
 async fn run_rounds(core: &Arc<Core>, tasks: &mut JoinSet<()>) {
     loop {
         match round(core, tasks).await {
-            Ok(Logs::Unused) => core.state.event_logs.any_changed.notified().await,
+            Ok(None) => core.state.event_logs.any_changed.notified().await,
+            Ok(Some(rest)) => rest.wait(core).await,
             Err(MetaError::Failed(_)) => return,
-            Ok(Logs::Used) | Err(MetaError::NotLeader) => tokio::time::sleep(ROUND_INTERVAL).await,
+            Err(MetaError::NotLeader) => tokio::time::sleep(ROUND_INTERVAL).await,
             Err(error) => {
                 core.work.events.worker.fail(error);
                 tokio::time::sleep(ROUND_INTERVAL).await;
@@ -78,12 +92,13 @@ async fn run_rounds(core: &Arc<Core>, tasks: &mut JoinSet<()>) {
     }
 }
 
-enum Logs {
-    Used,
-    Unused,
-}
-
-async fn round(core: &Arc<Core>, tasks: &mut JoinSet<()>) -> MetaResult<Logs> {
+/// Returns `None` if no bucket has events.
+async fn round(core: &Arc<Core>, tasks: &mut JoinSet<()>) -> MetaResult<Option<Rest>> {
+    #[cfg(test)]
+    {
+        *core.work.events.rounds.lock() += 1;
+    }
+    let mut rest = Rest::new(core)?;
     let mut logs = core.view_applied(|kv| events::logs(kv).map(Ok))?;
     logs.retain(|log| log.is_wanted() || log.oldest.is_some());
     let positions = stored_positions(core, &logs)?;
@@ -92,7 +107,8 @@ async fn round(core: &Arc<Core>, tasks: &mut JoinSet<()>) -> MetaResult<Logs> {
     feed::forget_listeners(core, &logs).await?;
     trimming::trim(core, &mut logs).await?;
     core.work.events.worker.advance(0);
-    Ok(if logs.is_empty() { Logs::Unused } else { Logs::Used })
+    logs.iter().for_each(|log| rest.add(core, log));
+    Ok(if logs.is_empty() { None } else { Some(rest) })
 }
 
 fn stored_positions(core: &Core, logs: &[Log]) -> MetaResult<BTreeMap<LaneId, u64>> {

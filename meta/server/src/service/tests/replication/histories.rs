@@ -57,7 +57,6 @@ impl History<'_> {
     /// Promotes the target in the middle of a round. The former source then gives up what it has not sent.
     async fn fail_over(&mut self) {
         let (old, new) = (self.target.image(), self.source.image());
-        // A resync makes the source drop the common point.
         let is_resync = self.rng.below(3) == 0;
         self.target.change(ReplicationChange::RequestRound { is_resync }).await;
         let (stage, mut steps) = (["detach", "records", "sweep", "sweep"][self.rng.below(4) as usize], 0);
@@ -74,7 +73,7 @@ impl History<'_> {
         self.kept[0].push((self.source.service.demote(&n("home"), on_request()).await.unwrap(), new));
         self.swap();
         self.source.churn(&mut self.rng, 10, self.may_lock).await;
-        self.catch_up(is_resync || self.may_lock).await;
+        self.catch_up(self.may_lock).await;
     }
 
     fn stage(&self) -> &'static str {

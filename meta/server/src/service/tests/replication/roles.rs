@@ -3,7 +3,7 @@
 use super::super::rig::n;
 use super::site::{MIB, SECOND_NS, Site, assert_same, on_request, pair};
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_proto::meta::{MetaResult, Shape, TimeNs, Xattrs};
+use holdfast_objstore_proto::meta::{Command, MetaResult, Shape, TimeNs, Xattrs};
 use holdfast_objstore_proto::replication::{ReplicaConfig, ReplicationChange};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -169,4 +169,47 @@ async fn a_second_replica_cannot_use_the_token_of_the_first() {
     assert!(other.try_sync(false).await.unwrap_err().contains("another replica"));
     source.file("later", 100).await;
     assert_eq!(target.sync().await.data_bytes, 100);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failback_after_an_interrupted_resync_sends_only_the_new_writes() {
+    let (first, second) = pair(Shape::Tree, 0).await;
+    first.file("old", 100).await;
+    second.sync().await;
+    first.file("unsent", 8 * MIB).await;
+    second.change(ReplicationChange::Configure(ReplicaConfig { bytes_per_second: 64 << 10, ..on_request() })).await;
+    second.change(ReplicationChange::RequestRound { is_resync: true }).await;
+    sleep(Duration::from_secs(1)).await;
+    assert!(second.status().round.is_some());
+    second.service.promote(&n("home"), None, None).await.unwrap();
+    second.file("new", 7).await;
+    first.service.demote(&n("home"), on_request()).await.unwrap();
+    assert_eq!(first.sync().await.data_bytes, 7);
+    assert_same(&first.image(), &second.image());
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_numbers_of_promotions_name_the_later_primary_when_only_an_old_point_is_common() {
+    let (mut primary, mut replica) = pair(Shape::Tree, 0).await;
+    for round in 0..3 {
+        primary.file(round.to_string(), 100).await;
+        primary.service.demote(&n("home"), on_request()).await.unwrap();
+        replica.sync().await;
+        replica.service.promote(&n("home"), None, None).await.unwrap();
+        std::mem::swap(&mut primary, &mut replica);
+    }
+    primary.file("sent", 100).await;
+    replica.sync().await;
+    // The source loses their newest point, as after a revoked token or a resync of release 0.5.0.
+    let unpin = ReplicationChange::Unpin { token: 1, keep: None };
+    primary.service.propose(Command::Replication(primary.bucket.id, Box::new(unpin))).await.unwrap();
+    replica.service.promote(&n("home"), None, None).await.unwrap();
+    let (older, later) = (primary, replica);
+    later.file("new", 100).await;
+    assert_refused(later.service.check_demotion(&n("home"), &on_request()).await, "older primary");
+    older.service.check_demotion(&n("home"), &on_request()).await.unwrap();
+    older.service.demote(&n("home"), on_request()).await.unwrap();
+    older.sync().await;
+    assert_same(&older.image(), &later.image());
+    older.check();
 }

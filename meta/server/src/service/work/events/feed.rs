@@ -93,6 +93,12 @@ impl Core {
     }
 }
 
+/// When the log stops recording for its listeners, unless one of them reads before.
+pub(super) fn listeners_due(core: &Core, log: &Log) -> Option<TimeNs> {
+    let (time, _) = *core.work.events.last_reads.0.lock().get(&log.bucket).filter(|_| log.is_listened)?;
+    Some(time.saturating_add(LISTENER_MEMORY_NS))
+}
+
 /// `logs` are in the order of their buckets.
 pub(super) async fn forget_listeners(core: &Core, logs: &[Log]) -> MetaResult<()> {
     let last_reads = &core.work.events.last_reads.0;

@@ -2,7 +2,7 @@
 //!
 //! A notification is posted only after the earlier ones for its key have ended. It ends when it is acknowledged, skipped or trimmed.
 
-use super::LaneId;
+use super::{LaneId, wake_worker};
 use crate::service::cold::Rows;
 use crate::service::core::Core;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -15,9 +15,10 @@ use holdfast_objstore_proto::meta::{MetaResult, Name};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// For one webhook, over all its buckets.
 const POSTS_MAX: usize = 16;
@@ -26,6 +27,9 @@ const WINDOW_EVENTS: usize = 64;
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(60);
 const REJECTIONS_MAX: u32 = 10;
+/// An unclear rejection skips a notification only once the webhook has acknowledged others between this many of its attempts.
+/// One would also occur at the start of an outage, and one at its end.
+const SINGLED_OUT_MIN: u32 = 3;
 /// A lane lets commits gather for this long, so that a busy bucket does not wake it for each one.
 const GATHER: Duration = Duration::from_millis(10);
 
@@ -43,19 +47,44 @@ pub struct Delivery {
     pub notification: Notification,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct PostError {
     /// A sentence for the operator, without the URL or the response's body.
     pub reason: String,
+    pub blame: Blame,
+    /// The receiver wants no message for this long.
+    pub retry_after: Option<Duration>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Blame {
+    #[default]
+    Receiver,
     /// The receiver works, and refuses this message.
-    pub is_rejection: bool,
+    Message,
+    /// A broken receiver gives the same answer to every message.
+    Unclear,
+}
+
+/// What the lanes of one webhook share.
+struct Shared {
+    posts: Semaphore,
+    acknowledged: AtomicU64,
+    /// The end of the pause that the receiver at this endpoint has asked for.
+    pause: Mutex<Option<(Endpoint, Instant)>>,
+}
+
+impl Shared {
+    fn paused_until(&self, endpoint: &Endpoint) -> Option<Instant> {
+        self.pause.lock().as_ref().filter(|(paused, until)| paused == endpoint && *until > Instant::now()).map(|(_, until)| *until)
+    }
 }
 
 pub(super) struct Lane {
     bucket: BucketId,
     webhook: String,
     receivers: Arc<dyn Receivers>,
-    posts: Arc<Semaphore>,
+    shared: Arc<Shared>,
     pub state: Mutex<LaneState>,
 }
 
@@ -81,6 +110,10 @@ struct Waiting {
     is_posting: bool,
     attempts: u32,
     rejections: u32,
+    /// The webhook's count of acknowledgements at the last rejection.
+    acknowledged: Option<u64>,
+    /// The rejections before which that count had grown.
+    singled_out: u32,
     failure: Option<String>,
 }
 
@@ -93,17 +126,19 @@ struct Window {
 impl Lane {
     /// `sibling` is any other lane of the same webhook.
     pub fn new((bucket, webhook): LaneId, receivers: Arc<dyn Receivers>, sibling: Option<&Lane>) -> Self {
-        let posts = sibling.map_or_else(|| Arc::new(Semaphore::new(POSTS_MAX)), |sibling| sibling.posts.clone());
-        Self { bucket, webhook, receivers, posts, state: Mutex::default() }
+        let new = || Arc::new(Shared { posts: Semaphore::new(POSTS_MAX), acknowledged: AtomicU64::new(0), pause: Mutex::default() });
+        let shared = sibling.map_or_else(new, |sibling| sibling.shared.clone());
+        Self { bucket, webhook, receivers, shared, state: Mutex::default() }
     }
 
     /// Ends when no rule names the webhook, or when the state has failed.
     pub async fn run(self: Arc<Self>, core: Arc<Core>) {
         while let Ok(Some(settings)) = core.view_applied(|kv| self.settings(kv).map(Ok)) {
             if self.deliver(&core, &settings).await.is_err() {
-                return;
+                break;
             }
         }
+        wake_worker(&core);
     }
 
     fn settings(&self, kv: &dyn KvRead) -> Result<Option<Settings>, StateError> {
@@ -132,7 +167,7 @@ impl Lane {
                 waiting.is_posting = true;
                 posts.push(self.post(&settings.endpoint, waiting.delivery.clone(), waiting.attempts));
             }
-            self.publish(&window, &log);
+            self.publish(core, &window, &log);
             tokio::select! {
                 biased;
                 Some((delivery, outcome)) = posts.next() => self.settle(core, &mut window, &delivery, outcome),
@@ -164,6 +199,8 @@ impl Lane {
                 is_posting: false,
                 attempts: 0,
                 rejections: 0,
+                acknowledged: None,
+                singled_out: 0,
                 failure: None,
             });
         }
@@ -179,8 +216,16 @@ impl Lane {
         if attempts > 0 {
             sleep(RETRY_PAUSE_MIN.saturating_mul(2u32.saturating_pow(attempts - 1)).min(RETRY_PAUSE_MAX)).await;
         }
-        let _permit = self.posts.acquire().await;
+        let _permit = self.shared.posts.acquire().await;
+        while let Some(until) = self.shared.paused_until(endpoint) {
+            sleep_until(until).await;
+        }
         let outcome = self.receivers.post(endpoint, &delivery).await;
+        if let Err(PostError { retry_after: Some(pause), .. }) = &outcome {
+            let until = Instant::now() + *pause;
+            let longest = self.shared.paused_until(endpoint).map_or(until, |earlier| earlier.max(until));
+            *self.shared.pause.lock() = Some((endpoint.clone(), longest));
+        }
         (delivery, outcome)
     }
 
@@ -188,26 +233,43 @@ impl Lane {
         let Some(index) = window.waiting.iter().position(|waiting| Arc::ptr_eq(&waiting.delivery, delivery)) else { return };
         let Err(error) = outcome else {
             core.metrics.notifications_delivered.inc();
+            self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
             window.waiting.remove(index);
             return;
         };
         let waiting = &mut window.waiting[index];
         waiting.is_posting = false;
         waiting.attempts = waiting.attempts.saturating_add(1);
-        waiting.rejections += u32::from(error.is_rejection);
         waiting.failure = Some(error.reason);
-        if waiting.rejections >= REJECTIONS_MAX {
+        if error.blame == Blame::Receiver {
+            return;
+        }
+        let acknowledged = self.shared.acknowledged.load(Ordering::Relaxed);
+        if waiting.acknowledged.replace(acknowledged).is_some_and(|before| before < acknowledged) {
+            waiting.singled_out += 1;
+        }
+        waiting.rejections = waiting.rejections.saturating_add(1);
+        if waiting.rejections >= REJECTIONS_MAX && (error.blame == Blame::Message || waiting.singled_out >= SINGLED_OUT_MIN) {
             let sequencer = delivery.notification.sequencer();
-            tracing::warn!(sequencer, "the webhook {} has rejected a notification {REJECTIONS_MAX} times; it is skipped", self.webhook);
+            tracing::warn!(
+                sequencer,
+                "the webhook {} has rejected a notification {} times; it is skipped",
+                self.webhook,
+                waiting.rejections
+            );
             self.state.lock().skipped += 1;
             window.waiting.remove(index);
         }
     }
 
-    fn publish(&self, window: &Window, log: &Log) {
+    fn publish(&self, core: &Core, window: &Window, log: &Log) {
         let mut state = self.state.lock();
         let mut numbers = window.waiting.iter().map(|waiting| waiting.delivery.notification.number);
-        state.next = numbers.find(|number| *number >= log.first).unwrap_or(window.unread);
+        let next = numbers.find(|number| *number >= log.first).unwrap_or(window.unread);
+        if next != state.next || state.skipped > 0 {
+            wake_worker(core);
+        }
+        state.next = next;
         state.failure = window.waiting.iter().find_map(|waiting| waiting.failure.clone());
     }
 }

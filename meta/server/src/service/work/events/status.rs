@@ -61,12 +61,22 @@ impl Service {
         *self.core.work.events.health_failures.lock() = failures;
     }
 
+    /// A promotion skips numbers. Of the events before it, at most one page is counted.
+    fn events_from(&self, log: &Log, number: u64) -> MetaResult<u64> {
+        let numbers = log.next.saturating_sub(number);
+        if numbers <= log.bytes {
+            return Ok(numbers);
+        }
+        let page = self.read(|kv| events::stored_from(kv, log.bucket, number, usize::MAX))?;
+        Ok(page.iter().filter(|stored| stored.number < log.unbroken_from).count() as u64 + log.next.saturating_sub(log.unbroken_from))
+    }
+
     fn add_backlog(&self, status: &mut WebhookStatus, log: &Log, position: u64) -> MetaResult<()> {
         let id = (log.bucket, status.webhook.name.clone());
         let lane = self.core.work.events.lanes.lock().get(&id).map(|(lane, _)| lane.state.lock().clone()).unwrap_or_default();
         status.failure = status.failure.take().or(lane.failure);
         if let Some(oldest) = self.read(|kv| events::stored_from(kv, log.bucket, position.max(lane.next).max(log.first), 1))?.first() {
-            status.backlog += log.next.saturating_sub(oldest.number);
+            status.backlog += self.events_from(log, oldest.number)?;
             status.lag = status.lag.max(Duration::from_nanos(now(&self.core).saturating_sub(oldest.event.time).max(0).unsigned_abs()));
         }
         Ok(())

@@ -6,7 +6,7 @@ use crate::service::cold::Rows;
 use crate::service::core::Core;
 use holdfast_meta_core::events::{self, Log, Stored};
 use holdfast_objstore_proto::events::EventChange;
-use holdfast_objstore_proto::meta::{DAY_NS, MetaResult};
+use holdfast_objstore_proto::meta::{DAY_NS, MetaResult, TimeNs};
 use tokio::time::Instant;
 
 /// For all logs together: about eight million events.
@@ -24,8 +24,10 @@ pub(super) async fn trim(core: &Core, logs: &mut [Log]) -> MetaResult<()> {
     for log in logs.iter_mut() {
         while Instant::now() < deadline && trim_obsolete(core, log).await? {}
     }
-    let total: u64 = logs.iter().map(|log| log.bytes).sum();
-    let mut excess = if total > BYTES_MIN { total.saturating_sub(budget(core)) } else { 0 };
+    if Instant::now() >= deadline {
+        super::wake_worker(core);
+    }
+    let mut excess = excess(core, logs.iter().map(|log| log.bytes).sum());
     while excess > 0
         && let Some(largest) = logs.iter_mut().max_by_key(|log| log.bytes)
     {
@@ -35,6 +37,20 @@ pub(super) async fn trim(core: &Core, logs: &mut [Log]) -> MetaResult<()> {
         }
     }
     Ok(())
+}
+
+/// The bytes by which all logs together are too large.
+pub(super) fn excess(core: &Core, total: u64) -> u64 {
+    if total > BYTES_MIN { total.saturating_sub(budget(core)) } else { 0 }
+}
+
+/// When the oldest event is trimmed for its age.
+pub(super) fn due(log: &Log) -> Option<TimeNs> {
+    Some(log.oldest?.saturating_add_unsigned(with_slack(log.keep_ns.unwrap_or(DAY_NS).unsigned_abs())))
+}
+
+fn with_slack(keep_ns: u64) -> u64 {
+    keep_ns + EXPIRY_SLACK_NS.min(keep_ns / 8)
 }
 
 fn budget(core: &Core) -> u64 {
@@ -56,7 +72,7 @@ async fn trim_obsolete(core: &Core, log: &mut Log) -> MetaResult<bool> {
     // The distance counts in both directions. Otherwise one event from a clock that was far ahead would keep all later ones.
     let time = now(core);
     let keep_ns = log.keep_ns.unwrap_or(DAY_NS).unsigned_abs();
-    if needed_from <= log.first && time.abs_diff(oldest) <= keep_ns + EXPIRY_SLACK_NS.min(keep_ns / 8) {
+    if needed_from <= log.first && time.abs_diff(oldest) <= with_slack(keep_ns) {
         return Ok(false);
     }
     Ok(trim_page(core, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > keep_ns).await? > 0)

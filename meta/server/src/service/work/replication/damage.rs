@@ -4,13 +4,14 @@
 
 use super::super::super::core::Core;
 use super::super::retention::now;
+use super::data::{self, Ranges};
 use super::stopped;
 use super::turn::Turn;
 use bytes::Bytes;
-use holdfast_meta_core::replication::{self, Comparison, HELD_MAX, LockChange, Loss, Measurement, Point, Replica};
-use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{DAY_NS, MetaResult, TimeNs};
+use holdfast_meta_core::replication::{self, Comparison, HELD_MAX, LockChange, Loss, Measurement, Point, Replica, UnsharedChunk};
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, DAY_NS, MetaResult, TimeNs};
 use holdfast_objstore_proto::replication::{PointId, ReplicationChange};
+use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -29,6 +30,20 @@ pub(super) struct Measured {
 
 fn from_to(base: &Point, point: &Point) -> Comparison {
     Comparison { base: Some(base.snapshot.clone()), point: point.snapshot.clone() }
+}
+
+/// The whole chunk, with zeros between the ranges.
+fn with_holes(read: &Ranges, data: &[Bytes]) -> Vec<u8> {
+    let data = data.concat();
+    let mut chunk = vec![0; CHUNK_BYTES as usize];
+    let mut at = 0;
+    for range in &read.ranges {
+        if let Some(bytes) = data.get(at..at + range.len()) {
+            chunk[range.start as usize..range.end as usize].copy_from_slice(bytes);
+        }
+        at += range.len();
+    }
+    chunk
 }
 
 impl Turn {
@@ -144,11 +159,38 @@ impl Turn {
         let mut next = self.core.view_applied(|kv| comparison.may_have_locks(kv).map(Ok))?.then(Bytes::new);
         while let Some(cursor) = next {
             let page = self.core.view_applied(|kv| comparison.page(kv, &cursor))?;
-            worst = worst.max(self.core.view_applied(|kv| comparison.lock_change(kv, &page.records, time))?);
+            let changes = self.core.view_applied(|kv| comparison.lock_changes(kv, &page.records, time))?;
+            worst = worst.max(changes.worst);
+            for inodes in changes.moved {
+                if !self.have_same_bytes(from, to, inodes).await? {
+                    return Ok(LockChange::Vanished);
+                }
+            }
             next = page.next.filter(|_| worst < LockChange::Vanished);
             tokio::task::yield_now().await;
         }
         Ok(worst)
+    }
+
+    /// Compares a file of `from` with one of `to`. An unreadable file counts as different.
+    async fn have_same_bytes(&self, from: &Point, to: &Point, inodes: [InodeId; 2]) -> MetaResult<bool> {
+        let comparison = from_to(from, to);
+        let mut next = 0;
+        while let Some(unshared) = self.core.view_applied(|kv| comparison.next_unshared_chunk(kv, inodes, next))? {
+            let UnsharedChunk { chunk, ranges: [before, after] } = unshared;
+            let reads = [
+                Ranges { ino: from.snapshot.tag().inode(inodes[0]), chunk, ranges: before },
+                Ranges { ino: to.snapshot.tag().inode(inodes[1]), chunk, ranges: after },
+            ];
+            let results = data::read(&self.core, &reads).await?;
+            let [Ok(before), Ok(after)] = &results[..] else { return Ok(false) };
+            if with_holes(&reads[0], before) != with_holes(&reads[1], after) {
+                return Ok(false);
+            }
+            next = chunk + 1;
+            tokio::task::yield_now().await;
+        }
+        Ok(true)
     }
 
     /// A replica takes no new point for a pin, so the id is not used.

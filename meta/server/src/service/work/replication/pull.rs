@@ -7,9 +7,11 @@ use super::turn::{TURN, Turn};
 use super::wire::{Answer, Points, Reply, Request, Wanted, ask, digest, malformed};
 use super::{Source, stopped};
 use bytes::Bytes;
-use holdfast_meta_core::read;
+use holdfast_meta_client::Appended;
 use holdfast_meta_core::replication::{self, Comparison, Point, Replica, Role};
+use holdfast_meta_core::{format_level, read};
 use holdfast_objstore_base::exec;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use holdfast_objstore_proto::replication::{Content, FileId, KeyPosition, PAGE_RECORDS_MAX, ReceivedPage, Record, VersionState};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -58,6 +60,8 @@ impl Turn {
     async fn list(&self, round: u64, points: Points, cursor: Bytes, pages: mpsc::Sender<Fetching>) -> MetaResult<()> {
         let (source, shown, mut links, mut next) = (self.source().await?, self.shown()?, Links::default(), Some(cursor));
         let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.core.runtime.clone());
+        let may_share = self.core.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::SharedVersions);
+        let mut versions = Versions::default();
         while let Some(cursor) = next {
             let is_first = cursor.is_empty();
             let Answer { reply: Reply::Changes(page), wire_bytes, .. } = ask(&*source, &Request::Changes(points, cursor.clone())).await?
@@ -75,6 +79,7 @@ impl Turn {
             if is_first && points.base.is_none() && is_silent && self.core.is_tree_with_versions(self.bucket)? {
                 records.push(Record::OnlyListed { from: KeyPosition { key: Bytes::new(), below: u64::MAX }, to: None });
             }
+            let likes = if may_share { versions.likes(&records) } else { Vec::new() };
             let chunks = records.iter().filter(|record| matches!(record, Record::Chunk { .. })).count() as u64;
             let page = ReceivedPage { round, records, next: page.next, wire_bytes, ..Default::default() };
             let (Ok(place), mut fetching) = (pages.reserve().await, Fetching::new()) else { break };
@@ -82,7 +87,7 @@ impl Turn {
                 fetching.spawn(std::future::ready(Ok(page)));
             } else {
                 let ids = self.stripe_ids(chunks + u64::from(chunks > 1)).await?;
-                let fetch = Fetch { core: self.core.clone(), source: source.clone(), shown: shown.clone(), points, ids, announced };
+                let fetch = Fetch { core: self.core.clone(), source: source.clone(), shown: shown.clone(), points, ids, announced, likes };
                 fetching.spawn_on(exec::background(fetch.run(page)), &runtime);
             }
             place.send(fetching);
@@ -126,6 +131,42 @@ impl Links {
     }
 }
 
+/// A file by its id, and by its inode at the source.
+type Like = (FileId, InodeId);
+
+/// The versions of a key arrive from the newest to the oldest. In a tree, each usually shares most of its data with the one before it.
+#[derive(Default)]
+struct Versions {
+    /// The object of the last version record, if it is in a tree.
+    announced: Option<FileId>,
+    current: Option<Like>,
+    /// All its chunks precede those of `current`, and pages are committed in order.
+    previous: Option<Like>,
+}
+
+impl Versions {
+    /// For each chunk among the records, the version with which it may share data.
+    fn likes(&mut self, records: &[Record]) -> Vec<Option<Like>> {
+        let mut likes = Vec::new();
+        for record in records {
+            match record {
+                Record::Version(version) => {
+                    self.announced = version.object.as_ref().filter(|object| object.has_links).map(|object| object.id)
+                }
+                &Record::Chunk { file, source, is_whole: true, .. } if self.announced == Some(file) => {
+                    if self.current != Some((file, source)) {
+                        self.previous = self.current.replace((file, source));
+                    }
+                    likes.push(self.previous);
+                }
+                Record::Chunk { .. } => likes.push(None),
+                _ => {}
+            }
+        }
+        likes
+    }
+}
+
 struct Fetch {
     core: Arc<Core>,
     source: Arc<dyn Source>,
@@ -134,20 +175,31 @@ struct Fetch {
     ids: (StripeId, SessionId, SessionEpoch),
     /// The last version of the earlier pages.
     announced: Option<Box<VersionState>>,
+    /// One for each chunk, or none at all.
+    likes: Vec<Option<Like>>,
 }
 
 impl Fetch {
     async fn run(self, mut page: ReceivedPage) -> MetaResult<ReceivedPage> {
         let (wanted, own) = self.wanted(&page.records).await?;
-        let Answer { reply: Reply::Read(patches), data, wire_bytes } = ask(&*self.source, &Request::Read(self.points, wanted)).await?
-        else {
-            return malformed();
+        let likes = Appended(self.likes.iter().map(|like| like.map(|(_, ino)| ino)).collect());
+        let Answer { reply, data, wire_bytes } = ask(&*self.source, &Request::Read(self.points, wanted, likes)).await?;
+        let (patches, mut shared) = match reply {
+            Reply::Read(patches) => (patches, Vec::new().into_iter()),
+            Reply::ReadShared(patches, shared) => (patches, shared.into_iter()),
+            _ => return malformed(),
         };
         if patches.len() != own.len() || data.len() > STRIPE_BYTES_MAX as usize {
             return malformed();
         }
-        for (patch, own) in patches.into_iter().zip(own) {
-            page.contents.push(patch.map(Content::Patch).or(own.map(Content::Shared)).map_or_else(malformed, Ok)?);
+        for (index, (patch, own)) in patches.into_iter().zip(own).enumerate() {
+            let ranges = shared.next().unwrap_or_default();
+            page.contents.push(match (patch, own, self.likes.get(index)) {
+                (None, Some(own), _) => Content::Shared(own),
+                (Some(patch), ..) if ranges.is_empty() => Content::Patch(patch),
+                (Some(patch), _, Some(&Some((like, _)))) => Content::Derived { patch, like, ranges },
+                _ => return malformed(),
+            });
         }
         page.wire_bytes += wire_bytes;
         if data.is_empty() {

@@ -1,7 +1,7 @@
 //! The checks before a bucket changes its role. They ask the other site, and keep its newer writes from being discarded.
 //!
-//! No clock orders the two sites. Of two that have both taken writes, the *later primary* is the one that has received their newest
-//! common point: it was promoted after the other had taken that point.
+//! No clock orders the two sites. Of two that have both taken writes, the *later primary* is the one whose promotion has replaced the
+//! other's. If their numbers do not tell, it is the one that has received their newest common point, and was promoted after that.
 
 use super::super::super::core::Core;
 use super::source::BASES_MAX;
@@ -9,7 +9,7 @@ use super::stopped;
 use super::wire::{SiteRole, Standing, inspect};
 use crate::Service;
 use holdfast_meta_core::read;
-use holdfast_meta_core::replication::{self, Goal, Point, Role};
+use holdfast_meta_core::replication::{self, Goal, Point, Promotions, Role};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult, Name};
 use holdfast_objstore_proto::replication::{PointId, ReplicaConfig};
@@ -21,10 +21,15 @@ pub(super) const TOKEN_IN_USE: &str = "another replica uses this token; create o
 
 impl Core {
     /// Whether following a source from `common` would undo writes that this bucket took after its promotion.
-    pub(super) fn is_later_primary(&self, common: &Point) -> MetaResult<bool> {
+    pub(super) fn is_later_primary(&self, common: &Point, source: &Promotions) -> MetaResult<bool> {
         // An unsent point with later writes stems from an earlier demotion.
         let was_promoted = matches!(common.role, Role::Received | Role::Unsent);
-        Ok(was_promoted && self.has_writes_since(common)?)
+        let is_later = self.promotions(common.snapshot.bucket)?.is_later_than(source).unwrap_or(was_promoted);
+        Ok(is_later && self.has_writes_since(common)?)
+    }
+
+    pub(super) fn promotions(&self, bucket: BucketId) -> MetaResult<Promotions> {
+        self.view_applied(|kv| replication::promotions(kv, bucket).map(Ok))
     }
 
     fn has_writes_since(&self, point: &Point) -> MetaResult<bool> {
@@ -62,7 +67,8 @@ impl Service {
             return if replica.is_demoted && has_begun { refuse() } else { Ok(Vec::new()) };
         };
         let common = points.iter().find(|point| Some(point.id) == source.common);
-        if !source.has_changed || (replica.is_demoted && common.map_or(Ok(false), |common| self.core.is_later_primary(common))?) {
+        let is_later = |common| self.core.is_later_primary(common, &source.promotions.0);
+        if !source.has_changed || (replica.is_demoted && common.map_or(Ok(false), is_later)?) {
             return Ok(Vec::new());
         }
         match source.role {
@@ -82,7 +88,10 @@ impl Service {
         }
         let points = self.core.recent_points(id)?;
         let standing = self.core.standing_of(config, &points).await?;
-        let common = standing.filter(|source| source.role == SiteRole::Primary).and_then(|source| source.common);
+        let Some(source) = standing.filter(|source| source.role == SiteRole::Primary) else { return Ok(()) };
+        if self.core.promotions(id)?.is_later_than(&source.promotions.0) == Some(false) {
+            return Ok(());
+        }
         // The mounts commit what they have queued.
         drop(self.core.freeze(id).await?);
         // A bucket that has undone its demotion was promoted at a point of its own, which the other site may never have received.
@@ -90,9 +99,10 @@ impl Service {
         let promoted_at = points.iter().find(|point| Some(point.snapshot.number) == base);
         let is_later = |common: &Point| -> MetaResult<bool> {
             let since_common = promoted_at.filter(|point| point.snapshot.number >= common.snapshot.number);
-            Ok(self.core.is_later_primary(common)? || since_common.map_or(Ok(false), |point| self.core.has_writes_since(point))?)
+            Ok(self.core.is_later_primary(common, &source.promotions.0)?
+                || since_common.map_or(Ok(false), |point| self.core.has_writes_since(point))?)
         };
-        match points.iter().find(|point| Some(point.id) == common) {
+        match points.iter().find(|point| Some(point.id) == source.common) {
             Some(common) if is_later(common)? => stopped(
                 "the other site is an older primary, and lacks the writes since this bucket's promotion; demote that site first. \
                  --force follows it anyway, and leaves those writes only in a snapshot",

@@ -3,23 +3,34 @@
 use super::super::super::core::Core;
 use super::super::retention::now;
 use super::data::{self, Ranges, WHOLE_CHUNK};
-use super::wire::{Begin, Points, Reply, Request, SiteRole, Standing, Wanted, digest};
+use super::wire::{Begin, OfferNotes, Points, Reply, Request, SiteRole, Standing, Wanted, digest};
 use super::{stopped, unreadable, verify};
 use crate::Service;
 use bytes::Bytes;
+use holdfast_meta_client::Appended;
 use holdfast_meta_core::replication::{self, ChunkDifference, Comparison, Role};
 use holdfast_meta_core::snapshot::Snapshot;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::gather::slice;
 use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name};
 use holdfast_objstore_proto::replication::{BucketSettings, Offer, PAGE_RECORDS_MAX, Patch, PointId, ReplicationChange};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::Range;
 
 /// The bases that a target may name.
 pub(super) const BASES_MAX: usize = 256;
+/// For one chunk. It bounds the size of a reply, and further ranges are sent as data.
+const SHARED_RANGES_MAX: usize = 256;
+
+/// A chunk that is about to be read.
+struct Planned<'a> {
+    wanted: &'a Wanted,
+    difference: ChunkDifference,
+    /// The target takes these ranges from another file.
+    shared: Vec<Range<u32>>,
+}
 
 impl Service {
     /// Answers one request of a target. The caller has checked that `token` may replicate the bucket.
@@ -35,7 +46,8 @@ impl Service {
             Request::Begin(begin) => {
                 // Read first, because a round that ends meanwhile makes the point younger.
                 let status = self.replica_status(&bucket.name).ok().filter(|status| !status.replica.is_promoted);
-                data.extend(status.map(|status| Bytes::copy_from_slice(&now(core).saturating_sub(status.as_of).to_le_bytes())));
+                let age = status.map_or(0, |status| now(core).saturating_sub(status.as_of));
+                data.push(OfferNotes { age, promotions: self.read(|kv| replication::promotions(kv, bucket.id))? }.encode());
                 self.offer(token, bucket, begin).await?
             }
             Request::Inspect(points) => Reply::Standing(self.standing(token, bucket.id, &points)?),
@@ -43,10 +55,10 @@ impl Service {
                 Some(comparison) => Reply::Changes(core.view(|kv| comparison.page(kv, &cursor))?),
                 None => Reply::UnknownPoint,
             },
-            Request::Read(points, wanted) => match pinned(core, bucket.id, token, points)? {
-                Some(comparison) => match read(core, &comparison, &wanted, &mut data).await {
+            Request::Read(points, wanted, Appended(likes)) => match pinned(core, bucket.id, token, points)? {
+                Some(comparison) => match read(core, &comparison, &wanted, &likes, &mut data).await {
                     Err(MetaError::Stale) => return Ok(Reply::UnknownPoint.encode(&[])),
-                    patches => Reply::Read(patches?),
+                    reply => reply?,
                 },
                 None => Reply::UnknownPoint,
             },
@@ -109,6 +121,7 @@ impl Service {
                 common: common.map(|common| common.id),
                 pinned: replication::pins(kv, bucket, token)?.points.iter().map(|(id, _)| *id).collect(),
                 contents: shown.map_or_else(|| replication::contents(kv, bucket), |shown| Ok(shown.contents))?,
+                promotions: Appended(replication::promotions(kv, bucket)?),
             })
         })
     }
@@ -137,37 +150,67 @@ fn pinned(core: &Core, bucket: BucketId, token: u64, points: Points) -> MetaResu
 }
 
 /// Appends the data of the patches to `sent`. Small files are read together, because they share stripes.
-async fn read(core: &Core, comparison: &Comparison, wanted: &[Wanted], sent: &mut Vec<Bytes>) -> MetaResult<Vec<Option<Patch>>> {
+async fn read(
+    core: &Core,
+    comparison: &Comparison,
+    wanted: &[Wanted],
+    likes: &[Option<InodeId>],
+    sent: &mut Vec<Bytes>,
+) -> MetaResult<Reply> {
+    let mut all_shared = Vec::new();
     let (mut patches, mut group, mut group_bytes) = (Vec::new(), Vec::new(), 0);
     for (index, chunk) in wanted.iter().enumerate() {
         if index >= PAGE_RECORDS_MAX || patches.iter().flatten().map(Patch::data_bytes).sum::<u64>() > STRIPE_BYTES_MAX.into() {
             return stopped("the request asks for more than one page");
         }
-        let difference = core.view(|kv| comparison.chunk(kv, chunk.ino, chunk.chunk))?;
+        let mut difference = core.view(|kv| comparison.chunk(kv, chunk.ino, chunk.chunk))?;
+        let mut shared = match likes.get(index) {
+            Some(&Some(like)) if difference.is_whole => core.view(|kv| comparison.shared_ranges(kv, [chunk.ino, like], chunk.chunk))?,
+            _ => Vec::new(),
+        };
+        shared.truncate(SHARED_RANGES_MAX);
+        // Only a digest needs the bytes that are not sent.
+        if chunk.digest.is_none() {
+            difference.added = difference.added.iter().flat_map(|range| outside(range, &shared)).collect();
+        }
         group_bytes += difference.data_bytes_max();
-        group.push((chunk, difference));
+        all_shared.push(shared.clone());
+        group.push(Planned { wanted: chunk, difference, shared });
         if group_bytes >= STRIPE_BYTES_MAX || index + 1 == wanted.len() {
             patches.extend(read_group(core, comparison, std::mem::take(&mut group), sent).await?);
             group_bytes = 0;
         }
     }
-    Ok(patches)
+    Ok(if all_shared.iter().all(Vec::is_empty) { Reply::Read(patches) } else { Reply::ReadShared(patches, all_shared) })
+}
+
+/// The parts of `range` that none of the ascending `others` covers.
+fn outside(range: &Range<u32>, others: &[Range<u32>]) -> Vec<Range<u32>> {
+    let mut parts = Vec::new();
+    let mut start = range.start;
+    for other in others.iter().filter(|other| other.start < range.end && range.start < other.end) {
+        parts.push(start..other.start);
+        start = other.end;
+    }
+    parts.push(start..range.end);
+    parts.retain(|part| !part.is_empty());
+    parts
 }
 
 async fn read_group(
     core: &Core,
     comparison: &Comparison,
-    group: Vec<(&Wanted, ChunkDifference)>,
+    group: Vec<Planned<'_>>,
     sent: &mut Vec<Bytes>,
 ) -> MetaResult<Vec<Option<Patch>>> {
     let (new, old) = (comparison.point.tag(), comparison.base.as_ref().unwrap_or(&comparison.point).tag());
     let mut reads = Vec::new();
-    for (wanted, ChunkDifference { added, moved, .. }) in &group {
+    for Planned { wanted, difference: ChunkDifference { added, moved, .. }, .. } in &group {
         let sides = [(new, added), (new, moved), (old, moved)];
         reads.extend(sides.map(|(tag, ranges)| Ranges { ino: tag.inode(wanted.ino), chunk: wanted.chunk, ranges: ranges.clone() }));
     }
     let (results, mut patches) = (data::read(core, &reads).await?, Vec::new());
-    for ((wanted, difference), [added, moved, former]) in group.into_iter().zip(results.as_chunks().0.iter().cloned()) {
+    for (Planned { wanted, difference, shared }, [added, moved, former]) in group.into_iter().zip(results.as_chunks().0.iter().cloned()) {
         let (added, moved) = match (added, moved) {
             (Ok(added), Ok(moved)) => (added, moved),
             (Err(cause), _) | (_, Err(cause)) => {
@@ -182,9 +225,11 @@ async fn read_group(
         let mut runs = changed_blocks(&difference.moved, &moved.concat(), &former.unwrap_or_default().concat());
         let mut at = 0;
         for range in difference.added {
-            let bytes = slice(&added, at, range.len());
+            for part in outside(&range, &shared) {
+                let bytes = slice(&added, at + (part.start - range.start) as usize, part.len());
+                runs.push((part, bytes));
+            }
             at += range.len();
-            runs.push((range, bytes));
         }
         runs.sort_by_key(|(range, _)| range.start);
         let mut patch = Patch { holes: if difference.is_whole { vec![WHOLE_CHUNK] } else { difference.removed }, data: Vec::new() };

@@ -7,13 +7,13 @@ use super::data::UNREADABLE;
 use super::pull::NOT_STORED;
 use super::roles::TOKEN_IN_USE;
 use super::source::BASES_MAX;
-use super::wire::{Answer, Begin, CALL_TIMEOUT, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
+use super::wire::{Answer, Begin, CALL_TIMEOUT, OfferNotes, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
 use super::{Source, stopped, verify};
 use holdfast_meta_core::format_level;
 use holdfast_meta_core::replication::{self, Comparison, Goal, Point, Replica, Role, Round, Stage};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::S3Change;
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, TimeNs};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use holdfast_objstore_proto::replication::{Asked, Content, PointId, ReceivedPage, Record, ReplicationChange};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, SessionEpoch, SessionId, StripeId};
@@ -186,7 +186,6 @@ impl Turn {
     async fn begin(&self, replica: &Replica, shown: &Point) -> MetaResult<bool> {
         let (core, bucket) = (&self.core, self.bucket);
         let bases = match shown.role {
-            _ if replica.needs_resync => Vec::new(),
             Role::Empty => Vec::new(),
             _ if replica.is_demoted => core.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))?,
             // An older base would let a restored source take the replica back in time unnoticed.
@@ -196,34 +195,41 @@ impl Turn {
         let begin = Begin {
             point: self.next_point(replica, shown).await?,
             bases: bases.iter().map(|base| base.id).collect(),
-            settings: (!replica.is_demoted && !bases.is_empty()).then(|| digest(&settings, &[])),
+            settings: (!replica.is_demoted && !replica.needs_resync && !bases.is_empty()).then(|| digest(&settings, &[])),
             needs_primary: replica.is_demoted,
         };
         let source = self.source().await?;
         // A replaced leader must not move the pins of its successor.
         core.may_read()?;
         let started = now(core);
-        let (offer, age) = match ask(&*source, &Request::Begin(begin)).await {
-            Ok(Answer { reply: Reply::Offer(offer), data, .. }) => {
-                (*offer, data.first_chunk().map_or(0, |age| TimeNs::from_le_bytes(*age)))
-            }
+        // A resync names its bases too. The source then keeps their common point until the new one is complete, for a failback.
+        let mut answer = ask(&*source, &Request::Begin(begin.clone())).await;
+        if replica.needs_resync && matches!(answer, Err(MetaError::Stale)) {
+            answer = ask(&*source, &Request::Begin(Begin { bases: Vec::new(), ..begin })).await;
+        }
+        let (mut offer, OfferNotes { age, promotions }) = match answer {
+            Ok(Answer { reply: Reply::Offer(offer), data, .. }) => (*offer, OfferNotes::decode(&data)),
             Ok(Answer { reply: Reply::NotPrimary, .. }) => return stopped("the source is a replica too; promote one of the two"),
             Ok(_) => return malformed(),
             Err(MetaError::Stale) => return stopped(NO_COMMON_POINT),
             Err(error) => return Err(error),
         };
+        if replica.needs_resync {
+            offer.base = None;
+        }
         let base = bases.iter().find(|base| Some(base.id) == offer.base);
         if base.map(|base| base.id) != offer.base {
             return malformed();
         }
         if let Some(base) = base.filter(|base| replica.is_demoted && base.id != shown.id) {
-            if core.is_later_primary(base)? {
+            if core.is_later_primary(base, &promotions)? {
                 return stopped(OLDER_PRIMARY);
             }
             // The end of a failback drops every pin that covers its base.
             self.renew_holds().await?;
         }
         self.copy_keys(&*source).await?;
+        self.follow_promotion(promotions.own).await?;
         let asked = Asked { at: started - age.min(started).max(0), request: replica.requests };
         let is_current = base.is_some() && offer.point == shown.id;
         match base.map(|base| base.snapshot.number) {
@@ -233,6 +239,14 @@ impl Turn {
         }
         *core.work.replication.slot(bucket).asked.lock() = Some(started);
         Ok(is_current)
+    }
+
+    async fn follow_promotion(&self, number: Option<u64>) -> MetaResult<()> {
+        let level = self.core.view_applied(|kv| format_level(kv).map(Ok))?;
+        if level.has(Feature::NumberedPromotions) && self.core.promotions(self.bucket)?.followed != number {
+            self.change(ReplicationChange::Follow(number)).await?;
+        }
+        Ok(())
     }
 
     /// It runs before the round is stored, so a complete round never has older keys than data.

@@ -6,19 +6,21 @@
 //! ```
 //!
 //! In place of file data, the `Offer` of a source that is a replica has the age of its point: nanoseconds, i64 little-endian.
-//! Release 0.4.0 ignores those bytes.
+//! Release 0.4.0 ignores those bytes. A source with a numbered promotion always sends the age, and then its postcard `Promotions`.
 //!
 //! A `Begin` is followed by one byte, which says that the target can store the versions of a tree. Release 0.4.0 ignores that too.
 
 use super::{Source, stopped};
 use bytes::Bytes;
-use holdfast_meta_core::replication::Page;
+use holdfast_meta_client::Appended;
+use holdfast_meta_core::replication::{Page, Promotions};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Amount, MetaError, MetaResult, Shape};
+use holdfast_objstore_proto::meta::{Amount, MetaError, MetaResult, Shape, TimeNs};
 use holdfast_objstore_proto::replication::{Offer, Patch, PointId, Position};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
+use std::ops::Range;
 use std::time::Duration;
 
 /// A page's data and its byte ranges, or the settings of a bucket with the most quotas.
@@ -37,7 +39,8 @@ pub enum Request {
     Describe,
     Begin(Begin),
     Changes(Points, Bytes),
-    Read(Points, Vec<Wanted>),
+    /// The second list may name, for each chunk, a file that the target will have by then. Release 0.5.0 ignores it.
+    Read(Points, Vec<Wanted>, Appended<Vec<Option<InodeId>>>),
     /// The target has stored this point, and needs no older one.
     Release(PointId),
     Survey {
@@ -88,6 +91,8 @@ pub enum Reply {
     UnknownPoint,
     NotPrimary,
     Standing(Standing),
+    /// `Read`, and for each chunk the ranges that its patch leaves out, because they equal those of the file that the target has named.
+    ReadShared(Vec<Option<Patch>>, Vec<Vec<Range<u32>>>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -110,6 +115,28 @@ pub struct Standing {
     pub pinned: Vec<PointId>,
     /// The totals that a new point would have.
     pub contents: Option<Amount>,
+    pub promotions: Appended<Promotions>,
+}
+
+/// The bytes that follow an `Offer`.
+pub(super) struct OfferNotes {
+    /// Zero unless the source is a replica.
+    pub age: TimeNs,
+    pub promotions: Promotions,
+}
+
+impl OfferNotes {
+    pub fn encode(&self) -> Bytes {
+        match (self.age, self.promotions.own) {
+            (0, None) => Bytes::new(),
+            _ => [&self.age.to_le_bytes()[..], &encode(&self.promotions)].concat().into(),
+        }
+    }
+
+    pub fn decode(bytes: &[u8]) -> OfferNotes {
+        let (age, rest) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
+        OfferNotes { age: TimeNs::from_le_bytes(*age), promotions: postcard::from_bytes(rest).unwrap_or_default() }
+    }
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
