@@ -117,6 +117,7 @@ async fn sequencers_grow_across_switches_of_the_site() {
         sleep(MINUTE).await;
     }
     for _ in 0..4 {
+        replica.sync().await;
         primary.put(n("key"), vec![1]).await.unwrap();
         sleep(MINUTE).await;
         primary.service.demote(&n("home"), on_request()).await.unwrap();

@@ -192,6 +192,7 @@ async fn a_failback_after_an_interrupted_resync_sends_only_the_new_writes() {
 async fn the_numbers_of_promotions_name_the_later_primary_when_only_an_old_point_is_common() {
     let (mut primary, mut replica) = pair(Shape::Tree, 0).await;
     for round in 0..3 {
+        replica.sync().await;
         primary.file(round.to_string(), 100).await;
         primary.service.demote(&n("home"), on_request()).await.unwrap();
         replica.sync().await;
