@@ -23,6 +23,9 @@ fn main() -> std::io::Result<()> {
     for field in ["raw_path", "raw_from", "FileVersion.outcome", "Bucket.device_class"] {
         config.field_attribute(field, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
+    for field in ["FileVersion.nearest", "FileVersion.reason", "Bucket.versions", "Quota.versions"] {
+        config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
+    }
     for field in BULK_DATA {
         config.field_attribute(format!(".{API}.{field}"), "#[serde(skip)]");
     }

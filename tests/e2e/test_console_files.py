@@ -357,6 +357,18 @@ def test_deleting_a_folder_takes_only_the_listed_keys_and_reports_each_failure(c
         page.sees(text, "dialog")
 
 
+@pytest.mark.root
+def test_deleting_a_folder_takes_the_empty_directories_of_a_mount(c, page):
+    os.makedirs(c.path("made/empty/deeper"))
+    Path(c.path("made/file")).write_text("data")
+    assert not page.sign_in(c.console, c.keys)
+    page.go("files", "home")
+    page.click("Delete made")
+    page.fill(confirmation="made")
+    assert not page.submit("Delete folder")
+    assert not os.path.exists(c.path("made"))
+
+
 def test_keys_with_dots_and_double_slashes_reach_their_own_objects(page, bucket, work):
     for key in ["a/../b", "a/./b", "a//b", "/b", "a/b", "b", ".", ".."]:
         bucket.put(key, f"<{key}>".encode())

@@ -36,6 +36,7 @@ BUCKET_CHANGES = [
     "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
     "token revoke {{b}_token}", "bucket set {b}-data --keep-events {n}d",
     "bucket set {b}-data --keep-versions {n}d --yes", "versions restore {b}-data:/", "versions purge {b}-data:/ --yes",
+    "versions restore {b}-data:/ --last",
 ]
 COMMANDS = [
     *((row.replace("{b}", b), allowed) for row in BUCKET_READS for b, allowed in [("k8s", ANY), ("web", READS_CLUSTER)]),

@@ -77,7 +77,7 @@ fn keys() -> Vec<Vec<u8>> {
 
 fn key(bytes: &[u8]) {
     let text = credentials::decode(bytes);
-    if let Ok(keys) = credentials::parse(&text) {
+    if let Ok(keys) = credentials::parse_csv(&text).unwrap_or_else(|| credentials::parse(&text)) {
         assert!(text.contains(&keys.access_key) && text.contains(&keys.secret_key));
     }
 }

@@ -67,6 +67,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/proto/src/code.rs", &["codes"]),
     ("objstore/proto/src/scope.rs", &["token_scope"]),
     ("objstore/proto/src/meta/acl.rs", &["posix_acl"]),
+    ("objstore/proto/src/meta/undelete.rs", &["user_versions"]),
     ("objstore/proto/src/meta/flags.rs", &["state_record"]),
     ("objstore/s3/src/http/signature_v2.rs", &["s3_headers", "s3_query"]),
     ("objstore/s3/src/http/chunked.rs", &["s3_chunk_framing"]),

@@ -105,7 +105,7 @@ pub enum Command {
     #[command(subcommand, after_help = "Example:\n  holdfast snapshot create home before-upgrade --data ./data")]
     Snapshot(snapshot::Snapshot),
     /// List, restore and purge the earlier versions of files
-    #[command(subcommand, after_help = "Example:\n  holdfast versions restore mnt/project --at 10m")]
+    #[command(subcommand, after_help = "Example:\n  holdfast versions restore mnt/project --last")]
     Versions(versions::Versions),
     /// Keep a copy of a bucket from another cluster, and switch to it
     #[command(subcommand, after_help = "Example:\n  holdfast replica status --data ./copy")]

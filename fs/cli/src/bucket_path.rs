@@ -119,6 +119,22 @@ pub async fn on_mount(path: &Path) -> anyhow::Result<Place> {
     })
 }
 
+/// The deepest directory of a mount that exists on the way to a path.
+pub struct Nearest {
+    pub directory: PathBuf,
+    /// The directory's path from the mount point.
+    pub on_mount: PathBuf,
+    /// The path from the directory.
+    pub rest: PathBuf,
+}
+
+/// It needs no rights in the cluster.
+pub fn nearest_directory(path: &Path) -> Option<Nearest> {
+    let (mount, place) = place_on_mount(&std::path::absolute(path).ok()?)?;
+    let on_mount = place.ancestors().find(|above| mount.point().join(above).symlink_metadata().is_ok_and(|found| found.is_dir()))?;
+    Some(Nearest { directory: mount.point().join(on_mount), on_mount: on_mount.into(), rest: place.strip_prefix(on_mount).ok()?.into() })
+}
+
 /// Whether a plain relative path that leads onto the mount may also start at the bucket's root. From outside the mount, it starts with the
 /// way to the mount point, which is rarely a name in the bucket.
 fn is_ambiguous(path: &Path, view: &MountView, on_mount: &Path, snapshot: Option<&str>) -> bool {

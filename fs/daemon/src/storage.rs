@@ -264,6 +264,8 @@ async fn open_metadata<T>(
     config.level = layout.level.clone();
     config.lifecycle_day = lifecycle_day_for_tests()?.unwrap_or(config.lifecycle_day);
     config.ballast_bytes = room::ballast_bytes(layout, &*disk)?;
+    // On a full disk, a checkpoint of the overlay has only the ballast's space.
+    config.state.overlay_bytes = config.state.overlay_bytes.min(config.ballast_bytes as usize);
     config.state.held_bytes_max = config.state.held_bytes_max.min(log.held_bytes_max());
     config.state.staged_bytes_max = config.state.staged_bytes_max.min(log.held_bytes_max() as usize / 2);
     let given_up = disk.clone();

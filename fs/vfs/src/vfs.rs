@@ -14,6 +14,7 @@ pub(crate) mod restart;
 mod subdir;
 mod tmpfile;
 mod truncate;
+mod versions;
 mod write;
 
 use crate::commits::Commits;

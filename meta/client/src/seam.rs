@@ -28,6 +28,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection,
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -248,6 +249,10 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// The versions in a flat bucket. A page has at most 1,000 items.
     fn list_versions(&self, _bucket: BucketId, _query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// One page of `holdfast versions` for a user of a mount. Needs [`Feature::Undelete`].
+    fn history(&self, _query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// The committed usage and the limits at a place in a bucket. It recalls nothing. Needs format level 3.

@@ -8,7 +8,7 @@ pub(crate) mod walk;
 
 pub use crate::paths::is_indexing;
 pub(crate) use names::{Changes, note_name, settle};
-pub use walk::next_walk;
+pub use walk::{next_walk, pending_move};
 
 use crate::apply::Ctx;
 use crate::events::record_path_change as report;
@@ -16,8 +16,8 @@ use crate::fail::{Done, invalid, split};
 use crate::kv::rows;
 use crate::record::{BucketRecord, Inode, decode, encode, load};
 use crate::tx::Tx;
-use crate::versions::{Settings, tree};
-use crate::{KvRead, StateError, bucket, dir, format_level, keys, paths, replication};
+use crate::versions::{History, Settings, tree};
+use crate::{KvRead, StateError, bucket, dir, format_level, keys, level, paths, replication};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, HistoryChange, Kind, Name, Reply, Selection, Shape, TimeNs, VersionId};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
@@ -25,6 +25,10 @@ use serde::{Deserialize, Serialize};
 
 /// A file finishes once it has been unchanged for this long. One that is removed sooner after its creation leaves no version.
 pub const QUIET_NS: TimeNs = 2_000_000_000;
+/// A file that has finished this often within [`BUSY_WINDOW_NS`] then finishes once in [`BUSY_PAUSE_NS`]. That bounds `echo >> log`.
+pub const BUSY_FINISHES: usize = 10;
+pub const BUSY_WINDOW_NS: TimeNs = 3600 * 1_000_000_000;
+pub const BUSY_PAUSE_NS: TimeNs = 300 * 1_000_000_000;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Unfinished {
@@ -138,7 +142,15 @@ pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inod
     if inode.nlink > 0
         && let Some(watched) = names::watched(tx, inode.bucket)?
     {
-        match row(tx, ino)? {
+        let mut found = row(tx, ino)?;
+        // A session that has ended has no open file.
+        if let Some(writer) = found.as_ref().map(|row| row.writer).filter(|writer| *writer != ctx.session)
+            && tx.get(&keys::session(writer))?.is_none()
+        {
+            finish_if_quiet(tx, ctx, ino, inode)?;
+            found = row(tx, ino)?;
+        }
+        match found {
             Some(row) => {
                 // A file that has been emptied holds nothing of the writer that was cut off.
                 let is_incomplete = row.is_incomplete && inode.size > 0;
@@ -161,13 +173,61 @@ pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inod
     Ok(())
 }
 
-/// Call it before a file's mode, owner or extended attributes change. Only its current versions follow such a change.
+/// Call it before [`before_write`] if the command empties the file. The contents are then complete, whoever has the file open.
+pub(crate) fn before_emptying(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inode) -> Done<()> {
+    if inode.nlink > 0
+        && inode.size > 0
+        && let Some(watched) = names::watched(tx, inode.bucket)?.filter(|watched| watched.has_versions)
+        && row(tx, ino)?.is_some()
+        && !is_busy(tx, &watched, ino, ctx.leader_now)?
+    {
+        finish_if_quiet(tx, ctx, ino, inode)?;
+    }
+    Ok(())
+}
+
+/// Does the work of the leader's worker, which may be late.
+fn finish_if_quiet(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inode) -> Done<()> {
+    if ctx.now.abs_diff(inode.mtime) >= QUIET_NS.unsigned_abs() && level::has_undelete(tx)? {
+        let mut names_left = HISTORY_ITEMS_MAX;
+        finish(tx, ctx, ino, inode.number, &mut names_left)?;
+        *inode = dir::inode(tx, ino)?;
+    }
+    Ok(())
+}
+
+fn is_busy(kv: &dyn KvRead, watched: &Watched, ino: InodeId, now: TimeNs) -> Done<bool> {
+    let Some(link) = paths::links(kv, ino, &[], 1)?.pop() else { return Ok(false) };
+    let Some(path) = paths::path(kv, watched.record.root, link.dir, &link.name)? else { return Ok(false) };
+    let recent = History::in_tree(kv, watched.id, &path)?.below(kv, u64::MAX, BUSY_FINISHES)?;
+    let is_within = |at: usize, period| recent.get(at).is_some_and(|version| (0..period).contains(&now.saturating_sub(version.created)));
+    Ok(is_within(BUSY_FINISHES - 1, BUSY_WINDOW_NS) && is_within(0, BUSY_PAUSE_NS))
+}
+
+/// Call it before a file's mode, owner, mtime or extended attributes change. Only its current versions follow such a change.
+/// If one of those is locked, none follows, and the file gets a new version as after a write.
 pub(crate) fn before_access_change(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inode) -> Done<()> {
-    if inode.marks.has_versions && inode.kind() == Kind::File {
+    if !inode.marks.has_versions || inode.kind() != Kind::File {
+        return Ok(());
+    }
+    if inode.nlink > 0 && level::has_undelete(tx)? && tree::has_locked_current_version(tx, ino, inode, ctx.leader_now)? {
+        let is_incomplete = inode.marks.is_incomplete;
+        before_write(tx, ctx, ino, inode)?;
+        inode.marks.is_incomplete = is_incomplete;
+    } else {
         tree::separate(tx, ctx, ino, &Selection::Noncurrent)?;
         *inode = dir::inode(tx, ino)?;
     }
     Ok(())
+}
+
+fn mark_incomplete(tx: &mut Tx, files: &[InodeId]) -> Done<Reply> {
+    for &ino in files {
+        if let Some(row) = row(tx, ino)? {
+            tx.put(key(ino), encode(&Unfinished { is_incomplete: true, ..row }));
+        }
+    }
+    Ok(Reply::Done)
 }
 
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &HistoryChange) -> Done<Reply> {
@@ -191,14 +251,8 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &HistoryChange) -> Done<Repl
             }
             Ok(Reply::Expired { count })
         }
-        HistoryChange::MarkIncomplete(files) => {
-            for &ino in files {
-                if let Some(row) = row(tx, ino)? {
-                    tx.put(key(ino), encode(&Unfinished { is_incomplete: true, ..row }));
-                }
-            }
-            Ok(Reply::Done)
-        }
+        HistoryChange::MarkIncomplete(files) => mark_incomplete(tx, files),
+        HistoryChange::WriteRefused(ino) => mark_incomplete(tx, &[*ino]),
         HistoryChange::Walk { from } => walk::step(tx, ctx, from),
         HistoryChange::Separate(separation) => tree::separate_some(tx, ctx, separation),
         HistoryChange::Purge { bucket, versions } => crate::versions::purge::apply(tx, ctx, *bucket, versions),

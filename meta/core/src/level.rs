@@ -34,6 +34,10 @@ pub(crate) fn has_level_4(kv: &(impl KvRead + ?Sized)) -> Result<bool, StateErro
     Ok(format_level(kv)? >= FormatLevel::V4)
 }
 
+pub(crate) fn has_undelete(kv: &(impl KvRead + ?Sized)) -> Result<bool, StateError> {
+    Ok(format_level(kv)?.has(Feature::Undelete))
+}
+
 fn readable(level: FormatLevel) -> Result<FormatLevel, StateError> {
     if !(FormatLevel::V1..=FormatLevel::NEWEST).contains(&level) {
         return Err(broken(format!("its format is version {level}, this program reads versions 1 to {}", FormatLevel::NEWEST)));

@@ -12,7 +12,7 @@ pub use crate::usage::{Account, account};
 pub use paths::Paths;
 pub use read::{Work, accounts, demand, is_limited, project_at, view, work};
 
-use crate::fail::{Done, Fail, invalid};
+use crate::fail::{Done, Fail, invalid, split};
 use crate::limits::{PROJECTS_MAX, TARGET_BYTES_MAX};
 use crate::record::{Body, BucketRecord, Inode, encode};
 use crate::tx::Tx;
@@ -20,7 +20,9 @@ use crate::usage::{census, put_account};
 use crate::{KvRead, StateError, bucket, dir, format_level, ids, keys, level, object};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::WriteMode;
-use holdfast_objstore_proto::meta::{Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, Versioning};
+use holdfast_objstore_proto::meta::{
+    Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, VersionChange, Versioning,
+};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +36,7 @@ pub(crate) fn may_refuse(command: &Command) -> bool {
     use Command as C;
     matches!(command, C::Create { .. } | C::CreateUnnamed { .. } | C::ChangeRange(_) | C::PutObject(_) | C::PutObjectWithUmask(..))
         || matches!(command, C::Write(WriteMode::At | WriteMode::Append, _))
+        || matches!(command, C::ChangeVersion { change: VersionChange::RestoreAs { .. }, .. })
         || matches!(command, C::PutPart { .. } | C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. })
 }
 
@@ -105,6 +108,11 @@ fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>,
     // A small tree is counted at once.
     walk::step(tx, &keys::quota_walks(bucket, project))?;
     mark_counted(tx, bucket, project)
+}
+
+/// Gives a restored directory its quota again, unless that would be nested or exceed the bucket's number of quotas.
+pub(crate) fn reinstate(tx: &mut Tx, bucket: BucketId, path: &Name, limits: Limits) -> Result<(), StateError> {
+    split(set(tx, bucket, path, (limits.bytes, limits.files))).map(drop)
 }
 
 fn check_not_nested(tx: &Tx, ino: InodeId, top: &Inode) -> Done<()> {

@@ -6,7 +6,9 @@ mod admin;
 mod ages;
 mod changes;
 mod compaction;
+mod deletions;
 mod history;
+mod keeping;
 mod lifecycle;
 mod list;
 mod names;
@@ -15,6 +17,7 @@ mod owners;
 mod packs;
 mod paths;
 mod ranges;
+mod restore;
 mod tree_versions;
 mod unreadable;
 mod uses;
@@ -33,9 +36,9 @@ pub use admin::{
 pub use ages::{arrivals, correct_change_times};
 pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
-pub use history::{
-    HistoryCursor, HistoryEntry, OldVersions, Restoration, history, noncurrent_rules, old_versions, plan_purge, plan_restore,
-};
+pub use deletions::{Deletions, survey_deletions};
+pub use history::{HistoryQuery, history, next_sequence, path_of_directory, plan_purge};
+pub use keeping::{Keeping, OldVersions, XATTR_KEEP_VERSIONS, keeping, noncurrent_rules, old_versions, replaced_rule};
 pub use lifecycle::{due_files, due_passes, plan_expiry};
 pub(crate) use list::entries_from;
 pub use list::list;
@@ -50,6 +53,7 @@ pub use packs::{
 };
 pub use paths::PathSearch;
 pub use ranges::{closed_ranges, held_in, incarnation};
+pub use restore::plan_restore;
 pub use unreadable::{LostRanges, Unreadable, unreadable};
 pub use uses::{StripeUse, next_stripe, stripe_uses};
 pub(crate) use versions::Keys;

@@ -211,7 +211,9 @@ fn version_in_tree(
             collect(kv, &Command::DeleteObject { bucket, key: key.clone(), condition: Default::default() }, out)?;
             placed_at(&object::locate_path(kv, &record, key)?, out);
         }
-        VersionChange::Restore { .. } => {
+        VersionChange::Restore { .. } | VersionChange::RestoreAs { .. } => {
+            let narrowed = crate::versions::tree::narrowed_directories(kv, bucket, key, id, change)?;
+            out.extend(narrowed.into_iter().map(|ino| Touch { ino, kind: TouchKind::ChangeFile }));
             let path = key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key));
             match object::symlink_at(kv, &record, &path)? {
                 Some((dir, name, ino)) => {

@@ -26,6 +26,9 @@ pub(crate) fn truncate(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, size: u
     if size > FILE_BYTES_MAX {
         return Err(MetaError::FileTooLarge.into());
     }
+    if size == 0 {
+        crate::finished::before_emptying(tx, ctx, ino, &mut inode)?;
+    }
     crate::finished::before_write(tx, ctx, ino, &mut inode)?;
     let mut net = Net::default();
     if size < inode.size {

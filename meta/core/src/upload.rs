@@ -11,9 +11,9 @@ use crate::record::{Completed, Orphan, Part, UploadRecord, decode, encode, load}
 use crate::stripes::{self, Net};
 use crate::tx::Tx;
 use crate::usage::uploads;
-use crate::{KvRead, StateError, bucket, ids, keys, orphan};
+use crate::{KvRead, StateError, bucket, ids, keys, level, orphan, versions};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{Condition, Extent, Inline, MetaError, Name, ObjectInfo, Owner, Reply, Shape};
+use holdfast_objstore_proto::meta::{Condition, Extent, Inline, MetaError, Name, ObjectInfo, Owner, RESTORE_HEADER, Reply, Shape};
 use holdfast_objstore_proto::{BucketId, InodeId, StripeMeta, UploadId};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -112,6 +112,10 @@ pub(crate) fn complete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, id: UploadId, jo
         return Err(MetaError::InvalidPart(w[1].0).into());
     }
     object::check_info(join.info)?;
+    let access = match copied_version(tx, id, join.parts)? {
+        Some(version) => versions::tree::restore_by_copy(tx, ctx, bucket, &upload.key, &version)?,
+        None => None,
+    };
     let spot = object::locate(tx, &record, &upload.key)?;
 
     let (mut net, mut extents, mut sizes, mut size) = (Net::default(), Vec::new(), Vec::new(), 0u64);
@@ -138,9 +142,20 @@ pub(crate) fn complete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, id: UploadId, jo
     }
     let new = NewObject { ino: join.ino, size, extents, info: &info, owner: join.owner, claimed: Default::default(), net };
     let reply = object::place(tx, ctx, bucket, spot, join.condition, new)?;
+    access.map_or(Ok(()), |access| access.give_to(tx, join.ino))?;
     close(tx, bucket, id, &upload.key)?;
     remember(tx, id, Completed { bucket, reply: reply.clone() })?;
     Ok(reply)
+}
+
+/// The version of the upload's own key that its first part was copied from. Such an upload is a restore.
+fn copied_version(tx: &mut Tx, id: UploadId, parts: &[(u16, String)]) -> Done<Option<String>> {
+    let Some((number, _)) = parts.first() else { return Ok(None) };
+    let checksums = load::<Part>(tx, &keys::part(id, *number))?.map_or(Vec::new(), |part| part.checksums);
+    match checksums.into_iter().find(|(name, _)| name == RESTORE_HEADER) {
+        Some((_, version)) if level::has_undelete(tx)? => Ok(Some(version)),
+        _ => Ok(None),
+    }
 }
 
 pub(crate) fn abort(tx: &mut Tx, bucket: BucketId, id: UploadId) -> Done<Reply> {

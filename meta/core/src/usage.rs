@@ -108,7 +108,7 @@ pub(crate) fn put_account(tx: &mut Tx, bucket: BucketId, project: ProjectId, acc
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct OldVersions(pub Amount);
 
-fn old_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<Amount, StateError> {
+pub(crate) fn old_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<Amount, StateError> {
     Ok(load::<OldVersions>(kv, &keys::key(keys::OLD_VERSIONS, &[&bucket.0.to_be_bytes()]))?.unwrap_or_default().0)
 }
 

@@ -15,7 +15,7 @@ pub(crate) mod tree;
 pub(crate) mod trusted_time;
 
 pub(crate) use change::{add_marker, change, etag, object_of, put, restore, with_expiry};
-pub(crate) use history::{Head, History, Version, has_any};
+pub(crate) use history::{Head, History, Leaving, Version, has_any};
 pub(crate) use settings::Settings;
 
 use crate::fail::Done;

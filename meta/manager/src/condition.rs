@@ -137,6 +137,10 @@ conditions! {
         "clock skew: the clock of {ahead} is {seconds} s ahead of the clock of {behind}; synchronise the clocks";
     Warning ScheduleOverdue(text: String) "{text}";
     Warning VersionsNeverExpire(bucket: String) "the old versions in {bucket} never expire; `holdfast bucket set {bucket} --keep-versions 30d` limits them";
+    Warning VersionRuleReplaced(bucket: String, days: u32)
+        "an S3 lifecycle call has replaced the rule that kept the versions in {bucket} for {days} days; `holdfast bucket set {bucket} --keep-versions` sets it again";
+    Warning VersionsFillMetadata(bucket: String)
+        "deleted files in {bucket} stay as versions, which need metadata too; remove files with `rm`, and then run `holdfast versions purge` on their path";
     Warning ReplicaFailing(bucket: String) "the replica {bucket} has stopped; `holdfast replica status {bucket}` says why";
     Warning ReplicaBehind(bucket: String, minutes: i64) "the replica {bucket} may lack the changes of the last {minutes} min";
     Warning ReplicaPointHeld(bucket: String, point: String)

@@ -27,7 +27,7 @@ pub use dump::{Rows, dump_log, dump_root, dump_state, dump_superblock};
 pub use external::External;
 pub use format::{FormatError, format, format_joining, format_rejoining};
 pub use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
-pub use holdfast_meta_core::read::{HistoryCursor, HistoryEntry, Restoration, StripeUse};
+pub use holdfast_meta_core::read::{HistoryQuery, StripeUse};
 pub use metrics::Metrics;
 pub use service::{
     BucketJob, ClientStatus, CodeUse, CompactionConfig, DeletionPlan, Deps, DiffPage, Difference, DifferenceKind, ListedKeys, Location,
@@ -36,7 +36,6 @@ pub use service::{
     SnapshotStatus, SnapshotStore, Snapshots, Status, StripeReaper, Turn,
 };
 pub use service::{Delivery, EventStatus, PostError, Receivers, WebhookStatus};
-pub use service::{HistoryQuery, VersionRestore};
 pub use service::{Promotion, ReplicaStatus, Source, Sources, replication_wire};
 pub use state::StateConfig;
 pub use twin::{Copies, Moved};

@@ -50,7 +50,6 @@ mod work;
 
 pub use buckets::{BucketJob, DeletionPlan, ListedKeys};
 pub use diff::{DiffPage, Difference, DifferenceKind};
-pub use history::{HistoryQuery, VersionRestore};
 pub use info::{CodeUse, OsdUse, PathInfo};
 pub use inspect::{ClientStatus, Location, LockStatus, RecallStatus, Release};
 pub use open::{Deps, OpenError};

@@ -85,6 +85,8 @@ pub enum Feature {
     WholeLookups,
     /// Temporary keys that name a user of an identity provider, and the policy variable for that user.
     SignIn,
+    /// Restores check rights and serve ordinary users. A tree's history records how and when each name left.
+    Undelete,
 }
 
 impl Feature {
@@ -99,6 +101,7 @@ impl Feature {
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
             SignIn => FormatLevel::V7,
+            Undelete => FormatLevel::V7,
         }
     }
 }

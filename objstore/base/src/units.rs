@@ -23,9 +23,11 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
         "m" | "mb" | "mi" | "mib" => MIB,
         "g" | "gb" | "gi" | "gib" => GIB,
         "t" | "tb" | "ti" | "tib" => GIB * 1024,
-        _ => return Err(format!("'{text}' is not a size: use a number with K, M, G or T, for example 512M")),
+        "p" | "pb" | "pi" | "pib" => GIB * MIB,
+        "e" | "eb" | "ei" | "eib" => GIB * GIB,
+        _ => return Err(format!("'{text}' is not a size: use a number with K, M, G, T or P, for example 512M")),
     };
-    let value: f64 = number.parse().map_err(|_| format!("'{text}' is not a size: use a number with K, M, G or T, for example 512M"))?;
+    let value: f64 = number.parse().map_err(|_| format!("'{text}' is not a size: use a number with K, M, G, T or P, for example 512M"))?;
     let bytes = value * scale as f64;
     if !bytes.is_finite() || bytes < 0.0 || bytes > u64::MAX as f64 / 2.0 {
         return Err(format!("'{text}' is too large for a size"));
@@ -50,7 +52,7 @@ mod tests {
         assert_eq!(parse_size("4096"), Ok(4096));
         assert_eq!(parse_size("64K"), Ok(65536));
         assert_eq!(parse_size("1.5GiB"), Ok(GIB + GIB / 2));
-        for (unit, bytes) in [("K", KIB), ("m", MIB), ("G", GIB), (" T", GIB * KIB)] {
+        for (unit, bytes) in [("K", KIB), ("m", MIB), ("G", GIB), (" T", GIB * KIB), ("P", GIB * MIB), ("e", GIB * GIB)] {
             for ending in ["", "B", "i", "iB"] {
                 assert_eq!(parse_size(&format!("2{unit}{ending}")), Ok(2 * bytes));
             }

@@ -157,6 +157,36 @@ pub fn parse(text: &str) -> anyhow::Result<Credentials> {
     Ok(Credentials { access_key: access_key?, secret_key: secret_key? })
 }
 
+/// Reads a key as AWS's console offers it for download: a table with one key, or the two lines of `rootkey.csv`. `None` for other text.
+pub fn parse_csv(text: &str) -> Option<anyhow::Result<Credentials>> {
+    fn cells(line: &str) -> Vec<&str> {
+        let mut is_quoted = false;
+        let ends_cell = |c: char| {
+            is_quoted ^= c == '"';
+            !is_quoted && matches!(c, ',' | ';' | '\t')
+        };
+        line.split(ends_cell).map(|cell| cell.trim().trim_matches('"')).collect()
+    }
+    let lines = Vec::from_iter(text.trim_start_matches('\u{FEFF}').split(['\n', '\r']).map(str::trim).filter(|line| !line.is_empty()));
+    let value_of = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name));
+    let pair = if let Some(pair) = value_of("AWSAccessKeyId=").zip(value_of("AWSSecretKey=")) {
+        Ok(pair)
+    } else {
+        let head = cells(lines.first()?);
+        let column = |name: &str| head.iter().position(|cell| cell.eq_ignore_ascii_case(name));
+        let (id, secret) = column("Access key ID").zip(column("Secret access key"))?;
+        match Vec::from_iter(lines[1..].iter().map(|line| cells(line))).as_slice() {
+            [row] if row.len() == head.len() => Ok((row[id], row[secret])),
+            _ => Err(anyhow::anyhow!("the table must have exactly one key, with a value in each column")),
+        }
+    };
+    Some(pair.and_then(|(access_key, secret_key)| {
+        check_key(access_key, ACCESS_KEY_BYTES_MIN).context("the access key")?;
+        check_key(secret_key, SECRET_KEY_BYTES_MIN).context("the secret key")?;
+        Ok(Credentials { access_key: access_key.into(), secret_key: secret_key.into() })
+    }))
+}
+
 /// Another setting of the profile `default`, in a text that [`parse`] accepts.
 pub fn setting(text: &str, wanted: &str) -> Option<String> {
     let mut in_default = false;

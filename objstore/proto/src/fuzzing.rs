@@ -1,6 +1,6 @@
 //! The text forms of this crate, for fuzzing.
 
-use crate::meta::Acl;
+use crate::meta::{Acl, RestoreTarget, UserReply, UserRequest, VersionRestore};
 use crate::scope::{SCOPE_BUCKETS_MAX, Scope};
 use crate::{BucketId, Code, Codec, StripeId};
 use holdfast_objstore_base::fuzzing::Target;
@@ -9,6 +9,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "posix_acl", samples: acls, body: acl },
     Target { name: "codes", samples, body },
     Target { name: "token_scope", samples: scopes, body: scope },
+    Target { name: "user_versions", samples: user_messages, body: user_message },
 ];
 
 fn samples() -> Vec<Vec<u8>> {
@@ -53,5 +54,19 @@ fn acl(bytes: &[u8]) {
     if let Some(acl) = Acl::parse(bytes) {
         assert_eq!(acl.encode_with_mode(acl.mode()), bytes);
         assert_eq!(Acl::parse(&acl.encode_with_mode(0o4751)).map(|changed| changed.mode()), Some(0o751));
+    }
+}
+
+fn user_messages() -> Vec<Vec<u8>> {
+    let restore = Some(VersionRestore { target: RestoreTarget::At(5), overwrites: true, is_dry_run: false });
+    vec![UserRequest { path: "a/b".into(), restore }.encode(), UserReply::Failed("no".into()).encode()]
+}
+
+fn user_message(bytes: &[u8]) {
+    if let Some(request) = UserRequest::decode(bytes) {
+        assert_eq!(UserRequest::decode(&request.encode()), Some(request));
+    }
+    if let Some(reply) = UserReply::decode(bytes) {
+        assert_eq!(UserReply::decode(&reply.encode()), Some(reply));
     }
 }

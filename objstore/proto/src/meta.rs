@@ -18,6 +18,7 @@ mod quota;
 mod range;
 mod sender;
 mod snapshot;
+mod undelete;
 mod versions;
 mod xattr;
 
@@ -37,6 +38,7 @@ pub use quota::*;
 pub use range::*;
 pub use sender::Sender;
 pub use snapshot::*;
+pub use undelete::*;
 pub use versions::*;
 pub use xattr::*;
 

@@ -73,8 +73,8 @@ changes! {
     RestoreStep: Copy Link Remove Attributes;
     SnapshotChange: Create Delete Purge Schedule CreateBeforeRestore;
     TopologyChange: Zone OsdClass BucketClass;
-    VersionChange: Delete Header Retention LegalHold Restore;
-    HistoryChange: IndexNames Finish MarkIncomplete Walk Separate Purge;
+    VersionChange: Delete Header Retention LegalHold Restore RestoreAs;
+    HistoryChange: IndexNames Finish MarkIncomplete Walk Separate Purge WriteRefused;
     S3Change: CreateKey NewBuckets DisksEncrypted ReplaceKey CopyKeys;
     WriteMode: Claimed At Append;
     RangeContent: Unchanged Hole Copy;

@@ -4,6 +4,7 @@ use super::data_dir::{DataDir, LocalDir};
 use super::duration::duration;
 use super::settings::{host_name, node_address};
 use super::token::Token;
+use super::values::duration_with_unit;
 use super::{Of, Removal, address};
 use clap::{Args, Subcommand, ValueEnum};
 use holdfast_objstore_proto::Code;
@@ -109,7 +110,7 @@ pub enum Cluster {
         #[arg(long, value_name = "K+M")]
         code: Option<Code>,
         /// How long a host may be down before its stripes get a spare shard elsewhere, such as 10m
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = duration_with_unit)]
         rebuild_after: Option<Duration>,
         /// The part of a device's time that repair takes while clients saturate it, from 1% to 100% [default: 30%]
         #[arg(long, value_name = "PERCENT", value_parser = percentage)]
@@ -210,7 +211,7 @@ pub enum Node {
         /// A host name, address or node number from `holdfast status`
         node: String,
         /// How long the maintenance lasts, at most 7d
-        #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = duration)]
+        #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = duration_with_unit)]
         lasts: Duration,
         /// End the maintenance now
         #[arg(long, conflicts_with = "lasts")]

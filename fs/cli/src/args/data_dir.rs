@@ -183,6 +183,10 @@ impl DataDir {
 }
 
 impl OfMount {
+    pub fn names_cluster(&self) -> bool {
+        self.data.is_some() || self.remote.cluster.is_some() || self.remote.token_file.is_some()
+    }
+
     /// `mount` is the mount point of a node of this host, which comes after the arguments and before the environment.
     pub fn target(&self, mount: Option<&Path>) -> anyhow::Result<Target> {
         let is_remote = self.remote.cluster.is_some() || self.remote.token_file.is_some();

@@ -1,6 +1,6 @@
 //! The arguments of `holdfast disk`.
 
-use super::duration::duration;
+use super::values::duration_with_unit;
 use super::{DATA_VARIABLE, DataDir, Of, Removal, observe};
 use clap::Subcommand;
 use std::path::PathBuf;
@@ -86,7 +86,7 @@ pub enum AdminOsd {
         #[arg(value_name = "N", value_parser = observe::osd_number)]
         osd: u16,
         /// How long the rebuild of its shards waits, at most 7d
-        #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = duration)]
+        #[arg(long = "for", value_name = "DURATION", default_value = "4h", value_parser = duration_with_unit)]
         lasts: Duration,
         #[command(flatten)]
         of: Of,

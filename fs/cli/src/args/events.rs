@@ -116,5 +116,10 @@ pub fn retention(text: &str) -> Result<Period, String> {
     if ["off", "none", "no", "0", "0s"].iter().any(|word| text.trim().eq_ignore_ascii_case(word)) {
         return Ok(Period::zero());
     }
-    period(text).map_err(|why| format!("{why}, or off"))
+    let period = period(text).map_err(|why| format!("{why}, or off"))?;
+    // With a second reading, the command asks or warns.
+    if period.other.is_none() {
+        super::values::warn_if_bare(text, "second", "s");
+    }
+    Ok(period)
 }

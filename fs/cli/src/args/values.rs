@@ -27,6 +27,19 @@ pub fn default_node_memory() -> &'static str {
     })
 }
 
+/// A duration for a flag whose unit people may take for minutes or hours.
+pub fn duration_with_unit(text: &str) -> Result<std::time::Duration, String> {
+    duration::duration(text).inspect(|_| warn_if_bare(text, "second", "s"))
+}
+
+/// Names the unit of a number that has none.
+pub fn warn_if_bare(text: &str, unit: &str, suffix: &str) {
+    let text = text.trim();
+    if text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
+        eprintln!("warning: {text} is read as {text} {unit}{}; write {text}{suffix}, or another unit", if text == "1" { "" } else { "s" });
+    }
+}
+
 /// `None` is no limit.
 pub type Limit = Option<std::time::Duration>;
 

@@ -3,7 +3,9 @@
 use super::OfMount;
 use super::duration::period;
 use super::moment::{Moment, moment};
+use super::values::warn_if_bare;
 use clap::{Args, Subcommand};
+use holdfast_objstore_proto::meta::VersionId;
 use std::path::PathBuf;
 
 #[derive(Subcommand)]
@@ -12,20 +14,10 @@ pub enum Versions {
     #[command(after_help = "Example:\n  holdfast versions list mnt/project")]
     List(Subject),
     /// Bring back deleted files, and with --overwrite changed ones. It removes nothing
-    #[command(after_help = "Example:\n  holdfast versions restore mnt/project --at 10m --dry-run")]
-    Restore {
-        /// The state of this time, such as 10m, 14:30 or "2027-01-05 14:30". Without it, each deleted file gets its last version
-        #[arg(long, value_name = "TIME", value_parser = moment, allow_hyphen_values = true)]
-        at: Option<Moment>,
-        /// Also replace files that have changed since. Their present contents stay as versions
-        #[arg(long, requires = "at")]
-        overwrite: bool,
-        /// Only list what would be restored
-        #[arg(long)]
-        dry_run: bool,
-        #[command(flatten)]
-        subject: Subject,
-    },
+    #[command(
+        after_help = "Examples:\n  holdfast versions restore mnt/project --last\n  holdfast versions restore mnt/project --at 10m --dry-run"
+    )]
+    Restore(Restore),
     /// Remove the old versions at and below a path for good. Current files and locked versions stay
     #[command(after_help = "Example:\n  holdfast versions purge mnt/scratch")]
     Purge {
@@ -38,6 +30,37 @@ pub enum Versions {
         #[command(flatten)]
         subject: Subject,
     },
+}
+
+#[derive(Args)]
+pub struct Restore {
+    /// Undo the latest deletion. A removed directory returns as it was when its removal began
+    #[arg(long, group = "selection")]
+    pub last: bool,
+    /// Give every deleted path its last version. This is the default, but a terminal asks if --last would differ
+    #[arg(long, group = "selection")]
+    pub all: bool,
+    /// The state of this time, such as 10m, 14:30, monday or "2027-01-05 14:30"
+    #[arg(long, value_name = "TIME", value_parser = moment, allow_hyphen_values = true, group = "selection")]
+    pub at: Option<Moment>,
+    /// This version of the path, as `holdfast versions list` names it
+    #[arg(long, value_name = "ID", value_parser = version_id, group = "selection")]
+    pub version_id: Option<VersionId>,
+    /// Also replace files that have changed since, and narrow directories that were made again with more rights. Present contents stay as versions
+    #[arg(long)]
+    pub overwrite: bool,
+    /// Only list what would be restored
+    #[arg(long)]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub subject: Subject,
+}
+
+fn version_id(text: &str) -> Result<VersionId, String> {
+    match text.trim().trim_matches('"') {
+        "null" => Ok(VersionId::Null),
+        id => u64::from_str_radix(id, 16).map(VersionId::Sequence).map_err(|_| "a version id has 16 hex digits, or is null".into()),
+    }
 }
 
 #[derive(Args)]
@@ -72,6 +95,7 @@ pub fn keeping(text: &str) -> Result<Keeping, String> {
             if seconds < DAY_SECONDS {
                 return Err("write a duration from one day to ten years, such as 7d, 2w or 6mo, or `forever` or `off`".into());
             }
+            warn_if_bare(text, "day", "d");
             Ok(Keeping::Days(seconds.div_ceil(DAY_SECONDS) as u32))
         }
     }

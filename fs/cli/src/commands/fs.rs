@@ -72,7 +72,9 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
                 return print_json(&bucket);
             }
             bucket.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            let versions = bucket.versions;
             print!("{}", table(vec![bucket]));
+            versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&of.bucket, kept)));
             // A token with a prefix cannot read these.
             print!("{}", details::describe(&mut client, &of.bucket).await.unwrap_or_default());
             Ok(())

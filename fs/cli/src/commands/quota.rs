@@ -28,6 +28,9 @@ pub async fn run(command: Quota) -> anyhow::Result<()> {
                 return print_json(&quotas);
             }
             print!("{}", table(&quotas));
+            for quota in &quotas {
+                quota.versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&quota.bucket, kept)));
+            }
             Ok(())
         }
     }

@@ -1,35 +1,40 @@
 //! `holdfast versions`, and `bucket set --keep-versions`. Each command goes through the history in pages, and prints as it goes.
 
+mod restore;
+mod source;
+
 use crate::args::duration::counted;
-use crate::args::moment::{self, Moment};
-use crate::args::versions::{Keeping, Subject, Versions};
-use crate::bucket_path::{self, Connected};
+use crate::args::moment;
+use crate::args::versions::{Keeping, Versions};
+use crate::bucket_path::Connected;
 use crate::output::human;
 use crate::prompt;
 use crate::table::{escaped, print_json, printable};
-use anyhow::ensure;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api::{self, FileVersion};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use serde::Serialize;
+use source::Source;
 use std::io::IsTerminal;
 
 const PROGRESS_EVERY_NS: u64 = 2_000_000_000;
+/// The warnings of a purge.
+const NOTES_MAX: usize = 100;
 
 pub async fn run(command: Versions) -> anyhow::Result<()> {
-    let (Versions::List(subject) | Versions::Restore { subject, .. } | Versions::Purge { subject, .. }) = &command;
-    let Subject { path, bucket, json, of } = subject;
-    let mut place = bucket_path::connect(path, bucket.clone(), of, "the versions").await?;
-    ensure!(place.snapshot.is_none(), "{} is in a snapshot; give its path in the bucket", path.display());
     match command {
-        Versions::List(_) => list(&mut place, *json).await,
-        Versions::Restore { at, overwrite, dry_run, .. } => {
-            let request = api::RestoreVersionsRequest { overwrite, dry_run, ..Default::default() };
-            restore(&mut place, at, request, *json).await
-        }
-        Versions::Purge { yes, dry_run, .. } => purge(&mut place, yes, dry_run, *json).await,
+        Versions::List(subject) => list(&mut Source::open(&subject).await?, subject.json).await,
+        Versions::Restore(args) => restore::run(args).await,
+        Versions::Purge { yes, dry_run, subject } => purge(&mut source::connect(&subject).await?, yes, dry_run, subject.json).await,
     }
+}
+
+/// How long a bucket keeps old versions, and what they take.
+pub fn describe_kept(bucket: &str, kept: &api::KeptVersions) -> String {
+    let period = kept.days.map_or("until they are purged".into(), |days| format!("for {}", counted(days.into(), "day")));
+    let size = kept.bytes.map_or(String::new(), |bytes| format!("; they take {} of its usage", human(bytes)));
+    format!("{bucket} keeps old versions {period}{size}{}", if kept.suspended { "; versioning is suspended" } else { "" })
 }
 
 pub async fn keep(client: &mut Client, bucket: &str, keeping: Keeping, yes: bool) -> anyhow::Result<()> {
@@ -53,11 +58,13 @@ pub async fn keep(client: &mut Client, bucket: &str, keeping: Keeping, yes: bool
 }
 
 /// Visits the versions of all pages. With `shows_progress`, it says on standard error how far it has come.
+/// Returns the number of names that `--last` has passed over.
 async fn each_version(
     mut fetch: impl AsyncFnMut(Option<Vec<u8>>) -> anyhow::Result<api::VersionsPage>,
     shows_progress: bool,
     mut visit: impl FnMut(&FileVersion),
-) -> anyhow::Result<()> {
+) -> anyhow::Result<u64> {
+    let mut older = 0;
     let mut after = None;
     let mut count = 0;
     let mut shown_ns = RealClock.boot_ns();
@@ -65,9 +72,10 @@ async fn each_version(
         let page = fetch(after).await?;
         page.versions.iter().for_each(&mut visit);
         count += page.versions.len() as u64;
+        older += page.older;
         after = page.next;
         if after.is_none() {
-            return Ok(());
+            return Ok(older);
         }
         if shows_progress && RealClock.boot_ns() - shown_ns >= PROGRESS_EVERY_NS {
             shown_ns = RealClock.boot_ns();
@@ -79,10 +87,6 @@ async fn each_version(
 
 fn path_of(version: &FileVersion) -> String {
     escaped(version.raw_path.as_deref().unwrap_or(version.path.as_bytes())) + if version.kind == "directory" { "/" } else { "" }
-}
-
-fn name_of(place: &Connected) -> String {
-    format!("{}:/{}", place.bucket, escaped(&place.path))
 }
 
 /// A JSON array that is printed one element at a time, so that its length does not matter.
@@ -102,12 +106,11 @@ impl JsonArray {
     }
 }
 
-async fn list(place: &mut Connected, json: bool) -> anyhow::Result<()> {
+async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
     let line = |cells: [&str; 5]| println!("{:<19}  {:<16}  {:>10}  {:<14}  {}", cells[0], cells[1], cells[2], cells[3], cells[4]);
     let mut array = JsonArray::default();
     let mut is_empty = true;
-    let Connected { client, bucket, path, .. } = place;
-    let fetch = async |after| client.call(api::ListVersionsRequest { bucket: bucket.clone(), path: path.clone(), after }).await;
+    let fetch = async |after| source.page(None, after).await;
     each_version(fetch, !std::io::stdout().is_terminal(), |version| {
         if json {
             return array.push(version);
@@ -132,54 +135,8 @@ async fn list(place: &mut Connected, json: bool) -> anyhow::Result<()> {
     if json {
         array.end();
     } else if is_empty {
-        println!("{} has no versions; a file gets one a few seconds after it is closed", name_of(place));
+        println!("{} has no versions; a file gets one a few seconds after it is closed", source.name());
     }
-    Ok(())
-}
-
-async fn restore(place: &mut Connected, at: Option<Moment>, mut request: api::RestoreVersionsRequest, json: bool) -> anyhow::Result<()> {
-    request.bucket = place.bucket.clone();
-    request.path = place.path.clone();
-    match at {
-        Some(Moment::At(ns)) => request.at_ns = Some(ns),
-        Some(Moment::Ago(span)) => request.ago_ns = Some(span.as_nanos() as i64),
-        None => {}
-    }
-    let mut array = JsonArray::default();
-    let [mut files, mut bytes, mut directories, mut changed, mut blocked] = [0_u64; 5];
-    let fetch = async |after| place.client.call(api::RestoreVersionsRequest { after, ..request.clone() }).await;
-    each_version(fetch, true, |version| {
-        let outcome = version.outcome.as_deref().unwrap_or_default();
-        match outcome {
-            "changed" => changed += 1,
-            "blocked" => blocked += 1,
-            _ if version.kind == "directory" => directories += 1,
-            _ => {
-                files += 1;
-                bytes = bytes.saturating_add(version.bytes);
-            }
-        }
-        if json {
-            array.push(version);
-        } else if request.dry_run || outcome == "blocked" || version.incomplete {
-            let word = outcome.replace("restored", "restore").replace("overwritten", "overwrite");
-            println!("{word:<9} {}{}", path_of(version), if version.incomplete { " (its writer was cut off)" } else { "" });
-        }
-    })
-    .await?;
-    if json {
-        array.end();
-    } else if files + directories + changed + blocked == 0 {
-        println!("nothing to restore in {}; `holdfast versions list` shows its versions and their times", name_of(place));
-    } else {
-        let verb = if request.dry_run { "would restore" } else { "restored" };
-        let directories = super::fs::jobs::counted(directories, "directory", "directories");
-        println!("{verb} {} ({}) and {directories} in {}", counted(files, "file"), human(bytes), name_of(place));
-        if changed > 0 {
-            println!("left {} with other contents; --overwrite restores those too", counted(changed, "file"));
-        }
-    }
-    ensure!(blocked == 0, "{} cannot return, because something else has the name; move that away and try again", counted(blocked, "path"));
     Ok(())
 }
 
@@ -194,6 +151,9 @@ struct Purged {
     rows: u64,
     #[serde(skip)]
     kept_directories: u64,
+    /// What stays readable, and why.
+    #[serde(skip)]
+    notes: Vec<String>,
 }
 
 async fn purge_pass(place: &mut Connected, dry_run: bool) -> anyhow::Result<Purged> {
@@ -201,6 +161,9 @@ async fn purge_pass(place: &mut Connected, dry_run: bool) -> anyhow::Result<Purg
     let Connected { client, bucket, path, .. } = place;
     let fetch = async |after| client.call(api::PurgeVersionsRequest { bucket: bucket.clone(), path: path.clone(), after, dry_run }).await;
     each_version(fetch, true, |version| {
+        if let Some(reason) = version.reason.as_ref().filter(|_| sums.notes.len() < NOTES_MAX) {
+            sums.notes.push(format!("{} ({}): {}", path_of(version), version.version_id, printable(reason)));
+        }
         if version.outcome.as_deref() == Some("purged") {
             sums.rows += 1;
             sums.versions += u64::from(version.kind == "file");
@@ -217,9 +180,10 @@ async fn purge_pass(place: &mut Connected, dry_run: bool) -> anyhow::Result<Purg
 async fn purge(place: &mut Connected, yes: bool, dry_run: bool, json: bool) -> anyhow::Result<()> {
     /// Each further pass removes the records of one more level of directories. The limit ends a race with a busy writer.
     const PASSES_MAX: usize = 64;
-    let name = name_of(place);
+    let name = format!("{}:/{}", place.bucket, escaped(&place.path));
     let describe = |sums: &Purged| format!("{} ({}) in {name}", counted(sums.versions, "old version"), human(sums.bytes));
     let mut sums = purge_pass(place, true).await?;
+    sums.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     if !dry_run && sums.rows > 0 {
         prompt::confirm(&format!("remove {} for good", describe(&sums)), yes)?;
         sums = Purged::default();

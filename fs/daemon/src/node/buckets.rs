@@ -210,7 +210,14 @@ async fn get(r: DescribeBucket, node: &LocalNode) -> Result<api::Bucket> {
         let is_used = service.read(|kv| read::getattr(kv, bucket.root))?.is_ok_and(|root| root.size > 0);
         let reencoding = service.read(|kv| is_reencoding(kv, bucket.id))?.then_some(true);
         let device_class = service.topology().await?.buckets.get(&bucket.id).map(ToString::to_string);
-        Ok(api::Bucket { reencoding, device_class, warning: weakness(bucket.code, &layout), ..describe(&bucket, is_used, Some(&service)) })
+        let versions = super::versions::kept(&service, &bucket);
+        Ok(api::Bucket {
+            reencoding,
+            device_class,
+            versions,
+            warning: weakness(bucket.code, &layout),
+            ..describe(&bucket, is_used, Some(&service))
+        })
     });
     described.await
 }

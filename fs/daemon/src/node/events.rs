@@ -16,7 +16,11 @@ call!(api::KeepEventsRequest, Metadata, keep, |r| {
 });
 async fn keep(r: api::KeepEventsRequest, service: &Service) -> Result<api::Done> {
     let keep_ns = r.keep_ms.map(|ms| i64::try_from(ms.saturating_mul(1_000_000)).unwrap_or(i64::MAX));
-    let changed = async { service.change_events(EventChange::Keep { bucket: service.bucket(&name(&r.bucket))?.id, keep_ns }).await };
+    let changed = async {
+        let bucket = service.bucket(&name(&r.bucket))?.id;
+        service.remember_event_period(bucket, keep_ns).await?;
+        service.change_events(EventChange::Keep { bucket, keep_ns }).await
+    };
     changed.await.map_err(|error| explain(error, service, &r.bucket, &[]))?;
     Ok(api::Done {})
 }

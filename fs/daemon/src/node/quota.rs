@@ -43,7 +43,9 @@ call!(
 );
 async fn list(r: api::ListQuotasRequest, service: &Service) -> Result<api::ListQuotasReply> {
     let quotas = service.quotas(r.bucket.as_deref().map(name).as_ref(), usize::MAX);
-    Ok(api::ListQuotasReply { quotas: quotas.map_err(|e| explain(e, &r.bucket.unwrap_or_default(), b""))?.iter().map(describe).collect() })
+    let quotas = quotas.map_err(|e| explain(e, &r.bucket.unwrap_or_default(), b""))?;
+    let versions = |quota: &Quota| super::versions::kept(service, &service.bucket(&quota.bucket).ok().filter(|_| quota.path == "/")?);
+    Ok(api::ListQuotasReply { quotas: quotas.iter().map(|quota| api::Quota { versions: versions(quota), ..describe(quota) }).collect() })
 }
 
 fn explain(error: MetaError, bucket: &str, path: &[u8]) -> api::Error {
@@ -68,6 +70,7 @@ fn describe(quota: &Quota) -> api::Quota {
         files: used.files,
         quota: limits.is_set().then(|| limits.into()),
         counting: !quota.is_counted,
+        versions: None,
     }
 }
 

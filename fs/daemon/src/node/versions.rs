@@ -1,16 +1,19 @@
 //! The calls of `holdfast versions` and of `bucket set --keep-versions`, and their part of `status`.
 
-use super::call::{Metadata, Need, call, quoted_path};
+use super::call::{Metadata, Need, Policy, call, quoted_path};
 use super::{Status, buckets};
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::Condition;
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_meta_core::{finished, read, replication};
-use holdfast_meta_server::{HistoryCursor, HistoryEntry, HistoryQuery, Restoration, Service, VersionRestore};
+use holdfast_meta_server::{HistoryQuery, Service};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::meta::{self, Bucket, Command, Name, ProtectionChange, Shape, TimeNs, Versioning};
+use holdfast_objstore_proto::meta::{
+    Bucket, Command, Fate, HistoryCursor, HistoryPage, Name, ProtectionChange, RestoreTarget, SetXattr, Shape, TimeNs, VersionId,
+    VersionRestore, Versioning,
+};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -38,7 +41,8 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
     let changes = if r.suspend {
         Vec::from_iter((!was_off).then_some(ProtectionChange::SuspendVersioning))
     } else {
-        let longest = service.read(|kv| read::noncurrent_rules(kv, bucket.id))?.into_iter().map(|(_, days)| days).max();
+        // A rule with a filter says nothing about the other versions.
+        let longest = service.read(|kv| read::keeping(kv, bucket.id))?.days;
         if let Some(days) = r.days.filter(|days| !was_off && !r.confirmed && longest.is_none_or(|longest| *days < longest)) {
             reply.risks.push(format!("versions that were replaced more than {days} days ago will be removed for good"));
             return Ok(reply);
@@ -48,9 +52,16 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
     };
     let session = service.connect("admin", false, Arc::new(NoEvents)).await?;
     let mut result = Ok(());
-    for change in changes {
+    // `status` compares the rules with this note, so none may exist while they change.
+    let note = |days: Option<u32>| SetXattr::new(bucket.root, read::XATTR_KEEP_VERSIONS, days.map(|days| days.to_string().into()));
+    let mut commands = Vec::from_iter(changes.into_iter().map(|change| Command::Protect { bucket: bucket.id, change }));
+    if !r.suspend {
+        commands.insert(1, Command::SetXattr(note(None)));
+        commands.extend(r.days.map(|days| Command::SetXattr(note(Some(days)))));
+    }
+    for command in commands {
         if result.is_ok() {
-            result = session.submit(Command::Protect { bucket: bucket.id, change }).await.map(drop);
+            result = session.submit(command).await.map(drop);
         }
     }
     session.close_session().await;
@@ -67,70 +78,96 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
     Ok(reply)
 }
 
-/// The query for one page, and the time of the first page. `after` has that time, the cursor's sequence number and its key.
-fn query<'a>(service: &Service, name: &str, path: &'a [u8], after: Option<&[u8]>) -> Result<(HistoryQuery<'a>, TimeNs)> {
+/// `None` without versioning.
+pub(super) fn kept(service: &Service, bucket: &Bucket) -> Option<api::KeptVersions> {
+    let keeping = service.read(|kv| read::keeping(kv, bucket.id)).ok().filter(|keeping| keeping.versioning != Versioning::Off)?;
+    let amount = Some(keeping.amount).filter(|_| bucket.shape == Shape::Tree);
+    Some(api::KeptVersions {
+        days: keeping.days,
+        suspended: keeping.versioning == Versioning::Suspended,
+        bytes: amount.map(|amount| amount.bytes),
+        files: amount.map(|amount| amount.files),
+    })
+}
+
+/// Takes one number from the front of a cursor.
+fn take_number(bytes: &mut &[u8]) -> Result<[u8; 8]> {
+    let (number, rest) = bytes.split_first_chunk::<8>().ok_or_else(|| api::malformed("the cursor is too short"))?;
+    *bytes = rest;
+    Ok(*number)
+}
+
+/// The query for one page. `after` has the time of the first page, a sequence number and a key. With `--last`, the deletion comes first.
+fn query<'a>(service: &Service, name: &str, path: &'a [u8], after: Option<&[u8]>, has_deletion: bool) -> Result<HistoryQuery<'a>> {
     let path = path.strip_prefix(b"/").unwrap_or(path);
     let path = path.strip_suffix(b"/").unwrap_or(path);
-    let (began, below, key): (TimeNs, u64, Name) = match after {
-        Some(after) => match after.as_chunks().0 {
-            [began, below, ..] => (TimeNs::from_be_bytes(*began), u64::from_be_bytes(*below), Name::copy_from_slice(&after[16..])),
-            _ => Err(api::malformed("the cursor is too short"))?,
-        },
-        None => (now(), u64::MAX, Name::new()),
-    };
-    Ok((HistoryQuery { bucket: bucket(service, name)?.id, path, cursor: HistoryCursor { key, below } }, began))
-}
-
-fn page(versions: impl Iterator<Item = api::FileVersion>, next: Option<HistoryCursor>, began: TimeNs) -> api::VersionsPage {
-    let next = next.map(|cursor| [&began.to_be_bytes(), &cursor.below.to_be_bytes(), &cursor.key[..]].concat());
-    api::VersionsPage { versions: versions.collect(), next }
-}
-
-fn describe(entry: HistoryEntry, outcome: Option<&str>) -> api::FileVersion {
-    let kind = match entry.kind {
-        None => "deleted",
-        Some(meta::Kind::File) => "file",
-        Some(meta::Kind::Dir) => "directory",
-        Some(meta::Kind::Symlink) => "symlink",
-        Some(_) => "special",
-    };
-    api::FileVersion {
-        path: String::from_utf8_lossy(&entry.path).into(),
-        raw_path: str::from_utf8(&entry.path).is_err().then(|| entry.path.to_vec()),
-        version_id: entry.id.to_string(),
-        kind: kind.into(),
-        bytes: entry.size,
-        created_ns: entry.created,
-        current: entry.is_current,
-        locked: entry.is_locked,
-        incomplete: entry.is_incomplete,
-        outcome: outcome.map(Into::into),
+    let mut cursor = HistoryCursor::default();
+    if let Some(mut rest) = after {
+        if has_deletion {
+            cursor.deletion = Some((TimeNs::from_be_bytes(take_number(&mut rest)?), TimeNs::from_be_bytes(take_number(&mut rest)?)));
+        }
+        cursor.began = TimeNs::from_be_bytes(take_number(&mut rest)?);
+        cursor.below = u64::from_be_bytes(take_number(&mut rest)?);
+        cursor.key = Name::copy_from_slice(rest);
     }
+    Ok(HistoryQuery { bucket: bucket(service, name)?.id, path, cursor, user: None })
+}
+
+fn page((entries, next): HistoryPage, has_deletion: bool) -> api::VersionsPage {
+    let encode = |HistoryCursor { key, below, began, deletion }| {
+        // No time lies in the range that stands for none.
+        let (start, end) = deletion.unwrap_or((1, 0));
+        let numbers = [start.to_be_bytes(), end.to_be_bytes(), began.to_be_bytes(), below.to_be_bytes()];
+        [numbers[if has_deletion { 0 } else { 2 }..].as_flattened(), &key[..]].concat()
+    };
+    api::VersionsPage::of(entries, next.map(encode))
 }
 
 call!(api::ListVersionsRequest, Metadata, list, |r| Need::read(&r.bucket).reading());
 async fn list(r: api::ListVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
-    let (query, began) = query(service, &r.bucket, &r.path, r.after.as_deref())?;
-    let (entries, next) = service.list_history(&query).await?;
-    Ok(page(entries.into_iter().map(|entry| describe(entry, None)), next, began))
+    Ok(page(service.list_history(&query(service, &r.bucket, &r.path, r.after.as_deref(), false)?).await?, false))
 }
 
-call!(api::RestoreVersionsRequest, Metadata, restore, |r| {
+fn restore_policy(r: &api::RestoreVersionsRequest) -> Policy {
     let intent = if r.dry_run { "plan to " } else { "" };
     Need::change(&r.bucket).setting(format!("{intent}restore versions of {}", quoted_path(&r.bucket, &r.path)))
+}
+
+call!(api::RestoreVersionsRequest, Metadata, restore_by_time, |r| restore_policy(r));
+async fn restore_by_time(r: api::RestoreVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
+    let target = r.at_ns.map(RestoreTarget::At).or(r.ago_ns.map(RestoreTarget::Ago)).unwrap_or(RestoreTarget::All);
+    restore(r, target, service).await
+}
+
+call!(api::RestoreSelectedVersionsRequest, Metadata, restore_selected, |r| {
+    let request = r.request.get_or_insert_default();
+    let has_time = request.at_ns.is_some() || request.ago_ns.is_some();
+    api::require(!has_time && r.last == r.version_id.is_none(), "give either `last` or a version id, and no time")?;
+    restore_policy(request)
 });
-async fn restore(r: api::RestoreVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
-    let (query, began) = query(service, &r.bucket, &r.path, r.after.as_deref())?;
-    let at = r.at_ns.or(r.ago_ns.map(|ago| began.saturating_sub(ago)));
-    let (entries, next) =
-        service.restore_history(&query, VersionRestore { at, overwrites: r.overwrite, is_dry_run: r.dry_run, began }).await?;
-    let outcome = |restoration| match restoration {
-        Restoration::Missing => "restored",
-        Restoration::Changed if r.overwrite => "overwritten",
-        Restoration::Changed => "changed",
-        Restoration::Blocked => "blocked",
+async fn restore_selected(r: api::RestoreSelectedVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
+    let target = match r.version_id.as_deref() {
+        None => RestoreTarget::Last,
+        Some("null") => RestoreTarget::Version(VersionId::Null),
+        Some(id) => match u64::from_str_radix(id, 16) {
+            Ok(sequence) => RestoreTarget::Version(VersionId::Sequence(sequence)),
+            Err(_) => return Err(Kind::Invalid.because("a version id has 16 hex digits, or is null")),
+        },
     };
-    Ok(page(entries.into_iter().map(|(entry, restoration)| describe(entry, Some(outcome(restoration)))), next, began))
+    restore(api::RestoreVersionsRequest { all_outcomes: true, ..r.request.unwrap_or_default() }, target, service).await
+}
+
+async fn restore(r: api::RestoreVersionsRequest, target: RestoreTarget, service: &Arc<Service>) -> Result<api::VersionsPage> {
+    let has_deletion = target == RestoreTarget::Last;
+    let query = query(service, &r.bucket, &r.path, r.after.as_deref(), has_deletion)?;
+    let (mut entries, next) =
+        service.restore_history(&query, VersionRestore { target, overwrites: r.overwrite, is_dry_run: r.dry_run }).await?;
+    if !r.all_outcomes {
+        // Release 0.5.0 counts every outcome that it does not know as restored.
+        entries.retain(|entry| !matches!(entry.fate, Some(Fate::Withheld | Fate::Kept)));
+        entries.iter_mut().filter(|entry| entry.fate == Some(Fate::Skipped)).for_each(|entry| entry.fate = Some(Fate::Blocked));
+    }
+    Ok(page((entries, next), has_deletion))
 }
 
 call!(api::PurgeVersionsRequest, Metadata, purge, |r| {
@@ -138,9 +175,7 @@ call!(api::PurgeVersionsRequest, Metadata, purge, |r| {
     Need::change(&r.bucket).setting(format!("{intent}purge the old versions of {}", quoted_path(&r.bucket, &r.path)))
 });
 async fn purge(r: api::PurgeVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
-    let (query, began) = query(service, &r.bucket, &r.path, r.after.as_deref())?;
-    let (entries, next) = service.purge_history(&query, r.dry_run).await?;
-    Ok(page(entries.into_iter().map(|(entry, goes)| describe(entry, Some(if goes { "purged" } else { "kept" }))), next, began))
+    Ok(page(service.purge_history(&query(service, &r.bucket, &r.path, r.after.as_deref(), false)?, r.dry_run).await?, false))
 }
 
 /// The sums over all trees.
@@ -165,4 +200,11 @@ pub(super) fn add_status(status: &mut Status, service: &Service) {
     };
     status.versions = Some(sums).filter(|sums| *sums != TreeVersions::default());
     status.verdict.add("", old.iter().find(|old| !old.expire).map(|old| Condition::VersionsNeverExpire(buckets::text(&old.bucket))));
+    let replaced = service.read(read::replaced_rule).ok().flatten();
+    status.verdict.add("", replaced.map(|(bucket, days)| Condition::VersionRuleReplaced(buckets::text(&bucket), days)));
+    if service.tight() {
+        let keeps_versions = |bucket: &Bucket| bucket.shape == Shape::Tree && kept(service, bucket).is_some();
+        let tree = service.all_buckets().unwrap_or_default().into_iter().find(keeps_versions);
+        status.verdict.add("", tree.map(|tree| Condition::VersionsFillMetadata(buckets::text(&tree.name))));
+    }
 }

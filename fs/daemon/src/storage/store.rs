@@ -168,7 +168,8 @@ fn read_credentials(path: &Path) -> anyhow::Result<(Keys, Option<String>)> {
     let (mut bytes, context) = (Vec::new(), || format!("cannot use --store-credentials {}", path.display()));
     std::fs::File::open(path).and_then(|file| file.take(CREDENTIALS_BYTES_MAX).read_to_end(&mut bytes)).with_context(context)?;
     let text = credentials::decode(&bytes);
-    let credentials::Credentials { access_key, secret_key } = credentials::parse(&text).with_context(context)?;
+    let pair = credentials::parse_csv(&text).unwrap_or_else(|| credentials::parse(&text));
+    let credentials::Credentials { access_key, secret_key } = pair.with_context(context)?;
     let keys = Keys { access_key, secret_key, session_token: credentials::setting(&text, "aws_session_token") };
     Ok((keys, credentials::setting(&text, "region")))
 }

@@ -3,7 +3,8 @@
 //! FUSE requests carry neither capabilities nor supplementary groups, so /proc supplies them.
 
 use holdfast_fs_vfs::Caller;
-use holdfast_objstore_proto::meta::{Attr, InodeFlags};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Attr, InodeFlags, USER_GROUPS_MAX, User};
 
 const CAP_DAC_OVERRIDE: u64 = 1 << 1;
 const CAP_DAC_READ_SEARCH: u64 = 1 << 2;
@@ -56,6 +57,19 @@ impl Credentials {
             other
         };
         granted & rights != rights && self.capabilities.unwrap_or(0) & (CAP_DAC_OVERRIDE | CAP_DAC_READ_SEARCH) == 0
+    }
+
+    /// The caller as the leader's checks of a restore need it. It has reached the directory `top`.
+    pub fn user(&self, top: InodeId) -> User {
+        // Without a match in /proc, the further groups may be another user's.
+        let further = if self.capabilities.is_some() { &self.groups[..] } else { &[] };
+        User {
+            uid: self.caller.uid,
+            groups: Vec::from_iter([self.caller.gid].iter().chain(further).copied().take(USER_GROUPS_MAX)),
+            has_all_groups: self.capabilities.is_some() && further.len() < USER_GROUPS_MAX,
+            is_root: self.caller.uid == 0 && self.capabilities.is_none_or(|capabilities| capabilities & CAP_DAC_OVERRIDE != 0),
+            top,
+        }
     }
 
     pub fn may_keep_sgid(&self, gid: u32) -> bool {

@@ -14,6 +14,7 @@ mod read_only;
 mod repeat;
 mod system_call;
 mod translate;
+mod versions;
 mod xattrs;
 
 pub use flat::FlatAdapter;
@@ -40,11 +41,19 @@ pub struct VfsAdapter {
     lookups: moved::LatestLookups,
     metrics: Metrics,
     wind_down: WindDown,
+    exchanges: versions::Exchanges,
 }
 
 impl VfsAdapter {
     pub fn new(vfs: Arc<Vfs>) -> Self {
-        Self { vfs, interrupts: Mutex::default(), lookups: Default::default(), metrics: Metrics::default(), wind_down: WindDown::default() }
+        Self {
+            vfs,
+            interrupts: Mutex::default(),
+            lookups: Default::default(),
+            metrics: Metrics::default(),
+            wind_down: WindDown::default(),
+            exchanges: Default::default(),
+        }
     }
 
     pub fn wind_down(&self) -> WindDown {
@@ -207,6 +216,9 @@ impl VfsAdapter {
             {
                 return Reply::Err(errno(e));
             }
+            if !o.cached && matches!(written, Err(fs::Error::NoSpace | fs::Error::QuotaExceeded)) {
+                Box::pin(self.vfs.note_refused_write(node(o.ino))).await;
+            }
             reply(written, Reply::Written)
         })
     }
@@ -277,6 +289,8 @@ impl VfsAdapter {
                 reply(vfs.setattr(caller, node(o.ino), setattr_args(&o)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
             }),
             Op::Statx(o) => later(async move { reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, translate::statx) }),
+            Op::Getxattr(o) if versions::is_request(&o.name) => later(self.exchange_versions(caller, o)),
+            Op::Setxattr(o) if versions::is_request(&o.name) => Answer::Ready(self.allow_restore(caller, &o)),
             Op::Getxattr(o) => later(self.getxattr(o)),
             Op::Listxattr(o) => later(self.listxattr(caller, o)),
             Op::Setxattr(o) => later(async move { empty(self.setxattr(caller, o).await) }),

@@ -10,9 +10,10 @@ use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::{MetaError, MetaResult};
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, ProjectId, QuotaTarget, QuotaView, Usage};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -51,6 +52,8 @@ pub(crate) struct Quotas {
     is_committing: AtomicBool,
     /// The usage of unlinked files when a wait for them last ended in vain. They may be open, so no call waits for them again.
     not_freed: Mutex<Option<Amount>>,
+    /// The files that may be overwritten in place without a question, and until when. No file gets a new version that soon.
+    overwritable: Mutex<(u64, BTreeSet<InodeId>)>,
 }
 
 /// Usage that an operation may add. It must live until the operation has changed the inode.
@@ -140,6 +143,29 @@ impl Names {
             Some(outcome) => Ok(outcome),
             None => Box::pin(self.reserve_after_asking(inode, need)).await,
         }
+    }
+
+    /// A write within a file adds no bytes to it, but the file's versions then keep a copy, which counts for the bucket.
+    pub(crate) async fn check_room_for_version(&self, inode: &Inode) -> Result<()> {
+        let now_ns = self.tables.clock.boot_ns();
+        let is_known = {
+            let mut overwritable = self.quotas.overwritable.lock();
+            if now_ns >= overwritable.0 {
+                *overwritable = (now_ns + ANSWER_NS, BTreeSet::new());
+            }
+            overwritable.1.contains(&inode.ino)
+        };
+        if is_known || inode.state.lock().namespace.creation > 0 {
+            return Ok(());
+        }
+        let s = self.delegations.session().await?;
+        let view = Box::pin(self.quota_view(&s, inode)).await.map_err(|e| self.delegations.meta_error(&s, e))?;
+        // What is about to be freed does not count, so that a purge makes room at once.
+        if view.replaced_bytes.is_some_and(|bytes| bytes > view.bucket.room().bytes.saturating_add(view.bucket.unlinked.bytes)) {
+            return Err(Error::QuotaExceeded);
+        }
+        self.quotas.overwritable.lock().1.insert(inode.ino);
+        Ok(())
     }
 
     /// Answers like [`Self::reserve`], or `None` if the leader must be asked.

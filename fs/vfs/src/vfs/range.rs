@@ -138,6 +138,9 @@ impl Vfs {
             (st, Mode::Held) => st.append_offset(),
             (_, Mode::Through(attr)) => attr.size,
         };
+        if len > 0 && end.is_some_and(|end| (1..=size).contains(&end)) {
+            self.names.check_room_for_version(inode).await?;
+        }
         // An append must not extend the file first, so it always has to fit a window.
         let growth = end.map_or(len.min(WINDOW_BYTES_MIN), |end| end.saturating_sub(size));
         let mut reserved = self.names.reserve(inode, Amount::of_bytes(growth)).await;

@@ -15,6 +15,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -212,6 +213,10 @@ impl Meta for Remote {
 
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         call!(self.0, Call::ListVersions { bucket, query }, Answer::Versions(page) => page)
+    }
+
+    fn history(&self, query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
+        call!(self.0, Call::History(Box::new(query)), Answer::History(page) => page)
     }
 
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {

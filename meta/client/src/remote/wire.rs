@@ -15,6 +15,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
 use serde::{Deserialize, Serialize};
@@ -269,6 +270,7 @@ pub enum Call {
     Locate(Name, Option<ObjectQuery>),
     Events(BucketId, Start),
     NotificationRules(BucketId),
+    History(Box<UserQuery>),
 }
 
 impl Call {
@@ -282,6 +284,7 @@ impl Call {
             Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
             Self::Locate(..) => Feature::WholeLookups.level(),
             Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
+            Self::History(_) => Feature::Undelete.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -325,6 +328,7 @@ pub enum Answer {
     Located(Box<Located>),
     Events(Result<Page, Gap>),
     NotificationRules(Vec<Rule>),
+    History(HistoryPage),
 }
 
 impl Prefetched {

@@ -6,8 +6,9 @@ use crate::apply::Ctx;
 use crate::fail::Done;
 use crate::record::{Dentry, Inode, encode};
 use crate::tx::Tx;
-use crate::versions::tree::{self, Recording, records};
-use crate::{StateError, dir, paths};
+use crate::versions::Leaving;
+use crate::versions::tree::{self, Recording, Removal, records};
+use crate::{StateError, dir, level, paths};
 use holdfast_objstore_proto::meta::{Kind, Name};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -81,6 +82,12 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
     let has_new_file = new.is_some_and(|new| new.kind == Kind::File);
     // Both times are usually from one mount's clock. If they are not, the entry is kept.
     let is_young = (0..QUIET_NS).contains(&ctx.now.saturating_sub(inode.btime)) && tx.tree.recording != Recording::Restore;
+    let cause = match to {
+        Some(to) => tree::moved(path, to),
+        None if tx.tree.recording == Recording::Ordinary => Leaving::Removed,
+        None => Leaving::Deleted,
+    };
+    let removal = Removal { since: ctx.leader_now, at: ctx.now, cause };
     let mut version = None;
     if old.kind == Kind::File {
         let row = super::row(tx, old.ino)?;
@@ -93,7 +100,7 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
             tx.delete(super::key(old.ino));
         }
         if !has_new_file {
-            version = tree::mark_removed(tx, ctx, watched, path, ctx.leader_now)?;
+            version = tree::mark_removed(tx, ctx, watched, path, removal)?;
         }
         if has_new_file {
             return Ok(());
@@ -103,11 +110,12 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
         }
     } else if watched.has_versions {
         for (former, left) in walk::formers(tx, watched.id, path)? {
-            records::keep(tx, ctx, watched, &former, old.ino, is_young, left)?;
+            records::keep(tx, ctx, watched, &former, old.ino, is_young, Removal::dated(left, tree::moved(&former, path)))?;
         }
-        records::keep(tx, ctx, watched, path, old.ino, is_young, ctx.leader_now)?;
+        records::keep(tx, ctx, watched, path, old.ino, is_young, removal)?;
         if inode.is_dir() && inode.size > 0 {
-            walk::queue(tx, ctx, watched.id, path, Purpose::Departure);
+            let purpose = if level::has_undelete(tx)? { Purpose::Leave(cause) } else { Purpose::Departure };
+            walk::queue(tx, ctx, watched.id, path, purpose);
         }
     }
     let what = if to.is_some() { What::MovedAway } else { What::Removed };
@@ -126,6 +134,8 @@ fn arrive(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, new: Dentry, re
             return Ok(());
         }
         version = tree::keep_arrived(tx, ctx, watched, path, new.ino)?;
+    } else if watched.has_versions && (departure.is_some() || new.kind != Kind::Dir && dir::inode(tx, new.ino)?.nlink > 1) {
+        records::note_naming(tx, ctx, new.ino)?;
     }
     let what = from.map_or(What::Created, |from| What::MovedHere { from });
     report(tx, ctx, watched.id, &PathChange { path, ino: new.ino, kind: new.kind, what, version })

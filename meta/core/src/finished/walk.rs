@@ -8,7 +8,8 @@ use crate::fail::Done;
 use crate::kv::rows;
 use crate::record::{decode, encode, load};
 use crate::tx::Tx;
-use crate::versions::tree::{self, records};
+use crate::versions::Leaving;
+use crate::versions::tree::{self, Removal, records};
 use crate::{KvRead, StateError, keys, object, read};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
@@ -29,6 +30,8 @@ pub(crate) enum Purpose {
     Adoption,
     /// A replica has been promoted. The files that its source had not recorded yet get versions.
     Promotion,
+    /// From format level 7 on, it replaces the departure of a renamed directory.
+    Leave(Leaving),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +47,7 @@ pub(crate) struct Walk {
 
 fn key(bucket: BucketId, purpose: &Purpose, prefix: &[u8]) -> Vec<u8> {
     let kind = match purpose {
-        Purpose::Departure => 0,
+        Purpose::Departure | Purpose::Leave(_) => 0,
         Purpose::Arrival { .. } => 1,
         Purpose::Adoption => 2,
         Purpose::Promotion => 3,
@@ -77,6 +80,19 @@ pub fn next_walk(kv: &dyn KvRead, previous: &[u8]) -> Result<Option<Name>, State
     Ok(next.map(|(key, _)| key.into()))
 }
 
+/// The row key of a rename's walk that was queued by `time`, and that may still change the history above, at or below `path`.
+pub fn pending_move(kv: &dyn KvRead, bucket: BucketId, path: &[u8], time: TimeNs) -> Result<Option<Name>, StateError> {
+    let below = if path.is_empty() { Vec::new() } else { [path, b"/"].concat() };
+    let overlaps = |prefix: &[u8]| prefix.starts_with(&below) || below.starts_with(prefix);
+    for (row, value) in rows(kv, &key(bucket, &Purpose::Departure, b""), &key(bucket, &Purpose::Adoption, b""), HISTORY_ITEMS_MAX)? {
+        let walk: Walk = decode(&value)?;
+        if walk.queued <= time && (overlaps(&walk.prefix) || walk.formers_of(&walk.prefix).iter().any(|(former, _)| overlaps(former))) {
+            return Ok(Some(row.into()));
+        }
+    }
+    Ok(None)
+}
+
 /// When each of up to `max` walks was queued.
 pub(super) fn queued_times(kv: &dyn KvRead, max: usize) -> Result<Vec<TimeNs>, StateError> {
     rows(kv, &[keys::TREE_WALK], &[keys::TREE_WALK + 1], max)?.iter().map(|(_, value)| Ok(decode::<Walk>(value)?.queued)).collect()
@@ -89,7 +105,7 @@ pub(super) fn step(tx: &mut Tx, ctx: Ctx, from: &[u8]) -> Done<Reply> {
     {
         let mut walk: Walk = decode(&value)?;
         let visited = match Watched::of(tx, walk.bucket)? {
-            Some(watched) if walk.purpose == Purpose::Departure => walk.visit_keys(tx, ctx, &watched, left)?,
+            Some(watched) if matches!(walk.purpose, Purpose::Departure | Purpose::Leave(_)) => walk.visit_keys(tx, ctx, &watched, left)?,
             Some(watched) => walk.visit_entries(tx, ctx, &watched, left)?,
             None => 0,
         };
@@ -151,10 +167,11 @@ impl Walk {
     fn visit_keys(&mut self, tx: &mut Tx, ctx: Ctx, watched: &Watched, max: usize) -> Done<usize> {
         let end = keys::end_of(&keys::version_head(self.bucket, &self.prefix));
         let page = rows(tx, &keys::version_head(self.bucket, &self.from), &end, max)?;
+        let cause = if let Purpose::Leave(cause) = self.purpose { cause } else { Leaving::Deleted };
         for (row, _) in &page {
             let key = keys::version_head_name(row);
             if object::find(tx, &watched.record, &key)?.is_none() {
-                tree::mark_removed(tx, ctx, watched, &key, self.queued)?;
+                tree::mark_removed(tx, ctx, watched, &key, Removal::dated(self.queued, cause))?;
             }
             self.from = [&key[..], b"\0"].concat().into();
         }
@@ -183,7 +200,7 @@ impl Walk {
             let Purpose::Arrival { .. } = self.purpose else { continue };
             if entry.kind != Kind::File && watched.has_versions {
                 for (former, left) in self.formers_of(&path) {
-                    records::keep(tx, ctx, watched, &former, entry.ino, false, left)?;
+                    records::keep(tx, ctx, watched, &former, entry.ino, false, Removal::dated(left, tree::moved(&former, &path)))?;
                 }
             }
             report(tx, ctx, self.bucket, &PathChange { path: &path, ino: entry.ino, kind: entry.kind, what: What::Created, version })?;

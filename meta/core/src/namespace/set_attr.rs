@@ -4,7 +4,7 @@ use crate::apply::Ctx;
 use crate::fail::Done;
 use crate::record::Body;
 use crate::tx::Tx;
-use crate::{dir, rules};
+use crate::{dir, level, rules};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{AttrChange, Reply};
 
@@ -14,7 +14,13 @@ pub(crate) fn set_attr(tx: &mut Tx, ctx: Ctx, ino: InodeId, change: &AttrChange)
     if *change == AttrChange::default() {
         return Ok(Reply::Attr(inode.attr(ino)));
     }
-    if (change.mode, change.uid, change.gid) != (None, None, None) {
+    let reaches_versions = if inode.marks.has_versions && level::has_undelete(tx)? {
+        let access = [(change.mode, inode.mode), (change.uid, inode.uid), (change.gid, inode.gid)];
+        access.iter().any(|(new, old)| new.is_some_and(|new| new != *old)) || change.mtime.is_some_and(|mtime| mtime != inode.mtime)
+    } else {
+        (change.mode, change.uid, change.gid) != (None, None, None)
+    };
+    if reaches_versions {
         crate::finished::before_access_change(tx, ctx, ino, &mut inode)?;
     }
     inode.change_by(tx, ino, ctx.now, |inode| {

@@ -9,10 +9,12 @@ use crate::rules;
 use crate::snapshot::reads::of_inode;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
-use crate::{bucket, chunk, dir, ids, keys, map, publish, versions, xattr};
+use crate::{bucket, chunk, dir, ids, keys, level, map, publish, versions, xattr};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::DEFAULT_UMASK;
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, Reply};
+use holdfast_objstore_proto::meta::{
+    CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, RESTORE_HEADER, Reply,
+};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 const FILE_MODE: u32 = 0o666;
@@ -35,6 +37,20 @@ pub(crate) struct NewObject<'a> {
 }
 
 pub(crate) fn put(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
+    match p.info.headers.iter().position(|(name, _)| name == RESTORE_HEADER) {
+        Some(at) if level::has_undelete(tx)? => {
+            let mut copy = p.clone();
+            let (_, version) = copy.info.headers.remove(at);
+            let access = versions::tree::restore_by_copy(tx, ctx, p.bucket, &p.key, &version)?;
+            let reply = put_new(tx, ctx, &copy)?;
+            access.map_or(Ok(()), |access| access.give_to(tx, p.ino))?;
+            Ok(reply)
+        }
+        _ => put_new(tx, ctx, p),
+    }
+}
+
+fn put_new(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
     let bucket = bucket::by_id(tx, p.bucket)?;
     let spot = locate(tx, &bucket, &p.key)?;
     check_info(&p.info)?;

@@ -66,12 +66,18 @@ fn project_of_inode(kv: &dyn KvRead, ino: InodeId) -> Result<ProjectId, StateErr
 /// A target that does not exist in the bucket has only the bucket's quota.
 pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<QuotaView, StateError> {
     let Some(whole) = account(kv, bucket, ProjectId::NONE)? else { return Ok(QuotaView::default()) };
-    let (project, replaced_bytes) = match target {
+    let (project, mut replaced_bytes) = match target {
         QuotaTarget::Key(key) => project_of_key(kv, bucket, key)?,
         QuotaTarget::Inode(_) | QuotaTarget::Project(_) if whole.projects == 0 => (ProjectId::NONE, None),
         QuotaTarget::Project(project) => (*project, None),
         QuotaTarget::Inode(ino) => (project_of_inode(kv, *ino)?, None),
     };
+    if let QuotaTarget::Inode(ino) = target
+        && whole.usage.limits.bytes.is_some()
+    {
+        let is_kept = |inode: &Inode| inode.bucket == bucket && inode.marks.has_versions && inode.nlink > 0;
+        replaced_bytes = load::<Inode>(kv, &keys::inode(*ino))?.filter(is_kept).map(|inode| inode.size);
+    }
     let directory = if project.is_none() { None } else { account(kv, bucket, project)?.map(|account| (project, account.usage)) };
     Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false })
 }

@@ -52,9 +52,9 @@ pub(super) fn version(
     if key.is_current(&version) {
         object = with_expiry(object)?;
     }
-    // Clients order versions by this time, and a file's mtime can be anything.
+    // A condition may have the time from a listing of versions, or the mtime from a read without an id. Both must hold for the version.
     if wanted.is_some() {
-        object.attr.mtime = version.created;
+        object.attr.mtime = object.attr.mtime.min(version.created);
     }
     Ok(object)
 }

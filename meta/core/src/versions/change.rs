@@ -89,7 +89,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, wanted: Op
         _ if bucket.shape == Shape::Tree && level::format_level(tx)?.has(Feature::TreeHistory) => {
             return super::tree::change(tx, ctx, id, key, wanted, change);
         }
-        VersionChange::Restore { .. } => return invalid("only a tree restores versions; copy the version over its key instead"),
+        _ if change.is_restore() => return invalid("only a tree restores versions; copy the version over its key instead"),
         _ if bucket.shape == Shape::Tree => return invalid("a tree bucket has no versions"),
         _ => {}
     }

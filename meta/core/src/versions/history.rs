@@ -6,10 +6,10 @@ use super::{Settings, lock, tree};
 use crate::fail::{Done, broken};
 use crate::record::{decode, encode, load};
 use crate::tx::Tx;
-use crate::{KvRead, StateError, dir, keys, level};
+use crate::{KvRead, StateError, clock, dir, keys, level};
 use holdfast_objstore_proto::meta::{Governance, InodeFlags, Kind, Name, ObjectLock, TimeNs, VersionId, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::ops::ControlFlow;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,9 +30,46 @@ pub(crate) struct Head {
     pub current: Version,
     /// The sequence number of the null version.
     pub null: Option<u64>,
+    /// Only in a tree, and from format level 7 on. Without one, the record ends before this field.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "departure_if_present")]
+    pub departure: Option<Departure>,
+}
+
+/// How a file left its path, for the newest delete marker that a change of the tree has caused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Departure {
+    /// Of the marker.
+    pub sequence: u64,
+    /// By the clock of the mount, which is free of the delay until the commit.
+    pub at: TimeNs,
+    pub cause: Leaving,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Leaving {
+    /// On a mount.
+    Removed,
+    /// The old and the new path share a directory whose path has this many bytes.
+    Moved { shared: u16 },
+    /// By S3, a lifecycle rule or a restore.
+    Deleted,
+    /// S3 has uncovered the version below the marker, and the tree could not take it.
+    Blocked,
+}
+
+fn departure_if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Departure>, D::Error> {
+    Ok(Option::<Departure>::deserialize(deserializer).unwrap_or_default())
 }
 
 impl Head {
+    fn new(number: u64, current: Version, null: Option<u64>) -> Self {
+        Self { number, current, null, departure: None }
+    }
+
+    pub fn departure_of(&self, marker: &Version) -> Option<Departure> {
+        self.departure.filter(|departure| departure.sequence == marker.sequence)
+    }
+
     pub fn id(&self, version: &Version) -> VersionId {
         if self.null == Some(version.sequence) { VersionId::Null } else { VersionId::Sequence(version.sequence) }
     }
@@ -66,7 +103,7 @@ impl History {
         {
             let created = dir::inode(kv, entry.ino)?.mtime;
             let current = Version { sequence: 0, ino: Some(entry.ino), created, superseded: None, lock: ObjectLock::default() };
-            head = Some(Head { number: 0, current, null: Some(0) });
+            head = Some(Head::new(0, current, Some(0)));
         }
         Ok(Self { bucket, root: Some(root), key: key.clone(), head })
     }
@@ -94,15 +131,32 @@ impl History {
 
     /// The newest version that `is_wanted` accepts.
     pub fn newest(&self, kv: &dyn KvRead, is_wanted: impl Fn(&Version) -> bool) -> Result<Option<Version>, StateError> {
+        self.newest_first(kv, u64::MAX).find(|version| version.as_ref().map_or(true, &is_wanted)).transpose()
+    }
+
+    /// The versions with sequence numbers below `below`. It reads them in pages, and ends after an error.
+    pub fn newest_first(&self, kv: &dyn KvRead, below: u64) -> impl Iterator<Item = Result<Version, StateError>> {
         const PAGE: usize = 16;
-        let mut below = u64::MAX;
-        loop {
-            let page = self.below(kv, below, PAGE)?;
-            match (page.iter().find(|version| is_wanted(version)), page.get(PAGE - 1)) {
-                (None, Some(last)) => below = last.sequence,
-                (found, _) => return Ok(found.copied()),
+        let mut next = Some(below);
+        let pages = std::iter::from_fn(move || match self.below(kv, next.take()?, PAGE) {
+            Ok(page) => {
+                next = page.get(PAGE - 1).map(|last| last.sequence);
+                Some(Vec::from_iter(page.into_iter().map(Ok)))
             }
+            Err(error) => Some(vec![Err(error)]),
+        });
+        pages.flatten()
+    }
+
+    /// Notes how the marker came about that has just been added.
+    pub fn note_departure(&mut self, tx: &mut Tx, at: TimeNs, cause: Leaving) -> Done<()> {
+        if let Some(head) = &mut self.head
+            && level::has_undelete(tx)?
+        {
+            head.departure = Some(Departure { sequence: head.current.sequence, at, cause });
+            tx.put(keys::version_head(self.bucket, &self.key), encode(&*head));
         }
+        Ok(())
     }
 
     /// Lets a version in a tree refer to another inode with the same contents.
@@ -205,12 +259,16 @@ impl History {
         self.adopt(tx, settings, now)?;
         let sequence = settings.next_sequence(tx, self.bucket, now)?;
         let stamp = settings.stamp(tx, now)?;
-        let created = since.map_or(stamp, |since| since.min(stamp).max(self.head.map_or(0, |head| head.current.created)));
+        let mut earliest = self.head.map_or(0, |head| head.current.created);
+        if clock::is_from_wrong_clock(tx, earliest, stamp) && level::has_undelete(tx)? {
+            earliest = 0;
+        }
+        let created = since.map_or(stamp, |since| since.min(stamp).max(earliest));
         if let (None, Some(ino)) = (self.root, ino) {
             tree::attach(tx, ino, &self.key, sequence)?;
         }
         let current = Version { sequence, ino, created, superseded: None, lock };
-        let mut head = Head { current, ..self.head.unwrap_or(Head { number: sequence, current, null: None }) };
+        let mut head = Head { current, ..self.head.unwrap_or(Head::new(sequence, current, None)) };
         if let Some(Head { current: old, .. }) = self.head {
             tx.put(keys::version(self.bucket, head.number, old.sequence), encode(&Version { superseded: Some(stamp), ..old }));
         }
@@ -225,9 +283,9 @@ impl History {
     /// Adds or replaces a version that another cluster has numbered. A replaced one must have the same inode.
     pub fn insert(&mut self, tx: &mut Tx, settings: &mut Settings, version: Version, is_null: bool, now: TimeNs) -> Done<()> {
         let current = Version { superseded: None, ..version };
-        let mut head = self.head.unwrap_or(Head { number: 0, current, null: None });
+        let mut head = self.head.unwrap_or(Head::new(0, current, None));
         if head.number == 0 && version.sequence == 0 && version.lock == ObjectLock::default() {
-            self.head = Some(Head { number: 0, current, null: Some(0) });
+            self.head = Some(Head::new(0, current, Some(0)));
             return self.store_entry(tx, now);
         }
         // As in `set_lock`, every change raises the bucket's number.

@@ -1,16 +1,16 @@
 //! Removes old versions on request. The plan and the commit use the same test, so a stale plan removes nothing else.
 
-use super::tree::records;
+use super::tree::{Key, records};
 use super::{History, Version, lock};
 use crate::apply::Ctx;
 use crate::fail::{Done, split};
 use crate::record::BucketRecord;
 use crate::tx::Tx;
-use crate::{KvRead, bucket, replication};
+use crate::{KvRead, bucket, level, replication};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Governance, Name, Reply, Shape, TimeNs};
 
-/// The newest recorded version stays even below an unfinished file, because it has the last complete contents.
+/// Below format level 7, the newest recorded version stays even below an unfinished file.
 pub(crate) fn is_removable(
     kv: &dyn KvRead,
     id: BucketId,
@@ -23,7 +23,12 @@ pub(crate) fn is_removable(
         return Ok(false);
     }
     if version.superseded.is_none() {
-        return Ok(version.ino.is_none() && history.below(kv, version.sequence, 1)?.is_empty());
+        if version.ino.is_none() {
+            return Ok(history.below(kv, version.sequence, 1)?.is_empty());
+        }
+        if record.shape == Shape::Flat || !level::has_undelete(kv)? || Key::load(kv, id, record, history.key())?.pending.is_none() {
+            return Ok(false);
+        }
     }
     Ok(split(lock::check_removal(kv, &version.lock, Governance::Respect, now))?.is_ok())
 }

@@ -1,7 +1,7 @@
 //! How the service treats each command that a session submits.
 
 use super::work::Leaves;
-use holdfast_objstore_proto::meta::{Change, Command, RangeContent, Sender, VersionChange};
+use holdfast_objstore_proto::meta::{Change, Command, HistoryChange, RangeContent, Sender, VersionChange};
 
 #[derive(Clone, Copy)]
 pub(super) struct Class {
@@ -47,7 +47,8 @@ impl Class {
             // Locks must take effect, and rules must be able to free space, even while the metadata has none.
             C::Protect { .. } => by_inode(Nothing),
             C::ChangeVersion { change: VersionChange::Delete { .. }, .. } | C::Expire(_) => by_path(Orphans),
-            C::ChangeVersion { change: VersionChange::Restore { .. }, .. } => by_path(Nothing).growing(true),
+            C::ChangeVersion { change, .. } if change.is_restore() => by_path(Nothing).growing(true),
+            C::History(HistoryChange::WriteRefused(_)) => by_inode(Nothing),
             C::ChangeVersion { change, .. } => by_path(Nothing).growing(matches!(change, VersionChange::Header { value: Some(_), .. })),
             _ => {
                 debug_assert!(matches!(command.sender(), Sender::Service | Sender::ServiceForSession), "a session's command needs a class");

@@ -1,44 +1,21 @@
-//! Versions in trees: what precedes a client's command, and the steps of `holdfast versions`.
+//! Versions in trees: what precedes a client's command, and the steps of `holdfast versions list` and `purge`.
+
+mod restore;
 
 use super::Service;
 use super::core::Core;
 use super::freeze::Frozen;
-use super::local::Local;
 use super::session::Session;
 use super::work::retention::now;
-use futures::{StreamExt, stream};
-use holdfast_meta_client::{Meta, NoEvents};
-use holdfast_meta_core::SERVICE_SESSION;
-use holdfast_meta_core::read::{self, HistoryCursor, HistoryEntry, Restoration};
+use holdfast_meta_core::read::{self, HistoryQuery};
+use holdfast_meta_core::{SERVICE_SESSION, finished, snapshot};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
-    Command, HistoryChange, Kind, MetaError, MetaResult, ProtectionChange, Reply, Separation, Shape, TimeNs, VersionChange, Versioning,
+    Command, Fate, HistoryChange, HistoryCursor, HistoryEntry, HistoryPage, MetaError, MetaResult, Name, ProtectionChange, RESTORE_HEADER,
+    Reply, Separation, Shape, VersionChange, Versioning,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::sync::Arc;
-
-/// Files that are restored at once, so that they share their flushes.
-const RESTORES_AT_ONCE: usize = 64;
-
-/// One page of a path's history.
-pub struct HistoryQuery<'a> {
-    pub bucket: BucketId,
-    /// Without a slash at either end. Empty for the whole bucket.
-    pub path: &'a [u8],
-    pub cursor: HistoryCursor,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub struct VersionRestore {
-    /// `None` brings back the last version of each missing path.
-    pub at: Option<TimeNs>,
-    pub overwrites: bool,
-    pub is_dry_run: bool,
-    /// The leader's time at the first page.
-    pub began: TimeNs,
-}
-
-type Page<T> = (Vec<T>, Option<HistoryCursor>);
 
 /// Keeps the reaper from an incomplete copy.
 struct KeptCopy<'a>(&'a Core, InodeId);
@@ -77,8 +54,16 @@ impl Core {
                     return Err(MetaError::NoSpace);
                 }
             }
-            Command::PutObject(_) | Command::PutObjectWithUmask(..) => {}
+            Command::DeleteBucket { name } => Box::pin(self.purge_last_records(name)).await?,
+            Command::PutObject(put) | Command::PutObjectWithUmask(put, _) => {
+                if put.info.headers.iter().any(|(name, _)| name == RESTORE_HEADER) {
+                    Box::pin(self.complete_moves(put.bucket, &put.key)).await?;
+                }
+            }
             _ => {
+                if let Command::ChangeVersion { bucket, key, change: VersionChange::Delete { .. }, .. } = command {
+                    Box::pin(self.complete_moves(*bucket, key)).await?;
+                }
                 for separation in self.view_applied(|kv| read::separations(kv, command).map(Ok))? {
                     Box::pin(self.separate(session, separation)).await;
                 }
@@ -100,67 +85,90 @@ impl Core {
     }
 
     /// The first page waits for what the mounts have acknowledged, such as the `rm` of a moment ago.
-    async fn catch_up(self: &Arc<Self>, query: &HistoryQuery<'_>) -> MetaResult<()> {
-        if query.cursor == HistoryCursor::default() && self.is_tree_with_versions(query.bucket)? {
-            drop(self.freeze(query.bucket).await?);
+    async fn catch_up(self: &Arc<Self>, bucket: BucketId, cursor: &HistoryCursor) -> MetaResult<()> {
+        if cursor.key.is_empty() && self.is_tree_with_versions(bucket)? {
+            drop(self.freeze(bucket).await?);
+        }
+        Ok(())
+    }
+
+    /// Ends the walks of the directories that were renamed above, at or below `path`. A restore needs their markers and records.
+    async fn complete_moves(&self, bucket: BucketId, path: &[u8]) -> MetaResult<()> {
+        let began = now(self);
+        while let Some(from) = self.view_applied(|kv| finished::pending_move(kv, bucket, path, began).map(Ok))?
+            && self.may_grow()
+        {
+            self.change_history(HistoryChange::Walk { from }).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns how many versions are gone.
+    async fn purge_versions(&self, bucket: BucketId, entries: Vec<&HistoryEntry>) -> MetaResult<u32> {
+        if entries.is_empty() {
+            return Ok(0);
+        }
+        let versions = Vec::from_iter(entries.into_iter().map(|entry| (entry.key.clone(), entry.sequence)));
+        let reply = self.change_history(HistoryChange::Purge { bucket, versions }).await?;
+        self.work.orphans.look_at_all();
+        Ok(if let Reply::Expired { count } = reply { count } else { 0 })
+    }
+
+    /// S3 cannot list the records of removed directories and links. They go if nothing else keeps the bucket from being deleted.
+    async fn purge_last_records(&self, name: &Name) -> MetaResult<()> {
+        let Ok(bucket) = self.view_applied(|kv| read::bucket(kv, name)) else { return Ok(()) };
+        if !self.is_tree_with_versions(bucket.id)?
+            || !self.opens.holders(bucket.root).is_empty()
+            || self.view_applied(|kv| read::getattr(kv, bucket.root))?.size > 0
+            || !self.view_applied(|kv| snapshot::list(kv, bucket.id, u64::MAX, 1).map(Ok))?.is_empty()
+            || !self.view_applied(|kv| read::uploads(kv, bucket.id, b"", None, 1))?.is_empty()
+        {
+            return Ok(());
+        }
+        // The first pass only looks. A directory's record goes after those below it, which can take further passes.
+        for pass in 0_usize.. {
+            let mut next = Some(HistoryCursor::default());
+            let mut removed = 0;
+            while let Some(cursor) = next {
+                let query = HistoryQuery { bucket: bucket.id, path: b"", cursor, user: None };
+                let (entries, rest) = self.view_applied(|kv| read::history(kv, &query, now(self)))?;
+                if entries.iter().any(|entry| entry.key == entry.path) {
+                    return Ok(());
+                }
+                if pass > 0 {
+                    removed += self.purge_versions(bucket.id, entries.iter().rev().collect()).await?;
+                }
+                next = rest;
+                tokio::task::yield_now().await;
+            }
+            if pass > 0 && removed == 0 {
+                break;
+            }
         }
         Ok(())
     }
 }
 
 impl Service {
-    pub async fn list_history(&self, query: &HistoryQuery<'_>) -> MetaResult<Page<HistoryEntry>> {
-        self.core.catch_up(query).await?;
-        self.core.view(|kv| read::history(kv, query.bucket, query.path, &query.cursor, now(&self.core)))
+    pub async fn list_history(&self, query: &HistoryQuery<'_>) -> MetaResult<HistoryPage> {
+        self.core.catch_up(query.bucket, &query.cursor).await?;
+        self.core.view(|kv| read::history(kv, query, now(&self.core)))
     }
 
-    /// Returns each version of the page, and whether it is removed. A directory's record goes only in a pass after the versions below it.
-    pub async fn purge_history(&self, query: &HistoryQuery<'_>, is_dry_run: bool) -> MetaResult<Page<(HistoryEntry, bool)>> {
+    /// Returns each version of the page with its fate. A directory's record goes only in a pass after the versions below it.
+    pub async fn purge_history(&self, query: &HistoryQuery<'_>, is_dry_run: bool) -> MetaResult<HistoryPage> {
         if !self.format_level()?.has(Feature::TreeHistory) {
             return Err(MetaError::NeedsUpgrade);
         }
-        self.core.catch_up(query).await?;
-        let (page, next) = self.core.view(|kv| read::plan_purge(kv, query.bucket, query.path, &query.cursor, now(&self.core)))?;
-        let versions = Vec::from_iter(page.iter().filter(|(_, goes)| *goes).map(|(entry, _)| (entry.key.clone(), entry.sequence)));
-        if !is_dry_run && !versions.is_empty() {
-            self.core.change_history(HistoryChange::Purge { bucket: query.bucket, versions }).await?;
-            self.core.work.orphans.look_at_all();
+        self.core.catch_up(query.bucket, &query.cursor).await?;
+        if query.cursor.key.is_empty() {
+            self.core.complete_moves(query.bucket, query.path).await?;
+        }
+        let (page, next) = self.core.view(|kv| read::plan_purge(kv, query, now(&self.core)))?;
+        if !is_dry_run {
+            let doomed = Vec::from_iter(page.iter().filter(|entry| entry.fate == Some(Fate::Purged)));
+            self.core.purge_versions(query.bucket, doomed).await?;
         }
         Ok((page, next))
     }
-
-    /// Returns the versions of the page that the tree lacked. `Changed` ones are restored only with `overwrites`.
-    pub async fn restore_history(&self, query: &HistoryQuery<'_>, how: VersionRestore) -> MetaResult<Page<(HistoryEntry, Restoration)>> {
-        let core = &self.core;
-        core.catch_up(query).await?;
-        let (mut page, next) = core.view(|kv| read::plan_restore(kv, query.bucket, query.path, &query.cursor, how.at, now(core)))?;
-        if how.is_dry_run || page.is_empty() {
-            return Ok((page, next));
-        }
-        let local = Local { core: core.clone(), session: core.connect("restore", false, Arc::new(NoEvents)).await? };
-        let mut result = Ok(());
-        // A directory returns before what is below it.
-        for group in page.split_inclusive_mut(|(entry, _)| entry.kind == Some(Kind::Dir)) {
-            let restores = Vec::from_iter(group.iter_mut().map(|item| restore(&local, query.bucket, item, how)));
-            let results: Vec<_> = stream::iter(restores).buffer_unordered(RESTORES_AT_ONCE).collect().await;
-            result = results.into_iter().collect();
-            if result.is_err() {
-                break;
-            }
-        }
-        local.close_session().await;
-        result.map(|()| (page, next))
-    }
-}
-
-async fn restore(meta: &Local, bucket: BucketId, (entry, state): &mut (HistoryEntry, Restoration), how: VersionRestore) -> MetaResult<()> {
-    if *state == Restoration::Blocked || *state == Restoration::Changed && !how.overwrites {
-        return Ok(());
-    }
-    let change = VersionChange::Restore { overwrites: how.overwrites, began: how.began };
-    match meta.submit(Command::ChangeVersion { bucket, key: entry.key.clone(), version: Some(entry.id), change }).await {
-        Err(MetaError::Exists | MetaError::KeyConflict(_) | MetaError::NoSuchVersion) => *state = Restoration::Blocked,
-        result => drop(result?),
-    }
-    Ok(())
 }

@@ -19,6 +19,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, QuotaTarget,
     QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
 use std::sync::Arc;
@@ -157,6 +158,9 @@ impl Meta for Local {
     }
     fn list_versions(&self, bucket: BucketId, query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         Box::pin(self.core.list_versions(&self.session, bucket, query))
+    }
+    fn history(&self, query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
+        Box::pin(self.core.history_for(&self.session, query))
     }
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(async move { self.core.quota_view(&self.session, bucket, &target) })

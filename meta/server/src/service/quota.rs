@@ -130,7 +130,7 @@ impl Core {
         let wait_max = 2 * self.config.orphan_grace + Duration::from_secs(1);
         for _ in 0..wait_max.as_millis() / REAPER_POLL.as_millis() {
             let view = self.quota_view(session, bucket, &target)?;
-            if !view.is_worth_waiting(need) || replaces_cheaply(&view, need) {
+            if !view.is_worth_waiting(need) || matches!(target, QuotaTarget::Key(_)) && replaces_cheaply(&view, need) {
                 break;
             }
             if let QuotaTarget::Inode(ino) = target {

@@ -163,6 +163,7 @@ impl Check<'_> {
             C::RenameWithWhiteout { from_dir, to_dir, ino, .. } => self.writes(&[*from_dir, *to_dir, *ino]),
             C::SetAttr { ino, .. } | C::Truncate { ino, .. } => self.writes(&[*ino]),
             C::SetXattr(change) => self.xattr(change),
+            C::History(holdfast_objstore_proto::meta::HistoryChange::WriteRefused(ino)) => self.writes(&[*ino]),
             C::Publish(publish) | C::Write(_, publish) => self.publish(publish),
             C::DiscardStripes { stripes } => self.stripes(stripes),
             C::ChangeRange(change) => self.writes(&[change.ino]).and_then(|()| match change.content {
@@ -204,6 +205,10 @@ impl Check<'_> {
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),
             Call::TestLock(test) => self.bucket(test.bucket).and_then(|()| self.inode(test.lock.owner.ino, Need::Read)),
             Call::Bucket(name) => self.bucket_name(name),
+            Call::History(query) => {
+                let need = if query.request.restore.is_some_and(|restore| !restore.is_dry_run) { Need::Write } else { Need::Read };
+                self.bucket(query.bucket).and_then(|()| self.inode(query.user.top, need))
+            }
             Call::Resolve { bucket, .. }
             | Call::List { bucket, .. }
             | Call::Uploads { bucket, .. }

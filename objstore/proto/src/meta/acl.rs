@@ -23,6 +23,24 @@ struct AclEntry {
     id: u32,
 }
 
+/// Whom an entry names, besides the owner and the others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Grantee {
+    User(u32),
+    Group(u32),
+}
+
+impl AclEntry {
+    fn grantee(&self, owning_group: u32) -> Option<Grantee> {
+        match self.tag {
+            NAMED_USER => Some(Grantee::User(self.id)),
+            GROUP => Some(Grantee::Group(owning_group)),
+            NAMED_GROUP => Some(Grantee::Group(self.id)),
+            _ => None,
+        }
+    }
+}
+
 /// A valid ACL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acl(Vec<AclEntry>);
@@ -49,6 +67,18 @@ impl Acl {
     /// Whether the ACL says more than a mode can.
     pub fn is_extended(&self) -> bool {
         self.0.len() > 3
+    }
+
+    /// The entries that the mask limits, with their own permissions.
+    pub fn grants(&self, owning_group: u32) -> impl Iterator<Item = (Grantee, u32)> {
+        self.0.iter().filter_map(move |entry| Some((entry.grantee(owning_group)?, entry.permissions.into())))
+    }
+
+    /// Takes from each of those entries the permissions that `limit` does not return.
+    pub fn limit(&mut self, owning_group: u32, limit: impl Fn(Grantee) -> u32) {
+        for entry in &mut self.0 {
+            entry.permissions &= entry.grantee(owning_group).map_or(7, &limit) as u16;
+        }
     }
 
     /// The position in the mode of the bits that an entry mirrors.

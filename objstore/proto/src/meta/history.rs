@@ -21,6 +21,8 @@ pub enum HistoryChange {
     Separate(Separation),
     /// Removes those of the keys' versions that are neither current nor locked. Replies `Expired`.
     Purge { bucket: BucketId, versions: Vec<(Name, u64)> },
+    /// A mount has refused a write to this unfinished file for lack of space. Needs format level 7. Replies `Done`.
+    WriteRefused(InodeId),
 }
 
 /// One step of moving versions from an inode to a copy of it by reference.

@@ -113,6 +113,7 @@ pub struct QuotaView {
     pub bucket: Usage,
     pub directory: Option<(ProjectId, Usage)>,
     /// The size of the object that a PUT of the key would unlink, if any quota applies.
+    /// For a file with versions, it is the size of the copy that they keep when the file changes.
     pub replaced_bytes: Option<u64>,
     /// The leader has unlinked inodes to free.
     pub is_reaping: bool,

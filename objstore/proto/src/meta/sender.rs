@@ -43,6 +43,7 @@ impl Command {
             C::CreateUpload { .. } | C::PutPart { .. } | C::CompleteUpload { .. } | C::AbortUpload { .. } => (Unscoped, L::V1),
             C::SetObjectHeader { .. } | C::PutObjectWithUmask(..) | C::CompleteUploadWithUmask { .. } => (Unscoped, L::V2),
             C::ChangeVersion { change: super::VersionChange::Restore { .. }, .. } => (Unscoped, L::V6),
+            C::ChangeVersion { change: super::VersionChange::RestoreAs { .. }, .. } => (Unscoped, L::V7),
             C::Restore(_) | C::Protect { .. } | C::ChangeVersion { .. } | C::Expire(_) => (Unscoped, L::V3),
 
             C::Events(change) if matches!(**change, crate::events::EventChange::SetRules { .. }) => (Unscoped, L::V6),
@@ -59,6 +60,7 @@ impl Command {
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
             C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),
             C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
+            C::History(super::HistoryChange::WriteRefused(_)) => (Mount, L::V7),
             C::History(_) => (Service, L::V6),
             C::Bucket(_) => (Service, L::V4),
             C::SetDiskRecords(_) => (Service, L::V6),

@@ -118,6 +118,18 @@ pub enum VersionChange {
         /// When the restore began. A directory that it has created keeps its recorded mtime.
         began: TimeNs,
     },
+    /// The same, within the rights of a user. Needs format level 7.
+    RestoreAs {
+        overwrites: bool,
+        began: TimeNs,
+        user: Box<super::User>,
+    },
+}
+
+impl VersionChange {
+    pub fn is_restore(&self) -> bool {
+        matches!(self, Self::Restore { .. } | Self::RestoreAs { .. })
+    }
 }
 
 /// A version that is not a delete marker.

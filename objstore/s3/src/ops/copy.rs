@@ -16,9 +16,10 @@ use crate::version::was_overwritten;
 use crate::versioning::Written;
 use crate::{directories, error};
 use holdfast_meta_client::MetaError;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::events::COPY_HEADER;
-use holdfast_objstore_proto::meta::{Attr, Bucket, Command, PutObject, StoredObject};
+use holdfast_objstore_proto::meta::{Attr, Bucket, Command, PutObject, RESTORE_HEADER, Shape, StoredObject, VersionId};
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use hyper::HeaderMap;
 use s3s::dto::*;
@@ -120,6 +121,7 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         }
         let checksums = info.checksums.clone();
         crate::events::mark(door, &mut info, COPY_HEADER);
+        info.headers.extend(restore_mark(door, &from, &bucket, &i.copy_source, &i.key, version));
         let caller = Caller::of(&r.extensions);
         let put = PutObject {
             bucket: bucket.id,
@@ -175,6 +177,21 @@ fn keeps_changing() -> S3Error {
     S3Error::with_message(S3ErrorCode::ServiceUnavailable, "the source keeps changing; try again")
 }
 
+/// Tells the commit that the copy restores a version of a file, so that the version's rights return with it.
+fn restore_mark(
+    door: &Inner,
+    from: &Bucket,
+    to: &Bucket,
+    source: &CopySource,
+    key: &str,
+    version: Option<VersionId>,
+) -> Option<(String, String)> {
+    let names_own_version =
+        from.id == to.id && matches!(source, CopySource::Bucket { key: copied, version_id: Some(_), .. } if **copied == *key);
+    let restores_file = names_own_version && to.shape == Shape::Tree && !key.ends_with('/') && door.config.level.has(Feature::Undelete);
+    version.filter(|_| restores_file).map(|version| (RESTORE_HEADER.into(), version.to_string()))
+}
+
 pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Result<S3Response<UploadPartCopyOutput>> {
     let (i, access) = (&r.input, Access::of(&r.extensions)?);
     let (id, number) = (super::upload_id(&i.upload_id)?, super::part_number(i.part_number)?);
@@ -190,14 +207,18 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartCopyInput>) -> S3Res
     let algorithm = upload_note(&upload.info, UPLOAD_ALGORITHM);
     let mut whole = None;
     for _ in 0..TRIES {
-        let (_, StoredObject { attr, version, .. }) = source(door, access, &session, &i.copy_source, conditions).await?;
+        let (from, StoredObject { attr, version, .. }) = source(door, access, &session, &i.copy_source, conditions).await?;
         let range = match &i.copy_source_range {
             None => 0..attr.size,
             Some(text) => exact_range(text, attr.size)?,
         };
         match rewrite(door, &session, &bucket, InodeId(0), &attr, range, algorithm).await {
             Err(e) if was_overwritten(&e) => continue,
-            body => whole = Some((body?, version.map(|id| id.to_string()))),
+            body => {
+                let mut body = body?;
+                body.checksums.extend(restore_mark(door, &from, &bucket, &i.copy_source, &i.key, version));
+                whole = Some((body, version.map(|id| id.to_string())));
+            }
         }
         break;
     }

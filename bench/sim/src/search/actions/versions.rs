@@ -12,10 +12,10 @@ use crate::search::site::{PATIENCE, poll};
 use crate::{Broken, stuck};
 use holdfast_fs_vfs::{Error, MknodArgs, OpenFlags, ROOT, RenameArgs, Vfs};
 use holdfast_meta_core::finished;
-use holdfast_meta_server::{HistoryQuery, VersionRestore};
+use holdfast_meta_server::HistoryQuery;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::sim::Rng;
-use holdfast_objstore_proto::meta::Kind;
+use holdfast_objstore_proto::meta::{Kind, RestoreTarget, VersionRestore};
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -92,7 +92,8 @@ pub async fn purge_below(run: &Run, place: Place, path: &str) -> Result<(), Brok
         });
     };
     let purge = async |leader: &holdfast_fs_node::Background| {
-        let mut query = HistoryQuery { bucket: leader.service.bucket(&bucket)?.id, path: path.as_bytes(), cursor: Default::default() };
+        let mut query =
+            HistoryQuery { bucket: leader.service.bucket(&bucket)?.id, path: path.as_bytes(), cursor: Default::default(), user: None };
         while let Some(next) = leader.service.purge_history(&query, false).await?.1 {
             query.cursor = next;
         }
@@ -188,8 +189,8 @@ pub async fn undelete(run: &Run, step: &Values) -> Result<(), Broken> {
         properties::live::restore_service(run, run.site(0)).await?;
     }
     let restore = async |leader: &holdfast_fs_node::Background| {
-        let how = VersionRestore { at: Some(at), overwrites: true, is_dry_run: false, began: run.clock.wall_ns() as i64 };
-        let mut query = HistoryQuery { bucket: leader.service.bucket(&bucket)?.id, path: b"m", cursor: Default::default() };
+        let how = VersionRestore { target: RestoreTarget::At(at), overwrites: true, is_dry_run: false };
+        let mut query = HistoryQuery { bucket: leader.service.bucket(&bucket)?.id, path: b"m", cursor: Default::default(), user: None };
         while let Some(next) = leader.service.restore_history(&query, how).await?.1 {
             query.cursor = next;
         }

@@ -218,6 +218,12 @@ fn reads(bucket: BucketId, dir: InodeId, ino: InodeId) -> Vec<Call> {
     ]
 }
 
+fn history(bucket: BucketId, top: InodeId, restore: Option<VersionRestore>) -> Call {
+    let user = User { uid: 0, groups: vec![0], has_all_groups: true, is_root: true, top };
+    let request = UserRequest { path: KEY, restore };
+    Call::History(Box::new(UserQuery { bucket, user, request, cursor: HistoryCursor::default() }))
+}
+
 pub fn calls(target: &Target) -> Vec<(Right, Call)> {
     let (bucket, dir, ino) = (target.bucket.id, target.bucket.root, target.file);
     let mut readable = reads(bucket, dir, ino);
@@ -249,6 +255,8 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
+        (Right::Read, history(bucket, dir, None)),
+        (Right::Write, history(bucket, dir, Some(VersionRestore { target: RestoreTarget::Last, overwrites: false, is_dry_run: false }))),
         (Right::Never, Call::StripesLive(vec![target.stripes[0].id])),
         (Right::Never, Call::Locate("home".into(), None)),
         (Right::Never, Call::Events(bucket, holdfast_objstore_proto::events::Start::Now)),

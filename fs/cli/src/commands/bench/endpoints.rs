@@ -50,6 +50,6 @@ fn environment_keys() -> anyhow::Result<Keys> {
 
 pub fn read_keys(path: &Path) -> anyhow::Result<Keys> {
     let text = read_text(path)?;
-    let keys = credentials::parse(&text).with_context(|| path.display().to_string())?;
+    let keys = credentials::parse_csv(&text).unwrap_or_else(|| credentials::parse(&text)).with_context(|| path.display().to_string())?;
     Ok(Keys { access_key: keys.access_key, secret_key: keys.secret_key, session_token: credentials::setting(&text, "aws_session_token") })
 }

@@ -13,9 +13,9 @@ use std::path::Path;
 const RIGHTS: [&str; 3] = ["read_only", "buckets", "policy"];
 const TEMPORARY: &str = "it is temporary or expires, and an imported key would not";
 
-/// Reads an AWS credentials file, MinIO's JSON, or a key from `key create --json` or `cluster export`. `asked` holds the flags.
+/// Reads an AWS credentials file or CSV, MinIO's JSON, or a key from `key create --json` or `cluster export`. `asked` holds the flags.
 pub fn import_request(path: &Path, asked: api::ImportKeyRequest) -> anyhow::Result<api::ImportKeyRequest> {
-    let formats = "an AWS credentials file, MinIO's JSON, or the output of `key create --json`";
+    let formats = "an AWS credentials file or CSV, MinIO's JSON, or the output of `key create --json`";
     request(&input::read_lossy(path)?, asked).with_context(|| format!("{} has no usable key (as {formats})", path.display()))
 }
 
@@ -30,7 +30,7 @@ fn request(text: &str, asked: api::ImportKeyRequest) -> anyhow::Result<api::Impo
         ensure!(!asks_for_all || !has_minio_policy(&members), "it has a policy in MinIO; state its rights with --policy or --bucket");
         foreign_pair(&members)?
     } else {
-        profile_pair(text)?
+        credentials::parse_csv(text).unwrap_or_else(|| profile_pair(text))?
     };
     if asks_for_all && !settings.read_only {
         eprintln!("note: the file states no rights, so the key gets all buckets; --policy, --bucket and --read-only limit a key");

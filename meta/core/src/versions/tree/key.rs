@@ -5,7 +5,7 @@ use crate::fail::Done;
 use crate::finished::{self, Watched, walk};
 use crate::record::BucketRecord;
 use crate::tx::Tx;
-use crate::versions::{History, Version, etag};
+use crate::versions::{History, Leaving, Version, etag};
 use crate::{KvRead, dir, object};
 use holdfast_objstore_proto::meta::{Name, ObjectLock, VersionId};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -99,7 +99,7 @@ impl Key {
         let key = self.history.key().clone();
         match self.file {
             Some(ino) => super::keep_found(tx, ctx, watched, &key, ino, ctx.leader_now)?,
-            None => super::mark_removed(tx, ctx, watched, &key, ctx.leader_now)?,
+            None => super::mark_removed(tx, ctx, watched, &key, super::Removal::dated(ctx.leader_now, Leaving::Deleted))?,
         };
         self.history = History::in_tree(tx, watched.id, &key)?;
         self.pending = None;

@@ -2,8 +2,10 @@
 //!
 //! A key that ends with a slash is a directory. It has only a null version, as every key has without versioning.
 
+use super::access::Access;
+use super::clearance::{self, Requester};
 use super::sharing::{is_unseen, selected};
-use super::undelete::{self, Requester};
+use super::undelete;
 use super::{Key, Recording, records, separate, versions_of};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, split};
@@ -11,11 +13,11 @@ use crate::finished::{self, Watched};
 use crate::record::{Inode, encode, load};
 use crate::tx::Tx;
 use crate::versions::change::change_lock;
-use crate::versions::{History, Settings, Version, etag, lock, object_of};
-use crate::{KvRead, StateError, dir, keys, object};
+use crate::versions::{History, Leaving, Settings, Version, etag, lock, object_of};
+use crate::{KvRead, StateError, dir, keys, level, object};
 use holdfast_objstore_proto::meta::{
-    CHUNK_BYTES, Change, Command, Condition, LOCK_HEADER, MetaError, Name, ObjectInfo, Reply, Selection, Separation, VersionChange,
-    VersionId,
+    CHUNK_BYTES, Change, Command, Condition, Governance, Kind, LOCK_HEADER, MetaError, Name, ObjectInfo, ObjectLock, Reply, Selection,
+    Separation, VersionChange, VersionId,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -36,12 +38,37 @@ pub(crate) fn put(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, ino: Inod
     Ok(History::in_tree(tx, bucket, key)?.current_id())
 }
 
+/// Prepares a copy of the version `id` to its own key: the missing directories return. Returns the rights of the new file.
+pub(crate) fn restore_by_copy(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, id: &str) -> Done<Option<Access>> {
+    let Some(watched) = versioned(tx, bucket, key)? else { return Ok(None) };
+    let id = u64::from_str_radix(id, 16).map_or(VersionId::Null, VersionId::Sequence);
+    let (_, version) = Key::load(tx, bucket, &watched.record, key)?.find(tx, Some(id))?.ok_or(MetaError::NoSuchVersion)?;
+    undelete::make_room_for_copy(tx, ctx, &watched, key, &version).map(Some)
+}
+
+/// The existing directories whose rights a restore narrows.
+pub(crate) fn narrowed_directories(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    key: &Name,
+    id: Option<VersionId>,
+    change: &VersionChange,
+) -> Done<Vec<InodeId>> {
+    let Some(requester) = Requester::of(change).filter(|requester| requester.narrows()) else { return Ok(Vec::new()) };
+    let Some(watched) = versioned(kv, bucket, key)? else { return Ok(Vec::new()) };
+    let found = Key::load(kv, bucket, &watched.record, key)?;
+    let Some((_, version)) = found.find(kv, id)? else { return Ok(Vec::new()) };
+    let verdict = clearance::check(kv, bucket, &watched.record, &found.history, &version, requester)?;
+    Ok(verdict.map_or(Vec::new(), |clearance| clearance.narrowed.into_iter().map(|(ino, _)| ino).collect()))
+}
+
 /// `DeleteObject` with versioning. As on AWS, it adds a marker even if the key has no file.
 pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, condition: &Condition) -> Done<Reply> {
     let is_path = key.len() <= crate::limits::KEY_BYTES_MAX && object::why_no_path(key).is_none();
     let Some(watched) = versioned(tx, bucket, key)?.filter(|_| is_path) else { return object::unlink(tx, ctx, bucket, key, condition) };
     let mut found = Key::load(tx, bucket, &watched.record, key)?;
     found.record(tx, ctx, &watched)?;
+    tx.tree.recording = Recording::Delete;
     object::unlink(tx, ctx, bucket, key, condition)?;
     if found.file.is_none() {
         super::push(tx, ctx, bucket, &mut found.history, None, None, None)?;
@@ -70,12 +97,12 @@ pub(crate) fn change(
     wanted: Option<VersionId>,
     change: &VersionChange,
 ) -> Done<Reply> {
-    let is_visible = !records::is_record(path) || matches!(change, VersionChange::Restore { .. });
+    let is_visible = !records::is_record(path) || change.is_restore();
     let Some(watched) = versioned(tx, bucket, path)?.filter(|_| is_visible) else {
         return change_null(tx, ctx, bucket, path, wanted, change);
     };
     let mut key = Key::load(tx, bucket, &watched.record, path)?;
-    if !matches!(change, VersionChange::Restore { .. }) && key.is_ambiguous(tx, wanted)? {
+    if !change.is_restore() && key.is_ambiguous(tx, wanted)? {
         return Err(MetaError::Invalid("this provisional id fits several versions; list them for their final ids".into()).into());
     }
     let mut found = key.find(tx, wanted)?;
@@ -89,7 +116,13 @@ pub(crate) fn change(
         let was_current = key.is_current(&version);
         key.history.remove(tx, &version, *governance, ctx.now)?;
         if was_current {
-            follow_history(tx, ctx, &watched, &key.history)?;
+            follow_history(tx, ctx, &watched, &mut key.history, version.ino.is_none())?;
+        }
+        if let Some(head) = key.history.head
+            && head.departure_of(&head.current).is_some_and(|departure| departure.cause == Leaving::Blocked)
+            && key.history.below(tx, head.current.sequence, 1)?.is_empty()
+        {
+            key.history.remove(tx, &head.current, Governance::Respect, ctx.now)?;
         }
         records::drop_implicit(tx, ctx, bucket, path)?;
         return Ok(Reply::VersionRemoved { was_marker: version.ino.is_none() });
@@ -104,11 +137,11 @@ pub(crate) fn change(
             }
             object::set_header_of(tx, ino, name, value.as_deref())?;
         }
-        VersionChange::Restore { .. } if key.is_current(&version) => return Err(MetaError::Exists.into()),
-        &VersionChange::Restore { overwrites, began } => {
+        _ if change.is_restore() && key.is_current(&version) => return Err(MetaError::Exists.into()),
+        _ if let Some(requester) = Requester::of(change) => {
             tx.tree.recording = Recording::Restore;
             key.record(tx, ctx, &watched)?;
-            undelete::place(tx, ctx, &watched, path, &version, Requester::Administrator { overwrites, began })?;
+            undelete::place(tx, ctx, &watched, path, &version, requester)?;
         }
         _ => change_lock(tx, ctx, &mut settings, &mut key.history, version, change)?,
     }
@@ -116,13 +149,44 @@ pub(crate) fn change(
 }
 
 /// Makes the tree show the key's current version, after the one above it was deleted.
-fn follow_history(tx: &mut Tx, ctx: Ctx, watched: &Watched, history: &History) -> Done<()> {
+///
+/// If the tree cannot take that version, the deletion still succeeds, and a new marker hides the version. That marker goes with the key's
+/// last version, so a client that deletes everything that it has listed leaves nothing.
+fn follow_history(tx: &mut Tx, ctx: Ctx, watched: &Watched, history: &mut History, was_marker: bool) -> Done<()> {
     tx.tree.recording = Recording::Done;
-    match history.head.filter(|head| head.current.ino.is_some()) {
-        Some(head) => undelete::place(tx, ctx, watched, history.key(), &head.current, Requester::S3)?,
-        None => drop(object::unlink(tx, ctx, watched.id, history.key(), &Condition::default())?),
+    let key = history.key().clone();
+    let uncovered = history.head.map(|head| head.current).filter(|version| version.ino.is_some());
+    let is_blocked = match uncovered {
+        Some(_) if !level::has_undelete(tx)? => false,
+        Some(_) if was_marker => collides_with_objects(tx, watched, &key)?,
+        Some(version) => clearance::check(tx, watched.id, &watched.record, history, &version, Requester::S3)?.is_err(),
+        None => false,
+    };
+    match uncovered {
+        Some(version) if !is_blocked => undelete::place(tx, ctx, watched, &key, &version, Requester::S3)?,
+        _ => drop(object::unlink(tx, ctx, watched.id, &key, &Condition::default())?),
     }
-    finished::settle(tx, ctx)
+    finished::settle(tx, ctx)?;
+    *history = History::in_tree(tx, watched.id, &key)?;
+    if is_blocked {
+        let mut settings = Settings::of(tx, watched.id)?;
+        history.push_as(tx, &mut settings, (None, ObjectLock::default()), false, ctx.now)?;
+        history.note_departure(tx, ctx.now, Leaving::Blocked)?;
+    }
+    Ok(())
+}
+
+/// Whether a file lies on the way to `key`, or a directory with contents has its name. Only a mount makes any other obstacle.
+fn collides_with_objects(kv: &dyn KvRead, watched: &Watched, key: &[u8]) -> Done<bool> {
+    let mut parent = watched.record.root;
+    let mut names = key.split(|byte| *byte == b'/').peekable();
+    while let Some(name) = names.next() {
+        match dir::find(kv, parent, name)? {
+            Some(entry) if entry.kind == Kind::Dir => parent = entry.ino,
+            found => return Ok(names.peek().is_some() && found.is_some_and(|entry| entry.kind == Kind::File)),
+        }
+    }
+    Ok(dir::open(kv, parent)?.size > 0 || object::info(kv, parent)?.is_some())
 }
 
 /// Tags and S3 ACLs belong to the inode. These versions must leave it, so that a change reaches only `version`.
@@ -142,7 +206,7 @@ fn parted_by_change(kv: &dyn KvRead, command: &Command) -> Done<Option<(InodeId,
     let returning = match (change, version.ino) {
         (VersionChange::Header { .. }, Some(ino)) => return Ok(parted_by_header(kv, &key, &version, ino)?.map(|others| (ino, others))),
         (VersionChange::Delete { .. }, _) if key.is_current(&version) => key.history.below(kv, version.sequence, 1)?.pop(),
-        (VersionChange::Restore { .. }, _) if !key.is_current(&version) => Some(version),
+        _ if change.is_restore() && !key.is_current(&version) => Some(version),
         _ => None,
     };
     let Some(Version { ino: Some(ino), sequence, .. }) = returning else { return Ok(None) };
@@ -177,11 +241,9 @@ pub fn keeps_tree_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<bool, St
     Ok(Settings::of(kv, bucket)?.is_versioned() && crate::finished::Watched::of(kv, bucket)?.is_some())
 }
 
-/// Whether `command` removes a name in a tree with versions, and so makes the metadata grow.
+/// Whether `command` renames in a tree with versions, and so makes the metadata grow. A removal frees about as many rows as it adds.
 pub fn adds_versions(kv: &dyn KvRead, command: &Command) -> Result<bool, StateError> {
-    let (Command::Unlink { dir, .. } | Command::Rmdir { dir, .. } | Command::Rename { from_dir: dir, .. }) = command else {
-        return Ok(false);
-    };
+    let Command::Rename { from_dir: dir, .. } = command else { return Ok(false) };
     let Some(directory) = load::<Inode>(kv, &keys::inode(*dir))? else { return Ok(false) };
     Ok(Settings::of(kv, directory.bucket)?.is_versioned())
 }

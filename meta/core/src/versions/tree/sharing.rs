@@ -75,7 +75,7 @@ pub(super) fn blank_copy(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId) -
 }
 
 /// Whether the inode is a copy that has never had a name, so that no mount knows it.
-pub(super) fn is_unseen(inode: &Inode) -> bool {
+pub(crate) fn is_unseen(inode: &Inode) -> bool {
     inode.nlink == 0 && inode.change == 1
 }
 

@@ -4,6 +4,7 @@
 //! The process supplies HTTP as [`Receivers`].
 
 mod feed;
+mod former;
 mod lane;
 mod status;
 mod trimming;

@@ -4,7 +4,7 @@
 //! and every mount that could write it has made a list without it since that number was seen.
 
 use super::super::core::Core;
-use holdfast_meta_core::finished::{self, QUIET_NS, Unfinished};
+use holdfast_meta_core::finished::{self, BUSY_FINISHES, QUIET_NS, Unfinished};
 use holdfast_meta_core::lease::Using;
 use holdfast_meta_core::read;
 use holdfast_objstore_base::worker::{self, Worker};
@@ -20,10 +20,8 @@ use tokio::time::Instant;
 const QUIET: Duration = Duration::from_nanos(QUIET_NS as u64);
 /// The time between two passes over the unfinished files. Walks run in between.
 const PASS_EVERY: Duration = Duration::from_millis(500);
-/// A file that has finished this often within [`BUSY_WINDOW`] then finishes once in [`BUSY_PAUSE`]. That bounds `echo >> log`.
-const BUSY_FINISHES: usize = 10;
-const BUSY_WINDOW: Duration = Duration::from_secs(3600);
-const BUSY_PAUSE: Duration = Duration::from_secs(300);
+const BUSY_WINDOW: Duration = Duration::from_nanos(finished::BUSY_WINDOW_NS as u64);
+const BUSY_PAUSE: Duration = Duration::from_nanos(finished::BUSY_PAUSE_NS as u64);
 /// The files whose last finishes are remembered.
 const REMEMBERED_MAX: usize = 1 << 16;
 

@@ -10,6 +10,7 @@ import { commandLine, dateOf, filesLink, number, parseBytes, parseCount, printab
 /** @typedef {import("./status.js").Usage} Usage */
 /** @typedef {Usage & {name: string, code: string, shape: string, warning?: string}} Bucket */
 /** @typedef {Usage & {path: string}} Quota */
+/** @typedef {{days: ?number, suspended: boolean, bytes: ?number}} KeptVersions */
 /** @typedef {{name: string, created_ns: number, every_s: ?number, expires_ns: ?number, unique_bytes: ?number}} Snapshot */
 /** @typedef {{every_s: number, keep_s: number}} Schedule */
 
@@ -66,6 +67,12 @@ export async function bucketsPage(root) {
     ? table(head, rows)
     : empty("bucket", "No buckets yet", "A bucket holds files, for mounts and for S3 clients.");
   root.append(heading("Buckets", button("Create bucket", createBucket, "primary", "plus")), h("div", "panel", content));
+}
+
+/** @param {KeptVersions} versions */
+function keptVersions({ days, suspended, bytes: size }) {
+  const period = days === null ? "until purged" : `for ${counted(days, "day")}`;
+  return `${size === null ? "Kept" : `${bytes(size)}, kept`} ${period}${suspended ? " (suspended)" : ""}`;
 }
 
 /** @type {(bucket: string, old?: Quota) => Promise<void>} */
@@ -171,7 +178,7 @@ const section = (title, action, head, rows, absence) =>
 export async function bucketPage(root, name) {
   const title = h("span", "crumbs", h("a", { href: "#/buckets" }, "Buckets"), h("span", "muted", " / "), printable(name));
   root.append(heading(title, session.key && h("a", { className: "button", href: filesLink(name) }, icon("folder"), "Browse files")));
-  /** @type {Bucket} */
+  /** @type {Bucket & {versions?: KeptVersions}} */
   const bucket = await read("GetBucket", { name });
   /** @param {string} list */
   const rowsOf = (list) => read(`List${list}`, { bucket: name });
@@ -183,6 +190,7 @@ export async function bucketPage(root, name) {
     Files: bucket.files === null ? "counting" : number(bucket.files),
     "Erasure code": bucket.code,
     Shape: bucket.shape,
+    ...(bucket.versions && { "Old versions": keptVersions(bucket.versions) }),
   };
   const quotaRows = quotas.map((quota) => {
     const [used, , limits, fill] = usageCells(quota);

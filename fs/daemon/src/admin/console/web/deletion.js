@@ -100,7 +100,14 @@ export async function deleteFolder(bucket, prefix) {
   const submit = async (closed) => {
     if (typed.value.trim().normalize() !== name.trim().normalize()) throw new Error(`Type the folder's name, ${name}, to confirm`);
     progress.hidden = false;
-    return removeAll(entries, progress, closed);
+    const result = await removeAll(entries, progress, closed);
+    // No listing shows the empty directories that a mount has made. A deletion of the folder's own key removes them.
+    if (!result.failures.length && !closed.aborted) {
+      await s3("DELETE", { bucket, key: prefix }).catch((error) => {
+        if (!hasCode(error, "AccessDenied")) result.failures.push([printable(prefix), messageOf(error)]);
+      });
+    }
+    return result;
   };
   const hidden = h("p", "muted", "Symbolic links and names that are not UTF-8 are not shown here, and stay on a mount.");
   const body = [summary, hidden, field(`Type “${name}” to confirm`, typed), progress];

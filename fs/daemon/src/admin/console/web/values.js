@@ -32,10 +32,10 @@ const isUnlimited = (text) => /^(|none|unlimited|off)$/i.test(text.trim());
 /** A limit such as `1.5 GiB`, in the binary units of the commands. Zero is no limit. @param {string} text */
 export function parseBytes(text) {
   if (isUnlimited(text)) return 0;
-  const [, amount, unit = ""] = /^(\d+\.?\d*|\.\d+)\s*(?:([kmgt])i?)?b?$/i.exec(text.trim()) ?? [];
-  const count = Math.floor(Number(amount) * 1024 ** (unit ? "kmgt".indexOf(unit.toLowerCase()) + 1 : 0));
+  const [, amount, unit = ""] = /^(\d+\.?\d*|\.\d+)\s*(?:([kmgtp])i?)?b?$/i.exec(text.trim()) ?? [];
+  const count = Math.floor(Number(amount) * 1024 ** (unit ? "kmgtp".indexOf(unit.toLowerCase()) + 1 : 0));
   if (!Number.isSafeInteger(count) || (count === 0 && Number(amount) > 0)) {
-    throw new Error("Write the size as a number with K, M, G or T, such as 100G or 1.5T");
+    throw new Error("Write the size as a number with K, M, G, T or P, such as 100G or 1.5T");
   }
   return count;
 }

@@ -1,4 +1,5 @@
 // Versions of files. Restoring copies a version over its key, so no version is ever removed.
+// In a tree, the commit of that copy also brings back the owners, modes and ACLs of the file and of its directories.
 
 import { dialog } from "./dialogs.js";
 import { button, empty, h, iconButton, notify, refresh, table } from "./dom.js";
@@ -87,5 +88,7 @@ export async function showDeleted(bucket, prefix) {
   };
   const more = button("Look further", load);
   await load();
-  const shown = dialog("Deleted files", [area], [more, button("Close", () => shown.close())]);
+  const command = h("code", "", "holdfast versions restore FOLDER --last");
+  const hint = h("p", "muted", "On a mount, ", command, " brings back all files of the latest deletion.");
+  const shown = dialog("Deleted files", [area, hint], [more, button("Close", () => shown.close())]);
 }

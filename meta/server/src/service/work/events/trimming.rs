@@ -59,7 +59,9 @@ async fn trim_obsolete(core: &Core, log: &mut Log) -> MetaResult<bool> {
     if needed_from <= log.first && time.abs_diff(oldest) <= keep_ns + EXPIRY_SLACK_NS.min(keep_ns / 8) {
         return Ok(false);
     }
-    Ok(trim_page(core, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > keep_ns).await? > 0)
+    let former = core.former_period(log)?;
+    let period_ns = |number| if former.numbers.contains(&number) { former.keep_ns.max(keep_ns) } else { keep_ns };
+    Ok(trim_page(core, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > period_ns(stored.number)).await? > 0)
 }
 
 /// Removes the oldest events while they are obsolete, and returns their bytes. The read also spares the command a wait for the device.
