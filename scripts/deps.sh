@@ -210,6 +210,7 @@ if wants clients; then
   pip_install .holdfast-barman barman==3.19.1 psycopg2-binary==2.9.13
   conda_install mc mc minio-client=2025.08.13.08.35.41
   ! command -v npm >/dev/null || npm_install javascript @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
+  ! command -v npm >/dev/null || npm_install oidc oidc-provider@8.8.1
   conda_install compose docker-compose docker-compose=5.5.1
   conda_install terraform tofu opentofu=1.11.5 terraform-provider-aws=6.46.0
 fi

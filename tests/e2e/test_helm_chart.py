@@ -28,6 +28,7 @@ def pods(objects):
 
 @pytest.mark.parametrize("values", [
     "storage.replicas=1", "storage.replicas=5,storage.antiAffinity=preferred", "storage.devices.count=2,console.enabled=true", EXTERNAL,
+    "oidc.enabled=true,oidc.existingSecret=client",
     "driver.snapshots=true,driver.cache.hostPath=/nvme,monitoring.podMonitor=true,monitoring.labels.release=prometheus",
     "driver.mounter.resources.limits.memory=2147483648,storage.memory=1.5gb,driver.keepDeleted=0,image.repository=r:5000/a/b",
     "storageClass.parameters.code=4+2,storageClass.parameters.outageTimeout=24h,storage.resources=null,storage.extraArgs={--code,2+1}",

@@ -7,11 +7,15 @@ import subprocess
 from pathlib import Path
 
 import pytest
+import yaml
 
 from cluster import HOLDFAST, REPO, run, wait_for
 from compat import require_release
+from identity_providers import role
 from k8s_tools import k8s_cluster, tool
 from loopback import SUBNET, Site, address, cli, status_when
+from s3_access import create_key, gateway
+from test_sign_in import load, run_sdk
 
 pytestmark = pytest.mark.full
 CHART, RELEASE, HOST = k8s_cluster.CHART, "40f9d604", f"{SUBNET}200"
@@ -151,3 +155,23 @@ def test_the_node_plugins_share_the_released_token_until_the_level_is_raised(api
             wait_for("the controller's new token", lambda: api.secret("driver") != shared)
         tokens = [shared, api.secret("driver"), api.secret("mounts")]
         assert [may_create(f"k8s-{number}", token) for number, token in enumerate(tokens)] == [True, True, False]
+
+
+def test_a_service_account_signs_in_by_the_charts_rules_and_another_one_is_refused(server, work):
+    for account in "gateway", "app", "other":
+        server.kubectl("create", "serviceaccount", account)
+    values = ["--set", f"oidc.enabled=true,oidc.issuer=https://{HOST}", "--show-only", "templates/oidc.yaml"]
+    rules = yaml.safe_load(server.helm("template", CHART, *values).stdout)["data"]["oidc.toml"]
+    rules = rules.replace("kubernetes.default.svc", f"{HOST}:6443").replace("/var/run/secrets/kubernetes.io/serviceaccount", work)
+    Path(work, "ca.crt").write_text(server.authority.read_text())
+    Path(work, "token").write_text(server.kubectl("create", "token", "gateway"))
+    file = Path(work, "oidc.toml")
+    file.write_text(rules)
+    with gateway(work, "--oidc-file", file) as c:
+        c.rules = file
+        load(c, rules + role("app", 'sub = "system:serviceaccount:default:app"', "kubernetes", key=create_key(c)[0], max_session="5m"))
+        results = []
+        for account, audience in ("app", "holdfast"), ("other", "holdfast"), ("app", f"https://{HOST}"):
+            Path(work, "id.jwt").write_text(server.kubectl("create", "token", account, "--audience", audience))
+            results.append(run_sdk(c, Path(work, "id.jwt"), "app"))
+    assert results[0].stdout == "2\n" and "AccessDenied" in results[1].stderr and "another audience" in results[2].stderr, results

@@ -27,7 +27,7 @@ KINDS = ("file", "put", "create", "rename")
 class RecordingDisk:
     """An ext4 on a disk that remembers every write and flush; with `device`, only on its beginning, and the rest is a device of its own."""
 
-    def __init__(self, work, device=False, size=SIZE):
+    def __init__(self, work, device=False, size=SIZE, features=None):
         self.dir, self.back, self.log = (os.path.join(work, n) for n in ("fd", "back", "log"))
         self.point = os.path.join(work, "disk")
         os.mkdir(self.dir)
@@ -36,7 +36,7 @@ class RecordingDisk:
         wait_for("the recording disk", lambda: os.path.exists(os.path.join(self.dir, "ctl")))
         self.loop, self.device = attach(os.path.join(self.dir, "disk"), device)
         # A discard is recorded as zeros, so every replay would write the whole disk.
-        run("mkfs.ext4", "-q", "-F", "-E", "nodiscard,lazy_itable_init=0", self.loop)
+        run("mkfs.ext4", "-q", "-F", *(["-O", features] if features else []), "-E", "nodiscard,lazy_itable_init=0", self.loop)
         run("mount", self.loop, self.point)
         self.ctl = open(os.path.join(self.dir, "ctl"), "wb", buffering=0)
 
@@ -66,8 +66,8 @@ def attach(image, device):
     return loop("--sizelimit", META_BYTES), loop("--offset", META_BYTES)
 
 
-def cluster(work, point, device, env=None):
-    options = ["--memory", "128M"]
+def cluster(work, point, device, env=None, key=None):
+    options = ["--memory", "128M", *(["--disk-key-file", key] if key else [])]
     if not device:
         return Cluster(work, dirs=[os.path.join(point, "data")], env=env, options=options)
     meta = os.path.join(point, "meta")
@@ -124,10 +124,10 @@ def number(data):
     return n if data == version(n, len(data)) else None
 
 
-def record(work, env=None, rounds=14, seed=1, device=False):
+def record(work, env=None, rounds=14, seed=1, device=False, key=None):
     """Runs the workload on a recording disk; answers the log and [(record number, mark)]."""
-    disk = RecordingDisk(work, device)
-    c = cluster(work, disk.point, disk.device, env)
+    disk = RecordingDisk(work, device, features=key and "encrypt")
+    c = cluster(work, disk.point, disk.device, env, key)
     try:
         c.start()
         # Only this filesystem: sync(2) would wait for the hung devices of concurrent tests.
@@ -138,16 +138,19 @@ def record(work, env=None, rounds=14, seed=1, device=False):
     finally:
         c.destroy()
         disk.close()
-    info = run(FAULTDISK, "info", disk.log).stdout
-    marks = [(int(m.split(":", 1)[0]), m.split(":", 1)[1]) for m in info.split(" marks ", 1)[1].strip().split(",")]
-    return disk.log, marks
+    return disk.log, marks_of(disk.log)
 
 
-def losses(work, log, marks, cut, seed, device=False, keep=0.5):
+def marks_of(log):
+    info = run(FAULTDISK, "info", log).stdout
+    return [(int(m.split(":", 1)[0]), m.split(":", 1)[1]) for m in info.split(" marks ", 1)[1].strip().split(",")]
+
+
+def losses(work, log, marks, cut, seed, device=False, keep=0.5, key=None, sector=4096):
     """The kinds of acknowledged steps that are gone, or worse, after a cut at record `cut`. Of what was not flushed, `keep` is on the disk."""
     image, point = os.path.join(work, "image"), os.path.join(work, "cut")
     os.makedirs(point, exist_ok=True)
-    run(FAULTDISK, "replay", log, image, SIZE, f"upto={cut}", f"keep={keep}", f"seed={seed}", "sector=4096")
+    run(FAULTDISK, "replay", log, image, SIZE, f"upto={cut}", f"keep={keep}", f"seed={seed}", f"sector={sector}")
     begun, done = dict.fromkeys(KINDS, 0), dict.fromkeys(KINDS, 0)
     for at, text in marks:
         if at <= cut and " " in text:
@@ -155,7 +158,7 @@ def losses(work, log, marks, cut, seed, device=False, keep=0.5):
             (begun if what == "begin" else done)[kind] = int(n)
     loop, osd = attach(image, device)
     run("mount", loop, point)
-    c = cluster(work, point, osd)
+    c = cluster(work, point, osd, key=key)
     try:
         try:
             c.start()

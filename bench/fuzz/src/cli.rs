@@ -1,14 +1,15 @@
 //! The files that the binary itself keeps.
 
 // A binary cannot be a dependency.
-#[path = "../../../fs/cli/src/args/duration.rs"]
-mod duration;
 #[path = "../../../fs/cli/src/args/settings.rs"]
 mod settings;
 
 use holdfast_fs_csi::parse;
 use holdfast_fs_daemon::admin::{console, methods};
 use holdfast_fs_daemon::node::{forward, released};
+use holdfast_fs_daemon::settings::duration;
+use holdfast_fs_daemon::sign_in::code_flow;
+use holdfast_fs_daemon::storage::encryption::wrapped::WrappedKey;
 use holdfast_fs_daemon::storage::files;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_host::{credentials, layout};
@@ -32,6 +33,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "settings_file", samples: settings_files, body: settings_file },
     Target { name: "container_text", samples: container_texts, body: container_text },
     Target { name: "event_text", samples: event_texts, body: event_text },
+    Target { name: "sign_in_text", samples: sign_in_texts, body: sign_in_text },
+    Target { name: "directory_key", samples: || vec![vec![1; 109]], body: directory_key },
 ];
 
 fn files() -> Vec<Vec<u8>> {
@@ -158,6 +161,8 @@ fn admin_requests() -> Vec<Vec<u8>> {
 fn admin_request(bytes: &[u8]) {
     methods::PUBLISHED.iter().chain(methods::UNPUBLISHED).for_each(|method| drop((method.policy)(bytes)));
     console::json::METHODS.iter().for_each(|method| drop((method.request)(bytes)));
+    drop(serde_json::from_slice::<code_flow::Begin>(bytes));
+    drop(serde_json::from_slice::<code_flow::Finish>(bytes));
     if let Ok((_, data)) = forward::split_line(bytes) {
         assert!(bytes.ends_with(data));
     }
@@ -222,6 +227,39 @@ fn settings_file(bytes: &[u8]) {
             let _ = bucket.check(holdfast_objstore_proto::meta::Shape::Tree);
             assert!(bucket.s3.changes(&bucket.name, &bucket.s3).unwrap_or_default().is_empty());
         }
+    }
+}
+
+/// The bytes as they are, and behind a valid checksum.
+fn directory_key(bytes: &[u8]) {
+    let summed = [bytes, &holdfast_objstore_base::checksum::crc32c(bytes).to_le_bytes()].concat();
+    for bytes in [bytes, &summed] {
+        if let Ok(key) = WrappedKey::decode(bytes) {
+            assert_eq!(key.encode(), bytes);
+        }
+    }
+}
+
+const RULES: &str = "[provider.p]\nissuer = 'https://id.example'\naudience = 'a'\nconsole-url = 'http://[::1]:9001/'\n\
+                     [role.r]\nprovider = 'p'\nmatch = { '/a/b' = 'c*' }\nkey = 'K'\nadmin = 'full'\nmax-session = '8h'\n";
+
+fn sign_in_texts() -> Vec<Vec<u8>> {
+    let keys = r#"{"keys":[{"kty":"EC","crv":"P-256","x":"AAAA","y":"AAAA"},{"kty":"RSA","n":"AQAB","e":"AQAB"}]}"#;
+    [RULES, keys, "eyJhbGciOiJFUzI1NiJ9.e30.AAAA"].map(Vec::from).to_vec()
+}
+
+/// The text as `--oidc-file`, as a provider's keys and as a token.
+fn sign_in_text(bytes: &[u8]) {
+    use holdfast_fs_daemon::sign_in::{Rules, token};
+    let text = String::from_utf8_lossy(bytes);
+    let file = Path::new("/oidc.toml");
+    if let Ok(rules) = Rules::parse(&text, file) {
+        assert!(rules.roles.values().all(|role| !role.wanted.is_empty() && rules.providers.contains_key(&role.provider)));
+    }
+    let keys = token::signing_keys(&serde_json::from_slice::<serde_json::Value>(bytes).unwrap_or_default());
+    let rules = Rules::parse(RULES, file).expect("the sample is valid");
+    for token in [&*text, "eyJhbGciOiJFUzI1NiJ9.e30.AAAA"].into_iter().flat_map(token::Token::parse) {
+        assert!(!matches!(token.verify(&keys, &rules.providers["p"]), Ok(Some(_))));
     }
 }
 

@@ -12,7 +12,7 @@ pub mod csi;
 mod data_dir;
 mod discovery;
 mod disk;
-pub mod duration;
+mod disk_keys;
 mod etcd;
 pub mod events;
 mod help;
@@ -21,6 +21,7 @@ mod meta;
 pub mod moment;
 mod mount;
 mod observe;
+mod oidc;
 pub mod quota;
 mod removal;
 pub mod replica;
@@ -45,10 +46,12 @@ pub use console::Console;
 pub use data_dir::{DataDir, Of, OfMount, Target, announce_cluster, local};
 pub use disk::AdminOsd;
 pub use help::{UsageError, parse};
+pub use holdfast_fs_daemon::settings::duration;
 pub use key::{Key, SetKey};
 pub use meta::{AdminMeta, Dump};
 pub use mount::Mount;
 pub use observe::{Clients, Evict, Status, Top};
+pub use oidc::Oidc;
 pub use removal::Removal;
 pub use settings::parse_config;
 pub use supervise::{Restart, SuperviseFlags};
@@ -136,6 +139,9 @@ pub enum Command {
     /// Give a cluster a name for --cluster
     #[command(subcommand, after_help = "Example:\n  holdfast alias set prod 10.0.0.1,10.0.0.2 --token-file admin.token")]
     Alias(alias::Alias),
+    /// Check the rules for sign-in with OpenID Connect
+    #[command(subcommand, after_help = "Example:\n  holdfast oidc check oidc.toml")]
+    Oidc(Oidc),
 
     /// List, add, replace, drain and remove disks (OSDs)
     #[command(subcommand, alias = "osd", after_help = "Example:\n  holdfast disk replace 2 /mnt/newdisk --data ./data")]

@@ -49,13 +49,20 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             eprintln!("holdfast: {}", holdfast_fs_daemon::for_terminal(&format!("{e:#}")));
-            if e.is::<args::UsageError>() { ExitCode::from(2) } else { ExitCode::FAILURE }
+            if e.is::<args::UsageError>() || e.is::<holdfast_fs_daemon::sign_in::InvalidRules>() {
+                ExitCode::from(2)
+            } else {
+                ExitCode::FAILURE
+            }
         }
     }
 }
 
 fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
-    keep_piped_token(arguments)?;
+    // The token of that command comes from an identity provider.
+    if !matches!(cli.command, Command::Oidc(_)) {
+        keep_piped_token(arguments)?;
+    }
     let leaves_work_behind = matches!(
         cli.command,
         Command::Up(_)
@@ -95,6 +102,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Token(a) => alone(commands::token::run(a)),
         Command::Client(a) => alone(commands::sessions::run(a)),
         Command::Alias(a) => commands::alias::run(a),
+        Command::Oidc(a) => alone(commands::oidc::run(a)),
         Command::Disk(a) => alone(commands::osd::run(a)),
         Command::Node(a) => alone(commands::cluster::run_for_node(a)),
         Command::Meta(a) => alone(commands::meta::run(a)),

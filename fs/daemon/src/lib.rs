@@ -15,6 +15,12 @@ pub mod api;
 mod thread;
 pub mod unary;
 
+// The client of webhooks and identity providers.
+mod https;
+
+// The roles of `--oidc-file`, and the tokens of their providers.
+pub mod sign_in;
+
 // The directories, the OSDs and the external backends.
 pub mod storage;
 

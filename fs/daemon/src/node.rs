@@ -39,6 +39,7 @@ mod versions;
 pub(crate) mod webhooks;
 
 use crate::api;
+use crate::sign_in::SignIn;
 use crate::storage::Storage;
 use crate::storage::osds::{OsdAuthority, OsdManager, OsdSet};
 use anyhow::{Context, anyhow};
@@ -104,6 +105,8 @@ pub(crate) struct LocalNode {
     pub images: Arc<Images>,
     pub rates: rates::History,
     pub root: keys::root::Root,
+    /// Set on a node with a gateway. It holds `None` without `--oidc-file`.
+    pub sign_in: OnceLock<Option<Arc<SignIn>>>,
     /// Once the metadata's state has failed: what is to be done.
     way_out: OnceLock<String>,
 }
@@ -118,8 +121,20 @@ impl LocalNode {
         }
         let osds = OsdManager::new(&storage.layout, storage.osds.clone(), storage.roots.clone(), mode.clone());
         let (registry, data, io_engine) = (Mutex::new(registry), Handle::current(), real::runtime::io_engine());
-        let (images, rates, way_out) = Default::default();
-        let node = Arc::new(LocalNode { storage, mode, registry, data, io_engine, osds, images, rates, root: Default::default(), way_out });
+        let (images, rates, sign_in, way_out) = Default::default();
+        let node = Arc::new(LocalNode {
+            storage,
+            mode,
+            registry,
+            data,
+            io_engine,
+            osds,
+            images,
+            rates,
+            root: Default::default(),
+            sign_in,
+            way_out,
+        });
         node.mode.start(&node);
         node.osds.start(late);
         node
@@ -153,6 +168,11 @@ impl LocalNode {
         Work: Future<Output: Send + 'static> + Send + 'static,
     {
         Ok(self.data.spawn(work(self.mode.leading()?.service.clone())).await?)
+    }
+
+    /// The rules of `--oidc-file`.
+    pub fn roles(&self) -> Option<&Arc<SignIn>> {
+        self.sign_in.get()?.as_ref()
     }
 
     /// For the calls that only a networked cluster has.

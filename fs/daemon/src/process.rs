@@ -21,6 +21,8 @@ use crate::node::member::Member;
 use crate::node::single;
 use crate::node::{LocalNode, Mode};
 use crate::settings::{LossOptions, Options, Shares, secrets};
+use crate::sign_in::SignIn;
+use crate::storage::encryption::Encryption;
 use crate::storage::{LogOptions, Storage, cache, etcd, sealing, store};
 use crate::supervision::Supervisor;
 use anyhow::{Context, bail};
@@ -109,16 +111,18 @@ fn run<F: Foreground>(
         .try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
     let to_mount = options.mount.as_ref().map(|point| mount::options(&options.options, point)).transpose()?;
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
+    let sign_in = options.gateway.oidc_file.as_deref().map(|file| SignIn::start(file, is_successor)).transpose()?;
+    let encryption = Encryption::new(&options.disk_keys, is_successor)?;
     // `--recover` fills an empty directory, which the remaining steps open like any other.
-    let recovery_report = recovery::Plan::examine(&options)?.map(recovery::Plan::run).transpose()?;
+    let recovery_report = recovery::Plan::examine(&options, &encryption)?.map(recovery::Plan::run).transpose()?;
     let examined = waiting::until::<F, _>(|| {
-        if let Some((homeless, network)) = startup::homeless(&options)
+        if let Some((homeless, network)) = startup::homeless(&options, &encryption)
             && let Err(why) = homeless.restore(&network.join)?
         {
             return Ok(Err(why));
         }
-        let disk = RealDisk::new();
-        let found = match startup::examine(&options, to_mount.as_ref(), &disk) {
+        let disk = encryption.disk();
+        let found = match startup::examine(&options, to_mount.as_ref(), &encryption, &disk) {
             Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => return Ok(Err(format!("cannot start yet: {why:#}"))),
             found => found?,
         };
@@ -143,8 +147,10 @@ fn run<F: Foreground>(
     let mut foreground = runtime.block_on(async { F::take_signals() })?;
     let locks = startup::lock(&mut layout, &disk)?;
     *opening = (!first).then(|| layout.home().to_path_buf());
-    let cache =
-        if inherited.is_empty() { cache::Plan::claim(options.cache.clone())? } else { options.cache.clone().map(cache::Plan::unclaimed) };
+    let cache = match inherited.is_empty() {
+        true => cache::Plan::claim(options.cache.clone(), &encryption)?,
+        false => options.cache.clone().map(|options| cache::Plan::unclaimed(options, &encryption)),
+    };
     etcd.iter().try_for_each(|plan| plan.claim(&layout, &disk))?;
     if first {
         startup::create(
@@ -167,6 +173,8 @@ fn run<F: Foreground>(
         layout.renew(&disk)?;
         osd::finish_forming(&layout, &disk)?;
     }
+    let backups = options.backups.as_ref().map(|backups| std::path::absolute(&backups.dir)).transpose()?;
+    let encryption_report = encryption.settle(&layout, &disk, backups, first || recovery_report.is_some());
 
     // 4. Load the node's identity and the sealing key, and give etcd what a recovery needs.
     let sealing = if layout.member.is_none() { sealing::recover(&layout, &disk, etcd.as_ref())? } else { None };
@@ -180,6 +188,7 @@ fn run<F: Foreground>(
         foreground.say(&format!("credentials: {} (profile default)", layout.credentials().display()));
         foreground.say(&startup::layout_line(&layout));
     }
+    encryption_report.iter().for_each(|line| foreground.say(line));
 
     runtime.block_on(async {
         // 5. On the data thread, open the OSDs, then the metadata, then start the background work.
@@ -190,7 +199,7 @@ fn run<F: Foreground>(
         let keeps_orphans = !inherited.is_empty() && member.is_none();
         let data = Data::start(async move || {
             let mut registry = new_registry(&disk);
-            let (late, mut storage) = Storage::open(layout, disk, locks, store.map(|plan| plan.store), shares, limits).await?;
+            let (late, mut storage) = Storage::open(layout, disk, encryption, locks, store.map(|plan| plan.store), shares, limits).await?;
             let log = LogOptions { external, accept_stale, keeps_orphans };
             let mode: Arc<dyn Mode> = match member {
                 None => Arc::new(single::open(&mut storage, &log, &mut registry).await?),
@@ -201,6 +210,9 @@ fn run<F: Foreground>(
         let s3 = S3 { plan: s3, metrics: Metrics::default(), gateway: None };
         let mut process = Process::new(data.await?, monitor, sealing, s3, supervisor.clone(), options.loss);
         *opening = None;
+        if process.s3.plan.is_some() {
+            process.data.node.sign_in.get_or_init(|| sign_in);
+        }
         process.startup_report().iter().for_each(|line| foreground.say(line));
 
         // Whether a failure is one of a successor's startup.
@@ -547,6 +559,10 @@ impl S3 {
     async fn start(&mut self, control: &control::Cluster) -> Outcome {
         if let Some(plan) = self.plan.as_ref().filter(|_| self.gateway.is_none()) {
             let keys = Keys::new(control.node.root.accepted.clone(), control.keyring.clone());
+            let keys = match control.node.roles() {
+                Some(roles) => keys.with_roles(roles.clone()),
+                None => keys,
+            };
             self.gateway =
                 Some(gateway::start(plan, keys, console::handler(control), self.metrics.clone(), &control.mounts, &control.node).await?);
         }

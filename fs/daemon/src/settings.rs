@@ -1,6 +1,7 @@
 //! The settings of a process, as its flags give them.
 
 pub mod cgroup;
+pub mod duration;
 mod etcd;
 mod loss;
 mod outage;
@@ -45,6 +46,14 @@ pub struct Options {
     pub loss: LossOptions,
     pub backups: Option<BackupOptions>,
     pub cache: Option<CacheOptions>,
+    pub disk_keys: DiskKeyOptions,
+}
+
+/// `--disk-key-file` and `--disk-old-key-file`, as absolute paths.
+#[derive(Clone, Default)]
+pub struct DiskKeyOptions {
+    pub key_file: Option<PathBuf>,
+    pub old_key_file: Option<PathBuf>,
 }
 
 /// `--cache-dir` and `--cache-size`.
@@ -89,6 +98,7 @@ pub struct GatewayOptions {
     pub trusted_proxies: Vec<Network>,
     pub upload_expiry: Option<Duration>,
     pub console: Option<SocketAddr>,
+    pub oidc_file: Option<PathBuf>,
 }
 
 /// The `--store*` flags.

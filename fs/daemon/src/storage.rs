@@ -7,7 +7,7 @@ pub(crate) mod backends;
 pub mod backup;
 pub mod cache;
 pub(crate) mod device_identity;
-pub(crate) mod encryption;
+pub mod encryption;
 pub(crate) mod etcd;
 pub mod files;
 pub(crate) mod format;

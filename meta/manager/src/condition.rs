@@ -155,6 +155,9 @@ conditions! {
     Warning StoreRefusesDeletes(text: String) "{text}";
     Warning CacheImpaired(dir: String, state: &'static str, why: String) "the cache in {dir} is {state}: {why}";
     Warning TestSwitch(variable: &'static str, effect: &'static str) "{variable} is set: {effect}";
+    Warning NotEncrypted(path: String, remedy: String) "{path} is not encrypted: {remedy}";
+    Warning DiskKeyAtRisk(text: String) "{text}";
+    Warning SignInImpaired(text: String) "sign-in: {text}";
     Note NodeInMaintenance(node: String, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
     Note NodeExpectedBack(node: String, left: String, id: u64)
         "{node} is expected back, so stripes get at most one spare shard; the rest is rebuilt in {left}, or by `holdfast node rebuild {id}`";

@@ -64,6 +64,10 @@ impl DiskError {
     pub fn is_silent(&self) -> bool {
         self.errno() == libc::ETIMEDOUT
     }
+    /// The directory is encrypted, and the kernel lacks its key.
+    pub fn is_locked(&self) -> bool {
+        self.errno() == libc::ENOKEY
+    }
     pub fn is_unsupported(&self) -> bool {
         matches!(self.errno(), libc::EOPNOTSUPP | libc::ENOSYS)
     }
@@ -107,6 +111,10 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Makes the missing folders, durably.
     fn create_dir_all(&self, path: &Path) -> Result<()>;
+    /// Creates a data directory if it is missing, and encrypts it if it is new and there is a key. This precedes the first write there.
+    fn create_data_dir(&self, path: &Path) -> std::io::Result<()> {
+        self.create_dir_all(path).map_err(std::io::Error::other)
+    }
     /// Names in a folder, in byte order; an absent folder is an error.
     fn list(&self, path: &Path) -> Result<Vec<String>>;
     fn exists(&self, path: &Path) -> bool;
@@ -143,6 +151,10 @@ pub trait File: Send + Sync + 'static {
     fn set_len(&self, len: u64) -> Result<()>;
     /// Fills all of `buf` (its `len` must be whole blocks) from `offset`, and hands it back.
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>>;
+    /// Makes the next read of a range reach the device. `None` if every read does.
+    fn drop_cached(&self, _offset: u64, _len: u64) -> Option<BoxFuture<'static, ()>> {
+        None
+    }
     /// Writes the parts one after the other from `offset`. Each part must be aligned as [`crate::buf::is_aligned`] says.
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>>;
     /// Whether [`File::write_through_at`] costs less than a write and a flush.

@@ -11,6 +11,7 @@ mod disk;
 mod domain;
 pub mod drive;
 mod file;
+pub mod fscrypt;
 mod lanes;
 mod mounts;
 mod open_files;
@@ -26,6 +27,7 @@ mod warmth;
 
 pub use clock::{RealClock, random_bytes};
 pub use disk::RealDisk;
+pub use domain::buffers_direct_io;
 pub use mounts::{MountLine, mount_over, mounts, parse_mounts};
 pub use open_files::OpenFiles;
 pub use rotation::is_hard_disk;

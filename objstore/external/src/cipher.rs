@@ -15,7 +15,7 @@ const KEY_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
 pub const TRAILER_BYTES: usize = NONCE_LEN + TAG_BYTES;
 
-/// The content of `--store-key-file`.
+/// The content of `--store-key-file` or `--disk-key-file`.
 #[derive(Clone)]
 pub struct WrappingKey([u8; KEY_BYTES]);
 
@@ -40,6 +40,26 @@ impl WrappingKey {
     pub(crate) fn open(&self, wrapped: &[u8], cluster: u128) -> Option<DataKey> {
         let mut sealed: [u8; KEY_BYTES + TRAILER_BYTES] = wrapped.try_into().ok()?;
         self.cipher().open(&cluster.to_be_bytes(), &mut sealed).then(|| sealed.first_chunk().copied().map(DataKey))?
+    }
+
+    /// Wraps the key of an encrypted directory. The result opens only with the same `id`.
+    pub fn wrap_directory_key(&self, key: &[u8], id: &[u8]) -> Vec<u8> {
+        let mut sealed = key.to_vec();
+        self.directory_cipher().seal(id, &mut sealed);
+        sealed
+    }
+
+    pub fn open_directory_key(&self, wrapped: &[u8], id: &[u8]) -> Option<Vec<u8>> {
+        let mut sealed = wrapped.to_vec();
+        if !self.directory_cipher().open(id, &mut sealed) {
+            return None;
+        }
+        sealed.truncate(wrapped.len() - TRAILER_BYTES);
+        Some(sealed)
+    }
+
+    fn directory_cipher(&self) -> Cipher {
+        Cipher::derive(&self.0, &[b"holdfast directory wrap"])
     }
 
     fn cipher(&self) -> Cipher {

@@ -248,7 +248,7 @@ impl Layout {
         if let Some(index) = self.dirs.iter().position(|d| d == dir) {
             return Ok(index);
         }
-        disk.create_dir_all(dir)?;
+        disk.create_data_dir(dir)?;
         self.dirs.push(dir.to_path_buf());
         self.write_one(disk, self.dirs.len() - 1, State::Ready)?;
         Ok(self.dirs.len() - 1)
@@ -257,7 +257,7 @@ impl Layout {
     /// Gives a folder that came back empty its cluster file again. One that has it keeps it.
     pub fn give_back(&self, disk: &dyn Disk, index: usize) -> anyhow::Result<()> {
         if read(disk, &self.dirs[index])?.is_none() {
-            disk.create_dir_all(&self.dirs[index])?;
+            disk.create_data_dir(&self.dirs[index])?;
             self.write_one(disk, index, State::Ready)?;
         }
         Ok(())
@@ -395,7 +395,9 @@ impl Layout {
             if !making && !damaged && !is_ours()? {
                 return Ok(());
             }
-            disk.create_dir_all(dir)?;
+            if !disk.exists(&dir.join(FILE)) {
+                disk.create_data_dir(dir)?;
+            }
             self.write_one(disk, index, state)
         })();
         match written {

@@ -65,10 +65,7 @@ pub fn take_in(layout: &mut Layout, disk: &dyn Disk, locks: &Locks) -> anyhow::R
     }
     for index in new {
         let dir = &layout.dirs[index];
-        if !disk.exists(dir) {
-            disk.create_dir_all(dir)?;
-            std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))?;
-        }
+        disk.create_data_dir(dir)?;
         locks.take(dir)?;
         layout.give_back(disk, index)?;
         tracing::info!("{} now also holds the metadata", dir.display());

@@ -172,9 +172,10 @@ async fn answered(disk: &Arc<RealDisk>, root: PathBuf, place: &OsdPlace) -> Resu
     let waiting = std::thread::Builder::new().name("silent".into()).spawn(move || {
         let there = match device {
             None => {
+                let unlocked = disk.unlock(&root);
                 drop(silent::try_write(&root));
                 disk.detach_device(&root);
-                Ok(())
+                unlocked.map(drop).map_err(|e| e.to_string())
             }
             Some(id) => match contents(&root) {
                 Ok(Contents::Volume(found)) if u128::from_str_radix(&id, 16) == Ok(found) => {

@@ -196,6 +196,12 @@ pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
             tracing::error!("osd.{}: {} now belongs to another cluster: replace it", place.id, layout.dirs[place.dir].display());
             continue;
         }
+        if place.device.is_none()
+            && let Err(e) = disk.create_data_dir(&layout.dirs[place.dir])
+        {
+            tracing::error!("osd.{}: {e}", place.id);
+            continue;
+        }
         let log_id = u128::from_str_radix(&place.life.log, 16).context("the id of a log in holdfast.json is damaged")?;
         match inspect(disk, &path) {
             Ok(Inspect::Osd(s)) if s.log_id == log_id => {}

@@ -92,6 +92,7 @@ pub fn ask<T: Send + 'static>(
 pub fn wait_for(disk: &RealDisk, dir: PathBuf) -> std::io::Result<()> {
     let disk = disk.clone();
     let waiting = std::thread::Builder::new().name("silent".into()).spawn(move || {
+        drop(disk.unlock(&dir));
         drop(try_write(&dir));
         disk.detach_device(&dir);
     });

@@ -14,6 +14,7 @@ use crate::door::Inner;
 use crate::http::chunked::hmac;
 use crate::policy::context::Context;
 use crate::policy::{Action, Policy, ResourceType, Sender, Verdict, minio};
+use crate::sts::web_identity::SignedIn;
 use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_proto::access::{AccessKey, DEFAULT_UMASK, Dialect, Permissions};
 use holdfast_objstore_proto::meta::{Command, Owner};
@@ -33,6 +34,7 @@ struct Key {
     /// Policies that grant nothing. Each must allow a request.
     boundaries: Vec<Arc<Policy>>,
     temporary_secret: Option<String>,
+    signed_in: Option<SignedIn>,
 }
 
 impl Caller {
@@ -40,19 +42,19 @@ impl Caller {
 
     pub(crate) fn root(id: String, secret: String) -> Self {
         let record = Arc::new(KeyRecord { key: AccessKey { id, ..AccessKey::default() }, secret, policy: None });
-        Self(Some(Arc::new(Key { record, is_root: true, identity: None, boundaries: Vec::new(), temporary_secret: None })))
+        Self(Some(Arc::new(Key { record, is_root: true, identity: None, boundaries: Vec::new(), temporary_secret: None, signed_in: None })))
     }
 
     pub(crate) fn with_key(record: Arc<KeyRecord>, parse: impl Fn(&str, Dialect) -> Arc<Policy>) -> Self {
         let policy = record.policy.as_ref();
         let identity = policy.map(|policy| parse(&policy.document, policy.dialect));
         let boundaries = Vec::from_iter(policy.and_then(|policy| Some(parse(policy.boundary.as_ref()?, policy.dialect))));
-        Self(Some(Arc::new(Key { record, is_root: false, identity, boundaries, temporary_secret: None })))
+        Self(Some(Arc::new(Key { record, is_root: false, identity, boundaries, temporary_secret: None, signed_in: None })))
     }
 
-    pub(crate) fn temporary(self, secret: String, session_policy: Option<Arc<Policy>>) -> Self {
+    pub(crate) fn temporary(self, secret: String, session_policy: Option<Arc<Policy>>, signed_in: Option<SignedIn>) -> Self {
         Self(self.0.map(|parent| {
-            let mut key = Key { temporary_secret: Some(secret), ..Arc::unwrap_or_clone(parent) };
+            let mut key = Key { temporary_secret: Some(secret), signed_in, ..Arc::unwrap_or_clone(parent) };
             key.boundaries.extend(session_policy);
             Arc::new(key)
         }))
@@ -60,6 +62,24 @@ impl Caller {
 
     pub(crate) fn is_temporary(&self) -> bool {
         self.0.as_ref().is_some_and(|key| key.temporary_secret.is_some())
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.sender().is_root
+    }
+
+    pub(crate) fn signed_in(&self) -> Option<&SignedIn> {
+        self.0.as_ref()?.signed_in.as_ref()
+    }
+
+    /// Marks the uploads that this caller begins. Users who have signed in share a key, and those without a name get no mark.
+    pub(crate) fn initiator(&self) -> Option<String> {
+        let id = self.access_key()?;
+        match self.signed_in() {
+            None => Some(id.into()),
+            Some(SignedIn { user, .. }) if user.is_empty() => None,
+            Some(SignedIn { user, .. }) => Some(format!("{id} {user}")),
+        }
     }
 
     /// Tells a permanent key from an earlier one with the same id, even if that had the same secret.

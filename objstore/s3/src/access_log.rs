@@ -5,6 +5,7 @@
 
 use crate::access::Caller;
 use crate::http::query::Query;
+use crate::sts::web_identity::SignedIn;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::http::Extensions;
@@ -126,6 +127,7 @@ fn write_batches(path: &Path, pending: &Weak<Mutex<Batch>>) {
 #[derive(Default)]
 struct Notes {
     access_key: OnceLock<String>,
+    signed_in: OnceLock<SignedIn>,
     operation: OnceLock<&'static str>,
 }
 
@@ -134,6 +136,9 @@ pub fn note(extensions: &Extensions, operation: Option<&'static str>) {
     let Some(notes) = extensions.get::<Arc<Notes>>() else { return };
     if let Some(id) = Caller::of(extensions).access_key() {
         notes.access_key.get_or_init(|| id.into());
+    }
+    if let Some(signed_in) = Caller::of(extensions).signed_in() {
+        notes.signed_in.get_or_init(|| signed_in.clone());
     }
     if let Some(operation) = operation {
         notes.operation.get_or_init(|| operation);
@@ -152,6 +157,10 @@ pub struct Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         self.line["access_key"] = json!(self.notes.access_key.get());
+        if let Some(SignedIn { user, role, .. }) = self.notes.signed_in.get() {
+            self.line["user"] = json!(user);
+            self.line["role"] = json!(role);
+        }
         self.line["operation"] = json!(self.notes.operation.get());
         self.line["response_bytes"] = self.response_bytes.into();
         self.line["duration_ms"] = (self.started.elapsed().as_micros() as f64 / 1000.0).into();

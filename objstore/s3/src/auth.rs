@@ -3,6 +3,7 @@
 use crate::access::Caller;
 use crate::policy::Policy;
 use crate::sts::token::{self, Claims};
+use crate::sts::web_identity::Roles;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::access::{AccessKey, Dialect, KeyPolicy};
 use parking_lot::{Mutex, RwLock};
@@ -55,6 +56,7 @@ impl RootKey {
 #[derive(Clone)]
 pub struct Keys {
     pub(crate) root: RootKey,
+    pub(crate) roles: Option<Arc<dyn Roles>>,
     store: Arc<dyn KeyStore>,
     parsed: Arc<Mutex<ParsedPolicies>>,
 }
@@ -72,7 +74,11 @@ fn unavailable(why: String) -> S3Error {
 
 impl Keys {
     pub fn new(root: RootKey, store: Arc<dyn KeyStore>) -> Self {
-        Self { root, store, parsed: Arc::default() }
+        Self { root, roles: None, store, parsed: Arc::default() }
+    }
+
+    pub fn with_roles(self, roles: Arc<dyn Roles>) -> Self {
+        Self { roles: Some(roles), ..self }
     }
 
     /// The holder of a permanent key.
@@ -93,10 +99,13 @@ impl Keys {
         if claims.expires_s <= time::OffsetDateTime::now_utc().unix_timestamp() {
             return Err(s3_error!(ExpiredToken, "The session token has expired."));
         }
+        if claims.signed_in.as_ref().is_some_and(|user| !self.roles.as_ref().is_some_and(|roles| roles.is_current(user))) {
+            return Err(s3_error!(InvalidAccessKeyId, "The role of this temporary key was changed or removed, or this gateway lacks it."));
+        }
         match self.find(&claims.parent).await {
             Ok(parent) if parent.fingerprint() == claims.parent_fingerprint => {
                 let policy = claims.policy.map(|text| self.parse(&text, parent.dialect()));
-                Ok(parent.temporary(claims.secret, policy))
+                Ok(parent.temporary(claims.secret, policy, claims.signed_in))
             }
             Err(e) if *e.code() != S3ErrorCode::InvalidAccessKeyId => Err(e),
             _ => Err(s3_error!(InvalidAccessKeyId, "The key that issued this temporary key was deleted or replaced.")),

@@ -331,6 +331,9 @@ fn identities() -> Vec<Vec<u8>> {
         r#"{"PolicyName":"p","Policy":{"Statement":[{"Effect":"Allow","Action":["s3:*"],"Resource":["arn:aws:s3:::${aws:username}/*"]}]}}"#,
         "Action=AssumeRole&Version=2011-06-15&DurationSeconds=900&Policy=%7B+%7D&Tags.member.1.Key=a",
         "holdfast-session-1\nHFTMP0A\nsecret\nparent\n00ff\n1800000000\n{}",
+        "holdfast-session-2\nHFTMP0A\nsecret\nparent\n00ff\n1800000000\nalice\nstaff\n00ff\n{}",
+        "Action=AssumeRoleWithWebIdentity&RoleArn=arn:aws:iam::1:role/staff&WebIdentityToken=a.b.c",
+        r#"{"Version":"2012-10-17","Statement":{"Effect":"Deny","Action":"s3:*","NotResource":"arn:aws:s3:::home/${oidc:user}/*"}}"#,
     ])
 }
 
@@ -338,6 +341,7 @@ fn identities() -> Vec<Vec<u8>> {
 fn identity(bytes: &[u8]) {
     use crate::sts::{AssumeRole, token::Claims};
     let _ = AssumeRole::parse(bytes);
+    let _ = crate::sts::web_identity::AssumeRoleWithWebIdentity::parse(bytes);
     if let Some(claims) = Claims::decode(bytes) {
         assert!(Claims::decode(claims.encode().as_bytes()) == Some(claims));
     }

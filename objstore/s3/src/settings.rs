@@ -72,6 +72,10 @@ impl Setting {
         if door.config.level.allows(FormatLevel::V4) { Ok(()) } else { Err(error::meta(MetaError::NeedsUpgrade)) }
     }
 
+    pub fn require_sign_in(door: &Inner) -> S3Result<()> {
+        door.config.level.require(Feature::SignIn).map_err(|refusal| error::meta(refusal.into()))
+    }
+
     pub fn require_identities(door: &Inner) -> S3Result<()> {
         door.config.level.require(Feature::S3Identities).map_err(|refusal| error::meta(refusal.into()))
     }

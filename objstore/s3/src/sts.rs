@@ -1,8 +1,9 @@
 //! STS AssumeRole: a key issues a temporary key with its own rights or fewer.
 //!
-//! There are no roles. As in MinIO, the role that a request names has no effect.
+//! As in MinIO, the role that it names has no effect. Only [`web_identity`] has roles.
 
 pub mod token;
+pub mod web_identity;
 
 use crate::access::Caller;
 use crate::auth::Keys;
@@ -18,7 +19,10 @@ const SECONDS_MAX: i64 = 12 * 3600;
 /// Twice AWS's limit. The token then still fits the 8 KiB that proxies allow for a header.
 const POLICY_BYTES_MAX: usize = 4096;
 
-pub struct AssumeRole {
+pub struct AssumeRole(Parameters);
+
+/// What both actions take.
+struct Parameters {
     seconds: i64,
     policy: Option<String>,
 }
@@ -27,7 +31,7 @@ impl Keys {
     /// A temporary key with the root key's rights, for the holder of a console link.
     pub async fn temporary_root_key(&self) -> Result<serde_json::Value, String> {
         let root = self.root.caller().ok_or("this node does not know the root key yet")?;
-        let issued = AssumeRole { seconds: SECONDS_MAX, policy: None }.run(self, &root).await;
+        let issued = AssumeRole(Parameters { seconds: SECONDS_MAX, policy: None }).run(self, &root).await;
         let issued = issued.map_err(|error| error.message().unwrap_or_default().to_string())?;
         let key = issued.credentials.expect("AssumeRole returns a key");
         let expires_s = time::OffsetDateTime::from(key.expiration).unix_timestamp();
@@ -41,12 +45,13 @@ pub fn invalid(why: String) -> S3Error {
     error::custom("ValidationError", 400, why)
 }
 
-impl AssumeRole {
-    /// Refuses every parameter that could narrow the key and is not evaluated.
-    pub fn parse(form: &[u8]) -> S3Result<Self> {
-        if !form_urlencoded::parse(form).any(|(name, value)| name == "Action" && value == "AssumeRole") {
-            return Err(error::custom("InvalidAction", 400, "The only STS action is AssumeRole.".into()));
-        }
+fn has_action(form: &[u8], action: &str) -> bool {
+    form_urlencoded::parse(form).any(|(name, value)| name == "Action" && value == action)
+}
+
+impl Parameters {
+    /// Refuses every parameter that could narrow the key and is not evaluated. The action reads those in `own`.
+    fn parse(form: &[u8], own: &[&str]) -> S3Result<Self> {
         let (mut request, mut seen) = (Self { seconds: SECONDS_DEFAULT, policy: None }, BTreeSet::new());
         for (name, value) in form_urlencoded::parse(form) {
             match &*name {
@@ -57,6 +62,7 @@ impl AssumeRole {
                 }
                 "Policy" => request.policy = Some(without_white_space(&value)),
                 "Action" | "Version" | "RoleArn" | "RoleSessionName" | "ExternalId" | "SourceIdentity" => {}
+                other if own.contains(&other) => {}
                 // No policy can refer to session tags.
                 _ if name.starts_with("Tags") || name.starts_with("TransitiveTagKeys") => {}
                 // SDKs send an empty list as a name without a value.
@@ -71,16 +77,37 @@ impl AssumeRole {
         Ok(request)
     }
 
+    fn check_policy(&self, parent: &Caller) -> S3Result<()> {
+        if let Some(Err(why)) = self.policy.as_ref().map(|text| Policy::parse_identity(text, parent.dialect())) {
+            return Err(error::custom("MalformedPolicyDocument", 400, format!("The policy is refused: {why:.500}.")));
+        }
+        Ok(())
+    }
+}
+
+impl AssumeRole {
+    pub fn parse(form: &[u8]) -> S3Result<Self> {
+        if !has_action(form, "AssumeRole") {
+            return Err(error::custom("InvalidAction", 400, "The STS actions are AssumeRole and AssumeRoleWithWebIdentity.".into()));
+        }
+        Parameters::parse(form, &[]).map(Self)
+    }
+
     pub async fn run(self, keys: &Keys, parent: &Caller) -> S3Result<AssumeRoleOutput> {
         let Some(parent_id) = parent.access_key().filter(|_| !parent.is_temporary()) else {
             return Err(s3_error!(AccessDenied, "A temporary key cannot issue another one."));
         };
-        if let Some(Err(why)) = self.policy.as_ref().map(|text| Policy::parse_identity(text, parent.dialect())) {
-            return Err(error::custom("MalformedPolicyDocument", 400, format!("The policy is refused: {why:.500}.")));
-        }
-        let ((id, secret), expires_s) = (token::generate_pair(), time::OffsetDateTime::now_utc().unix_timestamp() + self.seconds);
-        let claims =
-            Claims { id, secret, parent: parent_id.into(), parent_fingerprint: parent.fingerprint(), expires_s, policy: self.policy };
+        self.0.check_policy(parent)?;
+        let ((id, secret), expires_s) = (token::generate_pair(), time::OffsetDateTime::now_utc().unix_timestamp() + self.0.seconds);
+        let claims = Claims {
+            id,
+            secret,
+            parent: parent_id.into(),
+            parent_fingerprint: parent.fingerprint(),
+            expires_s,
+            signed_in: None,
+            policy: self.0.policy,
+        };
         let user =
             AssumedRoleUser { arn: format!("arn:aws:sts:::assumed-role/{parent_id}/{}", claims.id), assumed_role_id: claims.id.clone() };
         let credentials = Credentials {

@@ -56,6 +56,17 @@ s3:
 console:
   enabled: false
 
+# Sign-in with OpenID Connect. This cluster's service accounts are the provider "kubernetes". See docs/secure/sign-in.md.
+oidc:
+  enabled: false
+  # The API server's --service-account-issuer. Empty for https://kubernetes.default.svc.CLUSTER_DOMAIN.
+  issuer: ""
+  audience: holdfast
+  # The roles and further providers, as TOML: --set-file oidc.rules=roles.toml. A change needs no restart.
+  rules: ""
+  # A Secret whose keys become files beside the rules, for client-secret-file and ca-file.
+  existingSecret: ""
+
 # With storage.enabled=false: the cluster that the driver uses.
 external:
   addresses: []

@@ -109,6 +109,28 @@ pub enum AdminOsd {
         #[command(flatten)]
         of: Of,
     },
+    /// Unlock the encrypted directories of a stopped node, until their filesystems are unmounted
+    #[command(after_help = "Example:\n  holdfast disk unlock /mnt/disk1/holdfast --disk-key-file disk.key")]
+    Unlock {
+        /// Directories of data, backups or a cache. One data directory leads to the node's others
+        #[arg(value_name = "DIR", required = true)]
+        dirs: Vec<PathBuf>,
+        /// The key of `holdfast up`
+        #[arg(long, value_name = "FILE")]
+        disk_key_file: PathBuf,
+        /// The previous key, during a key change
+        #[arg(long, value_name = "FILE")]
+        disk_old_key_file: Option<PathBuf>,
+    },
+    /// Create an empty encrypted directory, into which the plain directory of a stopped node can be copied
+    #[command(after_help = "Example:\n  holdfast disk encrypt /mnt/ssd/holdfast.new --disk-key-file disk.key")]
+    Encrypt {
+        /// An empty or missing directory
+        dir: PathBuf,
+        /// The key of `holdfast up`
+        #[arg(long, value_name = "FILE")]
+        disk_key_file: PathBuf,
+    },
     /// List OSDs with their states, drives and error counts
     #[command(after_help = "Example:\n  holdfast disk list --data ./data")]
     List {

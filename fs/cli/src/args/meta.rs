@@ -66,6 +66,8 @@ pub enum AdminMeta {
         /// Only report what would be lost. This also works while the cluster is running
         #[arg(long, conflicts_with = "yes")]
         dry_run: bool,
+        #[command(flatten)]
+        disk_keys: super::disk_keys::DiskKeyFlags,
     },
     /// Check the metadata of a running or stopped cluster. Exits with 1 if it is inconsistent
     #[command(after_help = "Example:\n  holdfast meta check --data ./data")]

@@ -68,6 +68,8 @@ pub struct Mount {
     #[command(flatten)]
     pub cache: super::cache::CacheFlags,
     #[command(flatten)]
+    pub disk_keys: super::disk_keys::DiskKeyFlags,
+    #[command(flatten)]
     pub supervision: super::SuperviseFlags,
     /// Set by the mount helper: the source that mount(8) expects in the mount table.
     #[arg(skip)]

@@ -15,6 +15,10 @@ pub struct GatewayFlags {
     /// Serve the browser console on a second port. A port alone listens on 127.0.0.1. Sign-in needs HTTPS or localhost
     #[arg(long, value_name = "[ADDRESS:]PORT", requires = "s3", value_parser = address)]
     console: Option<SocketAddr>,
+    /// Let people and programs sign in with OpenID Connect, by the providers and roles in this TOML file. Changes to the file take effect
+    /// without a restart
+    #[arg(long, value_name = "FILE", requires = "s3")]
+    oidc_file: Option<PathBuf>,
     /// Serve HTTPS with this PEM certificate chain. Changes to the file take effect without a restart
     #[arg(long, value_name = "FILE", requires_all = ["s3", "tls_key"])]
     tls_cert: Option<PathBuf>,
@@ -52,6 +56,7 @@ impl GatewayFlags {
             trusted_proxies: self.s3_trusted_proxy,
             upload_expiry,
             console: self.console,
+            oidc_file: self.oidc_file,
         })
     }
 }

@@ -11,8 +11,8 @@ pub const JOIN_HELP: &str = "Example:\n  holdfast join 10.0.0.1 /mnt/disk{1,2}/h
                              for the unit holdfast-node. The token is not stored.";
 
 /// The flags that the help shows.
-const COMMON_FLAGS: [&str; 10] =
-    ["listen", "advertise", "host", "zone", "token_file", "s3", "metrics", "meta_backup_dir", "config", "check"];
+const COMMON_FLAGS: [&str; 11] =
+    ["listen", "advertise", "host", "zone", "token_file", "s3", "metrics", "meta_backup_dir", "disk_key_file", "config", "check"];
 
 #[derive(Args)]
 pub struct Join {

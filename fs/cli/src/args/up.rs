@@ -91,4 +91,6 @@ pub struct Up {
     pub store: store::StoreFlags,
     #[command(flatten)]
     pub cache: cache::CacheFlags,
+    #[command(flatten)]
+    pub disk_keys: super::disk_keys::DiskKeyFlags,
 }

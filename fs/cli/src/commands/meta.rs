@@ -15,7 +15,9 @@ use holdfast_fs_daemon::admin::on_mount::{MountEntry, refuse_backup_into};
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::for_terminal;
 use holdfast_fs_daemon::node::Status;
+use holdfast_fs_daemon::settings::DiskKeyOptions;
 use holdfast_fs_daemon::storage::backup::{Backup, open};
+use holdfast_fs_daemon::storage::encryption::Encryption;
 use holdfast_fs_daemon::storage::offline::{check_stopped, log_config, refuse_beside_voters, stopped};
 use holdfast_fs_daemon::storage::{files, snapshots};
 use holdfast_meta_server::image::{self, BackupHold};
@@ -26,7 +28,6 @@ use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::{self, State};
 use holdfast_objstore_proto::cluster::ClusterMap;
 use std::io::IsTerminal;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -38,13 +39,14 @@ pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
         AdminMeta::Snapshot { data } => snapshot(data.connect().await?).await,
         AdminMeta::Check { data, json } => check(data.target()?, json).await,
         AdminMeta::Confirm { force, removal, data } => confirm(data.connect().await?, force, removal).await,
-        AdminMeta::Restore { file, data, yes, dry_run } => {
+        AdminMeta::Restore { file, data, yes, dry_run, disk_keys } => {
             let data = crate::args::local(data)?;
             if dry_run && let Ok(client) = Client::by_data(&data).await {
                 return report_losses(file, &data_directory(&data), client).await;
             }
+            let keys = disk_keys.options()?;
             // Its work blocks, and brings its own runtime.
-            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&data), yes, dry_run)).await?
+            tokio::task::spawn_blocking(move || restore(&file, &data_directory(&data), &keys, yes, dry_run)).await?
         }
     }
 }
@@ -202,10 +204,7 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     let empty = !disk.exists(data) || disk.list(data)?.iter().all(|n| n == "lost+found");
     let Some(bytes) = disk.read_small(kept)?.filter(|_| empty) else { return Ok(()) };
     layout::decode(&bytes, kept)?;
-    if !disk.exists(data) {
-        disk.create_dir_all(data)?;
-        std::fs::set_permissions(data, std::fs::Permissions::from_mode(0o700))?;
-    }
+    disk.create_data_dir(data)?;
     disk.write_small(&data.join(layout::FILE), &bytes, 0o644)?;
     println!("{} is new: its device list is taken from {}", data.display(), kept.display());
     Ok(())
@@ -231,10 +230,27 @@ async fn check(cluster: Target, as_json: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn restore(file: &Path, data: &Path, yes: bool, dry_run: bool) -> anyhow::Result<()> {
+/// Without a key, the command relies on `holdfast disk unlock`.
+fn unlocked_disk(file: &Path, data: &Path, keys: &DiskKeyOptions) -> anyhow::Result<RealDisk> {
+    let file = layout::absolute(file)?;
+    let backups = file.parent().unwrap_or(&file);
+    if keys.key_file.is_none() {
+        ensure!(!real::fscrypt::is_locked(backups), "{} is encrypted and locked; pass its key with --disk-key-file", backups.display());
+        return Ok(RealDisk::new());
+    }
+    let encryption = Encryption::new(keys, false)?;
+    let disk = encryption.disk();
+    encryption.unlock_all(&disk, &[data.into()])?;
+    if real::fscrypt::is_locked(backups) {
+        encryption.open(backups)?;
+    }
+    Ok(disk)
+}
+
+fn restore(file: &Path, data: &Path, keys: &DiskKeyOptions, yes: bool, dry_run: bool) -> anyhow::Result<()> {
+    let disk = unlocked_disk(file, data, keys)?;
     let backup = Backup::read(file)?;
     let Backup { head, rows, hold, .. } = &backup;
-    let disk = RealDisk::new();
     if !dry_run {
         bring_back(&cluster_file(file), data, &disk)?;
     }

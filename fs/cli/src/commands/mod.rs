@@ -16,6 +16,7 @@ pub mod info;
 pub mod key;
 pub mod meta;
 pub mod mount;
+pub mod oidc;
 mod ok_to_stop;
 pub mod osd;
 pub mod quota;

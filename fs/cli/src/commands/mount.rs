@@ -27,6 +27,8 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     options.extend(subdir.map(|path| format!("subdir={path}")));
     options.extend(args.snapshot.map(|name| format!("snapshot={name}")));
     let cache = args.cache.options(&mut options)?;
+    let disk_keys = args.disk_keys.options()?;
+    ensure!(cache.is_some() || disk_keys.key_file.is_none(), "--disk-key-file needs --cache-dir, because a mount stores nothing else");
     let (point, mut store) = (absolute(mount)?, store.options());
     let Some((source, token_file)) = remote else {
         ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");
@@ -59,6 +61,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
         limits,
         loss,
         cache,
+        disk_keys,
         label,
     };
     if args.check {

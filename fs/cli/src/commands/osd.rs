@@ -7,10 +7,13 @@ use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::for_terminal;
 use holdfast_fs_daemon::node::{Osd, Status};
+use holdfast_fs_daemon::settings::DiskKeyOptions;
+use holdfast_fs_daemon::storage::encryption::{Encryption, Found};
+use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_host::{devices, layout, pattern};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy)]
 enum Change {
@@ -52,8 +55,45 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
             println!("{}", of.connect().await?.call(api::ClearOsdErrorsRequest { osd: osd.into() }).await?.message);
             Ok(())
         }
+        AdminOsd::Unlock { dirs, disk_key_file, disk_old_key_file } => {
+            unlock(&dirs, &DiskKeyOptions { key_file: Some(disk_key_file), old_key_file: disk_old_key_file })
+        }
+        AdminOsd::Encrypt { dir, disk_key_file } => {
+            encrypt(&layout::absolute(&dir)?, &DiskKeyOptions { key_file: Some(disk_key_file), old_key_file: None })
+        }
         AdminOsd::List { data, json } => list(data.connect().await?, json).await,
     }
+}
+
+fn encrypt(dir: &Path, keys: &DiskKeyOptions) -> anyhow::Result<()> {
+    let encryption = Encryption::new(keys, false)?;
+    encryption.check_new(dir)?;
+    let disk = encryption.disk();
+    anyhow::ensure!(!layout::is_in_use(&disk, dir), "{} is not empty; nothing was changed", dir.display());
+    disk.create_data_dir(dir)?;
+    match encryption.open(dir)? {
+        Found::Unlocked => println!("{} is encrypted; back up the key, because losing it loses the directory", dir.display()),
+        _ => println!("{} is encrypted by other means, and does not use the key", dir.display()),
+    }
+    Ok(())
+}
+
+fn unlock(dirs: &[PathBuf], keys: &DiskKeyOptions) -> anyhow::Result<()> {
+    let encryption = Encryption::new(keys, false)?;
+    let found = encryption.unlock_all(&encryption.disk(), dirs)?;
+    for (dir, state) in &found {
+        let state = match state {
+            Found::Nothing => "is missing or unreadable",
+            Found::Plain => "is not encrypted by Holdfast",
+            Found::Foreign | Found::Unlocked => "is unlocked",
+        };
+        println!("{} {state}", dir.display());
+    }
+    for dir in dirs {
+        let dir = layout::absolute(dir)?;
+        anyhow::ensure!(found.iter().any(|(path, state)| *path == dir && *state != Found::Nothing), "{} was not unlocked", dir.display());
+    }
+    Ok(())
 }
 
 async fn change(cluster: Target, change: Change, dir: Option<&Path>, removal: Removal) -> anyhow::Result<()> {

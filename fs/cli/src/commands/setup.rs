@@ -40,6 +40,7 @@ pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> 
     sandbox::check_visible(&paths_in(&settings)?)?;
     let drop_in = sandbox::drop_in(&places);
     check_existing_files(&settings, &drop_in, &places, seeds.is_some())?;
+    let disk_keys = options.disk_keys.clone();
     let verdict = check_startup(options, &places)?;
     settings.extend(seeds.as_ref().map(|seeds| format!("join = {}\n", serde_json::json!(seeds))));
     if only_checks {
@@ -49,6 +50,7 @@ pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> 
     }
 
     let account = Account::of_service(places.has_devices)?;
+    disk_keys.key_file.iter().chain(&disk_keys.old_key_file).try_for_each(|file| account.check_readable(file))?;
     // The service must be able to read the new files, and to pass through the new directories.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
     places.data.iter().chain(&places.other).try_for_each(|dir| account.take_directory(dir))?;

@@ -82,6 +82,7 @@ pub(super) fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
         etcd: etcd.options(),
         backups: args.backups.options(asking)?,
         cache,
+        disk_keys: args.disk_keys.options()?,
     })
 }
 

@@ -27,6 +27,15 @@ pub enum Caller {
     Token(TokenHolder),
     /// A browser at this address that has redeemed a console link. It has the rights of a token without limits.
     Link(IpAddr),
+    /// A browser whose user has signed in to a role with `admin`.
+    User(User),
+}
+
+pub struct User {
+    pub name: String,
+    pub role: String,
+    pub read_only: bool,
+    pub address: IpAddr,
 }
 
 pub struct TokenHolder {
@@ -65,6 +74,12 @@ impl Caller {
                 Err(Kind::Denied.because("permission denied: no console link allows this"))
             }
             Caller::Local(_) | Caller::Link(_) => Ok(()),
+            Caller::User(user) => match need {
+                Need::List | Need::ReadBuckets(_) | Need::ReadCluster => Ok(()),
+                _ if user.read_only => Err(Kind::Denied.because("permission denied: the role is read-only")),
+                Need::ChangeBuckets(_) | Need::Full => Ok(()),
+                _ => Err(Kind::Denied.because("permission denied: no role allows this")),
+            },
         }
     }
 

@@ -66,6 +66,7 @@ impl fmt::Display for Caller {
             Caller::Local(Some(process)) => write!(f, "local user {} (pid {})", process.uid(), process.pid().unwrap_or(0)),
             Caller::Local(None) => f.write_str("a local user"),
             Caller::Token(holder) => write!(f, "token {} {:?} from {}", holder.id.0, holder.name, holder.address),
+            Caller::User(user) => write!(f, "user {:?} in the role {} from {}", user.name, user.role, user.address),
             Caller::Link(address) => write!(f, "a console link from {address}"),
         }
     }

@@ -1,11 +1,12 @@
 //! The console's files and its calls. The gateway serves them on the port of `--console`.
 //!
-//! A call is authenticated before its body is read, and then passes the rights and the audit log like any other. An S3 key is no credential
-//! here. The calls run on the main thread, so the status arrives when a disk hangs.
+//! A call is authenticated before its body is read, unless it is a step of a sign-in. It then passes the rights and the audit log like any
+//! other. An S3 key is no credential here. The calls run on the main thread, so the status arrives when a disk hangs.
 
 mod files;
 pub mod json;
 mod links;
+mod sign_in;
 
 use super::access::Caller;
 use super::control::Cluster;
@@ -129,6 +130,9 @@ impl Console for Handler {
 }
 
 async fn answer(control: &Arc<Cluster>, call: ConsoleCall) -> Result<Value, Failure> {
+    if sign_in::METHODS.contains(&call.method.as_str()) {
+        return sign_in::answer(control, call).await;
+    }
     let ConsoleCall { method, bearer, id, address, keys, body } = call;
     let bearer = bearer.ok_or_else(|| Failure::Unauthenticated("the call needs the header \"Authorization: Bearer TOKEN\"".into()))?;
     if method == "RedeemLink" {
@@ -160,6 +164,11 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
         }
         return Ok((Caller::Link(address), None));
     }
+    if bearer.starts_with(sign_in::PREFIX) {
+        let caller = sign_in::holder(control, bearer, address)
+            .ok_or_else(|| refuse("the session has ended, or its role has changed; sign in again"))?;
+        return Ok((caller, None));
+    }
     let Some(member) = control.node.mode.member() else {
         return Err(refuse("a single process has no admin tokens; run `holdfast console` on its host for a sign-in link"));
     };
@@ -189,6 +198,9 @@ async fn redeem(control: &Cluster, link: &str, address: IpAddr, keys: &holdfast_
 }
 
 fn session(caller: &Caller, warning: Option<String>) -> Value {
+    if let Caller::User(user) = caller {
+        return json!({ "name": user.name, "read_only": user.read_only, "prefix": null, "warning": warning });
+    }
     let token = if let Caller::Token(holder) = caller { Some(holder) } else { None };
     let read_only = token.is_some_and(|token| token.rights.read_only);
     json!({ "name": token.map(|token| &token.name), "read_only": read_only, "prefix": caller.prefix(), "warning": warning })

@@ -65,6 +65,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
+    status::sign_in::GetRulesDigest,
     webhooks::StoreWebhook, webhooks::GetWebhook, webhooks::GetHealthWebhooks,
 };
 

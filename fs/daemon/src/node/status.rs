@@ -5,6 +5,7 @@ pub mod document;
 pub(crate) mod encryption;
 mod fullness;
 mod reencoding;
+pub(crate) mod sign_in;
 pub(super) mod weak_codes;
 mod workers;
 
@@ -83,6 +84,7 @@ pub async fn document(r: &LocalNode) -> Status {
         let releases = member.node.releases(running, RELEASE_TIMEOUT).await;
         status.nodes.iter_mut().for_each(|node| node.release = releases.get(&node.entry.id).map(Release::of).unwrap_or_default());
     }
+    sign_in::add_status(&mut status, r).await;
     status.workers.extend(workers::local(r, &meta));
     store::add_status(&mut status.more, &mut status.verdict, r.storage.store.as_ref()).await;
     crate::storage::cache::add_status(&mut status.more, &mut status.verdict, &r.mode.objects());
@@ -202,6 +204,7 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
 fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, reasons: Vec<Condition>) {
     let mut own = [reasons, r.osds.stale()].concat();
     own.extend(super::topology::unused_zone(r));
+    own.extend(encryption::own_conditions(r));
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {
         let (harm, name) = (r.mode.harm(osd.id), format!("{} in {}", osd.id, osd.path.display()));

@@ -3,9 +3,9 @@
 use super::{recovery, startup};
 use crate::frontends::{gateway, mount};
 use crate::settings::{Options, secrets};
+use crate::storage::encryption::Encryption;
 use crate::storage::{cache, store};
 use anyhow::{Context, ensure};
-use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::lock;
 use std::path::{Path, PathBuf};
 
@@ -13,21 +13,23 @@ use std::path::{Path, PathBuf};
 pub fn check(options: &Options) -> anyhow::Result<String> {
     cache::check(options.cache.as_ref(), options.mount.as_deref())?;
     check_flags_and_files(options)?;
+    let encryption = Encryption::new(&options.disk_keys, false)?;
+    let disk = encryption.disk();
     // The running process has the ports, the mount point and the devices.
     if let Some(dir) = options.dirs.iter().chain(&options.meta).find(|dir| lock::is_held(dir)) {
+        startup::unlock(options, &encryption, &disk)?;
         return Ok(format!(
             "a process is running in {}, so only the flags and their files were checked, not the directories, addresses or tokens",
             dir.display()
         ));
     }
-    if let Some(plan) = recovery::Plan::examine(options)? {
+    if let Some(plan) = recovery::Plan::examine(options, &encryption)? {
         return Ok(format!("a startup would recover {}", plan.describe()));
     }
-    if startup::homeless(options).is_some() {
+    if startup::homeless(options, &encryption).is_some() {
         return Ok("the --meta directory is missing or empty; a startup would restore it from the devices and the other nodes".into());
     }
-    let disk = RealDisk::new();
-    let (layout, _, etcd, _) = startup::examine(options, None, &disk)?;
+    let (layout, _, etcd, _) = startup::examine(options, None, &encryption, &disk)?;
     if let Some(point) = options.mount.as_deref().map(usable_mount_point).transpose()?.flatten() {
         mount::keep_apart(&point, &layout, &disk)?;
     }
@@ -48,6 +50,10 @@ pub fn check(options: &Options) -> anyhow::Result<String> {
 /// The trial before a planned restart. It runs beside the serving process, which has the directories and the ports.
 pub fn check_restart(options: &Options) -> anyhow::Result<()> {
     check_flags_and_files(options)?;
+    if options.disk_keys.key_file.is_some() {
+        let encryption = Encryption::new(&options.disk_keys, true)?;
+        startup::unlock(options, &encryption, &encryption.disk())?;
+    }
     options.gateway.access_log.as_deref().map(gateway::open_access_log).transpose()?;
     store::Plan::open(&options.store, None, options.memory, options.limits).map(drop)
 }
@@ -58,6 +64,7 @@ fn check_flags_and_files(options: &Options) -> anyhow::Result<()> {
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
     options.backups.iter().try_for_each(|backups| crate::admin::backups::check(backups, options.mount.as_deref()))?;
     gateway::check_files(&options.gateway, options.mount.as_deref())?;
+    options.gateway.oidc_file.as_deref().map(crate::sign_in::Rules::read).transpose()?;
     options.etcd.client().map(drop)
 }
 

@@ -5,6 +5,7 @@
 use super::startup;
 use crate::node::LocalNode;
 use crate::settings::{Options, secrets};
+use crate::storage::encryption::Encryption;
 use crate::storage::recovery::{Objects, Secrets};
 use crate::storage::{self, files, format, offline, sealing, store};
 use anyhow::{Context, Error, bail, ensure};
@@ -30,6 +31,7 @@ const SILENCE: Duration = Duration::from_secs(12);
 const SILENCE_OF_OLDER_RELEASE: Duration = Duration::from_secs(75);
 
 pub(super) struct Plan {
+    disk: RealDisk,
     layout: Layout,
     objects: Objects,
     root: RecoveryRoot,
@@ -37,7 +39,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// `None` without `--recover`, and if the directory has a cluster already. Writes nothing. Blocks.
-    pub fn examine(options: &Options) -> anyhow::Result<Option<Plan>> {
+    pub fn examine(options: &Options, encryption: &Arc<Encryption>) -> anyhow::Result<Option<Plan>> {
         if !options.recover {
             return Ok(None);
         }
@@ -47,13 +49,15 @@ impl Plan {
             options.etcd.client()?.is_none(),
             "--recover creates local metadata. Remove --etcd, or remove --recover if etcd has survived; nothing was changed"
         );
-        let disk = RealDisk::new();
+        let disk = encryption.disk();
+        startup::unlock(options, encryption, &disk)?;
         let mut layout = layout::examine(&disk, &options.dirs, None, options.code, storage::random_u128())?;
         if !layout.fresh {
             tracing::warn!("--recover has no effect, because {} already holds a cluster", layout.home().display());
             return Ok(None);
         }
         pattern::refuse(layout.home())?;
+        encryption.check_layout(&layout)?;
         let plan = store::Plan::open(&options.store, None, options.memory, options.limits)?.context("--recover needs --store")?;
         let objects = Objects { store: plan.store.clone(), local: None };
         let Some(id) = newest(&objects)? else {
@@ -68,7 +72,7 @@ impl Plan {
         layout.assign_osd_ids(&[]);
         layout.start_at_level(level);
         room::refuse_small(&layout, &disk)?;
-        Ok(Some(Plan { layout, objects, root }))
+        Ok(Some(Plan { disk, layout, objects, root }))
     }
 
     pub fn describe(&self) -> String {
@@ -102,7 +106,7 @@ impl Plan {
         self.require_silence()?;
         tracing::info!("recovering {}", self.describe());
         let mut report = vec![format!("recovered {}; later changes are lost", self.describe())];
-        let (Plan { mut layout, objects, root }, disk) = (self, RealDisk::new());
+        let Plan { disk, mut layout, objects, root } = self;
         let Secrets { keys, sealing } = if root.secrets.is_empty() {
             report.push("the store is not encrypted, so it has no secrets: create the S3 keys again".into());
             Secrets { keys: secrets::root_key()?.unwrap_or_else(format::new_keys), sealing: None }

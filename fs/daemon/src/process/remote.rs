@@ -12,7 +12,8 @@ use crate::frontends::mount::{self, Mount, stopped};
 use crate::node::rates::History;
 use crate::node::status::document::Space;
 use crate::node::{join, status};
-use crate::settings::{CacheOptions, Limits, LossOptions, Shares, StoreOptions};
+use crate::settings::{CacheOptions, DiskKeyOptions, Limits, LossOptions, Shares, StoreOptions};
+use crate::storage::encryption::Encryption;
 use crate::storage::{self, cache, store};
 use crate::supervision::Supervisor;
 use crate::thread::{Helpers, Thread};
@@ -57,6 +58,7 @@ pub struct Options {
     pub limits: Limits,
     pub loss: LossOptions,
     pub cache: Option<CacheOptions>,
+    pub disk_keys: DiskKeyOptions,
     /// Replaces the source in the mount table.
     pub label: Option<String>,
 }
@@ -66,6 +68,7 @@ pub async fn check(options: Options) -> anyhow::Result<()> {
     let token = join::read_token(options.token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?;
     mount::check_timeout(&mount::options(&options.options, &options.point)?, options.limits.timeout)?;
     cache::check(options.cache.as_ref(), Some(&options.point))?;
+    Encryption::new(&options.disk_keys, false)?;
     super::usable_mount_point(&options.point)?;
     join::enroll(&options.nodes, &token, None).await.map(drop).context("cannot mount")
 }
@@ -97,11 +100,13 @@ pub struct Connection {
     data: Thread,
     token: Option<TokenEntry>,
     token_id: TokenId,
+    encryption: Arc<Encryption>,
 }
 
 impl Connection {
     pub async fn open(options: Options, supervisor: Option<Arc<Supervisor>>) -> anyhow::Result<Connection> {
-        let Options { mut nodes, loss, bucket, point, token_file, options, memory, metrics, store, limits, cache, label } = options;
+        let Options { mut nodes, loss, bucket, point, token_file, options, memory, metrics, store, limits, cache, disk_keys, label } =
+            options;
         let (inherited, mut options) = (restart::inherited(supervisor.as_deref(), loss)?.pop(), mount::options(&options, &point)?);
         let bucket = inherited.as_ref().map_or(bucket, |mount| mount.plan.bucket.clone());
         let token = match inherited.as_ref().and_then(|mount| mount.plan.token.as_ref()) {
@@ -112,7 +117,11 @@ impl Connection {
             holdfast_fs_fuse::check_mountpoint(&options)?;
             cache::check(cache.as_ref(), Some(&point))?;
         }
-        let cache = if inherited.is_none() { cache::Plan::claim(cache)? } else { cache.map(cache::Plan::unclaimed) };
+        let encryption = Encryption::new(&disk_keys, inherited.is_some())?;
+        let cache = match inherited {
+            None => cache::Plan::claim(cache, &encryption)?,
+            Some(_) => cache.map(|options| cache::Plan::unclaimed(options, &encryption)),
+        };
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
         for address in inherited.iter().flat_map(|mount| &mount.legacy.addresses) {
             if !nodes.contains(address) {
@@ -202,11 +211,13 @@ impl Connection {
             data,
             token: entry,
             token_id: token.id,
+            encryption,
         })
     }
 
     pub async fn mount(self) -> anyhow::Result<RemoteMount> {
-        let Connection { plan, inherited, backend, client, cluster, memory, mut registry, monitor, data, token, token_id } = self;
+        let Connection { plan, inherited, backend, client, cluster, memory, mut registry, monitor, data, token, token_id, encryption } =
+            self;
         let server = match inherited {
             Some(stopped) if stopped.is_replaced => mount::Server::replace(stopped, &backend).await?,
             Some(inherited) => restart::resume(vec![inherited], &backend).await?.remove(0).1,
@@ -215,8 +226,16 @@ impl Connection {
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
         let point = mount.canonical_point.clone();
-        let control =
-            Arc::new(MountControl { mount, client: client.clone(), cluster, memory, registry, backend: backend.clone(), token_id });
+        let control = Arc::new(MountControl {
+            mount,
+            client: client.clone(),
+            cluster,
+            memory,
+            registry,
+            backend: backend.clone(),
+            token_id,
+            encryption,
+        });
         let observed = control.clone();
         tokio::spawn(async move { slow::log_slow_operations(observed.parts()).await });
         let (measured, history) = (control.clone(), Arc::new(History::default()));
@@ -338,6 +357,7 @@ struct MountControl {
     registry: Registry,
     backend: Backend,
     token_id: TokenId,
+    encryption: Arc<Encryption>,
 }
 
 impl Control for MountControl {
@@ -359,6 +379,7 @@ impl Control for MountControl {
             verdict.add("", (!self.has_leader()).then(|| Condition::NoLeader(" this mount".into())));
             store::add_status(&mut document, &mut verdict, self.backend.store.as_ref()).await;
             cache::add_status(&mut document, &mut verdict, &objects);
+            verdict.add("", self.encryption.conditions(|_| true));
             status::merge(&mut document, json!(verdict));
             let (space, leader) = (Space::usable(&objects, self.mount.vfs.bucket().code), leader.and_then(|id| map.nodes.get(&id)));
             let fields = json!({

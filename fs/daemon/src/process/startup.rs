@@ -4,8 +4,9 @@ use crate::frontends::mount::keep_apart;
 use crate::node::member::Candidate;
 use crate::settings::{NetworkOptions, Options};
 use crate::storage::device_identity::Homeless;
+use crate::storage::encryption::Encryption;
 use crate::storage::{self, backends, etcd, format, sealing, store};
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
@@ -19,20 +20,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// A node on block devices that has lost all of its directories. Writes nothing.
-pub fn homeless(args: &Options) -> Option<(Homeless, &NetworkOptions)> {
+pub fn homeless<'a>(args: &'a Options, encryption: &Arc<Encryption>) -> Option<(Homeless, &'a NetworkOptions)> {
     let network = args.network.as_ref()?;
-    Some((Homeless::find(&args.dirs, &args.meta)?, network))
+    Some((Homeless::find(encryption.disk(), &args.dirs, &args.meta)?, network))
+}
+
+/// Unlocks the encrypted directories, or refuses a wrong or missing key. Writes nothing.
+pub fn unlock(args: &Options, encryption: &Arc<Encryption>, disk: &RealDisk) -> anyhow::Result<()> {
+    let backups = Vec::from_iter(args.backups.iter().map(|backups| backups.dir.clone()));
+    encryption.unlock_all(disk, &[&args.meta[..], &args.dirs[..], &backups[..]].concat()).map(drop)
 }
 
 /// Checks the directories and the backends against the flags. Writes nothing.
 pub fn examine(
     args: &Options,
     mount: Option<&MountOptions>,
+    encryption: &Arc<Encryption>,
     disk: &RealDisk,
 ) -> anyhow::Result<(Layout, Option<store::Plan>, Option<etcd::Plan>, Option<Candidate>)> {
     let random = storage::random_u128();
     silent::pass_by(disk, if args.meta.is_empty() { &args.dirs } else { &args.meta });
     refuse_foreign_owner(if args.meta.is_empty() { &args.dirs } else { &args.meta }, disk)?;
+    unlock(args, encryption, disk)?;
     let joins = args.network.as_ref().is_some_and(|network| !network.join.is_empty());
     // The cluster supplies the code of a node that joins.
     let code = args.code.filter(|_| !joins);
@@ -54,6 +63,7 @@ pub fn examine(
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
     let is_new = |index: &usize| layout.fresh || layout.new_metas.contains(index);
     (0..layout.dirs.len()).filter(is_new).try_for_each(|index| holdfast_objstore_host::pattern::refuse(&layout.dirs[index]))?;
+    encryption.check_layout(&layout)?;
     let etcd = args.etcd.client()?;
     let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
     backends::settle(&mut layout, Backends { etcd: prefix, store: args.store.location.as_ref().map(ToString::to_string) })?;
@@ -130,11 +140,8 @@ fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>
     let locks = Arc::new(lock::Locks::default());
     // A folder that is out of the cluster is let go of, as when that happened: its filesystem may be unmounted, or another cluster may have it.
     for (_, dir) in layout.dirs.iter().enumerate().filter(|(index, dir)| !layout.is_idle(*index) && !layout.is_foreign(disk, dir)) {
-        if layout.fresh && !disk.exists(dir) {
-            disk.create_dir_all(dir)?;
-            // What is stored is its users' own business; a folder that was there keeps its mode.
-            std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-                .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
+        if layout.fresh {
+            disk.create_data_dir(dir)?;
         }
         if !layout.fresh && disk.exists(dir) && layout::takes_no_writes(dir) {
             // A start goes on without it, if it can.

@@ -3,6 +3,7 @@
 //! The files are in a private subdirectory, so `--cache-dir` may hold other things. The lock is on that subdirectory's descriptor. It ends
 //! when the process dies or calls exec, and deleting the files does not release it.
 
+use super::encryption::Encryption;
 use crate::settings::CacheOptions;
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_node::{Condition, Verdict};
@@ -98,19 +99,19 @@ fn unless_hung<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> 
 
 impl Plan {
     /// Creates and locks the directory. A mistake in the settings is refused, and a failing disk is not. Blocks.
-    pub fn claim(options: Option<CacheOptions>) -> anyhow::Result<Option<Plan>> {
+    pub fn claim(options: Option<CacheOptions>, encryption: &Arc<Encryption>) -> anyhow::Result<Option<Plan>> {
         let Some(options) = options else { return Ok(None) };
-        let mut plan = Plan::unclaimed(options.clone());
+        let mut plan = Plan::unclaimed(options.clone(), encryption);
         match unless_hung(move || plan.directory.lock().map(|_| plan)) {
             Some(Ok(plan)) => Ok(Some(plan)),
             Some(Err(error)) if is_mistake(&error) => bail!("cannot use --cache-dir {}: {error}", options.dir.display()),
-            _ => Ok(Some(Plan::unclaimed(options))),
+            _ => Ok(Some(Plan::unclaimed(options, encryption))),
         }
     }
 
     /// The cache's thread takes the directory when it can. A process that inherits mounts must start whatever has become of it.
-    pub fn unclaimed(CacheOptions { dir, size_bytes }: CacheOptions) -> Plan {
-        Plan { directory: Directory { dir, locked: None }, size_bytes }
+    pub fn unclaimed(CacheOptions { dir, size_bytes }: CacheOptions, encryption: &Arc<Encryption>) -> Plan {
+        Plan { directory: Directory { dir, encryption: encryption.clone(), locked: None }, size_bytes }
     }
 
     /// Puts the cache below the readers of `objects`, and waits for its index. Its thread lives as long as the process.
@@ -142,6 +143,7 @@ fn is_mistake(error: &io::Error) -> bool {
 
 struct Directory {
     dir: PathBuf,
+    encryption: Arc<Encryption>,
     locked: Option<File>,
 }
 
@@ -151,7 +153,7 @@ impl Directory {
         let is_still_there = |locked: &File| locked.metadata().is_ok_and(|found| found.nlink() > 0);
         let locked = match self.locked.take().filter(is_still_there) {
             Some(locked) => locked,
-            None => open_and_lock(&self.dir.join(SUBDIRECTORY))?,
+            None => open_and_lock(&self.dir.join(SUBDIRECTORY), &self.encryption)?,
         };
         let dir = PathBuf::from(format!("/proc/self/fd/{}", self.locked.insert(locked).as_raw_fd()));
         [disk_cache::DATA_FILE, disk_cache::INDEX_FILE].into_iter().try_for_each(|name| remove_unless_private(&dir.join(name)))?;
@@ -175,7 +177,7 @@ impl disk_cache::Directory for Directory {
     }
 }
 
-fn open_and_lock(path: &Path) -> io::Result<File> {
+fn open_and_lock(path: &Path, encryption: &Encryption) -> io::Result<File> {
     // Other users may keep their caches beside this one.
     path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
@@ -184,6 +186,7 @@ fn open_and_lock(path: &Path) -> io::Result<File> {
     if owner != crate::owner().uid {
         return Err(io::Error::new(ErrorKind::PermissionDenied, format!("{} belongs to user {owner}", path.display())));
     }
+    encryption.protect(path).map_err(|why| io::Error::new(ErrorKind::PermissionDenied, why))?;
     for _ in 0..LOCK_ATTEMPTS {
         match directory.try_lock() {
             Ok(()) => return directory.set_permissions(Permissions::from_mode(0o700)).map(|()| directory),

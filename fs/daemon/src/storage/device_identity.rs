@@ -4,8 +4,7 @@
 //! `lost_replica` starts an empty one.
 
 use super::files::{self, NodeFile};
-use anyhow::Context;
-use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::disk::{Disk, DiskError};
 use holdfast_objstore_base::level::{CurrentLevel, Feature, FormatLevel};
 use holdfast_objstore_base::real::{self, RealDisk, device};
 use holdfast_objstore_host::layout::{self, ClusterFile};
@@ -13,7 +12,6 @@ use holdfast_objstore_host::{credentials, devices, lock, pattern, silent};
 use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use serde::{Deserialize, Serialize};
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -45,6 +43,7 @@ pub fn store(disk: &RealDisk, devices: &[PathBuf], bytes: Vec<u8>) -> bool {
 
 /// A member whose devices are present, and whose `--meta` directories are all missing or empty.
 pub struct Homeless {
+    disk: RealDisk,
     home: PathBuf,
     cluster_file: ClusterFile,
     stored: Stored,
@@ -52,8 +51,8 @@ pub struct Homeless {
 
 impl Homeless {
     /// Writes nothing. In every other case, the usual examination decides.
-    pub fn find(named: &[PathBuf], metas: &[PathBuf]) -> Option<Homeless> {
-        let (disk, home) = (RealDisk::new(), layout::absolute(metas.first()?).ok()?);
+    pub fn find(disk: RealDisk, named: &[PathBuf], metas: &[PathBuf]) -> Option<Homeless> {
+        let home = layout::absolute(metas.first()?).ok()?;
         let empty = silent::ask(&disk, metas, silent::PATIENCE, |disk, dir| !disk.exists(dir) || layout::was_emptied(disk, dir));
         if empty.iter().filter(|(_, is_empty)| *is_empty).count() < metas.len() {
             return None;
@@ -63,18 +62,22 @@ impl Homeless {
         let copies = Vec::from_iter(silent::ask(&disk, &named, DEVICE_WAIT, read).into_iter().filter_map(|(_, copy)| copy));
         let cluster_file = layout::newest(&Vec::from_iter(copies.iter().map(|(file, _)| Some(file.clone()))))?;
         let is_own = |file: &ClusterFile| file.cluster == cluster_file.cluster && file.node() == cluster_file.node();
-        let has_former_home = cluster_file.dirs.iter().any(|dir| matches!(layout::read(&disk, dir), Ok(Some(file)) if is_own(&file)));
+        let is_former_home = |dir: &PathBuf| match layout::read(&disk, dir) {
+            Ok(file) => file.is_some_and(|file| is_own(&file)),
+            Err(error) => error.downcast_ref::<DiskError>().is_some_and(DiskError::is_locked),
+        };
+        let has_former_home = cluster_file.dirs.iter().any(is_former_home);
         if has_former_home || !cluster_file.member?.replicated || !copies.iter().all(|(file, stored)| is_own(file) && !stored.node.removed)
         {
             return None;
         }
         let (_, stored) = copies.into_iter().max_by_key(|(file, _)| file.epoch)?;
-        Some(Homeless { home, cluster_file, stored })
+        Some(Homeless { disk, home, cluster_file, stored })
     }
 
     /// Sets up the first directory, or returns why the startup has to wait. `seeds` are further addresses of nodes. Blocks.
     pub fn restore(self, seeds: &[String]) -> anyhow::Result<Result<(), String>> {
-        let Homeless { home, cluster_file, stored: Stored { node, addresses } } = self;
+        let Homeless { disk, home, cluster_file, stored: Stored { node, addresses } } = self;
         pattern::refuse(&home)?;
         let (own, level) =
             (cluster_file.node(), cluster_file.level.map_or(Feature::DeviceIdentity.level(), |level| FormatLevel(level.committed)));
@@ -93,12 +96,8 @@ impl Homeless {
             )));
         };
         tracing::warn!("{} is missing or empty; this node's identity is restored from its devices", home.display());
-        std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&home)
-            .with_context(|| format!("cannot create {}", home.display()))?;
-        let (disk, _lock) = (RealDisk::new(), lock::take(&home)?);
+        disk.create_data_dir(&home)?;
+        let _lock = lock::take(&home)?;
         home.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))?;
         credentials::store(&disk, &home.join("credentials"), &node.keys)?;
         disk.write_small(&home.join(files::IDENTITY), &files::encode(&node)?, 0o600)?;

@@ -1,52 +1,320 @@
-//! Asks the kernel whether a directory or a block device is encrypted. It cannot see encryption in a drive, in ZFS or at a cloud provider.
+//! Encryption at rest: sets up and unlocks the kernel's fscrypt on the directories of a process.
+//!
+//! Each directory has a random key. The key file wraps it, and an attribute of the directory holds the result. Every data directory also
+//! has a copy of all the node's wrapped keys. Only the policy proves encryption, because `cp -a` copies the attribute to a plain directory.
+//! A directory that cannot be unlocked is never taken for an empty one. Every method blocks.
 
-use std::ffi::CString;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+mod directory;
+mod key_files;
+mod mechanism;
+mod startup;
+pub mod wrapped;
 
-/// The name of the mechanism, if the kernel confirms one.
-pub fn mechanism(path: &Path) -> Option<&'static str> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: statx is plain data, and zero is a valid value of it.
-    let mut stat: libc::statx = unsafe { std::mem::zeroed() };
-    // SAFETY: the path is a C string, and `stat` is a valid place for the answer.
-    if unsafe { libc::statx(libc::AT_FDCWD, path.as_ptr(), 0, libc::STATX_TYPE, &mut stat) } != 0 {
-        return None;
-    }
-    let is_device = u32::from(stat.stx_mode) & libc::S_IFMT == libc::S_IFBLK;
-    if !is_device && stat.stx_attributes & libc::STATX_ATTR_ENCRYPTED as u64 != 0 {
-        return Some("fscrypt");
-    }
-    let (major, minor) = if is_device { (stat.stx_rdev_major, stat.stx_rdev_minor) } else { (stat.stx_dev_major, stat.stx_dev_minor) };
-    is_on_dm_crypt(Path::new(&format!("/sys/dev/block/{major}:{minor}"))).then_some("dm-crypt")
+pub(crate) use mechanism::{is_buffered, mechanism};
+
+use super::files;
+use crate::settings::DiskKeyOptions;
+use anyhow::{Context, bail, ensure};
+use holdfast_fs_node::Condition;
+use holdfast_objstore_base::dump::{hex, unhex};
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_base::real::fscrypt::{self, DirectoryKeys, Policy};
+use holdfast_objstore_host::layout::{self, Layout};
+use key_files::{KeyFiles, Keys};
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use wrapped::{Unusable, WrappedKey};
+
+/// Pairs of a directory and its attribute in hex.
+const COPIES: &str = "disk.keys";
+const CONVERT: &str = "add an encrypted disk, then drain and remove this one";
+
+pub struct Encryption {
+    keys: KeyFiles,
+    state: Mutex<State>,
 }
 
-/// `device` is a directory of sysfs. A device of LVM or RAID counts if all devices below it do.
-fn is_on_dm_crypt(device: &Path) -> bool {
-    // cryptsetup also sets up CRYPT-VERITY and CRYPT-INTEGRITY, which do not encrypt.
-    let uuid = std::fs::read_to_string(device.join("dm/uuid")).unwrap_or_default();
-    if uuid.starts_with("CRYPT-LUKS") || uuid.starts_with("CRYPT-PLAIN") {
-        return true;
-    }
-    let mut lower = std::fs::read_dir(device.join("slaves")).into_iter().flatten().peekable();
-    lower.peek().is_some() && lower.all(|entry| entry.is_ok_and(|entry| is_on_dm_crypt(&entry.path())))
+#[derive(Default)]
+struct State {
+    /// The directories that this process has opened.
+    encrypted: BTreeMap<PathBuf, WrappedKey>,
+    /// From the files [`COPIES`].
+    copies: BTreeSet<(PathBuf, WrappedKey)>,
+    /// Locked directories that the node does without. Reads there report EIO.
+    failed: BTreeSet<PathBuf>,
+    /// At most one for each directory or device.
+    warnings: BTreeMap<PathBuf, Condition>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    /// It is missing or unreadable, which the examination of the layout handles.
+    Nothing,
+    Plain,
+    /// The operator has encrypted and unlocked it.
+    Foreign,
+    Unlocked,
+}
 
-    #[test]
-    fn a_stacked_device_is_encrypted_only_if_every_device_below_it_is() {
-        let volume = std::env::temp_dir().join(format!("holdfast-sysfs-{}", std::process::id()));
-        let devices =
-            [("", "LVM-1"), ("slaves/a", "CRYPT-LUKS2-1-a"), ("slaves/b", "CRYPT-INTEGRITY-b"), ("slaves/b/slaves/c", "CRYPT-PLAIN-c")];
-        let found = devices.map(|(device, uuid)| {
-            std::fs::create_dir_all(volume.join(device).join("dm")).unwrap();
-            std::fs::write(volume.join(device).join("dm/uuid"), uuid).unwrap();
-            is_on_dm_crypt(&volume)
+#[derive(Debug)]
+pub enum Refusal {
+    /// No key file can open the directory.
+    Damaged(PathBuf),
+    Key(String),
+}
+
+impl std::error::Error for Refusal {}
+
+impl std::fmt::Display for Refusal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Refusal::Key(why) => write!(f, "{why}; nothing was changed"),
+            Refusal::Damaged(dir) => write!(
+                f,
+                "{} is encrypted, its attribute user.holdfast.key is damaged, and no other directory has a copy; restore the attribute, \
+                 or delete the directory and replace its disk",
+                dir.display()
+            ),
+        }
+    }
+}
+
+impl Encryption {
+    pub fn new(options: &DiskKeyOptions, is_successor: bool) -> anyhow::Result<Arc<Encryption>> {
+        let encryption = Encryption { keys: KeyFiles::read(options, is_successor)?, state: Mutex::default() };
+        if let Some(condition) = encryption.missing_key() {
+            tracing::warn!("{condition}");
+        }
+        Ok(Arc::new(encryption))
+    }
+
+    /// A disk that unlocks directories with these keys, and encrypts new ones.
+    pub fn disk(self: &Arc<Self>) -> RealDisk {
+        RealDisk::with_keys(self.clone())
+    }
+
+    /// Whether the operator has named a key file.
+    pub(crate) fn is_wanted(&self) -> bool {
+        !matches!(self.keys, KeyFiles::None)
+    }
+
+    fn present_keys(&self) -> Option<&Keys> {
+        if let KeyFiles::Present(keys) = &self.keys { Some(keys) } else { None }
+    }
+
+    /// Unlocks a directory, given as an absolute path. It checks the key file even if the directory is unlocked already. Writes nothing.
+    pub fn open(&self, path: &Path) -> Result<Found, Refusal> {
+        match fscrypt::is_encrypted(path) {
+            Some(true) => self.open_encrypted(path),
+            Some(false) => {
+                self.note_plain(path);
+                Ok(Found::Plain)
+            }
+            None if fscrypt::is_locked(path) => {
+                let Some(parent) = path.ancestors().skip(1).find(|at| at.is_dir()) else { return Ok(Found::Nothing) };
+                self.open_encrypted(parent)?;
+                if path.is_dir() { self.open_encrypted(path) } else { Ok(Found::Nothing) }
+            }
+            None => Ok(Found::Nothing),
+        }
+    }
+
+    fn open_encrypted(&self, path: &Path) -> Result<Found, Refusal> {
+        let Ok(dir) = fscrypt::open_directory(path) else { return Ok(Found::Nothing) };
+        let Ok(policy) = fscrypt::policy(&dir) else { return Err(Refusal::Damaged(path.into())) };
+        let refusal = |why: &str| Refusal::Key(format!("{} {why}", path.display()));
+        let is_locked = fscrypt::is_locked(path);
+        let wrapped = match directory::attribute(&dir) {
+            Ok(wrapped) if policy == Policy::V2(wrapped.id) => wrapped,
+            Err(Unusable::Newer) => return Err(refusal("was encrypted by a newer Holdfast; upgrade")),
+            attribute => match self.find_copy(path, policy) {
+                Some(copy) => copy,
+                None if !is_locked => return Ok(Found::Foreign),
+                None if attribute == Err(Unusable::Missing) => {
+                    return Err(refusal(
+                        "is encrypted and locked, and has no attribute user.holdfast.key; unlock it with the tool that encrypted it",
+                    ));
+                }
+                None => return Err(Refusal::Damaged(path.into())),
+            },
+        };
+        match &self.keys {
+            KeyFiles::None => return Err(refusal("is encrypted; pass its key with --disk-key-file")),
+            KeyFiles::Gone(why) if is_locked => return Err(refusal(&format!("is encrypted and locked: {why}"))),
+            KeyFiles::Gone(_) => {}
+            KeyFiles::Present(keys) => {
+                let file = keys.path.display();
+                let wrong =
+                    || refusal(&format!("was encrypted with another key than {file}; after a key change, pass --disk-old-key-file"));
+                let key = keys.open(&wrapped).ok_or_else(wrong)?;
+                let id = directory::add_key(&dir, &key).map_err(|why| refusal(&format!("cannot be unlocked: {why:#}")))?;
+                if id != wrapped.id {
+                    return Err(Refusal::Damaged(path.into()));
+                }
+            }
+        }
+        self.load_copies(path);
+        let beside_key = self.present_keys().filter(|keys| keys.device == dir.metadata().ok().map(|found| found.dev()));
+        let warning = beside_key.map(|keys| {
+            format!("{} is on the same filesystem as {}, so a thief would get both; move the key", keys.path.display(), path.display())
         });
-        std::fs::remove_dir_all(volume).unwrap();
-        assert_eq!(found, [false, true, false, true]);
+        self.set_warning(path, warning.map(Condition::DiskKeyAtRisk));
+        self.state.lock().encrypted.insert(path.into(), wrapped);
+        Ok(Found::Unlocked)
+    }
+
+    fn note_plain(&self, path: &Path) {
+        // An empty directory in the place of an encrypted one stays exposed until it is prepared.
+        if self.is_wanted() && path.join(layout::FILE).exists() {
+            self.accept_plain(path, CONVERT);
+        }
+    }
+
+    fn accept_plain(&self, path: &Path, remedy: &str) {
+        self.state.lock().encrypted.remove(path);
+        let is_unprotected = mechanism(path).is_none();
+        self.set_warning(path, is_unprotected.then(|| Condition::NotEncrypted(path.display().to_string(), remedy.into())));
+    }
+
+    fn set_warning(&self, path: &Path, warning: Option<Condition>) {
+        let mut state = self.state.lock();
+        let former = state.warnings.remove(path);
+        let Some(warning) = warning else { return };
+        state.warnings.insert(path.into(), warning.clone());
+        drop(state);
+        if former.as_ref() != Some(&warning) {
+            tracing::warn!("{warning}");
+        }
+    }
+
+    fn find_copy(&self, path: &Path, policy: Policy) -> Option<WrappedKey> {
+        self.load_copies(path);
+        let state = self.state.lock();
+        let matching = state.copies.iter().map(|(_, copy)| copy).filter(|copy| policy == Policy::V2(copy.id));
+        matching.max_by_key(|copy| self.present_keys().is_some_and(|keys| keys.open(copy).is_some())).cloned()
+    }
+
+    fn load_copies(&self, dir: &Path) {
+        let stored: Vec<(PathBuf, String)> = files::read(&RealDisk::new(), &dir.join(COPIES)).unwrap_or_default();
+        let intact = stored.into_iter().filter_map(|(path, text)| Some((path, WrappedKey::decode(&unhex(&text)?).ok()?)));
+        self.state.lock().copies.extend(intact);
+    }
+
+    /// Writes the wrapped keys to every data directory. Those of absent directories are kept.
+    pub(crate) fn store_copies(&self, layout: &Layout, disk: &RealDisk) {
+        let Some(keys) = self.present_keys() else { return };
+        let state = self.state.lock();
+        let absent = state.copies.iter().filter(|(path, _)| layout.dirs.contains(path) && !state.encrypted.contains_key(path));
+        let all = absent.map(|(path, copy)| (path, copy)).chain(&state.encrypted);
+        let by_id = BTreeMap::from_iter(all.map(|(path, key)| (key.id, (path.clone(), hex(&keys.rewrapped(key).encode())))));
+        drop(state);
+        if !by_id.is_empty()
+            && let Err(why) = files::store(layout, disk, COPIES, &Vec::from_iter(by_id.into_values()))
+        {
+            tracing::warn!("cannot write {COPIES}, which has the copies of the directories' keys: {why:#}");
+        }
+    }
+
+    /// Refuses a directory that is about to be formatted, if it cannot be encrypted. A plain one that is in use passes. Writes nothing.
+    pub fn check_new(&self, path: &Path) -> anyhow::Result<()> {
+        self.key_for_new(path).map(drop)
+    }
+
+    /// `None` if the directory needs no policy.
+    fn key_for_new(&self, path: &Path) -> anyhow::Result<Option<&Keys>> {
+        let found = self.open(path)?;
+        if !self.is_wanted() || matches!(found, Found::Unlocked | Found::Foreign) || layout::is_in_use(&RealDisk::new(), path) {
+            return Ok(None);
+        }
+        let refusal = |why: String| anyhow::anyhow!("cannot encrypt {}: {why}; nothing was changed", path.display());
+        match (directory::needs_policy(path).map_err(|why| refusal(format!("{why:#}")))?, &self.keys) {
+            (true, KeyFiles::Gone(why)) => Err(refusal(format!("{why}; bring the key back, and restart"))),
+            (true, _) => Ok(self.present_keys()),
+            (false, _) => Ok(None),
+        }
+    }
+
+    pub(crate) fn check_new_device(&self, device: &Path) -> anyhow::Result<()> {
+        ensure!(
+            !self.is_wanted() || mechanism(device).is_some(),
+            "cannot encrypt the block device {}; put it on LUKS, and pass its name in /dev/mapper; nothing was changed",
+            device.display()
+        );
+        Ok(())
+    }
+
+    fn encrypt_new(&self, path: &Path) -> anyhow::Result<()> {
+        if let Some(keys) = self.key_for_new(path)? {
+            directory::encrypt(path, &keys.current).with_context(|| format!("cannot encrypt {}", path.display()))?;
+        }
+        if self.open(path)? == Found::Plain && self.is_wanted() {
+            self.accept_plain(path, CONVERT);
+        }
+        Ok(())
+    }
+
+    /// For the directory of the cache or of the backups. If it cannot be encrypted, it is used with a warning.
+    pub(crate) fn protect(&self, path: &Path) -> Result<(), Refusal> {
+        if self.open(path)? == Found::Plain && self.is_wanted() {
+            let encrypted = directory::needs_policy(path).and_then(|is_needed| match self.present_keys() {
+                _ if !is_needed => Ok(()),
+                Some(keys) => directory::encrypt(path, &keys.current),
+                None => bail!("the key file is missing"),
+            });
+            if self.open(path)? == Found::Plain {
+                self.accept_plain(path, &encrypted.err().map(|why| format!("{why:#}")).unwrap_or_default());
+            }
+        }
+        self.renew(path);
+        Ok(())
+    }
+
+    /// Gives an opened directory an intact attribute under the current key file. Returns whether it has one.
+    pub(crate) fn renew(&self, path: &Path) -> bool {
+        let wrapped = self.state.lock().encrypted.get(path).cloned();
+        let Some((keys, wrapped)) = self.present_keys().zip(wrapped) else { return false };
+        let wrapped = keys.rewrapped(&wrapped);
+        if let Err(why) = directory::store_key(path, &wrapped) {
+            let text = format!("cannot update the key of {}, so keep its former key file: {why:#}", path.display());
+            self.set_warning(path, Some(Condition::DiskKeyAtRisk(text)));
+            return false;
+        }
+        self.state.lock().encrypted.insert(path.into(), wrapped);
+        true
+    }
+
+    fn missing_key(&self) -> Option<Condition> {
+        let KeyFiles::Gone(why) = &self.keys else { return None };
+        Some(Condition::DiskKeyAtRisk(format!("{why}; new disks are refused, and the next startup needs the key")))
+    }
+
+    /// For `status`. It does not block.
+    pub(crate) fn conditions(&self, is_in_use: impl Fn(&Path) -> bool) -> Vec<Condition> {
+        let state = self.state.lock();
+        let warnings = state.warnings.iter().filter(|(path, _)| is_in_use(path)).map(|(_, warning)| warning.clone());
+        warnings.chain(self.missing_key()).collect()
+    }
+}
+
+impl DirectoryKeys for Encryption {
+    fn unlock(&self, path: &Path) -> Result<(), i32> {
+        let path = std::path::absolute(path).map_err(|_| libc::ENOKEY)?;
+        match self.open(&path) {
+            Ok(_) if !fscrypt::is_locked(&path) => Ok(()),
+            _ if self.state.lock().failed.iter().any(|dir| path.starts_with(dir)) => Err(libc::EIO),
+            _ => Err(libc::ENOKEY),
+        }
+    }
+
+    fn prepare(&self, dir: &Path) -> Result<(), String> {
+        layout::absolute(dir).and_then(|dir| self.encrypt_new(&dir)).map_err(|why| format!("{why:#}"))
+    }
+
+    fn is_exposed(&self, dir: &Path) -> bool {
+        let was_encrypted = self.state.lock().encrypted.contains_key(dir);
+        was_encrypted && fscrypt::is_encrypted(dir) == Some(false)
     }
 }

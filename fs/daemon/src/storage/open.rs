@@ -1,5 +1,6 @@
 //! The open storage of a process, and opening the metadata on top of it.
 
+use super::encryption::Encryption;
 use super::osds::OsdSet;
 use super::snapshots;
 use super::{mirrors, recovery, store, witness};
@@ -54,6 +55,7 @@ impl Storage {
     pub async fn open(
         mut layout: Layout,
         disk: RealDisk,
+        encryption: Arc<Encryption>,
         locks: Arc<Locks>,
         store: Option<Arc<S3Store>>,
         shares: Shares,
@@ -62,7 +64,7 @@ impl Storage {
         layout.end_offline_if_needed(&disk);
         let (disk, budget) = (Arc::new(disk), Budget::new(shares.files));
         let (states, late) = opening::open(&layout, disk.clone(), shares.memory).await?;
-        let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), locks, shares));
+        let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), encryption, locks, shares));
         osds.remember(None)?;
         let unconfirmed = Arc::new(AtomicBool::new(false));
         let roots = Roots::new(disk, Blocking::Pool, layout.code, osds.list(), unconfirmed.clone());

@@ -9,6 +9,7 @@ pub use change::{settle, take_back};
 pub use holdfast_fs_node::osds::{Change, OsdAuthority, OsdHost, OsdTable};
 pub use holdfast_objstore_host::state::OsdState;
 
+use super::encryption::Encryption;
 use super::snapshots;
 use crate::settings::Shares;
 use holdfast_fs_node::osds::{DiskWatch, Roots};
@@ -71,6 +72,7 @@ impl OsdManager {
 pub struct OsdSet {
     pub table: Arc<OsdTable>,
     pub(super) disk: Arc<RealDisk>,
+    pub encryption: Arc<Encryption>,
     pub watch: DiskWatch,
     /// Of the data folders.
     locks: Arc<Locks>,
@@ -82,12 +84,19 @@ pub struct OsdSet {
 }
 
 impl OsdSet {
-    pub fn new(layout: Layout, states: Vec<OsdState>, disk: Arc<RealDisk>, locks: Arc<Locks>, shares: Shares) -> OsdSet {
+    pub fn new(
+        layout: Layout,
+        states: Vec<OsdState>,
+        disk: Arc<RealDisk>,
+        encryption: Arc<Encryption>,
+        locks: Arc<Locks>,
+        shares: Shares,
+    ) -> OsdSet {
         let late = Mutex::new(states.iter().filter(|s| s.is_late()).map(|s| s.path.clone()).collect());
         let files = Box::new(record::Files { disk: disk.clone(), writing: Arc::default() });
         let table = OsdTable::new(layout, states, files);
         let watch = DiskWatch::new(table.clone(), disk.clone(), Blocking::Pool);
-        OsdSet { table, watch, disk, locks, shares, late, workers: Default::default() }
+        OsdSet { table, watch, disk, encryption, locks, shares, late, workers: Default::default() }
     }
 
     /// Releases the lock of a data directory.

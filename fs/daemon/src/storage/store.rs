@@ -154,7 +154,7 @@ pub(crate) fn check_files(options: &StoreOptions) -> anyhow::Result<()> {
 }
 
 /// The error never shows the file's content.
-fn read_key(path: &Path) -> anyhow::Result<WrappingKey> {
+pub(super) fn read_key(path: &Path) -> anyhow::Result<WrappingKey> {
     let (mut bytes, context) = (Vec::new(), || format!("cannot use the key file {}", path.display()));
     std::fs::File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)).with_context(context)?;
     credentials::warn_if_shared(path);

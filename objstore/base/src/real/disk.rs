@@ -5,8 +5,9 @@
 //! flush get one domain for the life of this object, also across threads.
 //! What it leaves out: reading and writing ([`super::file`]).
 
-use super::domain::shared_device;
+use super::domain::{buffers_direct_io, shared_device};
 use super::file::{Handle, RealFile};
+use super::fscrypt::{self, DirectoryKeys};
 use super::volume::{DeviceError, Volume};
 use super::warmth::Warmth;
 use crate::buf::AlignedBuf;
@@ -21,7 +22,7 @@ use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
@@ -41,6 +42,7 @@ struct Shared {
     files: Mutex<Vec<Weak<Handle>>>,
     metrics: Metrics,
     ring_only: Arc<AtomicBool>,
+    keys: Option<Arc<dyn DirectoryKeys>>,
 }
 
 /// What a path leads to.
@@ -80,6 +82,27 @@ impl RealDisk {
     pub fn new() -> Self {
         LazyLock::force(&SKIP_FLUSH);
         Self::default()
+    }
+
+    /// It unlocks an encrypted directory at the first read of a small file there, and encrypts new data directories.
+    pub fn with_keys(keys: Arc<dyn DirectoryKeys>) -> Self {
+        LazyLock::force(&SKIP_FLUSH);
+        Self { shared: Arc::new(Shared { keys: Some(keys), ..Shared::default() }) }
+    }
+
+    /// Unlocks the directory that `path` is or lies in, and returns whether it was locked. Blocks.
+    pub fn unlock(&self, path: &Path) -> Result<bool> {
+        if !fscrypt::is_locked(path) {
+            return Ok(false);
+        }
+        let unlocked = self.shared.keys.as_ref().map_or(Err(libc::ENOKEY), |keys| keys.unlock(path));
+        unlocked.map(|()| true).map_err(|errno| DiskError::Io { call: "unlock", path: path.into(), errno })
+    }
+
+    /// Nothing may reach a replaced disk before its directory is encrypted.
+    fn refuse_exposed(&self, call: &'static str, path: &Path) -> Result<()> {
+        let is_exposed = self.shared.keys.as_ref().zip(path.parent()).is_some_and(|(keys, dir)| keys.is_exposed(dir));
+        if is_exposed { Err(DiskError::Io { call, path: path.into(), errno: libc::ENOKEY }) } else { Ok(()) }
     }
 
     /// The counters of everything done through this object.
@@ -267,6 +290,7 @@ impl Disk for RealDisk {
         let handle = Arc::new(Handle {
             warmth: if direct { Warmth::of_direct(file.as_raw_fd()) } else { Warmth::never() },
             honours_dsync: shared.is_some(),
+            is_buffered: meta.is_file() && buffers_direct_io(&file),
             file,
             path: path.to_path_buf(),
             device,
@@ -296,6 +320,9 @@ impl Disk for RealDisk {
                 break;
             }
         }
+        if buffers_direct_io(&file) {
+            super::sys::drop_cached(file.as_raw_fd(), 0, BLOCK as u64);
+        }
         file.read_at(AlignedBuf::zeroed(BLOCK).padded_mut(), 0).map_err(|e| io("read", path, e))?;
         let device = file.metadata().map_err(|e| io("stat", path, e))?.dev();
         let poisoned = self.shared.domains.lock().get(&device).and_then(|group| group.poisoned());
@@ -306,7 +333,12 @@ impl Disk for RealDisk {
         if let Some((volume, rest)) = self.volume("read", path)? {
             return volume.read_small(&rest);
         }
-        match std::fs::read(path) {
+        let mut read = std::fs::read(path);
+        // Every name is missing in a locked directory.
+        if read.as_ref().is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound) && self.unlock(path.parent().unwrap_or(path))? {
+            read = std::fs::read(path);
+        }
+        match read {
             Ok(data) => Ok(Some(data)),
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(io("read", path, e)),
@@ -317,6 +349,7 @@ impl Disk for RealDisk {
         if let Some((volume, rest)) = self.volume("write", path)? {
             return volume.write_small(&rest, data);
         }
+        self.refuse_exposed("write", path)?;
         let mut name = path.file_name().ok_or_else(|| io("open", path, std::io::Error::from_raw_os_error(libc::EINVAL)))?.to_os_string();
         name.push(".tmp");
         let tmp: PathBuf = path.with_file_name(name);
@@ -362,11 +395,22 @@ impl Disk for RealDisk {
         if let Some(parent) = path.parent() {
             self.create_dir_all(parent)?;
         }
+        self.refuse_exposed("mkdir", path)?;
         match std::fs::create_dir(path) {
             Ok(()) => self.sync_parent(path),
             Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
             Err(e) => Err(io("mkdir", path, e)),
         }
+    }
+
+    fn create_data_dir(&self, path: &Path) -> std::io::Result<()> {
+        if !self.exists(path) {
+            self.create_dir_all(path).map_err(std::io::Error::other)?;
+            // An existing directory keeps its mode.
+            let private = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700));
+            private.map_err(|e| std::io::Error::other(io("chmod", path, e)))?;
+        }
+        self.shared.keys.as_ref().map_or(Ok(()), |keys| keys.prepare(path)).map_err(std::io::Error::other)
     }
 
     fn list(&self, path: &Path) -> Result<Vec<String>> {

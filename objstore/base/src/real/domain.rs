@@ -38,12 +38,22 @@ pub(super) fn shared_device(file: &File) -> Option<u64> {
 /// ext4 accepts O_DIRECT and then buffers the I/O of files that are encrypted or have journalled data. Only the file's own flush
 /// writes those pages out. Kernels before 6.1 cannot confirm anything.
 fn confirms_direct_io(file: &File) -> bool {
+    let fits = |alignment: u32| (1..=BLOCK as u32).contains(&alignment);
+    direct_io_alignments(file).is_some_and(|alignments| alignments.into_iter().all(fits))
+}
+
+/// Whether the kernel says that it serves direct I/O on this regular file from the page cache.
+pub fn buffers_direct_io(file: &File) -> bool {
+    direct_io_alignments(file).is_some_and(|alignments| alignments.contains(&0))
+}
+
+/// For offsets and for memory. Zero means that the file has no direct I/O.
+fn direct_io_alignments(file: &File) -> Option<[u32; 2]> {
     // SAFETY: statx is plain data; zero is a valid value of it.
     let mut stat: libc::statx = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open, the path is a C string and `stat` is a valid place for the answer.
     let result = unsafe { libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &mut stat) };
-    let fits = |alignment: u32| (1..=BLOCK as u32).contains(&alignment);
-    result == 0 && stat.stx_mask & libc::STATX_DIOALIGN != 0 && fits(stat.stx_dio_offset_align) && fits(stat.stx_dio_mem_align)
+    (result == 0 && stat.stx_mask & libc::STATX_DIOALIGN != 0).then_some([stat.stx_dio_offset_align, stat.stx_dio_mem_align])
 }
 
 /// Whether every mount of `dev` is ext4 with options under which one file's fdatasync flushes all.

@@ -47,6 +47,8 @@ pub(super) struct Handle {
     pub ring_only: Arc<AtomicBool>,
     /// Whether a filesystem lies between this and the device.
     pub on_filesystem: bool,
+    /// Whether the kernel serves its direct I/O from the page cache.
+    pub is_buffered: bool,
     pub warmth: Warmth,
     /// Whether `RWF_DSYNC` is known to make a direct write stable: on block devices, and on ext4 with barriers.
     pub honours_dsync: bool,
@@ -427,6 +429,16 @@ impl File for RealFile {
 
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
         Box::pin(polled(buf.len(), move || self.read(offset, buf)))
+    }
+
+    fn drop_cached(&self, offset: u64, len: u64) -> Option<BoxFuture<'static, ()>> {
+        if !self.0.is_buffered {
+            return None;
+        }
+        let handle = self.0.clone();
+        // The call starts the writeback of dirty pages, which can wait for the device.
+        let call = move || sys::drop_cached(handle.fd(), offset, len);
+        Some(Box::pin(async move { drop(tokio::task::spawn_blocking(call).await) }))
     }
 
     fn write_at(&self, offset: u64, mut parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {

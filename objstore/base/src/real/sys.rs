@@ -59,6 +59,15 @@ pub(super) fn fallocate(fd: RawFd, mode: i32, offset: u64, len: u64) -> i32 {
     retry(|| unsafe { libc::fallocate(fd, mode, offset as i64, len as i64) as isize })
 }
 
+/// Drops the clean cached pages of a range. The kernel keeps a folio that the range covers in part, so the range grows to the largest size.
+pub(super) fn drop_cached(fd: RawFd, offset: u64, len: u64) {
+    const FOLIO_BYTES_MAX: u64 = 2 << 20;
+    let start = offset - offset % FOLIO_BYTES_MAX;
+    let end = (offset + len).next_multiple_of(FOLIO_BYTES_MAX);
+    // SAFETY: no memory is involved.
+    unsafe { libc::posix_fadvise(fd, start as i64, (end - start) as i64, libc::POSIX_FADV_DONTNEED) };
+}
+
 /// Asks btrfs to overwrite this empty file in place (`chattr +C`), so that overwrites need no free space.
 /// Other filesystems refuse or ignore the flag.
 pub(super) fn disable_copy_on_write(fd: RawFd) {

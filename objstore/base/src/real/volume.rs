@@ -191,6 +191,7 @@ impl Volume {
             grown_stable: AtomicU64::new(0),
             ring_only: ring_only.clone(),
             on_filesystem: false,
+            is_buffered: false,
             warmth: super::warmth::Warmth::never(),
             request_limit: super::split::RequestLimit::of(device),
         }));

@@ -59,7 +59,7 @@ pub fn is_only_named(disk: &dyn Disk, dir: &Path) -> anyhow::Result<bool> {
 
 /// Whether a known data directory holds only the small files that a running process has written since it lost its contents.
 pub fn was_emptied(disk: &dyn Disk, dir: &Path) -> bool {
-    const REWRITTEN: [&str; 6] = ["health.webhooks", "history", "cluster.map", "scrub.json", "node.identity", "credentials"];
+    const REWRITTEN: [&str; 7] = ["disk.keys", "health.webhooks", "history", "cluster.map", "scrub.json", "node.identity", "credentials"];
     disk.list(dir).is_ok_and(|names| names.iter().all(|name| REWRITTEN.contains(&name.trim_end_matches(".tmp")) || is_left_over(dir, name)))
 }
 

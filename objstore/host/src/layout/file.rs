@@ -180,9 +180,14 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> anyhow::Result<Option<ClusterFile>> 
 
 /// Like [`read`], given the path of the file itself.
 pub fn read_at(disk: &dyn Disk, path: &Path) -> anyhow::Result<Option<ClusterFile>> {
-    match disk.read_small(path)? {
-        Some(bytes) => decode(&bytes, path).map(Some),
-        None => Ok(None),
+    match disk.read_small(path) {
+        Ok(Some(bytes)) => decode(&bytes, path).map(Some),
+        Ok(None) => Ok(None),
+        Err(error) if error.is_locked() => {
+            let dir = path.parent().unwrap_or(path).display();
+            Err(error).context(format!("{dir} is encrypted and locked; run `holdfast disk unlock {dir} --disk-key-file FILE`"))
+        }
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -87,7 +87,7 @@ impl Log {
     /// The head of a record from the device, whatever is cached.
     pub async fn reread_head(&self, at: &Location) -> Result<Arc<Head>> {
         let segment = self.segment_of(at.position)?;
-        let bytes = self.read_blocks(&segment, at.position.block, at.head_blocks).await?;
+        let bytes = self.read_from_device(&segment, at.position.block, at.head_blocks).await?;
         self.head_from(&bytes, at)
     }
 
@@ -95,7 +95,7 @@ impl Log {
     pub async fn verify(&self, at: &Location) -> Result<Arc<Head>> {
         let segment = self.segment_of(at.position)?;
         let count = at.head_blocks + at.payload_bytes.div_ceil(BLOCK as u32);
-        let all = self.read_blocks(&segment, at.position.block, count).await?;
+        let all = self.read_from_device(&segment, at.position.block, count).await?;
         let head = self.head_from(&all, at)?;
         self.verify_blocks(&head, 0, &all[at.head_blocks as usize * BLOCK..])?;
         Ok(head)
@@ -104,7 +104,7 @@ impl Log {
     /// Blocks of one segment, unverified and past the cache.
     pub async fn read_run(&self, start: Position, blocks: u32) -> Result<Bytes> {
         let segment = self.segment_of(start)?;
-        self.read_blocks(&segment, start.block, blocks).await
+        self.read_from_device(&segment, start.block, blocks).await
     }
 
     /// The header of the record that `bytes` begin with, if it and every block are intact. Nothing is cached or counted.
@@ -127,6 +127,14 @@ impl Log {
     fn segment_of(&self, at: Position) -> Result<Arc<Segment>> {
         let st = self.0.state.lock();
         st.segments.get(&at.life).map(|s| s.segment.clone()).ok_or(Error::Gone(at))
+    }
+
+    /// For checks of the device, also where the kernel buffers direct I/O.
+    async fn read_from_device(&self, segment: &Segment, block: u32, count: u32) -> Result<Bytes> {
+        if let Some(dropping) = segment.file.drop_cached(u64::from(block) * BLOCK as u64, u64::from(count) * BLOCK as u64) {
+            dropping.await;
+        }
+        self.read_blocks(segment, block, count).await
     }
 
     async fn read_blocks(&self, segment: &Segment, block: u32, count: u32) -> Result<Bytes> {

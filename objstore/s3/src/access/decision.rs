@@ -297,8 +297,9 @@ impl Access {
         if grant != Grant::None || verdict == Verdict::Denies || self.caller.is_anonymous() || self.caller.dialect() == Dialect::Minio {
             return grant.check();
         }
+        let initiator = self.caller.initiator();
         match self.find_upload(door, upload, key).await? {
-            Some(upload) if upload_note(&upload.info, UPLOAD_INITIATOR) == self.caller.access_key() => Ok(()),
+            Some(upload) if initiator.is_some() && upload_note(&upload.info, UPLOAD_INITIATOR) == initiator.as_deref() => Ok(()),
             // UploadPart would tell this caller the same.
             None if self.grant(Action::PutObject, Some(key), &self.facts, self.is_public_for_writes()) != Grant::None => {
                 Err(S3ErrorCode::NoSuchUpload.into())

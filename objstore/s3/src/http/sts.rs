@@ -1,11 +1,13 @@
 //! The STS query protocol, on the gateway's own port: a form that is posted to `/`, and XML in return.
 //!
 //! The signature covers the body, so a small body is read before the sender is known. It is parsed only afterwards.
+//! AssumeRoleWithWebIdentity has no signature: its credential is in the body.
 
 use super::query::Query;
 use super::{Frontend, address, response};
 use crate::service::Timed;
 use crate::settings::Setting;
+use crate::sts::web_identity::AssumeRoleWithWebIdentity;
 use crate::{access_log, messages, sts};
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
@@ -48,6 +50,15 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
         Ok(Err(_)) => return Err(sts::invalid(format!("The request is incomplete, or has more than {BODY_BYTES_MAX} bytes."))),
         Err(_) => return Err(s3_error!(RequestTimeout, "The request did not arrive within {} seconds.", BODY_TIMEOUT.as_secs())),
     };
+    let form = [head.uri.query().unwrap_or("").as_bytes(), b"&", &body].concat();
+    if AssumeRoleWithWebIdentity::is_asked(&form) {
+        access_log::note(&head.extensions, Some("assume_role_with_web_identity"));
+        Setting::require_sign_in(&frontend.door.0)?;
+        let (caller, xml) = AssumeRoleWithWebIdentity::parse(&form)?.run(&frontend.authenticator.keys).await?;
+        head.extensions.insert(caller);
+        access_log::note(&head.extensions, None);
+        return Ok(Response::new(xml.into()));
+    }
     let caller = match frontend.authenticator.authenticate_with_body(head.clone(), query, &body).await {
         Ok(caller) => caller,
         Err(refusal) => return Ok(*refusal),
@@ -56,7 +67,7 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
     access_log::note(&head.extensions, Some("assume_role"));
     // A gateway of an earlier release would not accept the key.
     Setting::require_identities(&frontend.door.0)?;
-    let request = sts::AssumeRole::parse(&[head.uri.query().unwrap_or("").as_bytes(), b"&", &body].concat())?;
+    let request = sts::AssumeRole::parse(&form)?;
     let output = request.run(&frontend.authenticator.keys, &caller).await?;
     let mut xml = Vec::new();
     output.serialize(&mut Serializer::new(&mut xml)).map_err(S3Error::internal_error)?;

@@ -22,7 +22,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     let mut headers = kept_headers(&r.headers)?;
     headers.extend(settings::for_new_object(door, &r.headers, &Tags::requested(&r.headers)?)?);
     headers.extend(facts::upload_notes(&r.headers));
-    headers.extend(Caller::of(&r.extensions).access_key().map(|id| (UPLOAD_INITIATOR.into(), id.into())));
+    headers.extend(Caller::of(&r.extensions).initiator().map(|caller| (UPLOAD_INITIATOR.into(), caller)));
     if let Some(asked) = &i.checksum_algorithm {
         let name = algorithm::by_name(asked.as_str()).filter(|a| a.of_uploads).map(|a| a.name).ok_or_else(|| {
             S3Error::with_message(

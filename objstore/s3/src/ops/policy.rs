@@ -27,6 +27,9 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
     if policy.names_listening {
         crate::events::require_level(door)?;
     }
+    if policy.names_oidc_user() {
+        Setting::require_sign_in(door)?;
+    }
     if policy.needs_level_4 {
         Setting::check_level_4(door)?;
     }

@@ -10,6 +10,8 @@ pub const REFERER: &str = "aws:referer";
 pub const USER_AGENT: &str = "aws:useragent";
 pub const USER_ID: &str = "aws:userid";
 pub const USER_NAME: &str = "aws:username";
+/// Only a variable, and no condition key.
+pub const OIDC_USER: &str = "oidc:user";
 pub const AUTH_TYPE: &str = "s3:authtype";
 pub const SIGNATURE_VERSION: &str = "s3:signatureversion";
 pub const SIGNATURE_AGE: &str = "s3:signatureage";

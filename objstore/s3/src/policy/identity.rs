@@ -29,6 +29,11 @@ pub fn check(policy: &KeyPolicy) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether the policy needs `Feature::SignIn`.
+pub fn names_oidc_user(policy: &KeyPolicy) -> bool {
+    statements(policy).unwrap_or_default().iter().any(|statement| statement.names_oidc_user)
+}
+
 /// Whether two policies differ at most in the order of their lists.
 pub fn are_equal(a: &KeyPolicy, b: &KeyPolicy) -> bool {
     let sorted = |text: &str| Json::parse(text).map(Json::sorted);
@@ -53,7 +58,8 @@ pub fn gains_by_name(policy: &KeyPolicy, id: &str, old: &str, new: &str) -> bool
     let gains = |statement: &Statement| {
         let (matching, other) = if statement.denies == statement.resources.negated { (new, old) } else { (old, new) };
         let mut buckets = statement.resources.listed.iter().map(|pattern| pattern.bucket_part());
-        buckets.any(|pattern| pattern.matches(matching, &facts) && !pattern.matches(other, &facts))
+        buckets
+            .any(|pattern| pattern.names_oidc_user() && old != new || pattern.matches(matching, &facts) && !pattern.matches(other, &facts))
     };
     statements(policy).unwrap_or_default().iter().any(gains)
 }

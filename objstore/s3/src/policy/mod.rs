@@ -48,6 +48,8 @@ struct Statement {
     conditions: Vec<Condition>,
     /// In that dialect, the same conditions as MinIO reads them. An Allow needs both readings, and a Deny either.
     minio_conditions: Vec<Condition>,
+    /// It uses `${oidc:user}`. For a request without that value, an Allow fails and a Deny applies.
+    names_oidc_user: bool,
 }
 
 /// An element such as Resource, or NotResource if negated.
@@ -93,6 +95,7 @@ impl Policy {
             resources: Negatable { listed: Vec::new(), negated: true },
             conditions: Vec::new(),
             minio_conditions: Vec::new(),
+            names_oidc_user: false,
         };
         Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false, names_listening: false }
     }
@@ -127,6 +130,11 @@ impl Policy {
         })
     }
 
+    /// A release before `Feature::SignIn` cannot read it then.
+    pub fn names_oidc_user(&self) -> bool {
+        self.statements.iter().any(|statement| statement.names_oidc_user)
+    }
+
     pub fn has_condition(&self, is_key: impl Fn(&str) -> bool) -> bool {
         self.statements.iter().flat_map(|statement| &statement.conditions).any(|condition| is_key(&condition.key))
     }
@@ -143,6 +151,9 @@ impl Statement {
         // Unlike on AWS, `?versionId=null` is no way around a Deny of the plain action.
         let has_action = self.actions.contains(action) || self.denies_by_name && self.actions.contains(action.without_version());
         let effect = if has_action { self.effect_on(sender) } else { Verdict::Silent };
+        if self.names_oidc_user && context.values(context::OIDC_USER).next().is_none() {
+            return if self.denies { effect } else { Verdict::Silent };
+        }
         if effect == Verdict::Silent || !self.covers(resource, context) {
             return Verdict::Silent;
         }

@@ -123,7 +123,8 @@ fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statemen
     let actions = actions(listed_actions, holder)?;
     let Negatable { listed, negated } = either(&mut members, "Resource")?;
     let arns = listed.into_texts("Resource")?;
-    let mut resources = Negatable { listed: arns.iter().map(|arn| resource(arn, holder, variables)).collect::<Result<_, _>>()?, negated };
+    let mut resources: Negatable<Vec<Pattern>> =
+        Negatable { listed: arns.iter().map(|arn| resource(arn, holder, variables)).collect::<Result<_, _>>()?, negated };
     if denies_everywhere {
         resources = Negatable { listed: Vec::new(), negated: true };
     }
@@ -132,7 +133,9 @@ fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statemen
     let conditions = conditions(given, |operator, name, values| Condition::parse(operator, name, values, variables))?;
     check_no_more(&members)?;
     let dialect = if is_minio { Dialect::Minio } else { Dialect::Aws };
-    let statement = Statement { denies, principals, actions, denies_by_name, dialect, resources, conditions, minio_conditions };
+    let names_oidc_user = resources.listed.iter().chain(conditions.iter().flat_map(Condition::patterns)).any(Pattern::names_oidc_user);
+    let statement =
+        Statement { denies, principals, actions, denies_by_name, dialect, resources, conditions, minio_conditions, names_oidc_user };
     // MinIO accepts the mistakes below, so its policies must load with them.
     if is_minio {
         return Ok(statement);

@@ -1,6 +1,6 @@
 //! Strings in a policy, with the wildcards `*` and `?` and variables such as `${aws:username}`.
 
-use super::context::{Context, USER_ID, USER_NAME};
+use super::context::{Context, OIDC_USER, USER_ID, USER_NAME};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Token {
@@ -45,6 +45,10 @@ impl Pattern {
     /// Whether it matches one text only.
     pub fn is_fixed(&self) -> bool {
         self.tokens.iter().all(|token| matches!(token, Token::Char(_)))
+    }
+
+    pub fn names_oidc_user(&self) -> bool {
+        self.tokens.contains(&Token::Variable(OIDC_USER))
     }
 
     pub fn has_wildcard(&self) -> bool {
@@ -117,6 +121,7 @@ fn variable(name: &str, syntax: Syntax) -> Result<Token, String> {
         "$" => Ok(Token::Char('$')),
         USER_ID => Ok(Token::Variable(USER_ID)),
         USER_NAME => Ok(Token::Variable(USER_NAME)),
+        OIDC_USER => Ok(Token::Variable(OIDC_USER)),
         _ => Err(format!("the variable ${{{name}}} is not supported")),
     }
 }

@@ -12,8 +12,10 @@
 //! the session policy, or nothing
 //! ```
 //!
-//! No other sealed value begins with that first line, so none can pass for a token.
+//! After a sign-in, the first line is `holdfast-session-2`, and the user, the role and the role's hash precede the policy.
+//! No other sealed value begins with either first line, so none can pass for a token.
 
+use super::web_identity::SignedIn;
 use crate::auth::KeyStore;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -21,6 +23,7 @@ use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_base::real::random_bytes;
 
 const FIRST_LINE: &str = "holdfast-session-1";
+const FIRST_LINE_WITH_USER: &str = "holdfast-session-2";
 /// Generated permanent ids have no zero, and imported ones may not begin like this.
 const ID_PREFIX: &str = "HFTMP0";
 
@@ -43,6 +46,7 @@ pub struct Claims {
     pub parent: String,
     pub parent_fingerprint: String,
     pub expires_s: i64,
+    pub signed_in: Option<SignedIn>,
     pub policy: Option<String>,
 }
 
@@ -56,14 +60,31 @@ impl Claims {
     }
 
     pub fn encode(&self) -> String {
-        let Self { id, secret, parent, parent_fingerprint, expires_s, policy } = self;
-        format!("{FIRST_LINE}\n{id}\n{secret}\n{parent}\n{parent_fingerprint}\n{expires_s}\n{}", policy.as_deref().unwrap_or(""))
+        let Self { id, secret, parent, parent_fingerprint, expires_s, signed_in, policy } = self;
+        let key = format!("{id}\n{secret}\n{parent}\n{parent_fingerprint}\n{expires_s}");
+        let policy = policy.as_deref().unwrap_or("");
+        match signed_in {
+            None => format!("{FIRST_LINE}\n{key}\n{policy}"),
+            Some(SignedIn { user, role, role_hash }) => format!("{FIRST_LINE_WITH_USER}\n{key}\n{user}\n{role}\n{role_hash}\n{policy}"),
+        }
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let lines = Vec::from_iter(str::from_utf8(bytes).ok()?.splitn(7, '\n').map(String::from));
-        let [first, id, secret, parent, parent_fingerprint, expires_s, policy] = <[String; 7]>::try_from(lines).ok()?;
-        let (expires_s, policy) = (expires_s.parse().ok()?, Some(policy).filter(|text| !text.is_empty()));
-        (first == FIRST_LINE).then_some(Self { id, secret, parent, parent_fingerprint, expires_s, policy })
+        let [first, id, secret, parent, parent_fingerprint, expires_s, rest] = split_lines(str::from_utf8(bytes).ok()?)?;
+        let (signed_in, policy) = match first.as_str() {
+            FIRST_LINE => (None, rest),
+            FIRST_LINE_WITH_USER => {
+                let [user, role, role_hash, policy] = split_lines(&rest)?;
+                (Some(SignedIn { user, role, role_hash }), policy)
+            }
+            _ => return None,
+        };
+        let policy = Some(policy).filter(|text| !text.is_empty());
+        Some(Self { id, secret, parent, parent_fingerprint, expires_s: expires_s.parse().ok()?, signed_in, policy })
     }
+}
+
+/// The last item has the rest of the text.
+fn split_lines<const N: usize>(text: &str) -> Option<[String; N]> {
+    Vec::from_iter(text.splitn(N, '\n').map(String::from)).try_into().ok()
 }

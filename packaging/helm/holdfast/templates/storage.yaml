@@ -121,6 +121,9 @@ spec:
             {{- if (.Values.console).enabled }}
             - --console=0.0.0.0:9001
             {{- end }}
+            {{- if (.Values.oidc).enabled }}
+            - --oidc-file=/oidc/oidc.toml
+            {{- end }}
             - --metrics=0.0.0.0:9400
             {{- with $storage.memory }}
             - --memory={{ . }}
@@ -179,6 +182,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tokens, mountPath: /tokens, readOnly: true}
             - {name: root-key, mountPath: /root-key, readOnly: true}
+            {{- if (.Values.oidc).enabled }}
+            - {name: oidc, mountPath: /oidc, readOnly: true}
+            {{- end }}
           {{- with $devices }}
           volumeDevices:
             {{- range . }}
@@ -206,6 +212,15 @@ spec:
       volumes:
         - {name: tokens, emptyDir: {medium: Memory}}
         - {name: root-key, secret: {secretName: {{ include "holdfast.s3Secret" . | quote }}, defaultMode: 0440}}
+        {{- if (.Values.oidc).enabled }}
+        - name: oidc
+          projected:
+            sources:
+              - configMap: {name: {{ $name }}-oidc}
+              {{- with .Values.oidc.existingSecret }}
+              - secret: {name: {{ quote . }}}
+              {{- end }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -2,11 +2,12 @@
 
 use anyhow::{Context, ensure};
 use holdfast_objstore_host::layout;
-use nix::unistd::{Gid, Group, Uid, User, getgrouplist};
+use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 use std::fs::Permissions;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 #[derive(Clone)]
 pub struct Account {
@@ -25,6 +26,25 @@ impl Account {
             groups.push(Group::from_name("disk")?.context("block devices need the group disk; nothing was changed")?.gid);
         }
         Ok(Account { uid: user.uid, gid: user.gid, groups })
+    }
+
+    pub fn run_as(&self, command: &mut Command) {
+        let account = self.clone();
+        let change_user = move || -> std::io::Result<()> {
+            setgroups(&account.groups)?;
+            setgid(account.gid)?;
+            Ok(setuid(account.uid)?)
+        };
+        // SAFETY: the closure only makes system calls, and allocates nothing.
+        unsafe { command.pre_exec(change_user) };
+    }
+
+    pub fn check_readable(&self, file: &Path) -> anyhow::Result<()> {
+        let mut reader = Command::new("cat");
+        self.run_as(reader.arg(file).stdout(Stdio::null()).stderr(Stdio::null()));
+        let file = file.display();
+        ensure!(reader.status()?.success(), "the user holdfast cannot read {file}; run `chown holdfast {file}`; nothing was changed");
+        Ok(())
     }
 
     /// Takes a directory that is missing or empty, or that holds a node. Any other one may be shared, and keeps its owner.

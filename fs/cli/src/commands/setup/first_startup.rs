@@ -7,7 +7,7 @@ use holdfast_fs_daemon::node::PIPED_TOKEN;
 use holdfast_fs_daemon::supervision::CONFIG_VARIABLE;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::stat::{Mode, umask};
-use nix::unistd::{Pid, setgid, setgroups, setuid};
+use nix::unistd::Pid;
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
@@ -26,11 +26,8 @@ pub fn run(account: &Account, settings: &str, flags: &[&str], token: Option<Stri
         // The user cannot read the token's file, and everybody could read an argument.
         command.args(["--token-file", "-"]).env(PIPED_TOKEN, token);
     }
-    let account = account.clone();
-    let become_service = move || -> std::io::Result<()> {
-        setgroups(&account.groups)?;
-        setgid(account.gid)?;
-        setuid(account.uid)?;
+    account.run_as(&mut command);
+    let become_service = || -> std::io::Result<()> {
         umask(Mode::from_bits_truncate(0o077));
         // After the change of user, which would clear it.
         Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?)

@@ -4,6 +4,7 @@
 
 use super::url::Url;
 use crate::admin::control::Cluster;
+use crate::https::{self, root_cause};
 use crate::node::keys::Keyring;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,9 +25,7 @@ use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
-use rustls::{ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
-use std::error::Error;
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -127,22 +126,7 @@ fn failure(reason: impl Into<String>) -> PostError {
     PostError { reason: reason.into(), is_rejection: false }
 }
 
-/// The text may quote the names in a receiver's certificate.
-fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), root_cause)
-}
-
 fn pool() -> Pool {
-    let found = rustls_native_certs::load_native_certs();
-    found.errors.iter().for_each(|error| tracing::warn!("webhooks: {error}"));
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let tls = versions.expect("ring supports the default TLS versions").with_root_certificates(roots).with_no_client_auth();
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(HttpsConnector::from((tcp, tls)))
+    let connector = HttpsConnector::from((https::tcp(), https::tls(https::system_roots())));
+    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector)
 }

@@ -57,7 +57,7 @@ pub struct Status {
     pub webhooks: Vec<api::Webhook>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub event_log_bytes: Option<u64>,
-    /// Empty unless the operator has declared the disks encrypted.
+    /// Empty unless the operator has declared the disks encrypted, or the leader has a disk key.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub encryption: Vec<DiskEncryption>,
     /// The other fields, including those of a newer leader.
@@ -102,6 +102,9 @@ pub struct DiskEncryption {
     /// `verified` if the kernel confirms the mechanism, and otherwise `declared`.
     pub state: String,
     pub mechanism: Option<String>,
+    /// The kernel serves direct I/O there from the page cache.
+    #[serde(default)]
+    pub buffered: bool,
 }
 
 /// What a node or a client runs, as far as that is known. Releases before 0.3.0 report no version and no commit.

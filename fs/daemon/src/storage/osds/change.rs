@@ -61,6 +61,7 @@ pub fn settle(dir: &Path, mounts: &[PathBuf]) -> anyhow::Result<PathBuf> {
 impl OsdManager {
     async fn replace_folder(&self, id: OsdId, dir: Option<PathBuf>) -> anyhow::Result<String> {
         let (set, state) = (&self.osds, self.osds.known(id)?);
+        self.unlock_directory(dir.as_deref().or(state.path.parent()).unwrap_or(&state.path)).await?;
         answers::refuse_hung(dir.as_deref().unwrap_or(&state.path)).await?;
         let layout = set.layout();
         let place = layout.place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
@@ -83,6 +84,7 @@ impl OsdManager {
             }
         };
         osd::refuse_used(layout.cluster, &path, &set.disk)?;
+        set.encryption.check_new(path.parent().unwrap_or(&path))?;
         if dir.is_some() {
             let (room, has) = (room::left_for(layout.clone(), id, &path, &set.disk)?, state.space().live);
             ensure!(
@@ -134,6 +136,7 @@ impl OsdManager {
         }
         let id = OsdId(layout.next_osd());
         layout.check_growth()?;
+        self.unlock_directory(&dir).await?;
         answers::refuse_hung(&dir).await?;
         let all = self.osds.list();
         let there: Vec<_> = all.iter().filter(|s| s.path.parent() == Some(&dir)).collect();
@@ -155,6 +158,7 @@ impl OsdManager {
         }
         let (home, path) = self.new_place(&layout, &dir, id)?;
         osd::refuse_used(layout.cluster, &path, &self.osds.disk)?;
+        self.osds.encryption.check_new(&dir)?;
         let room = room::left_for(layout.clone(), id, &path, &self.osds.disk)?;
         ensure!(
             room >= room::OSD_LEAST,
@@ -168,6 +172,14 @@ impl OsdManager {
         let (place, path) = (OsdPlace { id: id.0, ..OsdPlace::default() }, path.with_file_name(id.to_string()));
         let note = steps::create(self, Target { place, home, path: path.clone() }).await?;
         Ok(format!("{id} is in service in {}{}{}{note}", path.display(), self.shares_device(id), self.left_beside(&path)))
+    }
+
+    /// A disk that was mounted after the startup may be locked.
+    async fn unlock_directory(&self, dir: &Path) -> anyhow::Result<()> {
+        let encryption = self.osds.encryption.clone();
+        let path = dir.to_path_buf();
+        answers::in_time(dir, move || encryption.open(&path)).await??;
+        Ok(())
     }
 
     /// What is to be said of OSDs that are in the cluster no more and still take room beside a new one.
@@ -328,12 +340,7 @@ impl OsdHost for OsdManager {
 
     fn claim(&self, dir: &Path, is_new: bool) -> anyhow::Result<()> {
         if is_new {
-            if !dir.exists() {
-                self.osds.disk.create_dir_all(dir)?;
-                // What is stored is its users' own business; a folder that was there keeps its mode.
-                std::fs::set_permissions(dir, std::os::unix::fs::PermissionsExt::from_mode(0o700))
-                    .with_context(|| format!("cannot set the mode of {}", dir.display()))?;
-            }
+            self.osds.disk.create_data_dir(dir)?;
             // The one that was there before is not this one.
             self.osds.locks.release(dir);
         }
@@ -355,9 +362,11 @@ impl OsdHost for OsdManager {
             self.format_device(place, path).await?;
             let (id, of, at, on) = (OsdId(place.id), layout.clone(), path.to_path_buf(), self.osds.disk.clone());
             let class = self.osds.chosen_class(id);
+            let encryption = self.osds.encryption.clone();
             // What was there may be many files, and its device slow.
             let formed = tokio::task::spawn_blocking(move || {
                 on.give_another_try(&at);
+                encryption.store_copies(&of, &on);
                 let part = room::parts(&of, &on)?.get(&id).copied();
                 osd::form(of.cluster, id, &at, log_id, part.unwrap_or(0), class, &on)
             });

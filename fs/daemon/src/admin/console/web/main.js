@@ -6,6 +6,7 @@ import { ask } from "./dialogs.js";
 import { button, empty, h, messageOf, present, refresh } from "./dom.js";
 import { bucketListPage, folderPage } from "./files.js";
 import { keysPage } from "./keys.js";
+import { finish, roleChoice } from "./provider.js";
 import { session, setKey } from "./session.js";
 import { redeem, signInPage } from "./sign-in.js";
 import { watch } from "./status.js";
@@ -54,6 +55,7 @@ async function show() {
     history.replaceState(null, "", bucket ? filesLink(bucket) : "#/files");
     if (isSecureContext) await redeem(link.get("link") ?? "");
   }
+  await finish();
   const [asked, ...path] = location.hash.split("/").slice(1);
   const name = Object.hasOwn(PAGES, asked) ? asked : session.admin && !session.key ? "buckets" : "files";
   const page = PAGES[name];
@@ -63,8 +65,10 @@ async function show() {
   drawFrame(name);
   document.title = `${session[page.needs] ? page.title : "Sign in"} · Holdfast`;
   try {
-    if (session[page.needs]) await page.show(root, path.map(decodeURIComponent));
-    else signInPage(root);
+    const choice = roleChoice();
+    if (choice) root.append(choice);
+    else if (session[page.needs]) await page.show(root, path.map(decodeURIComponent));
+    else await signInPage(root);
   } catch (error) {
     root.append(
       h(

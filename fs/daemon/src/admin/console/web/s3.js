@@ -31,7 +31,7 @@ const REMEDIES = {
   NoSuchKey: "The file no longer exists. Refresh the folder.",
   PreconditionFailed: "The file has changed since it was listed, so it was left alone. Refresh the folder, and look at it again.",
   QuotaExceeded: "The quota of the bucket or folder is exceeded. Delete files, or ask an administrator to raise it.",
-  ExpiredToken: "The session has ended after twelve hours. Sign in again.",
+  ExpiredToken: "The session has ended. Sign in again.",
   InvalidToken: "The session belongs to another cluster. Sign in again.",
 };
 /** @type {Record<string, string>} */

@@ -1,7 +1,8 @@
-// Signing in with an S3 key, an admin token or a link.
+// Signing in with an S3 key, an admin token, a link or a provider.
 
 import { post } from "./admin.js";
 import { copyable, empty, field, h, input, messageOf, notify, problem, refresh } from "./dom.js";
+import { providerPanel } from "./provider.js";
 import { assumeRole, hasCode } from "./s3.js";
 import { session, setKey } from "./session.js";
 
@@ -78,7 +79,7 @@ export async function redeem(secret) {
 }
 
 /** The forms for the credentials that the user lacks. @param {HTMLElement} root */
-export function signInPage(root) {
+export async function signInPage(root) {
   if (!isSecureContext) {
     const remedy = "Start the gateway with `--tls-cert`, put an HTTPS proxy in front of it, or open it on localhost through a tunnel:";
     const tunnel = `ssh -L 9001:localhost:${location.port || 80} ${location.hostname}`;
@@ -95,4 +96,6 @@ export function signInPage(root) {
   const forms = h("div", "forms", !session.key && keyForm(), !session.admin && tokenForm());
   const link = copyable("Or get a link for both, on a host of the cluster", "holdfast console --data DIR");
   root.append(h("div", "sign-in", h("h1", "", title), session.reason ? problem(session.reason) : null, forms, link));
+  const provider = await providerPanel();
+  if (provider) forms.before(provider);
 }

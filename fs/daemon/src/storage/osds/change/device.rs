@@ -70,6 +70,7 @@ impl OsdManager {
     async fn check_device(&self, path: &Path, format: bool) -> anyhow::Result<()> {
         let (disk, device, ours) = (self.osds.disk.clone(), path.to_path_buf(), Some(self.osds.layout().cluster));
         answers::in_time(path, move || devices::refuse_used(&disk, &device, ours)).await??;
+        self.osds.encryption.check_new_device(path)?;
         ensure!(format, "{} would be formatted: pass --format-devices; nothing was changed", path.display());
         Ok(())
     }

@@ -66,6 +66,7 @@ impl OsdManager {
     async fn lock_again(&self, layout: &Layout, place: &OsdPlace) -> Result<()> {
         let dir = &layout.dirs[place.dir];
         let path = dir.join(&place.path);
+        self.unlock_directory(dir).await?;
         let disk = self.osds.disk.clone();
         let at = dir.clone();
         let file = answers::in_time(dir, move || {
@@ -77,6 +78,9 @@ impl OsdManager {
         let file = file.await??.with_context(|| format!("{} is missing or empty; mount its disk there", dir.display()))?;
         ensure!(layout.owns(&file) && file.index == place.dir, "{} holds another disk's data; mount the right one", dir.display());
         answers::refuse_hung(dir).await?;
+        let encryption = self.osds.encryption.clone();
+        let at = dir.clone();
+        answers::in_time(dir, move || encryption.renew(&at)).await?;
         self.osds.locks.take(dir)
     }
 

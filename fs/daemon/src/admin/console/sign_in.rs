@@ -1,0 +1,118 @@
+//! The console's calls for a sign-in with OpenID Connect, which need no credential, and the admin credential that they issue.
+//!
+//! That credential is a prefix, and URL-safe base64 of these lines, sealed with the cluster's key:
+//!
+//! ```text
+//! holdfast-admin-1
+//! the expiry, in seconds since 1970
+//! the user
+//! the role
+//! the role's hash
+//! ```
+//!
+//! Only the console accepts it. Its rights are those of the role at the time of each call.
+
+use super::{Failure, KEY_TIMEOUT};
+use crate::admin::access::{Caller, User};
+use crate::admin::audit;
+use crate::admin::control::Cluster;
+use crate::api::{Kind, malformed};
+use crate::node::status::clocks::now_ms;
+use crate::sign_in::{Admin, Claims, Loaded, Role};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_s3::{ConsoleCall, KeyStore, Keys, SignInRefusal, SignedIn};
+use serde_json::{Value, json};
+use std::net::IpAddr;
+use tokio::time::timeout;
+
+pub(super) const METHODS: [&str; 3] = ["GetSignIn", "BeginSignIn", "FinishSignIn"];
+pub(super) const PREFIX: &str = "holdfast-user-";
+const FIRST_LINE: &str = "holdfast-admin-1";
+/// As for the credential of a link.
+const ADMIN_SECONDS_MAX: i64 = 3600;
+
+impl From<SignInRefusal> for Failure {
+    fn from(refusal: SignInRefusal) -> Self {
+        match refusal {
+            SignInRefusal::Unavailable(_) => Failure::NotStarted(refusal.to_string()),
+            _ => Failure::Unauthenticated(refusal.to_string()),
+        }
+    }
+}
+
+pub(super) async fn answer(control: &Cluster, call: ConsoleCall) -> Result<Value, Failure> {
+    let loaded = control.node.roles().map(|roles| roles.loaded()).unwrap_or_default();
+    let provider = loaded.console_provider();
+    if call.method == "GetSignIn" {
+        return Ok(json!({ "provider": provider.map(|(name, provider)| json!({ "name": name, "url": provider.settings.console_url })) }));
+    }
+    let (name, provider) = provider.ok_or_else(|| Kind::NotFound.because("no provider of this gateway has console-url"))?;
+    control.node.storage.layout.level.require(Feature::SignIn).map_err(|why| Kind::Refused.because(why.to_string()))?;
+    let body = call.body.await.map_err(|why| Kind::Invalid.because(why))?;
+    if call.method == "BeginSignIn" {
+        return Ok(json!({ "url": provider.begin(serde_json::from_slice(&body).map_err(malformed)?).await? }));
+    }
+    let claims = provider.finish(serde_json::from_slice(&body).map_err(malformed)?).await?;
+    let subject = claims.json()["sub"].as_str().unwrap_or_default();
+    let mut offers = Vec::new();
+    let mut refusals = Vec::new();
+    for (role_name, role) in &loaded.rules.roles {
+        if role.provider != *name {
+            continue;
+        }
+        match loaded.admit(role_name, role, &claims) {
+            Ok(user) => offers.push(offer(control, &call.keys, call.address, &loaded, role, user, &claims).await),
+            Err(why) => refusals.push(format!("{role_name}: {why}")),
+        }
+    }
+    if offers.is_empty() {
+        tracing::info!("sign-in: {subject:?} gets no role; {}", refusals.join("; "));
+        return Err(Failure::Unauthenticated("your account has no role here; ask an administrator, whose log says why".into()));
+    }
+    Ok(json!({ "roles": offers }))
+}
+
+/// The credentials of one role. The rights of several roles are never merged.
+async fn offer(control: &Cluster, keys: &Keys, address: IpAddr, loaded: &Loaded, role: &Role, user: SignedIn, claims: &Claims) -> Value {
+    let name = if user.user.is_empty() { claims.json()["sub"].as_str().unwrap_or_default() } else { user.user.as_str() };
+    let read_only = role.admin != Some(Admin::Full);
+    let caller = Caller::User(User { name: name.into(), role: user.role.clone(), read_only, address });
+    let entry = audit::Entry::begin(&caller, "sign in".into());
+    let mut offer = json!({ "role": user.role, "user": name, "read_only": read_only });
+    if role.admin.is_some() {
+        let expires_s = now_ms() / 1000 + role.seconds_max.min(ADMIN_SECONDS_MAX);
+        let lines = format!("{FIRST_LINE}\n{expires_s}\n{name}\n{}\n{}", user.role, user.role_hash);
+        match in_time(control.keyring.seal(lines.as_bytes())).await {
+            Ok(sealed) => offer["credential"] = format!("{PREFIX}{}", URL_SAFE_NO_PAD.encode(sealed)).into(),
+            Err(why) => offer["refusal"] = why.into(),
+        }
+    }
+    if let Some(loan) = loaded.loan(role, user.clone(), claims) {
+        match in_time(keys.console_key(&loan)).await {
+            Ok(key) => offer["key"] = key,
+            Err(why) => offer["refusal"] = why.into(),
+        }
+    }
+    entry.end(Ok(None));
+    offer
+}
+
+async fn in_time<T>(issue: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    timeout(KEY_TIMEOUT, issue).await.unwrap_or_else(|_| Err("the cluster does not answer".into()))
+}
+
+/// `None` if the credential is forged or has ended.
+pub(super) fn holder(control: &Cluster, credential: &str, address: IpAddr) -> Option<Caller> {
+    let sealed = URL_SAFE_NO_PAD.decode(credential.strip_prefix(PREFIX)?).ok()?;
+    let lines = String::from_utf8(control.keyring.open(&sealed)?).ok()?;
+    let lines = Vec::from_iter(lines.split('\n'));
+    let [FIRST_LINE, expires_s, name, role, role_hash] = lines[..] else { return None };
+    if expires_s.parse::<i64>().ok()? <= now_ms() / 1000 {
+        return None;
+    }
+    let user = SignedIn { user: name.into(), role: role.into(), role_hash: role_hash.into() };
+    let admin = control.node.roles()?.loaded().role_of(&user)?.admin?;
+    Some(Caller::User(User { name: user.user, role: user.role, read_only: admin != Admin::Full, address }))
+}

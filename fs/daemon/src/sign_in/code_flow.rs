@@ -1,0 +1,97 @@
+//! The authorization code flow with PKCE, for the console. The page keeps all of its state, so any gateway can take any step.
+
+use super::claims::Claims;
+use super::fetch::{Fetch, form, read_secret};
+use super::provider::Provider;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use holdfast_objstore_s3::SignInRefusal::{self, InvalidToken, Unavailable};
+use serde::Deserialize;
+use std::sync::Arc;
+use tokio::task::JoinSet;
+
+#[derive(Deserialize)]
+pub struct Begin {
+    state: String,
+    nonce: String,
+    /// The SHA-256 of the verifier, in URL-safe base64.
+    challenge: String,
+}
+
+/// It holds credentials, so it has no `Debug`.
+#[derive(Deserialize)]
+pub struct Finish {
+    code: String,
+    verifier: String,
+    nonce: String,
+}
+
+impl Provider {
+    fn redirect_uri(&self) -> String {
+        format!("{}/_console/", self.settings.console_url.as_deref().unwrap_or_default())
+    }
+
+    /// The address at which the user signs in.
+    pub async fn begin(self: &Arc<Self>, request: Begin) -> Result<String, SignInRefusal> {
+        let published = self.published().await.map_err(Unavailable)?;
+        let endpoint = published.endpoint("authorization_endpoint").map_err(Unavailable)?;
+        let query = form(&[
+            ("response_type", "code"),
+            ("client_id", self.settings.audience.as_str()),
+            ("redirect_uri", self.redirect_uri().as_str()),
+            ("scope", self.settings.scopes.join(" ").as_str()),
+            ("state", request.state.as_str()),
+            ("nonce", request.nonce.as_str()),
+            ("code_challenge", request.challenge.as_str()),
+            ("code_challenge_method", "S256"),
+        ]);
+        Ok(format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }))
+    }
+
+    /// Exchanges the code for the user's claims.
+    pub async fn finish(self: &Arc<Self>, request: Finish) -> Result<Claims, SignInRefusal> {
+        // Dropping the set cancels the exchange.
+        let mut task = JoinSet::new();
+        task.spawn_on(self.clone().exchange(request), &self.runtime);
+        task.join_next().await.and_then(Result::ok).unwrap_or_else(|| Err(Unavailable("the gateway is stopping".into())))
+    }
+
+    async fn exchange(self: Arc<Self>, request: Finish) -> Result<Claims, SignInRefusal> {
+        let published = self.published().await.map_err(Unavailable)?;
+        let client = self.settings.audience.as_str();
+        let secret = self.settings.client_secret_file.as_deref().map(|file| read_secret("client-secret-file", file));
+        let secret = secret.transpose().map_err(Unavailable)?;
+        let redirect_uri = self.redirect_uri();
+        let mut fields: Vec<(&str, &str)> = vec![
+            ("grant_type", "authorization_code"),
+            ("code", request.code.as_str()),
+            ("code_verifier", request.verifier.as_str()),
+            ("redirect_uri", redirect_uri.as_str()),
+        ];
+        let accepts = |method| published.lists("token_endpoint_auth_methods_supported", method);
+        let mut authorization = None;
+        match secret.as_deref() {
+            None => fields.push(("client_id", client)),
+            Some(secret) if accepts("client_secret_post") && !accepts("client_secret_basic") => {
+                fields.extend([("client_id", client), ("client_secret", secret)]);
+            }
+            Some(secret) => {
+                let pair = format!("{}:{}", urlencoding::encode(client), urlencoding::encode(secret));
+                authorization = Some(format!("Basic {}", STANDARD.encode(pair)));
+            }
+        }
+        let url = published.endpoint("token_endpoint").map_err(Unavailable)?;
+        let fetch = Fetch { url, ca_file: self.settings.ca_file.as_deref(), authorization, form: Some(form(&fields)) };
+        let tokens = self.fetcher.json(fetch).await.map_err(|why| InvalidToken(format!("the code was not exchanged: {why}")))?;
+        let id_token = tokens["id_token"].as_str().ok_or_else(|| InvalidToken("the provider has sent no ID token".into()))?;
+        let mut claims = self.verify(id_token).await?;
+        if request.nonce.is_empty() || claims.text("nonce") != Some(request.nonce.as_str()) {
+            return Err(InvalidToken("its nonce belongs to another sign-in".into()));
+        }
+        if let Some(access_token) = tokens["access_token"].as_str().filter(|_| published.has("userinfo_endpoint")) {
+            let url = published.endpoint("userinfo_endpoint").map_err(Unavailable)?;
+            claims.complete(self.get(url, Some(access_token)).await.map_err(Unavailable)?).map_err(InvalidToken)?;
+        }
+        Ok(claims)
+    }
+}
