@@ -6,6 +6,7 @@ use super::credentials::Address;
 use super::failures::{self, failure};
 use super::url::Url;
 use crate::admin::control::Cluster;
+use crate::https;
 use crate::node::keys::Keyring;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -27,7 +28,6 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
@@ -128,16 +128,6 @@ fn lazy_pool() -> (Arc<LazyLock<Pool>>, Instant) {
 }
 
 fn pool() -> Pool {
-    let found = rustls_native_certs::load_native_certs();
-    found.errors.iter().for_each(|error| tracing::warn!("webhooks: {error}"));
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found.certs);
-    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but needs no large C build")]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let versions = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let tls = versions.expect("ring supports the default TLS versions").with_root_certificates(roots).with_no_client_auth();
-    let mut tcp = HttpConnector::new();
-    tcp.enforce_http(false);
-    tcp.set_nodelay(true);
-    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(HttpsConnector::from((tcp, tls)))
+    let connector = HttpsConnector::from((https::tcp(), https::tls(https::system_roots())));
+    Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector)
 }
