@@ -1,5 +1,6 @@
 //! What a failed post means: whom it blames, when to try again, and what the operator can do.
 
+use crate::https::root_cause;
 use holdfast_meta_server::{Blame, PostError};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
@@ -51,9 +52,4 @@ pub fn of_connection(error: &dyn Error) -> PostError {
 /// Whether other roots of trust may help.
 pub fn is_about_certificates(error: &PostError) -> bool {
     error.reason.contains("certificate")
-}
-
-/// The text may quote the names in a receiver's certificate.
-fn root_cause(error: &dyn Error) -> String {
-    error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), root_cause)
 }
