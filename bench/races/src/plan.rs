@@ -94,6 +94,6 @@ mod tests {
             assert!(!Plan::draw(seed, &["w-map"]).has("w-map"));
         }
         let words = |workload: &Workload| workload.calls.len() + workload.settings.concat().len();
-        assert_eq!(drawn.len(), WORKLOADS.iter().map(words).sum());
+        assert_eq!(drawn.len(), WORKLOADS.iter().map(words).sum::<usize>());
     }
 }
