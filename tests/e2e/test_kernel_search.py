@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, REPO, run
-from conftest import PREFIX
 from kernel_search import PLANS_PER_SETUP, Mounts, Programs, Setup, first_seed, race, search
 
 pytestmark = pytest.mark.root
@@ -50,7 +49,8 @@ def programs(work):
 @pytest.fixture
 def memory(work):
     """A directory for the OSDs. In memory, a plan makes many times as many calls."""
-    with tempfile.TemporaryDirectory(prefix=PREFIX, dir="/dev/shm" if os.statvfs("/dev/shm").f_bavail > 1 << 18 else work) as directory:
+    parent = "/dev/shm" if os.statvfs("/dev/shm").f_bavail > 1 << 18 else work
+    with tempfile.TemporaryDirectory(prefix=f"{Path(work).name}.", dir=parent) as directory:
         yield Path(directory)
 
 
