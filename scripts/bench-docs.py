@@ -136,7 +136,7 @@ class Part:
         own, other = self.cell(job, column).get("stats"), (self.cell(job, reference) or self.cell(reference, column)).get("stats")
         if not (own and other and own["median"] and other["median"]):
             return None
-        return other["median"] / own["median"] if self.rows[job]["unit"] == "ms" else own["median"] / other["median"]
+        return other["median"] / own["median"] if self.rows[job]["unit"] in ("ms", "µs") else own["median"] / other["median"]
 
     def cpu(self, job: str, column: str, reference: str) -> float | None:
         own, other = (self.cell(job, name).get("server_cpu_us_per_op") for name in (column, reference))
@@ -197,7 +197,8 @@ class Part:
         series = {
             self.full_label(name): "peer" if name in PEERS else "own" if name in (*self.own, "remote") else "disk" for name in columns
         }
-        return chart(title, caption, series, [panel(job, row) for job, row in self.rows.items()])
+        # A latency among rates would contradict the caption.
+        return chart(title, caption, series, [panel(job, row) for job, row in self.rows.items() if not row.get("under_load")])
 
     def costs(self) -> str:
         def figures(cell: Json) -> list[str]:

@@ -11,7 +11,7 @@ from cluster import HOLDFAST, run, wait_for
 pytestmark = pytest.mark.root
 
 # One of each durability and depth; all of them are what `make quickstart` runs.
-JOBS = ["seq-read", "randwrite-qd1-fdatasync", "randwrite-qd32"]
+JOBS = ["seq-read", "randwrite-qd1-fdatasync", "randwrite-qd32", "loaded-randwrite-sync"]
 
 
 @pytest.mark.timeout(600)
@@ -31,13 +31,19 @@ def test_a_quick_ceiling_report_is_whole_and_honest(shared, work):
         for rung in ("raw", "pass", "mount"):
             v = row[rung]
             assert 0 < v["min"] <= v["median"] <= v["max"], (row["job"], rung, v)
-        if row["percent"] is not None:
+        if row["job"].startswith("loaded-"):
+            assert (row["under_load"], row["unit"], row["depth"], row["limited_by"], row["cpu_us_per_op"]) == (True, "µs", 1, None, None)
+            for column in row["columns"]:
+                latency = column["latency_us"]["write"]
+                assert column["stats"]["median"] == latency["p50"] <= latency["p99"] and column["stream_mib_per_second"] > 0
+        elif row["percent"] is not None:
             assert abs(row["percent"] - 100 * row["mount"]["median"] / row["raw"]["median"]) < 0.2
             assert row["limited_by"] and row["busiest_thread"]["name"] and row["busiest_thread"]["allows"] > 0
         seen.add((row["depth"], row["durability"]))
     assert {(32, "device-written"), (1, "fdatasync")} <= seen
     md, html = (open(os.path.join(out, f"report.{e}")).read() for e in ("md", "html"))
     assert "<svg" in html and "http://" not in html.replace("http://www.w3.org/", "") and "%" in md
+    assert "- Latency under load: **" in md and "<h2>Latency under load</h2>" in html
     before = html
     run(HOLDFAST, "bench", "render", os.path.join(out, "results.json"))
     assert open(os.path.join(out, "report.html")).read() == before, "the report is drawn only from results.json"

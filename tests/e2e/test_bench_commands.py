@@ -104,7 +104,10 @@ def test_block_devices_are_checked_measured_raw_and_left_blank(work, place):
         assert "nothing was changed" in refusal("ceiling", first, used, *flags, "--format-devices")
         assert "--format-devices" in refusal("ceiling", first, second, *flags)
         assert os.stat(loops.images[0]).st_blocks == 0
-        row = bench(work, "ceiling", first, second, *flags, "--format-devices")[1]["first-write"]
+        _, rows = bench(work, "ceiling", first, second, *flags, "--job", "loaded-randread", "--format-devices")
+        p99 = {name: column["latency_us"]["read"]["p99"] for name, column in rows["loaded-randread"]["columns"].items()}
+        assert p99["raw"] == pytest.approx((p99["raw.1"] + p99["raw.2"]) / 2, abs=0.11) and p99["mount"] > 0
+        row = rows["first-write"]
         total = sum(row["columns"][name]["stats"]["median"] for name in ("raw.1", "raw.2"))
         assert row["overhead"] == 2 and row["raw"]["median"] == pytest.approx(total / 2, abs=0.11) and row["percent"] is not None
         for device in (first, second):
@@ -151,6 +154,20 @@ def test_several_volumes_count_together_on_one_host_and_on_three(work, place, fl
     assert all(row["percent"] is not None for row in rows.values()) and ("degraded-write" in rows) == bool(flags)
     limited = [job for note in environment["notes"] if note.startswith("Limited by") for job in note.split(": ")[1][:-1].split(", ")]
     assert sorted(limited) == sorted(rows)
+
+
+@serial_devices
+@pytest.mark.full
+def test_small_requests_wait_behind_the_stream_on_every_volume(work, place):
+    flags = "--quick --volume bps=40M --volumes 3 --code 2+1 --size 32M --rounds 1 --runtime 2s".split()
+    _, rows = bench(work, "ceiling", place, *flags, "--job", "loaded-randread", "--job", "loaded-randwrite-sync")
+    assert len(rows) == 2
+    for row in rows.values():
+        disks, one, mount = (row["columns"][name] for name in ("raw", "raw.1", "mount"))
+        # One write of the stream occupies a device for 25 ms. An idle device answers in 0.4 ms.
+        assert disks["stats"] == one["stats"] and one["stats"]["median"] > 12_000
+        assert disks["stream_mib_per_second"] == pytest.approx(2 * one["stream_mib_per_second"], abs=0.2)
+        assert one["stream_mib_per_second"] < 50 and mount["requests_per_round"] >= 1
 
 
 def test_a_degraded_run_needs_a_code_that_survives_a_host(work):

@@ -27,6 +27,8 @@ pub struct Sample {
     pub requests: Option<Requests>,
     /// The name and the CPU seconds of the servers' busiest thread.
     pub busiest_thread: Option<(String, f64)>,
+    /// The rate of the stream in a job under load. The stream counts in the bytes, but not in `ops` or the latencies.
+    pub stream_mib_per_second: Option<f64>,
 }
 
 impl Sample {
@@ -71,6 +73,10 @@ impl Series {
         let per_op = |pick: fn(Requests) -> u64| {
             self.median(|sample| Some(1e3 * pick(sample.requests?) as f64 / sample.ops as f64)).map(|x| (10.0 * x).round() / 1e4)
         };
+        // The CPU time of a job under load is mostly its stream's.
+        let cpu_per_op = |pick: fn(&Sample) -> Option<f64>| {
+            self.median(|sample| if sample.stream_mib_per_second.is_some() { None } else { Some(pick(sample)? / sample.ops as f64) })
+        };
         Column {
             name: self.name.clone(),
             stats: Stats::of(&self.rounds().iter().map(|sample| sample.value).collect::<Vec<_>>()),
@@ -80,10 +86,12 @@ impl Series {
             device_bytes_per_byte: per_byte(|sample| sample.device_bytes),
             settled_bytes_per_byte: per_byte(|sample| sample.settled_bytes),
             bytes_per_seek: self.median(|sample| Some((sample.device_bytes? / sample.seeks?.max(1)) as f64)),
-            client_cpu_us_per_op: self.median(|sample| Some(sample.client_cpu_us? / sample.ops as f64)),
-            server_cpu_us_per_op: self.median(|sample| Some(sample.pressure.as_ref()?.daemon_us? / sample.ops as f64)),
+            client_cpu_us_per_op: cpu_per_op(|sample| sample.client_cpu_us),
+            server_cpu_us_per_op: cpu_per_op(|sample| sample.pressure.as_ref()?.daemon_us),
             commands_per_op: per_op(|requests| requests.commands),
             leader_reads_per_op: per_op(|requests| requests.reads),
+            stream_mib_per_second: self.median(|sample| sample.stream_mib_per_second),
+            requests_per_round: self.median(|sample| sample.stream_mib_per_second.map(|_| sample.ops as f64)),
         }
     }
 }

@@ -83,7 +83,8 @@ fn endpoint(target: &Target, keys: Keys) -> anyhow::Result<Endpoint> {
 
 fn regressed(row: &Row) -> Option<bool> {
     let (base, head) = (row.column("base")?.stats?.median, row.column("head")?.stats?.median);
-    Some(if row.unit == PER_OPERATION { base < RATIO_MIN * head && head - base >= COUNTER_GROWTH_MIN } else { head < RATIO_MIN * base })
+    let is_worse = if row.lower_is_better() { base < RATIO_MIN * head } else { head < RATIO_MIN * base };
+    Some(is_worse && (row.unit != PER_OPERATION || head - base >= COUNTER_GROWTH_MIN))
 }
 
 #[cfg(test)]
@@ -101,6 +102,11 @@ mod tests {
         assert_eq!(verdict("IOPS", &[100.0; 5], &[1.0, 1.0, 85.0, 90.0, 90.0]), Some(false));
         assert_eq!(verdict("IOPS", &[100.0; 5], &[84.0, 84.0, 84.9, 900.0, 900.0]), Some(true));
         assert_eq!(verdict("IOPS", &[100.0; 5], &[]), None);
+    }
+
+    #[test]
+    fn a_latency_fails_when_it_grows() {
+        assert_eq!([50.0, 110.0, 120.0].map(|head| verdict("µs", &[100.0], &[head])), [false, false, true].map(Some));
     }
 
     #[test]

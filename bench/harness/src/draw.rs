@@ -6,6 +6,7 @@
 mod ceiling;
 mod charts;
 mod html;
+mod loaded;
 mod markdown;
 mod tables;
 mod terminal;

@@ -3,7 +3,7 @@
 //! Workers always run as threads. Forked workers would start their own sessions and survive the end of fio.
 
 use crate::cell::Sample;
-use crate::job::Job;
+use crate::job::{Job, Kind};
 use crate::jobfile::Section;
 use crate::process::Stop;
 use crate::results::{Latency, Timeline, tenth};
@@ -68,6 +68,10 @@ impl Fio {
         let (log, average) = (format!("--write_{kind}_log={}/rate", logs.display()), format!("--log_avg_msec={interval_ms}"));
         let report = self.run(call, &[&log, &average, "--lat_percentiles=1", "--percentile_list=50:99:99.9"])?;
         let mut sample = parse(&report, job).context("reading fio's report")?;
+        if job.kind == Kind::Loaded {
+            // The logs hold rates, and this job reports a latency.
+            return Ok(sample);
+        }
         let mut rates = Vec::new();
         for entry in std::fs::read_dir(&logs)? {
             add_log(&mut rates, &std::fs::read_to_string(entry?.path())?, interval_ms as f64);
@@ -94,14 +98,37 @@ pub fn add_log(rates: &mut Vec<f64>, log: &str, interval_ms: f64) {
     }
 }
 
-/// Reads the report of one measured group; warnings around it are skipped.
+/// Reads the report of one job; warnings around it are skipped.
 pub fn parse(output: &str, job: &Job) -> anyhow::Result<Sample> {
     let start = output.find("\n{").map(|i| i + 1).filter(|_| !output.starts_with('{')).unwrap_or(0);
     let report: Value =
         serde_json::Deserializer::from_str(&output[start..]).into_iter().next().context("no output")?.context("not JSON")?;
+    let groups = report["jobs"].as_array().context("no jobs")?;
+    if job.kind == Kind::Loaded {
+        return parse_loaded(groups, job);
+    }
     // Sections with stats=0 can leave empty entries.
-    let measured =
-        report["jobs"].as_array().and_then(|jobs| jobs.iter().max_by_key(|job| job["job_runtime"].as_u64())).context("no jobs")?;
+    parse_group(groups.iter().max_by_key(|group| group["job_runtime"].as_u64()).context("no jobs")?, job.unit)
+}
+
+fn parse_loaded(groups: &[Value], job: &Job) -> anyhow::Result<Sample> {
+    let group = |name: &str| {
+        let found = groups.iter().find(|group| group["jobname"] == name).with_context(|| format!("no section {name}"))?;
+        parse_group(found, "MiB/s").with_context(|| format!("section {name}"))
+    };
+    let stream = group(&job.measured[0].name)?;
+    let small = group(&job.name)?;
+    Ok(Sample {
+        value: small.latency_us.values().next().context("no latencies")?.p50,
+        bytes: small.bytes.saturating_add(stream.bytes),
+        written_bytes: small.written_bytes.saturating_add(stream.written_bytes),
+        stream_mib_per_second: Some(stream.value),
+        timeline: None,
+        ..small
+    })
+}
+
+fn parse_group(measured: &Value, unit: &str) -> anyhow::Result<Sample> {
     let error = measured["error"].as_i64().context("no error field")?;
     ensure!(error == 0, "the job failed: {}", std::io::Error::from_raw_os_error(error as i32));
 
@@ -109,7 +136,7 @@ pub fn parse(output: &str, job: &Job) -> anyhow::Result<Sample> {
     let number = |key: &str| measured[key].as_f64().with_context(|| format!("no {key}"));
     let ops = total("total_ios") as u64;
     ensure!(ops > 0, "no operation ended");
-    let value = if job.unit == "IOPS" { total("iops") } else { total("bw_bytes") / (1 << 20) as f64 };
+    let value = if unit == "IOPS" { total("iops") } else { total("bw_bytes") / (1 << 20) as f64 };
     // Shares are of the sum of all jobs' times, which is what job_runtime is (ms).
     let cpu_us = (number("usr_cpu")? + number("sys_cpu")?) / 100.0 * number("job_runtime")? * 1000.0;
     let latency = |side: &str| {

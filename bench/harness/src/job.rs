@@ -5,7 +5,7 @@
 
 use crate::jobfile::{self, ReadFile, Section};
 use crate::options::select;
-use crate::results::{Durability, Row};
+use crate::results::{Durability, MICROSECONDS, Row};
 use anyhow::{bail, ensure};
 use holdfast_objstore_base::units::{KIB, parse_size};
 use std::path::Path;
@@ -26,6 +26,8 @@ pub enum Kind {
     Updated,
     /// Like `Timed`, after a wait for background work that `--settle` cannot turn off.
     Settled,
+    /// Has two sections: a streaming writer, and small requests that run beside it for `--runtime`. The result is their latency.
+    Loaded,
     /// Runs as written. Jobs with the same number come from one file and share a directory.
     User(usize),
 }
@@ -39,7 +41,7 @@ pub struct Job {
     pub durability: Durability,
     pub reads: bool,
     pub writes: bool,
-    /// `MiB/s` for sequential jobs and for blocks of 64 KiB and more, else `IOPS`.
+    /// `MiB/s` for sequential jobs and for blocks of 64 KiB and more, else `IOPS`. A job under load has `µs`.
     pub unit: &'static str,
     /// Requests in flight over all workers.
     pub depth: u32,
@@ -76,6 +78,8 @@ static EMBEDDED: &[(&str, Kind, &str)] = embed![
     "seq-write-x12": NewFiles,
     "small-files-read": Timed,
     "small-files-write": NewFiles,
+    "loaded-randread": Loaded,
+    "loaded-randwrite-sync": Loaded,
     "seq-write-fdatasync": Timed,
     "randwrite-qd1": Timed,
     "randwrite-qd1-fdatasync": Timed,
@@ -162,23 +166,30 @@ impl Job {
 
     fn new(kind: Kind, claim: Option<&str>, setup: Vec<Section>, measured: Vec<Section>) -> Job {
         let pattern = |section: &Section, words: &[&str]| words.iter().any(|word| section.get("rw").unwrap_or("read").contains(word));
-        let writers = || measured.iter().filter(|section| pattern(section, &["write", "rw", "trim"]));
+        let is_writer = |section: &&Section| pattern(section, &["write", "rw", "trim"]);
+        // The row of a job under load describes its small requests.
+        let reported = if kind == Kind::Loaded { &measured[1..] } else { &measured[..] };
+        let writers = reported.iter().filter(is_writer);
         let engine = |section: &Section| section.get("ioengine").unwrap_or("psync").to_string();
         let depth = |section: &Section| {
             let queues = engine(section).contains("io");
             count(section, "numjobs").saturating_mul(if queues { count(section, "iodepth") } else { 1 })
         };
-        let first = &measured[0];
+        let first = &reported[0];
         let block = first.get("bs").and_then(|sizes| sizes.split(',').find_map(|size| parse_size(size).ok())).unwrap_or(4 * KIB);
         Job {
-            name: measured.iter().map(|section| section.name.as_str()).collect::<Vec<_>>().join("+"),
+            name: reported.iter().map(|section| section.name.as_str()).collect::<Vec<_>>().join("+"),
             claim: claim.or(first.get("description")).unwrap_or_default().into(),
             kind,
-            durability: writers().map(|section| Durability::of_options(|key| section.get(key))).min().unwrap_or_default(),
+            durability: writers.map(|section| Durability::of_options(|key| section.get(key))).min().unwrap_or_default(),
             reads: measured.iter().any(|section| pattern(section, &["read", "rw"])),
-            writes: writers().next().is_some(),
-            unit: if block < 64 * KIB && pattern(first, &["rand"]) { "IOPS" } else { "MiB/s" },
-            depth: measured.iter().map(depth).fold(0, u32::saturating_add),
+            writes: measured.iter().any(|section| is_writer(&section)),
+            unit: match kind {
+                Kind::Loaded => MICROSECONDS,
+                _ if block < 64 * KIB && pattern(first, &["rand"]) => "IOPS",
+                _ => "MiB/s",
+            },
+            depth: reported.iter().map(depth).fold(0, u32::saturating_add),
             engine: engine(first),
             is_degraded: false,
             setup,
@@ -188,7 +199,11 @@ impl Job {
 
     /// A quick run leaves out the parallel streams, the small files and the updated file, unless they are named.
     pub fn is_quick(&self) -> bool {
-        self.kind != Kind::Updated && (self.unit == "IOPS" && !self.name.ends_with("-x4") || self.file_prefix().is_none())
+        match self.kind {
+            Kind::Updated => false,
+            Kind::Loaded => true,
+            _ => self.unit == "IOPS" && !self.name.ends_with("-x4") || self.file_prefix().is_none(),
+        }
     }
 
     /// What precedes the worker's number in the names of a built-in job's files, unless it uses the common file.
@@ -198,7 +213,8 @@ impl Job {
 
     pub(crate) fn row(&self) -> Row {
         let (job, title, unit, engine) = (self.name.clone(), self.claim.clone(), self.unit.into(), self.engine.clone());
-        Row { job, title, unit, engine, depth: self.depth, durability: self.durability, ..Row::default() }
+        let under_load = self.kind == Kind::Loaded;
+        Row { job, title, unit, engine, under_load, depth: self.depth, durability: self.durability, ..Row::default() }
     }
 }
 
@@ -214,8 +230,9 @@ mod tests {
             assert_eq!(job.name, *name);
             assert_eq!(comment(text, "durability=").unwrap().parse(), Ok(job.durability), "{name}");
             assert_eq!(job.setup.is_empty(), matches!(kind, Kind::FirstWrite | Kind::NewFiles), "{name}");
-            assert_eq!((job.reads, job.writes), (!name.contains("write"), !name.contains("read")), "{name}");
-            assert_eq!(job.measured[0].is_on("end_fsync"), matches!(kind, Kind::FirstWrite | Kind::OnePass | Kind::NewFiles), "{name}");
+            assert_eq!((job.reads, job.writes), (!name.contains("write"), !name.contains("read") || *kind == Kind::Loaded), "{name}");
+            let ends_with_fsync = matches!(kind, Kind::FirstWrite | Kind::OnePass | Kind::NewFiles | Kind::Loaded);
+            assert_eq!(job.measured[0].is_on("end_fsync"), ends_with_fsync, "{name}");
             assert!(!job.claim.is_empty() && (job.depth == 32 || !name.contains("qd32")), "{name}");
         }
     }

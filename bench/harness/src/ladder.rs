@@ -28,6 +28,10 @@ const STARTUP_SECONDS: f64 = 0.4;
 const TYPICAL_BYTES_PER_SECOND: f64 = 4e8;
 /// The longest pause before a [`Kind::Settled`] job. It keeps a quick run short.
 const COMPACTION_WAIT: Duration = Duration::from_secs(30);
+/// The stream of a [`Kind::Loaded`] job starts earlier by this part of `--runtime`, to fill the queues.
+const STREAM_LEAD: f64 = 0.2;
+/// The stream also ends later, because fio can start the small requests late.
+const STREAM_LENGTH: f64 = STREAM_LEAD + 1.1;
 
 /// A state of a target's files that a built-in job needs.
 #[derive(PartialEq, Eq, Hash)]
@@ -70,6 +74,7 @@ impl Ladder<'_> {
             let rounds = rounds(job, session);
             let seconds = match job.kind {
                 Kind::Timed | Kind::Settled => runtime.as_secs_f64(),
+                Kind::Loaded => runtime.as_secs_f64() * STREAM_LENGTH,
                 Kind::Sustained => sustain.as_secs_f64(),
                 Kind::Updated => (sustain + runtime).as_secs_f64(),
                 Kind::OnePass | Kind::NewFiles => file_bytes as f64 / TYPICAL_BYTES_PER_SECOND,
@@ -184,12 +189,29 @@ impl Ladder<'_> {
         if job.kind == Kind::Sustained { self.options.sustain } else { self.options.runtime }
     }
 
+    /// The size of each of the two files of a job under load.
+    fn loaded_file_bytes(&self) -> u64 {
+        self.options.file_bytes / 2
+    }
+
     /// The measured sections of a job, with the sizes and durations of one round.
     fn sections(&self, job: &Job, round: u32, rounds: u32) -> Vec<Section> {
         let mut sections = job.measured.clone();
         for section in &mut sections {
             match job.kind {
                 Kind::User(_) => {}
+                Kind::Loaded => {
+                    let runtime = |share: f64| format!("{}ms", self.options.runtime.mul_f64(share).as_millis());
+                    section.set("size", self.loaded_file_bytes());
+                    if section.name == job.name {
+                        section.set("new_group", 1);
+                        // With ramp_time, one slow request would delay the measurement until the stream has ended.
+                        section.set("startdelay", runtime(STREAM_LEAD));
+                        section.set("runtime", runtime(1.0));
+                    } else {
+                        section.set("runtime", runtime(STREAM_LENGTH));
+                    }
+                }
                 Kind::FirstWrite => {
                     let offset = |round: u32| self.options.file_bytes / MIB * u64::from(round) / u64::from(rounds) * MIB;
                     section.set("offset", offset(round));
@@ -228,7 +250,8 @@ impl Ladder<'_> {
         };
         let mut sample = self.call(job, target, sections, &session.common.stop, run)?;
         let rates = sample.timeline.iter_mut().flat_map(|timeline| &mut timeline.rates);
-        rates.chain([&mut sample.value]).for_each(|rate| *rate /= (1 + target.alike.len()) as f64);
+        let total = sample.stream_mib_per_second.as_mut().unwrap_or(&mut sample.value);
+        rates.chain([total]).for_each(|rate| *rate /= (1 + target.alike.len()) as f64);
         sample.device_bytes = transferred();
         sample.seeks = emulator::seeks(&self.emulated).and_then(|seeks| seeks.checked_sub(seeks_before?));
         // A reader can start compaction too. While a host is down, deletions do not end.
@@ -264,11 +287,16 @@ impl Ladder<'_> {
         let FioOptions { file_bytes, runtime, sustain, .. } = self.options;
         let (mut dir, timeout) = match job.kind {
             Kind::User(file) => (target.path.join(format!("job{file}")), Duration::MAX),
-            _ => (target.path.clone(), PATIENCE + runtime + sustain + Duration::from_secs(file_bytes / BYTES_PER_SECOND_MIN)),
+            _ => (target.path.clone(), PATIENCE + 2 * runtime + sustain + Duration::from_secs(file_bytes / BYTES_PER_SECOND_MIN)),
         };
         if is_block_device(&target.path) {
             dir = self.work.into();
             sections.iter_mut().for_each(|section| redirect(section, &target.path));
+            if job.kind == Kind::Loaded
+                && let [_stream, small] = &mut sections[..]
+            {
+                small.set("offset", self.loaded_file_bytes());
+            }
         } else if !dir.exists() {
             std::fs::create_dir(&dir)?;
         }

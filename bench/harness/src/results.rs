@@ -129,6 +129,9 @@ pub struct Row {
     pub limited_by: Option<String>,
     /// Of the mount's servers. Only `bench ceiling` sets it.
     pub busiest_thread: Option<BusiestThread>,
+    /// The figures are the median latency of small requests beside a streaming writer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub under_load: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -148,6 +151,8 @@ pub struct Buffer {
 
 /// The unit of elapsed times.
 pub const MILLISECONDS: &str = "ms";
+/// The unit of latencies.
+pub const MICROSECONDS: &str = "µs";
 /// The unit of work counters.
 pub const PER_OPERATION: &str = "per op";
 
@@ -158,7 +163,7 @@ impl Row {
     }
 
     pub fn lower_is_better(&self) -> bool {
-        [MILLISECONDS, PER_OPERATION].contains(&self.unit.as_str())
+        [MILLISECONDS, MICROSECONDS, PER_OPERATION].contains(&self.unit.as_str())
     }
 
     pub fn column(&self, name: &str) -> Option<&Column> {
@@ -190,6 +195,10 @@ pub struct Column {
     pub commands_per_op: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_reads_per_op: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream_mib_per_second: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub requests_per_round: Option<f64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]

@@ -28,6 +28,20 @@ fn combine(devices: &[Series], alike: usize, code: &str) -> Option<(f64, Vec<Sam
     Some((overhead, (0..devices[0].len()).map(|round| Sample { value: sum(round) / overhead, ..Sample::default() }).collect()))
 }
 
+/// The overhead, and the rounds of all devices in one series. One request uses one device, so only the streams add up.
+fn combine_loaded(devices: &[Series], alike: usize, code: &str) -> Option<(f64, Vec<Sample>)> {
+    let overhead = 1.0 + parity_share(code)?;
+    let streams = devices.iter().map(|device| device.median(|sample| sample.stream_mib_per_second)).sum::<Option<f64>>()?;
+    let pooled = |sample: &Sample| Sample {
+        value: sample.value,
+        ops: sample.ops,
+        latency_us: sample.latency_us.clone(),
+        stream_mib_per_second: Some(streams * alike as f64 / overhead),
+        ..Sample::default()
+    };
+    Some((overhead, devices.iter().flat_map(Series::rounds).map(pooled).collect()))
+}
+
 /// Each measured device stands for `alike` devices.
 pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     let measured = cell.series.iter().take_while(|series| is_raw(&series.name)).count();
@@ -35,7 +49,12 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     if devices > 1 {
         cell.series[0].name = raw_name(0, devices);
         session.note("Disk is the sum of Disk 1, Disk 2 and so on. For writes it is divided by the code's overhead, (K+M)/K.");
-        let (overhead, samples) = combine(&cell.series[..measured], alike, &session.environment.code).unzip();
+        let (overhead, samples) = if cell.row.under_load {
+            session.note("Under load, each disk had its own stream, and the latency of Disk is the median of the disks.");
+            combine_loaded(&cell.series[..measured], alike, &session.environment.code).unzip()
+        } else {
+            combine(&cell.series[..measured], alike, &session.environment.code).unzip()
+        };
         cell.row.overhead = overhead;
         cell.series.rotate_left(measured);
         cell.series.insert(0, Series { name: "raw".into(), samples });
@@ -45,15 +64,17 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
         session.note("The filesystem is in memory, so no write is durable and there are no percentages.");
     }
     let comparable = !in_memory && !session.environment.other_device;
-    let usage = Usage::of(&cell);
-    cell.row.busiest_thread = busiest_thread(&cell);
+    // Limits and ceilings apply to rates.
+    let is_rate = !cell.row.under_load;
+    let usage = Usage::of(&cell).filter(|_| is_rate);
+    cell.row.busiest_thread = busiest_thread(&cell).filter(|_| is_rate);
     let mut row = cell.finish();
     for column in &mut row.columns {
         let on_one_of_several = devices > 1 && (is_raw(&column.name) || column.name == "pass");
         column.percent = column.percent.filter(|_| comparable && !on_one_of_several);
     }
     let [raw, pass, mount] = ["raw", "pass", "mount"].map(|name| row.column(name).cloned().unwrap_or_default());
-    if pass.percent.is_some_and(|percent| percent > 120.0) {
+    if is_rate && pass.percent.is_some_and(|percent| percent > 120.0) {
         session.note("FUSE only beat Disk by over 20 % in some jobs. Disk is no ceiling there, so compare Holdfast with FUSE only.");
     }
     let row = Row {
@@ -90,6 +111,18 @@ mod tests {
         assert_eq!([100, 40, 0].map(|written| row(&targets, written, "").percent), [75.0, 60.0, 50.0].map(Some));
         targets[1].1 = None;
         assert_eq!(row(&targets, 100, "").raw, None);
+    }
+
+    #[test]
+    fn under_load_the_streams_of_several_devices_add_up_and_their_latencies_do_not() {
+        let mut session = Session::start(Default::default()).unwrap();
+        session.environment.code = "4+2".into();
+        let mut cell = Cell::new(Row { under_load: true, unit: "µs".into(), ..Row::default() }, 1.0);
+        for (name, value) in [("raw.1", 100.0), ("raw.2", 300.0), ("mount", 800.0)] {
+            *cell.samples(name) = Some(vec![Sample { value, stream_mib_per_second: Some(30.0), ..Sample::default() }]);
+        }
+        let row = finish(cell, 3, &mut session);
+        assert_eq!((row.raw.unwrap().median, row.percent, row.columns[0].stream_mib_per_second), (200.0, Some(25.0), Some(120.0)));
     }
 
     #[test]

@@ -1,22 +1,24 @@
 //! What the report of a ceiling leads with, and how it groups its jobs.
 
-use super::{median, number};
-use crate::results::{Benchmark, Results, Row};
+use super::{loaded, median, number};
+use crate::results::{Benchmark, Results, Row, Stats};
 
-/// The leading figures. Each shows the first of its jobs that has a rate.
-const LEADS: [(&str, &[&str]); 4] = [
+/// The leading figures. Each shows the first of its jobs that has a result.
+const LEADS: [(&str, &[&str]); 5] = [
     ("Streaming reads", &["seq-read", "seq-read-x4", "buffered-read-2m"]),
     ("Streaming writes", &["seq-write", "first-write", "seq-write-x4"]),
     ("Small reads", &["randread-qd32", "randread-qd1", "randread-x4"]),
     ("Durable writes", &["randwrite-qd1-fdatasync", "randwrite-qd32-fdatasync", "seq-write-fdatasync"]),
+    ("Latency under load", &["loaded-randread", "loaded-randwrite-sync"]),
 ];
 
 /// In the order of the report. A job belongs to the group with the longest prefix of its name.
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Streaming", &["first-write", "seq-", "buffered-read-"]),
     ("Random reads", &["randread-"]),
     ("Random writes", &["randwrite-", "mixed-"]),
     ("Durable writes", &["seq-write-fdatasync", "randwrite-qd1-fdatasync", "randwrite-qd32-fdatasync"]),
+    ("Latency under load", &["loaded-"]),
     ("Small files", &["small-files-"]),
     ("Sustained overwrites", &["sustained-", "aged-", "settled-", "updated-"]),
     ("One host down", &["degraded-"]),
@@ -27,18 +29,35 @@ const GROUPS: [(&str, &[&str]); 8] = [
 const LIMITS: [(&str, &str); 5] =
     [("the devices", "the disks"), ("the CPU", "the CPU"), ("FUSE", "FUSE"), ("the thread", "one thread"), ("latency", "latency")];
 
+/// At most four figures. If all five were measured, the reads stand for streaming.
 pub fn leads(results: &Results) -> Vec<(&'static str, &Row)> {
     let measured = |job: &&str| results.rows.iter().find(|row| row.job == *job && row.mount.is_some());
-    LEADS.iter().filter_map(|(title, jobs)| Some((*title, jobs.iter().find_map(measured)?))).collect()
+    let mut leads = Vec::from_iter(LEADS.iter().filter_map(|(title, jobs)| Some((*title, jobs.iter().find_map(measured)?))));
+    if leads.len() == LEADS.len() {
+        leads.retain(|(title, _)| *title != "Streaming writes");
+    }
+    leads
 }
 
-/// The mount's rate with its unit.
-pub fn rate(row: &Row) -> String {
-    if row.mount.is_some() { format!("{} {}", median(&row.mount), row.unit) } else { "failed".into() }
+/// The jobs that the findings count. Those under load have no rate and no limit.
+pub fn counted(results: &Results) -> impl Iterator<Item = &Row> {
+    results.rows.iter().filter(|row| !row.under_load)
+}
+
+pub fn with_unit(row: &Row, stats: Stats) -> String {
+    if row.under_load { loaded::time(stats.median) } else { format!("{} {}", number(stats.median), row.unit) }
+}
+
+/// The mount's rate or latency, with its unit.
+pub fn result(row: &Row) -> String {
+    row.mount.map_or("failed".into(), |stats| with_unit(row, stats))
 }
 
 /// The disk's rate, and the mount's share of it if the two are comparable.
 pub fn beside_disk(row: &Row) -> String {
+    if row.under_load {
+        return loaded::beside_disk(row);
+    }
     let disk = format!("{} {}", median(&row.raw), row.unit);
     match row.percent {
         Some(percent) => format!("{} % of the disk's {disk}", number(percent)),
@@ -74,7 +93,7 @@ pub fn main_limit(results: &Results) -> Option<String> {
     counts.sort_by_key(|(_, jobs)| std::cmp::Reverse(*jobs));
     let (first, jobs) = counts.first()?;
     let second = counts.get(1).map(|(second, jobs)| format!(", and by {second} in {jobs}")).unwrap_or_default();
-    Some(format!("On this machine, Holdfast is limited by {first} in {jobs} of {} jobs{second}.", results.rows.len()))
+    Some(format!("On this machine, Holdfast is limited by {first} in {jobs} of {} jobs{second}.", counted(results).count()))
 }
 
 /// Reads are slow only until compaction has rewritten an overwritten file, so that figure never stands alone.

@@ -1,7 +1,7 @@
 //! `report.html`: one file, charts as inline SVG, readable in light and dark.
 
 use super::tables::{Table, conditions, detailed, details, figure, findings, noise, parity_percent, summary, targets};
-use super::{ceiling, charts, facts, introduction, legend, median, notes, number, subtitle, title, with_shown_names};
+use super::{ceiling, charts, facts, introduction, legend, loaded, notes, number, subtitle, title, with_shown_names};
 use crate::results::{Benchmark, Results, Row};
 
 const STYLE: &str = include_str!("report.css");
@@ -42,8 +42,8 @@ pub fn html(results: &Results) -> String {
 
 fn leads(results: &Results) -> String {
     let card = |(title, row): (&str, &Row)| {
-        let rate = element("strong", &ceiling::rate(row));
-        let parts = [element("h2", title), rate, element("p", &ceiling::beside_disk(row)), element("small", row.label())];
+        let result = element("strong", &ceiling::result(row));
+        let parts = [element("h2", title), result, element("p", &ceiling::beside_disk(row)), element("small", row.label())];
         format!("<div>\n{}</div>\n", parts.concat())
     };
     let cards: String = ceiling::leads(results).into_iter().map(card).collect();
@@ -54,14 +54,29 @@ fn leads(results: &Results) -> String {
 fn job_line(results: &Results, row: &Row) -> String {
     let parity = parity_percent(results).filter(|_| row.unit == "MiB/s" && row.job.contains("write"));
     let peers = targets(results).into_iter().filter(|name| !["raw", "pass", "mount"].contains(name)).filter_map(|name| row.column(name));
-    let mut remarks = Vec::from_iter(peers.map(|peer| format!("{}: {}", peer.name, figure(peer))));
+    let mut remarks = Vec::new();
+    if row.under_load {
+        remarks.push("The median latency, its 99th percentile, and the rate of the stream".into());
+    }
+    for peer in peers {
+        let first = match peer.stats {
+            Some(stats) if row.under_load => loaded::time(stats.median),
+            _ => figure(peer),
+        };
+        remarks.push(format!("{}: {}", peer.name, [vec![first], loaded::remarks(row, &peer.name)].concat().join(", ")));
+    }
     if parity.zip(row.percent).is_some_and(|(limit, percent)| percent > limit) {
         remarks.push("This is above the parity limit, so Disk may be understated".into());
     }
     let remarks: String = remarks.iter().map(|remark| element("small", remark)).collect();
     let share = row.percent.map_or("–".into(), |percent| format!("{} %", number(percent)));
-    let disk = if row.raw.is_some() { format!("{} {}", median(&row.raw), row.unit) } else { "–".into() };
-    let cells = [share, ceiling::rate(row), disk, ceiling::limit(row).unwrap_or("–").into()].map(|cell| element("span", &cell));
+    let disk = row.raw.map_or("–".into(), |stats| ceiling::with_unit(row, stats));
+    let cell = |target: &str, text: &str| {
+        let below: String = loaded::remarks(row, target).iter().map(|remark| element("small", remark)).collect();
+        format!("<span>{}{below}</span>\n", escape(text))
+    };
+    let limit = ceiling::limit(row).unwrap_or("–");
+    let cells = [element("span", &share), cell("mount", &ceiling::result(row)), cell("raw", &disk), element("span", limit)];
     format!("<span>{}{remarks}</span>{}{}", escape(row.label()), charts::share(row, parity), cells.concat())
 }
 

@@ -8,7 +8,7 @@ pub fn markdown(results: &Results) -> String {
     let mut blocks = vec![format!("# {}", title(results)), escape(&subtitle(&results.environment))];
     blocks.extend(noise(results).map(|line| format!("> {line}")));
     let lead = |(title, row): (&str, &Row)| {
-        format!("- {title}: **{}**, {} ({})", escape(&ceiling::rate(row)), escape(&ceiling::beside_disk(row)), escape(row.label()))
+        format!("- {title}: **{}**, {} ({})", escape(&ceiling::result(row)), escape(&ceiling::beside_disk(row)), escape(row.label()))
     };
     blocks.push(ceiling::leads(results).into_iter().map(lead).collect::<Vec<_>>().join("\n"));
     blocks.extend(findings(results).iter().map(|line| escape(line)));

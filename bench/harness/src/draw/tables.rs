@@ -1,6 +1,6 @@
 //! The sentences and tables of a report, as plain text.
 
-use super::{ceiling, median, number, optional, shown_name, with_range};
+use super::{ceiling, loaded, median, number, optional, shown_name, with_range};
 use crate::results::{Benchmark, Column, Latency, Results, Row, median_of};
 
 pub struct Table {
@@ -81,7 +81,8 @@ fn outcomes(results: &Results) -> Vec<String> {
     }
     let targets = targets(results);
     let sentence = |name: &&str| {
-        let mut jobs: Vec<(f64, &str)> = results.rows.iter().filter_map(|row| Some((row.column(name)?.percent?, row.label()))).collect();
+        let mut jobs: Vec<(f64, &str)> =
+            ceiling::counted(results).filter_map(|row| Some((row.column(name)?.percent?, row.label()))).collect();
         jobs.sort_by(|a, b| a.0.total_cmp(&b.0));
         let median = number(median_of(&jobs.iter().map(|job| job.0).collect::<Vec<_>>())?);
         let range = match jobs[..] {
@@ -108,7 +109,8 @@ pub fn figure(column: &Column) -> String {
 pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
     let targets = targets(results);
     let line = |row: &Row| {
-        let mut line = vec![name(row).to_string(), row.unit.clone()];
+        let unit = if row.under_load { format!("p50 {}", row.unit) } else { row.unit.clone() };
+        let mut line = vec![name(row).to_string(), unit];
         line.extend(targets.iter().map(|name| row.column(name).map_or("–".into(), figure)));
         line.push(row.regressed.map_or("–", |regressed| if regressed { "FAIL" } else { "ok" }).into());
         line.push(ceiling::limit(row).unwrap_or_default().into());
@@ -122,12 +124,24 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
     let names = Vec::from_iter(targets.iter().map(|name| shown_name(results, name)));
     let mut head = vec!["job", "unit"];
     head.extend(names.iter().map(String::as_str).chain(["verdict", "limited by"]).chain(counts.iter().map(String::as_str)));
+    let further_line = |row: &Row, labels: [&str; 2], pick: fn(&Column) -> Option<f64>| {
+        let mut line = Vec::from(labels.map(String::from));
+        line.extend(targets.iter().map(|name| optional(row.column(name).and_then(pick), "")));
+        line.resize(head.len(), String::new());
+        line
+    };
     let mut lines = Vec::new();
     for (title, rows) in ceiling::groups(results) {
         if !title.is_empty() {
             lines.push(std::iter::once(title.to_string()).chain(vec![String::new(); head.len() - 1]).collect());
         }
-        lines.extend(rows.into_iter().map(line));
+        for row in rows {
+            lines.push(line(row));
+            if row.under_load {
+                lines.push(further_line(row, ["", "p99 µs"], loaded::p99_us));
+                lines.push(further_line(row, ["  the stream", "MiB/s"], |column| column.stream_mib_per_second));
+            }
+        }
     }
     Table::new(&head, lines.into_iter(), 2, 2 + targets.len())
 }
@@ -142,6 +156,7 @@ pub fn details(row: &Row) -> Table {
         line.extend([column.device_bytes_per_byte, column.settled_bytes_per_byte].map(|traffic| optional(traffic, "×")));
         line.extend([column.client_cpu_us_per_op, column.server_cpu_us_per_op].map(|cost| optional(cost, "")));
         line.push(optional(column.bytes_per_seek.map(|bytes| bytes / 1024.0), ""));
+        line.extend([column.requests_per_round, column.stream_mib_per_second].map(|figure| optional(figure, "")));
         line
     };
     let head = [
@@ -157,6 +172,8 @@ pub fn details(row: &Row) -> Table {
         "client CPU µs/op",
         "server CPU µs/op",
         "KiB per seek",
+        "requests per round",
+        "stream MiB/s",
     ];
     Table::new(&head, row.columns.iter().map(line), 1, 2)
 }

@@ -9,7 +9,7 @@ const GAP: &str = "  ";
 
 /// The leading figures, the findings, one aligned line per job, then the notes.
 pub fn terminal(results: &Results) -> String {
-    let lead = |(title, row)| format!("{title:<16}{GAP}{:>14}{GAP}{}\n", ceiling::rate(row), ceiling::beside_disk(row));
+    let lead = |(title, row)| format!("{title:<18}{GAP}{:>14}{GAP}{}\n", ceiling::result(row), ceiling::beside_disk(row));
     let mut blocks: Vec<String> = vec![
         noise(results).iter().map(|line| wrapped(line, "")).collect(),
         ceiling::leads(results).into_iter().map(lead).collect(),

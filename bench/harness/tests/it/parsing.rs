@@ -2,6 +2,7 @@
 
 use holdfast_bench_harness::Job;
 use holdfast_bench_harness::for_tests::{embedded, parse};
+use serde_json::json;
 
 fn job(name: &str) -> Job {
     embedded().into_iter().find(|j| j.name == name).unwrap()
@@ -28,6 +29,22 @@ fn many_writers_are_one_group_and_the_prepare_step_is_not_among_them() {
     assert_eq!((run.value.round(), run.ops), (62306.0, 62368));
     // Shares are of 32 seconds.
     assert_eq!(run.client_cpu_us.unwrap().round(), 1_411_000.0);
+}
+
+#[test]
+fn a_job_under_load_has_the_latency_of_its_small_requests_and_needs_its_stream() {
+    let group = |name: &str, ns: u64| {
+        let percentile = json!({ "50.000000": ns, "99.000000": 2 * ns, "99.900000": 3 * ns });
+        let write = json!({ "total_ios": 7, "bw_bytes": ns << 20, "lat_ns": { "percentile": percentile } });
+        json!({ "jobname": name, "error": 0, "usr_cpu": 1, "sys_cpu": 1, "job_runtime": ns, "write": write })
+    };
+    let job = job("loaded-randwrite-sync");
+    let mut report = json!({ "jobs": [group("stream", 9000), group(&job.name, 2000)] });
+    let run = parse(&report.to_string(), &job).unwrap();
+    assert_eq!((run.value, run.latency_us["write"].p99, run.ops, run.stream_mib_per_second), (2.0, 4.0, 7, Some(9000.0)));
+    report["jobs"][0]["error"] = 28.into();
+    let error = format!("{:#}", parse(&report.to_string(), &job).unwrap_err());
+    assert!(error.contains("section stream") && error.contains("No space left"), "{error}");
 }
 
 #[test]

@@ -4,11 +4,21 @@ use holdfast_bench_harness::for_tests::{add_settled_read, embedded, terminal};
 use holdfast_bench_harness::{Results, Row, render, render_beside};
 
 const RESULTS: &str = include_str!("golden/results.json");
+/// Invented figures for the jobs under load.
+const LOADED: &str = include_str!("golden/loaded.json");
 
 #[test]
 fn reports_are_the_golden_ones() {
     let rendered = render(RESULTS).unwrap();
-    for (name, text) in [("report.md", &rendered.markdown), ("report.html", &rendered.html)] {
+    let loaded = render(LOADED).unwrap();
+    let printed = terminal(&serde_json::from_str(LOADED).unwrap());
+    for (name, text) in [
+        ("report.md", &rendered.markdown),
+        ("report.html", &rendered.html),
+        ("loaded.md", &loaded.markdown),
+        ("loaded.html", &loaded.html),
+        ("loaded.txt", &printed),
+    ] {
         let path = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/it/golden").join(name);
         if std::env::var_os("BLESS").is_some() {
             std::fs::write(&path, text).unwrap();
@@ -82,7 +92,12 @@ fn all_jobs() -> Results {
     add_settled_read(&mut jobs);
     let measured = results.rows[0].clone();
     results.rows.clear();
+    let loaded: Results = serde_json::from_str(LOADED).unwrap();
     for job in jobs {
+        if let Some(row) = loaded.rows.iter().find(|row| row.job == job.name) {
+            results.rows.push(row.clone());
+            continue;
+        }
         let (percent, limit) = if job.name == "aged-read" { (6.0, "the thread data-2") } else { (60.0, "the CPU") };
         let row = Row { job: job.name, title: job.claim, unit: job.unit.into(), ..measured.clone() };
         results.rows.push(Row { percent: Some(percent), limited_by: Some(limit.into()), ..row });
@@ -99,9 +114,10 @@ fn a_ceiling_leads_with_four_figures_and_its_limit_and_folds_the_details() {
     let parts = [
         "Streaming reads",
         "60 % of the disk's",
-        "Streaming writes",
         "Small reads",
         "Durable writes",
+        "Latency under load",
+        "median, p99 48 ms; the disk takes 800 µs, p99 3.2 ms",
         "limited by the CPU in 28 of 29 jobs, and by one thread in 1.",
         "6 % straight after random overwrites, and 60 % after a pause",
         "large &lt;writes",
@@ -111,10 +127,26 @@ fn a_ceiling_leads_with_four_figures_and_its_limit_and_folds_the_details() {
     ];
     for text in [&rendered.html, &rendered.markdown] {
         assert!(parts.map(|part| text.find(part).expect(part)).is_sorted());
+        assert!(!text.contains("Streaming writes"));
     }
     let unfolded: String = rendered.html.split("</details>").map(|part| part.split("</summary>").next().unwrap()).collect();
     assert_eq!(unfolded.matches("<summary class=\"job\">").count(), results.rows.len());
     assert!(["<svg", "<table", "data-2"].iter().all(|detail| rendered.html.contains(detail) && !unfolded.contains(detail)));
+}
+
+#[test]
+fn results_without_a_job_under_load_keep_their_four_figures() {
+    let html = render(include_str!("../../../results/mount.json")).unwrap().html;
+    assert_eq!(html.matches("<strong>").count(), 4);
+}
+
+#[test]
+fn a_latency_is_not_set_beside_an_unrelated_or_failed_disk() {
+    let mut results: Results = serde_json::from_str(LOADED).unwrap();
+    results.rows[0].percent = None;
+    assert!(terminal(&results).contains("12 ms  median, p99 48 ms; not comparable with the disk\n"));
+    results.rows[0].raw = None;
+    assert!(terminal(&results).contains("12 ms  median, p99 48 ms; the disk has no figure\n"));
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Whole runs over plain folders with a stand-in for fio, which notes how it was called and answers with figures that
 //! depend on the folder.
 
-use holdfast_bench_harness::for_tests::{Buffers, Fio, Ladder, Session, Target, add_settled_read, embedded};
+use holdfast_bench_harness::for_tests::{Buffers, Fio, Ladder, Session, Target, add_settled_read, embedded, parse};
 use holdfast_bench_harness::{Common, FioOptions, Row};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 /// Appends a line to `calls` for each call, and fails in the directory `full`.
@@ -130,6 +131,22 @@ fn fio_runs_parallel_streams_and_small_files_and_only_the_last_set_stays() {
         assert!(row.columns[0].latency_us.values().next().unwrap().mean.unwrap() > 0.0);
         let noted = session.environment.notes.iter().any(|note| note.contains("no contiguous buffer"));
         assert_eq!(row.buffer.unwrap().contiguous, !noted);
+    }
+}
+
+#[test]
+fn the_files_of_the_jobs_under_load_run_by_hand_and_belong_to_a_quick_run() {
+    for name in ["loaded-randread", "loaded-randwrite-sync"] {
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let text = std::fs::read_to_string(format!("{}/../../fio-jobs/{name}.fio", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let short = text.replace("size=512m", "size=2m").replace("runtime=10", "runtime=300ms").replace("runtime=11", "runtime=330ms");
+        std::fs::write(dir.path().join("job.fio"), short).unwrap();
+        let output = Command::new("fio").args(["--output-format=json", "job.fio"]).current_dir(&dir).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        let job = embedded().into_iter().find(|job| job.name == name).unwrap();
+        let run = parse(&String::from_utf8_lossy(&output.stdout), &job).unwrap();
+        assert!(run.value > 0.0 && run.stream_mib_per_second > Some(0.0) && job.is_quick(), "{run:?}");
+        assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 3, "the job file and the two prepared files");
     }
 }
 
