@@ -319,6 +319,7 @@ def peer_contests(parts: list[Part]) -> list[Contest]:
 
 def provenance(runs: list[tuple[str, Part]]) -> list[str]:
     """The commit and the machine once, and the sizes of each section's runs."""
+
     def sections(key: Callable[[Part], Any]) -> dict[Any, str]:
         groups: dict[Any, list[str]] = {}
         for title, part in runs:
