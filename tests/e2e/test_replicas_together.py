@@ -140,7 +140,7 @@ def test_every_bucket_is_checked_before_one_changes(site):
     assert "no copy of the source's S3 keys" in refusal(b, "replica", "promote", *from_a, "--with-keys")
     a.s3().put_object(Bucket="slow", Key="large", Body=bytes(range(256)) * (1 << 17))
     cli(b, "replica", "create", *source(site, a, "a", ["slow"]), "--limit", "64K")
-    assert "slow: the replica has no complete point" in refusal(b, "replica", "promote", *from_a)
+    assert "slow: the replica has no complete snapshot" in refusal(b, "replica", "promote", *from_a)
     assert "promoted" not in states(b).values()
     cli(b, "replica", "promote", "home", "shared")
     assert [bucket for bucket, state in states(b).items() if state == "promoted"] == ["home", "shared"]

@@ -146,7 +146,8 @@ conditions! {
     Warning ReplicaFailing(bucket: String) "the replica {bucket} has stopped; `holdfast replica status {bucket}` says why";
     Warning ReplicaBehind(bucket: String, minutes: i64) "the replica {bucket} may lack the changes of the last {minutes} min";
     Warning ReplicaPointHeld(bucket: String, point: String)
-        "much of the source of {bucket} was removed or rewritten after {point}; that point stays until `holdfast replica release {bucket}`";
+        "much of the source of {bucket} was removed or rewritten after {point}; that snapshot is pinned until `holdfast replica release {bucket}`"
+        or "much of the source of {bucket} was removed or rewritten after {point}; that point stays until `holdfast replica release {bucket}`";
     Warning ReplicaDiffers(bucket: String, count: u64)
         "the replica {bucket} differed from its source in {count} items; run `holdfast replica verify {bucket} --deep`";
     Warning ReplicaUnverified(bucket: String) "the verification of the replica {bucket} is overdue";

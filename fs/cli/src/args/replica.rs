@@ -22,7 +22,7 @@ pub enum Replica {
         #[arg(long, value_name = "K+M")]
         code: Option<String>,
     },
-    /// Show the replicas with their lag, and the points that this cluster keeps for others
+    /// Show the replicas with their lag, and the snapshots that this cluster keeps for others
     #[command(aliases = ["list", "ls"], after_help = "Example:\n  holdfast replica status home --data ./copy")]
     Status {
         /// Show the details of this replica
@@ -34,24 +34,24 @@ pub enum Replica {
         #[arg(long)]
         json: bool,
     },
-    /// Copy what has changed now, and wait for it. The round continues if you interrupt the command
+    /// Copy what has changed now, and wait for it. The sync continues if you interrupt the command
     #[command(after_help = "Example:\n  holdfast replica sync home --data ./copy")]
     Sync {
         #[command(flatten)]
         which: Selection,
-        /// Compare everything, after the source was restored or recreated. Existing points stay
+        /// Compare everything, after the source was restored or recreated. Existing snapshots stay
         #[arg(long)]
         resync: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Compare the newest point with the source. The exit status is 1 if they differ
+    /// Compare the newest snapshot with the source. The exit status is 1 if they differ
     #[command(after_help = "Example:\n  holdfast replica verify home --deep --data ./copy")]
     Verify {
         #[command(flatten)]
         of: OfBucket,
-        /// Also read all data at both sites, and copy what differs into a new point
+        /// Also read all data at both sites, and copy what differs into a new snapshot
         #[arg(long)]
         deep: bool,
         /// Print JSON
@@ -67,13 +67,13 @@ pub enum Replica {
         #[command(flatten)]
         options: Options,
     },
-    /// Stop scheduled rounds and the expiry of points
+    /// Stop scheduled syncs and the expiry of snapshots
     #[command(after_help = "Example:\n  holdfast replica pause home --data ./copy")]
     Pause(OfBucket),
     /// Continue after a pause
     #[command(after_help = "Example:\n  holdfast replica resume home --data ./copy")]
     Resume(OfBucket),
-    /// Let the points expire that were held because a round removed or rewrote half of the bucket
+    /// Let the snapshots expire that were pinned because a sync removed or rewrote half of the bucket
     #[command(after_help = "Example:\n  holdfast replica release home --data ./copy")]
     Release {
         #[command(flatten)]
@@ -88,16 +88,16 @@ pub enum Replica {
     Promote {
         #[command(flatten)]
         which: Selection,
-        /// An earlier point from `holdfast snapshot list` [default: the newest]
-        #[arg(long, value_name = "POINT", conflicts_with_all = ["all", "with_keys"])]
+        /// An earlier snapshot from `holdfast snapshot list` [default: the newest]
+        #[arg(long, value_name = "SNAPSHOT", conflicts_with_all = ["all", "with_keys"])]
         at: Option<String>,
         /// Also apply the source's policy, ACLs, CORS rules, lifecycle rules and quotas
         #[arg(long)]
         with_settings: bool,
-        /// Also activate the source's S3 keys of the last round, for the promoted buckets only
+        /// Also activate the source's S3 keys of the last sync, for the promoted buckets only
         #[arg(long)]
         with_keys: bool,
-        /// Promote it even though the other site has newer writes that a round could still copy
+        /// Promote it even though the other site has newer writes that a sync could still copy
         #[arg(long)]
         force: bool,
         /// Print JSON
@@ -156,19 +156,19 @@ pub struct Options {
     /// A token from `holdfast token create --replica` at the source, or - for standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// The time between rounds [default: 5m]
+    /// The time between syncs [default: 5m]
     #[arg(long, value_name = "DURATION", value_parser = period)]
     pub every: Option<Period>,
-    /// How long a point stays after a newer one has arrived [default: 2d]
+    /// How long a snapshot stays after a newer one has arrived [default: 2d]
     #[arg(long, value_name = "DURATION", value_parser = period)]
     pub keep: Option<Period>,
-    /// The same for the last point of each day, or `off` [default: 30d]
+    /// The same for the last snapshot of each day, or `off` [default: 30d]
     #[arg(long, value_name = "DURATION", value_parser = period_or_off)]
     pub keep_daily: Option<Period>,
     /// The time between deep verifications, or `off` [default: 30d]
     #[arg(long, value_name = "DURATION", value_parser = period_or_off)]
     pub verify_every: Option<Period>,
-    /// The most bytes per second that rounds receive, such as 50M [default: none]
+    /// The most bytes per second that syncs receive, such as 50M [default: none]
     #[arg(long, value_name = "SIZE", value_parser = rate)]
     pub limit: Option<u64>,
     /// Do not ask on a terminal

@@ -60,7 +60,7 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
             };
             if removal.permits("release", losses).await? {
                 client.call(api::ReleaseHeldPointsRequest { bucket: of.bucket.clone() }).await?;
-                println!("no point of {} is held any more", of.bucket);
+                println!("no snapshot of {} is pinned any more", of.bucket);
             }
         }
         Replica::Promote { which, at, with_settings, with_keys: false, force, json } if which.buckets.len() == 1 => {
@@ -72,7 +72,7 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
             print(&reply, json, |_| format!("{summary}\nit takes writes now; mount it again where it is mounted\n"))?;
         }
         Replica::Promote { which, at, with_settings, with_keys, force, json } => {
-            ensure!(at.is_none(), UsageError("each bucket has its own points, so --at takes one bucket"));
+            ensure!(at.is_none(), UsageError("each bucket has its own snapshots, so --at takes one bucket"));
             several::promote(which, api::PromoteReplicasRequest { buckets: Vec::new(), with_settings, with_keys, force }, json).await?;
         }
     }
@@ -109,7 +109,7 @@ fn given(options: &Options) -> anyhow::Result<api::ReplicaOptions> {
     let token = options.token_file.as_deref().map(|file| read_any_token(Some(file))).transpose()?.flatten();
     let is_bare = options.keep.as_ref().is_some_and(|keep| keep.text.parse::<f64>().is_ok());
     ensure!(!is_bare, UsageError("--keep needs a unit, as in 30d or 12h"));
-    let keep_daily = options.keep_daily.clone().map(|keep| keep.of_schedule(DAY, "point"));
+    let keep_daily = options.keep_daily.clone().map(|keep| keep.of_schedule(DAY, "snapshot"));
     Ok(api::ReplicaOptions {
         addresses: options.from.iter().flat_map(|from| from.addresses.clone()).collect(),
         source_bucket: options.from.as_ref().and_then(|from| from.bucket.clone()),
@@ -220,7 +220,7 @@ fn schedule(replica: &api::Replica) -> String {
     let words = |seconds: i64| in_words(Duration::from_secs(seconds.unsigned_abs()));
     let daily =
         if replica.keep_daily_s > replica.keep_s { format!(", daily ones for {}", words(replica.keep_daily_s)) } else { String::new() };
-    format!("a round every {}; points stay for {}{daily}", words(replica.every_s), words(replica.keep_s))
+    format!("a sync every {}; snapshots stay for {}{daily}", words(replica.every_s), words(replica.keep_s))
 }
 
 fn lag(replica: &api::Replica) -> Option<String> {
@@ -236,14 +236,14 @@ fn details(replica: &api::Replica) -> String {
     let lines = [
         ("source", Some(replica.source.clone())),
         ("state", Some(activity(replica))),
-        ("point", replica.point.clone()),
+        ("snapshot", replica.point.clone()),
         ("lag", lag(replica)),
-        ("last round", replica.last_round.as_ref().map(traffic)),
+        ("last sync", replica.last_round.as_ref().map(traffic)),
         ("S3 keys", replica.copied_keys.map(|count| format!("{count}, inactive until `holdfast replica promote --with-keys`"))),
         ("verified", Some(verified(replica) + &found)),
         ("schedule", Some(schedule(replica))),
         ("limit", (replica.bytes_per_s > 0).then(|| human(replica.bytes_per_s) + "/s")),
-        ("held", Some(replica.held_points.join(", ")).filter(|held| !held.is_empty())),
+        ("pinned", Some(replica.held_points.join(", ")).filter(|held| !held.is_empty())),
     ];
     lines.into_iter().filter_map(|(name, value)| Some(format!("{name:<11}{}\n", printable(&value?)))).collect()
 }

@@ -50,7 +50,7 @@ async fn check_promotion(r: &CheckPromotions, bucket: &str, service: &Service) -
     let mut warnings = Vec::new();
     if let Some(point) = service.read(|kv| replication::shown(kv, replica.bucket))? {
         if point.role == Role::Empty {
-            return Err("the replica has no complete point yet; name the other buckets instead of --all".into());
+            return Err("the replica has no complete snapshot yet; name the other buckets instead of --all".into());
         }
         let settings = service.read(|kv| replication::received_settings(kv, &point.snapshot))??;
         if let Some(policy) = settings.attributes.0.get(XATTR_BUCKET_POLICY).filter(|_| r.with_settings) {

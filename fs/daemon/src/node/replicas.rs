@@ -161,13 +161,13 @@ async fn sync(r: api::SyncReplicaRequest, service: &Service) -> Result<api::Repl
 call!(api::VerifyReplicaRequest, Metadata, verify, |r| Need::change(&r.bucket).setting(format!("verify the replica {:?}", r.bucket)));
 async fn verify(r: api::VerifyReplicaRequest, service: &Service) -> Result<api::Replica> {
     if get(api::GetReplicaRequest { bucket: r.bucket.clone() }, service).await?.point.is_none() {
-        return Err("the replica has no complete point yet".into());
+        return Err("the replica has no complete snapshot yet".into());
     }
     change(service, &r.bucket, ReplicationChange::RequestVerification { is_deep: r.deep }).await
 }
 
 call!(api::ReleaseHeldPointsRequest, Metadata, release, |r| {
-    Need::change(&r.bucket).changing(format!("release the held points of {:?}", r.bucket))
+    Need::change(&r.bucket).changing(format!("release the pinned snapshots of {:?}", r.bucket))
 });
 async fn release(r: api::ReleaseHeldPointsRequest, service: &Service) -> Result<api::Replica> {
     change(service, &r.bucket, ReplicationChange::ReleaseHeld).await
@@ -340,9 +340,11 @@ pub(crate) fn register_metrics(registry: &mut Registry, replicas: &[api::Replica
         registry.register(name, help, family);
     };
     register("replica_lag_seconds", "The age of the source's oldest change that a replica may lack", |replica| replica.lag_s);
-    register("replica_interval_seconds", "The time between the rounds of a replica", |replica| replica.every_s);
+    register("replica_interval_seconds", "The time between the syncs of a replica", |replica| replica.every_s);
     register("replica_stopped", "Whether the last attempt of a replica has failed", |replica| replica.failure.is_some().into());
-    register("replica_held_points", "Points that stay because a destructive round followed", |replica| replica.held_points.len() as i64);
+    register("replica_held_points", "Snapshots that are pinned because a destructive sync followed", |replica| {
+        replica.held_points.len() as i64
+    });
     register("replica_verification_age_seconds", "The time since a replica was last verified, or else created", verification_age_s);
     register("replica_verification_interval_seconds", "The time between verifications, or 0", |replica| replica.verify_every_s);
     register("replica_differences", "Differences that the last verification found", |replica| differences(replica) as i64);
