@@ -7,7 +7,7 @@ import struct
 
 import pytest
 
-from cluster import Cluster, filesystem, run, wait_for
+from cluster import HOLDFAST, Cluster, filesystem, run, wait_for
 from loopback import cli
 from test_lost_disks import Hosts
 from test_ok_to_stop import answer
@@ -80,6 +80,11 @@ def test_a_voter_with_a_dead_first_disk_is_degraded_on_every_host(work, name, wr
         statuses = wait_for("both failures, in the same words on every host", agreed, 120)
         assert [status["health"] for status in statuses] == ["degraded"] * 3
         assert len(causes(statuses[0])) == 2 and "restart this node" in causes(statuses[0])[1]
+        # The database can fail first, with an error that names no path. The stopped replica then keeps its own line.
+        is_folded = f"{point}/" in causes(statuses[0])[1]
+        for node in nodes:
+            table = run(HOLDFAST, "status", node.data).stdout
+            assert f"on {name} is lost" in table and ("has stopped" not in table) == is_folded, table
         assert "1 of 3 voters would be left" in answer(c, "c")
         unmount(point)
         assert hosts.nodes[name].status()["health"] == "degraded"

@@ -32,7 +32,9 @@ def test_a_lost_disk_leaves_the_usage_as_it_was_and_names_the_next_step(work):
         c.stop()
         shutil.rmtree(Path(c.data, "osd.3"))
         assert c.start().status()["space"]["usable_used"] == pytest.approx(used, rel=0.02)
-        assert "holdfast disk replace osd.3 NEW_DISK" in run(HOLDFAST, "status", c.data).stdout
+        _, cause, fold, following = run(HOLDFAST, "status", c.data).stdout.splitlines()[:4]
+        assert "holdfast disk replace osd.3 NEW_DISK" in cause and "with --all" in fold and not following.startswith(" ")
+        assert "- osd.3 is lost: " in run(HOLDFAST, "status", "--all", c.data).stdout
         run(HOLDFAST, "disk", "replace", "osd.3", Path(work, "new"), "--yes", "--data", c.data)
         wait_for("the rebuild", lambda: c.status()["health"] == "ok")
     finally:

@@ -240,7 +240,9 @@ def test_a_failed_disk_its_recovery_and_a_heartbeat_are_posted(site, receiver):
     posted(receiver, "conditions", reason="start", health="ok")
 
     delete_folder(site.work / "disk3")
-    assert "osd.3" in posted(receiver, "raised", "OsdLost", reason="change", health="degraded")["text"]
+    message = posted(receiver, "raised", "OsdLost", reason="change", health="degraded")
+    [cause] = [cause for cause in message["causes"] if cause["severity"] == "degraded"]
+    assert "holdfast disk replace osd.3" in cause["text"] and message["text"].splitlines()[1] == cause["text"]
     cli(c, "disk", "replace", "3", site.work / "new", "--yes")
     posted(receiver, "conditions", reason="change", health="ok")
     clock.shift(3600)

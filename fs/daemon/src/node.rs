@@ -60,6 +60,7 @@ use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
 pub use repacking::Repacking;
 use status::Reporter;
+pub use status::causes::{Audience, causes};
 pub use status::document::{Osd, Session, Status};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;

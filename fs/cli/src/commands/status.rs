@@ -5,7 +5,7 @@ use crate::args::duration::counted;
 use crate::output::{ago, human, size, span, text, version, when};
 use crate::table::printable;
 use holdfast_fs_daemon::api::Bucket;
-use holdfast_fs_daemon::node::{Osd, Session, Status as Document};
+use holdfast_fs_daemon::node::{Audience, Osd, Session, Status as Document, causes};
 use holdfast_fs_daemon::{Severity, WorkerStatus, for_terminal};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
@@ -29,12 +29,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     let is_remote_mount = s["connected"].is_boolean();
     // A remote mount may not know the health.
     let mut lines = vec![("health", text(&json["health"]))];
-    for (severities, label) in
-        [(&[Severity::Ok, Severity::Degraded, Severity::Failed][..], ""), (&[Severity::Warning], "warning"), (&[Severity::Note], "note")]
-    {
-        let conditions = status.verdict.clone().completed().conditions.into_iter();
-        lines.extend(conditions.filter(|found| severities.contains(&found.severity)).map(|found| (label, found.text)));
-    }
+    lines.extend(cause_lines(&status, all));
     lines.extend(dropped_writes(s).map(|warning| ("warning", warning)));
     lines.extend(if is_remote_mount { mount_lines(&status) } else { cluster_lines(&status) });
     lines.push(("release", release(s)));
@@ -92,6 +87,25 @@ type Lines = Vec<(&'static str, String)>;
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
     list.as_array().into_iter().flatten()
+}
+
+/// A line for each cause. Without `all`, the details below it are only counted.
+fn cause_lines(status: &Document, all: bool) -> Lines {
+    let mut lines = Lines::new();
+    for cause in causes(&status.verdict.clone().completed().conditions, status, Audience::Operator) {
+        let label = match cause.severity {
+            Severity::Warning => "warning",
+            Severity::Note => "note",
+            Severity::Ok | Severity::Degraded | Severity::Failed => "",
+        };
+        lines.push((label, cause.text));
+        if all {
+            lines.extend(cause.details.iter().map(|detail| ("", format!("  - {detail}"))));
+        } else if !cause.details.is_empty() {
+            lines.push(("", format!("  ({} with --all)", counted(cause.details.len() as u64, "detail"))));
+        }
+    }
+    lines
 }
 
 fn space_lines(Document { space, more: s, .. }: &Document) -> Lines {

@@ -6,7 +6,7 @@
 use crate::api;
 use crate::node::rates::{History, Rates};
 use crate::node::status::document::{Node, Osd};
-use crate::node::{LocalNode, Status};
+use crate::node::{Audience, LocalNode, Status, causes};
 use holdfast_fs_node::Severity;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
@@ -112,10 +112,16 @@ fn busiest_clients(mut clients: Vec<api::Client>) -> Value {
 fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Rates) -> serde_json::Result<Value> {
     let status = Status::deserialize(json)?;
     let known = paths_with_spaces(&status.osds, dirs);
+    let public = |sentence: &str| without_paths(&with_disk_names(sentence, &status.osds), &known);
+    let mut causes = causes(status.verdict.conditions.iter().filter(|found| found.severity != Severity::Note), &status, Audience::Public);
+    for cause in &mut causes {
+        cause.text = public(&cause.text);
+        cause.details = cause.details.iter().map(|detail| public(detail)).collect();
+    }
     let sentences = |severities: &[Severity]| {
         let wanted =
             severities.iter().flat_map(|severity| status.verdict.conditions.iter().filter(move |found| found.severity == *severity));
-        Value::from_iter(wanted.map(|found| without_paths(&with_disk_names(&found.text, &status.osds), &known)))
+        Value::from_iter(wanted.map(|found| public(&found.text)))
     };
     let node = |Node { entry, release, zone, .. }: &Node| {
         json!({ "id": entry.id, "host": entry.host, "state": entry.state, "voter": entry.voter, "leader": entry.leader,
@@ -137,6 +143,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         "process": Process::deserialize(json)?,
         "reasons": sentences(&[Severity::Failed, Severity::Degraded, Severity::Ok]),
         "warnings": sentences(&[Severity::Warning]),
+        "causes": causes,
         "space": status.space,
         "tolerance": status.tolerance,
         "zone_tolerance": status.zone_tolerance,

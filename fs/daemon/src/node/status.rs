@@ -1,5 +1,6 @@
 //! The document of `holdfast status`. The leader supplies the cluster-wide fields, and the asked process adds its own.
 
+pub mod causes;
 pub(crate) mod clocks;
 pub mod document;
 pub(crate) mod encryption;

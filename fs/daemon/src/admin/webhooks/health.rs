@@ -11,7 +11,8 @@ pub(super) use message::Sender;
 
 use super::poster::Poster;
 use crate::admin::control::{Cluster, Control};
-use holdfast_fs_node::{Condition, Finding, Verdict};
+use crate::node::Status;
+use holdfast_fs_node::Condition;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
 use lasting::{Conditions, Lasting};
@@ -72,10 +73,11 @@ async fn watch(control: &Cluster, poster: &Poster, targets: &Targets) {
         let targets = targets.current(&control.node);
         if targets.is_empty() || !is_responsible && !reporter.as_ref().is_some_and(Reporter::owes_recovery) {
             reporter = None;
-        } else if let Some(found) = observe(control, has_leader).await {
+        } else if let Some(status) = observe(control, has_leader).await {
+            let found = status.verdict.conditions.clone();
             let reporter = reporter.get_or_insert_with(|| Reporter { lasting: Lasting::new(found.clone()), receivers: BTreeMap::new() });
             reporter.lasting.observe(found, Instant::now());
-            reporter.post(poster, &Sender::of(control), targets).await;
+            reporter.post(poster, &Sender::of(control), targets, &status).await;
         }
         if let Ok(leading) = mode.leading() {
             leading.service.set_health_failures(reporter.as_ref().map(Reporter::failures).unwrap_or_default());
@@ -84,13 +86,13 @@ async fn watch(control: &Cluster, poster: &Poster, targets: &Targets) {
 }
 
 /// `None` if the status hangs although there is a leader. The heartbeat then stops.
-async fn observe(control: &Cluster, has_leader: bool) -> Option<Vec<Finding>> {
+async fn observe(control: &Cluster, has_leader: bool) -> Option<Status> {
     let status = timeout(STATUS_TIMEOUT, control.status()).await.ok();
-    let mut verdict: Option<Verdict> = status.and_then(|status| serde_json::from_value(status).ok());
-    if !has_leader && !verdict.iter().flat_map(|verdict| &verdict.conditions).any(|found| found.code == NO_LEADER) {
-        verdict.get_or_insert_default().add("", [Condition::NoLeader(String::new())]);
+    let mut status: Option<Status> = status.and_then(|status| serde_json::from_value(status).ok());
+    if !has_leader && !status.iter().flat_map(|status| &status.verdict.conditions).any(|found| found.code == NO_LEADER) {
+        status.get_or_insert_default().verdict.add("", [Condition::NoLeader(String::new())]);
     }
-    Some(verdict?.conditions)
+    status
 }
 
 impl Reporter {
@@ -106,28 +108,30 @@ impl Reporter {
             .collect()
     }
 
-    async fn post(&mut self, poster: &Poster, sender: &Sender, targets: Vec<Target>) {
+    async fn post(&mut self, poster: &Poster, sender: &Sender, targets: Vec<Target>, status: &Status) {
         self.receivers.retain(|target, _| targets.contains(target));
         for target in targets {
             self.receivers.entry(target).or_default();
         }
         let conditions = self.lasting.conditions();
-        futures::future::join_all(self.receivers.iter_mut().map(|(target, receiver)| receiver.update(poster, sender, target, conditions)))
-            .await;
+        futures::future::join_all(
+            self.receivers.iter_mut().map(|(target, receiver)| receiver.update(poster, sender, target, conditions, status)),
+        )
+        .await;
     }
 }
 
 impl Receiver {
-    async fn update(&mut self, poster: &Poster, sender: &Sender, target: &Target, conditions: &Conditions) {
+    async fn update(&mut self, poster: &Poster, sender: &Sender, target: &Target, conditions: &Conditions, status: &Status) {
         if self.failure.as_ref().is_some_and(|failure| failure.at.elapsed() < failure.pause) {
             return;
         }
         let now_ns = RealClock.wall_ns();
         let body = match &self.knows {
-            None => sender.health_message("start", &Conditions::new(), conditions),
-            Some((known, _)) if !known.keys().eq(conditions.keys()) => sender.health_message("change", known, conditions),
+            None => sender.health_message("start", &Conditions::new(), conditions, status),
+            Some((known, _)) if !known.keys().eq(conditions.keys()) => sender.health_message("change", known, conditions, status),
             Some((_, time_ns)) if now_ns.abs_diff(*time_ns) < HEARTBEAT_NS && self.failure.is_none() => return,
-            Some((known, _)) => sender.health_message("heartbeat", known, conditions),
+            Some((known, _)) => sender.health_message("heartbeat", known, conditions, status),
         };
         match poster.post_new(&target.endpoint(), body).await {
             Ok(()) => *self = Receiver { knows: Some((conditions.clone(), now_ns)), failure: None },

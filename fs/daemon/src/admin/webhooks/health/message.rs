@@ -3,6 +3,7 @@
 use super::lasting::Conditions;
 use crate::admin::control::Cluster;
 use crate::node::status::merge;
+use crate::node::{Audience, Status, causes};
 use holdfast_fs_node::{Finding, Severity};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::date;
@@ -24,19 +25,24 @@ impl Sender {
         self.message(json!({ "type": "test", "text": format!("Holdfast on {}: this is a test", self.host) }))
     }
 
-    pub(super) fn health_message(&self, reason: &str, known: &Conditions, present: &Conditions) -> String {
+    pub(super) fn health_message(&self, reason: &str, known: &Conditions, present: &Conditions, status: &Status) -> String {
         let has = |severity| present.values().any(|found| found.severity == severity);
         let worst = [(Severity::Failed, "failed"), (Severity::Degraded, "degraded")].into_iter().find(|(severity, _)| has(*severity));
         let health = worst.map_or("ok", |(_, word)| word);
         let cleared = only_in(known, present);
+        let mut ended = causes(cleared.iter().copied(), status, Audience::Operator);
+        let current = causes(present.values(), status, Audience::Operator);
+        // A lost disk gets another condition once its shards are rebuilt.
+        ended.retain(|old| current.iter().all(|cause| cause.summary != old.summary));
         let mut lines = vec![format!("Holdfast on {}: {health}", self.host)];
-        lines.extend(present.values().map(|found| found.text.clone()));
-        lines.extend(cleared.iter().map(|found| format!("resolved: {}", found.text)));
+        lines.extend(current.iter().map(|cause| cause.text.clone()));
+        lines.extend(ended.iter().map(|cause| format!("resolved: {}", cause.summary)));
         self.message(json!({
             "type": "health",
             "reason": reason,
             "health": health,
             "conditions": Vec::from_iter(present.values()),
+            "causes": current,
             "raised": only_in(present, known),
             "cleared": cleared,
             "text": lines.join("\n"),

@@ -1,0 +1,65 @@
+use super::*;
+use holdfast_fs_node::Condition;
+use holdfast_objstore_proto::OsdId;
+use serde_json::{Value, json};
+
+fn status(osds: Value, conditions: Vec<Condition>) -> Status {
+    let left = json!({ "hosts": 0, "disks": 1 });
+    let mut status: Status = serde_json::from_value(json!({ "osds": osds, "tolerance": { "data": left, "metadata": left } })).unwrap();
+    status.verdict.add("", conditions);
+    status
+}
+
+/// Each line with the number of its details. It also checks that no condition is dropped.
+fn lines(status: &Status) -> Vec<(String, usize)> {
+    let causes = causes(&status.verdict.conditions, status, Audience::Operator);
+    for found in &status.verdict.conditions {
+        assert!(causes.iter().any(|cause| cause.text.starts_with(&found.text) || cause.details.contains(&found.text)), "{found:?}");
+    }
+    causes.into_iter().map(|cause| (cause.text, cause.details.len())).collect()
+}
+
+fn lost(id: u16) -> Condition {
+    Condition::OsdLost(OsdId(id), "EIO".into())
+}
+
+#[test]
+fn a_dead_disk_is_one_line_and_hides_no_other_disk() {
+    let log = |dir: &str| Condition::LogCopyBehind(format!("the copy of the metadata log in {dir}/meta/wal is lost"));
+    let osds = json!([{ "id": "osd.1", "path": "/d1/osd.1", "drives": [{ "name": "ata-SERIAL" }] }]);
+    let status = status(osds, vec![log("/d10"), lost(1), Condition::StripesWithoutTarget(5), log("/d1")]);
+    let line = "osd.1 is lost (drive ata-SERIAL, /d1): the cluster survives 1 more disk failure; \
+        reconnect the disk and restart, or run `holdfast disk replace osd.1 NEW_DISK`";
+    assert_eq!(lines(&status), [(line.into(), 3), (log("/d10").to_string(), 0)]);
+    assert!(causes(&status.verdict.conditions, &status, Audience::Public)[0].text.starts_with("osd.1 is lost: the cluster"));
+}
+
+#[test]
+fn unreadable_data_comes_first_and_no_line_then_advises_a_replacement() {
+    let paths = ["/d/osd.0", "/d/osd.1", "/dev/sda", "/dev/sdb"].into_iter().enumerate();
+    let osds = Value::from_iter(paths.map(|(id, path)| json!({ "id": format!("osd.{id}"), "path": path })));
+    let lines = lines(&status(osds, (0..4).map(lost).chain([Condition::StripesUnreadable(7)]).collect()));
+    let starts = ["7 stripes", "osd.0, osd.1 are lost (/d):", "osd.2 is lost (/dev/sda):", "osd.3 is lost (/dev/sdb):"];
+    assert_eq!(lines.len(), starts.len());
+    assert!(lines.iter().zip(starts).all(|((line, _), start)| line.starts_with(start) && !line.contains("replace")), "{lines:?}");
+}
+
+#[test]
+fn a_stopped_replica_folds_only_below_a_disk_of_its_own_node() {
+    let stopped = |node: &str| Condition::ReplicaStopped(node.into(), "the disk of /d has failed".into());
+    let osds = json!([{ "id": "osd.1", "node": 2, "host": "b", "path": "/d/osd.1" }]);
+    let lines =
+        lines(&status(osds, vec![Condition::OsdOutOfService(OsdId(1), "b".into(), "EIO".into()), stopped("node.2"), stopped("node.21")]));
+    assert!(lines[0].0.contains("copies its metadata back"), "{lines:?}");
+    assert_eq!(lines[1..], [(stopped("node.21").to_string(), 0)]);
+}
+
+#[test]
+fn a_down_node_is_one_line_and_is_not_to_be_removed_without_a_leader() {
+    let note = Condition::NodeExpectedBack("node.3".into(), "1d".into(), 3);
+    let mut status = status(json!([]), vec![Condition::NodeDown("node.3".into()), Condition::RedundancyUnchecked(), note]);
+    let line = "node.3 is down: the remaining redundancy is not known yet; start it, or join a new host and run `holdfast node remove 3`";
+    assert_eq!(lines(&status), [(line.into(), 2)]);
+    status.verdict.add("", [Condition::NoLeader(String::new())]);
+    assert_eq!(lines(&status)[0], ("no leader answers".into(), 2));
+}
