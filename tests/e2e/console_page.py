@@ -19,7 +19,7 @@ addEventListener("error", (event) => faults.push(event.message));
 addEventListener("unhandledrejection", (event) => faults.push(String(event.reason)));
 addEventListener("securitypolicyviolation", (event) => faults.push(event.violatedDirective));
 window.front = () => [...document.querySelectorAll("dialog[open]")].at(-1) ?? document.body;
-window.labelled = (label) => [...front().querySelectorAll("a, button")].find((node) =>
+window.labelled = (label) => [...front().querySelectorAll("a, button, [type=checkbox]")].find((node) =>
     node.checkVisibility() && (node.ariaLabel ?? node.textContent) === label);
 """
 
@@ -161,6 +161,7 @@ class Relay(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Forwarder)
         self.target, self.url = target, f"http://127.0.0.1:{self.server_port}"
         self.before, self.after = (lambda _, body: body), (lambda _: False)
+        self.prefix = ""
         self.released = threading.Event()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -179,7 +180,8 @@ class Forwarder(BaseHTTPRequestHandler):
     def forward(self):
         line = f"{self.command} {self.path}"
         body = self.server.before(line, self.rfile.read(int(self.headers.get("Content-Length", 0))))
-        status, headers, answer = request(self.server.target + self.path, self.command, body or None, **self.headers)
+        path = self.path.removeprefix(self.server.prefix)
+        status, headers, answer = request(self.server.target + path, self.command, body or None, **self.headers)
         self.close_connection = self.server.after(line)
         if not self.close_connection:
             self.send_response_only(status)

@@ -1,4 +1,5 @@
 """The console's port and its sign-in link. The other test_console files follow a user in Chromium."""
+import json
 import os
 import re
 import shutil
@@ -8,11 +9,14 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from botocore.auth import S3SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
 from cluster import HOLDFAST, REPO, run, wait_for
 from compat import unpacked
 from console_page import Page, call, console_url, link, request
-from s3_access import client, command, gateway
+from s3_access import client, command, create_key, gateway, policy_key
 from test_clocks import Clock
 
 HTML = b"<script>document.title = 'ran'</script>"
@@ -104,6 +108,36 @@ def test_only_a_credential_from_a_link_administers_a_single_process(c):
     assert not [secret for secret in [session["credential"], session["key"]["secret"]] if secret in c.output]
 
 
+def test_a_folder_has_the_rights_that_one_of_its_names_can_have(c):
+    def ask(key, prefix, endpoint=c.console):
+        signed = AWSRequest("GET", f"{endpoint}/home?console-rights={prefix.replace('/', '%2F')}")
+        S3SigV4Auth(Credentials(*key), "s3", "us-east-1").add_auth(signed)
+        return request(signed.url, **signed.headers)[2]
+
+    def rights(key, prefix):
+        return {name for name, is_given in json.loads(ask(key, prefix)).items() if is_given}
+
+    assert rights(create_key(c, "--read-only"), "") == {"read", "versions", "uploads"}
+    assert rights(create_key(c, "--bucket", "other"), "") == set()
+    key = policy_key(c, ("Allow GetObject", "home/*"), ("Allow PutObject DeleteObject", "home/${aws:username}/* home/photos/*.jpg"),
+                     ("Deny DeleteObject", "home/*/kept/* home/photos/a.jpg"), ("Deny *", "home/*", {"Null": {"aws:Referer": "false"}}))
+    assert [rights(key, prefix) for prefix in ["", "other/", f"{key[0]}/kept/"]] == [{"read"}, {"read"}, {"read", "write"}]
+    assert rights(key, f"{key[0]}/") == rights(key, "photos/") == {"read", "write", "delete"}
+    assert request(f"{c.console}/home?console-rights=a")[0] == 403 and b"InvalidArgument" in ask(key, "a" * 1025)
+    assert b"ListBucketResult" in ask(c.keys, "a/", c.endpoint)
+
+
+def test_the_credential_for_a_token_is_not_renewed_and_ends_after_twelve_hours(work):
+    clock = Clock(work)
+    with gateway(work, "--console", "0", "--listen", "127.0.0.1:0", "--init", env=clock.env) as c:
+        url, token = console_url(c), command(c, "token", "create", "operator", "--admin", "--expires", "2d").stdout.strip()
+        credential = call(url, "GetSession", token)[1]["credential"]
+        assert call(url, "GetSession", credential)[1]["credential"] is None
+        assert [call(url, "GetHealth", bearer)[0] for bearer in [credential, credential[:-4], None]] == [200, 401, 401]
+        clock.shift(12 * 3600 + 1)
+        assert [call(url, "GetHealth", bearer)[0] for bearer in [credential, token]] == [401, 200]
+
+
 def test_plain_http_signs_in_only_on_localhost(c):
     secret = link(c).partition("#link=")[2]
     status, reply = call(c.console, "RedeemLink", secret, Host="console.test")
@@ -138,13 +172,13 @@ def test_a_new_root_secret_ends_links_and_their_credentials(work):
 
 
 @pytest.mark.full
-def test_a_link_ends_after_a_minute_and_its_credential_after_an_hour_or_a_restart(work):
+def test_a_link_ends_after_a_minute_and_its_credential_after_twelve_hours_or_a_restart(work):
     clock = Clock(work)
     with gateway(work, "--console", "0", env=clock.env) as c:
         url, late, credential = console_url(c), link(c).partition("#link=")[2], redeem(c)["credential"]
         clock.shift(61)
         assert [call(url, "RedeemLink", late)[0], call(url, "ListKeys", credential)[0]] == [401, 200]
-        clock.shift(3601)
+        clock.shift(12 * 3600 + 1)
         assert call(url, "ListKeys", credential)[0] == 401
         credential = redeem(c)["credential"]
         assert call(console_url(c.restart()), "ListKeys", credential)[0] == 401

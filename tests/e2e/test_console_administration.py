@@ -70,11 +70,14 @@ def test_a_key_can_do_in_the_console_exactly_what_it_can_with_boto3(a, page, wor
     page.go("files")
     in_page = {"buckets": bucket in page.names()}
     page.go("files", bucket, "dir")
-    in_page |= {"list": "file" in page.names(), "upload": "Uploaded 1 of 1" in page.upload(Path(work, "new"))}
+    in_page |= {"list": "file" in page.names(), "upload": "Upload files" in page.text("main")}
+    assert not in_page["upload"] or "Uploaded 1 of 1" in page.upload(Path(work, "new"))
     in_page["read"] = succeeds(".preview pre", "file")
-    in_page["versions"] = succeeds(".tag", "file", "Versions")
-    in_page["restore"] = in_page["versions"] and not page.submit("Restore")
-    in_page["delete"] = succeeds(".danger", "Delete by-page") and not page.submit("Delete")
+    in_page["versions"] = succeeds(".tag", "Versions of file")
+    in_page["restore"] = in_page["versions"] and page.evaluate("labelled('Restore') !== undefined")
+    assert not in_page["restore"] or not page.submit("Restore")
+    in_page["delete"] = succeeds(".danger", "Delete by-page")
+    assert not in_page["delete"] or not page.submit("Delete")
 
     s3 = client(a, key)
 
@@ -117,13 +120,12 @@ def test_a_token_can_do_in_the_console_exactly_what_it_can_with_the_commands(sit
         return page.evaluate("!document.querySelector('.panel[role=alert], .sign-in')")
 
     def submits(path, opener, action, **fields):
-        shows(*path)
-        if not page.evaluate(f"labelled({json.dumps(opener)}) !== undefined"):
+        if not shows(*path) or not page.evaluate(f"labelled({json.dumps(opener)}) !== undefined"):
             return False
         page.click(opener)
         page.fill(**fields)
         error = page.submit(action)
-        assert not error or "Permission denied" in error
+        assert not error or kind == "other-prefix" and "Permission denied" in error
         return not error
 
     in_page = {
@@ -143,15 +145,18 @@ def test_a_token_can_do_in_the_console_exactly_what_it_can_with_the_commands(sit
     # The server refuses too what the page does not offer.
     status, _ = call(a.console, "DeleteKey", token.read_text().strip(), {"key": "unknown"})
     assert status == {"full": 404, "client": 401}.get(kind, 403)
+    for method, line in [("GetHealth", "status"), ("ListSnapshotFiles", f"bucket info {bucket}"),
+                         ("RestoreSnapshot", f"snapshot create {bucket} second")]:
+        status, _ = call(a.console, method, token.read_text().strip(), {"bucket": bucket, "name": "first"})
+        assert (status not in (401, 403)) == in_page[line], method
 
 
-def test_a_token_stays_in_memory_and_its_revocation_applies_at_once(site, a, page):
+def test_a_reload_keeps_the_session_but_not_the_token_and_its_revocation_applies_at_once(site, a, page):
     token = site.token(a, "create", "brief", "--admin").read_text().strip()
     page.sign_in(a.console, token=token)
-    assert page.evaluate("[sessionStorage.length, localStorage.length, document.cookie]") == [0, 0, ""]
+    assert token not in page.evaluate("JSON.stringify([sessionStorage, localStorage, document.cookie])")
     page.reload()
-    page.sees("Sign in to Holdfast")
-    page.sign_in(a.console, token=token)
+    page.sees("Create bucket")
     cli(a, "token", "revoke", *[each["id"] for each in ask(a, "token", "list") if each["name"] == "brief"])
     page.go("keys")
     page.sees("revoked", ".problem")

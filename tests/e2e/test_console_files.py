@@ -316,7 +316,7 @@ def test_a_refused_upload_names_the_remedy_and_can_be_retried(c, page, bucket, w
     command(c, "quota", "remove", bucket.name)
     page.click("Retry small", "Retry large")
     page.sees("Uploaded 2 of 2")
-    page.sign_in(c.console, create_key(c, "--read-only"))
+    page.sign_in(c.console, policy_key(c, ("Allow PutObject", f"{bucket.name}/*.jpg")))
     page.go("files", bucket.name, "elsewhere")
     assert page.upload(*files).count("not allowed") == 2
 
@@ -441,7 +441,7 @@ def test_restoring_copies_a_version_and_is_refused_while_versioning_is_suspended
     assert len(bucket.s3.list_object_versions(Bucket=bucket.name)["Versions"]) == 5
     bucket.s3.delete_object(Bucket=bucket.name, Key="dir/ü x")
     page.go("files", bucket.name)
-    page.click("Deleted files", "Versions")
+    page.click("Deleted files", "Versions of dir/ü x")
     assert not page.submit("Restore") and bucket.contents()["dir/ü x"] == b"third"
     refusal = restore(lambda: (bucket.set_versioning("Suspended"), bucket.put("dir/ü x", b"only copy")))
     assert "Versioning is suspended" in refusal and bucket.contents()["dir/ü x"] == b"only copy"

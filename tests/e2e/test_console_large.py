@@ -70,4 +70,4 @@ def test_a_directory_of_100000_files_opens_with_one_listing(work):
         assert page.names()[-1] == "000999"
         c.stop()
     lines = [json.loads(line) for line in log.read_text().splitlines()]
-    assert [line["operation"] for line in lines if line["path"].startswith("/home")] == ["list_objects_v2"] * 2
+    assert [line["operation"] for line in lines if line["path"].startswith("/home")] == ["console_rights", *["list_objects_v2"] * 2]

@@ -70,15 +70,24 @@ def test_the_pages_without_data_with_data_and_with_a_failed_disk(work):
         create_key(c, "reports", "--read-only", "--bucket", "home,archive")
         uploader = policy_key(c, ("Allow PutObject", "home/*"), flags=["scanner"])
         look_at_pages(page, "data", "home")
+        page.go("files", "home")
+        page.click("Select photos", "Select notes.md")
+        look(page, "selection")
+        command(c, "bucket", "set", "home", "--keep-versions", "7d")
+        s3.delete_object(Bucket="home", Key="budget.xlsx")
+        s3.put_object(Bucket="home", Key="reports/b", Body=b"")
+        page.go("buckets", "home", "before-upgrade")
+        look(page, "snapshot")
 
         for path, dialogs in [
             (["files", "home"], [("text", "team = storage", "notes.md"), ("image", "Size", "sunset.png"),
-                                 ("share", "until", "Share notes.md"),
+                                 ("share", "until", "Share notes.md"), ("restore", "budget.xlsx", "Restore folder"),
                                  ("delete-folder", "to confirm", "Delete photos"), ("unfinished", "abandoned", "Unfinished uploads")]),
             (["files", "archive"], [("versions", "current", "contract.txt", "Versions"), ("deleted", "old.txt", "Deleted files")]),
             (["buckets"], [("create-bucket", "holdfast", "Create bucket")]),
             (["buckets", "home"], [("quota", "holdfast", "Change"), ("snapshot", "holdfast", "Take snapshot"),
-                                   ("schedule", "holdfast", "Add schedule")]),
+                                   ("schedule", "holdfast", "Add schedule"), ("keep", "holdfast", "Set time")]),
+            (["buckets", "home", "before-upgrade"], [("restore-snapshot", "reports/b", "Restore this bucket")]),
             (["keys"], [("delete-key", "holdfast", "Delete reports")]),
         ]:
             page.go(*path)
@@ -112,7 +121,7 @@ def test_the_pages_without_data_with_data_and_with_a_failed_disk(work):
         shutil.rmtree(c.dirs[2])
         page.visit(link(c.start()))
         look_at_pages(page, "failed-disk", "home")
-        assert page.text("#health") == "degraded" and "holdfast disk replace 2" in page.text("#reasons")
+        assert page.text("#health") == "degraded" and "holdfast disk replace osd.2" in page.text("#reasons")
         c.stop()
         page.go("keys")
         page.sees("did not answer")

@@ -132,7 +132,7 @@ def test_markup_in_names_stays_text(work):
     finally:
         c.destroy()
     status["nodes"][0]["host"] = status["osds"][0]["host"] = status["buckets"][0]["name"] = MARKUP
-    status["reasons"] = [MARKUP, f"run `{MARKUP}`"]
+    status["causes"] = [{"severity": "degraded", "text": text, "details": [text]} for text in [MARKUP, f"run `{MARKUP}`"]]
     status["nodes"][0]["zone"], status["zone_tolerance"] = "rack1", {"data": 1, "metadata": 0}
     client = dict.fromkeys(["session", "kind", "bucket", "calls_per_s", "read_bytes_per_s", "written_bytes_per_s"])
     status["clients"] = {"count": 1, "busiest": [client | {"host": MARKUP}]}

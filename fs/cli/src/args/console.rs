@@ -6,7 +6,7 @@ use clap::Args;
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast console --data ./data\n  holdfast console --url https://console.example.com --data ./data\n\nThe link works once, within a minute. It gives the rights of the root key, and an hour of administration."
+    after_help = "Examples:\n  holdfast console --data ./data\n  holdfast console --url https://console.example.com --data ./data\n\nThe link works once, within a minute. It gives the rights of the root key and of administration for twelve hours."
 )]
 pub struct Console {
     /// The address at which the browser reaches this node's console, if it has a host name, a proxy or a tunnel [default: that of --console]

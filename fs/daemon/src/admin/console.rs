@@ -7,12 +7,15 @@ mod files;
 pub mod json;
 mod links;
 mod sign_in;
+mod tokens;
 
 use super::access::Caller;
 use super::control::Cluster;
 use super::methods::{self, Process};
 use super::{audit, cluster_port, page};
 use crate::api::{self, Kind, Rpc};
+use crate::node::call::Need;
+use crate::node::{Audience, Status, causes};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_rpc::token::Token;
@@ -20,6 +23,7 @@ use holdfast_objstore_s3::{Console, ConsoleCall};
 use hyper::StatusCode;
 use links::Grant;
 use parking_lot::Mutex;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::collections::VecDeque;
@@ -34,6 +38,8 @@ use tokio::time::timeout;
 const CALL_IDS_MAX: usize = 1024;
 /// The first temporary key of a single process waits for the disks, which store the sealing key.
 const KEY_TIMEOUT: Duration = Duration::from_secs(15);
+/// Administration lasts as long as the temporary S3 key of the same tab.
+const SESSION: Duration = Duration::from_secs(12 * 3600);
 
 /// What outlives the restarts of the gateway.
 #[derive(Default)]
@@ -133,16 +139,27 @@ async fn answer(control: &Arc<Cluster>, call: ConsoleCall) -> Result<Value, Fail
     if sign_in::METHODS.contains(&call.method.as_str()) {
         return sign_in::answer(control, call).await;
     }
+    if call.method == "GetForms" {
+        return Ok(json!({ "has_tokens": control.node.mode.member().is_some() }));
+    }
     let ConsoleCall { method, bearer, id, address, keys, body } = call;
     let bearer = bearer.ok_or_else(|| Failure::Unauthenticated("the call needs the header \"Authorization: Bearer TOKEN\"".into()))?;
     if method == "RedeemLink" {
         return redeem(control, &bearer, address, &keys).await;
     }
-    let needs_leader = !matches!(method.as_str(), "GetSession" | "GetStatusPage");
+    let needs_leader = !matches!(method.as_str(), "GetSession" | "GetHealth" | "GetStatusPage");
     let (caller, warning) = authenticate(control, &bearer, address, needs_leader).await?;
     let process = Process { control: control.clone(), caller };
     match method.as_str() {
-        "GetSession" => Ok(session(&process.caller, warning)),
+        "GetSession" => {
+            let mut session = session(&process.caller, warning);
+            session["sees_cluster"] = process.caller.check_call(api::GetStatusRequest::PATH, &Need::ReadCluster).is_ok().into();
+            if matches!(process.caller, Caller::Token(_)) {
+                session["credential"] = tokens::seal(control, &bearer).await.into();
+            }
+            Ok(session)
+        }
+        "GetHealth" => Ok(health(&status(&process).await?)?),
         "GetStatusPage" => Ok(status_page(&process).await?),
         name => {
             let method = json::find(name)?;
@@ -160,7 +177,9 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
     let refuse = |why: &str| Failure::Unauthenticated(why.into());
     if bearer.starts_with(Grant::Credential.prefix()) {
         if !control.console.links.accepts(Grant::Credential, bearer, &control.node.root.accepted) {
-            return Err(refuse("the link has ended with its hour, a restart or a new root key; run `holdfast console` for a new link"));
+            return Err(refuse(
+                "the link has ended after twelve hours, a restart or a new root key; run `holdfast console` for a new link",
+            ));
         }
         return Ok((Caller::Link(address), None));
     }
@@ -172,7 +191,11 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
     let Some(member) = control.node.mode.member() else {
         return Err(refuse("a single process has no admin tokens; run `holdfast console` on its host for a sign-in link"));
     };
-    let token = Token::parse(bearer).map_err(|error| refuse(&error.to_string()))?;
+    let token = match bearer.starts_with(tokens::PREFIX) {
+        true => tokens::open(control, bearer).ok_or_else(|| refuse("the session has ended; sign in again"))?,
+        false => bearer.into(),
+    };
+    let token = Token::parse(&token).map_err(|error| refuse(&error.to_string()))?;
     match cluster_port::identify(member, &token, address, needs_leader).await {
         Ok((holder, warning)) => Ok((Caller::Token(holder), warning)),
         Err(status) if status.code() == tonic::Code::Unauthenticated => Err(refuse(status.message())),
@@ -206,14 +229,24 @@ fn session(caller: &Caller, warning: Option<String>) -> Value {
     json!({ "name": token.map(|token| &token.name), "read_only": read_only, "prefix": caller.prefix(), "warning": warning })
 }
 
-/// The document of the status page, with the rights of GetStatus. Such a caller may see paths, so the sentences keep them.
-async fn status_page(process: &Process) -> api::Result<Value> {
+/// It needs the rights of GetStatus.
+async fn status(process: &Process) -> api::Result<Value> {
     let reply = methods::find(api::GetStatusRequest::PATH)?.answer(process, Vec::new()).await?;
     let reply = (api::GetStatusRequest::REPLY.decode)(&reply)?;
-    let status: Value = serde_json::from_str(&reply.json).map_err(api::malformed)?;
+    serde_json::from_str(&reply.json).map_err(api::malformed)
+}
+
+fn health(status: &Value) -> api::Result<Value> {
+    let status = Status::deserialize(status).map_err(api::malformed)?;
+    Ok(json!({ "health": status.verdict.health, "causes": causes(&status.verdict.conditions, &status, Audience::Operator) }))
+}
+
+/// The document of the status page. This caller may see paths and drives, so the causes keep them.
+async fn status_page(process: &Process) -> api::Result<Value> {
+    let status = status(process).await?;
+    let causes = health(&status)?["causes"].take();
     let source = page::Source::Node(process.cluster()?.node.clone());
     let mut document = source.document(std::future::ready(status)).await.map_err(api::malformed)?;
-    document["reasons"] = json!(reply.reasons);
-    document["warnings"] = json!(reply.warnings);
+    document["causes"] = causes;
     Ok(document)
 }

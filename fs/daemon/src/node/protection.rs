@@ -1,21 +1,24 @@
 //! The `holdfast snapshot` commands, which run on the leader, and the space that snapshots and backups hold in `status`.
 
-use super::buckets::name;
+use super::buckets::{name, text};
 use super::call::{Metadata, Need, call, quoted_path};
 use super::status::document::{BackupTotals, SnapshotTotals};
 use crate::api::{self, Result};
 use bytes::Bytes;
 use holdfast_fs_node::Condition;
 use holdfast_meta_client::MetaError;
-use holdfast_meta_core::snapshot::Snapshot;
+use holdfast_meta_core::read;
+use holdfast_meta_core::snapshot::{self, Snapshot};
 use holdfast_meta_server::{OverdueSchedule, Protection, RestoreAction, Service};
 use holdfast_objstore_base::units::format_duration;
-use holdfast_objstore_proto::meta::Limits;
+use holdfast_objstore_proto::meta::{Limits, ListItem, ListQuery};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// After this time a listing shows the remaining snapshots without their sizes.
 const MEASURE_MAX: Duration = Duration::from_secs(10);
+/// As in the console's other listings.
+const PAGE_FILES: usize = 500;
 const SECOND_NS: i64 = 1_000_000_000;
 
 call!(api::CreateSnapshotRequest, Metadata, create, |r| {
@@ -98,6 +101,28 @@ async fn list(r: api::ListSnapshotsRequest, service: &Service) -> Result<api::Li
         listed.push(api::Snapshot { expires_ns: service.snapshot_expiry(snapshot)?, unique_bytes, ..describe(snapshot) });
     }
     Ok(api::ListSnapshotsReply { snapshots: listed })
+}
+
+call!(api::ListSnapshotFilesRequest, Metadata, list_files, |r| Need::read(&r.bucket).reading());
+async fn list_files(r: api::ListSnapshotFilesRequest, service: &Service) -> Result<api::ListSnapshotFilesReply> {
+    let explain = explain(&r.bucket, Some(&r.name));
+    let bucket = service.bucket(&name(&r.bucket)).map_err(&explain)?;
+    let query = ListQuery { prefix: name(&r.prefix), delimiter: Some(name("/")), after: r.after.map(Bytes::from), keys_max: PAGE_FILES };
+    let page = service.read(|kv| match snapshot::by_name(kv, bucket.id, r.name.as_bytes())? {
+        Some(snapshot) => read::list(kv, snapshot.tag().bucket(), &query),
+        None => Ok(Err(MetaError::NotFound)),
+    });
+    let page = page?.map_err(&explain)?;
+    let mut reply = api::ListSnapshotFilesReply { next: page.next.map(Vec::from), ..Default::default() };
+    for item in page.items {
+        match item {
+            ListItem::CommonPrefix(prefix) => reply.directories.push(text(&prefix)),
+            ListItem::Object { key, attr, .. } => {
+                reply.files.push(api::SnapshotFile { path: text(&key), bytes: attr.size, modified_ns: attr.mtime });
+            }
+        }
+    }
+    Ok(reply)
 }
 
 fn describe_quotas(quotas: &[(Bytes, Limits)]) -> Vec<api::DirectoryQuota> {

@@ -5,6 +5,7 @@
 
 mod buckets;
 mod events;
+pub mod folder;
 
 use super::need::{Kind, Need};
 use super::rules::Rules;

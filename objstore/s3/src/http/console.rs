@@ -4,7 +4,9 @@
 //! service worker. The files and the calls are the [`Console`]'s.
 
 use super::client::Client;
-use super::{Frontend, response, sts};
+use super::query::Query;
+use super::{Frontend, address, response, sts};
+use crate::access::decision::folder;
 use crate::auth::Keys;
 use crate::error;
 use bytes::Bytes;
@@ -12,8 +14,9 @@ use holdfast_objstore_base::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response, StatusCode};
-use s3s::{Body, S3Result};
+use s3s::{Body, S3Result, s3_error};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -35,6 +38,8 @@ const ON_EVERY_RESPONSE: [(&str, &str); 6] = [
 const INSECURE: &str = "sign-in needs HTTPS or localhost; start the gateway with --tls-cert, or reach the console through an SSH tunnel";
 /// The largest call has a policy.
 const BODY_BYTES_MAX: usize = 256 << 10;
+/// As for a key. It bounds the work of matching a policy.
+const PREFIX_BYTES_MAX: usize = 1024;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub trait Console: Send + Sync {
@@ -74,7 +79,8 @@ pub async fn answer(
         },
         None if is_visit && matches!(path.as_str(), "/" | "/_console") => {
             let mut response = own(StatusCode::TEMPORARY_REDIRECT, "text/plain", Bytes::new());
-            response.headers_mut().insert(header::LOCATION, HeaderValue::from_static(ROOT));
+            // Under a proxy's prefix, a relative address still leads to the page, which explains that it cannot work there.
+            response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("_console/"));
             response
         }
         None => as_download(s3(frontend, request, client).await, &path),
@@ -96,6 +102,23 @@ async fn s3(frontend: &Frontend, request: Request<Incoming>, client: S3Result<Cl
     }
     head.extensions.insert(OnConsolePort);
     frontend.answer(Request::from_parts(head, body), client).await
+}
+
+/// The prefix of `GET /BUCKET?console-rights=PREFIX`, which only the console's port answers.
+pub(super) fn asked_folder<'a>(head: &Parts, query: &'a Query<'_>) -> Option<&'a str> {
+    if head.method != Method::GET || head.extensions.get::<OnConsolePort>().is_none() {
+        return None;
+    }
+    query.get("console-rights")
+}
+
+pub(super) async fn rights(frontend: &Frontend, head: &Parts, prefix: &str) -> S3Result<Response<Body>> {
+    crate::access_log::note(&head.extensions, Some("console_rights"));
+    let target = address::target(head);
+    let bucket = target.as_ref().and_then(|target| target.as_bucket()).filter(|_| prefix.len() <= PREFIX_BYTES_MAX);
+    let bucket = bucket.ok_or_else(|| s3_error!(InvalidArgument, "Name a bucket, and a folder of at most {PREFIX_BYTES_MAX} bytes."))?;
+    let rights = folder::rights(&frontend.door.0, head, bucket, prefix).await?;
+    Ok(Response::new(Body::from(rights.to_string())))
 }
 
 /// Runs last, so neither stored headers nor `response-*` parameters override it.

@@ -135,6 +135,9 @@ impl Frontend {
         if let Some(bucket) = listen::bucket(&head, &query) {
             return Box::pin(listen::answer(self, head, &query, bucket)).await;
         }
+        if let Some(prefix) = console::asked_folder(&head, &query) {
+            return Box::pin(console::rights(self, &head, prefix)).await;
+        }
         if head.method == Method::POST {
             let url = address::Url::of(&head);
             head.extensions.insert(url);

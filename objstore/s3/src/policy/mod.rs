@@ -22,7 +22,7 @@ use action::Actions;
 use condition::Condition;
 use context::Context;
 use holdfast_objstore_proto::access::Dialect;
-use pattern::Pattern;
+use pattern::{Names, Pattern};
 
 #[derive(Debug)]
 pub struct Policy {
@@ -120,6 +120,18 @@ impl Policy {
     pub fn might_allow(&self, sender: Sender<'_>, wanted: impl Fn(Action) -> bool) -> Verdict {
         let allowing = self.statements.iter().filter(|statement| !statement.denies && statement.actions.iter().any(&wanted));
         allowing.map(|statement| statement.effect_on(sender)).max().unwrap_or(Verdict::Silent)
+    }
+
+    /// The best verdict that a name directly in `folder` can get. A Deny counts only if it covers them all without a condition.
+    pub fn evaluate_folder(&self, sender: Sender<'_>, action: Action, folder: &str, context: &Context) -> Verdict {
+        let applies = |statement: &&Statement| {
+            let Negatable { listed, negated } = &statement.resources;
+            let listed = listed.iter().map(|pattern| pattern.names_in(folder, context)).max().unwrap_or(Names::None);
+            let (all, none) = if *negated { (Names::None, Names::All) } else { (Names::All, Names::None) };
+            if statement.denies { listed == all && statement.conditions.is_empty() } else { listed != none }
+        };
+        let statements = self.statements.iter().filter(|statement| statement.actions.contains(action)).filter(applies);
+        statements.map(|statement| statement.effect_on(sender)).max().unwrap_or(Verdict::Silent)
     }
 
     /// Whether a statement about the action is a Deny, or has a condition or a NotResource.

@@ -23,6 +23,14 @@ pub struct Pattern {
     ignore_case: bool,
 }
 
+/// How many of the names in a folder a pattern matches.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Names {
+    None,
+    Unknown,
+    All,
+}
+
 impl Pattern {
     pub fn parse(text: &str, syntax: Syntax) -> Result<Pattern, String> {
         let (mut tokens, mut rest) = (Vec::new(), text);
@@ -102,6 +110,27 @@ impl Pattern {
                 (tokens, text) = next;
             }
         }
+    }
+
+    /// `folder` ends with a slash. Only the names directly in it count.
+    pub fn names_in(&self, folder: &str, context: &Context) -> Names {
+        if self.tokens.last() == Some(&Token::AnyText) && self.matches(folder, context) {
+            return Names::All;
+        }
+        let mut text = folder;
+        for (index, token) in self.tokens.iter().enumerate() {
+            let rest = match token {
+                Token::AnyText => return Names::Unknown,
+                _ if text.is_empty() && self.tokens[index..].contains(&Token::Char('/')) => None,
+                _ if text.is_empty() => return Names::Unknown,
+                Token::AnyChar => after_first(text),
+                Token::Char(wanted) => self.strip(text, *wanted),
+                Token::Variable(name) => context.values(name).next().and_then(|value| text.strip_prefix(value)),
+            };
+            let Some(rest) = rest else { break };
+            text = rest;
+        }
+        Names::None
     }
 
     fn strip<'a>(&self, text: &'a str, wanted: char) -> Option<&'a str> {

@@ -15,7 +15,8 @@ macro_rules! files {
 
 static FILES: &[(&str, &str)] = files! {
     "console.css", "icon.svg", "main.js", "dom.js", "dialogs.js", "values.js", "session.js", "signature.js", "s3.js", "admin.js",
-    "sign-in.js", "provider.js", "files.js", "file.js", "versions.js", "deletion.js", "transfer.js", "uploads.js", "buckets.js", "keys.js"
+    "sign-in.js", "provider.js", "files.js", "file.js", "versions.js", "deletion.js", "transfer.js", "uploads.js", "buckets.js", "keys.js",
+    "health.js", "listing.js", "restore.js", "snapshot.js", "keeping.js"
 };
 
 /// The content type and the text.
@@ -35,12 +36,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_are_complete_and_total_under_150_kib() {
+    fn the_files_are_complete_and_total_under_200_kib() {
         for (name, text) in FILES {
             for import in text.split(" from \"./").skip(1).filter_map(|rest| rest.split('"').next()) {
                 assert!(find(import).is_some(), "{name} imports {import}");
             }
         }
-        assert!(FILES.iter().map(|(_, text)| text.len()).sum::<usize>() < 150 << 10);
+        assert!(FILES.iter().map(|(_, text)| text.len()).sum::<usize>() < 200 << 10);
     }
 }

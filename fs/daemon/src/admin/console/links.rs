@@ -39,7 +39,7 @@ impl Grant {
     }
 
     fn lifetime(self) -> Duration {
-        Duration::from_secs(if self == Grant::Link { 60 } else { 3600 })
+        if self == Grant::Link { Duration::from_secs(60) } else { super::SESSION }
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     use tokio::time::advance;
 
     #[tokio::test(start_paused = true)]
-    async fn a_link_works_once_within_a_minute_and_a_credential_for_an_hour() {
+    async fn a_link_works_once_within_a_minute_and_a_credential_for_twelve_hours() {
         let links = Links::default();
         let root = RootKey::default();
         let [used, late, credential] = [Grant::Link, Grant::Link, Grant::Credential].map(|grant| links.issue(grant, &root));
@@ -98,7 +98,7 @@ mod tests {
         assert_eq!([links.accepts(Grant::Link, &used, &root), links.accepts(Grant::Link, &used, &root)], [true, false]);
         advance(Duration::from_secs(1)).await;
         assert!(!links.accepts(Grant::Link, &late, &root) && links.accepts(Grant::Credential, &credential, &root));
-        advance(Duration::from_secs(3539)).await;
+        advance(Duration::from_secs(12 * 3600 - 61)).await;
         assert!(links.accepts(Grant::Credential, &credential, &root));
         advance(Duration::from_secs(1)).await;
         assert!(!links.accepts(Grant::Credential, &credential, &root));

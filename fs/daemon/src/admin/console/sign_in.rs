@@ -30,7 +30,7 @@ use tokio::time::timeout;
 pub(super) const METHODS: [&str; 3] = ["GetSignIn", "BeginSignIn", "FinishSignIn"];
 pub(super) const PREFIX: &str = "holdfast-user-";
 const FIRST_LINE: &str = "holdfast-admin-1";
-/// As for the credential of a link.
+/// A change at the provider takes effect only with the next sign-in.
 const ADMIN_SECONDS_MAX: i64 = 3600;
 
 impl From<SignInRefusal> for Failure {

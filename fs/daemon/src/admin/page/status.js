@@ -4,8 +4,7 @@
  * The document of page.rs.
  * @typedef {object} Status
  * @property {{health: string, release: string, node: ?number, code: ?string, bucket: ?string}} process
- * @property {string[]} reasons
- * @property {string[]} warnings
+ * @property {Cause[]} causes
  * @property {{usable_total: number, usable_used: number, usable_free: number, unreachable_osds?: number}} space
  * @property {?Record<string, Tolerance>} tolerance
  * @property {?Record<string, number>} zone_tolerance
@@ -23,6 +22,7 @@
  * @property {{steps_max: number, step_s: number, missing_nodes: number, samples: Record<string, (number | null)[]>[]}} rates
  * @property {number} now_ns
  */
+/** @typedef {{severity: string, text: string, details: string[]}} Cause */
 /** @typedef {{hosts: number, disks: number}} Tolerance */
 /** @typedef {{ended_ns: number, stripes: number, faults: number}} Scrub */
 /** @typedef {{bytes: ?number, files: ?number, quota: ?{bytes: ?number, files: ?number}}} Usage */
@@ -86,7 +86,9 @@ export function bytes(count) {
 /** @param {number} us */
 const duration = (us) => (us < 1e3 ? `${+us.toFixed(1)} µs` : us < 1e6 ? `${+(us / 1e3).toFixed(2)} ms` : `${+(us / 1e6).toFixed(2)} s`);
 /** @param {string} name */
-const state = (name) => element("span", TONES[name] || "warn", name);
+export const toneOf = (name) => TONES[name] || "warn";
+/** @param {string} name */
+const state = (name) => element("span", toneOf(name), name);
 /** @type {(count: number, noun: string) => string} */
 export const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
 
@@ -248,21 +250,34 @@ function drawClients({ count, busiest }) {
   card("clients", rows && [...rows, count > busiest.length && element("p", "muted", `and ${count - busiest.length} more`)]);
 }
 
+/** A line for each cause, with its details folded. An update keeps what the user has opened or selected. @type {(list: HTMLElement, causes: Cause[]) => void} */
+export function drawCauses(list, causes) {
+  /** @type {(tag: string, text: string) => HTMLElement} */
+  const line = (tag, text) => element(tag, "", ...text.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part)));
+  for (const [index, { severity, text, details }] of causes.entries()) {
+    const old = list.children[index];
+    const item = element("li", "", line("div", `${{ warning: "Warning: ", note: "Note: " }[severity] ?? ""}${text}`));
+    const lines = element("ul", "", ...details.map((detail) => line("li", detail)));
+    const fold = element("details", "", element("summary", "", counted(details.length, "detail")), lines);
+    fold.toggleAttribute("open", Boolean(old?.querySelector("[open]")));
+    if (details.length) item.append(fold);
+    if (!old) list.append(item);
+    else if (!old.isEqualNode(item)) old.replaceWith(item);
+  }
+  while (list.children.length > causes.length) list.lastElementChild?.remove();
+}
+
 /** @param {Status} status */
-function draw({ process, reasons, warnings, space, tolerance, nodes, osds, buckets, ...rest }) {
+function draw({ process, causes, space, tolerance, nodes, osds, buckets, ...rest }) {
   const { health } = process;
-  Object.assign(byId("health"), { textContent: health, className: `badge ${TONES[health] || "warn"}` });
+  Object.assign(byId("health"), { textContent: health, className: `badge ${toneOf(health)}` });
   document.title = `Holdfast: ${health}`;
   const host = nodes.find((node) => node.id === process.node)?.host;
   const about = [host && `host ${host}`, process.bucket && `mount of ${process.bucket}`, process.code && `code ${process.code}`];
   byId("process").textContent = [...about, `release ${process.release}`].filter(Boolean).join(" · ");
 
   const list = byId("reasons");
-  const lost = osds.filter((osd) => osd.state === "lost");
-  const remedies = lost.map(({ id }) => `To rebuild ${id} on a new disk, run on its host: \`holdfast disk replace ${id.slice(4)} PATH\``);
-  /** @param {string} text */
-  const item = (text) => element("li", "", ...text.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part)));
-  list.replaceChildren(...[...reasons, ...remedies, ...warnings.map((text) => `Warning: ${text}`)].map(item));
+  drawCauses(list, causes);
   list.hidden = !list.children.length;
 
   const { usable_total: total, usable_used: used, usable_free: free } = space;
@@ -336,7 +351,7 @@ export async function watch(root, heading, load) {
   const named = (/** @type {string} */ id, /** @type {HTMLElement} */ node) => Object.assign(node, { id });
   const badge = Object.assign(element("span", "badge", "loading"), { id: "health", role: "status" });
   const stale = Object.assign(element("p", ""), { id: "stale", role: "alert", hidden: true });
-  const cards = element("div", "cards", named("reasons", element("ul", "card wide")));
+  const cards = element("div", "cards", named("reasons", element("ul", "card wide causes")));
   for (const [id, width, title] of CARDS)
     cards.append(named(id, element("section", `card ${width}`, element("h2", "", title), element("div", ""))));
   for (const child of cards.children) child.toggleAttribute("hidden", true);

@@ -82,7 +82,7 @@ impl Access {
         Ok(())
     }
 
-    fn facts_of(&self, extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> Context {
+    pub(super) fn facts_of(&self, extensions: &Extensions, headers: &HeaderMap, need: &Need<'_>) -> Context {
         let mut facts = facts::of_request(self.policies(), extensions, headers, need);
         if self.has_minio_condition(|_| true) {
             facts::minio::add_request(&mut facts, extensions, headers, need);
@@ -90,7 +90,7 @@ impl Access {
         facts
     }
 
-    fn allows_listing(&self, action: Action, extensions: &Extensions, headers: &HeaderMap, prefix: &str) -> bool {
+    pub(super) fn allows_listing(&self, action: Action, extensions: &Extensions, headers: &HeaderMap, prefix: &str) -> bool {
         let bucket = self.bucket_name();
         let allows = |prefix| {
             let need = Need::bucket(action, &bucket, Kind::Listing { prefix, delimiter: None, max_keys: None });

@@ -3,6 +3,8 @@
 import { end, session } from "./session.js";
 
 const TIMEOUT_MS = 30_000;
+/** One call walks a whole folder, and giving up would interrupt it. */
+const SLOW_METHODS = ["PlanRestore", "RestoreSnapshot", "RestoreSelectedVersions"];
 
 /** The change may or may not have happened. */
 export class UnknownResult extends Error {
@@ -17,7 +19,8 @@ export async function post(method, request, bearer, isChange = false) {
   const headers = new Headers({ authorization: `Bearer ${bearer}`, "content-type": "application/json" });
   // The browser may send a request twice, and the server runs each id once.
   if (isChange) headers.set("holdfast-call", crypto.randomUUID());
-  const options = { method: "POST", headers, body: JSON.stringify(request), signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const signal = SLOW_METHODS.includes(method) ? null : AbortSignal.timeout(TIMEOUT_MS);
+  const options = { method: "POST", headers, body: JSON.stringify(request), signal };
   const response = await fetch(`api/${method}`, options).catch(() => null);
   const reply = await response?.json().catch(() => null);
   if (reply && response?.ok) return reply;

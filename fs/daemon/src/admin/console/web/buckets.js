@@ -3,14 +3,14 @@
 import { change, read } from "./admin.js";
 import { ask } from "./dialogs.js";
 import { button, empty, field, h, heading, icon, input, notify, refresh, select, table } from "./dom.js";
-import { session } from "./session.js";
+import { versionsSection } from "./keeping.js";
+import { mayChange, session } from "./session.js";
 import { bytes, counted, usageCells } from "./status.js";
-import { commandLine, dateOf, filesLink, number, parseBytes, parseCount, printable } from "./values.js";
+import { commandLine, dateOf, filesLink, number, parseBytes, parseCount, printable, snapshotLink } from "./values.js";
 
 /** @typedef {import("./status.js").Usage} Usage */
 /** @typedef {Usage & {name: string, code: string, shape: string, warning?: string}} Bucket */
 /** @typedef {Usage & {path: string}} Quota */
-/** @typedef {{days: ?number, suspended: boolean, bytes: ?number}} KeptVersions */
 /** @typedef {{name: string, created_ns: number, every_s: ?number, expires_ns: ?number, unique_bytes: ?number}} Snapshot */
 /** @typedef {{every_s: number, keep_s: number}} Schedule */
 
@@ -66,13 +66,7 @@ export async function bucketsPage(root) {
   const content = rows.length
     ? table(head, rows)
     : empty("bucket", "No buckets yet", "A bucket holds files, for mounts and for S3 clients.");
-  root.append(heading("Buckets", button("Create bucket", createBucket, "primary", "plus")), h("div", "panel", content));
-}
-
-/** @param {KeptVersions} versions */
-function keptVersions({ days, suspended, bytes: size }) {
-  const period = days === null ? "until purged" : `for ${counted(days, "day")}`;
-  return `${size === null ? "Kept" : `${bytes(size)}, kept`} ${period}${suspended ? " (suspended)" : ""}`;
+  root.append(heading("Buckets", mayChange() && button("Create bucket", createBucket, "primary", "plus")), h("div", "panel", content));
 }
 
 /** @type {(bucket: string, old?: Quota) => Promise<void>} */
@@ -172,13 +166,18 @@ function removeSchedule(bucket, { every_s }) {
 
 /** @type {(title: string, action: Node, head: string[], rows: import("./dom.js").Child[][], absence: string) => HTMLElement} */
 const section = (title, action, head, rows, absence) =>
-  h("section", "panel", h("header", "", h("h2", "", title), action), rows.length ? table(head, rows) : h("p", "absence", absence));
+  h(
+    "section",
+    "panel",
+    h("header", "", h("h2", "", title), mayChange() && action),
+    rows.length ? table(head, rows) : h("p", "absence", absence),
+  );
 
 /** @type {(root: HTMLElement, name: string) => Promise<void>} */
 export async function bucketPage(root, name) {
   const title = h("span", "crumbs", h("a", { href: "#/buckets" }, "Buckets"), h("span", "muted", " / "), printable(name));
   root.append(heading(title, session.key && h("a", { className: "button", href: filesLink(name) }, icon("folder"), "Browse files")));
-  /** @type {Bucket & {versions?: KeptVersions}} */
+  /** @type {Bucket & {versions?: import("./keeping.js").KeptVersions}} */
   const bucket = await read("GetBucket", { name });
   /** @param {string} list */
   const rowsOf = (list) => read(`List${list}`, { bucket: name });
@@ -190,7 +189,6 @@ export async function bucketPage(root, name) {
     Files: bucket.files === null ? "counting" : number(bucket.files),
     "Erasure code": bucket.code,
     Shape: bucket.shape,
-    ...(bucket.versions && { "Old versions": keptVersions(bucket.versions) }),
   };
   const quotaRows = quotas.map((quota) => {
     const [used, , limits, fill] = usageCells(quota);
@@ -199,18 +197,18 @@ export async function bucketPage(root, name) {
       place,
       `${used}, ${counted(quota.files ?? 0, "file")}`,
       h("div", "", limits, fill),
-      button("Change", () => setQuota(name, quota)),
+      mayChange() && button("Change", () => setQuota(name, quota)),
     ];
   });
   const scheduleRows = schedules.map((schedule) => [
     duration(schedule.every_s).words,
     duration(schedule.keep_s).words,
-    button("Remove", () => removeSchedule(name, schedule)),
+    mayChange() && button("Remove", () => removeSchedule(name, schedule)),
   ]);
   const snapshotRows = snapshots
     .toReversed()
     .map((snapshot) => [
-      h("bdi", "", printable(snapshot.name)),
+      h("a", { href: snapshotLink(name, snapshot.name) }, h("bdi", "", printable(snapshot.name))),
       dateOf(snapshot.created_ns / 1e6),
       snapshot.unique_bytes === null ? null : bytes(snapshot.unique_bytes),
       snapshot.expires_ns ? dateOf(snapshot.expires_ns / 1e6) : snapshot.every_s ? "By its schedule" : "Never",
@@ -218,6 +216,7 @@ export async function bucketPage(root, name) {
   root.append(
     h("div", "facts", ...Object.entries(facts).map(([label, value]) => h("div", "card", h("h2", "", label), h("p", "figure", value)))),
     bucket.warning ? h("p", "warn", `Warning: ${bucket.warning}`) : "",
+    versionsSection(bucket),
     section(
       "Quotas",
       button("Set quota", () => setQuota(name)),

@@ -66,8 +66,8 @@ async function preview(file, signal) {
   return { view: h("div", "", note, h("pre", { tabIndex: 0 }, ...blocks)), hasTags };
 }
 
-/** @param {Entry} file */
-export async function openFile(file) {
+/** @param {Entry} file @param {import("./s3.js").Rights} rights */
+export async function openFile(file, rights) {
   const area = h("div", { className: "preview", ariaBusy: "true" });
   const details = h("dl");
   /** @type {(term: string, value: string) => void} */
@@ -75,11 +75,12 @@ export async function openFile(file) {
   describe("Path", printable(`${file.bucket}/${file.key}`));
   describe("Size", bytes(file.size));
   describe("Modified", dateOf(file.modified));
+  const reading = [button("Share", () => share(file)), button("Download", () => download(file), "primary", "download")];
+  for (const action of reading) action.hidden = !rights.read;
   const actions = [
-    button("Delete", async () => (await deleteFile(file)) && shown.close(), "apart"),
-    button("Versions", async () => (await showVersions(file)) && shown.close()),
-    button("Share", () => share(file)),
-    button("Download", () => download(file), "primary", "download"),
+    rights.delete && button("Delete", async () => (await deleteFile(file)) && shown.close(), "apart"),
+    rights.versions && button("Versions", async () => (await showVersions(file, rights)) && shown.close()),
+    ...reading,
   ];
   const shown = dialog(nameOf(file.key), [area, details], actions, "large");
   const closing = new AbortController();
@@ -87,6 +88,8 @@ export async function openFile(file) {
   try {
     const { view, hasTags } = await preview(file, closing.signal);
     area.append(view);
+    // The file's own ACL can allow what the folder does not.
+    for (const action of reading) action.hidden = false;
     const tags = hasTags ? (await xml("GET", { ...file, query: { tagging: "" } })).querySelectorAll("Tag") : [];
     if (tags.length) describe("Tags", Array.from(tags, (tag) => `${text(tag, "Key")} = ${text(tag, "Value")}`).join(", "));
   } catch (error) {

@@ -1,15 +1,22 @@
 // The pages of an S3 key: its buckets, and a folder. A folder costs one listing, however many files it has.
 
-import { deleteFile, deleteFolder } from "./deletion.js";
+import { deleteEntries } from "./deletion.js";
 import { ask } from "./dialogs.js";
-import { attempt, button, empty, field, h, heading, icon, iconButton, input, messageOf, refresh, table } from "./dom.js";
+import { attempt, breadcrumbs, button, empty, field, h, heading, icon, iconButton, input, messageOf, refresh, table } from "./dom.js";
 import { openFile, share } from "./file.js";
-import { download, hasCode, listBuckets, listObjects, s3 } from "./s3.js";
-import { session } from "./session.js";
-import { bytes, counted } from "./status.js";
+import { folderEntry, isFolder, listing } from "./listing.js";
+import { restoreFolder } from "./restore.js";
+import { download, hasCode, listBuckets, listObjects, rightsIn, s3 } from "./s3.js";
+import { mayChange, session } from "./session.js";
 import { droppedFiles, showUnfinished, upload } from "./uploads.js";
-import { dateOf, filesLink, nameOf, parsePlace, printable } from "./values.js";
-import { showDeleted } from "./versions.js";
+import { dateOf, filesLink, nameOf, parsePlace, snapshotLink } from "./values.js";
+import { showDeleted, showVersions } from "./versions.js";
+
+/** @typedef {import("./s3.js").Entry} Entry */
+/** @typedef {import("./s3.js").Rights} Rights */
+
+/** Chromium drops the downloads beyond ten in a second. */
+const DOWNLOAD_PAUSE_MS = 200;
 
 /** For a key that may list only some bucket or folder. */
 function placeForm() {
@@ -34,7 +41,7 @@ export async function bucketListPage(root) {
       dateOf(created),
     ]);
     root.append(heading("Files", placeForm()), h("div", "panel", table(["Bucket|grow", "Created|optional"], rows)));
-  } else if (buckets && session.admin) {
+  } else if (buckets && mayChange()) {
     root.append(
       heading("Files"),
       h("div", "panel", empty("bucket", "No buckets yet", "Files live in buckets.", h("a", { href: "#/buckets" }, "Create a bucket"))),
@@ -43,17 +50,6 @@ export async function bucketListPage(root) {
     const advice = "Type the bucket, and the folder if the key is limited to one.";
     root.append(heading("Files"), h("div", "panel", empty("bucket", "This key lists no buckets", advice, placeForm())));
   }
-}
-
-/** @type {(bucket: string, prefix: string) => Node} */
-function breadcrumbs(bucket, prefix) {
-  const crumbs = h("span", "crumbs", h("a", { href: "#/files" }, "Files"));
-  const prefixes = ["", ...Array.from(prefix.matchAll(/\//g), (slash) => prefix.slice(0, slash.index + 1))];
-  for (const above of prefixes) {
-    const name = above ? nameOf(above) : printable(bucket);
-    crumbs.append(h("span", "muted", " / "), above === prefix ? h("bdi", "", name) : h("a", { href: filesLink(bucket, above) }, name));
-  }
-  return crumbs;
 }
 
 /** @type {(bucket: string, prefix: string) => Promise<void>} */
@@ -70,65 +66,72 @@ async function createFolder(bucket, prefix) {
   if (await ask({ title: "New folder", body: [field("Name", name)], action: "Create", submit })) refresh();
 }
 
-/** @param {import("./s3.js").Entry} file */
-function fileRow(file) {
-  const name = nameOf(file.key);
-  const actions = [
-    iconButton("download", `Download ${name}`, () => download(file)),
-    iconButton("link", `Share ${name}`, () => share(file)),
-    iconButton("trash", `Delete ${name}`, () => deleteFile(file)),
+/** @type {(entry: Entry, rights: Rights) => {name: Node, tools: Node}} */
+function cells(entry, rights) {
+  const name = nameOf(entry.key);
+  const label = h("bdi", "", name);
+  const remove = rights.delete && iconButton("trash", `Delete ${name}`, () => deleteEntries([entry]));
+  if (isFolder(entry)) {
+    const link = h("a", { className: "name folder", href: filesLink(entry.bucket, entry.key) }, icon("folder"), label);
+    return { name: link, tools: h("div", "tools", remove) };
+  }
+  const tools = [
+    rights.read && iconButton("download", `Download ${name}`, () => download(entry)),
+    rights.read && iconButton("link", `Share ${name}`, () => share(entry)),
+    rights.versions && iconButton("clock", `Versions of ${name}`, () => showVersions(entry, rights)),
   ];
-  const open = button("", () => openFile(file), "name", "file");
-  open.append(h("bdi", "", name));
-  return [open, bytes(file.size), dateOf(file.modified), h("div", "tools of-file", ...actions)];
+  const open = button("", () => openFile(entry, rights), "name", "file");
+  open.append(label);
+  return { name: open, tools: h("div", "tools", h("span", "optional", ...tools), remove) };
 }
 
-/** @type {(bucket: string, prefix: string) => import("./dom.js").Child[]} */
-function folderRow(bucket, prefix) {
-  const link = h("a", { className: "name folder", href: filesLink(bucket, prefix) }, icon("folder"), h("bdi", "", nameOf(prefix)));
-  return [
-    link,
-    "",
-    "",
-    h(
-      "div",
-      "tools",
-      iconButton("trash", `Delete ${nameOf(prefix)}`, () => deleteFolder(bucket, prefix)),
-    ),
-  ];
+/** @type {(bucket: string, query: Record<string, string>) => Promise<import("./listing.js").Page>} */
+async function list(bucket, query) {
+  const { folders, files, next } = await listObjects(bucket, query);
+  // The folder's own marker is not one of its files.
+  const entries = [...folders.map((key) => folderEntry(bucket, key)), ...files.filter((file) => !isFolder(file))];
+  return { entries, next: next && (() => list(bucket, next)) };
 }
 
-/** @type {(bucket: string, prefix: string, first: Awaited<ReturnType<typeof listObjects>>) => HTMLElement} */
-function listing(bucket, prefix, first) {
-  const list = table(["Name|grow", "Size|number", "Modified|optional", ""]);
-  const summary = h("span", "muted");
-  const total = { folders: 0, files: 0, bytes: 0 };
-  let next = first.next;
-  /** @param {typeof first} page */
-  const add = (page) => {
-    // The folder's own marker is not one of its files.
-    const files = page.files.filter((file) => file.key !== prefix);
-    list.add([...page.folders.map((folder) => folderRow(bucket, folder)), ...files.map(fileRow)]);
-    total.folders += page.folders.length;
-    total.files += files.length;
-    for (const file of files) total.bytes += file.size;
-    next = page.next;
-    more.hidden = !next;
-    const counts = [
-      total.folders && counted(total.folders, "folder"),
-      total.files && `${counted(total.files, "file")}, ${bytes(total.bytes)}`,
-    ];
-    summary.textContent = `${counts.filter(Boolean).join(" · ")}${next ? " so far" : ""}`;
-  };
-  const more = button("Show more", async () => next && add(await listObjects(bucket, next)));
-  add(first);
-  if (total.folders + total.files > 0 || next) return h("div", "", list, h("footer", "", summary, more));
-  return empty("upload", prefix ? "This folder is empty" : "This bucket is empty", "Drop files or folders here, or use the buttons above.");
+/** @param {Entry[]} entries */
+async function downloadAll(entries) {
+  if (entries.some(isFolder)) throw new Error("A browser cannot download a folder. Select only files, or use `aws s3 sync`");
+  for (const file of entries) {
+    await download(file);
+    await new Promise((resolve) => setTimeout(resolve, DOWNLOAD_PAUSE_MS));
+  }
 }
 
-/** @type {(root: HTMLElement, bucket: string, path: string) => Promise<void>} */
-export async function folderPage(root, bucket, path) {
-  const prefix = path && !path.endsWith("/") ? `${path}/` : path;
+/** Null for an empty folder. @type {(bucket: string, prefix: string, rights: Rights) => Promise<?HTMLElement>} */
+async function contents(bucket, prefix, rights) {
+  /** @type {import("./listing.js").Source["actions"]} */
+  const actions = [];
+  if (rights.read) actions.push(["Download", downloadAll]);
+  if (rights.delete) actions.push(["Delete", deleteEntries]);
+  try {
+    return await listing({
+      list: (start) => list(bucket, { prefix: prefix + start, delimiter: "/" }),
+      cells: (entry) => cells(entry, rights),
+      actions,
+    });
+  } catch (error) {
+    if (!hasCode(error, "AccessDenied", "NoSuchBucket")) throw error;
+    const refusal = `This key may not list it${rights.write ? ", but may upload to it" : ""}. You can open another place:`;
+    return empty("warning", "This folder cannot be listed", hasCode(error, "AccessDenied") ? refusal : messageOf(error), placeForm());
+  }
+}
+
+/** S3 does not list the `.snapshots` of a mount. @type {(bucket: string, prefix: string) => HTMLElement} */
+function wayToSnapshot(bucket, prefix) {
+  const [, name, ...rest] = prefix.split("/");
+  const href = snapshotLink(bucket, name, rest.join("/"));
+  if (session.admin) location.replace(href);
+  const text = "An S3 key cannot read snapshots. A mount shows them in `.snapshots`.";
+  return empty("clock", "Snapshots need administration", text, h("a", { href }, "Sign in to browse them"));
+}
+
+/** Returns the buttons. @type {(root: HTMLElement, panel: HTMLElement, bucket: string, prefix: string) => Node[]} */
+function acceptUploads(root, panel, bucket, prefix) {
   const pickers = [false, true].map((webkitdirectory) => {
     const picker = input(webkitdirectory ? "folder-picker" : "file-picker", {
       type: "file",
@@ -146,33 +149,37 @@ export async function folderPage(root, bucket, path) {
     };
     return picker;
   });
-  const actions = [
-    iconButton("refresh", "Refresh", refresh),
-    button("New folder", () => createFolder(bucket, prefix)),
-    button("Upload folder", () => pickers[1].click()),
-    button("Upload files", () => pickers[0].click(), "primary", "upload"),
-  ];
-  root.append(heading(breadcrumbs(bucket, prefix), ...actions), ...pickers);
-
-  const panel = h("div", "panel");
-  try {
-    panel.append(listing(bucket, prefix, await listObjects(bucket, { prefix, delimiter: "/" })));
-  } catch (error) {
-    if (!hasCode(error, "AccessDenied", "NoSuchBucket")) throw error;
-    const advice = hasCode(error, "AccessDenied")
-      ? "This key may not list it, but may still be allowed to upload. Or open another place:"
-      : messageOf(error);
-    panel.append(empty("warning", "This folder cannot be listed", advice, placeForm()));
-  }
-  const extras = [
-    button("Deleted files", () => showDeleted(bucket, prefix), "link"),
-    button("Unfinished uploads", () => showUnfinished(bucket, prefix), "link"),
-  ];
-  root.append(panel, h("p", "extras", ...extras));
+  root.append(...pickers);
   root.ondragover = (event) => panel.classList.toggle("dropping", event.dataTransfer?.types.includes("Files"));
   root.ondragleave = () => panel.classList.remove("dropping");
   root.ondrop = ({ dataTransfer }) => {
     panel.classList.remove("dropping");
     void attempt(async () => dataTransfer && upload(bucket, prefix, await droppedFiles(dataTransfer)));
   };
+  return [
+    button("New folder", () => createFolder(bucket, prefix)),
+    button("Upload folder", () => pickers[1].click()),
+    button("Upload files", () => pickers[0].click(), "primary", "upload"),
+  ];
+}
+
+/** @type {(root: HTMLElement, bucket: string, prefix: string) => Promise<void>} */
+export async function folderPage(root, bucket, prefix) {
+  const title = breadcrumbs(h("a", { href: "#/files" }, "Files"), bucket, prefix, (above) => filesLink(bucket, above));
+  const top = heading(title, iconButton("refresh", "Refresh", refresh));
+  root.append(top);
+  const rights = await rightsIn(bucket, prefix);
+  const content = await contents(bucket, prefix, rights);
+  if (!root.isConnected) return;
+  if (!content && prefix.startsWith(".snapshots/")) return root.append(h("div", "panel", wayToSnapshot(bucket, prefix)));
+  const advice = rights.write ? "Drop files or folders here, or use the buttons above." : "This key may not upload here.";
+  const panel = h("div", "panel", content ?? empty("folder", `This ${prefix ? "folder" : "bucket"} is empty`, advice));
+  if (rights.write) top.lastElementChild?.append(...acceptUploads(root, panel, bucket, prefix));
+  const extras = [
+    rights.versions && button("Deleted files", () => showDeleted(bucket, prefix, rights), "link"),
+    mayChange(bucket) && !rights.is_flat && button("Restore folder", () => restoreFolder(bucket, prefix), "link"),
+    session.admin && h("a", { href: `#/buckets/${encodeURIComponent(bucket)}` }, "Versions and snapshots"),
+    rights.uploads && button("Unfinished uploads", () => showUnfinished(bucket, prefix, rights.abort || rights.write), "link"),
+  ];
+  root.append(h("p", "extras", ...extras), panel);
 }

@@ -3,6 +3,7 @@
 import { change, read } from "./admin.js";
 import { ask, dialog } from "./dialogs.js";
 import { button, copyable, empty, field, h, heading, icon, iconButton, input, notify, refresh, select, table } from "./dom.js";
+import { mayChange } from "./session.js";
 import { commandLine, dateOf, parsePlace, printable } from "./values.js";
 
 /** @typedef {{access_key: string, name: string, created_ns: number, read_only: boolean, buckets: ?string[], policy?: {document: string}}} Key */
@@ -116,18 +117,14 @@ function accessOf({ name, buckets, policy, read_only }) {
 
 /** @param {HTMLElement} root */
 export async function keysPage(root) {
-  root.append(heading("Keys", button("Create key", createKey, "primary", "plus")));
+  root.append(heading("Keys", mayChange() && button("Create key", createKey, "primary", "plus")));
   /** @type {{keys: Key[]}} */
   const { keys } = await read("ListKeys");
   const rows = keys.map((key) => [
     h("div", "name", icon("key"), h("div", "", h("bdi", "", printable(key.name)), h("small", "", h("code", "", key.access_key)))),
     accessOf(key),
     dateOf(key.created_ns / 1e6),
-    h(
-      "div",
-      "tools",
-      iconButton("trash", `Delete ${key.name || key.access_key}`, () => deleteKey(key)),
-    ),
+    h("div", "tools", mayChange() && iconButton("trash", `Delete ${key.name || key.access_key}`, () => deleteKey(key))),
   ]);
   const absence = empty(
     "key",

@@ -5,22 +5,31 @@ import { bucketPage, bucketsPage } from "./buckets.js";
 import { ask } from "./dialogs.js";
 import { button, empty, h, messageOf, present, refresh } from "./dom.js";
 import { bucketListPage, folderPage } from "./files.js";
+import { healthBadge, healthBanner, watchHealth } from "./health.js";
 import { keysPage } from "./keys.js";
 import { finish, roleChoice } from "./provider.js";
-import { session, setKey } from "./session.js";
+import { session, setAdmin, setKey } from "./session.js";
 import { redeem, signInPage } from "./sign-in.js";
+import { snapshotPage } from "./snapshot.js";
 import { watch } from "./status.js";
 import { cancelUploads, isUploading } from "./uploads.js";
-import { filesLink } from "./values.js";
+import { filesLink, prefixOf } from "./values.js";
 
 /** `show` gets the parts of the path after the page's name. @type {Record<string, Page>} */
 const PAGES = {
   files: {
     title: "Files",
     needs: "key",
-    show: (root, [name, ...rest]) => (name ? folderPage(root, name, rest.join("/")) : bucketListPage(root)),
+    show: (root, [name, ...rest]) => (name ? folderPage(root, name, prefixOf(rest)) : bucketListPage(root)),
   },
-  buckets: { title: "Buckets", needs: "admin", show: (root, [name]) => (name ? bucketPage(root, name) : bucketsPage(root)) },
+  buckets: {
+    title: "Buckets",
+    needs: "admin",
+    show: (root, [bucket, name, ...rest]) => {
+      if (name) return snapshotPage(root, { bucket, name }, prefixOf(rest));
+      return bucket ? bucketPage(root, bucket) : bucketsPage(root);
+    },
+  },
   keys: { title: "Keys", needs: "admin", show: keysPage },
   status: { title: "Status", needs: "admin", show: (root) => void watch(root, "Status", () => read("GetStatusPage")) },
 };
@@ -33,7 +42,7 @@ async function signOut() {
   const body = [h("p", "", "Signing out cancels the uploads that are still running.")];
   if (isUploading() && !(await ask({ title: "Sign out?", body, action: "Sign out", isDestructive: true, submit: cancelUploads }))) return;
   setKey(null);
-  session.admin = null;
+  setAdmin(null);
   // A new document keeps nothing of this one.
   location.replace(location.pathname);
 }
@@ -41,14 +50,30 @@ async function signOut() {
 /** @param {string} current */
 function drawFrame(current) {
   const labels = present([session.key?.label, session.admin?.label]);
-  const links = Object.entries(PAGES).map(([name, { title }]) =>
-    h("a", { href: `#/${name}`, ariaCurrent: name === current ? "page" : null }, title),
+  const names = session.admin?.seesCluster ? Object.keys(PAGES) : ["files", "buckets"];
+  const links = names.map((name) =>
+    h(
+      "a",
+      { href: `#/${name}`, ariaCurrent: name === current ? "page" : null },
+      name === "buckets" && !session.admin ? "Administration" : PAGES[name].title,
+    ),
   );
   part("nav").replaceChildren(...(labels.length ? links : []));
-  part("#account").replaceChildren(...(labels.length ? [h("span", "muted", labels.join(" · ")), button("Sign out", signOut)] : []));
+  part("#account").replaceChildren(
+    ...(labels.length ? [healthBadge, h("span", "muted", labels.join(" · ")), button("Sign out", signOut)] : []),
+  );
+  watchHealth(current !== "status");
+}
+
+/** S3 requests are signed for paths at the root, so they cannot follow the page below a prefix. */
+function refusePrefix() {
+  const advice = "Give the console a host name or a port of its own, and let the proxy pass every path unchanged.";
+  const message = h("div", { className: "panel", role: "alert" }, empty("warning", "A path prefix is not supported", advice));
+  part("main").replaceChildren(h("div", { className: "page", ariaBusy: "false" }, message));
 }
 
 async function show() {
+  if (location.pathname !== "/_console/") return refusePrefix();
   if (location.hash.startsWith("#link=")) {
     const link = new URLSearchParams(location.hash.slice(1));
     const bucket = link.get("bucket");
@@ -93,4 +118,5 @@ addEventListener("hashchange", () => {
 addEventListener("refresh", show);
 // A file that is dropped beside a folder's page would replace the console.
 for (const type of ["dragover", "drop"]) addEventListener(type, (event) => event.preventDefault());
+part("main").before(healthBanner);
 void show();

@@ -2,7 +2,7 @@
 
 import { post } from "./admin.js";
 import { button, h, messageOf, notify, refresh } from "./dom.js";
-import { session, setKey } from "./session.js";
+import { session, setAdmin, setKey } from "./session.js";
 
 /** @typedef {{role: string, user: string, read_only: boolean, credential?: string, refusal?: string, key?: import("./session.js").TemporaryKey}} Offer */
 
@@ -36,7 +36,8 @@ function accept({ role, user, read_only, credential, key, refusal }) {
   offers = [];
   setKey(key ? { ...key, label: `${user} as ${role}` } : null);
   const rights = read_only ? "admin, read-only" : "admin";
-  session.admin = credential ? { bearer: credential, label: key ? rights : `${user} as ${role}, ${rights}` } : null;
+  const label = key ? rights : `${user} as ${role}, ${rights}`;
+  setAdmin(credential ? { bearer: credential, label, readOnly: read_only, seesCluster: true } : null);
   session.reason = refusal ?? "";
   if (refusal && (key || credential)) notify(refusal, true);
   if (!key && location.hash.startsWith("#/files")) history.replaceState(null, "", "#/");

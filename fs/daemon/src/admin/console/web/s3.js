@@ -188,6 +188,19 @@ export async function versioningOf(bucket) {
   }
 }
 
+/** @typedef {Record<"read" | "write" | "delete" | "abort" | "versions" | "uploads" | "is_flat", boolean>} Rights */
+
+/** What the key may do in a folder. Without an answer, each request finds out for itself. @type {(bucket: string, prefix: string) => Promise<Rights>} */
+export async function rightsIn(bucket, prefix) {
+  try {
+    const rights = JSON.parse((await s3("GET", { bucket, query: { "console-rights": prefix } })).responseText);
+    // A deletion names the file's ETag, which only a reader may.
+    return { ...rights, delete: rights.delete && rights.read };
+  } catch {
+    return { read: true, write: true, delete: true, abort: true, versions: true, uploads: true, is_flat: false };
+  }
+}
+
 /** Throws the error that a download would meet. @param {Target} target */
 export async function checkReadable(target) {
   await s3("GET", { ...target, headers: { range: "bytes=0-0" }, isBinary: true }).catch((error) => {

@@ -4,7 +4,7 @@ import { post } from "./admin.js";
 import { copyable, empty, field, h, input, messageOf, notify, problem, refresh } from "./dom.js";
 import { providerPanel } from "./provider.js";
 import { assumeRole, hasCode } from "./s3.js";
-import { session, setKey } from "./session.js";
+import { session, setAdmin, setKey } from "./session.js";
 
 /** Pasted values often bring spaces or quotes along. @param {string} text */
 const unquoted = (text) => text.trim().replace(/^(["'])(.*)\1$/, "$2");
@@ -54,11 +54,12 @@ function keyForm() {
 
 function tokenForm() {
   const token = input("token", { required: true, type: "password" });
-  const fields = [field("Admin token", token, "It stays in this page's memory, so a reload signs you out.")];
+  const fields = [field("Admin token", token, "The browser does not store it.")];
   return form("token-form", "Administration", "Manage buckets and keys.", fields, async () => {
     const bearer = token.value.replace(/[^ -~]/g, "").trim();
-    const { name, read_only, prefix, warning } = await post("GetSession", {}, bearer);
-    session.admin = { bearer, label: [name || "token", prefix && `${prefix}*`, read_only && "read-only"].filter(Boolean).join(", ") };
+    const { name, read_only, prefix, warning, sees_cluster, credential } = await post("GetSession", {}, bearer);
+    const label = [name || "token", prefix && `${prefix}*`, read_only && "read-only"].filter(Boolean).join(", ");
+    setAdmin({ bearer: credential ?? bearer, label, readOnly: read_only, seesCluster: sees_cluster, prefix }, Boolean(credential));
     if (warning) notify(messageOf(warning), true);
     token.value = "";
     if (!session.key && location.hash.startsWith("#/files")) history.replaceState(null, "", "#/");
@@ -69,7 +70,7 @@ function tokenForm() {
 export async function redeem(secret) {
   try {
     const { credential, key, key_refusal } = await post("RedeemLink", {}, encodeURIComponent(secret));
-    session.admin = { bearer: credential, label: "admin" };
+    setAdmin({ bearer: credential, label: "admin", readOnly: false, seesCluster: true });
     setKey(key && { ...key, label: "root key" });
     session.reason = key ? "" : `The link cannot open the files: ${key_refusal}`;
   } catch (error) {
@@ -93,8 +94,10 @@ export async function signInPage(root) {
     return;
   }
   const title = session.key ? "Sign in to administer" : session.admin ? "Sign in to see files" : "Sign in to Holdfast";
-  const forms = h("div", "forms", !session.key && keyForm(), !session.admin && tokenForm());
-  const link = copyable("Or get a link for both, on a host of the cluster", "holdfast console --data DIR");
+  const { has_tokens } = await post("GetForms", {}, "").catch(() => ({ has_tokens: true }));
+  const forms = h("div", "forms", !session.key && keyForm(), !session.admin && has_tokens && tokenForm());
+  const advice = has_tokens ? "Or get a link for both, on a host of the cluster" : "To administer, get a sign-in link on the host";
+  const link = copyable(advice, "holdfast console --data DIR");
   root.append(h("div", "sign-in", h("h1", "", title), session.reason ? problem(session.reason) : null, forms, link));
   const provider = await providerPanel();
   if (provider) forms.before(provider);

@@ -180,8 +180,8 @@ export async function droppedFiles(transfer) {
   return chosen;
 }
 
-/** The multipart uploads in and below a folder, of any client. @type {(bucket: string, prefix: string) => Promise<void>} */
-export async function showUnfinished(bucket, prefix) {
+/** The multipart uploads in and below a folder, of any client. @type {(bucket: string, prefix: string, mayAbort: boolean) => Promise<void>} */
+export async function showUnfinished(bucket, prefix, mayAbort) {
   const area = h("div");
   /** @param {Awaited<ReturnType<typeof listUploads>>["uploads"][0]} unfinished */
   const row = ({ key, id, modified }) => {
@@ -189,7 +189,7 @@ export async function showUnfinished(bucket, prefix) {
       await s3("DELETE", { bucket, key, query: { uploadId: id } });
       await load();
     };
-    return [h("bdi", "", printable(key.slice(prefix.length))), dateOf(modified), button("Abort", abort)];
+    return [h("bdi", "", printable(key.slice(prefix.length))), dateOf(modified), mayAbort && button("Abort", abort)];
   };
   const load = async () => {
     const { uploads, hasMore } = await listUploads(bucket, prefix);

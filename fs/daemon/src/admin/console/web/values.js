@@ -8,13 +8,26 @@ export const nameOf = (key) => printable(key.replace(/\/$/, "").split("/").at(-1
 
 /** @param {number} ms */
 export const dateOf = (ms) => DATES.format(ms);
-const DATES = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "short" });
+const DATES = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 
 /** @param {number} count */
 export const number = (count) => count.toLocaleString("en");
 
 /** The address of a folder's page. @type {(bucket: string, prefix?: string) => string} */
 export const filesLink = (bucket, prefix = "") => `#/files/${[bucket, ...prefix.split("/")].map(encodeURIComponent).join("/")}`;
+
+/** @type {(bucket: string, name: string, prefix?: string) => string} */
+export const snapshotLink = (bucket, name, prefix = "") =>
+  `#/buckets/${[bucket, name, ...prefix.split("/")].map(encodeURIComponent).join("/")}`;
+
+/** The prefix that the parts of an address name. @param {string[]} parts */
+export const prefixOf = (parts) => parts.join("/") + (parts.at(-1) ? "/" : "");
+
+/** A key as the path of a restore. The server would take these keys of a flat bucket for another path. @param {string} key */
+export function restorePath(key) {
+  if (key === "." || key.startsWith("/")) throw new Error("A restore cannot name this key. Restore the whole bucket instead");
+  return [...new TextEncoder().encode(key)];
+}
 
 /** Reads `bucket`, `bucket/folder` or `s3://bucket/folder/`. @param {string} text */
 export function parsePlace(text) {

@@ -2,13 +2,14 @@
 // In a tree, the commit of that copy also brings back the owners, modes and ACLs of the file and of its directories.
 
 import { dialog } from "./dialogs.js";
-import { button, empty, h, iconButton, notify, refresh, table } from "./dom.js";
+import { button, empty, h, iconButton, messageOf, notify, refresh, table } from "./dom.js";
 import { download, hasCode, listVersions, s3, versioningOf } from "./s3.js";
 import { encode } from "./signature.js";
-import { bytes } from "./status.js";
+import { bytes, counted } from "./status.js";
 import { dateOf, nameOf, printable } from "./values.js";
 
 /** @typedef {import("./s3.js").Version} Version */
+/** @typedef {import("./s3.js").Rights} Rights */
 
 /** Unless versioning is enabled, the copy could destroy the present content. */
 const REFUSALS = {
@@ -27,8 +28,16 @@ async function restore({ bucket, key, id }, latest) {
   await s3("PUT", { bucket, key, headers });
 }
 
-/** Resolves to whether a version was restored. @param {{bucket: string, key: string}} file */
-export async function showVersions({ bucket, key }) {
+/** Restores the newest version below a deletion. @param {Version} deletion */
+async function undelete(deletion) {
+  const { versions } = await listVersions(deletion.bucket, { prefix: deletion.key });
+  const newest = versions.find((version) => version.key === deletion.key && !version.isDeletion);
+  if (!newest) throw new Error("No version of this file was found");
+  await restore(newest, deletion);
+}
+
+/** Resolves to whether a version was restored. @param {{bucket: string, key: string}} file @param {Rights} rights */
+export async function showVersions({ bucket, key }, rights) {
   const list = table(["Saved|grow", "Size|number", ""]);
   let page = await listVersions(bucket, { prefix: key });
   const [latest] = page.versions;
@@ -43,7 +52,7 @@ export async function showVersions({ bucket, key }) {
       shown.close();
     };
     const fetchIt = iconButton("download", "Download this version", () => download({ bucket, key, query: { versionId: version.id } }));
-    return [saved, bytes(version.size), h("div", "tools", !version.isLatest && button("Restore", bringBack), fetchIt)];
+    return [saved, bytes(version.size), h("div", "tools", !version.isLatest && rights.write && button("Restore", bringBack), fetchIt)];
   };
   const add = () => {
     list.add(page.versions.filter((version) => version.key === key).map(row));
@@ -65,16 +74,43 @@ export async function showVersions({ bucket, key }) {
   return isRestored;
 }
 
-/** The files in and below a folder whose newest version is a deletion. @type {(bucket: string, prefix: string) => Promise<void>} */
-export async function showDeleted(bucket, prefix) {
-  const list = table(["File|grow", "Deleted|optional", ""]);
+/** The files in and below a folder whose newest version is a deletion. @type {(bucket: string, prefix: string, rights: Rights) => Promise<void>} */
+export async function showDeleted(bucket, prefix, rights) {
+  const list = table(["File|grow", ""]);
   const area = h("div");
   /** @type {?Record<string, string>} */
   let next = { prefix };
+  /** Each restores one listed file. @type {Set<() => Promise<void>>} */
+  const pending = new Set();
+  const all = button("Restore all listed", async () => {
+    let failure;
+    for (const run of pending) {
+      if (!shown.node.open) break;
+      failure = (await run().catch(messageOf)) ?? failure;
+    }
+    refresh();
+    if (failure) throw new Error(`${counted(pending.size, "file")} did not return. ${failure}`);
+  });
   /** @param {Version} file */
   const row = (file) => {
-    const open = button("Versions", async () => (await showVersions(file)) && shown.close());
-    return [h("bdi", "", printable(file.key.slice(prefix.length))), dateOf(file.modified), open];
+    const path = printable(file.key.slice(prefix.length));
+    const open = iconButton("clock", `Versions of ${path}`, async () => (await showVersions(file, rights)) && shown.close());
+    const run = async () => {
+      await undelete(file);
+      pending.delete(run);
+      bringBack.replaceWith(h("span", "good", "Restored"));
+    };
+    pending.add(run);
+    const bringBack = button("Restore", async () => {
+      await run();
+      open.focus();
+      refresh();
+    });
+    bringBack.ariaLabel = `Restore ${path}`;
+    return [
+      h("div", "", h("bdi", "", path), h("small", "", `Deleted ${dateOf(file.modified)}`)),
+      h("div", "tools", rights.write && bringBack, open),
+    ];
   };
   const load = async () => {
     const page = await listVersions(bucket, next ?? {}).catch((error) => {
@@ -83,12 +119,20 @@ export async function showDeleted(bucket, prefix) {
     list.add(page.versions.filter((version) => version.isLatest && version.isDeletion && !version.key.endsWith("/")).map(row));
     next = page.next;
     more.hidden = !next;
+    // In a tree, only the server knows which files must stay deleted, such as the stale journal of a database.
+    all.hidden = !(rights.is_flat && rights.write && pending.size);
     const advice = "Only a bucket with versioning keeps deleted files. A snapshot may still have them.";
     area.replaceChildren(list.rows.length > 1 ? list : empty("clock", next ? "No deleted files so far" : "No deleted files", advice));
   };
   const more = button("Look further", load);
   await load();
   const command = h("code", "", "holdfast versions restore FOLDER --last");
-  const hint = h("p", "muted", "On a mount, ", command, " brings back all files of the latest deletion.");
-  const shown = dialog("Deleted files", [area, hint], [more, button("Close", () => shown.close())]);
+  const hint = h(
+    "p",
+    "muted",
+    "To bring back many files, an administrator uses Restore folder. On a mount, their owner runs ",
+    command,
+    ".",
+  );
+  const shown = dialog("Deleted files", [area, !rights.is_flat && hint], [more, all, button("Close", () => shown.close())]);
 }
