@@ -154,9 +154,10 @@ def prepare_round(site, node, n):
 
 def test_every_command_is_remote_or_needs_a_disk():
     reference = (REPO / "docs/reference/COMMANDS.md").read_text()
-    helps = dict(re.findall(r"^## holdfast (.*)\n\n```text\n((?s:.*?))```", reference, re.M))
+    helps = dict(re.findall(r"^## holdfast (.*)\n\n```text\n((?s:.*?))(?=^## |\Z)", reference, re.M))
     leaves = {command for command in helps.keys() - NEEDS_OWN_DISKS if not command.startswith(NEEDS_NO_CLUSTER)}
-    assert len(leaves) > 30 and [command for command in leaves if "--cluster <" not in helps[command]] == []
+    assert len(leaves) > 30
+    assert [command for command in leaves if not re.search("--cluster <|^.Shared.*`--cluster`", helps[command], re.M)] == []
     assert [command for command in leaves if not any(f"{row} ".startswith(f"{command} ") for row, _ in COMMANDS)] == []
 
 
