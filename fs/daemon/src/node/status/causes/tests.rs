@@ -1,3 +1,5 @@
+//! Which conditions share a line, and what that line advises.
+
 use super::*;
 use holdfast_fs_node::Condition;
 use holdfast_objstore_proto::OsdId;
