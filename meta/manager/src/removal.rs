@@ -9,11 +9,20 @@ use crate::manager::Manager;
 use crate::members::label;
 use crate::protocol::{Error, Result, refused};
 use holdfast_objstore_proto::OsdId;
-use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdState};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
 use std::time::Duration;
 
 /// The pause after a final check has found stripes on a draining node.
 const RECHECK_AFTER: Duration = Duration::from_secs(5);
+
+/// No record names unsynced data, and a write can arrive after any check. Without parity, only a drained OSD is safe to erase.
+pub fn unsynced_refusal(id: OsdId) -> String {
+    format!(
+        "{id} is needed: it may have the only copy of unsynced data, because a bucket has no parity; drain it (holdfast disk drain {}) \
+         and let its writers sync; nothing was changed",
+        id.0
+    )
+}
 
 fn entry(map: &ClusterMap, id: OsdId) -> Result<&OsdEntry> {
     map.osds.get(&id).ok_or_else(|| Error::Refused(format!("there is no {id}; holdfast status lists the OSDs")))
@@ -73,9 +82,17 @@ impl Manager {
 
     pub(crate) async fn release_osd(&self, id: OsdId) -> Result<String> {
         let _removing = self.removing.lock().await;
-        entry(&self.store.map(), id)?;
+        let map = self.store.map();
+        let osd = entry(&map, id)?;
         self.check_confirmed(&[id])?;
+        let has_sole_copies =
+            osd.health == OsdHealth::Up && self.store.service.status().buckets.iter().any(|(bucket, _)| bucket.code.m == 0);
+        // This comes before the records are read, so a stripe that is published meanwhile is counted there.
+        let may_have_unsynced = has_sole_copies && (!osd.is_leaving() || !self.await_writes_in_flight(&[id]).await?);
         self.check_readable_without(&[id]).await?;
+        if may_have_unsynced {
+            return refused(unsynced_refusal(id));
+        }
         self.released.lock().insert(id, tokio::time::Instant::now());
         Ok(format!("every stripe can be read without {id}"))
     }

@@ -125,8 +125,8 @@ impl Manager {
         stripes
     }
 
-    /// Waits a limited time until `osds` hold no shard that a session may still publish.
-    pub(super) async fn await_writes_in_flight(&self, osds: &[OsdId]) -> Result<()> {
+    /// Waits a limited time until `osds` hold no shard that a session may still publish. Returns false if the time has run out.
+    pub(super) async fn await_writes_in_flight(&self, osds: &[OsdId]) -> Result<bool> {
         let (service, deadline) = (&self.store.service, Instant::now() + PUBLISH_WAIT);
         for osd in osds {
             let mut after = None;
@@ -144,6 +144,6 @@ impl Manager {
                 }
             }
         }
-        Ok(())
+        Ok(Instant::now() < deadline)
     }
 }

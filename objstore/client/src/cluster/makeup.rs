@@ -29,7 +29,8 @@ impl Cluster {
             // This is the usual case after a host failure. The caller narrows the code.
             Err(Error::Unavailable { .. }) if self.is_networked() => missing,
             Err(e) => {
-                tracing::warn!(stripe = %stripe.id, "its missing shards could not be rebuilt: {e}");
+                // A flush repeats this 20 times a second. Its last attempt warns, in `make_up`.
+                tracing::debug!(stripe = %stripe.id, "its missing shards could not be rebuilt: {e}");
                 missing
             }
         }
