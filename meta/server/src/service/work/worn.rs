@@ -66,7 +66,12 @@ impl Rest {
 
     /// Whether a hold, a snapshot or an outage has ended since the last call.
     pub(super) fn take_ended(&self) -> bool {
-        self.1.swap(false, Ordering::Relaxed)
+        let has_ended = self.1.swap(false, Ordering::Relaxed);
+        if has_ended {
+            // A pass that was under way then has seen the old obstacle, and may have begun a rest since.
+            *self.0.lock() = None;
+        }
+        has_ended
     }
 
     fn holds(&self, dead: u64, below: u32) -> bool {
@@ -203,8 +208,9 @@ impl Packer {
         })
         .await?;
         let worn = segments.worn(live_max, below);
+        let by_stripes = || Pass { below, victims: stripes.ids(), left: stripes.live(), ..Pass::default() };
         if worn.is_empty() {
-            return Ok(Pass { below, victims: stripes.ids(), left: stripes.live(), ..Pass::default() });
+            return Ok(by_stripes());
         }
         failpoint::reached("meta.worn_segments");
         let (mut victims, mut left) = (BTreeSet::new(), 0);
@@ -215,7 +221,8 @@ impl Packer {
             }
         })
         .await?;
-        Ok(Pass { below, victims, left, ..Pass::default() })
+        // The segments are those of the fullest OSD. It may have cleaned them meanwhile, or another OSD may be the fullest now.
+        Ok(if victims.is_empty() { by_stripes() } else { Pass { below, victims, left, ..Pass::default() } })
     }
 
     async fn begin_listed_pass(&self, live_max: u64, below: u32) -> Result<Option<Pass>, Fault> {
@@ -263,6 +270,7 @@ impl Packer {
     fn end_pass(&mut self) {
         let Some(pass) = self.worn.pass.take() else { return };
         self.core.metrics.worn_passes.inc();
+        tracing::debug!(victims = pass.victims.len(), pass.moved, pass.dead, pass.below, "a pass over worn stripes has ended");
         self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
         // The pass has not looked at what died while it ran. On a full cluster it can run for long.
         *self.core.work.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((pass.dead, pass.below));
