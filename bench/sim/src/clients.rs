@@ -4,12 +4,16 @@ pub(crate) mod audit;
 mod gateway;
 mod hung;
 mod mount;
+mod tap;
+mod tapped;
 mod window;
 
 pub use audit::look;
 pub use gateway::{Backend, Gateway};
 pub use hung::Hung;
 pub use mount::Mount;
+pub use tap::{Pause, Point, Tap};
+pub use tapped::Tapped;
 
 use crate::history::PATHS;
 use holdfast_fs_vfs::{Caller, LookupReply, MknodArgs, NodeId, ROOT, Vfs};
@@ -30,7 +34,7 @@ fn split(path: usize, folder: NodeId) -> (NodeId, &'static str) {
     }
 }
 
-fn ino_of(node: NodeId) -> InodeId {
+pub fn ino_of(node: NodeId) -> InodeId {
     InodeId(node.0)
 }
 

@@ -19,7 +19,7 @@ use holdfast_meta_server::{Config as MetaConfig, Deps, Service, Snapshots, State
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_client::{Config as ObjectsConfig, Objects};
+use holdfast_objstore_client::{Cluster, Config as ObjectsConfig};
 use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing, State};
 use holdfast_objstore_host::osd::{self, Opened};
 use holdfast_objstore_host::state::OsdState;
@@ -63,7 +63,7 @@ pub struct Running {
     pub single: Arc<Single>,
     /// The device with the metadata database.
     pub home: usize,
-    pub objects: Arc<dyn Objects>,
+    pub objects: Arc<Cluster>,
     pub service: Arc<Service>,
     pub roots: Arc<Roots>,
     pub clock: SimClock,
@@ -253,7 +253,7 @@ impl Running {
         let store = Store::new(osds.services(), budget.clone(), config);
         let cluster = store.objects.clone();
         osds.list().iter().filter(|osd| osd.draining()).for_each(|osd| cluster.set_leaving(osd.id, true));
-        let objects: Arc<dyn Objects> = cluster.clone();
+        let objects = cluster.clone();
         let state = StateConfig {
             overlay_bytes: 256 << 10,
             overlay_bytes_max: 4 << 20,

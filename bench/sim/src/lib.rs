@@ -43,6 +43,8 @@ pub struct Failure {
     pub seed: u64,
     pub promise: &'static str,
     pub why: String,
+    /// The number of a plan's steps that had begun.
+    pub steps: usize,
     /// The digest of the trace up to the failure.
     pub digest: u64,
     /// The trace, if it was kept.
@@ -63,6 +65,6 @@ fn in_virtual_time<T>(seed: u64, keep: bool, work: impl AsyncFnOnce(SimClock, Ar
         let trace = Arc::new(Trace::new(clock, keep));
         let _logs = logs::capture(trace.clone());
         let result = livelock::guard(livelock::CPU_TIME_MAX, Box::pin(work(clock, trace.clone()))).await;
-        result.map_err(|(promise, why)| Failure { seed, promise, why, digest: trace.digest().0, trace: trace.lines() })
+        result.map_err(|(promise, why)| Failure { seed, promise, why, steps: 0, digest: trace.digest().0, trace: trace.lines() })
     })
 }

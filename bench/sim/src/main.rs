@@ -10,10 +10,11 @@ use std::time::Duration;
 const HELP: &str = "\
 Searches for faults in simulated clusters.
 
-usage: holdfast-bench-sim [--from N] [--seeds COUNT] [--for SECONDS] [--failures COUNT] [--threads COUNT] [--bug NAME]
-       holdfast-bench-sim (--seed N | --plan FILE) [--trace | --print | --shrink [--for SECONDS]] [--bug NAME]
+usage: holdfast-bench-sim [--episodes] [--from N] [--seeds COUNT] [--for SECONDS] [--failures COUNT] [--threads COUNT] [--bug NAME]
+       holdfast-bench-sim ([--episodes] --seed N | --plan FILE) [--trace | --print | --shrink [--for SECONDS]] [--bug NAME]
        holdfast-bench-sim --petabyte PART SIZE
 
+  --episodes        a seed yields many short episodes with pauses, instead of one long plan
   --from N          the first of many seeds (default: a fresh one, which is printed)
   --seeds COUNT     how many (default 500, or no end with --for)
   --for SECONDS     starts no further run after this time
@@ -55,6 +56,7 @@ fn parse() -> Result<Options, String> {
             "--for" => o.campaign.time = Some(Duration::from_secs(number()?)),
             "--failures" => o.campaign.failures_max = number()? as usize,
             "--threads" => o.campaign.threads = number()?.max(1) as usize,
+            "--episodes" => o.campaign.has_episodes = true,
             "--trace" => o.is_traced = true,
             "--print" => o.prints = true,
             "--shrink" => o.shrinks = true,
@@ -71,7 +73,7 @@ fn parse() -> Result<Options, String> {
         }
     }
     o.campaign.seeds = seeds.unwrap_or(if o.campaign.time.is_some() { u64::MAX } else { 500 });
-    o.plan = o.plan.or(o.seed.map(|seed| Plan::draw(seed, o.campaign.bug)));
+    o.plan = o.plan.or(o.seed.map(|seed| o.campaign.plan(seed)));
     if o.plan.is_none() && (o.is_traced || o.prints || o.shrinks) {
         return Err("--trace, --print and --shrink need --seed or --plan".into());
     }

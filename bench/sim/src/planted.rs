@@ -2,10 +2,13 @@
 //!
 //! What always holds: nothing of this is in the product; a bug is a wrapper round one of its doors.
 
+mod calls;
 mod disk;
 mod mirror;
 mod roots;
 mod shards;
+
+pub use calls::Calls;
 
 use holdfast_meta_server::SnapshotStore;
 use holdfast_objstore_base::disk::Disk;
@@ -41,12 +44,20 @@ pub enum Bug {
     BlindFlush,
     /// A delayed drop removes a shard that was rebuilt meanwhile.
     UnfencedDrop,
+    /// While one mount is struck, the others fail with EIO.
+    BystanderError,
+    /// A mount that was struck fails with EIO after it has healed.
+    ErrorAfterHealing,
+    /// Writes fail with ENOSPC once half of the space is used.
+    FullAtHalf,
+    /// A close syncs its file for the mount's own purposes, ahead of the queue.
+    OvertakingSync,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
     ForgetfulVote,
 }
 
 impl Bug {
-    pub const ALL: [(&'static str, Bug); 13] = [
+    pub const ALL: [(&'static str, Bug); 17] = [
         ("ack-before-flush", Bug::AckBeforeFlush),
         ("shard-ack-before-flush", Bug::ShardAckBeforeFlush),
         ("purge-before-checkpoint", Bug::PurgeBeforeCheckpoint),
@@ -60,7 +71,16 @@ impl Bug {
         ("renumbered-retry", Bug::RenumberedRetry),
         ("blind-flush", Bug::BlindFlush),
         ("unfenced-drop", Bug::UnfencedDrop),
+        ("bystander-error", Bug::BystanderError),
+        ("error-after-healing", Bug::ErrorAfterHealing),
+        ("full-at-half", Bug::FullAtHalf),
+        ("overtaking-sync", Bug::OvertakingSync),
     ];
+
+    /// Whether the search looks for the bug in episodes, which draw either layout.
+    pub fn is_in_episodes(self) -> bool {
+        matches!(self, Bug::BystanderError | Bug::ErrorAfterHealing | Bug::OvertakingSync)
+    }
 
     /// Whether the bug is planted in a networked cluster. The others are planted in a single process.
     pub fn is_networked(self) -> bool {

@@ -76,6 +76,12 @@ impl Recorder {
         event.answered = Some((ticket, answer));
     }
 
+    /// The bytes of the mounts' writes in the history.
+    pub fn written_bytes(&self) -> u64 {
+        let cells = |event: &Event| if let Op::Write { cells, .. } = event.op { u64::from(cells) } else { 0 };
+        self.state.lock().events.iter().map(cells).sum::<u64>() * crate::content::CELL as u64
+    }
+
     /// Hands over what was taken down.
     pub fn take(&self) -> Vec<Event> {
         std::mem::take(&mut self.state.lock().events)

@@ -6,6 +6,7 @@
 mod actions;
 mod campaign;
 mod commands;
+mod excuses;
 mod feature;
 mod files;
 mod generate;

@@ -28,6 +28,8 @@ pub struct Setup {
     pub cold_after: Option<Duration>,
     /// Mounts cache almost nothing, and publish few extents at a time.
     pub has_small_mounts: bool,
+    /// `None` keeps the shipped lease.
+    pub lease: Option<Duration>,
     /// The day of lifecycle rules.
     pub day: Duration,
     /// The wall clocks of the hosts are wrong by up to this much.
@@ -49,6 +51,7 @@ impl Default for Setup {
             budget_bytes: 32 << 20,
             cold_after: None,
             has_small_mounts: false,
+            lease: None,
             day: Duration::from_secs(2),
             skew: Duration::ZERO,
         }
@@ -68,7 +71,7 @@ impl Setup {
     }
 
     pub fn meta_config(&self, base: MetaConfig) -> MetaConfig {
-        let base = MetaConfig { lifecycle_day: self.day, ..base };
+        let base = MetaConfig { lifecycle_day: self.day, session_lease: self.lease.unwrap_or(base.session_lease), ..base };
         let Some(cold) = self.cold_after else { return base };
         MetaConfig {
             pack_idle: base.pack_idle.min(cold / 15),

@@ -1,6 +1,5 @@
 //! The FUSE mounts and the S3 gateway. They reach the cluster only through a [`Backend`].
 
-mod behind;
 pub(crate) mod gateway;
 mod kernel;
 pub mod mount;

@@ -45,6 +45,7 @@ pub use loss::{Cause, Loss};
 pub use metrics::Metrics;
 pub use types::*;
 pub use vfs::Vfs;
+pub use vfs::behind::BehindMount;
 pub use vfs::flat::FlatView;
 pub use vfs::group::MountGroup;
 pub use vfs::restart::Legacy;

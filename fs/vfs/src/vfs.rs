@@ -2,6 +2,7 @@
 //!
 //! `forwarded` has the operations that one part answers alone.
 
+pub(crate) mod behind;
 mod events;
 pub(crate) mod flat;
 mod forwarded;

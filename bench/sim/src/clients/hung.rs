@@ -1,6 +1,7 @@
 //! A client that hangs on its way to the OSDs, and goes on later as if nothing had happened: what it holds is taken from it meanwhile,
 //! when others want it, and then it sends what it had in hand.
 
+use super::tap::{Point, Tap};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
@@ -13,12 +14,13 @@ use std::sync::Arc;
 /// The object cluster as a client sees it that can be made to hang.
 pub struct Hung {
     inner: Arc<dyn Objects>,
+    tap: Arc<Tap>,
     hangs: Told<bool>,
 }
 
 impl Hung {
-    pub fn over(inner: Arc<dyn Objects>) -> Arc<Self> {
-        Arc::new(Self { inner, hangs: Told::new(false) })
+    pub fn over(inner: Arc<dyn Objects>, tap: Arc<Tap>) -> Arc<Self> {
+        Arc::new(Self { inner, tap, hangs: Told::new(false) })
     }
 
     pub fn hang(&self, on: bool) {
@@ -36,19 +38,19 @@ impl Objects for Hung {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(async move {
             self.awake().await;
-            self.inner.write(write).await
+            self.tap.around(Point::Write, self.inner.write(write)).await
         })
     }
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
         Box::pin(async move {
             self.awake().await;
-            self.inner.flush(stripes).await
+            self.tap.around(Point::Flush, self.inner.flush(stripes)).await
         })
     }
     fn flush_without_limit(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
         Box::pin(async move {
             self.awake().await;
-            self.inner.flush_without_limit(stripes).await
+            self.tap.around(Point::Flush, self.inner.flush_without_limit(stripes)).await
         })
     }
     fn expects_return(&self) -> bool {
@@ -72,7 +74,7 @@ impl Objects for Hung {
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
             self.awake().await;
-            self.inner.read(stripe, range).await
+            self.tap.around(Point::Read, self.inner.read(stripe, range)).await
         })
     }
     fn prefetch(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) {

@@ -98,6 +98,7 @@ macro_rules! as_they_are {
         })*
     };
 }
+pub(super) use as_they_are;
 
 impl Meta for Session {
     fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>> {

@@ -13,6 +13,8 @@ pub mod faults;
 mod files;
 mod objects;
 mod offline;
+mod owners;
+mod pauses;
 mod program;
 pub mod races;
 pub mod replicas;
@@ -64,6 +66,8 @@ pub enum Mode {
     Call,
     /// The next step starts at once.
     Fault,
+    /// The same, but it excuses nothing.
+    Pause,
     /// No step starts until it has ended.
     Alone,
 }
@@ -79,7 +83,8 @@ pub struct Action {
 
 impl Action {
     pub fn may_stop_osds(&self) -> bool {
-        matches!(self.feature, Feature::Degraded | Feature::Outages) || matches!(self.name, "change-disk" | "restart" | "restore-metadata")
+        matches!(self.feature, Feature::Degraded | Feature::Outages)
+            || matches!(self.name, "change-disk" | "restart" | "restore-metadata" | "strike-in-call")
     }
 
     /// These use a promise, so every plan with their feature ends with them.
@@ -106,6 +111,9 @@ macro_rules! actions {
 }
 
 const MOUNT: Draw = Below(3);
+/// 0 is any call, and the others count through `Point::ALL`.
+const CALL: Draw = OneOf(&[0, 0, 0, 0, 1, 1, 1, 2, 2, 3, 4, 5, 6, 7]);
+const SKIP: Draw = OneOf(&[0, 0, 0, 1, 1, 2, 4]);
 const SECONDS: Draw = OneOf(&[0, 1, 4, 8, 20, 40]);
 
 actions! {
@@ -126,6 +134,9 @@ actions! {
     Files 1 Call "remount" files::remount { mount: MOUNT, place: Place }
     Files 2 Alone "idle" files::idle { seconds: OneOf(&[1, 3, 7, 25]) }
     Files 1 Alone "settle" properties::settle_step { thorough: Percent(30) }
+    Files 0 Call "intrude" files::intrude { mount: MOUNT, path: Path, how: OneOf(&[0, 1, 2, 2]), forget: Percent(30) }
+    Files 0 Alone "check" properties::check {}
+    Files 0 Pause "hold" pauses::hold { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), steps: OneOf(&[1, 2, 3]), ms: OneOf(&[30, 200, 200, 1200]) }
     Races 5 Call "race" races::race { contend: Percent(30), calls: OneOf(&[8, 20]) }
     Races 8 Call "threads" threads::run {
         mount: MOUNT, mounts: OneOf(&[1, 1, 2, 3]), count: OneOf(&[2, 3, 8]), blocks: OneOf(&[1, 4]), cells: OneOf(&[1, 8, 8, 40]),
@@ -157,6 +168,7 @@ actions! {
     Versions 6 Call "change-version" objects::change_version { tree: InTree, site: Site, how: OneOf(&[0, 2, 3, 4]), locked: Percent(60) }
     Versions 6 Call "note-versions" objects::note_versions { site: Site, seconds: OneOf(&[0, 3]) }
     Versions 1 Call "purge" versions::purge { place: Place, part: Percent(50) }
+    Versions 3 Call "undo" owners::undo { mount: MOUNT, remake: Percent(50), overwrite: Percent(50) }
     Versions 0 Alone "undelete" versions::undelete { restart: Percent(30) }
     Lifecycle 3 Call "expire" objects::expire { place: Place, days: OneOf(&[1, 1, 3, 30]) }
     Snapshots 5 Call "snapshot" snapshots::create { place: Place, name: Below(3) }
@@ -173,6 +185,7 @@ actions! {
     Events 4 Call "follow" events::follow { place: Place, webhook: Percent(50) }
     Events 1 Call "neglect-events" events::neglect { place: Place, how: Below(4) }
     Quotas 3 Call "quota" settings::quota { place: Place, directory: Percent(50), kib: OneOf(&[0, 300, 4000, 100_000]) }
+    Quotas 2 Call "exceed-quota" owners::exceed_quota { mount: MOUNT, pieces: OneOf(&[1, 3, 20]) }
     Codes 2 Call "code" settings::code { place: Place }
     Replicas 4 Call "replicate" replicas::replicate { place: Place, slow: Percent(20) }
     Replicas 4 Call "sync-replica" replicas::sync { place: Place, how: OneOf(&[0, 0, 0, 0, 0, 1, 2, 3]) }
@@ -197,5 +210,6 @@ actions! {
     LostMounts 5 Fault "crash" faults::crash { mounts: OneOf(&[1, 2, 4, 1, 2, 4, 3, 5, 6, 7]) }
     LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }
     LostMounts 2 Fault "stall-kernel" faults::stall_kernel { mount: MOUNT, seconds: OneOf(&[1, 4, 20, 40]), evict: Percent(50) }
+    LostMounts 0 Fault "strike-in-call" pauses::strike { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), ms: OneOf(&[0, 0, 30]), how: OneOf(&[0, 0, 0, 1, 1, 1, 1, 2]) }
     LostMounts 1 Fault "evict" faults::evict { mount: MOUNT, now: Percent(50) }
 }

@@ -3,9 +3,10 @@
 use super::feature::Feature;
 use super::model::{ANY, Author, Cells, Change, Edit, FileId, Lost, Outcome, Place, Targets, Ticket, site_of};
 use super::mounts::{Claim, Claimed, Mount};
-use super::properties::told::{self, Refusal};
+use super::properties::told::{self, Failed, Refusal, Reports};
 use super::run::Run;
 use crate::Broken;
+use crate::clients::ino_of;
 use crate::cluster::name;
 use crate::content::{self, CELL};
 use holdfast_fs_vfs::{
@@ -51,6 +52,8 @@ pub struct Open {
     blind: Lost,
     /// When it last reported an error, and how often it has.
     pub failed: Cell<(Ticket, u32)>,
+    /// The losses that it has received. Each comes once.
+    received: Cell<u64>,
     /// The session in which it holds the file's lock.
     pub lock: Cell<Option<Author>>,
 }
@@ -115,7 +118,7 @@ impl<'a> User<'a> {
     /// Runs a program until it ends or its mount dies.
     pub async fn perform(&self, program: impl Future<Output = Done>) -> Result<(), Broken> {
         let ended = self.mount.access.power.during(Box::pin(program)).await;
-        self.run.program_ended.notify_one();
+        self.run.state_changed.notify_one();
         match ended {
             Some(Err(Stop::Broken((promise, why)))) => Err((promise, format!("{} on place {}: {why}", self.mount.address, self.place))),
             _ => Ok(()),
@@ -125,19 +128,26 @@ impl<'a> User<'a> {
     /// Awaits a call. A program whose mount has died hears nothing. The power may go at each call and each reply.
     pub async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.mount.access.power.step();
-        let result = call.await;
+        let result = call.await.and_then(|reply| self.run.planted.check_call(self.mount.number).map(|()| reply));
         self.mount.access.power.step();
         if self.mount.access.power.is_off() { std::future::pending().await } else { result }
     }
 
     /// Ends the program. The error must have a cause in the plan.
     pub fn fail(&self, what: &str, error: Error) -> Stop {
+        self.fail_reporting(Reports::Nothing, what, error)
+    }
+
+    /// The same for a call that may report lost writes, which it does with EIO.
+    pub fn fail_reporting(&self, reports: Reports, what: &str, error: Error) -> Stop {
         self.run.note(format_args!("{}: {what}: {error}", self.mount.address));
         self.run.doubts();
         if error == Error::NoSpace {
             self.doubt_stores();
         }
-        told::explain(self.run, self.place, Refusal::of(error), &format!("{what}: {error}")).map_or_else(Stop::Broken, |()| Stop::Skipped)
+        let reports = if error == Error::Io { reports } else { Reports::Nothing };
+        let call = Failed { place: self.place, process: self.mount.number, reports };
+        told::explain(self.run, call, Refusal::of(error), &format!("{what}: {error}")).map_or_else(Stop::Broken, |()| Stop::Skipped)
     }
 
     /// No call can refuse a store to a mapped page. A full cluster may lose it, and then reports ENOSPC to a later call.
@@ -155,13 +165,23 @@ impl<'a> User<'a> {
         }
     }
 
+    /// A write or an `fsync` has failed. Unlike `close`, it takes the error away from its descriptor.
+    fn receive(&self, open: &Open, what: &str, error: Error) -> Stop {
+        let stop = self.fail_on(open, what, error);
+        if error == Error::Io {
+            open.received.update(|count| count + 1);
+            self.run.excuses.note_report(self.place, ino_of(open.node));
+        }
+        stop
+    }
+
     pub fn fail_on(&self, open: &Open, what: &str, error: Error) -> Stop {
         {
             let model = &mut *self.run.model.borrow_mut();
             open.failed.set((model.tick(), open.failed.get().1 + 1));
             model.tree(self.place).files.entry(open.file).and_modify(|file| file.failed = open.failed.get().0);
         }
-        self.fail(&format!("{what} of {}", open.path), error)
+        self.fail_reporting(Reports::File(ino_of(open.node), open.received.get()), &format!("{what} of {}", open.path), error)
     }
 
     pub fn claim_name(&self, path: &str) -> Done<Claimed<'a>> {
@@ -231,14 +251,17 @@ impl<'a> User<'a> {
         match result {
             // The next read shows whether a loss or a rule explains it.
             Err(Error::NotFound | Error::Exists | Error::Stale) => Err(Stop::Skipped),
+            // A file with a loss replaces no other.
+            Err(error) if bindings.len() > 1 => Err(self.fail_reporting(Reports::Bucket, what, error)),
             result => result.map_err(|error| self.fail(what, error)),
         }
     }
 
     fn opened(&self, path: &str, file: FileId, node: NodeId, handle: HandleId) -> Open {
+        self.mount.tap.writable.lock().insert(ino_of(node));
         let (blind, opened) = (self.run.suspicions().lost, self.run.model.borrow_mut().tick());
         let (mount, (failed, lock)) = (std::sync::Arc::downgrade(&self.mount.vfs), Default::default());
-        Open { mount, path: path.into(), file, node, handle, opened, blind, failed, lock }
+        Open { mount, path: path.into(), file, node, handle, opened, blind, failed, received: Cell::new(0), lock }
     }
 
     /// Opens a file that surely exists, or with `creates` one that surely does not.
@@ -371,7 +394,19 @@ impl<'a> User<'a> {
         let result = self.call(call).await;
         let outcome = self.outcome(&self.change(open, index, |change| change.clone()), &result);
         self.change(open, index, |change| (change.outcome, change.answered) = outcome);
-        result.map(|value| (index, value)).map_err(|error| self.fail_on(open, "a change", error))
+        result.map(|value| (index, value)).map_err(|error| self.receive(open, "a change", error))
+    }
+
+    /// What the FUSE layer does with a write of a program.
+    pub async fn write_request(&self, args: WriteArgs) -> Result<u32, Error> {
+        self.run.planted.check_write(self.vfs())?;
+        let node = args.node;
+        let written = self.vfs().write(args).await;
+        if matches!(written, Err(Error::NoSpace | Error::QuotaExceeded)) {
+            self.run.model.borrow_mut().has_cut_off_writer = true;
+            Box::pin(self.vfs().note_refused_write(node)).await;
+        }
+        written
     }
 
     /// Writes `len` cells. `flags` may have `O_DIRECT`, `O_SYNC` and `O_APPEND`.
@@ -385,7 +420,7 @@ impl<'a> User<'a> {
                 if sync {
                     self.pass_queue(open);
                 }
-                self.vfs().write(args).await
+                self.write_request(args).await
             };
             let (index, bytes) = self.edit(open, Edit::Write { at, len, id }, write).await?;
             if bytes as usize != len * CELL {
@@ -445,7 +480,7 @@ impl<'a> User<'a> {
         let sync = self.begin(());
         self.call(self.vfs().fsync(open.handle, sync.called.is_multiple_of(2)))
             .await
-            .map_err(|error| self.fail_on(open, "fsync", error))?;
+            .map_err(|error| self.receive(open, "fsync", error))?;
         self.run.note(format_args!("{}: fsync of file {} at ticket {}", self.mount.address, open.file, sync.called));
         let own = Some(self.run.author(&self.mount)).filter(|author| Some(*author) == sync.author);
         self.run.with(|model, doubts| {
@@ -486,6 +521,7 @@ impl<'a> User<'a> {
         self.mount.kernel.write_back(open.node).await;
         open.lock.set(None);
         self.vfs().close_locks(open.node, open.handle.0).await;
+        self.run.planted.before_close(self.vfs(), open.handle).await;
         self.call(self.vfs().flush(open.handle)).await.map_err(|error| self.fail_on(open, "close", error))?;
         self.run.note(format_args!("{}: close of file {}", self.mount.address, open.file));
         self.mark_closed(open.file);
@@ -555,7 +591,7 @@ impl<'a> User<'a> {
     /// `holdfast admin sync`, or with `ends` an unmount.
     pub async fn sync_mount(&self, ends: bool) -> Done {
         self.run.doubts();
-        let (sync, files) = (self.begin(()), async { if ends { self.vfs().shutdown().await } else { self.vfs().sync_all().await } });
+        let (sync, files) = (self.begin(()), async { if ends { self.vfs().shutdown().await } else { self.vfs().syncfs().await } });
         {
             // It commits the open files in any order.
             let model = &mut *self.run.model.borrow_mut();
@@ -563,7 +599,7 @@ impl<'a> User<'a> {
             changes.filter(|change| change.author == sync.author && change.closed.is_none()).for_each(|change| change.has_passed = true);
         }
         self.mount.has_failed_sync.set(true);
-        self.call(files).await.map_err(|error| self.fail("sync", error))?;
+        self.call(files).await.map_err(|error| self.fail_reporting(Reports::Bucket, "sync", error))?;
         self.mount.has_failed_sync.set(false);
         self.cover_own(&sync, true);
         Ok(())

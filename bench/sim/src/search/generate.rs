@@ -1,5 +1,7 @@
 //! Draws the plan of a seed. Each seed turns off about half of the features, and draws the weights of the others.
 
+mod episodes;
+
 use super::actions::{self, ACTIONS, Action, Draw, Mode};
 use super::feature::Feature;
 use super::plan::{Plan, Step, Values};
@@ -19,9 +21,10 @@ use holdfast_objstore_base::sim::Rng;
 /// | `skew` | The clocks of the hosts differ by seconds, and those of the clients by weeks |
 /// | `place` | The bucket that the mounts start on |
 /// | `ruin` | The run ends with damage beyond the code |
-/// | `commits` | The committed state is judged after each program. Those reads also warm the leader's cache |
+/// | `commits` | The committed state is judged after each program, and with 2 also after each command of a mount. Those reads also warm the leader's cache |
 /// | `jitter` | Messages and the kernel's invalidations take up to this many milliseconds longer |
 /// | `small_mounts` | Mounts cache almost nothing, and publish few extents at a time |
+/// | `lease` | The seconds of a lease. 0 keeps the shipped one |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -43,6 +46,7 @@ pub const SETTINGS: &[&str] = &[
     "commits",
     "jitter",
     "small_mounts",
+    "lease",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -77,6 +81,7 @@ fn feature_of(bug: Bug) -> Option<Feature> {
         Bug::UncheckedReplace => Some(Feature::Operating),
         Bug::BlindFlush | Bug::UnfencedDrop => Some(Feature::Outages),
         Bug::MissingFence => Some(Feature::LostMounts),
+        Bug::FullAtHalf => Some(Feature::Full),
         _ => None,
     }
 }
@@ -114,6 +119,13 @@ impl Generator {
         values.set("overlap", u64::from(self.rng.below(4) == 0));
         values.set("seed", 1 + self.rng.below(9999));
         Step { action, values }
+    }
+
+    /// `weights` has one entry for each action.
+    fn weighted(&mut self, weights: &[u64]) -> Step {
+        let mut left = self.rng.below(weights.iter().sum());
+        let chosen = weights.iter().position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none());
+        self.step(&ACTIONS[chosen.expect("the draw is below the sum")])
     }
 
     fn named(&mut self, name: &str) -> Step {
@@ -165,6 +177,9 @@ impl Generator {
 impl Plan {
     /// A planted bug limits the plans to the layouts and the feature that run its code.
     pub fn draw(seed: u64, bug: Option<Bug>) -> Plan {
+        if bug.is_some_and(Bug::is_in_episodes) {
+            return Plan::draw_episodes(seed);
+        }
         let mut rng = Rng::new(seed ^ 0x5ea2c4);
         let has_faults = rng.below(4) > 0;
         let is_about_space = rng.below(4) == 0;
@@ -244,9 +259,7 @@ impl Plan {
             steps.extend(generator.ageing());
         }
         for _ in 0..count {
-            let mut left = generator.rng.below(weights.iter().sum());
-            let chosen = weights.iter().position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none());
-            let mut step = generator.step(&ACTIONS[chosen.expect("the draw is below the sum")]);
+            let mut step = generator.weighted(&weights);
             if (step.action.mode == Mode::Fault || step.action.feature == Feature::Operating) && generator.rng.coin() {
                 steps.push(generator.work_for(&mut step));
             }

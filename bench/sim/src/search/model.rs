@@ -47,6 +47,8 @@ pub struct Bucket {
     pub has_new_writes: bool,
     /// The points that a replica must keep, because a destructive round has followed them.
     pub good_points: BTreeSet<String>,
+    /// A resync or a demotion was requested. Either may pin a point.
+    pub has_resynced: bool,
     pub has_quota: bool,
     pub features: BTreeSet<Feature>,
 }
@@ -81,6 +83,10 @@ pub struct Model {
     pub points: BTreeMap<(u64, u64), Tree>,
     /// The bytes that clients have written at each site, rounded up to blocks.
     pub written: [u64; 2],
+    /// A bucket of the site was demoted, so rounds store data that no client has written there.
+    pub has_received: [bool; 2],
+    /// A mount has lost a session or writes, or has refused a write.
+    pub has_cut_off_writer: bool,
     /// The bytes of null versions, and of the requests that have failed or were cut off.
     pub unreferenced: u64,
     /// The sizes of the files that were written in pieces.

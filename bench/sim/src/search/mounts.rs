@@ -3,9 +3,10 @@
 use super::files::{Open, User};
 use super::kernel::Kernel;
 use super::model::{Author, Doubts, Edit, FileId, HOME, Lost, Outcome, Place, Session, Ticket, site_of, twin_of};
+use super::properties::told;
 use super::run::Run;
-use super::site::{Access, PATIENCE, poll};
-use crate::clients::{Backend, Hung};
+use super::site::{Access, PATIENCE, Site, poll};
+use crate::clients::{Hung, Tap, Tapped};
 use crate::clock::SimClock;
 use crate::{Broken, stuck};
 use holdfast_fs_vfs::{Config, Vfs};
@@ -31,6 +32,7 @@ pub struct Mount {
     pub access: Access,
     pub kernel: Kernel,
     pub objects: Arc<Hung>,
+    pub tap: Arc<Tap>,
     /// The shared files that stay open between steps.
     pub kept: RefCell<BTreeMap<usize, Rc<Open>>>,
     pub is_shut_down: Cell<bool>,
@@ -41,6 +43,8 @@ pub struct Mount {
 }
 
 pub struct Gateway {
+    pub number: usize,
+    pub tap: Arc<Tap>,
     pub door: Door,
     pub access: Access,
 }
@@ -118,10 +122,11 @@ impl Run {
     async fn start_mount(&self, place: Place) -> Option<Rc<Mount>> {
         let (number, kernel, site) = (self.clients.new_number(), Kernel::new(self.settings.get("jitter")), site_of(place));
         let ((access, clock), name) = (self.connect(site, number).await?, self.primary_name(place)?);
-        let (objects, config) =
-            (Hung::over(access.objects.clone()), Config { group: access.group.clone(), ..self.site(site).setup.mount_config() });
+        let tap = Tap::new(if self.settings.get("commits") > 1 { self.state_changed.clone() } else { Arc::default() });
+        let objects = Hung::over(access.objects.clone(), tap.clone());
+        let config = Config { group: access.group.clone(), ..self.site(site).setup.mount_config() };
         let connect = Vfs::connect(
-            access.meta.clone(),
+            Arc::new(Tapped { inner: access.meta.clone(), tap: tap.clone() }),
             objects.clone(),
             name,
             Arc::new(kernel.clone()),
@@ -136,7 +141,7 @@ impl Run {
         access.power.on_cut(move || drop(dying.upgrade().map(|vfs| runtime.spawn(async move { vfs.shutdown().await }))));
         self.note(format_args!("client{number} mounts place {place} as {}", vfs.session_id()));
         let (address, (kept, is_shut_down, has_failed_sync, dropped)) = (format!("client{number}"), Default::default());
-        Some(Rc::new(Mount { number, place, address, vfs, access, kernel, objects, kept, is_shut_down, has_failed_sync, dropped }))
+        Some(Rc::new(Mount { number, place, address, vfs, access, kernel, objects, tap, kept, is_shut_down, has_failed_sync, dropped }))
     }
 
     /// A program on a mount. `None` if the mount cannot start now, or a command is replacing its bucket.
@@ -152,6 +157,7 @@ impl Run {
         let place = [wanted, twin_of(wanted)].into_iter().find(is_mountable).unwrap_or(HOME);
         let gate = self.gates[place].try_read().ok()?;
         let mount = self.start_mount(place).await?;
+        self.excuses.watch(&mount);
         clients.slots[slot].replace(Some(mount.clone()));
         Some(User::new(self, gate, mount))
     }
@@ -160,7 +166,12 @@ impl Run {
     pub async fn unmount(&self, mount: Rc<Mount>) -> Result<(), Broken> {
         let user = User::without_gate(self, mount.clone());
         user.perform(user.close_kept()).await?;
+        if !mount.access.power.is_off() {
+            told::check_evictions(self, &mount)?;
+        }
+        mount.has_failed_sync.set(true);
         user.perform(user.sync_mount(true)).await?;
+        self.excuses.forget(&mount);
         mount.is_shut_down.set(true);
         mount.access.end();
         Ok(())
@@ -179,10 +190,11 @@ impl Run {
     pub async fn gateway(&self, site: usize) -> Option<Rc<Gateway>> {
         let mut gateway = self.clients.gateways[site].lock().await;
         if gateway.as_ref().is_none_or(|gateway| gateway.access.power.is_off()) {
-            let (access, setup) = (self.connect(site, self.clients.new_number()).await?.0, &self.site(site).setup);
-            let backend =
-                Backend { meta: access.meta.clone(), objects: access.objects.clone(), code: setup.code, budget_bytes: setup.budget_bytes };
-            *gateway = Some(Rc::new(Gateway { door: access.power.during(backend.open()).await?.ok()?, access }));
+            let number = self.clients.new_number();
+            let access = self.connect(site, number).await?.0;
+            let tap = Arc::<Tap>::default();
+            let backend = access.backend(&self.site(site).setup, tap.clone());
+            *gateway = Some(Rc::new(Gateway { number, tap, door: access.power.during(backend.open()).await?.ok()?, access }));
         }
         gateway.clone()
     }
@@ -226,7 +238,8 @@ impl Run {
                 own.is_none_or(|own| own.vfs.session_id() != session.id || own.vfs.sessions_ended() > session.predecessors);
             let list = || self.site(session.site).background().map(|leader| leader.service.status().sessions).unwrap_or_default();
             if session.has_ended
-                || self.allows_errors.get() && !listed.entry(session.site).or_insert_with(list).iter().any(|s| s.id == session.id)
+                || self.excuses.cause_for(session.site, session.process).is_some()
+                    && !listed.entry(session.site).or_insert_with(list).iter().any(|s| s.id == session.id)
             {
                 lost.insert(author);
             }
@@ -268,6 +281,20 @@ impl Run {
                 (change.outcome, change.answered) = (if is_written { Outcome::Done } else { Outcome::Unsure }, now);
             }
         }
+    }
+
+    /// Waits until each leader lists the sessions of the running mounts, and of no others. Every loss has then been passed on.
+    pub async fn await_sessions(&self) -> Result<(), Broken> {
+        let agrees = |(number, site): (usize, &Site)| {
+            let Some(leader) = site.background() else { return false };
+            let listed = leader.service.status().sessions.into_iter().filter(|session| session.caching).map(|session| session.id);
+            let mounts = self.clients.all().into_iter().filter(|mount| site_of(mount.place) == number);
+            let running = BTreeSet::from_iter(mounts.map(|mount| mount.vfs.session_id()));
+            BTreeSet::from_iter(listed) == running
+        };
+        poll(PATIENCE, || self.sites().all(agrees).then_some(()))
+            .await
+            .ok_or_else(|| stuck("the leader and the mounts disagree on the sessions"))
     }
 
     /// Waits until no step of `mode` is left.

@@ -1,4 +1,4 @@
-//! The eight properties, and the two moments at which the whole state is judged: a `settle` step and the end of a run.
+//! The eight properties, and the moments at which the whole state is judged: a `settle` or `check` step, and the end of a run.
 //!
 //! | Property | Judged in |
 //! |---|---|
@@ -20,10 +20,11 @@ pub mod live;
 pub mod replayed;
 mod ruin;
 pub mod shards;
+pub mod space;
 pub mod told;
 pub mod truthful;
 
-use super::actions::{Mode, disks};
+use super::actions::{Mode, disks, versions};
 use super::files::User;
 use super::metrics;
 use super::plan::Values;
@@ -33,25 +34,18 @@ use crate::history::End;
 
 /// Ends the faults, applies the remedies, syncs every mount, and judges everything. With `is_thorough`, every hurt disk is replaced.
 pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
-    run.await_steps(Mode::Fault).await?;
+    end_faults(run).await?;
     // A blocked call may need a remedy.
     tokio::select! {
         biased;
         ended = run.await_steps(Mode::Call) => ended?,
         broken = live::keep_in_service(run) => return Err(broken),
     }
-    let mut is_synced = true;
     for (number, site) in run.sites() {
         live::restore_service(run, site).await?;
         run.stop_gateway(number).await;
     }
-    for mount in run.clients.all() {
-        let user = User::without_gate(run, mount.clone());
-        user.perform(user.close_kept()).await?;
-        user.perform(user.sync_mount(false)).await?;
-        is_synced &= mount.access.power.during(mount.vfs.sync_all()).await == Some(Ok(()));
-        told::check_evictions(run, &mount)?;
-    }
+    let is_synced = sync_mounts(run).await?;
     run.note(format_args!("the clients are at rest"));
     for (number, site) in run.sites() {
         live::heal(run, site, is_thorough).await?;
@@ -65,12 +59,54 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
     run.note(format_args!("the audit begins"));
     kept::audit(run, is_synced).await?;
     replayed::check(run).await?;
-    run.model.borrow_mut().sessions.iter_mut().for_each(|session| session.is_struck = false);
-    run.clients.releases.take();
-    run.sites().filter(|(_, site)| site.hurt.borrow().is_empty()).for_each(|(_, site)| site.may_drop_writes.set(false));
+    // A remedy may have cost a mount its session.
+    sync_mounts(run).await?;
+    run.end_excuses();
+    versions::check_complete(run).await?;
+    told::forget_removed_quotas(run).await?;
     harmless::check_holds(run).await?;
     harmless::check_copies(run).await?;
-    harmless::check_growth(run).await
+    harmless::check_growth(run).await?;
+    space::recount(run).await
+}
+
+/// Ends an episode. Unless a host or a disk has failed, it judges only the bucket of the mounts.
+pub async fn check(run: &Run, _: &Values) -> Result<(), Broken> {
+    end_faults(run).await?;
+    run.count("episodes");
+    let site = run.site(0);
+    if !site.is_whole.get() || !site.hurt.borrow().is_empty() || run.races.are_unjudged() {
+        return settle(run, true).await;
+    }
+    run.await_steps(Mode::Call).await?;
+    run.stop_gateway(0).await;
+    if !sync_mounts(run).await? {
+        live::check_write_back(run).await?;
+    }
+    kept::audit_one(run, run.settings.index("place")).await?;
+    run.end_excuses();
+    Ok(())
+}
+
+async fn end_faults(run: &Run) -> Result<(), Broken> {
+    // No further step starts, so no pause has one to wait for.
+    run.ended_calls.tell(|count| *count += u64::from(u32::MAX));
+    run.await_steps(Mode::Pause).await?;
+    run.await_steps(Mode::Fault).await
+}
+
+/// Closes every file and syncs every mount. Returns whether all of them have succeeded.
+async fn sync_mounts(run: &Run) -> Result<bool, Broken> {
+    run.await_sessions().await?;
+    let mut is_synced = true;
+    for mount in run.clients.all() {
+        let user = User::without_gate(run, mount.clone());
+        user.perform(user.close_kept()).await?;
+        user.perform(user.sync_mount(false)).await?;
+        is_synced &= mount.access.power.during(mount.vfs.sync_all()).await == Some(Ok(()));
+        told::check_evictions(run, &mount)?;
+    }
+    Ok(is_synced)
 }
 
 pub async fn settle_step(run: &Run, step: &Values) -> Result<(), Broken> {
@@ -83,7 +119,7 @@ pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
     settle(run, true).await?;
     let (site, mut rng) = (run.site(0), step.rng());
     let Some(shown) = site.status(0).await else { return Ok(()) };
-    run.allows_errors.set(true);
+    run.excuse_site(site, "the tolerance is used up");
     site.is_whole.set(false);
     if step.is("hosts") && shown.tolerance.data.hosts.min(shown.tolerance.metadata.hosts) > 0 {
         site.stop(rng.below(site.hosts() as u64) as usize, End::PowerCut).await?;

@@ -1,6 +1,7 @@
 //! Executes a plan. Steps start in order. A fault, and a step that is blocked or marked `overlap`, goes on beside the next ones.
 
 use super::actions::{Mode, races::Races};
+use super::excuses::Excuses;
 use super::feature::Feature;
 use super::model::{BUCKETS, Bucket, Doubts, Model, Place, site_of};
 use super::mounts::Clients;
@@ -17,14 +18,15 @@ use crate::multinode::World;
 use crate::recorder::Recorder;
 use crate::setup::Setup;
 use crate::trace::Trace;
-use crate::{Broken, Bug, Failure, stuck};
+use crate::{Broken, Bug, Failure, planted, stuck};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_fs_node::Change;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::Code;
+use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::Roles;
-use holdfast_objstore_proto::meta::{Command, Shape};
+use holdfast_objstore_proto::meta::{Command, HistoryChange, Shape};
+use holdfast_objstore_proto::{Code, InodeId};
 use holdfast_objstore_rpc::sim::Faults;
 use parking_lot::Mutex;
 use std::cell::{Cell, OnceCell, RefCell};
@@ -40,13 +42,17 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 16] = [
+const REQUIRED_EVENTS: [&str; 20] = [
     "backups restored",
     "committed states judged",
     "destructive rounds",
     "feeds replayed",
     "files lost beyond the code",
     "gaps reported",
+    "harmless rounds",
+    "incomplete versions judged",
+    "quotas reached",
+    "restores by users judged",
     "overlapping syncs judged",
     "points read back",
     "slow downloads judged",
@@ -71,6 +77,8 @@ pub struct Report {
     pub lines: Vec<String>,
 }
 
+type Finishes = Arc<Mutex<BTreeMap<InodeId, usize>>>;
+
 pub struct Run {
     pub settings: Values,
     bug: Option<Bug>,
@@ -87,15 +95,22 @@ pub struct Run {
     pub consumers: properties::replayed::Consumers,
     pub placements: properties::harmless::Placements,
     pub copies: Arc<Mutex<Copies>>,
-    pub program_ended: Notify,
+    /// Asks for a judgement of the committed state.
+    pub state_changed: Arc<Notify>,
     /// For each place. A client holds it shared, and a command that replaces the bucket's contents holds it alone.
     pub gates: Vec<RwLock<()>>,
     /// The operator runs one command at a time.
     pub operator: tokio::sync::Mutex<()>,
     /// The steps that have not ended, by their number.
     pub unfinished: RefCell<BTreeMap<usize, (Mode, String)>>,
-    /// A fault has happened that the guarantees do not hide from programs.
-    pub allows_errors: Cell<bool>,
+    begun_steps: Cell<usize>,
+    pub excuses: Excuses,
+    pub space: [properties::space::Space; 2],
+    pub planted: planted::Calls,
+    /// Counts the programs and commands that have ended.
+    pub ended_calls: Told<u64>,
+    /// How often the leader has finished each file.
+    pub finishes: Finishes,
     /// The plan has a step that is a fault.
     pub has_faults: bool,
     /// The plan changes so many files at once that a mount may send commands of 3 MiB.
@@ -118,26 +133,31 @@ pub fn run(plan: &Plan, bug: Option<Bug>, keep: bool) -> Result<Report, Failure>
         }));
     });
     PANIC.take();
+    let mut steps = 0;
     let result = crate::in_virtual_time(plan.settings.get("seed"), keep, async |clock, trace| {
         let run = Run::new(plan, bug, clock, trace);
-        observe(run.coverage.clone(), run.copies.clone());
+        observe(run.coverage.clone(), run.copies.clone(), run.finishes.clone());
         let result = AssertUnwindSafe(Box::pin(run.execute(&plan.steps))).catch_unwind().await;
+        steps = run.begun_steps.get();
         match PANIC.take() {
             Some(why) => Err(("panic", why)),
             None => result.unwrap_or_else(|_| Err(("panic", String::new()))).map(|()| run.report()),
         }
     });
     failpoint::observe_thread(None);
-    result
+    result.map_err(|failure| Failure { steps, ..failure })
 }
 
 /// Counts the marks and the applied commands of this thread.
-fn observe(coverage: Arc<Mutex<Coverage>>, copies: Arc<Mutex<Copies>>) {
+fn observe(coverage: Arc<Mutex<Coverage>>, copies: Arc<Mutex<Copies>>, finishes: Finishes) {
     failpoint::observe_thread(Some(Box::new(move |event| {
         let mut coverage = coverage.lock();
         event.downcast_ref::<&str>().inspect(|mark| coverage.add(Kind::Mark, mark, 1));
         if let Some(command) = event.downcast_ref::<Command>() {
             copies.lock().note(command);
+            if let Command::History(HistoryChange::Finish(files)) = command {
+                files.iter().for_each(|(ino, _)| *finishes.lock().entry(*ino).or_default() += 1);
+            }
             let (feature, names) = commands::names(command);
             coverage.add(Kind::Event, &format!("commands of {feature:?}"), 1);
             names.into_iter().for_each(|name| coverage.add(Kind::Command, name, 1));
@@ -164,11 +184,16 @@ impl Run {
             consumers: Default::default(),
             placements: Default::default(),
             copies: Arc::default(),
-            program_ended: Notify::new(),
+            state_changed: Arc::default(),
             gates: (0..20).map(|_| RwLock::default()).collect(),
             operator: Default::default(),
             unfinished: RefCell::default(),
-            allows_errors: Cell::default(),
+            begun_steps: Cell::default(),
+            excuses: Excuses::default(),
+            space: Default::default(),
+            planted: planted::Calls::new(bug),
+            ended_calls: Told::new(0),
+            finishes: Arc::default(),
         }
     }
 
@@ -187,6 +212,7 @@ impl Run {
             budget_bytes: if self.settings.is("tight_memory") { 512 << 10 } else { (32 << 20).max(value("segment_kib") << 12) },
             cold_after: Some(Duration::from_millis(value("cold_ms"))).filter(|age| !age.is_zero()),
             has_small_mounts: self.settings.is("small_mounts"),
+            lease: Some(Duration::from_secs(value("lease"))).filter(|lease| !lease.is_zero()),
             day: Duration::from_secs(value("day")),
             skew: Duration::from_secs(value("skew").min(1)),
         }
@@ -313,6 +339,7 @@ impl Run {
         let mut listings = properties::shards::Listings::default();
         loop {
             for (number, site) in self.sites() {
+                properties::space::watch(self, number);
                 site.background().inspect(|leader| leader.service.deliver_events_to(self.consumers.receivers[number].clone()));
                 site.background().inspect(|leader| leader.service.replicate_from(self.sources.link()));
             }
@@ -331,6 +358,7 @@ impl Run {
                 properties::shards::check_parity(self.site(0))?;
                 is_undisturbed = !step.action.may_stop_osds();
             }
+            self.begun_steps.set(number);
             self.note(format_args!("step {number}: {step}"));
             let (mode, (finished, has_finished)) = (step.action.mode, tokio::sync::oneshot::channel::<()>());
             let work = (step.action.run)(self, &step.values)
@@ -342,9 +370,10 @@ impl Run {
             self.unfinished.borrow_mut().insert(number, (mode, step.to_string()));
             jobs.push(work.inspect(move |_| {
                 self.unfinished.borrow_mut().remove(&number);
+                self.ended_calls.tell(|count| *count += u64::from(mode == Mode::Call));
                 drop(finished);
             }));
-            let wait = if mode == Mode::Fault || step.values.is("overlap") { Duration::ZERO } else { STEP_WAIT };
+            let wait = if mode != Mode::Call || step.values.is("overlap") { Duration::ZERO } else { STEP_WAIT };
             let _ = beside(&mut jobs, timeout(wait, has_finished)).await?;
         }
         if is_undisturbed {

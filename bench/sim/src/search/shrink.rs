@@ -1,11 +1,12 @@
 //! Shortens a plan while the same property fails.
 
+use super::plan::Step;
 use super::{Plan, run};
 use crate::{Bug, Failure};
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// Drops whole features, whole actions, ever shorter runs of steps, and then the pauses and overlaps.
+/// Drops whole episodes, whole features, whole actions, ever shorter runs of steps, and then the pauses and overlaps.
 /// It starts no run after `time`.
 pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -> (Plan, Failure) {
     let (begun, mut best) = (Instant::now(), (plan.clone(), failure));
@@ -13,7 +14,17 @@ pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -
         let failure = (begun.elapsed() < time).then(|| run(&plan, bug, false).err()).flatten();
         failure.filter(|failure| failure.promise == best.1.promise).map(|failure| *best = (plan, failure)).is_some()
     };
-    let features = BTreeSet::from_iter(plan.steps.iter().map(|step| step.action.feature));
+    // A run ends at its failure, so the failing episode alone is the cheapest attempt, and often enough.
+    let failing = plan.steps[..best.1.steps.saturating_sub(1).min(plan.steps.len())].iter().filter(|step| ends_episode(step)).count();
+    let episodes = Vec::from_iter(plan.steps.split_inclusive(ends_episode));
+    if episodes.len() > 1 && failing < episodes.len() {
+        for earlier in [0, 1, 3, 7, 15].into_iter().filter(|earlier| *earlier < failing).chain([failing]) {
+            if attempt(&mut best, Plan { steps: episodes[failing - earlier..=failing].concat(), ..plan.clone() }) {
+                break;
+            }
+        }
+    }
+    let features = BTreeSet::from_iter(best.0.steps.iter().map(|step| step.action.feature));
     for feature in features.into_iter().rev() {
         let mut shorter = best.0.clone();
         shorter.steps.retain(|step| step.action.feature != feature);
@@ -44,4 +55,8 @@ pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -
         attempt(&mut best, simpler);
     }
     best
+}
+
+fn ends_episode(step: &Step) -> bool {
+    step.action.name == "check"
 }

@@ -1,6 +1,7 @@
 //! One cluster in either layout, as clients, the operator and the properties see it.
 
 use super::process::Process;
+use crate::clients::{Backend, Hung, Tap, Tapped};
 use crate::clock::SimClock;
 use crate::devices::{Devices, Power, folder};
 use crate::history::End;
@@ -9,9 +10,10 @@ use crate::setup::Setup;
 use crate::{Broken, stuck};
 use holdfast_fs_node::osds::{Change as OsdChange, OsdAuthority};
 use holdfast_fs_node::{Background, Change, Client, Tolerances, Verdict};
+use holdfast_fs_vfs::{BehindMount, MountGroup};
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_client::Objects;
+use holdfast_objstore_client::Cluster;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_rpc::Peer;
@@ -23,6 +25,8 @@ use tokio::time::{Instant, sleep};
 
 /// Longer than every timeout and grace in the product.
 pub const PATIENCE: Duration = Duration::from_secs(600);
+/// The default of `--outage-timeout` for S3.
+const REQUEST_WAIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(200);
 const STOP_CHECK_WAIT: Duration = Duration::from_secs(60);
 
@@ -67,15 +71,23 @@ pub struct Disk {
 #[derive(Clone)]
 pub struct Access {
     pub meta: Arc<dyn MetaService>,
-    pub objects: Arc<dyn Objects>,
+    pub objects: Arc<Cluster>,
     pub budget: Budget,
     /// The client dies with it.
     pub power: Arc<Power>,
-    pub group: Option<Arc<holdfast_fs_vfs::MountGroup>>,
+    pub group: Option<Arc<MountGroup>>,
     _client: Option<Arc<Client>>,
 }
 
 impl Access {
+    /// What `holdfast up` gives its gateway.
+    pub fn backend(&self, setup: &Setup, tap: Arc<Tap>) -> Backend {
+        let mounts = self.group.clone().unwrap_or_else(|| MountGroup::new(self.budget.clone()));
+        let objects = BehindMount { objects: self.objects.clone(), mounts, data: tokio::runtime::Handle::current(), limit: REQUEST_WAIT };
+        let meta = Arc::new(Tapped { inner: self.meta.clone(), tap: tap.clone() });
+        Backend { meta, objects: Hung::over(Arc::new(objects), tap), code: setup.code, budget_bytes: setup.budget_bytes }
+    }
+
     /// Ends a remote client's process.
     pub fn end(&self) {
         if self.group.is_none() {

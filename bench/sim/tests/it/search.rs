@@ -15,7 +15,7 @@ fn pass(plan: &Plan) -> Report {
     on_deep_stack(|| run(plan, None, true)).unwrap_or_else(|failure| panic!("{failure}\n{plan}"))
 }
 
-/// Saved plans with more lines run in the long suite.
+/// Saved plans with more lines, or with the line `# long`, run in the long suite.
 const SHORT_PLAN_LINES_MAX: usize = 32;
 
 /// Each file in `plans` once broke a property. Its first lines say how.
@@ -24,7 +24,7 @@ fn pass_saved_plans(are_short: bool) {
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/plans")).unwrap() {
         let path = entry.unwrap().path();
         let text = std::fs::read_to_string(&path).unwrap();
-        if (text.lines().count() <= SHORT_PLAN_LINES_MAX) == are_short {
+        if (text.lines().count() <= SHORT_PLAN_LINES_MAX && text.lines().all(|line| line != "# long")) == are_short {
             println!("{}", path.display());
             pass(&text.parse().unwrap());
             count += 1;
@@ -61,6 +61,67 @@ fn fresh_seeds_keep_every_property() {
     assert!(outcome.failures.is_empty(), "{outcome}");
     let lacking = joining::lacking(&outcome.coverage);
     assert!(lacking.is_empty(), "no plan reached {lacking:?}");
+}
+
+#[test]
+#[ignore = "full: 20,000 episodes"]
+fn fresh_episodes_keep_every_property() {
+    let campaign = Campaign { seeds: FRESH_PLANS, failures_max: 5, has_episodes: true, ..Campaign::default() };
+    println!("seeds from {}", campaign.first);
+    let outcome = campaign.run(&|failure| println!("{failure}"));
+    println!("==== summary\n{outcome}\n==== end");
+    assert!(outcome.failures.is_empty(), "{outcome}");
+    let held = ["Command", "Delegation", "Lookup", "Map", "Write", "Flush", "Read"].map(|point| format!("tasks held at {point}"));
+    for event in held.iter().map(String::as_str).chain(["faults inside calls"]) {
+        assert!(outcome.coverage.count(Kind::Event, event) > 0, "no episode had {event}");
+    }
+}
+
+#[test]
+fn episodes_hold_tasks_and_replay_from_their_text() {
+    let mut plan = Plan::draw_episodes(1);
+    plan.steps.truncate(60);
+    let report = pass(&plan);
+    assert!(report.coverage.of(Kind::Event).any(|(event, _)| event.starts_with("tasks held")));
+    assert_eq!(report.digest, pass(&plan.to_string().parse().unwrap()).digest);
+}
+
+/// The steps are separated by semicolons. None overlaps another, so the result does not depend on a schedule.
+fn on_one_disk(steps: &str) -> Plan {
+    let settings = "settings seed=1 hosts=1 disks=1 k=1 segment_kib=4352 segments=12 pace=10 checkpoint_kib=64 day=5 commits=2";
+    format!("{settings}\n{}", steps.replace(';', "\n")).parse().unwrap()
+}
+
+#[test]
+fn an_error_without_a_cause_of_its_own_is_not_excused() {
+    for (bug, steps) in [
+        (Bug::BystanderError, "write kib=1; evict; idle seconds=1; write mount=1 path=1"),
+        (Bug::ErrorAfterHealing, "write kib=1; evict; check; write path=1"),
+        (Bug::FullAtHalf, "fill percent=100"),
+    ] {
+        let plan = on_one_disk(steps);
+        pass(&plan);
+        let failure = on_deep_stack(|| run(&plan, Some(bug), false)).unwrap_err();
+        assert_eq!((failure.promise, failure.steps), ("Told", plan.steps.len()), "{failure}");
+    }
+}
+
+#[test]
+fn a_user_reaches_a_quota_and_undoes_deletions() {
+    let report = pass(&on_one_disk("versioning tree=1; exceed-quota pieces=3; undo; undo remake=1; undo remake=1 overwrite=1"));
+    assert_eq!(report.coverage.count(Kind::Event, "incomplete versions judged"), 1);
+    assert_eq!(report.coverage.count(Kind::Event, "restores by users judged"), 3);
+    for command in ["VersionChange::RestoreAs", "HistoryChange::WriteRefused"] {
+        assert!(report.coverage.count(Kind::Command, command) > 0, "{command}");
+    }
+}
+
+#[test]
+fn a_failure_shrinks_to_its_episode() {
+    let plan = on_one_disk("write path=2; check; write; evict; write mount=1 path=1 pause=1000; check; read; check");
+    let bug = Some(Bug::BystanderError);
+    let (short, failure) = on_deep_stack(|| shrink(&plan, run(&plan, bug, false).unwrap_err(), bug, Duration::MAX));
+    assert_eq!((failure.promise, short.steps.len()), ("Told", 3), "{short}");
 }
 
 #[test]

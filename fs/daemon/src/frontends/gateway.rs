@@ -3,12 +3,12 @@
 mod tls;
 
 use super::Backend;
-use super::behind::BehindMount;
 use super::mount::added::Mounts;
 use crate::node::LocalNode;
 use crate::settings::GatewayOptions;
 use crate::thread::Thread;
 use anyhow::{Context, ensure};
+use holdfast_fs_vfs::BehindMount;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::real;
 use holdfast_objstore_client::Objects;

@@ -55,6 +55,7 @@ impl Cluster {
             self.metrics.worn_waits.inc();
             returning.hurry();
             tokio::select! {
+                biased;
                 () = deleted => {}
                 () = tokio::time::sleep(LOOK_AGAIN.min(until - now)) => {}
             }

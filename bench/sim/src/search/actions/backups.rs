@@ -61,7 +61,8 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some(world) = site.world().filter(|_| !run.model.borrow().backups.is_empty()) else { return Ok(()) };
     properties::settle(run, step.is("lose")).await?;
     let Some(backup) = run.with(|model, _| model.backups.drain(..).next()) else { return Ok(()) };
-    run.allows_errors.set(true);
+    run.excuse_site(site, "the metadata is restored");
+    run.model.borrow_mut().has_cut_off_writer = true;
     run.clients.all().iter().filter(|mount| site_of(mount.place) == 0).for_each(|mount| mount.access.power.cut());
     let (disks, mut rng) = (site.disks(), step.rng());
     for disk in (0..site.parity()).filter(|_| step.is("lose")).map(|_| &disks[rng.below(disks.len() as u64) as usize]) {
@@ -92,5 +93,5 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     site.leader().await?;
     live::start_hosts(site).await?;
     run.count("backups restored");
-    if step.is("confirm") { live::confirm(site).await } else { Ok(()) }
+    if step.is("confirm") { live::confirm(run, site).await } else { Ok(()) }
 }

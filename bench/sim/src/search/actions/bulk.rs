@@ -126,7 +126,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
                 .take_while(|_| has_room() && run.is_small(site_of(user.place)))
             {
                 run.model.borrow_mut().written[site_of(user.place)] += BALLAST_PIECE_BYTES as u64;
-                vfs.write(buffered(node, handle, offset, piece.clone())).await?;
+                user.write_request(buffered(node, handle, offset, piece.clone())).await?;
             }
             vfs.fsync(handle, false).await
         };

@@ -51,7 +51,7 @@ fn note_lone_osd(run: &Run, site: &Site, drained: Option<OsdId>) {
     let is_leaving = |disk: &Disk| Some(disk.osd) == drained || disk.state.as_ref().is_some_and(|state| state.draining());
     let staying = site.disks().iter().filter(|disk| !is_leaving(disk)).count();
     if staying == 2 && !site.hurt.borrow().is_empty() {
-        run.allows_errors.set(true);
+        run.excuse_site(site, "one of only two OSDs is hurt");
         site.may_drop_writes.set(site.may_drop_writes.get() || site.process().is_some());
     }
 }
@@ -74,7 +74,9 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
     run.effect_at(run.number_of(site), Feature::Degraded);
     note_lone_osd(run, site, None);
     // A device that hangs for long can cost a local mount its session.
-    run.allows_errors.set(run.allows_errors.get() || !site.is_whole.get() || is_home || site.process().is_some() && how >= 10);
+    if !site.is_whole.get() || is_home || site.process().is_some() && how >= 10 {
+        run.excuse_site(site, "a disk fails during an outage, has the database, or hangs");
+    }
     let time = Duration::from_millis(100 + rng.below(40_000));
     match (if is_home { how % 4 } else { how }, &running) {
         (0..3, _) | (3, None) => devices.lose(device),

@@ -3,6 +3,7 @@
 use crate::Broken;
 use crate::history::End;
 use crate::multinode::World;
+use crate::search::excuses::Victim;
 use crate::search::feature::Feature;
 use crate::search::model::site_of;
 use crate::search::mounts::{MOUNTS, Mount};
@@ -49,7 +50,10 @@ pub fn begin_outage(run: &Run, site: &Site, is_one_host: bool) -> Result<bool, B
     metrics::count(site, &mut run.coverage.lock());
     let is_protected = site.world().is_some() && site.protected_hosts(&site.codes.borrow()) > 0 && site.hurt.borrow().is_empty();
     let is_hidden = site.is_whole.replace(false) && is_one_host && is_protected;
-    run.allows_errors.set(run.allows_errors.get() || !is_hidden);
+    // The clients of a single process die with it, and their successors have no cause to fail.
+    if !is_hidden && (site.world().is_some() || !site.hurt.borrow().is_empty()) {
+        run.excuse_site(site, "an outage exceeds the tolerance");
+    }
     run.effect_at(run.number_of(site), Feature::Outages);
     properties::harmless::check_placements(run).map(|()| is_hidden)
 }
@@ -161,7 +165,8 @@ fn strike(run: &Run, slot: usize) -> Option<Rc<Mount>> {
     let mount = run.clients.running(slot)?;
     let author = run.author(&mount);
     run.model.borrow_mut().sessions[author].is_struck = true;
-    run.allows_errors.set(true);
+    run.excuse(Victim::Mount(mount.number), "the mount is struck");
+    run.planted.strike(mount.number);
     run.effect(mount.place, Feature::LostMounts);
     Some(mount)
 }

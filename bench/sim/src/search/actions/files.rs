@@ -5,6 +5,7 @@ use crate::Broken;
 use crate::cluster::name;
 use crate::search::files::{CALLER, Done, Open, Stop, User, find};
 use crate::search::plan::Values;
+use crate::search::properties::kept;
 use crate::search::run::Run;
 use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
 use holdfast_objstore_proto::meta::{Kind, XattrCondition};
@@ -132,6 +133,35 @@ pub async fn update(run: &Run, step: &Values) -> Result<(), Broken> {
 
 pub async fn read(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| user.read(&path(step.get("path"))).await).await
+}
+
+/// A `stat` (0), a `chmod` (1) or a read (2) that claims nothing, so it meets other steps on the same file.
+/// It may see any of their changes. Later reads show whether it has left a stale cache.
+pub async fn intrude(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let path = path(step.get("path"));
+        let (parent, last) = user.parent(&path).await?;
+        let vfs = user.vfs();
+        let call = async {
+            let node = find(vfs, parent, last).await?.ok_or(Error::NotFound)?;
+            let done = match step.get("how") {
+                0 => vfs.getattr(node, None).await.map(|_| Ok(())),
+                1 => vfs.setattr(CALLER, node, SetAttrArgs { mode: Some(0o664), ..SetAttrArgs::default() }).await.map(|_| Ok(())),
+                _ => kept::read(vfs, node).await.map(|cells| cells.map(drop)),
+            };
+            // The kernel keeps an inode, and so its caches, long after its last use.
+            if step.is("forget") {
+                vfs.forget(&[(node, 1)]);
+            }
+            done
+        };
+        match user.call(call).await {
+            Ok(judged) => Ok(judged?),
+            Err(Error::NotFound | Error::Stale) => Ok(()),
+            Err(error) => Err(user.fail("an intrusion", error)),
+        }
+    })
+    .await
 }
 
 pub async fn truncate(run: &Run, step: &Values) -> Result<(), Broken> {

@@ -9,7 +9,7 @@ use crate::search::model::{Cells, Change, EXPIRING, FileId, Outcome, Place, Targ
 use crate::search::mounts::{Claim, Claimed, Gateway};
 use crate::search::plan::Values;
 use crate::search::properties::kept::{get_object, get_version, receive};
-use crate::search::properties::told::{self, Refusal};
+use crate::search::properties::told::{self, Failed, Refusal, Reports};
 use crate::search::run::Run;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_s3::request;
@@ -58,7 +58,8 @@ impl<'a> Client<'a> {
     fn fail(&self, error: &S3Error) -> Stop {
         let what = format!("{}: {}", error.code().as_str(), error.message().unwrap_or_default());
         self.run.note(format_args!("S3 on place {}: {what}", self.place));
-        told::explain(self.run, self.place, Refusal::of_s3(error), &what).map_or_else(Stop::Broken, |()| Stop::Skipped)
+        let call = Failed { place: self.place, process: self.gateway.number, reports: Reports::Nothing };
+        told::explain(self.run, call, Refusal::of_s3(error), &what).map_or_else(Stop::Broken, |()| Stop::Skipped)
     }
 
     /// Claims a key and each file that it may lead to.

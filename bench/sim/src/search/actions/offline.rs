@@ -2,6 +2,7 @@
 
 use super::disks::{admit, choose};
 use crate::Broken;
+use crate::search::excuses::Victim;
 use crate::search::feature::Feature;
 use crate::search::plan::Values;
 use crate::search::properties::facts::Facts;
@@ -24,7 +25,7 @@ pub async fn one(run: &Run, step: &Values) -> Result<(), Broken> {
     let key = (disk.host, disk.device);
     let was_hurt = site.hurt.borrow().contains(&key);
     // An outage that must stay hidden from programs may still be about to strike.
-    let is_outage_hidden = !site.is_whole.get() && !run.allows_errors.get();
+    let is_outage_hidden = site.world().is_some() && !site.is_whole.get() && run.excuses.cause(Victim::Site(0)).is_none();
     if is_outage_hidden || !admit(site, disk.host, disk.device) {
         return Ok(());
     }

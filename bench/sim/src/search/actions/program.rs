@@ -3,6 +3,7 @@
 use super::bulk::{claim_ballast, create_ballast};
 use super::files::on_mount;
 use crate::Broken;
+use crate::clients::ino_of;
 use crate::cluster::name;
 use crate::content::WriteId;
 use crate::search::files::{Done, Stop, User, buffered, find};
@@ -10,6 +11,7 @@ use crate::search::model::{Author, site_of};
 use crate::search::mounts::MOUNTS;
 use crate::search::plan::Values;
 use crate::search::properties::committed;
+use crate::search::properties::told::Reports;
 use crate::search::run::Run;
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -97,7 +99,9 @@ impl Thread<'_> {
         note("begins");
         let result = self.user.call(Box::pin(call)).await;
         note("ends");
-        result.inspect_err(|_| self.program.has_failed.set(true)).map_err(|error| self.user.fail(what, error))
+        result
+            .inspect_err(|_| self.program.has_failed.set(true))
+            .map_err(|error| self.user.fail_reporting(Reports::File(ino_of(self.node), 0), what, error))
     }
 
     /// Opens the file before the first call, and again before `reopens` percent of the others. Returns whether it is open for writing.

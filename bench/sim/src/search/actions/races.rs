@@ -1,12 +1,12 @@
 //! All mounts of `home` and a gateway race each other on a few names. The checkers of histories judge that at the next audit.
 
-use crate::clients::{self, Backend, Gateway};
-use crate::history::{Answer, Audit, End, Life};
+use crate::clients::{self, Gateway};
+use crate::history::{Answer, Audit, End, Life, Op};
 use crate::search::feature::Feature;
 use crate::search::model::HOME;
 use crate::search::mounts::{MOUNTS, Mount};
 use crate::search::plan::Values;
-use crate::search::properties::told::{self, Refusal};
+use crate::search::properties::told::{self, Failed, Refusal, Reports};
 use crate::search::run::Run;
 use crate::{Broken, checkers};
 use futures::future::{join, join_all};
@@ -57,8 +57,7 @@ pub async fn race(run: &Run, step: &Values) -> Result<(), Broken> {
     let gateway = async {
         let (number, setup) = (run.clients.new_number(), &run.site(0).setup);
         let (_gate, (access, _)) = (run.gates[HOME].try_read().ok()?, run.connect(0, number).await.filter(|_| !users.is_empty())?);
-        let backend =
-            Backend { meta: access.meta.clone(), objects: access.objects.clone(), code: setup.code, budget_bytes: setup.budget_bytes };
+        let backend = access.backend(setup, Default::default());
         let requests = async {
             let recorder = run.recorder.with_power(access.power.clone());
             let gateway = Gateway::new(number, backend, recorder, run.coverage.clone(), rng.next_u64()).await.ok()?;
@@ -72,8 +71,12 @@ pub async fn race(run: &Run, step: &Values) -> Result<(), Broken> {
         Some(())
     };
     // Each call writes at most 300 KiB, and may leave a file that compaction copies.
-    run.model.borrow_mut().written[0] += 15 * calls * (150 << 10);
+    let bytes_max = 15 * calls * (150 << 10);
+    run.model.borrow_mut().written[0] += bytes_max;
     join(join_all(mounts), Box::pin(gateway)).await;
+    // The history lacks the uploads that broke off.
+    let needed = 2 * run.recorder.written_bytes() + calls * (300 << 10);
+    run.space[0].unneeded.update(|bytes| bytes + bytes_max.saturating_sub(needed));
     run.effect(HOME, Feature::Races);
     Ok(())
 }
@@ -90,14 +93,28 @@ pub async fn judge(run: &Run, auditor: &Vfs, is_synced: bool) -> Result<(), Brok
     };
     let evicted = races.mounts.take().into_iter().filter(is_lost).map(|(mount, _)| mount.number).collect();
     let io_error = Answer::Unsure(Error::Io.to_string());
-    if let Some(event) = events.iter().find(|event| event.answer() == Some(&io_error)) {
-        told::explain(run, HOME, Refusal::Failure, &format!("{:?} fails with EIO", event.op))?;
+    for event in events.iter().filter(|event| event.answer() == Some(&io_error)) {
+        let reports = match event.op {
+            Op::Write { ino, .. } | Op::Truncate { ino, .. } | Op::Fsync { ino, .. } | Op::Close { ino } => Reports::File(ino, 0),
+            Op::Rename { .. } => Reports::Bucket,
+            _ => Reports::Nothing,
+        };
+        told::explain(
+            run,
+            Failed { place: HOME, process: event.client, reports },
+            Refusal::Failure,
+            &format!("{:?} fails with EIO", event.op),
+        )?;
     }
     let life = Life { begin: races.begin.replace(found.clone()), events, end: if is_synced { End::Stopped } else { End::Killed }, evicted };
     if races.is_replaced.take() { Ok(()) } else { checkers::judge(&life, &found) }
 }
 
 impl Races {
+    pub fn are_unjudged(&self) -> bool {
+        self.count.get() > 0
+    }
+
     /// The bytes of the racers' files at the last audit.
     pub fn bytes(&self) -> u64 {
         self.begin.borrow().files.values().map(|file| (file.cells.len() * crate::content::CELL) as u64).sum()

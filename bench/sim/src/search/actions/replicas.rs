@@ -19,8 +19,10 @@ use std::time::Duration;
 
 const SECOND_NS: i64 = 1_000_000_000;
 const ROUND_WAIT: Duration = Duration::from_secs(60);
-/// The product holds a point once half of at least 100 files are gone. The model counts only its own files, so it leaves a margin.
+/// The model counts only its own files, so it leaves a margin above [`PINNED_FILES_MIN`].
 const GOOD_POINT_FILES_MIN: usize = 120;
+/// The product holds a point once half of at least this many files are gone.
+const PINNED_FILES_MIN: u64 = 100;
 /// The same for half of at least this much of their sizes.
 const GOOD_POINT_BYTES_MIN: u64 = 64 << 20;
 
@@ -86,6 +88,7 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
         }
         how => ReplicationChange::RequestRound { is_resync: how == 1 },
     };
+    run.model.borrow_mut().bucket(place).has_resynced |= step.get("how") == 1;
     let before = shown().await?;
     let Ok(asked) = run.command(site, async |leader| leader.service.change_replica(&bucket, |_| change.clone()).await).await? else {
         return Ok(());
@@ -101,14 +104,34 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
         return Err(("Kept", format!("the replica differs from its source: {:?}", verified.examples)));
     }
     [place, twin_of(place)].into_iter().for_each(|place| run.effect(place, Feature::Replicas));
-    if let (Some(before), Some(after)) = (before, shown().await?)
-        && ended.replica.rounds == asked.replica.rounds + 1
-        && loses_most(run, &before, &after)
-    {
-        run.model.borrow_mut().bucket(place).good_points.insert(String::from_utf8_lossy(&before.snapshot.name).into());
+    let (Some(before), Some(after)) = (before, shown().await?) else { return Ok(()) };
+    if ended.replica.rounds != asked.replica.rounds + 1 {
+        return Ok(());
+    }
+    let point = &before.snapshot.name;
+    if loses_most(run, &before, &after) {
+        run.model.borrow_mut().bucket(place).good_points.insert(String::from_utf8_lossy(point).into());
         run.count("destructive rounds");
+    } else if !asked.held.contains(point) && !may_pin(run, place, &before, &after) {
+        if ended.held.contains(point) {
+            return Err(("Bounded", format!("a harmless round has pinned the point {point:?}")));
+        }
+        run.count("harmless rounds");
     }
     Ok(())
+}
+
+/// Whether one of the manual's reasons to pin a point may apply.
+fn may_pin(run: &Run, place: Place, before: &Point, after: &Point) -> bool {
+    let is_large = before.contents.is_none_or(|old| old.files >= PINNED_FILES_MIN || old.bytes >= GOOD_POINT_BYTES_MIN);
+    let is_emptied = after.contents.is_none_or(|new| new.bytes == 0);
+    run.with(|model, _| {
+        let old = model.point(before.id);
+        let new = model.point(after.id);
+        let mut locked = old.versions.iter().filter(|(_, version)| version.is_held != Some(false) || version.retained_ns > 0);
+        let may_lack_lock = old.is_unknown || locked.any(|(id, _)| new.versions.get(id).is_none_or(|version| version.may_be_deleted));
+        is_large || is_emptied || may_lack_lock || model.bucket(place).has_resynced
+    })
 }
 
 /// The reference state lacks the largest files. Their sizes come from the buckets' usage, which `meta check` verifies.
@@ -189,12 +212,12 @@ pub async fn demote(run: &Run, step: &Values) -> Result<(), Broken> {
         let own = model.bucket(place);
         own.tree = Tree { expiry_ns: own.tree.expiry_ns, ..own.tree.frozen(now, doubts) };
         own.is_replica = true;
+        own.has_resynced = true;
         let (tree, is_later) = (own.tree.clone(), own.has_authority && own.has_new_writes && own.shares_a_point);
         if is_twin_primary {
             (model.bucket(place).has_authority, model.bucket(twin_of(place)).has_authority) = (false, !is_later);
         }
-        // Rounds store data that no client has written here.
-        model.written[site] = 1 << 50;
+        model.has_received[site] = true;
         model.points.extend(demoted.map(|point| ((point.id.0, point.id.1), Tree { expiry_ns: None, ..tree })));
         match is_later && is_twin_primary && !step.is("force") {
             true => Err(("Kept", format!("place {place} follows an older primary without --force, and so discards its own writes"))),

@@ -34,7 +34,7 @@ pub async fn repack(run: &Run, step: &Values) -> Result<(), Broken> {
 pub async fn quota(run: &Run, step: &Values) -> Result<(), Broken> {
     let (_operator, place) = (run.operator.lock().await, step.index("place"));
     let Some(bucket) = run.bucket_name(place) else { return Ok(()) };
-    run.model.borrow_mut().bucket(place).has_quota = true;
+    run.model.borrow_mut().bucket(place).has_quota |= step.is("kib");
     let path = name(if step.is("directory") { "m/b" } else { "" });
     if run
         .command(site_of(place), async |leader| leader.service.set_quota(&bucket, path.clone(), Some(step.get("kib") << 10), None).await)
@@ -58,7 +58,9 @@ pub async fn code(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some(code) = choices.get(step.rng().below(choices.len().max(1) as u64) as usize).copied() else { return Ok(()) };
     site.codes.borrow_mut().push(code);
     // Until the data has the new code, a failed host may take more than either code survives.
-    run.allows_errors.set(run.allows_errors.get() || !site.is_whole.get());
+    if !site.is_whole.get() {
+        run.excuse_site(site, "the code changes during an outage");
+    }
     let change = async |leader: &holdfast_fs_node::Background| {
         propose(&leader.service, Command::ChangeCodes(CodeChange::Bucket(leader.service.bucket(&bucket)?.id, code))).await?;
         leader.repair.look_at_all();

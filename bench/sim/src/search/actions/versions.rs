@@ -11,16 +11,18 @@ use crate::search::run::Run;
 use crate::search::site::{PATIENCE, poll};
 use crate::{Broken, stuck};
 use holdfast_fs_vfs::{Error, MknodArgs, OpenFlags, ROOT, RenameArgs, Vfs};
-use holdfast_meta_core::finished;
+use holdfast_meta_core::{finished, read};
 use holdfast_meta_server::HistoryQuery;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::sim::Rng;
-use holdfast_objstore_proto::meta::{Kind, RestoreTarget, VersionRestore};
+use holdfast_objstore_proto::meta::{HistoryEntry, Kind, RestoreTarget, VersionRestore};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// More than the clocks of two hosts differ by.
 const MARGIN: Duration = Duration::from_secs(4);
+/// The manual's two quiet seconds, plus the heartbeats that report the close and the leader's next pass.
+pub const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub fn is_provisional(id: &str) -> bool {
     u64::from_str_radix(id, 16).is_ok_and(|id| id >> 63 == 1)
@@ -46,7 +48,7 @@ pub fn note(tree: &mut Tree, key: &str, id: String, cells: Cells, asked_ns: u64)
     Ok(())
 }
 
-fn surely_keeps_versions(run: &Run, place: Place) -> bool {
+pub fn surely_keeps_versions(run: &Run, place: Place) -> bool {
     let model = run.model.borrow();
     let is_enabled = model.buckets.get(&place).is_some_and(|bucket| bucket.tree.keeps_versions && !bucket.is_flat && !bucket.is_replica);
     is_enabled && model.versioned.get(&(place % 10)) == Some(&false)
@@ -59,25 +61,73 @@ pub async fn await_finished(run: &Run, site: usize) -> Result<(), Broken> {
     ended.map(drop).ok_or_else(|| stuck(format!("files do not finish: {:?}", backlog())))
 }
 
-/// After an audit: each file of a tree with versioning has a lasting id.
+/// After ten versions in an hour, a file gets one every five minutes.
+fn finish_time_max(run: &Run, place: Place, key: &str) -> Duration {
+    let finishes = || {
+        let service = run.site(site_of(place)).background()?.service.clone();
+        let bucket = service.bucket(&run.bucket_name(place)?).ok()?.id;
+        let (attr, _) = service.read(|kv| read::resolve(kv, bucket, &name(key))).ok()?.ok()?;
+        run.finishes.lock().get(&attr.ino).copied()
+    };
+    FINISH_TIME_MAX + Duration::from_secs(if finishes() >= Some(10) { 300 } else { 0 })
+}
+
+/// After an audit: each file of a tree with versioning gets a lasting id by the time that the manual promises.
 pub async fn note_finished(run: &Run, place: Place) -> Result<(), Broken> {
     if !surely_keeps_versions(run, place) {
         return Ok(());
     }
-    await_finished(run, site_of(place)).await?;
     let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
     let bucket = run.model.borrow().buckets[&place].name.clone();
+    let begun = Instant::now();
     for key in (0..PATHS).map(path).chain(["m/k0/1".into(), "m/c/1".into()]) {
-        let asked_ns = run.clock.now_ns();
-        let seen = kept::get_version(&gateway.door, &bucket, &key, None).await.map_err(|error| ("Kept", format!("{key}: {error:?}")))??;
-        run.with(|model, doubts| model.tree(place).check(&key, seen.as_ref().map(|(cells, _)| &**cells), doubts))?;
-        match seen {
-            Some((cells, Some(id))) if !is_provisional(&id) => note(run.model.borrow_mut().tree(place), &key, id, cells, asked_ns)?,
-            Some((_, id)) => return Err(("Kept", format!("{key} is closed, and has no lasting version: {id:?}"))),
-            None => {}
+        loop {
+            let asked_ns = run.clock.now_ns();
+            let time_max = finish_time_max(run, place, &key);
+            let is_due = begun.elapsed() >= time_max;
+            let seen =
+                kept::get_version(&gateway.door, &bucket, &key, None).await.map_err(|error| ("Kept", format!("{key}: {error:?}")))??;
+            run.with(|model, doubts| model.tree(place).check(&key, seen.as_ref().map(|(cells, _)| &**cells), doubts))?;
+            match seen {
+                Some((cells, Some(id))) if !is_provisional(&id) => {
+                    break note(run.model.borrow_mut().tree(place), &key, id, cells, asked_ns)?;
+                }
+                Some((_, id)) if is_due => return Err(("Kept", format!("{key} is closed, and has no lasting version: {id:?}"))),
+                Some(_) => sleep(time_max / 5).await,
+                None => break,
+            }
         }
     }
-    Ok(())
+    await_finished(run, site_of(place)).await
+}
+
+/// `holdfast versions list`.
+pub async fn list(run: &Run, place: Place, path: &str) -> Result<Vec<HistoryEntry>, Broken> {
+    let Some(bucket) = run.bucket_name(place) else { return Ok(Vec::new()) };
+    let list = async |leader: &holdfast_fs_node::Background| {
+        let mut query =
+            HistoryQuery { bucket: leader.service.bucket(&bucket)?.id, path: path.as_bytes(), cursor: Default::default(), user: None };
+        let mut entries = Vec::new();
+        loop {
+            let (page, next) = leader.service.list_history(&query).await?;
+            entries.extend(page);
+            let Some(next) = next else { return Ok(entries) };
+            query.cursor = next;
+        }
+    };
+    run.command(site_of(place), list).await?.map_err(stuck)
+}
+
+/// No version is marked `incomplete` until a writer was cut off.
+pub async fn check_complete(run: &Run) -> Result<(), Broken> {
+    let place = run.settings.index("place");
+    if run.model.borrow().has_cut_off_writer || !surely_keeps_versions(run, place) {
+        return Ok(());
+    }
+    match list(run, place, "m").await?.iter().find(|entry| entry.is_incomplete) {
+        Some(entry) => Err(("Truthful", format!("no writer was cut off, but {entry:?}"))),
+        None => Ok(()),
+    }
 }
 
 /// `holdfast versions purge`. It is refused in a bucket without versions.

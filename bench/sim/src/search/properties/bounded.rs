@@ -18,9 +18,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// A stripe or a pack stays until half of it is dead, and a pack's members may be half dead too.
-const FACTOR: u64 = 3;
+pub const FACTOR: u64 = 3;
 /// Less dead data than a few stripes is not worth a pass.
-const SLACK_BYTES: u64 = 9 << 20;
+pub const SLACK_BYTES: u64 = 9 << 20;
 const QUIET: Duration = Duration::from_secs(6);
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(240);
 

@@ -41,7 +41,7 @@ struct Moment {
 pub async fn watch(run: &Run) -> Broken {
     let mut known = Known::new();
     loop {
-        run.program_ended.notified().await;
+        run.state_changed.notified().await;
         for place in BTreeSet::from_iter(run.clients.all().iter().map(|mount| mount.place)) {
             if let Ok(Some(Err((promise, why)))) = timeout(READ_TIME_MAX, check(run, place, &mut known)).await {
                 return (promise, format!("if all mounts of place {place} were lost now: {why}"));

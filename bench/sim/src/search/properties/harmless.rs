@@ -2,7 +2,7 @@
 
 use super::bounded::scan_now_and_then;
 use super::facts::{self, survived};
-use super::told::may_be_full;
+use super::space::may_be_full;
 use super::truthful::eventually;
 use crate::Broken;
 use crate::cluster::name;
@@ -125,6 +125,9 @@ pub async fn check_copies(run: &Run) -> Result<(), Broken> {
 /// Compaction may copy a fragmented file once for each snapshot. Under a hold, copies may add the dead bytes once more,
 /// 1/64 of the space, and one stripe. A change of code under a hold may double everything.
 pub async fn check_growth(run: &Run) -> Result<(), Broken> {
+    if run.model.borrow().has_received[0] {
+        return Ok(());
+    }
     let site = run.site(0);
     let has_holds = !run.query(0, Service::holds).await?.map_err(crate::stuck)?.is_empty();
     let (written, compacted) = run.with(|model, _| (model.written[0], model.fragmented.values().sum::<u64>() * model.freezes));

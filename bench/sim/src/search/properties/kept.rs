@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::TryStreamExt;
 use holdfast_fs_vfs::{Config, DirItem, Error, NoKernel, NodeId, OpenFlags, ROOT, Vfs};
 use holdfast_meta_core::replication::{Role, newest_points};
+use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_s3::{Door, request};
 use s3s::dto::{GetObjectInput, ListObjectsV2Input, StreamingBlob};
@@ -159,6 +160,16 @@ async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Br
     } else {
         let found = if bucket.is_flat { read_flat(run, place).await } else { read_mounted(run, access, &name, None).await };
         judge(run, &mut bucket.tree, &found?)?;
+        run.model.borrow_mut().buckets.insert(place, bucket);
+    }
+    audit_history(run, access, place).await
+}
+
+/// Reads the versions and the snapshots of a bucket.
+async fn audit_history(run: &Run, access: &Access, place: Place) -> Result<(), Broken> {
+    let mut bucket = run.model.borrow().buckets[&place].clone();
+    let name = run.bucket_name(place).expect("it is listed");
+    if !bucket.is_replica {
         check_versions(run, place, &bucket.tree).await?;
     }
     let listed = run.query(site_of(place), |service| service.snapshots(&name)).await?.map_err(stuck)?;
@@ -184,7 +195,7 @@ async fn audit_bucket(run: &Run, access: &Access, place: Place) -> Result<(), Br
         let found = read_mounted(run, access, &name, Some(snapshot)).await;
         found.and_then(|found| judge(run, tree, &found)).map_err(about(format!("the snapshot {snapshot}")))?;
     }
-    run.model.borrow_mut().buckets.insert(place, bucket);
+    run.model.borrow_mut().bucket(place).snapshots = bucket.snapshots;
     Ok(())
 }
 
@@ -210,14 +221,40 @@ pub async fn audit_replica(run: &Run, place: Place, is_current: bool) -> Result<
     found.and_then(|found| judge(run, &mut tree, &found)).map_err(about(format!("the point {:?} at place {place}", point.snapshot.name)))
 }
 
+async fn in_time(place: Place, audit: impl Future<Output = Result<(), Broken>>) -> Result<(), Broken> {
+    let audited = timeout(AUDIT_TIME_MAX, Box::pin(audit)).await;
+    audited.unwrap_or_else(|_| Err(stuck("it does not end"))).map_err(about(format!("the audit of place {place}")))
+}
+
+pub async fn audit_one(run: &Run, place: Place) -> Result<(), Broken> {
+    if run.bucket_name(place).is_none() {
+        return Ok(());
+    }
+    let access = run.connect_surely(site_of(place)).await?;
+    access.objects.drop_caches();
+    in_time(place, audit_bucket(run, &access, place)).await?;
+    access.end();
+    Ok(())
+}
+
+/// Reads what the operator is about to delete from a full cluster.
+pub async fn audit_histories(run: &Run) -> Result<(), Broken> {
+    for place in run.places() {
+        let access = run.connect_surely(site_of(place)).await?;
+        in_time(place, audit_history(run, &access, place)).await?;
+        run.stop_gateway(site_of(place)).await;
+        access.end();
+    }
+    Ok(())
+}
+
 /// No step runs meanwhile. `is_synced` says that every running mount has been synced.
 pub async fn audit(run: &Run, is_synced: bool) -> Result<(), Broken> {
     for (site, _) in run.sites() {
         let access = run.connect_surely(site).await?;
         access.objects.drop_caches();
         for place in run.places().into_iter().filter(|place| site_of(*place) == site) {
-            let audited = timeout(AUDIT_TIME_MAX, Box::pin(audit_bucket(run, &access, place))).await;
-            audited.unwrap_or_else(|_| Err(stuck("it does not end"))).map_err(about(format!("the audit of place {place}")))?;
+            in_time(place, audit_bucket(run, &access, place)).await?;
             versions::note_finished(run, place).await?;
         }
         if site == 0 {

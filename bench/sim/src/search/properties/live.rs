@@ -1,7 +1,7 @@
 //! Live: after the faults, the data regains its redundancy and replicas catch up, with the remedies that the manual names.
 
 use super::facts;
-use super::told::may_be_full;
+use super::space::may_be_full;
 use crate::history::End;
 use crate::search::actions::{bulk, faults::Busy};
 use crate::search::model::{site_of, twin_of};
@@ -29,12 +29,28 @@ pub async fn start_hosts(site: &Site) -> Result<(), Broken> {
     Ok(())
 }
 
-/// `holdfast admin meta confirm`, once every host has joined the restored one.
-pub async fn confirm(site: &Site) -> Result<(), Broken> {
+/// `holdfast admin meta confirm`, once every host has joined the restored one. Only lost data justifies `--force`.
+pub async fn confirm(run: &Run, site: &Site) -> Result<(), Broken> {
     let Some(world) = site.world() else { return Ok(()) };
     let is_back = |node: &holdfast_fs_node::NodeStatus| node.state == "up" || (0..site.hosts()).all(|host| world.node_id(host) != node.id);
     world.await_status("all hosts", |status| status.nodes.iter().all(is_back)).await?;
-    site.leader().await?.locate_before_confirming().await.map_err(stuck)?;
+    let deadline = Instant::now() + REMEDY_WAIT;
+    loop {
+        let leader = site.leader().await?;
+        let located = leader.locate_before_confirming().await.map_err(stuck)?;
+        if located.in_doubt + located.missing + located.unreachable == 0 {
+            run.count("restores confirmed without force");
+            break;
+        }
+        // Restored metadata has the holds of older backups, whose data may be gone.
+        if !site.hurt.borrow().is_empty() || leader.service.holds().is_ok_and(|holds| holds.len() > 1) {
+            break;
+        }
+        if Instant::now() > deadline {
+            return Err(stuck(format!("no data is lost, but `meta confirm` needs --force: {located:?}")));
+        }
+        sleep(5 * POLL).await;
+    }
     world.confirm().await
 }
 
@@ -115,6 +131,7 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             run.note(format_args!("a further OSD: {added:?}"));
         }
     }
+    super::harmless::check_holds(run).await?;
     if reasons.contains("hold") {
         run.model.borrow_mut().backups.retain(|_| number != 0);
     }
@@ -126,6 +143,7 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
         }
     }
     if may_be_full(run, number) {
+        super::kept::audit_histories(run).await?;
         super::bounded::drop_history(run).await?;
         bulk::remove_all_ballast(run).await?;
     }
@@ -146,7 +164,7 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
         }
         site.leader().await?;
         if site.world().is_some_and(|world| (0..site.hosts()).any(|host| world.is_unconfirmed(host))) {
-            confirm(site).await?;
+            confirm(run, site).await?;
         }
         let shown = site.status(0).await.ok_or_else(|| stuck("a host has stopped by itself"))?;
         let has_voters = site.world().is_none() || shown.tolerance.metadata.hosts > 0;
@@ -201,7 +219,9 @@ pub async fn check_rounds(run: &Run) -> Result<(), Broken> {
             }
         }
         let has_cause = |why: &String| {
-            may_be_full(run, site) || why.contains("retention") || why.contains("quota") && run.model.borrow().buckets[&place].has_quota
+            why.contains("space") && may_be_full(run, site)
+                || why.contains("retention")
+                || why.contains("quota") && run.model.borrow().buckets[&place].has_quota
         };
         match failure {
             None => super::kept::audit_replica(run, place, true).await?,

@@ -98,7 +98,7 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
             site.devices(disk.host).lose(disk.device);
         }
     }
-    run.allows_errors.set(true);
+    run.excuse_site(site, "the damage exceeds the code");
     site.leader().await?.packs.objects.drop_caches();
     live::restore_service(run, site).await?;
     site.leader().await?.repair.scrub(Depth::Deep);

@@ -1,10 +1,12 @@
 //! Told: every error and every eviction has a cause in the plan.
 
+use super::space::{may_be_full, percent_needed};
 use crate::Broken;
-use crate::search::model::{Place, site_of};
+use crate::search::model::{Place, site_of, twin_of};
 use crate::search::mounts::Mount;
 use crate::search::run::Run;
 use holdfast_fs_vfs::Error;
+use holdfast_objstore_proto::InodeId;
 use s3s::S3Error;
 
 #[derive(Clone, Copy)]
@@ -36,25 +38,66 @@ impl Refusal {
     }
 }
 
-/// Whether the clients have written enough to fill a small cluster, counting whole copies and the reserves.
-pub fn may_be_full(run: &Run, site: usize) -> bool {
-    let setup = &run.site(site).setup;
-    run.is_small(site) && run.model.borrow().written[site] > setup.capacity_bytes / 4
+/// The lost writes that a call may report.
+#[derive(Clone, Copy)]
+pub enum Reports {
+    Nothing,
+    /// Those of one file, except the number that the descriptor has received already.
+    File(InodeId, u64),
+    /// Those of any file in the bucket.
+    Bucket,
 }
 
-pub fn explain(run: &Run, place: Place, refusal: Refusal, what: &str) -> Result<(), Broken> {
-    let has_cause = match refusal {
-        Refusal::Failure => run.allows_errors.get(),
-        Refusal::Space => may_be_full(run, site_of(place)),
-        Refusal::Quota => run.model.borrow().buckets.get(&place).is_some_and(|bucket| bucket.has_quota),
-        Refusal::Other => false,
+/// A call that has failed.
+#[derive(Clone, Copy)]
+pub struct Failed {
+    pub place: Place,
+    /// The number of the client's process.
+    pub process: usize,
+    pub reports: Reports,
+}
+
+fn cause_of_failure(run: &Run, call: Failed) -> Option<&'static str> {
+    let has_loss = match call.reports {
+        Reports::Nothing => false,
+        Reports::File(ino, received) => run.possible_losses(call.place, Some(ino)) > received,
+        Reports::Bucket => run.possible_losses(call.place, None) > 0,
     };
-    if has_cause { Ok(()) } else { Err(("Told", format!("nothing in the plan explains this error: {what}"))) }
+    run.excuses.cause_for(site_of(call.place), call.process).or(has_loss.then_some("a writer was lost"))
+}
+
+pub fn explain(run: &Run, call: Failed, refusal: Refusal, what: &str) -> Result<(), Broken> {
+    let site = site_of(call.place);
+    let cause = match refusal {
+        Refusal::Failure => cause_of_failure(run, call),
+        Refusal::Space if may_be_full(run, site) => Some("the site may be full"),
+        Refusal::Space => return Err(("Told", format!("at most {} % of the space is needed, but: {what}", percent_needed(run, site)))),
+        Refusal::Quota if run.model.borrow().buckets.get(&call.place).is_some_and(|bucket| bucket.has_quota) => {
+            Some("the bucket has a quota")
+        }
+        Refusal::Quota | Refusal::Other => None,
+    };
+    let cause = cause.ok_or_else(|| ("Told", format!("nothing in the plan explains this error: {what}")))?;
+    run.note(format_args!("the cause: {cause}"));
+    Ok(())
 }
 
 pub fn check_evictions(run: &Run, mount: &Mount) -> Result<(), Broken> {
-    match mount.vfs.metrics().vfs_evictions.get() {
-        0 => Ok(()),
-        _ => explain(run, mount.place, Refusal::Failure, &format!("{} was evicted", mount.address)),
+    if run.excuses.ended_sessions(mount) == 0 {
+        return Ok(());
     }
+    let call = Failed { place: mount.place, process: mount.number, reports: Reports::Nothing };
+    explain(run, call, Refusal::Failure, &format!("{} was evicted", mount.address))
+}
+
+/// A quota that was removed excuses nothing once the mounts are at rest. A replica may still have it, and bring it back.
+pub async fn forget_removed_quotas(run: &Run) -> Result<(), Broken> {
+    for place in run.places().into_iter().filter(|place| run.model.borrow().buckets[place].has_quota) {
+        let bucket = run.bucket_name(place);
+        let quotas = run.query(site_of(place), |service| service.quotas(bucket.as_ref(), 1)).await?.map_err(crate::stuck)?;
+        if quotas.is_empty() && run.bucket_name(twin_of(place)).is_none() {
+            run.model.borrow_mut().bucket(place).has_quota = false;
+        }
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 //! What always holds: what the mount has buffered was told to have succeeded; where room is short it goes to the devices before anything of S3
 //! takes its room. A request stops waiting for hung OSDs at the outage timeout, while the mount keeps waiting.
 
-use holdfast_fs_vfs::MountGroup;
+use crate::vfs::group::MountGroup;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::Stream;
 use holdfast_objstore_client::{Cluster, Error, Objects, Result, StripeWrite, UsableSpace};

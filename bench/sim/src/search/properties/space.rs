@@ -1,0 +1,103 @@
+//! Whether a site may be full, judged by the bytes that the reference state says are live or retained.
+
+use super::bounded::{FACTOR, SLACK_BYTES, distinct_bytes};
+use super::facts;
+use crate::cluster::name;
+use crate::search::model::site_of;
+use crate::search::run::Run;
+use crate::{Broken, stuck};
+use holdfast_meta_core::read;
+use holdfast_meta_server::Service;
+use std::cell::Cell;
+
+/// The rest may be lost at the ends of segments, which hold only one to four large shards here.
+const FULL_PERCENT: u64 = 66;
+
+/// The counts of one site, in bytes of data.
+#[derive(Default)]
+pub struct Space {
+    /// The free bytes of an empty OSD.
+    osd_bytes: Cell<u64>,
+    /// The part of the written bytes that nothing needs.
+    pub unneeded: Cell<u64>,
+    /// The written bytes at the last look.
+    seen: Cell<u64>,
+    /// The part of them that was written during a fault, and may be stored as whole copies.
+    narrowed: Cell<u64>,
+    /// An OSD has been out of service or was added, so the OSDs may be unevenly full.
+    is_uneven: Cell<bool>,
+}
+
+/// Call it once the site is built, and then at short intervals.
+pub fn watch(run: &Run, number: usize) {
+    let site = run.site(number);
+    let space = &run.space[number];
+    let disks = site.disks();
+    if space.osd_bytes.get() == 0 {
+        space.osd_bytes.set(disks.iter().filter_map(|disk| Some(disk.state.as_ref()?.service().space().free)).max().unwrap_or(0));
+    }
+    let written = run.model.borrow().written[number];
+    let new = written - space.seen.replace(written);
+    let is_draining = disks.iter().any(|disk| disk.state.as_ref().is_some_and(|state| state.draining()));
+    if is_draining || !site.is_whole.get() || !site.hurt.borrow().is_empty() {
+        space.narrowed.update(|bytes| bytes + new);
+        space.is_uneven.set(true);
+    }
+    if disks.len() != site.setup.osds * if number == 0 { run.settings.index("hosts") } else { 1 } {
+        space.is_uneven.set(true);
+    }
+}
+
+/// An upper bound for the share of the fullest OSD that the data needs.
+pub fn percent_needed(run: &Run, number: usize) -> u64 {
+    watch(run, number);
+    let site = run.site(number);
+    let space = &run.space[number];
+    let model = run.model.borrow();
+    let codes = site.codes.borrow();
+    let mut bytes = model.written[number].saturating_sub(space.unneeded.get()) + model.fragmented.values().sum::<u64>() * model.freezes;
+    if model.has_received[number] {
+        bytes += model.written.iter().sum::<u64>();
+    }
+    if model.freezes > 0 {
+        // A hold keeps the data in its former code too.
+        bytes *= codes.len() as u64;
+    }
+    bytes += 3 * facts::own_bytes(site);
+    let narrowed = space.narrowed.get().min(bytes);
+    let on_one_osd = codes.iter().map(|code| {
+        let sharers = if space.is_uneven.get() { code.n() } else { site.disks().len().max(code.n()) };
+        narrowed + (bytes - narrowed) / u64::from(code.k) * code.n() as u64 / sharers as u64
+    });
+    100 * on_one_osd.max().unwrap_or(0) / space.osd_bytes.get().max(1)
+}
+
+pub fn may_be_full(run: &Run, site: usize) -> bool {
+    run.is_small(site) && percent_needed(run, site) >= FULL_PERCENT
+}
+
+/// After an audit: without snapshots, holds and versions, the first site needs only what Bounded allows for its live data.
+pub async fn recount(run: &Run) -> Result<(), Broken> {
+    if !run.is_small(0) || !run.model.borrow().versioned.is_empty() {
+        return Ok(());
+    }
+    let ballast = |service: &Service| {
+        let mut bytes = 0;
+        for bucket in run.places().into_iter().filter(|place| site_of(*place) == 0).filter_map(|place| run.bucket_name(place)) {
+            if !service.snapshots(&bucket)?.is_empty() || !service.holds()?.is_empty() {
+                return Ok(None);
+            }
+            let id = service.bucket(&bucket)?.id;
+            for number in 0..run.clients.ballast.get() {
+                bytes += service.read(|kv| read::resolve(kv, id, &name(&format!("ballast/{number}"))))?.map_or(0, |(attr, _)| attr.size);
+            }
+        }
+        Ok(Some(bytes))
+    };
+    let Some(ballast) = run.query(0, ballast).await?.map_err(stuck)? else { return Ok(()) };
+    let live = distinct_bytes(run, 0);
+    let model = run.model.borrow();
+    let needed = ballast + FACTOR * live + model.unreferenced + SLACK_BYTES;
+    run.space[0].unneeded.update(|bytes| bytes.max(model.written[0].saturating_sub(needed)));
+    Ok(())
+}
