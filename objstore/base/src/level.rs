@@ -91,6 +91,8 @@ pub enum Feature {
     TreeHistory,
     /// One call returns a bucket, its rules, an object and the start of its map.
     WholeLookups,
+    /// A peek at a directory names the entry or the attributes that it needs.
+    NarrowPeeks,
     /// Temporary keys that name a user of an identity provider, and the policy variable for that user.
     SignIn,
     /// Restores check rights and serve ordinary users. A tree's history records how and when each name left.
@@ -101,6 +103,7 @@ impl Feature {
     pub const fn level(self) -> FormatLevel {
         use Feature::*;
         match self {
+            NarrowPeeks => FormatLevel::V7,
             DiskRecords => FormatLevel::V6,
             EventDetails | BearerTokens | NumberedPromotions | SharedVersions => FormatLevel::V7,
             LargeStripes | Reclamation | GivenUpStripes | ScanRecords | RemoteBuilds | Shares | MapParts | Topology | OutagePolicy

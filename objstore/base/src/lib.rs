@@ -7,6 +7,7 @@
 //! owned by it until it completes, so a dropped future never leaves the kernel with a dangling pointer.
 //! What it leaves out: anything about stripes, files or metadata.
 
+pub mod backlog;
 pub mod budget;
 pub mod buf;
 pub mod checksum;
@@ -14,6 +15,7 @@ pub mod clock;
 pub mod date;
 pub mod detach;
 pub mod disk;
+pub mod drain;
 pub mod dump;
 pub mod exec;
 pub mod failpoint;
@@ -23,6 +25,7 @@ pub mod fuzzing;
 pub mod latency;
 pub mod level;
 pub mod metrics;
+pub mod origin;
 pub mod real;
 pub mod request;
 pub mod rng;
