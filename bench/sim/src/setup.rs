@@ -62,6 +62,7 @@ impl Setup {
             checkpoint_bytes: 4 * self.segment_bytes,
             is_hard_disk: self.has_hard_disks,
             cache_bytes: 64 << 10,
+            window_bytes_max: if self.seed % 3 == 2 { self.segment_bytes / 8 } else { u64::MAX },
             blocking: Blocking::Here,
             ..OsdConfig::default()
         }

@@ -8,6 +8,7 @@
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 pub mod log;
+mod scheduler;
 pub mod service;
 mod tuning;
 

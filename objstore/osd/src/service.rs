@@ -31,7 +31,6 @@ mod shard_map;
 pub(crate) mod snapshot;
 pub mod superblock;
 mod term;
-mod turns;
 
 #[cfg(test)]
 mod tests;

@@ -10,8 +10,7 @@ use std::time::Duration;
 const MIB_BLOCKS: u32 = (1 << 20) / BLOCK as u32;
 
 pub(crate) struct Tuning {
-    /// Large reads and writes wait in the OSD's queues, and reach the device in runs.
-    pub takes_turns: bool,
+    pub queue: QueueLimits,
     /// A stream of appends reserves its whole segment at once, because each reservation can lie elsewhere on the disk.
     pub reserves_whole_segments: bool,
     /// Even a small log creates a full batch of segment files, which share one journal commit.
@@ -25,6 +24,17 @@ pub(crate) struct Tuning {
     /// Large records count less towards the next checkpoint. The time of a recovery follows their number more than their size.
     pub spaces_checkpoints: bool,
     pub scrub: ScrubLimits,
+}
+
+/// How much work the scheduler gives the device.
+pub(crate) struct QueueLimits {
+    pub small_bytes_max: u64,
+    /// The device completes one window in this time.
+    pub time: Duration,
+    /// The same while no small requests arrive. Fewer transfers are then cut, which saves calls and copies.
+    pub time_without_small: Duration,
+    pub window_bytes_min: u64,
+    pub seeks: bool,
 }
 
 /// Each read of a block device is submitted by its own kernel worker, so two that start together can swap.
@@ -41,7 +51,15 @@ pub(crate) struct ScrubLimits {
 }
 
 static HARD_DISK: Tuning = Tuning {
-    takes_turns: true,
+    // A small transfer takes less than half a seek, so the drive gains most by reordering many of them.
+    // The window has three full shards at the usual rate, and never fewer than two, which covers a late completion.
+    queue: QueueLimits {
+        small_bytes_max: 764 << 10,
+        time: Duration::from_millis(65),
+        time_without_small: Duration::from_millis(65),
+        window_bytes_min: 8 << 20,
+        seeks: true,
+    },
     reserves_whole_segments: true,
     creates_full_batches: true,
     zeroes_ahead: false,
@@ -60,7 +78,14 @@ static HARD_DISK: Tuning = Tuning {
 };
 
 static OTHER_DEVICE: Tuning = Tuning {
-    takes_turns: false,
+    // A small transfer is the kernel's usual read-ahead with a record header. The window outlasts the coding of a stripe on the same thread.
+    queue: QueueLimits {
+        small_bytes_max: 136 << 10,
+        time: Duration::from_millis(40),
+        time_without_small: Duration::from_millis(160),
+        window_bytes_min: 768 << 10,
+        seeks: false,
+    },
     reserves_whole_segments: false,
     creates_full_batches: false,
     zeroes_ahead: true,

@@ -403,6 +403,10 @@ pub trait ShardService: Send + Sync + 'static {
     fn waits(&self) -> Duration {
         Duration::ZERO
     }
+    /// No call has waited longer than this for the device. An older call has spent the rest of its time in the OSD's queue.
+    fn device_wait_max(&self) -> Duration {
+        Duration::MAX
+    }
     /// The OSD left service only because its device did not answer. It is taken back when the device does.
     fn may_return(&self) -> bool {
         false

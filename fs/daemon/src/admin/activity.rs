@@ -13,6 +13,8 @@ use std::path::PathBuf;
 
 /// A process with more busy handles reports those that have moved the most.
 const FILES_MAX: usize = 4096;
+/// Ends the name of a class of an OSD's transfers. They are parts of its calls. A released `top` could not decode a layer of their own.
+const TRANSFER: &str = "_transfer";
 
 /// The places where operations are timed, from the frontends down to the devices.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -126,6 +128,9 @@ impl Parts<'_> {
                 let bytes = activity.bytes.entry(Layer::Osd).or_default();
                 bytes.read += osd.metrics().get_bytes.get();
                 bytes.written += osd.metrics().put_bytes.get();
+                for (class, taken) in osd.metrics().transfers.table().snapshots() {
+                    activity.operations.entry(Layer::Osd).or_default().entry(format!("{class}{TRANSFER}")).or_default().merge(&taken);
+                }
             }
         }
         let objects = self.backend.objects.metrics();
@@ -146,7 +151,12 @@ impl Activity {
         let percentile = |layer: Layer| {
             let all = |activity: &Activity| {
                 // A wait for a lock says nothing about the cluster.
-                let operations = activity.operations.get(&layer).into_iter().flatten().filter(|(name, _)| *name != "setlkw");
+                let operations = activity
+                    .operations
+                    .get(&layer)
+                    .into_iter()
+                    .flatten()
+                    .filter(|(name, _)| *name != "setlkw" && !name.ends_with(TRANSFER));
                 let mut sum = Counts::default();
                 operations.for_each(|(_, taken)| sum.merge(taken));
                 sum

@@ -4,8 +4,10 @@ use super::format::DATA_START;
 use super::writer::Need;
 use super::{Error, Result};
 use crate::DeviceKind;
+use crate::scheduler::{Direction, Scheduler, Turn};
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::units::{BLOCK, MIB};
+use std::sync::Arc;
 
 /// Limits and habits of one log.
 #[derive(Debug, Clone)]
@@ -33,6 +35,8 @@ pub struct Config {
     /// The owner flushes after each append. A record that follows only stable ones is then written and flushed in one call.
     pub write_through: bool,
     pub kind: DeviceKind,
+    /// Orders the reads of records, and the appends that have a payload.
+    pub scheduler: Option<Arc<Scheduler>>,
 }
 
 /// How segment files get their blocks.
@@ -88,6 +92,7 @@ impl Config {
             wait_for_space: false,
             write_through: false,
             kind: DeviceKind::default(),
+            scheduler: None,
         }
     }
 
@@ -102,6 +107,10 @@ impl Config {
             write_through: true,
             ..Self::osd()
         }
+    }
+
+    pub(super) async fn turn(&self, direction: Direction, blocks: u32) -> Option<Turn> {
+        Some(self.scheduler.as_ref()?.turn(direction, u64::from(blocks) * BLOCK as u64).await)
     }
 
     pub(super) fn is_sparse(&self) -> bool {

@@ -9,6 +9,7 @@ use super::format::head::Head;
 use super::segment::Segment;
 use super::state::Log;
 use super::{Error, Location, Result};
+use crate::scheduler::{Direction, Turn};
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::crc32c;
@@ -76,8 +77,10 @@ impl Log {
                 (head, all.slice((at.head_blocks + first) as usize * BLOCK..))
             }
             None => {
-                let head = self.read_blocks(&segment, at.position.block, at.head_blocks);
-                let data = self.read_blocks(&segment, data_at, count);
+                // They share a turn, so that a hard disk seeks to the record once.
+                let turn = self.0.config.turn(Direction::Read, count).await;
+                let head = self.read_in_turn(None, &segment, at.position.block, at.head_blocks);
+                let data = self.read_in_turn(turn, &segment, data_at, count);
                 let (head, data) = futures::future::try_join(head, data).await?;
                 (self.head_from(&head, at)?, data)
             }
@@ -138,15 +141,27 @@ impl Log {
     }
 
     async fn read_blocks(&self, segment: &Segment, block: u32, count: u32) -> Result<Bytes> {
+        let turn = self.0.config.turn(Direction::Read, count).await;
+        self.read_in_turn(turn, segment, block, count).await
+    }
+
+    async fn read_in_turn(&self, turn: Option<Turn>, segment: &Segment, block: u32, count: u32) -> Result<Bytes> {
         if block as u64 + count as u64 > segment.header.blocks as u64 {
             return Err(Error::Bug(format!("blocks {block}..{} of a segment of {}", block as u64 + count as u64, segment.header.blocks)));
         }
         let (bytes, config) = (count as usize * BLOCK, &self.0.config);
         let is_streamed = bytes >= STREAMED_BYTES_MIN && config.kind.tuning().prefaults_reads && config.blocking == Blocking::Pool;
         let buf = if is_streamed { Box::pin(resident_buffer(bytes)).await } else { AlignedBuf::for_overwrite(bytes) };
-        match segment.file.read_at(block as u64 * BLOCK as u64, buf).await {
+        let offset = block as u64 * BLOCK as u64;
+        let read = match turn {
+            Some(turn) if turn.is_cut() => Box::pin(turn.read(&*segment.file, offset, buf)).await,
+            _turn => segment.file.read_at(offset, buf).await,
+        };
+        match read {
             Ok(buf) => Ok(buf.freeze()),
             Err(e) => {
+                // The segment may have been given up while the read waited for its turn.
+                self.segment_of(Position { life: segment.life(), block })?;
                 self.0.counters.read_errors.inc();
                 Err(e.into())
             }

@@ -1,6 +1,6 @@
 //! Appending: a place is taken under a short lock, then records are written concurrently.
 //!
-//! What always holds: a record is written once, at the place it took, head and payload in one vectored write; a failed or
+//! What always holds: a record is written once, at the place it took, in one vectored write or in the scheduler's pieces; a failed or
 //! abandoned write leaves a gap that no later record may be durable behind, so it takes the log out of service.
 //! A write that only lacks space is retried instead (see `no_space`).
 
@@ -12,6 +12,7 @@ use super::no_space::{Stall, lacks_space};
 use super::segment::Segment;
 use super::state::{Active, InService, Shared, State};
 use super::{Error, Log, Result};
+use crate::scheduler::{Direction, Turn};
 use bytes::Bytes;
 use holdfast_objstore_base::buf::{AlignedBuf, is_aligned};
 use holdfast_objstore_base::checksum::block_crcs;
@@ -99,6 +100,7 @@ enum Taken {
 
 impl Log {
     /// Sequence number and position are taken at the first poll (in order of arrival where a new segment is waited for).
+    /// With a scheduler, a record that has a payload first waits for its turn.
     /// Returns when the device has the record; [`Log::flush`] makes it stable. Cancel-safe: once the place is taken, the
     /// write goes on whoever waits. Errors: `Full`, `Failed`, `Bug`. After `Full` nothing was written, unless the write itself
     /// met ENOSPC: then it goes on as if its caller had stopped waiting.
@@ -118,10 +120,15 @@ impl Log {
             let payload_bytes = append.payload.len() as u32;
             let blocks = head_blocks + payload_blocks(payload_bytes);
             let parts = payload_parts(&append.payload);
-            let (place, seal) = loop {
+            let ((place, seal), turn) = loop {
+                // The turn comes first, because a flush waits for every earlier place.
+                let turn = if payload_bytes > 0 { shared.config.turn(Direction::Write, blocks).await } else { None };
                 match take_place(&shared, blocks, append.need).await {
-                    Err(Error::Full) if shared.wait_for_released_space().await => {}
-                    taken => break taken?,
+                    Err(Error::Full) => drop(turn),
+                    taken => break (taken?, turn),
+                }
+                if !shared.wait_for_released_space().await {
+                    return Err(Error::Full);
                 }
             };
             if let Some(seal) = seal {
@@ -135,7 +142,7 @@ impl Log {
             shared.kick_supply();
             let runtime = shared.runtime.clone();
             drop(shared);
-            Detach::new(&runtime, place.write(head, parts, then)).await
+            Detach::new(&runtime, place.write(head, parts, turn, then)).await
         }
     }
 
@@ -371,11 +378,21 @@ impl State {
 }
 
 impl Place {
-    async fn write(self, head: Head, mut parts: Vec<Bytes>, then: impl FnOnce(Appended) + Send + 'static) -> Result<Appended> {
+    async fn write(
+        self,
+        head: Head,
+        mut parts: Vec<Bytes>,
+        turn: Option<Turn>,
+        then: impl FnOnce(Appended) + Send + 'static,
+    ) -> Result<Appended> {
         parts.insert(0, head.encode(self.shared.id).freeze());
         let offset = self.position.block as u64 * BLOCK as u64;
-        let (file, is_through) = (&self.segment.file, self.may_write_through());
-        let written = if is_through { file.write_through_at(offset, parts.clone()) } else { file.write_at(offset, parts.clone()) }.await;
+        let (file, is_through) = (&self.segment.file, turn.is_none() && self.may_write_through());
+        let written = match turn {
+            Some(turn) if turn.is_cut() => Box::pin(turn.write(&**file, offset, &parts)).await,
+            None if is_through => file.write_through_at(offset, parts.clone()).await,
+            _turn => file.write_at(offset, parts.clone()).await,
+        };
         if !lacks_space(&written) {
             return self.finish(written, is_through, head, then);
         }
@@ -426,7 +443,7 @@ impl Place {
             meta: Bytes::copy_from_slice(&meta),
             crcs: Arc::new([]),
         };
-        self.write(head, Vec::new(), |_| ()).await.map(|_| ())
+        self.write(head, Vec::new(), None, |_| ()).await.map(|_| ())
     }
 
     fn complete(&self, is_stable: bool) {

@@ -17,6 +17,7 @@ use super::record::KIND_COPY;
 use crate::log::{self, Append, Need, Space};
 use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::StripeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -355,7 +356,10 @@ impl Inner {
             let n = rest.iter().take_while(within).count().max(1);
             let (step, later) = rest.split_at(n);
             rest = later;
-            let done = join_all(step.iter().map(|(key, entry)| self.copy(*key, *entry))).await;
+            // Writers wait for urgent cleaning, so it takes turns like one more client.
+            let is_urgent = self.debt() > 0 || self.pressing.load(std::sync::atomic::Ordering::Relaxed) > 0;
+            let origin = Origin { client: u64::MAX, is_maintenance: !is_urgent };
+            let done = origin.scope(join_all(step.iter().map(|(key, entry)| self.copy(*key, *entry)))).await;
             let mut no_room = false;
             for (copied, (_, entry)) in done.into_iter().zip(step) {
                 match copied? {

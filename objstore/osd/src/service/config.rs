@@ -43,6 +43,8 @@ pub struct Config {
     pub device: Option<DeviceId>,
     /// As detected. [`super::Osd::set_class`] overrides it.
     pub is_hard_disk: bool,
+    /// Caps the scheduler's window. Simulations lower it, so that their small shards are queued and cut too.
+    pub window_bytes_max: u64,
 }
 
 impl Default for Config {
@@ -56,6 +58,7 @@ impl Default for Config {
             allocation: Allocation::default(),
             device: None,
             is_hard_disk: false,
+            window_bytes_max: u64::MAX,
         }
     }
 }

@@ -3,7 +3,6 @@
 use super::index::{Entry, Key};
 use super::osd::{CORRUPT_MAX, Inner};
 use super::record::{KIND_COPY, KIND_SHARD, decode_shard};
-use super::turns::Direction;
 use crate::log;
 use crate::log::format::head::Head;
 use bytes::Bytes;
@@ -26,7 +25,8 @@ impl Inner {
     }
 
     async fn read(&self, key: ShardKey, offset: u32, len: u32, verifies: bool) -> Result<(ShardHead, Arc<Head>, Bytes)> {
-        let _turn = self.turn(Direction::Read, len).await;
+        // A read of a header alone is not measured, because the cache may answer it.
+        let _busy = (len > 0).then(|| self.health.begin(len.into()));
         loop {
             self.alive()?;
             let entry = self.state.lock().index.shards.get(&Key::from(key)).copied();
@@ -63,7 +63,7 @@ impl Inner {
                 return Err(self.corrupt(key, "an earlier read of it failed".into()));
             }
             let at = entry.location();
-            let _turn = self.turn(Direction::Read, if whole { at.payload_bytes } else { 0 }).await;
+            let _busy = whole.then(|| self.health.begin(at.payload_bytes.into()));
             match if whole { self.log.verify(&at).await } else { self.log.reread_head(&at).await } {
                 Ok(head) => {
                     self.read_errors.store(0, Relaxed);

@@ -39,7 +39,7 @@ struct State {
     has_defects: bool,
 }
 
-/// Held while a request is at the device.
+/// Held while a request is at the device, or waits for it.
 pub(super) struct Busy<'a> {
     health: &'a Health,
     bytes: u64,

@@ -5,7 +5,6 @@
 
 use super::osd::{Inner, Osd};
 use super::snapshot;
-use super::turns::LARGE_BYTES;
 use crate::log::{self, Location, Trim};
 use futures::future::join_all;
 use holdfast_objstore_base::{exec, failpoint};
@@ -14,6 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+/// A smaller record takes a hard disk less than half a seek.
+const LARGE_BYTES: u64 = 768 << 10;
 /// Shards copied into a checkpoint under one lock.
 const PIECE: usize = 2048;
 /// Dead segments kept only by their deletes, beyond which a checkpoint is made to let them go.

@@ -1,6 +1,7 @@
 //! The counters of an OSD, with their names, units and meaning in one place.
 
 use crate::log;
+use crate::scheduler::Class;
 use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_proto::shard::Timed;
 use prometheus_client::metrics::counter::Counter;
@@ -41,6 +42,8 @@ pub struct Metrics {
     /// Faults found at the start.
     pub faults: Counter,
     pub latencies: Latencies<Timed>,
+    /// Waits for the scheduler and the device together.
+    pub transfers: Latencies<Class>,
     /// The log's own.
     pub log: log::Counters,
 }
@@ -50,6 +53,9 @@ impl Metrics {
     pub fn register(&self, registry: &mut Registry) {
         let r = registry.sub_registry_with_prefix("osd");
         self.latencies.table().register(r, "shard calls");
+        self.transfers
+            .table()
+            .register_durations(r.sub_registry_with_prefix("transfer"), "device transfers, with their time in the queue,");
         r.register("puts", "Shards appended", self.puts.clone());
         r.register("put_bytes", "Payload bytes of the shards appended", self.put_bytes.clone());
         r.register("gets", "Reads answered", self.gets.clone());

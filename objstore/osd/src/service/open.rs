@@ -9,6 +9,7 @@ use super::replay::Replay;
 use super::superblock::{FILE, LOG_DIR, Superblock};
 use crate::DeviceKind;
 use crate::log::{self, Log, OnCorruption, Recovery};
+use crate::scheduler::Scheduler;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::{Disk, DiskError, Open};
 use parking_lot::Mutex;
@@ -99,8 +100,9 @@ impl Osd {
         if root.log_id != superblock.log_id {
             return Err(OpenError::Damaged(name, "its log is another OSD's".into()));
         }
-        let log_config = log_config(&*disk, &log_dir, root.segment_bytes, &config)?;
+        let mut log_config = log_config(&*disk, &log_dir, root.segment_bytes, &config)?;
         let kind = log_config.kind.clone();
+        let scheduler = log_config.scheduler.insert(Scheduler::new(kind.clone(), config.window_bytes_max)).clone();
         let mut replay = Replay::new(config.blocking);
         replay.stable = stable;
         let opened = Log::open(disk, &log_dir, log_config, &mut replay).await;
@@ -111,7 +113,7 @@ impl Osd {
         if unknown > 0 {
             tracing::warn!(osd = %superblock.osd, records = unknown, "records that are none of an OSD's");
         }
-        let metrics = Metrics { log: log.counters().clone(), ..Metrics::default() };
+        let metrics = Metrics { log: log.counters().clone(), transfers: scheduler.latencies.clone(), ..Metrics::default() };
         metrics.records_recovered.inc_by(recovery.records);
         metrics.torn_tails.inc_by(recovery.torn.is_some() as u64);
         metrics.faults.inc_by(recovery.faults.len() as u64);
@@ -131,7 +133,7 @@ impl Osd {
         let inner = Inner {
             superblock,
             kind,
-            turns: Arc::default(),
+            scheduler,
             config,
             maintenance: holdfast_objstore_base::exec::maintenance_runtime().unwrap_or_else(|| log.runtime().clone()),
             cleaner: holdfast_objstore_base::worker::Worker::new("cleaner", "bytes").enter(),
@@ -186,6 +188,7 @@ fn log_config(disk: &dyn Disk, log_dir: &Path, segment_bytes: u64, config: &Conf
         wait_for_space: false,
         write_through: false,
         kind: DeviceKind::new(config.is_hard_disk),
+        scheduler: None,
     })
 }
 

@@ -4,11 +4,12 @@ use super::config::Config;
 use super::index::{BYTES_PER_SHARD, Index, Key};
 use super::metrics::Metrics;
 use super::superblock::Superblock;
-use super::turns::{Direction, Turns};
 use crate::DeviceKind;
 use crate::log::{self, Log};
+use crate::scheduler::{Direction, Scheduler};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::DiskError;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
@@ -34,7 +35,7 @@ pub(super) struct Inner {
     pub config: Config,
     pub log: Log,
     pub kind: DeviceKind,
-    pub turns: Arc<Turns>,
+    pub scheduler: Arc<Scheduler>,
     /// Where the housekeeper runs.
     pub maintenance: tokio::runtime::Handle,
     pub cleaner: holdfast_objstore_base::worker::Running,
@@ -205,7 +206,8 @@ impl ShardService for Osd {
         self.timed(Timed::Flush, async {
             self.0.alive()?;
             self.0.metrics.flushes.inc();
-            let _turn = self.0.turn(Direction::Write, 0).await;
+            let _busy = self.0.health.begin(0);
+            let _turn = self.0.scheduler.turn(Direction::Write, 0).await;
             self.0.log.flush().await.map(|_| ()).map_err(|e| self.0.refused(e))
         })
     }
@@ -243,11 +245,11 @@ impl ShardService for Osd {
     }
 
     fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
-        Box::pin(holdfast_objstore_base::exec::background(self.0.scrub(step)))
+        Box::pin(holdfast_objstore_base::exec::background(Origin::MAINTENANCE.scope(self.0.scrub(step))))
     }
 
     fn verify(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>> {
-        Box::pin(self.0.fresh(key, true))
+        Box::pin(Origin::MAINTENANCE.scope(self.0.fresh(key, true)))
     }
 
     fn fence(&self, ranges: Vec<StripeRange>) -> BoxFuture<'_, Result<()>> {
@@ -296,6 +298,10 @@ impl ShardService for Osd {
 
     fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {
         Box::pin(self.0.pace(bytes))
+    }
+
+    fn device_wait_max(&self) -> std::time::Duration {
+        self.0.scheduler.device_wait_max()
     }
 
     fn steps(&self) -> u64 {

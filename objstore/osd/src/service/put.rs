@@ -3,9 +3,9 @@
 use super::index::{Entry, Key};
 use super::osd::{Inner, wait_for};
 use super::record::{KIND_SHARD, encode_shard};
-use super::turns::Direction;
 use crate::log::{Append, Appended, Need};
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::shard::{Error, Result, ShardKey, ShardPut};
@@ -82,7 +82,7 @@ impl Inner {
                 }
             }
         };
-        let _turn = self.turn(Direction::Write, put.data.len() as u32).await;
+        let _busy = self.health.begin(put.data.len() as u64);
         let need = if put.background { Need::Background } else { Need::Ordinary };
         let (meta, crcs) = (encode_shard(&put.head), Some(put.crcs.clone()));
         let append = Append { kind: KIND_SHARD, meta, payload: put.data.clone(), crcs, need };
@@ -92,7 +92,7 @@ impl Inner {
             late.store(!this.indexed(key, session, appended), Relaxed);
             drop(pending);
         });
-        appended.await.map_err(|e| self.refused(e))?;
+        Origin { client: session.0, ..Origin::current() }.scope(appended).await.map_err(|e| self.refused(e))?;
         if fenced.load(Relaxed) {
             return Err(Error::Fenced { osd: self.id(), key });
         }

@@ -6,7 +6,6 @@
 use super::index::{Entry, Key};
 use super::osd::Inner;
 use super::record::{KIND_COPY, KIND_SHARD, decode_shard};
-use super::turns::Direction;
 use crate::log::{Head, Position};
 use futures::stream::{FuturesOrdered, StreamExt};
 use holdfast_objstore_base::units::BLOCK;
@@ -119,9 +118,9 @@ impl Inner {
         if start > Instant::now() {
             sleep_until(start).await;
         }
-        let turn = self.turn(Direction::Read, run.blocks * BLOCK as u32).await;
+        let busy = self.health.begin(u64::from(run.blocks) * BLOCK as u64);
         let bytes = self.log.read_run(run.start, run.blocks).await.ok();
-        drop(turn);
+        drop(busy);
         let mut done = Scrubbed::default();
         for (key, entry) in run.shards {
             let (key, offset) = (ShardKey::from(key), (entry.position.block - run.start.block) as usize * BLOCK);

@@ -6,6 +6,7 @@ mod dumps;
 mod faults;
 mod footprint;
 mod model;
+mod pieces;
 mod protocol;
 mod scrubbing;
 mod terms;

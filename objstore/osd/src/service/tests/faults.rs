@@ -248,14 +248,14 @@ async fn a_lack_of_memory_is_no_fault_of_the_device() {
 
 #[tokio::test]
 async fn the_class_of_an_operator_overrides_the_detected_one_until_it_is_removed() {
-    use super::super::turns::Direction;
+    use crate::scheduler::Direction;
     use holdfast_objstore_proto::topology::DeviceClass::{Hdd, Nvme};
     for is_detected in [false, true] {
         let osd = open_with(&rig(), Config { is_hard_disk: is_detected, ..config() }).await.0;
         for (class, is_hard_disk) in [(None, is_detected), (Some(Hdd), true), (Some(Nvme), false), (None, is_detected)] {
             osd.set_class(class);
             assert_eq!(osd.profile().is_hard_disk, is_hard_disk);
-            assert_eq!(osd.0.turn(Direction::Read, 1 << 20).await.0.is_some(), is_hard_disk);
+            assert_eq!(osd.0.scheduler.turn(Direction::Read, 1 << 40).await.is_cut(), !is_hard_disk);
         }
     }
 }

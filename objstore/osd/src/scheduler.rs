@@ -1,0 +1,225 @@
+//! Orders the transfers of one OSD, so that a small request never waits behind a long queue in the device.
+//!
+//! The device gets as much work as it completes in a few tens of milliseconds. The rest waits here, where [`policy`] orders it.
+//! A request that finds space in its window starts on its caller's task, without a hand-off. docs/dev/SCHEDULING.md has the design.
+
+mod fair;
+mod pieces;
+mod policy;
+#[cfg(test)]
+mod tests;
+
+pub use policy::Class;
+pub(crate) use policy::Direction;
+
+use crate::DeviceKind;
+use holdfast_objstore_base::drain::Drain;
+use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::latency::{Latencies, Started};
+use holdfast_objstore_base::origin::Origin;
+use parking_lot::Mutex;
+use policy::{Grant, Limits, Policy, Request};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::time::{Instant, timeout};
+
+/// The rate of a hard disk or a cloud volume.
+const ASSUMED_BYTES_PER_SECOND: u64 = 180_000_000;
+/// The window stays short for this long after a small request.
+const SMALL_MEMORY: Duration = Duration::from_secs(10);
+/// A transfer that has not ended after this long stops holding up others. It may have met a bad sector, or a caller that does not poll it.
+const OVERDUE: Duration = Duration::from_secs(1);
+
+pub struct Scheduler {
+    kind: DeviceKind,
+    window_bytes_max: u64,
+    /// From a request's arrival to its end.
+    pub(crate) latencies: Latencies<Class>,
+    state: Mutex<State>,
+}
+
+impl std::fmt::Debug for Scheduler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scheduler").finish_non_exhaustive()
+    }
+}
+
+struct State {
+    policy: Policy,
+    drain: Drain,
+    last_number: u64,
+    /// The requests that did not start whole on arrival.
+    waiters: BTreeMap<u64, UnboundedSender<u64>>,
+    at_device: BTreeMap<u64, AtDevice>,
+    small_at: Option<Instant>,
+    dequeued_at: Option<Instant>,
+}
+
+struct AtDevice {
+    /// Its start, or the completion of its latest piece.
+    since: Instant,
+    bytes: u64,
+}
+
+impl State {
+    fn wake(&mut self, grant: Grant, now: Instant) {
+        self.start(grant, now);
+        self.dequeued_at = Some(now);
+        // A turn removes its request before it drops the receiver.
+        let _ = self.waiters[&grant.number].send(grant.bytes);
+    }
+
+    fn start(&mut self, grant: Grant, now: Instant) {
+        self.drain.begin(now, grant.bytes);
+        self.at_device.entry(grant.number).or_insert(AtDevice { since: now, bytes: 0 }).bytes += grant.bytes;
+    }
+}
+
+/// The right to make one transfer. Hold it until the device has completed that.
+pub(crate) struct Turn {
+    scheduler: Arc<Scheduler>,
+    number: u64,
+    started: Option<Started>,
+    first_bytes: u64,
+    /// The lengths of the further pieces. `None` if the transfer is whole.
+    pieces: Option<UnboundedReceiver<u64>>,
+}
+
+impl Scheduler {
+    pub(crate) fn new(kind: DeviceKind, window_bytes_max: u64) -> Arc<Self> {
+        let state = State {
+            policy: Policy::default(),
+            drain: Drain::new(kind.tuning().queue.time, ASSUMED_BYTES_PER_SECOND),
+            last_number: 0,
+            waiters: BTreeMap::new(),
+            at_device: BTreeMap::new(),
+            small_at: None,
+            dequeued_at: None,
+        };
+        Arc::new(Self { kind, window_bytes_max, latencies: Latencies::default(), state: Mutex::new(state) })
+    }
+
+    /// Waits until the transfer may start, for the current [`Origin`]. A flush has no bytes, and never waits. Cancel-safe.
+    pub(crate) async fn turn(self: &Arc<Self>, direction: Direction, bytes: u64) -> Turn {
+        let origin = Origin::current();
+        let class = if origin.is_maintenance && bytes > 0 {
+            Class::Background
+        } else if bytes <= self.kind.tuning().queue.small_bytes_max.min(self.window_bytes_max / 4) {
+            Class::Small
+        } else {
+            Class::Bulk
+        };
+        let mut turn = self.submit(Request { class, direction, client: origin.client, bytes });
+        if turn.first_bytes == 0 && bytes > 0 {
+            failpoint::reached("osd.transfer_queued");
+            turn.first_bytes = Box::pin(turn.next_piece()).await;
+        }
+        if turn.first_bytes == bytes {
+            turn.pieces = None;
+        }
+        turn
+    }
+
+    fn submit(self: &Arc<Self>, request: Request) -> Turn {
+        let started = (request.bytes > 0).then(|| self.latencies.begin(request.class));
+        let now = Instant::now();
+        let mut state = self.state.lock();
+        if request.class == Class::Small && request.bytes > 0 {
+            state.small_at = Some(now);
+        }
+        state.last_number += 1;
+        let mut turn = Turn { scheduler: self.clone(), number: state.last_number, started, first_bytes: 0, pieces: None };
+        let limits = self.limits(&state, now);
+        if let Some(grant) = state.policy.submit(turn.number, request, limits) {
+            state.start(grant, now);
+            turn.first_bytes = grant.bytes;
+        }
+        if turn.first_bytes < request.bytes {
+            let (sender, pieces) = unbounded_channel();
+            state.waiters.insert(turn.number, sender);
+            turn.pieces = Some(pieces);
+            self.dispatch(&mut state, now);
+        }
+        turn
+    }
+
+    fn limits(&self, state: &State, now: Instant) -> Limits {
+        let queue = &self.kind.tuning().queue;
+        let has_small = state.small_at.is_some_and(|at| now < at + SMALL_MEMORY);
+        let time = if has_small { queue.time } else { queue.time_without_small };
+        Limits { window_bytes: state.drain.window(time).max(queue.window_bytes_min).min(self.window_bytes_max), seeks: queue.seeks }
+    }
+
+    fn dispatch(&self, state: &mut State, now: Instant) {
+        if state.waiters.is_empty() {
+            return;
+        }
+        let limits = self.limits(state, now);
+        while let Some(grant) = state.policy.next(limits) {
+            state.wake(grant, now);
+        }
+    }
+
+    fn write_off_overdue(&self) {
+        let now = Instant::now();
+        let state = &mut *self.state.lock();
+        let overdue = state.at_device.iter().filter(|(_, transfer)| now >= transfer.since + OVERDUE);
+        for rest in Vec::from_iter(overdue.filter_map(|(number, _)| state.policy.write_off(*number))) {
+            state.wake(rest, now);
+        }
+        self.dispatch(state, now);
+    }
+
+    /// See [`holdfast_objstore_proto::shard::ShardService::device_wait_max`].
+    pub(crate) fn device_wait_max(&self) -> Duration {
+        let state = self.state.lock();
+        let Some(dequeued_at) = state.dequeued_at else { return Duration::MAX };
+        state.at_device.values().map(|transfer| transfer.since).fold(dequeued_at, Instant::min).elapsed()
+    }
+}
+
+impl Turn {
+    /// Whether the transfer must be made with [`Turn::read`] or [`Turn::write`].
+    pub fn is_cut(&self) -> bool {
+        self.pieces.is_some()
+    }
+
+    /// Cancel-safe.
+    async fn next_piece(&mut self) -> u64 {
+        let pieces = self.pieces.as_mut().expect("the transfer has bytes left");
+        loop {
+            match timeout(OVERDUE, pieces.recv()).await {
+                Ok(bytes) => return bytes.expect("the sender lives as long as the turn"),
+                Err(_) => self.scheduler.write_off_overdue(),
+            }
+        }
+    }
+
+    fn complete(&self, bytes: u64) {
+        let now = Instant::now();
+        let mut state = self.scheduler.state.lock();
+        let transfer = state.at_device.get_mut(&self.number).expect("the piece was granted");
+        *transfer = AtDevice { since: now, bytes: transfer.bytes - bytes };
+        state.drain.end(now, bytes);
+        state.policy.complete(self.number, bytes);
+        self.scheduler.dispatch(&mut state, now);
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        if let Some(started) = self.started.take() {
+            self.scheduler.latencies.end(started, false);
+        }
+        let now = Instant::now();
+        let mut state = self.scheduler.state.lock();
+        if let Some(transfer) = state.at_device.remove(&self.number) {
+            state.drain.end(now, transfer.bytes);
+        }
+        state.policy.remove(self.number);
+        state.waiters.remove(&self.number);
+        self.scheduler.dispatch(&mut state, now);
+    }
+}
