@@ -111,6 +111,7 @@ pub struct Cluster {
     profile: sizes::RecentProfile,
     placing: topology::Placing,
     streams: stream::Streams,
+    fetch_rate: stream::FetchRate,
 }
 
 impl Cluster {
@@ -168,6 +169,7 @@ impl Cluster {
             profile: Default::default(),
             placing: Default::default(),
             streams: Default::default(),
+            fetch_rate: Default::default(),
         })
     }
 

@@ -3,6 +3,7 @@
 //! A call counts with the time that it kept the OSD busy, and at least with a nominal cost. The time reveals a client that saturates
 //! a slow disk. The nominal cost reveals one that is limited by the processor or the network, which repair also uses.
 
+use holdfast_objstore_base::origin::Origin;
 use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -12,17 +13,13 @@ pub const DEMAND_UNIT: Duration = Duration::from_millis(5);
 /// This many bytes cost as much as one more call.
 const UNIT_BYTES: usize = 512 << 10;
 
-tokio::task_local! {
-    static MAINTENANCE: ();
-}
-
-/// Runs `work` so that its calls do not count as client demand.
+/// Runs `work` so that its calls do not count as client demand, and OSDs schedule them as background work.
 pub fn maintenance<F: Future>(work: F) -> impl Future<Output = F::Output> {
-    MAINTENANCE.scope((), work)
+    Origin::MAINTENANCE.scope(work)
 }
 
 pub(crate) fn is_maintenance() -> bool {
-    MAINTENANCE.try_with(|_| ()).is_ok()
+    Origin::current().is_maintenance
 }
 
 #[derive(Default)]

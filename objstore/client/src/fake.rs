@@ -16,7 +16,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Where a call can be held or be made to fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +67,8 @@ struct State {
     bytes_max: u64,
     live: u64,
     stripe_bytes: Option<u32>,
+    /// Bytes per second, and when the writes so far will have ended.
+    write_rate: Option<(u64, Instant)>,
 }
 
 /// Counts of a point's gate: calls parked at it and whether it is shut.
@@ -114,9 +118,15 @@ impl Fake {
             up: 6,
             bytes_max: 1 << 40,
             stripe_bytes: None,
+            write_rate: None,
             live: 0,
         };
         Arc::new(Fake { state: Mutex::new(state), gates: std::array::from_fn(|_| watch::Sender::new(Gate::default())) })
+    }
+
+    /// Writes then end one after the other, at this rate.
+    pub fn set_write_rate(&self, bytes_per_second: u64) {
+        self.state.lock().write_rate = Some((bytes_per_second, Instant::now()));
     }
 
     /// The next call at `point` that no earlier fault claims fails with `error` and changes nothing.
@@ -258,6 +268,14 @@ impl Objects for Fake {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(async move {
             self.pass(Point::Write).await?;
+            let end = self.state.lock().write_rate.as_mut().map(|(rate, end)| {
+                let bytes: usize = write.data.iter().map(Bytes::len).sum();
+                *end = Instant::now().max(*end) + Duration::from_secs_f64(bytes as f64 / *rate as f64);
+                *end
+            });
+            if let Some(end) = end {
+                tokio::time::sleep_until(end).await;
+            }
             self.store(write)
         })
     }

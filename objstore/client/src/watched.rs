@@ -27,6 +27,9 @@ use tokio::time::Instant;
 /// So long writers wait for cleaning that makes no step; then they go round the OSD as round one that does not answer.
 const STANDS: Duration = Duration::from_secs(5);
 
+/// Nobody acts on a shorter wait, so its cause is not worth a search.
+const NOTABLE: Duration = Duration::from_millis(500);
+
 pub struct Watched {
     inner: Arc<dyn ShardService>,
     patience: Duration,
@@ -297,7 +300,10 @@ impl ShardService for Watched {
         let mut calls = self.calls.lock();
         calls.step(self.inner.steps());
         // The first of each began first.
-        [&calls.begun, &calls.writing].iter().filter_map(|of| of.values().next()).map(Instant::elapsed).max().unwrap_or_default()
+        let oldest =
+            [&calls.begun, &calls.writing].iter().filter_map(|of| of.values().next()).map(Instant::elapsed).max().unwrap_or_default();
+        drop(calls);
+        if oldest < NOTABLE { oldest } else { oldest.min(self.inner.device_wait_max()) }
     }
     fn may_return(&self) -> bool {
         self.hung.load(Ordering::Relaxed)

@@ -13,6 +13,7 @@ mod history;
 mod identity;
 mod location;
 mod metrics;
+mod pacing;
 mod progress;
 mod recovery;
 mod retry;

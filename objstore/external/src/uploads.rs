@@ -5,8 +5,10 @@
 
 use crate::bucket::{Bucket, PutMode};
 use crate::format::{Format, Stripe};
+use crate::pacing::Pacing;
 use crate::retry::{Health, Hopeless, UNAVAILABLE};
 use bytes::Bytes;
+use holdfast_objstore_base::backlog::Admitted;
 use holdfast_objstore_base::budget::{Budget, Charge};
 use holdfast_objstore_base::real::random_bytes;
 use holdfast_objstore_base::told::Told;
@@ -52,6 +54,7 @@ struct Object {
 struct Filling {
     stripes: Vec<Stripe>,
     charges: Vec<Charge>,
+    admitted: Vec<Admitted>,
     data_bytes: u32,
     next_offset: u32,
 }
@@ -89,6 +92,7 @@ pub struct Uploads {
     runtime: Handle,
     tag: u32,
     partial_slots: Semaphore,
+    pacing: Pacing,
     state: Mutex<State>,
 }
 
@@ -97,7 +101,7 @@ impl Uploads {
         let mut random = [0; 4];
         random_bytes(&mut random);
         let (tag, partial_slots) = (u32::from_le_bytes(random) & TAG_MAX, Semaphore::new(PARTIAL_UPLOADS_MAX));
-        Uploads { health, budget, bucket, format, runtime, tag, partial_slots, state: Mutex::default() }
+        Uploads { health, budget, bucket, format, runtime, tag, partial_slots, pacing: Pacing::new(), state: Mutex::default() }
     }
 
     pub async fn write(self: &Arc<Self>, write: StripeWrite) -> Result<Arc<StripeMeta>> {
@@ -108,6 +112,7 @@ impl Uploads {
         let shared = len < OWN_OBJECT_BYTES && !write.background;
         // The caller's buffer may be as large as a full stripe. Small stripes are copied out of it.
         let plain_bytes = if shared { len } else { STRIPE_BYTES_MAX };
+        let admitted = self.pacing.admit(len.into()).await;
         let charge = self.reserve(plain_bytes + if self.format.is_encrypted() { len } else { 0 }).await?;
         let data = if shared { vec![write.data.concat().into()] } else { write.data };
 
@@ -121,6 +126,7 @@ impl Uploads {
         let locator = Locator { object: object.id, offset: filling.next_offset };
         filling.stripes.push(Stripe { id, len, data });
         filling.charges.push(charge);
+        filling.admitted.extend(admitted);
         filling.data_bytes += len;
         filling.next_offset += self.format.stored_bytes(len);
         if !shared || filling.data_bytes == STRIPE_BYTES_MAX {
@@ -194,7 +200,10 @@ impl Uploads {
         let stripes = object.filling.lock().stripes.clone();
         let (key, buffers) = (self.bucket.location.key(object.id), self.format.encode(object.id, &stripes));
         let bytes = stripes.iter().map(|stripe| u64::from(stripe.len)).sum();
-        self.health.persist(bytes, &object.hopeless, |progress| self.bucket.put(&key, buffers.clone(), PutMode::Always, progress)).await;
+        let admitted = std::mem::take(&mut object.filling.lock().admitted);
+        let upload =
+            self.health.persist(bytes, &object.hopeless, |progress| self.bucket.put(&key, buffers.clone(), PutMode::Always, progress));
+        self.pacing.measure(bytes, admitted, upload).await;
         self.state.lock().pending.remove(&object.id);
         // A flush that still waits for another object must not keep this one's memory.
         *object.filling.lock() = Filling::default();

@@ -82,7 +82,7 @@ impl Cluster {
         }
         self.metrics.osd_flushes.inc_by(flushes.len() as u64);
         let begun = Instant::now();
-        let hedge = self.hedge(&self.flush_times, asked.keys().copied());
+        let mut hedge = self.hedge(&self.flush_times, asked.keys().copied());
         let mut check_at = begun + hedge.delay;
         loop {
             match tokio::time::timeout_at(check_at, flushes.next()).await {
@@ -95,6 +95,9 @@ impl Cluster {
                             true => replies[at].absent |= 1 << key.shard,
                             false => replies[at].unconfirmed &= !(1 << key.shard),
                         }
+                    }
+                    if stripes.iter().zip(&replies).all(|(stripe, shards)| below(stripe, shards.unconfirmed, slots).is_none()) {
+                        check_at = hedge.deadline(begun);
                     }
                 }
                 Err(_) => {

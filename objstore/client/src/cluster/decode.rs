@@ -5,7 +5,8 @@
 //! What it leaves out: writing what was reconstructed back; that is repair's.
 
 use super::Cluster;
-use super::read::{Faults, note, until_slow};
+use super::hedges::ReadHedge;
+use super::read::{Faults, note};
 use crate::demand::is_maintenance;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -82,6 +83,7 @@ impl Cluster {
         order.retain(|s| avoid >> *s & 1 == 0 && sources[*s as usize].is_none());
         // A wanted one that was not asked is missing by the record; it may have arrived since.
         order.sort_by_key(|s| shards.contains(&(*s as usize)));
+        let mut unanswered = bits(&order);
         let mut order = order.into_iter();
         let ask = |shard: u8| {
             let at = blocks.start;
@@ -90,8 +92,7 @@ impl Cluster {
         let mut asked: FuturesUnordered<_> = order.by_ref().take(k.saturating_sub(found)).map(ask).collect();
         // No client waits for background work, so it reads more than K shards only for a device that has stopped.
         let patience = if is_maintenance() { self.config.hedge_max * 2 } else { Duration::ZERO };
-        let slow = until_slow(self.read_hedge(stripe).map(|hedge| hedge.max(patience)));
-        tokio::pin!(slow);
+        let mut hedge = ReadHedge::new(self, stripe, len as u32, self.read_hedge(stripe).map(|hedge| hedge.max(patience)));
         let mut hedged = false;
         while found < k {
             tokio::select! {
@@ -100,16 +101,17 @@ impl Cluster {
                     (shard, Ok(bytes)) => {
                         sources[shard as usize] = Some(bytes);
                         found += 1;
+                        unanswered &= !(1 << shard);
                     }
                     (shard, Err(fault)) => {
                         note(faults, shard, fault);
+                        unanswered &= !(1 << shard);
                         asked.extend(order.next().map(ask));
                     }
                 },
-                () = &mut slow, if !hedged => {
+                () = hedge.due(unanswered & !bits(order.as_slice())), if !hedged => {
                     failpoint::reached("client.decode_hedged");
                     hedged = true;
-                    self.metrics.read_hedges.inc();
                     asked.extend(order.by_ref().map(ask));
                 }
             }
@@ -123,6 +125,10 @@ impl Cluster {
         self.metrics.decoded_bytes.inc_by(out.len() as u64);
         Some(out.freeze())
     }
+}
+
+fn bits(shards: &[u8]) -> u64 {
+    shards.iter().fold(0, |bits, shard| bits | 1 << shard)
 }
 
 /// The blocks that hold a piece.

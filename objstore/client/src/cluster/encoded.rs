@@ -11,7 +11,7 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec as ec;
 use holdfast_objstore_proto::gather::slice;
-use holdfast_objstore_proto::stripe::shard_bytes;
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::{Code, Codec};
 use smallvec::SmallVec;
 use std::sync::Arc;
@@ -29,18 +29,37 @@ pub(crate) struct Encoded {
     pub shards: SmallVec<[(Bytes, Arc<[u32]>); 6]>,
 }
 
+/// The thread also feeds the devices and serves small requests, so it yields after this much work on a large stripe.
+const TURN_BYTES: usize = 2 << 20;
+
+struct Turns {
+    is_large: bool,
+    bytes: usize,
+}
+
+impl Turns {
+    async fn spend(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.is_large && self.bytes >= TURN_BYTES {
+            self.bytes = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
 /// Cuts `data` (`len` bytes in all) into shards of `code`.
-pub(crate) fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metrics) -> Encoded {
+pub(crate) async fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metrics) -> Encoded {
     let codec = Codec::for_code(code);
     let bytes = shard_bytes(code, len) as usize;
-    let data = split(data, len as usize, code.k as usize, bytes, metrics);
+    let mut turns = Turns { is_large: len > STRIPE_BYTES_MAX, bytes: 0 };
+    let data = split(data, len as usize, code.k as usize, bytes, metrics, &mut turns).await;
     let shards: SmallVec<[(Bytes, Arc<[u32]>); 6]> = match codec {
         Codec::Replica => {
             let copy = data.into_iter().next().expect("k is 1");
             let crcs: Arc<[u32]> = copy.chunks(BLOCK).map(crc32c).collect();
             (0..code.n()).map(|_| (copy.clone(), crcs.clone())).collect()
         }
-        _ => code_shards(codec, code, data, bytes, metrics),
+        _ => code_shards(codec, code, data, bytes, metrics, &mut turns).await,
     };
     let digest = {
         let tables: SmallVec<[&[u32]; 16]> = shards.iter().map(|(_, crcs)| &crcs[..]).collect();
@@ -50,33 +69,39 @@ pub(crate) fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metrics) ->
 }
 
 /// The k data shards of `bytes` each.
-fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Metrics) -> SmallVec<[Bytes; 16]> {
+async fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Metrics, turns: &mut Turns) -> SmallVec<[Bytes; 16]> {
     debug_assert_eq!(len, data.iter().map(Bytes::len).sum::<usize>());
     let mut zeroes: Option<Bytes> = None;
-    let shard = |i: usize| match &slice(data, i * bytes, bytes)[..] {
-        [] => zeroes.get_or_insert_with(|| AlignedBuf::zeroed(bytes).freeze()).clone(),
-        [whole] if whole.len() == bytes && (whole.as_ptr() as usize).is_multiple_of(BLOCK) => whole.clone(),
-        pieces => {
-            let (mut joined, mut at) = (AlignedBuf::for_overwrite(bytes), 0);
-            for piece in pieces {
-                joined[at..at + piece.len()].copy_from_slice(piece);
-                at += piece.len();
+    let mut shards = SmallVec::new();
+    for i in 0..k {
+        let shard = match &slice(data, i * bytes, bytes)[..] {
+            [] => zeroes.get_or_insert_with(|| AlignedBuf::zeroed(bytes).freeze()).clone(),
+            [whole] if whole.len() == bytes && (whole.as_ptr() as usize).is_multiple_of(BLOCK) => whole.clone(),
+            pieces => {
+                let (mut joined, mut at) = (AlignedBuf::for_overwrite(bytes), 0);
+                for piece in pieces {
+                    joined[at..at + piece.len()].copy_from_slice(piece);
+                    at += piece.len();
+                    turns.spend(piece.len()).await;
+                }
+                joined[at..].fill(0);
+                metrics.copied_bytes.inc_by(at as u64);
+                joined.freeze()
             }
-            joined[at..].fill(0);
-            metrics.copied_bytes.inc_by(at as u64);
-            joined.freeze()
-        }
-    };
-    (0..k).map(shard).collect()
+        };
+        shards.push(shard);
+    }
+    shards
 }
 
 /// Adds parity, and checksums all shards while they are in the processor's cache.
-fn code_shards(
+async fn code_shards(
     codec: Codec,
     code: Code,
     data: SmallVec<[Bytes; 16]>,
     bytes: usize,
     metrics: &Metrics,
+    turns: &mut Turns,
 ) -> SmallVec<[(Bytes, Arc<[u32]>); 6]> {
     let (k, m) = (code.k as usize, code.m as usize);
     // A buffer for each shard has the size of the data's buffers, so that they can be reused for each other.
@@ -85,6 +110,7 @@ fn code_shards(
     // The wide codec has a cost per call that outweighs the cache.
     let step = if codec == Codec::Gf8Cauchy { COLUMN } else { bytes };
     for start in (0..bytes).step_by(step) {
+        turns.spend(k * step).await;
         let column = start..(start + step).min(bytes);
         let from: SmallVec<[&[u8]; 16]> = data.iter().map(|d| &d[column.clone()]).collect();
         for (table, shard) in tables.iter_mut().zip(&from) {
@@ -109,6 +135,10 @@ mod tests {
     use super::*;
     use holdfast_objstore_base::buf::is_aligned;
     use holdfast_objstore_base::checksum::block_crcs;
+
+    fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metrics) -> Encoded {
+        futures::FutureExt::now_or_never(super::encode(code, data, len, metrics)).expect("a small stripe never yields")
+    }
 
     fn noise(len: usize) -> AlignedBuf {
         let mut buf = AlignedBuf::zeroed(len);

@@ -187,7 +187,7 @@ impl Cluster {
         let asked: SmallVec<[Arc<Slot>; 16]> = domains.iter().flat_map(|(_, s)| s.iter().cloned()).collect();
         let mut flushes: FuturesUnordered<_> =
             domains.into_iter().map(|(domain, slots)| async move { (domain, flush_domain(slots).await) }).collect();
-        let times = self.hedge(&self.flush_times, asked.iter().map(|slot| slot.osd));
+        let mut times = self.hedge(&self.flush_times, asked.iter().map(|slot| slot.osd));
         let hedge = tokio::time::sleep(times.delay);
         let look = tokio::time::sleep(Duration::ZERO);
         tokio::pin!(hedge, look);
@@ -195,8 +195,13 @@ impl Cluster {
         loop {
             let lacks = |(stripe, missing): (&Arc<StripeMeta>, &u64)| missing | unstable(stripe, *missing, stable);
             let mut all = stripes.iter().zip(missing);
-            if late && all.all(|s| below(s.0, lacks(s), slots).is_none()) {
-                break;
+            if all.all(|s| below(s.0, lacks(s), slots).is_none()) {
+                if times.deadline(begun) > hedge.deadline() {
+                    hedge.as_mut().reset(times.deadline(begun));
+                    late = false;
+                } else if late {
+                    break;
+                }
             }
             tokio::select! {
                 biased;

@@ -10,6 +10,7 @@ use super::read::Faults;
 use crate::Result;
 use crate::remote::BULK_BYTES_MIN;
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::exec;
@@ -128,7 +129,8 @@ impl Cluster {
     fn spawn_fetch(&self, bytes: usize, fetch: impl Future<Output = ()> + Send + 'static) {
         // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
         let elsewhere = (bytes >= BULK_BYTES_MIN && self.cache.bytes() >= STREAM_BYTES_MIN).then(|| self.workers.next()).flatten();
-        elsewhere.unwrap_or_else(Handle::current).spawn(exec::background(fetch));
+        let fetching = self.fetch_rate.begin(bytes as u64);
+        elsewhere.unwrap_or_else(Handle::current).spawn(exec::background(fetch).map(|()| drop(fetching)));
     }
 
     /// Reads what the cache has from there, and the rest from OSDs.

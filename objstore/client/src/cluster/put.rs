@@ -24,6 +24,9 @@ use tokio::time::Instant;
 /// Between two looks whether those that a round waits for hang.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// The longest wait for the slowest OSDs after a slow quorum.
+const GRACE_MAX: Duration = Duration::from_secs(1);
+
 /// What became of a round.
 pub(crate) struct Round {
     /// Bit i: shard i is acknowledged by `homes[i]`.
@@ -155,13 +158,16 @@ impl Cluster {
         mut puts: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
     ) {
         let begun = Instant::now();
-        let times = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
+        let mut times = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
         let hedge = tokio::time::sleep(times.delay);
         let look = tokio::time::sleep(LOOK_EVERY);
         tokio::pin!(hedge, look);
         let mut again = FuturesUnordered::new();
         loop {
             let enough = round.acked.count_ones() as usize >= round.needed(encoded.code);
+            if enough && times.deadline(begun) > hedge.deadline() {
+                hedge.as_mut().reset(times.deadline(begun));
+            }
             tokio::select! {
                 biased;
                 answer = next_of(&mut puts, &mut again) => match answer {
@@ -251,11 +257,11 @@ impl Cluster {
     pub(super) fn hedge(&self, times: &Arc<Recent>, osds: impl IntoIterator<Item = OsdId>) -> Hedge {
         // The queue of a hard disk varies widely, and a repair would cost every disk of the stripe a seek.
         if self.any_hard_disk(osds) {
-            return Hedge { delay: self.config.hedge_max * 2, times: None };
+            return Hedge { delay: self.config.hedge_max * 2, times: None, deadline: None };
         }
         // Until enough is known, generous: a shard left out costs a repair.
         let usual = times.p99().unwrap_or(self.config.hedge_max / 4);
-        Hedge { delay: usual.clamp(self.config.hedge_min, self.config.hedge_max), times: Some(times.clone()) }
+        Hedge { delay: usual.clamp(self.config.hedge_min, self.config.hedge_max), times: Some(times.clone()), deadline: None }
     }
 }
 
@@ -263,9 +269,17 @@ pub(super) struct Hedge {
     pub delay: Duration,
     /// `None` on hard disks, whose times must not delay the hedges of other devices.
     times: Option<Arc<Recent>>,
+    deadline: Option<Instant>,
 }
 
 impl Hedge {
+    /// When to go on without the slowest OSDs. Call it as soon as the quorum has answered.
+    ///
+    /// They get as long again as the quorum took. When all devices are busy, leaving one out would only add a repair.
+    pub fn deadline(&mut self, begun: Instant) -> Instant {
+        *self.deadline.get_or_insert_with(|| (begun + self.delay).max(Instant::now() + begun.elapsed().min(GRACE_MAX)))
+    }
+
     /// Records how long the slowest OSD took.
     pub fn record(&self, took: Duration) {
         if let Some(times) = &self.times {

@@ -6,7 +6,7 @@
 
 use super::Cluster;
 use super::decode::Have;
-use super::hedges::PATIENT;
+use super::hedges::ReadHedge;
 use crate::demand::is_maintenance;
 use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
@@ -120,13 +120,19 @@ impl Cluster {
         self.metrics.gets.inc();
         self.metrics.get_bytes.inc_by(len as u64);
         let begun = Instant::now();
+        let may_hedge = !self.one_domain();
+        if may_hedge {
+            slot.read_lags.of(len).note_waiting(begun);
+        }
         let answer = slot.service.get(ShardKey { stripe: stripe.id, shard }, offset, len).await;
         if !is_maintenance() {
             slot.demand.record(begun, len as usize);
         }
-        if !self.one_domain() {
-            self.get_times[usize::from(slot.is_hard_disk())].record(begun.elapsed());
-            self.read_hedges.earn();
+        if may_hedge {
+            let took = begun.elapsed();
+            self.get_times[usize::from(slot.is_hard_disk())].record(took);
+            self.read_hedges.earn(len);
+            slot.read_lags.of(len).note_answer(begun, took);
             slot.read_was_answered();
         }
         slot.note_shard(matches!(answer, Err(shard::Error::NotFound { .. })));
@@ -158,10 +164,6 @@ impl Cluster {
             return Some(self.config.hedge_max * 2);
         }
         let usual = self.get_times[usize::from(on_hard_disks)].p99().map_or(Duration::ZERO, |p99| p99 * 4);
-        // A device that hangs holds up many reads, and none of them should wait longer for that.
-        let is_patient =
-            self.read_hedges.is_spent() && self.slots().list.iter().all(|slot| !slot.is_silent() && slot.service.waits() < 2 * PATIENT);
-        let usual = if is_patient { usual.max(PATIENT) } else { usual };
         // One device that is slow says nothing of how long the others may be waited for.
         Some(usual.clamp(self.config.read_hedge_min, self.config.hedge_max * 4))
     }
@@ -198,25 +200,24 @@ impl Cluster {
         };
         let ask = |shard: u8| async move { (shard, self.get(stripe, shard, offset, len).await) };
         let mut order = order.into_iter();
-        let mut asked: FuturesUnordered<_> = order.next().map(ask).into_iter().collect();
-        let slow = tokio::time::sleep(hedge);
-        tokio::pin!(slow);
+        let mut asked = FuturesUnordered::new();
+        let mut late = 0;
+        let mut hedge = ReadHedge::new(self, stripe, len, Some(hedge));
         loop {
+            if let Some(shard) = order.next() {
+                asked.push(ask(shard));
+                late |= 1 << shard;
+            }
             tokio::select! {
                 biased;
                 answer = asked.next() => match answer? {
                     (_, Ok(bytes)) => return Some(bytes),
                     (shard, Err(fault)) => {
                         note(faults, shard, fault);
-                        asked.extend(order.next().map(ask));
+                        late &= !(1 << shard);
                     }
                 },
-                () = &mut slow, if order.len() > 0 => {
-                    failpoint::reached("client.read_copy_hedged");
-                    self.metrics.read_hedges.inc();
-                    asked.extend(order.next().map(ask));
-                    slow.as_mut().reset(Instant::now() + hedge);
-                }
+                () = hedge.due(late), if order.len() > 0 => failpoint::reached("client.read_copy_hedged"),
             }
         }
     }
@@ -230,8 +231,8 @@ impl Cluster {
             async move { (at, self.get(stripe, p.shard as u8, p.offset, p.len).await) }
         };
         let mut asked: FuturesUnordered<_> = (0..pieces.len()).filter(|at| bad >> pieces[*at].shard & 1 == 0).map(ask).collect();
-        let slow = until_slow(self.read_hedge(stripe));
-        tokio::pin!(slow);
+        let len = pieces.iter().map(|piece| piece.len).max().unwrap_or(0);
+        let mut hedge = ReadHedge::new(self, stripe, len, self.read_hedge(stripe));
         loop {
             tokio::select! {
                 biased;
@@ -239,10 +240,8 @@ impl Cluster {
                     None => break,
                     Some((at, answer)) => run.take(at, answer),
                 },
-                () = &mut slow => {
+                () = hedge.due(run.late_shards() & !bad) => {
                     failpoint::reached("client.read_pieces_hedged");
-                    self.metrics.read_hedges.inc();
-                    self.read_hedges.spend(run.late().map(|at| pieces[at].len).max().unwrap_or(0));
                     let late = run.late().filter_map(|at| self.slot(*stripe.osds.get(pieces[at].shard)?));
                     late.for_each(|slot| slot.read_was_overtaken());
                     break;
@@ -341,13 +340,5 @@ fn first_copy(stripe: &StripeMeta) -> usize {
 pub(crate) fn note(faults: &mut Faults, shard: u8, fault: ShardFault) {
     if !faults.iter().any(|(s, _)| *s == shard) {
         faults.push((shard, fault));
-    }
-}
-
-/// Ends after `hedge`, or never; a timer is made only where there is a hedge.
-pub(crate) async fn until_slow(hedge: Option<Duration>) {
-    match hedge {
-        Some(hedge) => tokio::time::sleep(hedge).await,
-        None => std::future::pending().await,
     }
 }

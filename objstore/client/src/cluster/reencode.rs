@@ -36,7 +36,7 @@ impl Cluster {
         if plan.code != code || clash(&homes) {
             return Err(Error::Unavailable { up: homes.len(), need: code.n() });
         }
-        let encoded = encoded::encode(code, &data, stripe.len, &self.metrics);
+        let encoded = encoded::encode(code, &data, stripe.len, &self.metrics).await;
         let write = StripeWrite { id: stripe.id, code, data: Vec::new(), session, epoch, hint, background: true, frees: false };
         let placed = (0..code.n() as u8).map(|shard| {
             let (home, put) = (homes[shard as usize].clone(), self.shard_put(&write, &encoded, shard));

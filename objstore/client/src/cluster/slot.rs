@@ -28,6 +28,7 @@ pub(crate) struct Slot {
     pub service: Arc<dyn ShardService>,
     /// The calls of this process's clients. The node of a remote OSD counts those of all processes.
     pub demand: Demand,
+    pub read_lags: super::hedges::ReadLags,
     /// Calls answered without: they still run.
     owed: AtomicU32,
     /// Reads that were too slow since it last answered one.
@@ -157,6 +158,7 @@ impl Slot {
             domain,
             service,
             demand: Demand::default(),
+            read_lags: Default::default(),
             owed: AtomicU32::new(0),
             overtaken: AtomicU32::new(0),
             unproven: AtomicU32::new(0),

@@ -5,6 +5,7 @@
 
 use super::Cluster;
 use super::cache::UNIT;
+use holdfast_objstore_base::drain::Drain;
 use holdfast_objstore_ec::layout::pieces;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::stripe::FULL_SHARD_BYTES;
@@ -22,6 +23,38 @@ const FIRST_WINDOW_BYTES: u64 = 48 << 20;
 const GROWTH: u64 = 4;
 /// A stream that has not read for this long leaves its share to the others.
 const IDLE_AFTER: Duration = Duration::from_secs(3);
+
+/// All streams together ask for what the devices deliver in this time. Shards lie on random devices, so less would leave some idle.
+const AHEAD_TIME: Duration = Duration::from_secs(1);
+const ASSUMED_BYTES_PER_SECOND: u64 = 256 << 20;
+
+/// The rate at which read-ahead arrives.
+pub(super) struct FetchRate(Arc<Mutex<Drain>>);
+
+impl Default for FetchRate {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(Drain::new(AHEAD_TIME, ASSUMED_BYTES_PER_SECOND))))
+    }
+}
+
+impl FetchRate {
+    pub fn begin(&self, bytes: u64) -> Fetching {
+        self.0.lock().begin(Instant::now(), bytes);
+        Fetching { drain: self.0.clone(), bytes }
+    }
+}
+
+/// Counts a fetch until it is dropped.
+pub(super) struct Fetching {
+    drain: Arc<Mutex<Drain>>,
+    bytes: u64,
+}
+
+impl Drop for Fetching {
+    fn drop(&mut self) {
+        self.drain.lock().end(Instant::now(), self.bytes);
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Streams(Mutex<Active>);
@@ -110,11 +143,15 @@ impl Stream {
     /// The reader is about to read at `position`. Returns the range whose map [`Stream::fetch`] needs, which may be empty.
     pub fn advance(&mut self, position: u64) -> Range<u64> {
         let cluster = &self.cluster;
+        let timely = cluster.fetch_rate.0.lock().window(AHEAD_TIME);
+        // A hard disk's stream keeps a stripe of 4+2 beside the shard that it has begun.
+        let shards_min = if cluster.profile().is_hard_disk { 5 } else { 2 };
         let share = {
             let mut active = cluster.streams.0.lock();
             active.note_read(self.number, self.requested.saturating_sub(position));
+            let timely = (timely / active.streams.len() as u64).max(shards_min * u64::from(FULL_SHARD_BYTES));
             // The rest of the cache holds the shards that the readers have begun.
-            active.share(cluster.cache.limit() / 8 * 7)
+            active.share(cluster.cache.limit() / 8 * 7).min(timely)
         };
         let devices = if self.spans_devices() { cluster.slots().list.len() as u64 } else { 2 };
         let earned = FIRST_WINDOW_BYTES + GROWTH * position.saturating_sub(*self.start.get_or_insert(position));

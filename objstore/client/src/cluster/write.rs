@@ -100,7 +100,7 @@ impl Cluster {
             }
             let encoded = match shards.take() {
                 Some(same) if same.code == plan.code => same,
-                _ => encoded::encode(plan.code, &write.data, len, &self.metrics),
+                _ => encoded::encode(plan.code, &write.data, len, &self.metrics).await,
             };
             let done = self.put_all(write, &encoded, plan).await;
             if done.fenced() {

@@ -9,12 +9,13 @@ use crate::{Cluster, DownOsd};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_proto::shard::{
     self, FlushToken, ShardBlocks, ShardDecode, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
 };
-use holdfast_objstore_rpc::{Appended, Error, Handler, Message, Peer};
+use holdfast_objstore_rpc::{Appended, Caller, Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -102,7 +103,7 @@ impl ShardServer {
         let declined = Ok((Answer::Declined, Bytes::new()));
         let Some(cluster) = self.sources.get().and_then(Weak::upgrade).filter(|_| osd.failure().is_none()) else { return declined };
         let Ok(Some(put)) = tokio::time::timeout(limit, maintenance(cluster.pull_shard(pull))).await else { return declined };
-        execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data).await
+        maintenance(execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data)).await
     }
 
     async fn decode(&self, decode: ShardDecode) -> Option<(Answer, Bytes)> {
@@ -146,13 +147,14 @@ impl ShardServer {
             Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
             None => (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default()),
         };
+        let origin = Origin { client: connection_number(), is_maintenance: is_maintenance || matches!(op, Op::Fetch { .. }) };
         let executed = match (op, limits) {
-            (op, Some(limits)) => Box::pin(limits.execute(&*osd, &gate, op, message.body)).await?,
+            (op, Some(limits)) => Box::pin(origin.scope(limits.execute(&*osd, &gate, op, message.body))).await?,
             (Op::Rebuild(rebuild), None) => Box::pin(self.pull(&*osd, &gate, term, as_pull(rebuild), REBUILD_MAX)).await,
             (Op::Pull(pull), None) => Box::pin(self.pull(&*osd, &gate, term, pull, BUILD_MAX)).await,
             (Op::Decode(decode), None) => Ok(Box::pin(self.decode(decode)).await.unwrap_or((Answer::Declined, Bytes::new()))),
             (Op::Build(build), None) => Ok((Box::pin(self.build(*build)).await, Bytes::new())),
-            (op, None) => execute(&*osd, &gate, term, op, message.body).await,
+            (op, None) => origin.scope(execute(&*osd, &gate, term, op, message.body)).await,
         };
         let (result, body) = match executed {
             Ok((answer, body)) => (Ok(answer), body),
@@ -183,6 +185,12 @@ impl Handler for ShardServer {
     fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
         Box::pin(self.serve(peer, request))
     }
+}
+
+/// A read names no session, and mounts may share a token and an address. Each connection has a `Caller` of its own.
+fn connection_number() -> u64 {
+    let caller = Caller::current();
+    if caller.address.is_some() { Arc::as_ptr(&caller).addr() as u64 } else { 0 }
 }
 
 fn as_pull(ShardRebuild { stripe, head, readable, background }: ShardRebuild) -> ShardPull {

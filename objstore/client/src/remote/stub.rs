@@ -24,7 +24,9 @@ use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
 use holdfast_objstore_rpc::{self as rpc, Message};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
+use tokio::time::Instant;
 
 /// The timeout of each attempt, in seconds. They are long because probes detect a dead node, and resending burdens a slow one.
 const TIMEOUTS_S: [u64; 5] = [4, 8, 16, 32, 32];
@@ -36,11 +38,13 @@ pub(super) struct RemoteOsd {
     device: DeviceId,
     link: Arc<Link>,
     latencies: Latencies<Timed>,
+    /// The duration of the last answered bulk attempt, in seconds. A request that only waits in a long queue must not be sent again.
+    bulk_took_s: AtomicU64,
 }
 
 impl RemoteOsd {
     pub fn new(at: &OsdLocation, link: Arc<Link>, latencies: Latencies<Timed>) -> Arc<Self> {
-        Arc::new(Self { osd: at.osd, host: at.host, device: at.device, link, latencies })
+        Arc::new(Self { osd: at.osd, host: at.host, device: at.device, link, latencies, bulk_took_s: AtomicU64::new(0) })
     }
 
     pub fn is_at(&self, at: &OsdLocation) -> bool {
@@ -90,7 +94,13 @@ impl RemoteOsd {
 
     async fn send(&self, request: Message, lane: Lane, mut attempt: usize) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
         loop {
-            let reply = self.link.channel(self.osd, lane).call(request.clone(), Duration::from_secs(TIMEOUTS_S[attempt])).await;
+            let bulk_begun = (lane == Lane::Bulk).then(Instant::now);
+            let usual_s = if lane == Lane::Bulk { self.bulk_took_s.load(Relaxed) } else { 0 };
+            let timeout_s = (4 * usual_s).clamp(TIMEOUTS_S[attempt], TIMEOUTS_S[TIMEOUTS_S.len() - 1]);
+            let reply = self.link.channel(self.osd, lane).call(request.clone(), Duration::from_secs(timeout_s)).await;
+            if let Some(begun) = bulk_begun.filter(|_| reply.is_ok()) {
+                self.bulk_took_s.store(begun.elapsed().as_secs(), Relaxed);
+            }
             attempt += 1;
             match reply.and_then(verified) {
                 Err(rpc::Error::Unreachable(_) | rpc::Error::OutcomeUnknown(_)) if attempt < TIMEOUTS_S.len() => {

@@ -216,3 +216,20 @@ async fn a_stream_reads_each_byte_once_while_an_empty_osd_is_being_rebuilt() {
     expect(&*rig.cluster, &meta, 0..meta.len).await;
     assert_eq!(rig.cluster.metrics().gets() - before, 5, "four shards, and the absent one");
 }
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_hedged_because_all_devices_are_busy() {
+    let rig = Rig::new(6, Domains::Each);
+    for (number, osd) in (0..).zip(&rig.osds) {
+        osd.state.lock().put_takes = Duration::from_millis(1500 + 50 * number);
+        osd.state.lock().get_takes = Duration::from_millis(1500 + 50 * number);
+    }
+    let copy = async |counter| {
+        let meta = rig.cluster.write(stripe(counter, CODE, 400_000)).await.unwrap();
+        for _ in 0..3 {
+            expect(&*rig.cluster, &meta, 0..4096).await;
+        }
+    };
+    futures::future::join_all((0..60).map(copy)).await;
+    assert_eq!((rig.cluster.metrics().write_hedges(), rig.cluster.metrics().read_hedges(), rig.gets().0), (0, 0, 180));
+}
