@@ -167,7 +167,9 @@ impl LocalNode {
     where
         Work: Future<Output: Send + 'static> + Send + 'static,
     {
-        Ok(self.data.spawn(work(self.mode.leading()?.service.clone())).await?)
+        // The box spares each caller its own copy of the runtime's task code.
+        let work: holdfast_objstore_base::BoxFuture<'static, Work::Output> = Box::pin(work(self.mode.leading()?.service.clone()));
+        Ok(self.data.spawn(work).await?)
     }
 
     /// The rules of `--oidc-file`.

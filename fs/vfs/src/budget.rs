@@ -18,8 +18,6 @@ pub struct DirtyBudget {
     dirty: Budget,
     /// The parity and the copies of the large stripes in flight.
     pub encoding: Budget,
-    /// Dirty bytes on their way to the devices.
-    pub departing: Gauge,
     /// Writers that wait for the budget.
     pub waiters: Gauge,
 }
@@ -56,7 +54,7 @@ pub struct DirtyCharge {
 impl DirtyBudget {
     pub fn new(whole: Budget) -> Self {
         let dirty = Budget::new(whole.bytes_max() / SHARE);
-        Self { encoding: Budget::new(dirty.bytes_max() / 4), whole, dirty, departing: Gauge::default(), waiters: Gauge::default() }
+        Self { encoding: Budget::new(dirty.bytes_max() / 4), whole, dirty, waiters: Gauge::default() }
     }
 
     pub fn bytes_max(&self) -> u64 {

@@ -8,6 +8,7 @@ mod close;
 mod forgotten;
 mod fsync;
 mod order;
+mod pipeline;
 mod sync;
 
 use crate::data::Writer;
@@ -17,20 +18,13 @@ use crate::inode::{Inode, State};
 use crate::kernel::Kernel;
 use crate::losses::Losses;
 use crate::tables::Tables;
-use crate::tables::queue::{Entry, Next};
+use crate::tables::queue::Entry;
 use crate::tables::session::Session;
 use holdfast_objstore_base::exec;
-use holdfast_objstore_proto::meta::Step;
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, Step};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 use tokio::sync::Semaphore;
-
-/// The longest delay while entries keep coming.
-const AGE_MAX: Duration = Duration::from_millis(800);
-/// The same with a store that charges per request.
-const STORE_AGE_MAX: Duration = Duration::from_secs(2);
-const POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Commits {
     me: Weak<Commits>,
@@ -68,30 +62,6 @@ impl Commits {
     }
 }
 
-async fn commit_until_empty(commits: Weak<Commits>, s: Arc<Session>) {
-    while let Some(commits) = commits.upgrade().filter(|_| !s.is_over()) {
-        let (entries, last) =
-            match s.queue.next(commits.tables.boot_time(), if commits.tables.config.batch_writeback { STORE_AGE_MAX } else { AGE_MAX }) {
-                Next::Commit(entries, last) => (entries, last),
-                Next::Wait => {
-                    drop(commits);
-                    let _ = tokio::time::timeout(POLL, s.queue.woken()).await;
-                    continue;
-                }
-                Next::End => return,
-            };
-        match commits.commit_entries(&s, entries, last).await {
-            Ok(()) => s.queue.committed(last),
-            Err(error) => {
-                // The caches show changes that will never exist. Ending the session drops them and reports the loss.
-                tracing::warn!(%error, "queued changes could not be committed");
-                commits.delegations.evicted(s.generation);
-                return s.meta.abandon_session().await;
-            }
-        }
-    }
-}
-
 impl Commits {
     /// While space is short, changes are synchronous so that their callers get ENOSPC. Not to be called under an inode's lock.
     pub(crate) fn is_queueing(&self, s: &Session) -> bool {
@@ -112,7 +82,8 @@ impl Commits {
     pub(crate) fn enqueue(&self, s: &Arc<Session>, step: Option<Step>, locked: &mut [(&Arc<Inode>, &mut State)]) {
         let inodes = locked.iter().map(|(inode, _)| Arc::clone(inode)).collect();
         let changes_names = step.as_ref().is_some_and(|step| step.change.changes_names());
-        let entry = Entry { step, inodes, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
+        let is_large = step.is_none() && locked[0].1.data.unstored_bytes() > CHUNK_BYTES;
+        let entry = Entry { step, inodes, is_large, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
         let (number, needs_task) = s.queue.push(entry);
         for (inode, st) in locked {
             st.note_unsynced(&self.tables.config.ledger, inode.ino);
@@ -121,7 +92,7 @@ impl Commits {
         self.tables.metrics().vfs_queued.inc();
         if needs_task {
             // In a single process, the data thread also applies the batch.
-            exec::idle_helper().as_ref().unwrap_or(&self.tables.runtime).spawn(commit_until_empty(self.me.clone(), s.clone()));
+            exec::idle_helper().as_ref().unwrap_or(&self.tables.runtime).spawn(pipeline::commit_until_empty(self.me.clone(), s.clone()));
         }
     }
 }

@@ -16,6 +16,7 @@ mod inline;
 pub(crate) mod map;
 mod neighbours;
 mod outage;
+mod pacing;
 mod pages;
 mod pending;
 mod pressure;
@@ -104,8 +105,9 @@ pub(crate) struct Writer {
     pressable: Mutex<Vec<Arc<Inode>>>,
     /// Stripes in flight from buffered writes.
     flights: Semaphore,
-    /// Dirty bytes of the files that were closed since the queue was last hurried for them.
-    closed_bytes: AtomicU64,
+    /// The same for the small stripes of syncs, which must not wait behind those of streams.
+    urgent_flights: Semaphore,
+    pacing: pacing::Pacing,
     pub allowance: full::Allowance,
     early: full::EarlyPublishes,
     throttle: throttle::Throttle,
@@ -133,7 +135,8 @@ impl Writer {
             active: Mutex::default(),
             pressable: Mutex::default(),
             flights: Semaphore::new(tables.config.stripes_in_flight_max),
-            closed_bytes: AtomicU64::new(0),
+            urgent_flights: Semaphore::new(2 * tables.config.stripes_in_flight_max),
+            pacing: Default::default(),
             allowance: Default::default(),
             early: Default::default(),
             throttle: Default::default(),
@@ -258,7 +261,12 @@ impl FileData {
 
     /// Bytes that the committed map does not count yet.
     pub fn unwritten_bytes(&self) -> u64 {
-        self.pages.bytes() + self.unpublished.buffered_bytes + self.unpublished.pending.bytes()
+        self.unstored_bytes() + self.unpublished.pending.bytes()
+    }
+
+    /// Buffered bytes that the devices do not have yet.
+    pub fn unstored_bytes(&self) -> u64 {
+        self.pages.bytes() + self.unpublished.buffered_bytes
     }
 
     /// An explicit mode replaces the one that a write left, so no Publish may clear its set-ID bits.

@@ -66,6 +66,8 @@ vfs_guesses_used,
     vfs_kernel_refreshes,
     /// Writes that waited for the budget.
     vfs_budget_waits,
+    /// Writes and closes that waited because the devices were about half a second behind.
+    vfs_backlog_waits,
     /// Writes that waited because one inode had too much unwritten or unpublished.
     vfs_inode_waits,
     /// Write errors recorded for handles.

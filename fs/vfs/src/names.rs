@@ -173,6 +173,10 @@ impl InodeNames {
         self.creation > 0
     }
 
+    pub fn is_created_after(&self, entry: u64) -> bool {
+        self.creation > entry
+    }
+
     pub fn is_changing(&self) -> bool {
         self.changing > 0
     }

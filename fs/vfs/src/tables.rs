@@ -8,6 +8,7 @@ pub(crate) mod queue;
 pub(crate) mod resident;
 pub(crate) mod session;
 pub(crate) mod traffic;
+mod unsettled;
 
 use crate::budget::DirtyBudget;
 use crate::error_log::Unheard;

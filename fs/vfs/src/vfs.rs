@@ -105,8 +105,13 @@ impl Vfs {
             vfs.losses.own_session_ended(legacy.session);
         }
         events.attach(&vfs, &session);
-        vfs.tables.runtime.spawn(write_back_periodically(Arc::downgrade(&vfs)));
+        vfs.start_write_back();
         Ok(vfs)
+    }
+
+    /// An `async fn` is compiled in the crate that awaits it. This plain function keeps the task in this crate, at its optimisation level.
+    fn start_write_back(&self) {
+        self.tables.runtime.spawn(write_back_periodically(self.me.clone()));
     }
 
     /// Builds the parts, from the lowest up. `note` is the ledger's record of the mount.

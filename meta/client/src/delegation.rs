@@ -5,11 +5,11 @@ use holdfast_meta_core::lease::Using;
 pub use holdfast_meta_core::lease::{ByteRanges, CREATOR_STAMP, Claim};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Kind;
-use holdfast_objstore_proto::meta::{Attr, DirEntry, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, DirEntry, Name, TimeNs};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// A writer's answer to a glimpse. In each case, the changes that it had queued for the inode are committed.
+/// A writer's answer to a glimpse. The changes that it had queued for the inode are committed, unless a peek was [narrow](Wanted::is_narrow).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Glimpsed {
     /// It keeps the write delegation, and these attributes are newer than the committed ones.
@@ -42,6 +42,8 @@ impl Glimpsed {
     pub fn overlay(self, committed: Attr) -> Attr {
         match self {
             Self::Busy { .. } if committed.kind == Kind::Dir => committed,
+            // A later change was committed after the answer.
+            Self::Writing { ctime, .. } if committed.kind == Kind::Dir && committed.ctime > ctime => committed,
             Self::Writing { size, mapped, mode, mtime, ctime } | Self::Busy { size, mapped, mode, mtime, ctime, .. } => {
                 Attr { size, mapped, mode, mtime, ctime, ..committed }
             }
@@ -90,6 +92,20 @@ pub enum Wanted {
         size_min: u64,
     },
     AllData,
+    /// Only this name of a directory. Other changes may stay queued. Needs format level 7.
+    Name(Name),
+    /// Only a directory's attributes. Changes of its size and times may stay queued, and the answer has them. Needs format level 7.
+    Attributes,
+}
+
+impl Wanted {
+    pub fn has_data(&self) -> bool {
+        matches!(self, Self::Bytes { .. } | Self::AllData)
+    }
+
+    pub fn is_narrow(&self) -> bool {
+        matches!(self, Self::Name(_) | Self::Attributes)
+    }
 }
 
 /// The answer to a [`Claim`].

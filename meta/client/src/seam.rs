@@ -114,7 +114,7 @@ pub trait SessionEvents: Send + Sync + 'static {
     }
     /// Like a glimpse, but a holder in the middle of its work may keep everything. Needs format level 5.
     fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
-        if wanted == Wanted::NoData {
+        if !wanted.has_data() {
             return self.glimpse(ino, stamp);
         }
         Box::pin(futures::FutureExt::map(self.recall(Recall { ino, stamp, name: None }), |()| Glimpsed::Returned))

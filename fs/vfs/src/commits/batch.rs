@@ -48,8 +48,8 @@ impl Summary {
 }
 
 impl Commits {
-    /// `last` is the number of the last entry. An error means that names are lost.
-    pub(super) async fn commit_entries(&self, s: &Arc<Session>, entries: Vec<Entry>, last: u64) -> MetaResult<()> {
+    /// `last` is the number of the last entry, and `shared` has the stripes that were written ahead. An error means that names are lost.
+    pub(super) async fn commit_entries(&self, s: &Arc<Session>, entries: Vec<Entry>, last: u64, mut shared: Shared) -> MetaResult<()> {
         let by_number = |inode: &Arc<Inode>| (inode.ino, inode.clone());
         let inodes: Inodes = entries.iter().flat_map(|entry| &entry.inodes).map(by_number).collect();
         let subjects = entries.iter().map(|entry| entry.replacement().unwrap_or(&entry.inodes[0]));
@@ -66,7 +66,7 @@ impl Commits {
         }
         self.delegations.pin_nameless(s, inodes.values()).await;
         let in_order = entries.iter().filter_map(|entry| dirty.get(&entry.written_file()?.ino).cloned()).collect();
-        let mut shared = Box::pin(self.writer.write_shared(s, in_order)).await;
+        shared.merge(Box::pin(self.writer.write_shared(s, in_order)).await);
         let (unshared, order) = self.write_and_lock(s, &dirty, &files, &mut shared).await;
         let mut snapshots: Snapshots = unshared.values().filter_map(|file| Some((file.ino, self.writer.snapshot_now(s, file)?))).collect();
         let mut publishes = self.flush_files(s, &dirty, &mut snapshots).await;
@@ -208,6 +208,7 @@ impl Commits {
             let mut st = inode.state.lock();
             let was_being_linked = st.namespace.is_being_linked();
             if !s.is_over() && st.namespace.dequeue_through(last) {
+                st.leave_backlog();
                 if was_being_linked {
                     self.delegations.unpin(inode, &mut st);
                 }

@@ -28,8 +28,8 @@ impl Commits {
         let s = self.tables.current_session();
         // If the session ends, the handle reports its own loss below.
         let _ = s.queue.wait_for_room().await;
+        self.writer.pace_close(&handle.inode, || self.closed(&handle.inode)).await;
         self.delegations.await_recorded_losses(&s);
-        self.closed(&handle.inode);
         // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
         let replaced = handle.inode.state.lock().take_replacement();
         if replaced && let Some(me) = self.me.upgrade() {
@@ -51,7 +51,7 @@ impl Commits {
         if !(is_queued || is_queueing && !st.is_nameless() && self.queue_data(&s, inode, &mut st)) {
             st.note_close(self.tables.clock.boot_ns());
         } else if !is_queued {
-            self.writer.hurry_full_batch(&s, &st);
+            self.writer.hurry_full_batch(&s, &mut st);
         }
     }
 }

@@ -6,6 +6,7 @@
 
 use crate::budget::DirtyCharge;
 use bytes::Bytes;
+use holdfast_objstore_base::backlog::Admitted;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::units::block_up;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
@@ -56,6 +57,8 @@ pub struct Pages {
     filled_to: u64,
     /// The size of the stripes that adjacent runs are gathered into. The last write has set it.
     pub stripe_bytes: u32,
+    /// Counts the pages of a closed file in the backlog, until they depart.
+    pub queued: Option<Admitted>,
 }
 
 fn chunk_end(offset: u64) -> u64 {
@@ -166,6 +169,7 @@ impl Pages {
 
     fn take(&mut self, start: u64) -> Frozen {
         let run = self.runs.remove(&start).expect("listed under this lock");
+        self.queued = None;
         self.bytes -= run.buf.capacity() as u64;
         Frozen { offset: start, data: run.buf.freeze(), charge: run.charge }
     }
@@ -200,6 +204,26 @@ impl Pages {
             start = offset;
         }
         start
+    }
+
+    /// Whether a write of `len` bytes at `at` completes the stripe of a stream.
+    pub fn would_fill_stripe(&self, at: u64, len: u64) -> bool {
+        let end = chunk_end(at);
+        if at + len < end {
+            return false;
+        }
+        let gathered = end - self.start_of_stream(at);
+        gathered >= STREAM_BYTES && gathered + CHUNK_BYTES > self.stripe_bytes.into()
+    }
+
+    /// Whether the runs are too short on average to be streams.
+    pub fn is_scattered(&self) -> bool {
+        self.bytes <= self.runs.len() as u64 * STREAM_BYTES
+    }
+
+    /// As [`Pages::bytes`], without the unused capacity of the last run.
+    pub fn data_bytes(&self) -> u64 {
+        self.bytes - self.runs.values().next_back().map_or(0, |run| run.buf.capacity() - run.buf.len()) as u64
     }
 
     /// Whether all runs belong to the stripe that a stream is filling.

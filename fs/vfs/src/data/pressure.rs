@@ -32,11 +32,13 @@ impl Writer {
                 self.launch(&s, departed);
             }
         }
+        let writers = self.writers.members();
+        let departing = || writers.iter().map(|writer| writer.pacing.backlog.in_flight_bytes()).sum::<u64>();
         streams.sort_by_key(|(bytes, _)| Reverse(*bytes));
         for (rank, (_, inode)) in (0..).zip(streams) {
             let mut st = inode.state.lock();
             let has_place = rank * CHUNK_BYTES < budget.bytes_max();
-            let stays = has_place && budget.departing.get() >= budget.bytes_max() / DEPARTING_PARTS;
+            let stays = has_place && departing() >= budget.bytes_max() / DEPARTING_PARTS;
             let runs = if stays { Vec::new() } else { st.data.pages.take_ripe() };
             let departed = st.depart_runs(&inode, runs);
             st.data.pressable = false;

@@ -17,11 +17,11 @@ use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, member_start};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 
 /// Each Publish visits the earlier members of its stripe.
 const MEMBERS_MAX: usize = 512;
-/// A batch starts once its files have this many stripes of data, so the devices work while further files are written.
+/// A batch starts once its files have this many stripes of data, or a third of the backlog's bound,
+/// so the devices work while further files are written.
 const BATCH_STRIPES: u64 = 4;
 
 static PADDING: [u8; BLOCK] = [0; BLOCK];
@@ -57,6 +57,11 @@ impl State {
 }
 
 impl Shared {
+    pub fn merge(&mut self, mut other: Shared) {
+        self.members.append(&mut other.members);
+        self.unused.append(&mut other.unused);
+    }
+
     pub fn contains(&self, ino: InodeId) -> bool {
         self.members.contains_key(&ino)
     }
@@ -103,19 +108,31 @@ impl Shared {
 }
 
 impl Writer {
-    /// Call it when a closed file's data has been queued.
-    pub(crate) fn hurry_full_batch(&self, s: &Session, st: &State) {
+    /// Call it when a closed file's data has been queued. The data joins the backlog.
+    pub(crate) fn hurry_full_batch(&self, s: &Session, st: &mut State) {
+        let backlog = &self.pacing.backlog;
+        st.data.pages.queued = Some(backlog.admit(st.data.pages.data_bytes()));
         let Some(len) = st.data.pages.only_run().filter(|_| st.may_share_stripe()) else { return };
-        let enough = (BATCH_STRIPES * u64::from(st.data.pages.stripe_bytes)).min(self.tables.budget.bytes_max() / 4);
-        if self.closed_bytes.fetch_add(len as u64, Relaxed) + len as u64 >= enough {
-            self.closed_bytes.store(0, Relaxed);
-            s.queue.hurry(st.namespace.queued());
+        let stripe_bytes = u64::from(st.data.pages.stripe_bytes);
+        let stripes = (self.backlog_bytes_max() / 3 / stripe_bytes).clamp(1, BATCH_STRIPES);
+        s.queue.add_shared(len.next_multiple_of(BLOCK) as u64, (stripes * stripe_bytes).min(self.tables.budget.bytes_max() / 4));
+    }
+
+    /// [`Self::write_shared`] for a batch that must wait for the entries up to `earlier`. Its other files start stripes of their own.
+    pub(crate) async fn write_ahead(self: Arc<Self>, s: Arc<Session>, files: Vec<Arc<Inode>>, earlier: u64) -> Shared {
+        // An earlier batch may wait for the flights of its files, and a member's flight ends only with its own batch.
+        let (members, others): (Vec<_>, Vec<_>) = files.into_iter().filter(|file| !file.state.lock().is_nameless()).partition(|file| {
+            let st = file.state.lock();
+            st.may_share_stripe() && st.namespace.is_created_after(earlier)
+        });
+        for file in &others {
+            self.write_back_if(file, |st| st.is_data_queued() && st.data.pages.data_bytes() > INLINE_BYTES_MAX as u64);
         }
+        self.write_shared(&s, members).await
     }
 
     /// Writes and flushes shared stripes for those `files` that can have one. The files are in the order of their Publishes.
     pub(crate) async fn write_shared(&self, s: &Session, mut files: Vec<Arc<Inode>>) -> Shared {
-        self.closed_bytes.store(0, Relaxed);
         files.retain(|file| file.state.lock().may_share_stripe());
         let Some(stripe_bytes) = self.tables.stripe_bytes().filter(|_| files.iter().any(|file| file.ino != files[0].ino)) else {
             return Shared::default();
@@ -168,6 +185,7 @@ impl Writer {
         let _encoding = self.reserve_encoding(s, first.ino, &data).await;
         let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, 0).await else { return (None, members) };
         for member in &mut members {
+            member.flight.leave_backlog();
             member.ids = s.ids.stripe().await.ok().map(|id| (stripe.id, id));
         }
         (Some(stripe), members)

@@ -132,6 +132,7 @@ impl Writer {
     /// Into dirty pages. False: the grant went away or the count of `errors` has changed, begin again.
     pub(crate) async fn write_buffered(&self, write: &Admitted<'_>) -> Result<bool> {
         let (inode, a) = (write.inode, write.args);
+        let _admitted = if a.from_cache { None } else { self.pace_write(inode, write.offset, write.len).await };
         let mut charge = None;
         let mut charged = 0;
         let stripe_bytes = self.tables.stripe_bytes().unwrap_or(0);

@@ -4,7 +4,7 @@
 //! nothing here charges the budget.
 //! What it leaves out: making stripes stable and reachable (publish).
 
-use crate::budget::{Counted, DirtyCharge};
+use crate::budget::DirtyCharge;
 use crate::data::outage::RETRY;
 use crate::data::pages::Frozen;
 use crate::data::pending::Piece;
@@ -18,6 +18,7 @@ use crate::types::{Error, Result};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::MetaError;
+use holdfast_objstore_base::backlog::InFlight;
 use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::{exec, failpoint, request};
 use holdfast_objstore_client as objects;
@@ -30,6 +31,7 @@ use holdfast_objstore_proto::{InodeId, StripeMeta};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use tokio::sync::Semaphore;
 
 /// Coding this much takes several times as long as waking another thread.
 const SPREAD_BYTES_MIN: usize = 256 << 10;
@@ -56,7 +58,7 @@ pub(crate) struct Departed {
     pub inline: bool,
     /// Counts the loss, once the flight has started.
     losses: Option<LossCounter>,
-    _departing: Option<Counted>,
+    _departing: Option<InFlight>,
 }
 
 impl State {
@@ -112,7 +114,13 @@ impl Departed {
     /// From now on its bytes count as departing, and its loss is recorded.
     pub(super) fn start(&mut self, writer: &Writer) {
         self.losses = Some(writer.losses.loss_counter.clone());
-        self._departing = Some(writer.tables.budget.departing.count(self.bytes() as u64));
+        if self._departing.is_none() && !self.inline {
+            self._departing = Some(writer.pacing.backlog.depart(self.bytes() as u64));
+        }
+    }
+
+    pub(super) fn leave_backlog(&mut self) {
+        self._departing = None;
     }
 
     /// Ends a flight whose bytes the committed map has.
@@ -159,7 +167,8 @@ struct Kept {
 impl Kept {
     async fn fly(mut self) {
         let d = self.departed.as_mut().expect("taken below");
-        self.writer.fly_buffered(&self.session, d).await;
+        let permits = if d.bytes() < OWN_STRIPE_BYTES { &self.writer.urgent_flights } else { &self.writer.flights };
+        self.writer.fly_buffered(&self.session, d, permits).await;
         self.departed = None;
     }
 }
@@ -277,12 +286,12 @@ impl Writer {
     }
 
     /// Flies buffered data: what fails is dropped, and recorded for the handles.
-    async fn fly_buffered(&self, s: &Session, d: &mut Departed) {
+    async fn fly_buffered(&self, s: &Session, d: &mut Departed, permits: &Semaphore) {
         d.start(self);
-        let _permit = s.telling(d.inode.ino, self.flights.acquire()).await;
+        let _permit = s.telling(d.inode.ino, permits.acquire()).await;
         let _encoding = self.reserve_encoding(s, d.inode.ino, &d.data).await;
         self.fly_answered(s, d).await;
-        d._departing = None;
+        d.leave_backlog();
         self.press_for_waiters();
     }
 
@@ -313,7 +322,7 @@ impl Writer {
             d.start(self);
             let s = s.clone();
             let spawn = if d.bytes() >= SPREAD_BYTES_MIN { exec::spawn_spread } else { exec::spawn_nearby };
-            spawn(&self.tables.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d).await })));
+            spawn(&self.tables.runtime, request::inherit(exec::background(async move { me.fly_buffered(&s, &mut d, &me.flights).await })));
         }
     }
 
@@ -330,7 +339,10 @@ impl Writer {
     /// Flies here and now, several at once.
     pub(crate) async fn fly_all(&self, s: &Arc<Session>, departed: Vec<Departed>) {
         let Some(me) = self.me.upgrade() else { return };
-        let keep = |d| Kept { writer: me.clone(), session: s.clone(), departed: Some(d) };
+        let keep = |mut d: Departed| {
+            d.start(self);
+            Kept { writer: me.clone(), session: s.clone(), departed: Some(d) }
+        };
         let mut kept: Vec<Kept> = departed.into_iter().map(keep).collect();
         match kept.len() {
             0 => (),

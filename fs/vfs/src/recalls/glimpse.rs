@@ -13,9 +13,15 @@ use std::sync::Arc;
 
 impl Recalls {
     pub(crate) async fn glimpse(self: Arc<Self>, generation: u64, ino: InodeId, stamp: u64) -> Glimpsed {
+        let last = self.tables.current_session().queue.last();
+        self.glimpse_after(generation, ino, stamp, last).await
+    }
+
+    /// `last` was the queue's last entry when the callback arrived. Later ones are concurrent with the other client's read.
+    pub(super) async fn glimpse_after(self: Arc<Self>, generation: u64, ino: InodeId, stamp: u64, last: u64) -> Glimpsed {
         let s = self.tables.current_session();
         if let Some(inode) = self.tables.cached_inode(ino).filter(|_| s.generation == generation)
-            && let Some(answer) = s.telling(ino, self.answer_glimpse(&s, &inode, stamp)).await
+            && let Some(answer) = s.telling(ino, self.answer_glimpse(&s, &inode, stamp, last)).await
         {
             return answer;
         }
@@ -24,7 +30,7 @@ impl Recalls {
     }
 
     /// `None` if the delegation has to be returned.
-    async fn answer_glimpse(&self, s: &Arc<Session>, inode: &Arc<Inode>, stamp: u64) -> Option<Glimpsed> {
+    async fn answer_glimpse(&self, s: &Arc<Session>, inode: &Arc<Inode>, stamp: u64, last: u64) -> Option<Glimpsed> {
         let (queued, is_open) = {
             let mut st = inode.state.lock();
             if s.is_over() || !st.lease.begin_glimpse(stamp) {
@@ -36,7 +42,7 @@ impl Recalls {
         // A failure has ended the session or is recorded for the file's handles.
         let _ = match inode.kind {
             // The service relies on one glimpse for all directories of this mount.
-            Kind::Dir => s.queue.drain().await,
+            Kind::Dir => s.queue.commit_through(last.max(queued)).await,
             _ if is_open => s.queue.commit_through(queued).await,
             _ => self.commits.sync_for_successor(s, inode).await,
         };

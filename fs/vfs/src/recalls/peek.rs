@@ -12,14 +12,18 @@ use std::sync::Arc;
 
 /// A holder counts as busy for this long after a change.
 const BUSY_NS: u64 = 100_000_000;
+/// A copy of large files changes its directory only now and then.
+const IDLE_NS: u64 = 2_000_000_000;
 /// Commits of bytes that are overwritten meanwhile, before the holder gives the file up.
 const TRIES: usize = 3;
 
 impl Recalls {
     pub(crate) async fn peek(self: Arc<Self>, generation: u64, ino: InodeId, stamp: u64, wanted: Wanted) -> Glimpsed {
         let s = self.tables.current_session();
+        let began = s.queue.last();
         if let Some(inode) = self.tables.cached_inode(ino).filter(|_| s.generation == generation) {
             let answer = match inode.kind {
+                Kind::Dir if let Some(answer) = self.peek_without_commit(&s, &inode, stamp, &wanted) => Some(answer),
                 Kind::Dir => s.telling(ino, self.peek_directory(&s, &inode, stamp)).await,
                 _ => s.telling(ino, self.peek_file(&s, &inode, stamp, &wanted)).await,
             };
@@ -27,8 +31,8 @@ impl Recalls {
                 return answer;
             }
         }
-        if wanted == Wanted::NoData {
-            return self.glimpse(generation, ino, stamp).await;
+        if !wanted.has_data() {
+            return self.glimpse_after(generation, ino, stamp, began).await;
         }
         self.recall(generation, Recall { ino, stamp, name: None }).await;
         Glimpsed::Returned
@@ -52,6 +56,31 @@ impl Recalls {
             ctime: own.ctime,
             number,
         })
+    }
+
+    /// Answers at once if no queued change concerns what is wanted of a directory.
+    fn peek_without_commit(&self, s: &Session, dir: &Arc<Inode>, stamp: u64, wanted: &Wanted) -> Option<Glimpsed> {
+        let name = match wanted {
+            Wanted::Name(name) => Some(name),
+            Wanted::Attributes => None,
+            Wanted::NoData | Wanted::Bytes { .. } | Wanted::AllData => return None,
+        };
+        let mut st = dir.state.lock();
+        if s.queue.is_drained() || st.lease.share().is_some() || !self.may_keep(s, &st, stamp) || s.queue.changes(dir.ino, name) {
+            return None;
+        }
+        st.namespace.share();
+        let own = st.overlay(st.attr.as_ref()?, self.tables.node_of(dir.ino));
+        // The mount is busy elsewhere, so the other client may cache this directory.
+        if st.is_clean() && self.tables.now().abs_diff(own.ctime) >= IDLE_NS {
+            if !st.lease.begin_glimpse(stamp) || !st.lease.end_glimpse(stamp) {
+                return None;
+            }
+            st.lease.downgrade();
+            self.kernel.note_held(dir, &mut st);
+            return Some(Glimpsed::Shared);
+        }
+        Some(Glimpsed::Writing { size: own.size, mapped: own.blocks * 512, mode: own.mode, mtime: own.mtime, ctime: own.ctime })
     }
 
     async fn peek_directory(&self, s: &Session, dir: &Inode, stamp: u64) -> Option<Glimpsed> {
@@ -86,7 +115,7 @@ impl Recalls {
                 let size = st.written_attr()?.size.max(st.append_offset());
                 let bytes = match wanted {
                     Wanted::Bytes { range, size_min } => range.start..range.end.min(size.max(*size_min)),
-                    Wanted::NoData | Wanted::AllData => 0..0,
+                    Wanted::NoData | Wanted::AllData | Wanted::Name(_) | Wanted::Attributes => 0..0,
                 };
                 st.data.watch(bytes.clone());
                 (size, bytes.clone(), st.has_unpublished(&bytes))

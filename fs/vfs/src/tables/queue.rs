@@ -3,12 +3,14 @@
 //! The queue's lock is taken after the locks of inodes.
 
 use crate::inode::Inode;
+use crate::tables::unsettled::Unsettled;
 use crate::types::{Error, Result};
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_proto::meta::{AttrChange, BATCH_STEPS_MAX, Change, Kind, Step};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{AttrChange, BATCH_STEPS_MAX, Change, Kind, Name, Step};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -26,6 +28,8 @@ pub(crate) struct Entry {
     /// The subject's [`State::attr_changes`] at the time of the entry.
     pub writes: u64,
     pub queued_at: Duration,
+    /// Its data may take a whole backlog to reach the devices.
+    pub is_large: bool,
 }
 
 #[derive(Default)]
@@ -40,8 +44,15 @@ pub struct Queue {
 struct Waiting {
     entries: VecDeque<Entry>,
     last: u64,
-    /// Somebody waits for the entries up to here.
+    /// The entries up to here are due.
     wanted: u64,
+    /// The waiting entries on which a caller is blocked.
+    awaited: BTreeSet<u64>,
+    unsettled: Unsettled,
+    /// The entries up to here have enough data for whole shared stripes.
+    full: u64,
+    /// The data for shared stripes in the entries after those.
+    shared_bytes: u64,
     last_directory_rename: u64,
     has_task: bool,
 }
@@ -61,6 +72,13 @@ impl Entry {
     /// The file whose dirty data has its place here.
     pub fn written_file(&self) -> Option<&Arc<Inode>> {
         if self.step.is_none() { Some(&self.inodes[0]) } else { self.replacement() }
+    }
+
+    /// A batch publishes all of a file's data, which must not overtake the entries before its last write.
+    /// The caller may hold the queue's lock, so this only tries the file's.
+    pub fn has_no_later_writes(&self) -> bool {
+        self.written_file()
+            .is_none_or(|file| self.step.is_none() && file.state.try_lock().is_some_and(|st| st.data.attr_changes() == self.writes))
     }
 
     /// Folds `next` into this entry if one step can do both, as with the chown, chmod and utimes of an unpacked file.
@@ -98,7 +116,23 @@ impl Waiting {
     fn take_due(&mut self, now: Duration, age_max: Duration) -> Option<(Vec<Entry>, u64)> {
         let is_old = now >= (self.entries.front()?.queued_at + age_max).min(self.entries.back()?.queued_at + IDLE);
         let count = self.entries.len().min(BATCH_STEPS_MAX);
-        (is_old || count == BATCH_STEPS_MAX || self.wanted > self.taken()).then(|| (self.entries.drain(..count).collect(), self.taken()))
+        if !is_old && count < BATCH_STEPS_MAX && self.wanted <= self.taken() {
+            return None;
+        }
+        // A caller does not wait for large files that were closed after its call.
+        let needed = self.awaited.first().map_or(count, |number| (number - self.taken()) as usize);
+        let large = (needed..count).find(|index| self.entries[*index].is_large);
+        let count = large.filter(|large| self.entries.range(..large).all(Entry::has_no_later_writes)).unwrap_or(count);
+        Some(self.take(count))
+    }
+
+    fn take(&mut self, count: usize) -> (Vec<Entry>, u64) {
+        let entries = self.entries.drain(..count).collect();
+        self.awaited = self.awaited.split_off(&(self.taken() + 1));
+        if self.entries.is_empty() {
+            self.shared_bytes = 0;
+        }
+        (entries, self.taken())
     }
 }
 
@@ -122,6 +156,8 @@ impl Queue {
             {
                 waiting.last_directory_rename = waiting.last;
             }
+            let number = waiting.last;
+            waiting.unsettled.add(number, &entry);
             waiting.entries.push_back(entry);
         }
         if waiting.entries.len() == BATCH_STEPS_MAX {
@@ -139,13 +175,60 @@ impl Queue {
         waiting.take_due(now, age_max).map_or(Next::Wait, |(entries, last)| Next::Commit(entries, last))
     }
 
+    /// Counts the data of a file that can share a stripe. The batch is full when another such file would take it past `bytes_max`.
+    pub fn add_shared(&self, bytes: u64, bytes_max: u64) {
+        let mut waiting = self.waiting.lock();
+        waiting.shared_bytes += bytes;
+        if waiting.shared_bytes + bytes > bytes_max {
+            waiting.shared_bytes = 0;
+            waiting.full = waiting.last;
+            waiting.wanted = waiting.last;
+            self.wake.notify_one();
+        }
+    }
+
+    /// Waits for a full batch. Only the committing task calls this. Cancel-safe.
+    pub(crate) async fn take_full(&self) -> (Vec<Entry>, u64) {
+        loop {
+            {
+                let mut waiting = self.waiting.lock();
+                let count = waiting.full.saturating_sub(waiting.taken()) as usize;
+                if count > 0 {
+                    return waiting.take(count.min(BATCH_STEPS_MAX));
+                }
+            }
+            self.woken().await;
+        }
+    }
+
+    pub(crate) fn take_all(&self) -> (Vec<Entry>, u64) {
+        let mut waiting = self.waiting.lock();
+        let count = waiting.entries.len();
+        waiting.take(count)
+    }
+
     /// Completes when a batch may have become due.
     pub async fn woken(&self) {
         self.wake.notified().await;
     }
 
     pub fn committed(&self, last: u64) {
+        self.waiting.lock().unsettled.settle_through(last);
         self.progress.tell(|progress| progress.committed = last);
+    }
+
+    /// Whether an uncommitted entry changes this name in `dir`. Without a name: whether one changes more of `dir` than its size and times.
+    pub fn changes(&self, dir: InodeId, name: Option<&Name>) -> bool {
+        self.waiting.lock().unsettled.contains(dir, name)
+    }
+
+    /// The number of the newest entry.
+    pub fn last(&self) -> u64 {
+        self.waiting.lock().last
+    }
+
+    pub fn hurry_all(&self) {
+        self.hurry(self.last());
     }
 
     /// Starts to commit the entries up to `number`.
@@ -161,6 +244,12 @@ impl Queue {
     pub async fn commit_through(&self, number: u64) -> Result<()> {
         if number <= self.progress.get().committed {
             return Ok(());
+        }
+        {
+            let mut waiting = self.waiting.lock();
+            if number > waiting.taken() {
+                waiting.awaited.insert(number);
+            }
         }
         self.hurry(number);
         self.progress.until(|now| if now.committed >= number { Some(Ok(())) } else { now.closed.then_some(Err(Error::Io)) }).await
@@ -194,7 +283,10 @@ impl Queue {
 
     /// The session has ended, and its uncommitted entries are lost.
     pub fn close(&self) {
-        self.waiting.lock().entries.clear();
+        let mut waiting = self.waiting.lock();
+        waiting.entries.clear();
+        waiting.awaited.clear();
+        drop(waiting);
         self.progress.tell(|progress| progress.closed = true);
     }
 }

@@ -3,6 +3,7 @@
 mod everyday;
 mod locks;
 mod losses;
+mod neighbours;
 mod order;
 mod shares;
 

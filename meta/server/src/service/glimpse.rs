@@ -12,6 +12,7 @@ use crate::state::Layers;
 use holdfast_meta_client::{Glimpsed, Grant, Wanted};
 use holdfast_meta_core::StateError;
 use holdfast_meta_core::lease::{Ask, Asker, Hold, Part, Row, Using};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, Kind, MetaResult};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,6 +55,7 @@ pub(super) struct Attempt<'a> {
     asker: Asker,
     now_ns: u64,
     may_peek: bool,
+    may_narrow: bool,
     progress: &'a mut Progress,
     blocked: Vec<(InodeId, Blocked)>,
 }
@@ -95,7 +97,11 @@ impl Attempt<'_> {
     }
 
     pub fn names(&mut self, dir: InodeId, part: Part<'_>) {
-        self.glimpse(dir, part, Some(Wanted::NoData));
+        let wanted = match part {
+            Part::Name(name) if self.may_narrow => Wanted::Name(name.clone()),
+            _ => Wanted::NoData,
+        };
+        self.glimpse(dir, part, Some(wanted));
     }
 
     /// POSIX leaves it open whether a listing shows changes after its start, so only its first page disturbs busy writers.
@@ -110,7 +116,8 @@ impl Attempt<'_> {
         if committed.kind == Kind::Dir && self.inspect(committed.ino, |row| row.is_shared() && !row.has_unknown_claims()) {
             return super::shares::settle_names(kv, &mut self.grants.lock(), committed);
         }
-        self.glimpse(committed.ino, Part::All, Some(Wanted::NoData));
+        let wanted = if committed.kind == Kind::Dir && self.may_narrow { Wanted::Attributes } else { Wanted::NoData };
+        self.glimpse(committed.ino, Part::All, Some(wanted));
         Ok(())
     }
 
@@ -261,6 +268,7 @@ impl Core {
                     asker,
                     now_ns: self.now_ns(),
                     may_peek: self.has_shares(),
+                    may_narrow: self.config.level.has(Feature::NarrowPeeks),
                     progress: &mut progress,
                     blocked: Vec::new(),
                 };

@@ -53,16 +53,18 @@ impl Core {
 
     fn call_back(self: &Arc<Self>, ino: InodeId, hold: Hold, callback: Callback) -> JoinHandle<Option<Glimpsed>> {
         let core = self.clone();
+        let is_narrow = matches!(&callback, Callback::Peek { wanted, .. } if wanted.is_narrow());
         self.runtime.spawn(async move {
             let session = core.sessions.lock().get(&hold.session).cloned();
             let answer = match session {
                 Some(session) => core.ask_holder(session, ino, hold.stamp, callback).await?,
                 None => Glimpsed::Returned,
             };
+            let is_busy = matches!(answer, Glimpsed::Busy { .. }) || is_narrow && matches!(answer, Glimpsed::Writing { .. });
             let mut rows = core.grants.lock();
             rows.change(ino, |row| {
                 let answering = row.holds.iter_mut().filter(|known| (known.session, known.stamp) == (hold.session, hold.stamp));
-                answering.for_each(|known| known.busy = matches!(answer, Glimpsed::Busy { .. }));
+                answering.for_each(|known| known.busy = is_busy);
             });
             rows.answered(ino, hold.session, hold.stamp, answer.keeps());
             Some(answer)

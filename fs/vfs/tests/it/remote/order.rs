@@ -50,6 +50,26 @@ async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_sync_leaves_out_a_later_large_file_unless_its_batch_has_data_from_after_that() {
+    for is_rewritten in [false, true] {
+        let c = Cluster::new(1).await;
+        let a = c.mount("a").await;
+        let large = a.file("large").await;
+        let index = a.make(ROOT, "index", libc::O_WRONLY).await;
+        a.put(index, 0, "busy").await;
+        a.flush(index.1).await.unwrap();
+        let empty = a.make(ROOT, "empty", libc::O_WRONLY).await;
+        let _devices = c.fake.hold(Point::Write);
+        a.put(large, 0, vec![1; 5 << 20]).await;
+        a.flush(large.1).await.unwrap();
+        if is_rewritten {
+            a.put(index, 0, "done").await;
+        }
+        assert_eq!(timeout(SECOND, a.fsync(empty.1, false)).await.is_err(), is_rewritten);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_xattr_of_a_committed_file_is_durable_when_the_call_returns() {
     let c = Cluster::new(1).await;
     let a = c.mount("a").await;

@@ -1,0 +1,138 @@
+//! Small calls beside a writer whose data is still on its way.
+
+use super::{Cluster, SECOND};
+use crate::rig::*;
+use bytes::Bytes;
+use holdfast_fs_vfs::{Config, NodeId, ROOT, RenameArgs, SetAttrArgs};
+use holdfast_objstore_client::fake::Point;
+use std::pin::pin;
+use tokio::time::{Instant, timeout};
+
+const MIB: u64 = 1 << 20;
+
+async fn copy(mount: &Mount, dir: NodeId, name: &str, bytes: u64) {
+    let file = mount.make(dir, name, libc::O_WRONLY | libc::O_EXCL).await;
+    let data = Bytes::from(vec![7; bytes.min(MIB) as usize]);
+    for offset in (0..bytes).step_by(data.len()) {
+        mount.put(file, offset, data.clone()).await;
+    }
+    mount.flush(file.1).await.unwrap();
+    mount.release(file.1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_look_at_a_busy_directory_waits_only_for_the_changes_that_it_would_show() {
+    // The name that is looked up, or none for a `stat`, and whether that waits.
+    for (change, looked_up, waits) in [
+        ("create", Some("old"), false),
+        ("create", Some("absent"), false),
+        ("create", None, false),
+        ("create", Some("new"), true),
+        ("rename", Some("old"), true),
+        ("rename", Some("renamed"), true),
+        ("mkdir", Some("old"), false),
+        ("mkdir", None, true),
+        ("chmod", None, true),
+    ] {
+        let c = Cluster::new(1).await;
+        let writer = c.mount("writer").await;
+        let reader = c.mount("reader").await;
+        let dir = writer.mkdir(ROOT, "dir").await;
+        copy(&writer, dir, "old", 10).await;
+        writer.syncfs().await.unwrap();
+        reader.find(ROOT, "dir").await.unwrap();
+        let devices = c.fake.hold(Point::Write);
+        copy(&writer, dir, "new", 100_000).await;
+        match change {
+            "rename" => {
+                let rename = RenameArgs { parent: dir, name: name("old"), new_parent: dir, new_name: name("renamed"), flags: 0 };
+                writer.rename(rename).await.unwrap();
+            }
+            "mkdir" => _ = writer.mkdir(dir, "sub").await,
+            "chmod" => _ = writer.setattr(WHO, dir, SetAttrArgs { mode: Some(0o700), ..Default::default() }).await.unwrap(),
+            _ => {}
+        }
+        let look = async |mount: &Mount| match looked_up {
+            Some(name) => mount.find(dir, name).await.map(|entry| entry.attr),
+            None => Some(mount.getattr(dir, None).await.unwrap().attr),
+        };
+        let mut looking = pin!(look(&reader));
+        let early = timeout(SECOND, &mut looking).await;
+        assert_eq!(early.is_err(), waits, "{change} {looked_up:?}");
+        drop(devices);
+        let seen = if let Ok(seen) = early { seen } else { looking.await };
+        assert_eq!(seen, look(&writer).await, "{change} {looked_up:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_backlog_follows_the_rate_of_the_devices_whatever_the_memory() {
+    const RATE: u64 = 16 * MIB;
+    for file_bytes in [400_000, 6 * MIB, 24 * MIB] {
+        let c = Cluster::new(1).await;
+        c.fake.set_write_rate(RATE);
+        let mount = c.mount_with("a", 4 << 30, Config::default()).await;
+        copy(&mount, ROOT, "first", 2 * RATE).await;
+        mount.syncfs().await.unwrap();
+        let begun = Instant::now();
+        let files = 3 * RATE / file_bytes;
+        for number in 0..files {
+            copy(&mount, ROOT, &number.to_string(), file_bytes).await;
+            assert!(mount.dirty_bytes() <= RATE, "{} bytes wait with files of {file_bytes}", mount.dirty_bytes());
+            let waits = mount.metrics().vfs_backlog_waits.get();
+            copy(&mount, ROOT, &format!("light{number}"), 4000).await;
+            assert_eq!(mount.metrics().vfs_backlog_waits.get(), waits);
+        }
+        mount.syncfs().await.unwrap();
+        assert!(begun.elapsed() < 3 * SECOND * 11 / 10, "the devices stay busy: {:?} with files of {file_bytes}", begun.elapsed());
+
+        let _outage = c.fake.hold(Point::Write);
+        soon(copy(&mount, ROOT, "buffered", 2 * RATE)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn batches_are_written_while_an_earlier_one_commits_and_their_files_can_still_change() {
+    for is_lost in [false, true] {
+        let c = Cluster::new(1).await;
+        c.fake.set_stripe_bytes(1 << 20);
+        let mount = c.mount_with("a", 256 * MIB, Config::default()).await;
+        let flushes = c.fake.hold(Point::Flush);
+        for number in 0..55 {
+            copy(&mount, ROOT, &number.to_string(), MIB / 4).await;
+            tokio::task::yield_now().await;
+        }
+        soon(c.fake.parked(Point::Flush, 3)).await;
+        mount.put(super::open(&mount, "20").await, 0, "new").await;
+        mount.resize(mount.find(ROOT, "40").await.unwrap().attr.node, 100).await;
+        if is_lost {
+            c.net.isolate("a");
+        }
+        drop(flushes);
+        let other = c.mount("b").await;
+        for number in 0..55 {
+            let found = other.find(ROOT, &number.to_string()).await;
+            assert_eq!(found.is_none(), is_lost);
+            let Some(found) = found else { continue };
+            let mut expected = vec![7; if number == 40 { 100 } else { MIB as usize / 4 }];
+            if number == 20 {
+                expected[..3].copy_from_slice(b"new");
+            }
+            assert!(other.all(found.attr.node).await == expected, "file {number}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_sync_passes_the_stripes_of_a_stream() {
+    let c = Cluster::new(1).await;
+    let mount = c.mount_with("a", 256 * MIB, Config { stripes_in_flight_max: 1, ..Config::default() }).await;
+    let log = mount.file("log").await;
+    let _devices = c.fake.hold(Point::Write);
+    copy(&mount, ROOT, "stream", 12 * MIB).await;
+    mount.put(log, 0, noise(1, 64 << 10)).await;
+    tokio::select! {
+        synced = mount.fsync(log.1, false) => panic!("the devices are held: {synced:?}"),
+        () = soon(c.fake.parked(Point::Write, 2)) => {}
+    }
+}
