@@ -110,7 +110,7 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
             return report(tx, ctx, watched.id, &PathChange { path, ino: old.ino, kind: old.kind, what: What::Discarded, version });
         }
     } else if watched.has_versions {
-        for (former, left) in walk::formers(tx, watched.id, path)? {
+        for (former, left) in walk::formers(tx, watched.id, path)?.into_iter().take(walk::RECORDED_FORMERS_MAX) {
             records::keep(tx, ctx, watched, &former, old.ino, is_young, Removal::dated(left, tree::moved(&former, path)))?;
         }
         records::keep(tx, ctx, watched, path, old.ino, is_young, removal)?;

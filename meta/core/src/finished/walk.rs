@@ -4,7 +4,7 @@
 
 use super::{PathChange, Watched, What, report};
 use crate::apply::Ctx;
-use crate::events::record_left_with_directory;
+use crate::events::{is_recording, record_left_with_directory};
 use crate::fail::Done;
 use crate::kv::rows;
 use crate::record::{Dentry, decode, encode, load};
@@ -16,11 +16,16 @@ use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, Kind, Name, Reply, TimeNs};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A path that a directory has had, and when it left.
 pub(crate) type Former = (Name, TimeNs);
-/// A directory that is renamed faster than it is walked keeps this many of its oldest paths.
-const FORMERS_MAX: usize = 4;
+/// A directory that is renamed faster than it is walked gets records at this many of its oldest paths.
+pub(super) const RECORDED_FORMERS_MAX: usize = 4;
+/// Listeners get removals for this many different paths. Each rename copies the list, and each removal of an unvisited file reports all.
+const REPORTED_FORMERS_MAX: usize = 256;
+/// The same bound for long paths.
+const REPORTED_FORMERS_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Purpose {
@@ -106,17 +111,19 @@ pub(super) fn step(tx: &mut Tx, ctx: Ctx, from: &[u8]) -> Done<Reply> {
         && let Some((row, value)) = first_from(tx, from)?
     {
         let mut walk: Walk = decode(&value)?;
+        let cost = walk.cost_per_entry();
+        let max = left.div_ceil(cost);
         let visited = match Watched::of(tx, walk.bucket)? {
-            Some(watched) if matches!(walk.purpose, Purpose::Departure | Purpose::Leave(_)) => walk.visit_keys(tx, ctx, &watched, left)?,
-            Some(watched) => walk.visit_entries(tx, ctx, &watched, left)?,
+            Some(watched) if matches!(walk.purpose, Purpose::Departure | Purpose::Leave(_)) => walk.visit_keys(tx, ctx, &watched, max)?,
+            Some(watched) => walk.visit_entries(tx, ctx, &watched, max)?,
             None => 0,
         };
-        if visited < left {
+        if visited < max {
             tx.delete(row);
         } else {
             tx.put(row, encode(&walk));
         }
-        left -= visited.max(1);
+        left = left.saturating_sub(visited.max(1) * cost);
     }
     Ok(Reply::Done)
 }
@@ -129,8 +136,25 @@ pub(super) fn formers(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<
         found.extend(walk.iter().flat_map(|walk| walk.formers_of(path)));
     }
     found.sort_by_key(|(_, left)| *left);
-    found.truncate(FORMERS_MAX);
     Ok(found)
+}
+
+/// The former paths that a new walk keeps, oldest first.
+fn bounded(kv: &dyn KvRead, bucket: BucketId, mut formers: Vec<Former>) -> Result<Vec<Former>, StateError> {
+    formers.sort_by_key(|(_, left)| *left);
+    let later = formers.split_off(formers.len().min(RECORDED_FORMERS_MAX));
+    if later.is_empty() || !format_level(kv)?.has(Feature::EventDetails) || !is_recording(kv, bucket)? {
+        return Ok(formers);
+    }
+    let mut known = BTreeSet::from_iter(formers.iter().map(|(path, _)| path.clone()));
+    let mut bytes = 0;
+    for (path, left) in later {
+        if known.len() < REPORTED_FORMERS_MAX && bytes < REPORTED_FORMERS_BYTES_MAX && known.insert(path.clone()) {
+            bytes += path.len();
+            formers.push((path, left));
+        }
+    }
+    Ok(formers)
 }
 
 /// An entry leaves its path. The walks that have not reached it will not find it, so its former paths are reported now.
@@ -166,14 +190,21 @@ pub(super) fn arrivals(
             }
         }
         own.push((from.clone(), ctx.leader_now));
-        own.sort_by_key(|(_, left)| *left);
-        own.truncate(FORMERS_MAX);
+        own = bounded(kv, watched.id, own)?;
     }
     walks.push((to.clone(), Purpose::Arrival { from: own }));
     Ok(walks)
 }
 
 impl Walk {
+    /// Each former path adds an event, so a step visits fewer entries if there are many.
+    fn cost_per_entry(&self) -> usize {
+        match &self.purpose {
+            Purpose::Arrival { from } => from.len().div_ceil(RECORDED_FORMERS_MAX).max(1),
+            _ => 1,
+        }
+    }
+
     fn formers_of(&self, path: &[u8]) -> Vec<Former> {
         let (Purpose::Arrival { from }, Some(rest)) = (&self.purpose, path.strip_prefix(&self.prefix[..])) else { return Vec::new() };
         from.iter().map(|(from, left)| ([from, &b"/"[..], rest].concat().into(), *left)).collect()
@@ -219,7 +250,7 @@ impl Walk {
             }
             let Purpose::Arrival { .. } = self.purpose else { continue };
             if entry.kind != Kind::File && watched.has_versions {
-                for (former, left) in self.formers_of(&path) {
+                for (former, left) in self.formers_of(&path).into_iter().take(RECORDED_FORMERS_MAX) {
                     records::keep(tx, ctx, watched, &former, entry.ino, false, Removal::dated(left, tree::moved(&former, &path)))?;
                 }
             }

@@ -7,8 +7,10 @@ use holdfast_meta_core::read;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::cluster::Secret;
-use holdfast_objstore_proto::events::{Endpoint, EventChange, Filter, Notification, NotificationKind as N, Rule, Start, WebhookChange};
-use holdfast_objstore_proto::meta::{Command, ListItem, ListQuery, ProtectionChange, Shape};
+use holdfast_objstore_proto::events::{
+    Endpoint, EventChange, Filter, Notification, NotificationKind as N, Page, Rule, Start, WebhookChange,
+};
+use holdfast_objstore_proto::meta::{Command, HistoryChange, ListItem, ListQuery, Name, ProtectionChange, RenameMode, Shape};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -137,6 +139,18 @@ fn listed_keys(site: &Site) -> BTreeSet<String> {
 }
 
 /// A mirror knows nothing of directories or versions. It copies or removes one key for each record.
+fn follow(mirror: &mut BTreeSet<String>, page: &Page) {
+    let mut filter = everything();
+    filter.shows.versions = true;
+    for record in page.numbered().flat_map(|(number, event)| filter.select_for_listener(number, event)).flatten() {
+        if record.content.is_some() {
+            mirror.insert(record.key);
+        } else {
+            mirror.remove(&record.key);
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_mirror_that_follows_a_listener_ends_with_the_listed_keys() {
     for seed in 0..12 {
@@ -147,21 +161,41 @@ async fn a_mirror_that_follows_a_listener_ends_with_the_listed_keys() {
         let mut rng = Rng::new(seed);
         let mut cursor = site.service.read_events(site.bucket.id, Start::Now).await.unwrap().unwrap().start;
         let mut mirror = BTreeSet::new();
-        let mut filter = everything();
-        filter.shows.versions = true;
         for _ in 0..8 {
             site.churn(&mut rng, 25, false).await;
             sleep(Duration::from_secs(5)).await;
             let page = site.service.read_events(site.bucket.id, Start::After(cursor)).await.unwrap().unwrap();
-            for record in page.numbered().flat_map(|(number, event)| filter.select_for_listener(number, event)).flatten() {
-                if record.content.is_some() {
-                    mirror.insert(record.key);
-                } else {
-                    mirror.remove(&record.key);
-                }
-            }
+            follow(&mut mirror, &page);
             cursor = page.end();
             assert_eq!(mirror, listed_keys(&site), "seed {seed}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_that_is_renamed_faster_than_it_is_walked_leaves_no_key_in_a_mirror() {
+    let site = Site::new(Shape::Tree, 0).await;
+    let mut cursor = site.service.read_events(site.bucket.id, Start::Now).await.unwrap().unwrap().start;
+    for number in 0..300 {
+        site.put(format!("0/{number}").into(), vec![1]).await.unwrap();
+    }
+    let root = site.bucket.root;
+    let name = |turn: u32| Name::from((turn % 9).to_string());
+    for turn in 0..12 {
+        let rename = Command::Rename { from_dir: root, from: name(turn), to_dir: root, to: name(turn + 1), mode: RenameMode::Replace };
+        site.run(rename).await.unwrap();
+        site.service.core.change_history(HistoryChange::Walk { from: Name::new() }).await.unwrap();
+    }
+    sleep(Duration::from_secs(5)).await;
+    let mut mirror = BTreeSet::new();
+    loop {
+        let page = site.service.read_events(site.bucket.id, Start::After(cursor)).await.unwrap().unwrap();
+        if page.numbered().next().is_none() {
+            break;
+        }
+        follow(&mut mirror, &page);
+        cursor = page.end();
+    }
+    assert_eq!(mirror, listed_keys(&site));
+    assert_eq!(mirror.len(), 300);
 }
