@@ -233,6 +233,24 @@ def test_a_database_returns_with_its_log_and_never_under_another(home, top):
 
 
 @pytest.mark.full
+def test_the_nearest_version_of_a_database_does_not_return_under_the_present_log(home, top):
+    with contextlib.closing(sqlite3.connect(top / "db", isolation_level=None)) as database:
+        database.executescript("pragma journal_mode=wal; create table t(x)")
+    finish(home)
+    with contextlib.closing(sqlite3.connect(top / "db", isolation_level=None)) as database:
+        insert(database, 100)
+        database.executescript("pragma wal_checkpoint; insert into t values(1)")
+        time.sleep(PAUSE)
+        # The log has a version of this moment. The database has none, because the close writes to it.
+        then = time.time()
+    finish(home)
+    with contextlib.closing(sqlite3.connect(top / "db", isolation_level=None)) as database:
+        database.execute("insert into t values(2)")
+        assert outcomes(top, "--at", f"@{then}", "--overwrite", check=False)["db"] == "skipped"
+    assert rows(top / "db") == 102
+
+
+@pytest.mark.full
 def test_a_version_from_a_clock_that_was_ahead_hides_no_later_one(work):
     clock = Clock(work)
     with Site(work) as site:

@@ -221,10 +221,23 @@ impl Plan<'_> {
         if !self.returns(&main_history, main)? {
             return Ok(None);
         }
+        self.choose_beside(history, companion, own, &main_history, main)
+    }
+
+    /// The version of a journal or a lock that belongs to `main`.
+    fn choose_beside(
+        &self,
+        history: &History,
+        companion: &Companion,
+        own: Option<Choice>,
+        main_history: &History,
+        main: Choice,
+    ) -> Done<Option<Choice>> {
+        let scope = &self.scope;
         if self.at.is_some() && main.fit == Fit::Exact && own.is_none_or(|own| own.fit == Fit::Exact) {
             return Ok(own);
         }
-        let (Some(of_main), Some(removed)) = (scope.last_removal(&main_history)?, scope.last_removal(history)?) else { return Ok(None) };
+        let (Some(of_main), Some(removed)) = (scope.last_removal(main_history)?, scope.last_removal(history)?) else { return Ok(None) };
         let Some(ino) = main.version.ino.filter(|_| of_main.version.sequence == main.version.sequence) else { return Ok(None) };
         // A commit removes the journal while the database is there. `rm -r` takes the database first, because that is the older name.
         let has_outlived = removed.marker.sequence > of_main.marker.sequence;
@@ -270,7 +283,7 @@ impl Plan<'_> {
             Ok(Some(_)) | Err(_) => return Ok(Some((Fate::Blocked, None))),
         };
         let is_last = self.last_version(history)?.is_some_and(|last| last.sequence == version.sequence);
-        if (fate == Fate::Overwritten || !is_last) && self.has_foreign_journal(history.key())? {
+        if (fate == Fate::Overwritten || !is_last) && self.has_foreign_journal(history, Choice { version, fit })? {
             return Ok(Some((Fate::Skipped, Some("SQLite would apply the present journal or log to it; move that away first"))));
         }
         let requester = Requester::Command { overwrites: self.how.overwrites, began: scope.query.cursor.began, user: scope.query.user };
@@ -298,12 +311,16 @@ impl Plan<'_> {
     }
 
     /// Whether a journal or a log lies beside the file, and this restore would leave it there.
-    fn has_foreign_journal(&self, key: &Name) -> Done<bool> {
+    fn has_foreign_journal(&self, main_history: &History, main: Choice) -> Done<bool> {
+        let key = main_history.key();
+        let replaces = self.how.overwrites && self.how.target != RestoreTarget::All;
         for suffix in SQLITE_SUFFIXES.iter().filter(|suffix| **suffix != b"-shm" && !records::is_record(key)) {
             let key = Name::from([&key[..], *suffix].concat());
             let Ok(Some(present @ Dentry { kind: Kind::File, .. })) = self.scope.present(&key)? else { continue };
-            let is_replaced = match self.choose(&self.scope.history(&key)?)? {
-                Some(Choice { version, fit: Fit::Exact }) => self.how.overwrites || self.scope.is_same(present, &version)?,
+            let Some(companion) = self.scope.companion(&key)? else { continue };
+            let history = self.scope.history(&key)?;
+            let is_replaced = match self.choose_beside(&history, &companion, self.choose(&history)?, main_history, main)? {
+                Some(Choice { version, fit: Fit::Exact }) => replaces || self.scope.is_same(present, &version)?,
                 _ => false,
             };
             if !is_replaced && dir::inode(self.scope.kv, present.ino)?.size > 0 {
