@@ -44,6 +44,19 @@ def test_an_overwrite_keeps_quiet_contents_before_the_worker_arrives(cluster):
     assert [contents(cluster, path) for path in paths] == [[b"second", b"first"]] * 3
 
 
+@pytest.mark.full
+def test_each_append_after_a_pause_keeps_a_version_on_a_remote_mount(work):
+    with Site(work) as site:
+        node = keep(site.node("a", "--init", "--osds", 1).start())
+        mount = site.mount("m", "a", "home", site.token(node, "create", "scoped", "--client", "--bucket", "home")).start()
+        for letter in "abcd":
+            with open(mount.path("log"), "a") as log:
+                log.write(letter)
+            time.sleep(QUIET)
+        finish(node)
+        assert list(test_tree_versions.history(node.s3(), "log").values()) == [b"abcd", b"abc", b"ab", b"a"]
+
+
 def test_a_purge_removes_a_secret_that_was_just_overwritten_and_names_its_other_paths(home, top):
     for name in ["secret", "edited"]:
         (top / name).write_text("secret")

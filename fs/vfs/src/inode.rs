@@ -48,6 +48,8 @@ pub struct State {
     pub opens: u32,
     /// Handles that can write.
     pub writers: u32,
+    /// All of those handles are still being opened.
+    pub(crate) is_reopening: bool,
     /// Used since the last sweep.
     pub used: bool,
     pub lease: Lease,

@@ -61,6 +61,8 @@ pub(crate) struct Tables {
     pub stopping: AtomicBool,
     /// The leader has said so with a write delegation. The data of a removed file is then still needed.
     pub keeps_versions: AtomicBool,
+    /// The number of handles for writing that have been released.
+    pub released_writers: AtomicU64,
     /// After an unmount, the mount may still have dirty data.
     is_mounted: AtomicBool,
     peers: Peers<Tables>,
@@ -104,6 +106,7 @@ impl Tables {
             next_handle: AtomicU64::new(1 + start.earlier_processes * HANDLES_PER_PROCESS),
             stopping: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
+            released_writers: AtomicU64::new(0),
             is_mounted: AtomicBool::new(true),
             peers,
             metrics,

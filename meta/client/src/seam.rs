@@ -133,6 +133,10 @@ pub trait SessionEvents: Send + Sync + 'static {
     fn files_being_written(&self) -> Option<Vec<InodeId>> {
         None
     }
+    /// How many handles for writing have been released. While this stays the same, only a commit shortens that list.
+    fn released_writers(&self) -> u64 {
+        0
+    }
     /// The session is over: drop dirty data, EIO once per handle, drop caches.
     fn evicted(&self);
     /// The lease ran out before it was renewed. Grants may not be used until it is renewed, but dirty data stays.
@@ -253,6 +257,11 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// One page of `holdfast versions` for a user of a mount. Needs [`Feature::Undelete`].
     fn history(&self, _query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// The session is about to write a file that it had closed, and whose data has been quiet. That data becomes a version first,
+    /// if it still has this number and no other mount is writing it. Needs [`Feature::Undelete`].
+    fn finish_file(&self, _ino: InodeId, _number: u64) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// The committed usage and the limits at a place in a bucket. It recalls nothing. Needs format level 3.

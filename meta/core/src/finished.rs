@@ -19,7 +19,7 @@ use crate::tx::Tx;
 use crate::versions::{History, Settings, tree};
 use crate::{KvRead, StateError, bucket, dir, format_level, keys, level, paths, replication};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, HistoryChange, Kind, Name, Reply, Selection, Shape, TimeNs, VersionId};
+use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, HistoryChange, Kind, MetaResult, Name, Reply, Selection, Shape, TimeNs, VersionId};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
@@ -202,6 +202,17 @@ fn finish_if_quiet(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inode) -> Do
         *inode = dir::inode(tx, ino)?;
     }
     Ok(())
+}
+
+/// Whether the file is unfinished in a tree with versions, its data has this number, and it may get another version now.
+pub fn awaits_version(kv: &dyn KvRead, ino: InodeId, number: u64, now: TimeNs) -> Result<MetaResult<bool>, StateError> {
+    if row(kv, ino)?.is_some()
+        && let Some(inode) = load::<Inode>(kv, &keys::inode(ino))?.filter(|inode| inode.number == number)
+        && let Some(watched) = Watched::of(kv, inode.bucket)?.filter(|watched| watched.has_versions)
+    {
+        return split(is_busy(kv, &watched, ino, now).map(|is_busy| !is_busy));
+    }
+    Ok(Ok(false))
 }
 
 fn is_busy(kv: &dyn KvRead, watched: &Watched, ino: InodeId, now: TimeNs) -> Done<bool> {

@@ -96,6 +96,10 @@ impl SessionEvents for Events {
         Some(vfs.writer.files_being_written()).filter(|_| !s.is_over())
     }
 
+    fn released_writers(&self) -> u64 {
+        self.vfs().map_or(0, |(vfs, _)| vfs.tables.released_writers.load(std::sync::atomic::Ordering::Relaxed))
+    }
+
     fn evicted(&self) {
         if let Some((vfs, generation)) = self.vfs() {
             vfs.delegations.evicted(generation);

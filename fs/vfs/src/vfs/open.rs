@@ -16,6 +16,7 @@ use holdfast_meta_client::Use;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 impl Vfs {
@@ -43,6 +44,7 @@ impl Vfs {
         let was_open = {
             let mut st = inode.state.lock();
             st.opens += 1;
+            st.is_reopening |= writes && st.writers == 0;
             st.writers += u32::from(writes);
             st.opens > 1
         };
@@ -63,10 +65,14 @@ impl Vfs {
             let follows_writer =
                 is_contended && !writes && self.tables.is_shared() && s.meta.has(Feature::Shares) && !s.meta.delegations().crowded;
             let mode = self.delegations.hold(inode, if writes { Use::Write } else { Use::Read }).await?;
+            if writes && self.tables.keeps_versions() {
+                Box::pin(self.keep_closed_contents(inode)).await?;
+            }
             let handle = self.tables.handle(id)?;
             // Without a lease, the kernel does not revalidate before a read. It could then show a page that a peer has overwritten.
             let has_peer = self.tables.has_local_peer();
             let mut st = inode.state.lock();
+            st.is_reopening &= !writes;
             let shared = follows_writer || matches!(mode, Mode::Through(_)) || !st.lease.may_cache();
             // Without FOPEN_DIRECT_IO, O_DIRECT takes the kernel's generic direct path, which keeps the page cache coherent.
             let uncached = self.kernel.features().coherent_direct_io && (shared || flags & libc::O_DIRECT != 0);
@@ -110,6 +116,7 @@ impl Vfs {
             // A mapping may have written since close(2).
             self.commits.closed(inode);
             self.losses.confirm_if_reported(inode.ino);
+            self.tables.released_writers.fetch_add(1, Ordering::Relaxed);
         }
         let last = {
             let mut st = inode.state.lock();

@@ -39,6 +39,10 @@ impl Vfs {
             0 => None,
             _ => Some(self.reserve_growth(inode, &self.delegations.hold(inode, Use::Write).await?, Some(size), 0).await?),
         };
+        // The commit that empties a file keeps its committed contents by itself.
+        if self.tables.keeps_versions() && (size > 0 || inode.state.lock().has_dirty_data()) {
+            Box::pin(self.keep_closed_contents(inode)).await?;
+        }
         let now = self.tables.now();
         let had = loop {
             if let Some(mode) = self.truncate_once(inode, size, now).await? {

@@ -1,12 +1,15 @@
-//! The mount's part in the versions of files: its users' requests, and the files whose writers have run out of space.
+//! The mount's part in the versions of files: its users' requests, files that are written again, and files whose writers have run out of space.
 
-use crate::types::NodeId;
+use crate::inode::Inode;
+use crate::types::{NodeId, Result};
 use crate::vfs::Vfs;
+use holdfast_meta_client::QUIET_NS;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
     Command, HistoryChange, HistoryCursor, HistoryPage, MetaError, MetaResult, User, UserQuery, UserRequest, Versioning,
 };
+use std::sync::Arc;
 
 impl Vfs {
     /// The value of [`User::top`] for a directory of this mount.
@@ -23,6 +26,34 @@ impl Vfs {
         s.meta.history(UserQuery { bucket: self.tables.bucket.id, user, request, cursor }).await
     }
 
+    /// Call it before a file is opened for writing or truncated. If it was closed and quiet, it has a version when this returns.
+    /// The leader's worker may be late, and would then see the file open again.
+    pub(super) async fn keep_closed_contents(&self, inode: &Arc<Inode>) -> Result<()> {
+        let was_closed = || {
+            let st = inode.state.lock();
+            st.writers == 0 || st.is_reopening
+        };
+        let s = self.delegations.session().await?;
+        if !was_closed() || !s.meta.has(Feature::Undelete) {
+            return Ok(());
+        }
+        let mut attr = self.delegations.current_attr(inode).await?;
+        // `cp -p` gives a new file an old mtime.
+        if [attr.mtime, attr.btime].iter().any(|time| self.tables.now().abs_diff(*time) < QUIET_NS.unsigned_abs()) {
+            return Ok(());
+        }
+        if !inode.state.lock().is_clean() {
+            // A failure is recorded for the file's handles.
+            let _ = self.commits.sync_inode(inode).await;
+            attr = self.delegations.current_attr(inode).await?;
+        }
+        // A parallel open may have done all this, and written since.
+        if !was_closed() {
+            return Ok(());
+        }
+        s.meta.finish_file(inode.ino, attr.number).await.map_err(|e| self.delegations.meta_error(&s, e))
+    }
+
     /// A write has failed for lack of space, so the file's next version is incomplete. The writer has its error already.
     pub async fn note_refused_write(&self, node: NodeId) {
         let s = self.tables.current_session();
@@ -31,7 +62,7 @@ impl Vfs {
             && let Ok(inode) = self.tables.inode(node)
         {
             // The mark must follow the writes that have succeeded.
-            let _ = self.commits.sync_inode_in(&s, &inode).await;
+            let _ = self.commits.sync_in_order(&s, &inode).await;
             let _ = s.meta.submit(Command::History(HistoryChange::WriteRefused(inode.ino))).await;
         }
     }

@@ -25,3 +25,4 @@ mod slow;
 mod snapshots;
 mod stress;
 mod threads;
+mod versions;

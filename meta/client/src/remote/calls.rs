@@ -219,6 +219,10 @@ impl Meta for Remote {
         call!(self.0, Call::History(Box::new(query)), Answer::History(page) => page)
     }
 
+    fn finish_file(&self, ino: InodeId, number: u64) -> BoxFuture<'_, MetaResult<()>> {
+        call!(self.0, Call::FinishFile { ino, number }, Answer::FileFinished => ())
+    }
+
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => view)
     }

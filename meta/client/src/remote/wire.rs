@@ -271,6 +271,7 @@ pub enum Call {
     Events(BucketId, Start),
     NotificationRules(BucketId),
     History(Box<UserQuery>),
+    FinishFile { ino: InodeId, number: u64 },
 }
 
 impl Call {
@@ -284,7 +285,7 @@ impl Call {
             Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
             Self::Locate(..) => Feature::WholeLookups.level(),
             Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
-            Self::History(_) => Feature::Undelete.level(),
+            Self::History(_) | Self::FinishFile { .. } => Feature::Undelete.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -329,6 +330,7 @@ pub enum Answer {
     Events(Result<Page, Gap>),
     NotificationRules(Vec<Rule>),
     History(HistoryPage),
+    FileFinished,
 }
 
 impl Prefetched {

@@ -162,6 +162,9 @@ impl Meta for Local {
     fn history(&self, query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
         Box::pin(self.core.history_for(&self.session, query))
     }
+    fn finish_file(&self, ino: InodeId, number: u64) -> BoxFuture<'_, MetaResult<()>> {
+        Box::pin(self.core.finish_file(&self.session, ino, number))
+    }
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(async move { self.core.quota_view(&self.session, bucket, &target) })
     }

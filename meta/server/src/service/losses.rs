@@ -40,6 +40,8 @@ struct Recent {
     arrived: Option<Instant>,
     /// When the list before it arrived. The client has made `listed` after that.
     made_after: Option<Instant>,
+    /// How often a list has differed from the one before it.
+    changes: u64,
 }
 
 impl RecentWrites {
@@ -56,15 +58,20 @@ impl RecentWrites {
         let mut recent = self.0.lock();
         let recent = recent.get_or_insert_default();
         listed.sort_unstable();
+        recent.changes += u64::from(recent.listed != listed);
         recent.listed = listed;
         recent.made_after = recent.arrived.replace(Instant::now());
         std::mem::swap(&mut recent.older, &mut recent.newer);
         recent.newer.clear();
     }
 
-    /// Whether the client has had the file closed and committed at some moment after `since`.
-    pub fn has_closed(&self, ino: InodeId, since: Instant) -> bool {
-        self.0.lock().as_ref().is_some_and(|recent| recent.made_after >= Some(since) && recent.listed.binary_search(&ino).is_err())
+    /// Whether the client has had the file closed and committed at some moment after `since`, or with `None` at its last list.
+    pub fn has_closed(&self, ino: InodeId, since: Option<Instant>) -> bool {
+        self.0.lock().as_ref().is_some_and(|recent| recent.made_after >= since && recent.listed.binary_search(&ino).is_err())
+    }
+
+    pub fn list_changes(&self) -> u64 {
+        self.0.lock().as_ref().map_or(0, |recent| recent.changes)
     }
 
     fn all(&self) -> BTreeSet<InodeId> {

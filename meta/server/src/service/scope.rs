@@ -205,6 +205,7 @@ impl Check<'_> {
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),
             Call::TestLock(test) => self.bucket(test.bucket).and_then(|()| self.inode(test.lock.owner.ino, Need::Read)),
             Call::Bucket(name) => self.bucket_name(name),
+            Call::FinishFile { ino, .. } => self.writes(&[*ino]),
             Call::History(query) => {
                 let need = if query.request.restore.is_some_and(|restore| !restore.is_dry_run) { Need::Write } else { Need::Read };
                 self.bucket(query.bucket).and_then(|()| self.inode(query.user.top, need))

@@ -256,6 +256,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
+        (Right::Write, Call::FinishFile { ino, number: 1 }),
         (Right::Read, history(bucket, dir, None)),
         (Right::Write, history(bucket, dir, Some(VersionRestore { target: RestoreTarget::Last, overwrites: false, is_dry_run: false }))),
         (Right::Never, Call::StripesLive(vec![target.stripes[0].id])),

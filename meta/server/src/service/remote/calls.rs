@@ -81,6 +81,7 @@ impl Core {
             Call::Version { bucket, key, id } => self.version(s, bucket, &key, id).await.map(Box::new).map(Answer::Version),
             Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
             Call::History(query) => Box::pin(self.history_for(s, *query)).await.map(Answer::History),
+            Call::FinishFile { ino, number } => self.finish_file(s, ino, number).await.map(|()| Answer::FileFinished),
             Call::Quota { bucket, target } => self.quota_view(s, bucket, &target).map(Answer::Quota),
             Call::Events(bucket, start) => Box::pin(self.events_for(s, bucket, start)).await.map(Answer::Events),
             Call::NotificationRules(bucket) => self.plain(s, |kv| events::rules(kv, bucket).map(Ok)).map(Answer::NotificationRules),

@@ -1,7 +1,7 @@
 //! What listeners and webhooks get, and what the leader does for them while nothing happens.
 
 use super::replication::site::{Site, on_request, pair};
-use super::rig::n;
+use super::rig::{Client, OWNER, n};
 use crate::{Blame, Delivery, PostError, Receivers};
 use holdfast_meta_core::read;
 use holdfast_objstore_base::BoxFuture;
@@ -10,10 +10,11 @@ use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::events::{
     Endpoint, EventChange, Filter, Notification, NotificationKind as N, Page, Rule, Start, WebhookChange,
 };
-use holdfast_objstore_proto::meta::{Command, HistoryChange, ListItem, ListQuery, Name, ProtectionChange, RenameMode, Shape};
+use holdfast_objstore_proto::meta::{Command, HistoryChange, Kind, ListItem, ListQuery, Name, ProtectionChange, RenameMode, Shape};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -108,6 +109,26 @@ async fn idle_logs_cost_no_round_until_an_event_is_due() {
     assert!(site.service.event_status().unwrap().log_bytes > 0);
     sleep(6 * MINUTE).await;
     assert_eq!((site.service.event_status().unwrap().log_bytes, lost_and_waiting(&site)), (0, (0, 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_that_stay_open_are_rarely_examined() {
+    let site = Site::new(Shape::Tree, 0).await;
+    site.protect(ProtectionChange::EnableVersioning).await.unwrap();
+    let mount = Client::mount(&site.service, "mount").await;
+    for number in 0..250 {
+        let ino = mount.ids.inode().await.unwrap();
+        let name = number.to_string().into();
+        let create =
+            Command::Create { dir: site.bucket.root, name, ino, kind: Kind::File, mode: 0o644, owner: OWNER, rdev: 0, target: Name::new() };
+        mount.meta.submit(create).await.unwrap();
+        mount.meta.opened(ino).await.unwrap();
+    }
+    sleep(MINUTE).await;
+    mount.events.lists.store(0, Ordering::SeqCst);
+    sleep(MINUTE).await;
+    let passes = mount.events.lists.load(Ordering::SeqCst);
+    assert!((1..=8).contains(&passes), "{passes} passes");
 }
 
 #[tokio::test(start_paused = true)]

@@ -31,6 +31,8 @@ pub struct Events {
     pub dirty: Mutex<HashMap<InodeId, u64>>,
     pub recalls: Mutex<Vec<Recall>>,
     pub evicted: AtomicUsize,
+    /// How often the service has asked which files it is writing. It never knows, so they stay unfinished.
+    pub lists: AtomicUsize,
     /// Never answers a recall.
     pub stuck: AtomicBool,
 }
@@ -54,6 +56,10 @@ impl SessionEvents for Told {
                 publish(&*meta, recall.ino, size).await.expect("publishes");
             }
         })
+    }
+    fn files_being_written(&self) -> Option<Vec<InodeId>> {
+        self.0.lists.fetch_add(1, Ordering::SeqCst);
+        None
     }
     fn evicted(&self) {
         self.0.evicted.fetch_add(1, Ordering::SeqCst);

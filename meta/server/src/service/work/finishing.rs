@@ -4,9 +4,12 @@
 //! and every mount that could write it has made a list without it since that number was seen.
 
 use super::super::core::Core;
+use super::super::session::Session;
+use super::retention::now;
 use holdfast_meta_core::finished::{self, BUSY_FINISHES, QUIET_NS, Unfinished};
 use holdfast_meta_core::lease::Using;
 use holdfast_meta_core::read;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::worker::{self, Worker};
 use holdfast_objstore_proto::meta::{Command, HISTORY_ITEMS_MAX, HistoryChange, MetaError, MetaResult, Name, Reply, TimeNs};
 use holdfast_objstore_proto::{InodeId, SessionId};
@@ -20,6 +23,12 @@ use tokio::time::Instant;
 const QUIET: Duration = Duration::from_nanos(QUIET_NS as u64);
 /// The time between two passes over the unfinished files. Walks run in between.
 const PASS_EVERY: Duration = Duration::from_millis(500);
+/// This long after the last activity, every closed file has been quiet, and its mount has sent two lists without it.
+const IDLE_AFTER: Duration = Duration::from_secs(6);
+/// An idle leader reads this many unfinished files per [`PASS_EVERY`] on average.
+const IDLE_FILES_PER_PASS: usize = 16;
+/// Idle passes remain, because nothing announces the end of a busy file's pause, or that the metadata has room again.
+const IDLE_PAUSE_MAX: Duration = Duration::from_secs(60);
 const BUSY_WINDOW: Duration = Duration::from_nanos(finished::BUSY_WINDOW_NS as u64);
 const BUSY_PAUSE: Duration = Duration::from_nanos(finished::BUSY_PAUSE_NS as u64);
 /// The files whose last finishes are remembered.
@@ -52,13 +61,34 @@ struct Seen {
     row_since: TimeNs,
 }
 
+/// What each mount in this process is writing, in ascending order.
+type LocalLists = BTreeMap<SessionId, Option<Vec<InodeId>>>;
+
+/// It changes when a file is written or closed. Reading it costs the same for any number of files.
+#[derive(Default, PartialEq, Eq)]
+struct Activity {
+    applied: u64,
+    closes: u64,
+}
+
+impl Activity {
+    fn of(core: &Core) -> Self {
+        let sessions = Vec::from_iter(core.sessions.lock().values().cloned());
+        let closes = sessions.iter().map(|session| session.writes.list_changes() + session.events.released_writers()).sum();
+        Self { applied: core.log.applied(), closes }
+    }
+}
+
 struct Finisher {
     core: Arc<Core>,
     seen: BTreeMap<InodeId, Seen>,
     finishes: BTreeMap<InodeId, Vec<Instant>>,
-    /// For this page: what each mount in this process is writing, in ascending order.
-    local_lists: BTreeMap<SessionId, Option<Vec<InodeId>>>,
+    /// They are made again for each page.
+    local_lists: LocalLists,
     last_walk: Name,
+    activity: Activity,
+    /// When `activity` last changed.
+    active_at: Instant,
 }
 
 pub(super) async fn run(core: Arc<Core>) {
@@ -72,6 +102,8 @@ pub(super) async fn run(core: Arc<Core>) {
         finishes: BTreeMap::new(),
         local_lists: BTreeMap::new(),
         last_walk: Name::new(),
+        activity: Activity::default(),
+        active_at: Instant::now(),
     };
     while let Some(result) = work.or_stop(finisher.round()).await {
         match result {
@@ -101,7 +133,26 @@ impl Finisher {
         tokio::time::sleep_until(next_pass).await;
         // A version that moves or is replaced can leave an orphan, which no reply names.
         core.work.orphans.look_at_all();
+        if !has_steps {
+            self.rest().await;
+        }
         Ok(())
+    }
+
+    /// Delays the next pass while the unfinished files merely stay open.
+    async fn rest(&mut self) {
+        let end = Instant::now() + (PASS_EVERY * (self.seen.len() / IDLE_FILES_PER_PASS) as u32).min(IDLE_PAUSE_MAX);
+        loop {
+            let activity = Activity::of(&self.core);
+            if activity != self.activity {
+                self.activity = activity;
+                self.active_at = Instant::now();
+            }
+            if self.active_at.elapsed() < IDLE_AFTER || Instant::now() >= end {
+                return;
+            }
+            tokio::time::sleep(PASS_EVERY).await;
+        }
     }
 
     /// One step of indexing and one of a walk. Returns whether there was any.
@@ -194,27 +245,53 @@ impl Finisher {
         times[0].elapsed() < BUSY_WINDOW && times[BUSY_FINISHES - 1].elapsed() < BUSY_PAUSE
     }
 
-    /// A mount that writes a file has its write delegation or a share, or has reported it as open.
     fn is_closed(&mut self, ino: InodeId, since: Instant) -> bool {
-        // In this order, because a mount reports its open file before it returns the delegation.
-        let holds = self.core.grants.lock().table().row(ino).holds;
-        let writers = holds.iter().filter(|hold| hold.using != Using::Read).map(|hold| hold.session);
-        Vec::from_iter(writers.chain(self.core.opens.holders(ino))).into_iter().all(|id| {
-            let session = self.core.sessions.lock().get(&id).cloned();
-            match session.filter(|session| self.core.may_write(session)) {
-                None => true,
-                Some(session) if session.is_over() => false,
-                Some(session) if session.lease.is_some() => session.writes.has_closed(ino, since),
-                Some(session) => {
-                    let list = self.local_lists.entry(id).or_insert_with(|| session.events.files_being_written());
-                    list.as_ref().is_some_and(|list| list.binary_search(&ino).is_err())
-                }
-            }
-        })
+        self.core.possible_writers(ino).into_iter().all(|id| self.core.has_closed(id, ino, Some(since), &mut self.local_lists))
     }
 }
 
 impl Core {
+    /// Answers [`Meta::finish_file`](holdfast_meta_client::Meta::finish_file). Usually the worker was first, and this reads one row.
+    pub(crate) async fn finish_file(self: &Arc<Self>, session: &Session, ino: InodeId, number: u64) -> MetaResult<()> {
+        self.admits(session)?;
+        self.config.level.require(Feature::Undelete)?;
+        if !self.view(|kv| finished::awaits_version(kv, ino, number, now(self)))? || !self.may_grow() {
+            return Ok(());
+        }
+        let mut local_lists = LocalLists::new();
+        if !self.possible_writers(ino).into_iter().all(|id| id == session.id || self.has_closed(id, ino, None, &mut local_lists)) {
+            return Ok(());
+        }
+        let core = self.clone();
+        let finish = async move { core.change_history(HistoryChange::Finish(vec![(ino, number)])).await };
+        match self.runtime.spawn(finish).await {
+            // The number makes the call safe to repeat at the next leader.
+            Err(_) | Ok(Err(MetaError::OutcomeUnknown(_))) => Err(MetaError::NotLeader),
+            Ok(result) => result.map(drop),
+        }
+    }
+
+    /// A mount that writes a file has its write delegation or a share, or has reported it as open.
+    fn possible_writers(&self, ino: InodeId) -> Vec<SessionId> {
+        // In this order, because a mount reports its open file before it returns the delegation.
+        let holds = self.grants.lock().table().row(ino).holds;
+        let writers = holds.iter().filter(|hold| hold.using != Using::Read).map(|hold| hold.session);
+        writers.chain(self.opens.holders(ino)).collect()
+    }
+
+    fn has_closed(&self, id: SessionId, ino: InodeId, since: Option<Instant>, local_lists: &mut LocalLists) -> bool {
+        let session = self.sessions.lock().get(&id).cloned();
+        match session.filter(|session| self.may_write(session)) {
+            None => true,
+            Some(session) if session.is_over() => false,
+            Some(session) if session.lease.is_some() => session.writes.has_closed(ino, since),
+            Some(session) => {
+                let list = local_lists.entry(id).or_insert_with(|| session.events.files_being_written());
+                list.as_ref().is_some_and(|list| list.binary_search(&ino).is_err())
+            }
+        }
+    }
+
     pub(crate) async fn change_history(&self, change: HistoryChange) -> MetaResult<Reply> {
         drop(self.state.room().await);
         tokio::task::yield_now().await;
