@@ -5,7 +5,7 @@
 use crate::manager::Manager;
 use crate::protocol::Result;
 use holdfast_objstore_proto::cluster::{ClusterMap, HostId, OsdHealth};
-use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::Census;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -58,7 +58,7 @@ impl Manager {
                 if self.deps.objects.topology().is_in_use() {
                     return last.weak > 0;
                 }
-                let possible = osds.tolerance(&self.codes_in_use(&map));
+                let possible = osds.tolerance(&self.cached_codes_in_use());
                 last.tolerance.is_some_and(|stored| stored.weakest(possible) != possible)
             };
             let unsettled = backlog > 0 || last.degraded > 0 || osds.leaving.iter().any(|osd| last.refers_to(*osd));
@@ -68,6 +68,14 @@ impl Manager {
         }
         *self.census_asked_at.lock() = progress;
         repair.scan_soon();
+    }
+
+    /// An idle leader does not list its buckets again.
+    fn cached_codes_in_use(&self) -> BTreeSet<Code> {
+        let applied = self.store.log.applied();
+        let mut cached = self.census_codes.lock();
+        cached.take_if(|(listed_at, _)| *listed_at != applied);
+        cached.get_or_insert_with(|| (applied, self.codes_in_use(&self.store.map()))).1.clone()
     }
 
     /// The OSDs that answer the leader while the map has them down, for longer than a returning node takes to report.

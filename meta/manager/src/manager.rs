@@ -7,13 +7,13 @@ use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::worker::{self, Worker};
 use holdfast_objstore_client::Upkeep;
-use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenId, TokenKind};
 use holdfast_objstore_proto::outage::OutagePolicy;
 use holdfast_objstore_proto::scope::{SCOPE_BUCKETS_MAX, Scope};
+use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -55,6 +55,8 @@ pub struct Manager {
     pub(crate) liveness: Mutex<Liveness>,
     /// The applied log index and the backlog of repair when a census was last asked for.
     pub(crate) census_asked_at: Mutex<Option<(u64, usize)>>,
+    /// The codes in use, and the applied log index at which the buckets were listed for them.
+    pub(crate) census_codes: Mutex<Option<(u64, BTreeSet<Code>)>>,
     /// Since when each OSD that the map has down has answered the leader.
     pub(crate) answering_since: Mutex<BTreeMap<OsdId, Instant>>,
     /// Held from the safety check of a removal to its commit, so that two removals never rely on each other's OSDs.
@@ -81,6 +83,7 @@ impl Manager {
             deps,
             liveness,
             census_asked_at,
+            census_codes: Mutex::default(),
             answering_since,
             removing,
             released,

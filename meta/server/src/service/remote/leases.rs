@@ -342,8 +342,10 @@ impl Core {
 
     /// Runs for the whole term.
     pub(in crate::service) async fn expire_leases(self: &Arc<Self>) {
+        let mut listed_at = None;
         for tick in (0..CODES_EVERY_TICKS).cycle() {
-            if tick == 0 {
+            if tick == 0 && listed_at != Some(self.log.applied()) {
+                listed_at = Some(self.log.applied());
                 self.refresh_bucket_codes();
             }
             let started = Instant::now();
