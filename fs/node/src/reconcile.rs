@@ -24,7 +24,7 @@ impl Ranges for ServiceRanges {
         Box::pin(self.0.ranges_closed())
     }
     fn is_over(&self) -> bool {
-        self.0.status().failed.is_some()
+        self.0.failure().is_some()
     }
 }
 

@@ -58,7 +58,7 @@ impl Manager {
                 if self.deps.objects.topology().is_in_use() {
                     return last.weak > 0;
                 }
-                let possible = osds.tolerance(&self.cached_codes_in_use());
+                let possible = osds.tolerance(&self.cached_codes_in_use(&map));
                 last.tolerance.is_some_and(|stored| stored.weakest(possible) != possible)
             };
             let unsettled = backlog > 0 || last.degraded > 0 || osds.leaving.iter().any(|osd| last.refers_to(*osd));
@@ -71,11 +71,11 @@ impl Manager {
     }
 
     /// An idle leader does not list its buckets again.
-    fn cached_codes_in_use(&self) -> BTreeSet<Code> {
+    fn cached_codes_in_use(&self, map: &ClusterMap) -> BTreeSet<Code> {
         let applied = self.store.log.applied();
         let mut cached = self.census_codes.lock();
-        cached.take_if(|(listed_at, _)| *listed_at != applied);
-        cached.get_or_insert_with(|| (applied, self.codes_in_use(&self.store.map()))).1.clone()
+        cached.take_if(|(listed_at, default, _)| *listed_at != applied || *default != map.code);
+        cached.get_or_insert_with(|| (applied, map.code, self.codes_in_use(map))).2.clone()
     }
 
     /// The OSDs that answer the leader while the map has them down, for longer than a returning node takes to report.

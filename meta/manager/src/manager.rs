@@ -55,8 +55,8 @@ pub struct Manager {
     pub(crate) liveness: Mutex<Liveness>,
     /// The applied log index and the backlog of repair when a census was last asked for.
     pub(crate) census_asked_at: Mutex<Option<(u64, usize)>>,
-    /// The codes in use, and the applied log index at which the buckets were listed for them.
-    pub(crate) census_codes: Mutex<Option<(u64, BTreeSet<Code>)>>,
+    /// An applied log index, the default code, and the codes that were in use then.
+    pub(crate) census_codes: Mutex<Option<(u64, Code, BTreeSet<Code>)>>,
     /// Since when each OSD that the map has down has answered the leader.
     pub(crate) answering_since: Mutex<BTreeMap<OsdId, Instant>>,
     /// Held from the safety check of a removal to its commit, so that two removals never rely on each other's OSDs.

@@ -77,7 +77,7 @@ impl Mode for Single {
         Box::pin(osds.upgrade(&self.background.service))
     }
     fn failure(&self) -> Option<String> {
-        self.background.service.status().failed
+        self.background.service.failure()
     }
     fn member(&self) -> Option<&Member> {
         None

@@ -97,6 +97,14 @@ impl Service {
             .collect()
     }
 
+    /// [`Status::failed`] alone. It lists no buckets, so it can be polled.
+    pub fn failure(&self) -> Option<String> {
+        self.core.state.check().err().map(|e| e.reason).or_else(|| match self.core.log.may_read() {
+            Err(LogError::Failed(why)) => Some(why),
+            _ => None,
+        })
+    }
+
     pub fn status(&self) -> Status {
         let core = &self.core;
         let sessions = self.sessions();
@@ -113,10 +121,7 @@ impl Service {
         });
         Status {
             buckets: buckets.unwrap_or_default(),
-            failed: core.state.check().err().map(|e| e.reason).or_else(|| match core.log.may_read() {
-                Err(LogError::Failed(why)) => Some(why),
-                _ => None,
-            }),
+            failed: self.failure(),
             stands: core.state.stands(),
             state_copies: match &core.kept {
                 Some(Kept::Twin(twin)) => twin.copies(),

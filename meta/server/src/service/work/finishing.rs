@@ -255,7 +255,7 @@ impl Core {
     pub(crate) async fn finish_file(self: &Arc<Self>, session: &Session, ino: InodeId, number: u64) -> MetaResult<()> {
         self.admits(session)?;
         self.config.level.require(Feature::Undelete)?;
-        if !self.view(|kv| finished::awaits_version(kv, ino, number, now(self)))? || !self.may_grow() {
+        if !self.view_applied(|kv| finished::awaits_version(kv, ino, number, now(self)))? || !self.may_grow() {
             return Ok(());
         }
         let mut local_lists = LocalLists::new();
