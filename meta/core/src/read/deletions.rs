@@ -74,7 +74,13 @@ impl Deletions {
 
 impl Scope<'_> {
     pub fn last_removal(&self, history: &History) -> Done<Option<Removed>> {
-        let recent = history.below(self.kv, self.query.cursor.below, RECENT_MAX)?;
+        let mut recent = history.below(self.kv, self.query.cursor.below, RECENT_MAX)?;
+        // A file that was made again at once has lost its marker, as after an editor's save. A wider deletion still includes it.
+        if let Some(left) = history.head.and_then(|head| head.departure).filter(|left| left.cause == Leaving::Removed)
+            && let Some(newer) = recent.windows(2).position(|pair| pair[0].sequence > left.sequence && pair[1].sequence < left.sequence)
+        {
+            recent.insert(newer + 1, Version { sequence: left.sequence, ino: None, created: left.at, ..recent[newer] });
+        }
         let Some(at) = recent.windows(2).position(|pair| pair[0].ino.is_none() && pair[1].ino.is_some()) else { return Ok(None) };
         let marker = recent[at];
         let departure = history.head.and_then(|head| head.departure_of(&marker));
