@@ -84,6 +84,9 @@ class Publisher(BaseHTTPRequestHandler):
         documents = {"/.well-known/openid-configuration": {"issuer": provider.issuer, "jwks_uri": f"{provider.issuer}/keys"},
                      "/keys": {"keys": [*unusable, *(key.jwk() for key in provider.keys)]}}
         status, body = provider.replies.get(self.path) or (200, json.dumps(documents.get(self.path)))
+        # Kubernetes answers like this.
+        if self.path == "/keys" and "application/jwk-set+json" not in self.headers["Accept"]:
+            status = 406
         is_stranger = provider.bearer and self.headers["Authorization"] != f"Bearer {provider.bearer}"
         self.send_response_only(401 if is_stranger else status)
         self.send_header("Location", f"{provider.issuer}/elsewhere")

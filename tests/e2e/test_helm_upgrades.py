@@ -15,7 +15,7 @@ from identity_providers import role
 from k8s_tools import k8s_cluster, tool
 from loopback import SUBNET, Site, address, cli, status_when
 from s3_access import create_key, gateway
-from test_sign_in import load, run_sdk
+from test_sign_in import load, run_sdk, warnings
 
 pytestmark = pytest.mark.full
 CHART, RELEASE, HOST = k8s_cluster.CHART, "40f9d604", f"{SUBNET}200"
@@ -174,4 +174,5 @@ def test_a_service_account_signs_in_by_the_charts_rules_and_another_one_is_refus
         for account, audience in ("app", "holdfast"), ("other", "holdfast"), ("app", f"https://{HOST}"):
             Path(work, "id.jwt").write_text(server.kubectl("create", "token", account, "--audience", audience))
             results.append(run_sdk(c, Path(work, "id.jwt"), "app"))
+            assert not (problem := warnings(c)), problem
     assert results[0].stdout == "2\n" and "AccessDenied" in results[1].stderr and "another audience" in results[2].stderr, results

@@ -18,7 +18,7 @@ from cluster import HOLDFAST, run, wait_for
 from compat import unpacked
 from identity_providers import Provider, SigningKey, assume, rewrite, role, temporary_key
 from loopback import Site
-from s3_access import Authority, client, create_key, gateway, http, identity, key_command, outcome, policy_key
+from s3_access import Authority, assume_role, client, create_key, gateway, http, identity, key_command, outcome, policy_key
 
 full = pytest.mark.full
 HOMES = [("Allow GetObject PutObject DeleteObject", "home/${oidc:user}/*"),
@@ -112,6 +112,7 @@ def test_every_check_of_a_token_has_its_refusal(work, provider):
         ]:
             text = refusal(c, each)
             assert text.startswith("400 InvalidIdentityToken") and check in text, (check, text)
+        assert "ValidationError: The request is incomplete, or has more than 32768" in refusal(c, token(padding="x" * 25_000))
         assert refusal(c, token(exp=now - 600)).startswith("400 ExpiredTokenException") and "/elsewhere" not in provider.requests
 
         by_email = role("mail", 'email = "a@example.org"', key=c.parent)
@@ -222,9 +223,11 @@ def test_boto3_signs_in_and_renews_its_key_by_itself(work, provider):
 def test_sessions_and_the_variable_need_level_7(work, provider):
     rules = Path(work, "oidc.toml")
     rules.write_text(provider.section() + role("staff", key="KEY"))
-    with unpacked(work, "clean") as c:
+    with unpacked(work, "versions") as c:
         c.options += ["--oidc-file", str(rules)]
         assert "NotImplemented" in refusal(c.start(), provider.token()) and "format level 7" in warnings(c)
+        policies = [identity(("Allow GetObject", "home/*")), identity(*HOMES)]
+        assert [outcome(assume_role, cluster=c, key=c.keys, Policy=policy) for policy in policies] == ["ok", "NotImplemented"]
 
 
 def check(work, text, *flags, **options):

@@ -25,6 +25,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const BODY_BYTES_MAX: usize = 1 << 20;
 /// Strangers can cause requests, so this limits the load that they can put on a provider.
 const REQUESTS_MAX: usize = 8;
+/// Kubernetes serves its signing keys only as the second type.
+const MEDIA_TYPES: &str = "application/json, application/jwk-set+json";
 
 /// Accepts HTTPS, and HTTP on loopback.
 pub fn checked_url(text: &str) -> Result<Uri, &'static str> {
@@ -107,7 +109,7 @@ impl Fetcher {
         let uri = checked_url(fetch.url)?;
         let is_https = uri.scheme_str() == Some("https");
         let proxy = self.proxies.intercept(&uri).filter(|_| is_https);
-        let mut request = Request::builder().uri(uri).header(ACCEPT, "application/json").header(USER_AGENT, "holdfast");
+        let mut request = Request::builder().uri(uri).header(ACCEPT, MEDIA_TYPES).header(USER_AGENT, "holdfast");
         if let Some(authorization) = fetch.authorization {
             request = request.header(AUTHORIZATION, authorization);
         }

@@ -68,6 +68,9 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
     // A gateway of an earlier release would not accept the key.
     Setting::require_identities(&frontend.door.0)?;
     let request = sts::AssumeRole::parse(&form)?;
+    if request.names_oidc_user(&caller) {
+        Setting::require_sign_in(&frontend.door.0)?;
+    }
     let output = request.run(&frontend.authenticator.keys, &caller).await?;
     let mut xml = Vec::new();
     output.serialize(&mut Serializer::new(&mut xml)).map_err(S3Error::internal_error)?;
