@@ -13,7 +13,7 @@
 #   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha, mdBook and more S3 clients
 #   minio              MinIO
 #   mpi                MPICH
-#   kernel             QEMU
+#   kernel             QEMU and cryptsetup
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
 #   full               all of them
 set -euo pipefail
@@ -184,6 +184,7 @@ if wants mpi; then
 fi
 if wants kernel; then
   need qemu-system-x86_64 qemu-system-x86
+  need /sbin/cryptsetup cryptsetup-bin
   need /usr/bin/python3 python3
   # The kernel tests download a package, which needs current lists even when nothing is missing.
   [ ${#missing[@]} -gt 0 ] || as_root apt-get update -qq || echo "could not update apt's lists" >&2

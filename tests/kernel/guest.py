@@ -26,6 +26,7 @@ RESTARTS = 5
 WRITEBACK_OPTIONS = ["max_background=2", "binding=fuser", "binding=fuser,max_background=2"]
 WRITEBACK_CHECKS = [name for name in several_mounts.CHECKS if name.startswith("a_store_is_seen")]
 ENCRYPTED = Path("/disk/encrypted")
+DISK_KEY = Path("/disk.key")
 # Small objects travel in the metadata log, and large ones go to the OSDs.
 OBJECTS = {f"object{n}": str(n).encode() * (300_000 if n % 2 else 1000) for n in range(10)}
 
@@ -33,8 +34,9 @@ OBJECTS = {f"object{n}": str(n).encode() * (300_000 if n % 2 else 1000) for n in
 class Server:
     mnt = "/mnt"
 
-    def __init__(self, data: Path, *options: str) -> None:
-        command = ["holdfast", "up", str(data), "--memory", "128M", "--s3", "127.0.0.1:0", *options]
+    def __init__(self, data: Path, *options: str, device: str | None = None) -> None:
+        places = [device, "--meta", str(data)] if device else [str(data)]
+        command = ["holdfast", "up", *places, "--memory", "128M", "--s3", "127.0.0.1:0", *options]
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
         assert self.process.stdout
         while (line := self.process.stdout.readline()) != "ready\n":
@@ -89,6 +91,56 @@ def get_objects() -> None:
     server = start_encrypted()
     lost = [key for key, body in OBJECTS.items() if request(server, "GET", key) != (200, body)]
     assert not lost, lost
+
+
+def holdfast(data: Path, *arguments: str) -> str:
+    return subprocess.check_output(["holdfast", *arguments, "--data", str(data)], text=True)
+
+
+def bytes_read() -> int:
+    return int(Path("/sys/block/nvme0n1/stat").read_text().split()[2]) * 512
+
+
+def scrubs_and_probes_reach_the_device() -> None:
+    data, size = Path("/disk/keyed"), 2 << 20
+    server = Server(data, "--disk-key-file", str(DISK_KEY))
+    assert f"{data} is verified (fscrypt), buffered" in holdfast(data, "status")
+    assert request(server, "PUT", "large", b"x" * size)[0] == 200
+    # The first round would fill the page cache for the second.
+    for _ in range(2):
+        before = bytes_read()
+        holdfast(data, "scrub", "--deep")
+        assert bytes_read() - before >= size, bytes_read() - before
+    for _ in range(2):
+        before, deadline = bytes_read(), time.monotonic() + 120
+        while bytes_read() == before:
+            assert time.monotonic() < deadline, "no probe has reached the idle disk"
+            time.sleep(0.5)
+    server.process.terminate()
+    assert server.process.wait() == 0
+    subprocess.run(["rm", "-r", str(data)], check=True)
+
+
+def luks_is_verified() -> None:
+    """The recipe of docs/secure/encrypt-disks.md, with a cheap key derivation."""
+    meta, cryptsetup = Path("/disk/luks"), ["/sbin/cryptsetup", "--batch-mode", "--disable-locks", "--key-file", str(DISK_KEY)]
+    subprocess.run([*cryptsetup, "--pbkdf", "pbkdf2", "--pbkdf-force-iterations", "1000", "luksFormat", "/dev/nvme0n2"], check=True)
+    subprocess.run([*cryptsetup, "open", "/dev/nvme0n2", "osd0"], check=True, env={"DM_DISABLE_UDEV": "1"})
+    server = Server(meta, "--format-devices", "--disk-key-file", str(DISK_KEY), device="/dev/mapper/osd0")
+    assert request(server, "PUT", "large", OBJECTS["object1"])[0] == 200 and request(server, "GET", "large") == (200, OBJECTS["object1"])
+    status = holdfast(meta, "status")
+    assert "/dev/mapper/osd0 is verified (dm-crypt)" in status and "not encrypted" not in status, status
+    server.process.terminate()
+    assert server.process.wait() == 0
+    subprocess.run(["rm", "-r", str(meta)], check=True)
+
+
+def check_encryption() -> None:
+    DISK_KEY.touch(0o600)
+    DISK_KEY.write_text(bytes(range(32)).hex())
+    report("fscrypt", scrubs_and_probes_reach_the_device)
+    report("luks", luks_is_verified)
+    os.sync()
 
 
 def check_several_mounts(kind: str) -> None:
@@ -166,6 +218,8 @@ if __name__ == "__main__":
         first_boot()
     elif sys.argv[1] == "second":
         report("get", get_objects)
+    elif sys.argv[1] == "encryption":
+        check_encryption()
     elif sys.argv[1] == "search":
         report("search", search)
     elif sys.argv[1] == "writeback":

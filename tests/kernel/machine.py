@@ -1,7 +1,7 @@
-"""An emulated machine with Debian 12's Linux 6.1, one disk and no network.
+"""An emulated machine with Debian 12's Linux 6.1, two disks and no network.
 
 The kernel package is unpacked, never installed.
-The root filesystem is an initramfs with busybox, Python, holdfast, the kernel search and guest.py.
+The root filesystem is an initramfs with busybox, cryptsetup, Python, holdfast, the kernel search and guest.py.
 """
 import json
 import os
@@ -15,8 +15,10 @@ from kernel_search import Programs
 HERE = Path(__file__).resolve().parent
 PYTHON = "/usr/bin/python3"
 PYTHONPATH = f"{HERE}:{HERE.parent / 'e2e'}"
-TOOLS = ("apt-get", "qemu-system-x86_64", "busybox", "strip", PYTHON)
-MODULES = ("fuse", "ecb", "cbc", "cts", "xts", "sha512_generic")
+CRYPTSETUP = "/sbin/cryptsetup"
+TOOLS = ("apt-get", "qemu-system-x86_64", "busybox", "strip", CRYPTSETUP, PYTHON)
+# They are loaded in this order.
+MODULES = ("fuse", "ecb", "cbc", "cts", "xts", "sha512_generic", "dm-mod", "dm-crypt")
 
 INIT = """#!/bin/busybox sh
 /bin/busybox --install -s /bin
@@ -65,12 +67,13 @@ class Machine:
         output("dpkg-deb", "--extract", next(work.glob("*.deb")), work / "kernel")
         self.build_initramfs(programs)
         output("/sbin/mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-O", "encrypt", work / "disk", "512M")
+        output("truncate", "--size", "512M", work / "blank")
 
     def build_initramfs(self, ours: Programs) -> None:
         root = self.work / "root"
         for name in ("bin", "dev", "disk", "mnt", "modules", "proc", "sys"):
             (root / name).mkdir(parents=True)
-        files = ["/bin/busybox", PYTHON, *python_files()]
+        files = ["/bin/busybox", CRYPTSETUP, PYTHON, *python_files()]
         programs = [ours.holdfast, ours.races, *(f for f in files if not f.endswith((".py", ".pyc")))]
         for file in {*files, *libraries(programs)}:
             copy = root / file.lstrip("/")
@@ -80,7 +83,7 @@ class Machine:
             output("strip", "-o", root / "bin" / name, program)
         for module in (self.work / "kernel").rglob("*.ko"):
             if module.stem in MODULES:
-                shutil.copy(module, root / "modules")
+                shutil.copy(module, root / "modules" / f"{MODULES.index(module.stem):02}.ko")
         (root / "init").write_text(INIT.format(path=PYTHONPATH, python=PYTHON))
         (root / "init").chmod(0o755)
         output("sh", "-c", "find . | busybox cpio -o -H newc -R 0:0 > ../initramfs", cwd=root)
@@ -94,6 +97,7 @@ class Machine:
             "-kernel", next(self.work.glob("kernel/boot/vmlinuz-*")), "-initrd", "initramfs",
             "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests phase={phase} {variables}",
             "-drive", "file=disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=disk",
+            "-drive", "file=blank,format=raw,if=none,id=blank,cache=unsafe", "-device", "nvme-ns,drive=blank,nsid=2,shared=off",
             "-serial", "file:console", "-serial", "file:results",
         ]
         try:

@@ -81,6 +81,12 @@ def test_fresh_seeds_of_the_search_on_linux_6_1(machine):
     require(machine.boot("search", f"seed={first_seed()} seconds=300"), "search")
 
 
+def test_a_disk_key_and_luks_on_linux_6_1(machine):
+    found = machine.boot("encryption")
+    require(found, "fscrypt")
+    require(found, "luks")
+
+
 def test_syncfs_is_refused_on_linux_6_1(results):
     require(results, "syncfs")
 
