@@ -15,11 +15,12 @@ needs_fscrypt = pytest.mark.skipif(not Path("/sys/fs/ext4/features/encryption").
 
 
 class Disk:
-    def __init__(self, work, name, features, options):
-        self.image, self.point, self.options = Path(work, f"{name}.image"), Path(work, name), options
+    def __init__(self, work, name, features, options, device):
+        self.image, self.point, self.options = device or Path(work, f"{name}.image"), Path(work, name), options
         self.dir = self.point / "holdfast"
-        with open(self.image, "wb") as image:
-            image.truncate(300 << 20)
+        if not device:
+            with open(self.image, "wb") as image:
+                image.truncate(300 << 20)
         run("mkfs.ext4", "-q", "-F", "-b", 4096, "-m", 0, "-O", features, "-E", f"root_owner={NOBODY}:{NOBODY}", self.image)
         self.point.mkdir()
         self.mount()
@@ -87,8 +88,8 @@ class Rack(contextlib.ExitStack):
         os.chown(path, NOBODY, NOBODY)
         return path
 
-    def disk(self, features="encrypt", options="loop"):
-        self.disks.append(Disk(self.work, f"disk{len(self.disks)}", features, options))
+    def disk(self, features="encrypt", options="defaults", device=None):
+        self.disks.append(Disk(self.work, f"disk{len(self.disks)}", features, options, device))
         return self.disks[-1]
 
     def node(self, dirs, *options):

@@ -1,6 +1,7 @@
 """--disk-key-file: what a stolen disk shows, and what a wrong or missing key does. A remount locks a disk."""
 import contextlib
 import itertools
+import mmap
 import os
 import random
 import shutil
@@ -12,12 +13,20 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
+import etcd_servers
 import test_power_cut as power
+import test_store
 from cluster import HOLDFAST, Cluster, run, wait_for
 from encrypted_disks import ATTRIBUTE, NOBODY, Rack, needs_fscrypt
+from kernel_cases import opened
 from loopback import Site, address, cli, status_when, voters
 from s3_access import client, command
+from s3_servers import Moto
+from test_faulty_devices import FaultyDisk
 from test_s3_encryption import encrypt
+from test_setup import START, installed
+from test_store_recovery import Source, contents
+from tiers import serial_devices
 
 pytestmark = [pytest.mark.root, needs_fscrypt]
 full = pytest.mark.full
@@ -227,6 +236,183 @@ def test_a_key_change_names_the_absent_disk_that_still_needs_the_old_key(rack):
 
 
 @full
+def test_a_directory_below_an_encrypted_one_checks_and_changes_the_key_of_its_parent(rack):
+    disk, new = rack.disk(), rack.new_key("new.key")
+    dirs = [disk.dir / "nested/data"]
+    node, changed = rack.node(dirs, "--disk-key-file", rack.key), rack.node(dirs, "--disk-key-file", new)
+    node.offline("disk", "encrypt", disk.dir, "--disk-key-file", rack.key)
+    plant(node.start())
+    node.stop()
+    changing = rack.node(dirs, "--disk-key-file", new, "--disk-old-key-file", rack.key).start()
+    assert "opens every directory" in changing.output
+    changing.stop()
+    disk.lock()
+    check(changed.start())
+    changed.stop()
+    assert "another key" in node.refusal()
+
+
+@full
+def test_a_copy_that_has_destroyed_the_key_of_its_target_is_reported_before_a_reboot(rack):
+    old, new = rack.disk(), rack.disk()
+    node = rack.encrypted([old]).start()
+    plant(node)
+    node.stop()
+    node.offline("disk", "encrypt", new.dir, "--disk-key-file", rack.key)
+    run("cp", "-a", f"{old.dir}/.", new.dir)
+    shutil.rmtree(old.dir)
+    moved = rack.encrypted([new])
+    assert "of another directory" in moved.refusal()
+    os.removexattr(new.dir, ATTRIBUTE)
+    assert any("after a reboot" in text for text in moved.start().conditions("DiskKeyAtRisk"))
+    moved.stop()
+
+    node.offline("disk", "encrypt", old.dir, "--disk-key-file", rack.key)
+    run("cp", "-a", "--no-preserve=xattr", f"{new.dir}/.", old.dir)
+    rack.lock()
+    check(node.start())
+
+
+@full
+def test_a_disk_that_was_added_while_the_named_one_was_away_needs_its_key(rack):
+    disks = [rack.disk() for _ in range(4)]
+    node = rack.node([disk.dir for disk in disks[:3]], "--code", "1+1").start()
+    node.stop()
+    disks[2].unmount()
+    node.options += ["--disk-key-file", rack.key]
+    command(node.start(), "disk", "add", disks[3].dir)
+    node.stop()
+    disks[2].mount()
+    rack.lock()
+    assert f"{disks[3].dir} is encrypted; pass its key" in rack.node([disks[2].dir]).refusal()
+
+
+@pytest.fixture
+def faulty(work):
+    with contextlib.closing(FaultyDisk(work, 0)) as disk:
+        yield disk
+
+
+@full
+@serial_devices
+@pytest.mark.parametrize("is_networked", [False, True])
+def test_a_disk_that_answers_late_waits_for_its_key_and_is_not_rebuilt(faulty, rack, is_networked):
+    """The late disk has missed a key change. Another disk is absent, and shows when a rebuild is due."""
+    disks = [*(rack.disk() for _ in range(4)), rack.disk(device=faulty.device)]
+    absent, late = disks[3:]
+    flags = ["--code", "1+2", *(["--init", "--listen", address("a")] if is_networked else [])]
+    node = rack.encrypted(disks, *flags).start()
+    plant(node)
+    node.stop()
+    new = ["--disk-key-file", rack.new_key("new.key"), *flags]
+    changing, changed = rack.node(node.dirs[:1], *new, "--disk-old-key-file", rack.key), rack.node(node.dirs[:1], *new)
+
+    def start_before_the_disk_answers(node):
+        late.lock()
+        faulty.order("hang")
+        try:
+            assert f"{late.dir} does not answer" in node.start().output
+        finally:
+            faulty.order("unhang")
+
+    start_before_the_disk_answers(changing)
+    wait_for("the late disk", lambda: states(changing) == ["up"] * 5)
+    assert f"may still need it: {late.dir}" in changing.output
+    changing.stop()
+
+    before = rack.snapshot()[4]
+    absent.unmount()
+    start_before_the_disk_answers(changed)
+    assert "osd.4 is encrypted" in wait_for("the condition", lambda: changed.conditions("OsdLocked"))[0]
+    assert f"{late.dir} was encrypted with another key" in changed.conditions("DiskKeyAtRisk")[0]
+    if is_networked:
+        cli(changed, "cluster", "set", "--rebuild-after", "1s")
+        wait_for("the rebuild of the absent disk", lambda: "osd.3 is out:" in changed.output and "osd.3 is lost (" in changed.output)
+    for arguments in ["replace", 4, "--yes"], ["add", late.dir]:
+        assert "another key" in command(changed, "disk", *arguments, check=False).stderr
+    check(changed)
+    changed.stop()
+    assert "osd.4 is out:" not in changed.output and "osd.4 is lost (" not in changed.output and rack.snapshot()[4] == before
+    check(changing.start())
+    wait_for("the disk with its key", lambda: states(changing)[4] == "up")
+
+
+@full
+@pytest.mark.parametrize("has_store", [False, True])
+def test_a_node_on_etcd_encrypts_its_directory_and_says_what_is_not_covered(rack, has_store):
+    disk = rack.disk()
+    with etcd_servers.Site(rack.work) as site:
+        site.start_etcd()
+        if has_store:
+            site.start_store()
+        keys = rack.key, rack.new_key("wrong.key")
+        node, wrong = (site.process("--disk-key-file", key, dirs=[disk.dir], osds=1, mount=False) for key in keys)
+        markers = plant(node.start())
+        assert "does not cover etcd" in node.output and verified(node) == {str(disk.dir)}
+        node.stop()
+        assert disk.reveals(markers) == set()
+        before = rack.snapshot()
+        assert "another key" in etcd_servers.refusal(wrong) and rack.snapshot() == before
+        check(node.start())
+
+
+@full
+def test_a_recovery_from_a_store_fills_an_encrypted_directory_and_never_a_locked_one(rack):
+    first, second = rack.disk(), rack.disk()
+    flags = ["--store-key-file", rack.new_key("store.key"), "--disk-key-file"]
+    with Moto(rack.work) as moto, test_store.Site(moto, rack.work) as site:
+        target = site.process(*flags, rack.key, dirs=[first.dir], mount=False).start()
+        source = Source(site, target)
+        source.replicate(target)
+        markers = {"telltale", target.keys[1]}
+        target.stop()
+        assert first.reveals(markers) == set()
+        other, before = rack.new_key("other.key"), rack.snapshot()
+        assert "another key" in etcd_servers.refusal(site.process(*flags, other, "--recover", dirs=[first.dir], mount=False))
+        assert rack.snapshot() == before
+        new = site.process(*flags, other, "--recover", dirs=[second.dir], mount=False).start()
+        new.stop()
+        assert "back it up" in new.output and second.reveals(markers) == set()
+        assert contents(new.start()) == source.states[-1]
+
+
+@full
+def test_init_and_join_check_that_the_service_reads_the_key_and_store_its_path(lab):
+    machines = installed(lab, "ab")
+    key, remount = "/etc/holdfast/disk.key", "umount /mnt/disk1; mount -o loop image /mnt/disk1"
+    for name, verb in ("a", "init --listen 10.0.0.1"), ("b", "join 10.0.0.1 --listen 10.0.0.2 --token-file ../../a/home/node.token"):
+        machines(name, f"mkfs.ext4 -q -b 4096 -O encrypt image 300M; {remount}")
+        machines(name, f"mkdir -p /etc/holdfast; (umask 077; openssl rand -hex 32 > {key})")
+        setup = f"holdfast {verb} /mnt/disk1/holdfast --disk-key-file {key}"
+        assert f"chown holdfast {key}" in machines(name, f"if {setup}; then exit 1; fi; test ! -e /mnt/disk1/holdfast")
+        assert "back it up" in machines(name, f"chown holdfast {key}; {setup}")
+        machines(name, f"{remount}; {START}; holdfast token create > node.token")
+    assert machines("b", "holdfast status").count("/mnt/disk1/holdfast is verified (fscrypt)") == 2
+
+
+@full
+def test_small_reads_transfer_as_many_bytes_as_on_a_plain_disk(rack):
+    reads, sectors = 10_000, []
+    data = os.urandom(reads * 8192)
+    for flags in [], ["--disk-key-file", str(rack.key)]:
+        disk = rack.disk()
+        node = Cluster(rack.work, osds=1, dirs=[disk.dir], options=["--memory", "64M", *flags])
+        rack.nodes.append(node.start())
+        if any(found.get("buffered") for found in node.status().get("encryption", [])):
+            pytest.skip("the kernel has no direct I/O for encrypted files")
+        node.s3().put_object(Bucket="home", Key="file", Body=data)
+        node.restart()
+        with opened(node.path("file"), os.O_RDONLY | os.O_DIRECT) as fd, mmap.mmap(-1, 4096) as block:
+            before = disk.sectors_read()
+            for offset in random.Random(1).sample(range(0, len(data), 8192), reads):
+                assert os.preadv(fd, [block], offset) == 4096 and block[:] == data[offset:offset + 4096]
+            sectors.append(disk.sectors_read() - before)
+        node.stop()
+    print(f"sectors read, plain and encrypted: {sectors}")
+    assert sectors[0] >= reads * 8 and sectors[1] == pytest.approx(sectors[0], rel=0.02)
+
+
+@full
 def test_status_warns_of_plain_directories_and_of_a_key_beside_its_data(rack):
     plain, added = rack.disk(), rack.disk()
     rack.node([plain.dir]).start().stop()
@@ -370,7 +556,7 @@ def test_a_stopped_directory_is_converted_by_a_copy(rack):
     new = disk.point / "holdfast.new"
     assert "is not empty" in node.offline("disk", "encrypt", disk.dir, "--disk-key-file", rack.key, check=False).stderr
     node.offline("disk", "encrypt", new, "--disk-key-file", rack.key)
-    run("cp", "-a", f"{disk.dir}/.", new)
+    run("cp", "-a", "--no-preserve=xattr", f"{disk.dir}/.", new)
     disk.dir.rename(disk.point / "holdfast.plain")
     new.rename(disk.dir)
     rack.lock()

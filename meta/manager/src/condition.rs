@@ -50,6 +50,7 @@ conditions! {
     Degraded UnusedOsdLost(osd: OsdId, why: String) "{osd} is lost, and no stored data needs it: {why}; next step: `holdfast disk remove {osd}`, or replace it"
         or "{osd} is lost, and nothing that is stored needs it: {why}";
     Degraded OsdOffline(osd: OsdId) "{osd} is offline; next step: `holdfast disk online {osd}`, or replace it";
+    Degraded OsdLocked(osd: OsdId) "{osd} is encrypted and locked; next step: restart its node with the right --disk-key-file";
     Degraded OsdRebuilding(osd: OsdId, why: String) "{osd} is rebuilding: {why}" or "{osd} is not whole yet: {why}";
     Degraded OsdDamaged(osd: OsdId, why: String) "{osd} is damaged: {why}";
     Degraded OsdsHang(osds: String, seconds: u64, code: Code)

@@ -37,7 +37,7 @@ pub use host_rebuild::HostRebuild;
 pub use manager::{Config, Deps, Manager};
 pub use members::{find_node, founding_map, label};
 pub use offline::{REPAIR_WAIT, obstacle_for_unsynced_writes};
-pub use policy::{Health, Outage};
+pub use policy::{Health, OSD_LOCKED, Outage};
 pub use protocol::{
     Admission, Answer, Change, Error, Heartbeat, Join, Member, NewScopedToken, OsdReport, Request, Result, is_twin_refusal, twin_refusal,
 };

@@ -3,7 +3,7 @@
 //! Silence is counted in the manager's ticks, so a stall of the leader itself marks nobody down. A new leader starts every count at zero.
 
 use crate::members::is_replaced;
-use crate::policy::Outage;
+use crate::policy::{OSD_LOCKED, Outage};
 use crate::protocol::{Heartbeat, OsdReport};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
@@ -53,7 +53,12 @@ impl Liveness {
             self.nodes.entry(*id).or_default().silence += elapsed;
         }
         let unavailable = map.osds.iter().filter(|(_, osd)| osd.health != OsdHealth::Up && osd.state != OsdState::Reserved);
-        self.outages = unavailable.map(|(id, _)| (*id, self.outages.get(id).copied().unwrap_or_default() + elapsed)).collect();
+        let missing = unavailable.filter(|(id, osd)| !self.is_locked(osd.node, **id));
+        self.outages = missing.map(|(id, _)| (*id, self.outages.get(id).copied().unwrap_or_default() + elapsed)).collect();
+    }
+
+    fn is_locked(&self, node: NodeId, osd: OsdId) -> bool {
+        self.current(node).and(self.report(node, osd)).is_some_and(|report| report.failure.as_deref() == Some(OSD_LOCKED))
     }
 
     /// The number of heartbeats from the node in this term.

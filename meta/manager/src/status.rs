@@ -4,7 +4,7 @@ use crate::census::Availability;
 use crate::condition::{Condition, Severity, Verdict};
 use crate::manager::Manager;
 use crate::members::{is_replaced, label};
-use crate::policy::Health;
+use crate::policy::{Health, OSD_LOCKED};
 use crate::protocol::OsdReport;
 use crate::risk::{Evidence, data_risks};
 use holdfast_objstore_client::{Site, tolerance};
@@ -228,6 +228,7 @@ impl Manager {
                     (shown.state, shown.why) = ("down".into(), Some("it does not answer the leader".into()));
                     status.add(Condition::OsdUnreachable(*id, shown.host.clone()));
                 }
+                "lost" if shown.why.as_deref() == Some(OSD_LOCKED) => status.add(Condition::OsdLocked(*id)),
                 "offline" => status.add(Condition::OsdOffline(*id)),
                 "unknown" => status.add(Condition::OsdUnreported(*id, shown.host.clone())),
                 "failed" | "lost" => status.add(Condition::OsdOutOfService(*id, shown.host.clone(), shown.why.clone().unwrap_or_default())),

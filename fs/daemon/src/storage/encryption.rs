@@ -31,6 +31,11 @@ use wrapped::{Unusable, WrappedKey};
 /// Pairs of a directory and its attribute in hex.
 const COPIES: &str = "disk.keys";
 const CONVERT: &str = "add an encrypted disk, then drain and remove this one";
+// A copy with attributes can destroy the only wrapped key. The directory then works until its filesystem is unmounted.
+const OVERWRITTEN: &str = "has the attribute user.holdfast.key of another directory, so no key file opens it after a reboot; \
+    copy its files into a new directory from `holdfast disk encrypt`, with `cp -a --no-preserve=xattr`";
+const KEYLESS: &str = "is encrypted without a usable attribute user.holdfast.key, so no key file opens it after a reboot; \
+    unless another tool unlocks it, copy its files into a new directory from `holdfast disk encrypt`";
 
 pub struct Encryption {
     keys: KeyFiles,
@@ -122,8 +127,15 @@ impl Encryption {
         }
     }
 
+    /// Opens a directory that has answered after the startup. A wrong key causes a warning, even if the directory is still unlocked.
+    pub(crate) fn stays_locked(&self, path: &Path) -> bool {
+        let Err(Refusal::Key(why)) = self.open(path) else { return false };
+        self.set_warning(path, Some(Condition::DiskKeyAtRisk(why)));
+        fscrypt::is_locked(path)
+    }
+
     fn open_encrypted(&self, path: &Path) -> Result<Found, Refusal> {
-        let Ok(dir) = fscrypt::open_directory(path) else { return Ok(Found::Nothing) };
+        let Ok(dir) = fscrypt::open_directory(&directory::key_holder(path)) else { return Ok(Found::Nothing) };
         let Ok(policy) = fscrypt::policy(&dir) else { return Err(Refusal::Damaged(path.into())) };
         let refusal = |why: &str| Refusal::Key(format!("{} {why}", path.display()));
         let is_locked = fscrypt::is_locked(path);
@@ -132,7 +144,11 @@ impl Encryption {
             Err(Unusable::Newer) => return Err(refusal("was encrypted by a newer Holdfast; upgrade")),
             attribute => match self.find_copy(path, policy) {
                 Some(copy) => copy,
-                None if !is_locked => return Ok(Found::Foreign),
+                None if !is_locked && attribute.is_ok() => return Err(refusal(OVERWRITTEN)),
+                None if !is_locked => {
+                    self.set_warning(path, self.is_wanted().then(|| Condition::DiskKeyAtRisk(format!("{} {KEYLESS}", path.display()))));
+                    return Ok(Found::Foreign);
+                }
                 None if attribute == Err(Unusable::Missing) => {
                     return Err(refusal(
                         "is encrypted and locked, and has no attribute user.holdfast.key; unlock it with the tool that encrypted it",

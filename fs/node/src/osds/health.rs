@@ -1,7 +1,7 @@
 //! The health of local OSDs, and the verdict of a single process, which has no manager to give one.
 
 use super::{OsdAuthority, OsdTable, Single};
-use crate::{Condition, Evidence, HostOsd, data_risks, data_tolerance, survival_of_new};
+use crate::{Condition, Evidence, HostOsd, OSD_LOCKED, data_risks, data_tolerance, survival_of_new};
 use holdfast_objstore_client::Site;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::meta::Bucket;
@@ -16,6 +16,7 @@ pub const STANDS: Duration = Duration::from_secs(3);
 pub fn losses(osds: &OsdTable, authority: &dyn OsdAuthority, is_needed: impl Fn(OsdId) -> bool) -> Vec<(OsdId, Condition)> {
     let loss = |o: &Arc<OsdState>| match (o.failure(), authority.damage(o)) {
         _ if o.is_offline() => Some(Condition::OsdOffline(o.id)),
+        (Some(why), _) if why == OSD_LOCKED => Some(Condition::OsdLocked(o.id)),
         (Some(why), _) if !is_needed(o.id) => Some(Condition::UnusedOsdLost(o.id, why)),
         (Some(why), _) => Some(Condition::OsdLost(o.id, why)),
         (None, Some(what)) if o.rebuilding() => Some(Condition::OsdRebuilding(o.id, what)),
@@ -40,7 +41,7 @@ impl Single {
         // One that no stripe names any more takes nothing from any.
         let is_unused = |id: OsdId| {
             losses.iter().filter(|(osd, _)| *osd == id).any(|(_, loss)| match loss {
-                Condition::OsdOffline(_) => !self.background.repair.may_name(id),
+                Condition::OsdOffline(_) | Condition::OsdLocked(_) => !self.background.repair.may_name(id),
                 loss => matches!(loss, Condition::UnusedOsdLost(..)),
             })
         };

@@ -2,9 +2,10 @@
 //!
 //! An OSD that fails while it serves is lost at once: it gets no new shards, and repair rebuilds its shards elsewhere.
 //! One that startup did not find may still be brought back, so it gets some time. An offline one gets the time that the operator chose.
+//! A locked one waits for its key without limit.
 
 use super::{OsdAuthority, OsdTable};
-use crate::Outage;
+use crate::{OSD_LOCKED, Outage};
 use holdfast_objstore_client::HANGS;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::OsdId;
@@ -53,6 +54,6 @@ impl LossWatch {
             return !state.leaving();
         }
         let outage = if state.was_open() { Outage::Permanent } else { Outage::Missing(since.elapsed()) };
-        outage.is_out(settings)
+        outage.is_out(settings) && state.failure().as_deref() != Some(OSD_LOCKED)
     }
 }

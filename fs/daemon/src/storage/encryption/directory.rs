@@ -10,7 +10,7 @@ use std::ffi::CStr;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const ATTRIBUTE: &CStr = c"user.holdfast.key";
@@ -19,6 +19,13 @@ const ATTRIBUTE_BYTES_MAX: usize = 1024;
 /// Another process holds the lock for two syncs.
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_PAUSE: Duration = Duration::from_millis(100);
+
+/// The directory whose attribute opens `path`. A directory inherits the policy of its parent, but not the attribute.
+pub fn key_holder(path: &Path) -> PathBuf {
+    let policy = |at: &Path| fscrypt::policy(&fscrypt::open_directory(at).ok()?).ok();
+    let (Ok(real), own @ Some(Policy::V2(_))) = (path.canonicalize(), policy(path)) else { return path.into() };
+    real.ancestors().take_while(|at| policy(at) == own).last().unwrap_or(path).into()
+}
 
 pub fn attribute(dir: &File) -> Result<WrappedKey, Unusable> {
     let mut value = [0; ATTRIBUTE_BYTES_MAX];
@@ -99,6 +106,7 @@ pub fn encrypt(path: &Path, key_file: &WrappingKey) -> anyhow::Result<()> {
 
 /// Repairs the attribute, or replaces it after a change of the key file.
 pub fn store_key(path: &Path, key: &WrappedKey) -> anyhow::Result<()> {
+    let path = &key_holder(path);
     let dir = fscrypt::open_directory(path)?;
     if attribute(&dir).as_ref() == Ok(key) {
         return Ok(());

@@ -21,7 +21,7 @@ impl Encryption {
         let named: Vec<PathBuf> = named.iter().map(|dir| layout::absolute(dir)).collect::<anyhow::Result<_>>()?;
         self.state.lock().failed.clear();
         let examined = self.examine_all(disk, &named);
-        let known = layout::newest(&Vec::from_iter(named.iter().map(|dir| examined.get(dir)?.file.clone())));
+        let known = newest_file(&named, &examined);
         let placed = BTreeSet::from_iter(named.iter().filter_map(|dir| Some(examined.get(dir)?.file.as_ref()?.index)));
         let mut found = Vec::new();
         for (dir, Examined { outcome, file, holds_key_file }) in examined {
@@ -109,11 +109,13 @@ impl Encryption {
         }
         if keys.old.is_some() {
             let state = self.state.lock();
-            let is_used = |index: usize| layout.is_on_devices() || layout.places.iter().any(|place| place.dir == index);
+            let is_used = |index: usize| !layout.is_idle(index) || layout.places.iter().any(|place| place.dir == index);
             let was_encrypted = |dir: &PathBuf| state.encrypted.contains_key(dir) || state.copies.iter().any(|(path, _)| path == dir);
             let dirs = layout.dirs.iter().enumerate().filter(|(index, dir)| is_used(*index) && was_encrypted(dir)).map(|(_, dir)| dir);
             let left = dirs.filter(|dir| !renewed.iter().any(|(path, is_renewed)| path == *dir && *is_renewed));
-            let left = Vec::from_iter(left.map(|dir| dir.display().to_string()));
+            let has_new_key = |dir: &PathBuf| state.encrypted.get(dir).is_none_or(|key| key.open(&keys.current).is_some());
+            let backups = backups.iter().filter(|dir| !matches!(protected[..], [(_, Ok(()))]) || !has_new_key(dir));
+            let left = Vec::from_iter(left.chain(backups).map(|dir| dir.display().to_string()));
             lines.push(if left.is_empty() {
                 format!("disk key: {file} opens every directory; back it up, and remove --disk-old-key-file")
             } else {
@@ -125,6 +127,14 @@ impl Encryption {
         }
         lines
     }
+}
+
+/// The named directories may have been away while disks were added, so the node's other directories count too.
+fn newest_file(named: &[PathBuf], examined: &BTreeMap<PathBuf, Examined>) -> Option<ClusterFile> {
+    let first = layout::newest(&Vec::from_iter(named.iter().map(|dir| examined.get(dir)?.file.clone())))?;
+    let is_newer = |file: &&ClusterFile| file.cluster == first.cluster && file.node() == first.node() && file.epoch > first.epoch;
+    let newer = examined.values().filter_map(|found| found.file.as_ref()).filter(is_newer).max_by_key(|file| file.epoch).cloned();
+    newer.or(Some(first))
 }
 
 fn is_in_service(file: &ClusterFile, index: usize) -> bool {

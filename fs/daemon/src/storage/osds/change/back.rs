@@ -6,6 +6,7 @@
 use super::{STOPPING, answers};
 use crate::storage::osds::{OsdManager, OsdState};
 use anyhow::{Context, ensure};
+use holdfast_fs_node::OSD_LOCKED;
 use holdfast_fs_node::osds::steps;
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_host::opening::Late;
@@ -49,6 +50,10 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
         let Some(manager) = manager.upgrade() else { return };
         let (set, _one) = (&manager.osds, manager.osds.change.lock().await);
         let state = set.get(id).filter(|s| s.is_late() && s.path == path);
+        let is_locked = match &state {
+            Some(state) => manager.lacks_key(state).await,
+            None => false,
+        };
         let why = match (&state, opened) {
             (Some(state), Ok(opened)) => {
                 let osd = opened.osd.clone();
@@ -64,6 +69,7 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
                     }
                 }
             }
+            (Some(_), Err(_)) if is_locked => Some(OSD_LOCKED.into()),
             (Some(_), Err(why)) => Some(why),
             // Another has its place by now.
             (None, opened) => {
@@ -88,6 +94,14 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
 }
 
 impl OsdManager {
+    /// The startup could not check the key of a directory that did not answer.
+    async fn lacks_key(&self, state: &OsdState) -> bool {
+        let layout = self.osds.layout();
+        let Some(place) = layout.place(state.id).filter(|place| place.device.is_none()) else { return false };
+        let (encryption, dir) = (self.osds.encryption.clone(), layout.dirs[place.dir].clone());
+        answers::in_time(&state.path, move || encryption.stays_locked(&dir)).await.unwrap_or(false)
+    }
+
     async fn reopen(&self, state: &OsdState) -> anyhow::Result<()> {
         let (set, id) = (&self.osds, state.id);
         match is_block_device(&state.path) {
