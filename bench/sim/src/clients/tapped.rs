@@ -95,6 +95,7 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn lookup_with_map(dir: InodeId, name: Name) -> (Looked, Option<Prefetched>);
         Delegation: fn flush(ino: InodeId) -> ();
         Delegation: fn opened(ino: InodeId) -> ();
+        Command: fn finish_file(ino: InodeId, number: u64) -> ();
     }
 
     as_they_are! {
