@@ -98,7 +98,8 @@ async fn a_slow_domain_is_left_behind_when_every_stripe_has_its_quorum() {
     rig.home(&meta, 4).state.lock().flush_takes = Duration::from_secs(30);
     let begun = Instant::now();
     let flushed = rig.cluster.flush(vec![meta]).await.unwrap();
-    assert_eq!(begun.elapsed().as_secs(), 30, "two slow ones are one too many");
+    // The quorum takes 30 s. The last OSD then gets the longest grace period, one second.
+    assert_eq!(begun.elapsed().as_secs(), 31, "two slow ones are one too many");
     assert_eq!(flushed[0].missing, 1 << 3);
 }
 
