@@ -1,3 +1,5 @@
+//! Tests of the order in which the scheduler sends requests to a device.
+
 use super::policy::{BULK_WEIGHT, RUN_BYTES};
 use super::*;
 use Direction::{Read, Write};
