@@ -283,7 +283,7 @@ impl Kernel {
             Some(own) => st.kernel.attrs.record_own(own),
             None => st.kernel.attrs.observe(committed),
         }
-        st.kernel.links.report(st.attr.as_ref().unwrap_or(committed).nlink, &self.removals);
+        st.kernel.links.report(st.attr.as_ref().unwrap_or(committed), &self.removals);
         st.namespace.report_flags(st.attr.as_ref().unwrap_or(committed).flags);
         // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
         let current = st.attr.is_some() && (!contended || (st.kernel.in_kernel && st.kernel.invalidations.is_empty()));

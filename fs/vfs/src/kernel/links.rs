@@ -8,7 +8,7 @@ use crate::inode::{Inode, State};
 use crate::kernel::Kernel;
 use bytes::Bytes;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::Kind;
+use holdfast_objstore_proto::meta::{Attr, Kind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -16,6 +16,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 pub(super) struct Links {
     /// The count that the kernel has once it has finished its removals, or 0 if that is unknown.
     stored: u32,
+    /// The highest change counter in any reply.
+    change: u64,
     removals: u32,
     unconfirmed: Option<Box<Removal>>,
 }
@@ -32,10 +34,13 @@ impl Links {
         nlink < self.stored && commands.load(Ordering::SeqCst) > 0
     }
 
-    /// A reply carries `nlink`.
-    pub fn report(&mut self, nlink: u32, commands: &AtomicUsize) {
-        if self.unconfirmed.is_none() && !self.may_be_early(nlink, commands) {
-            self.stored = nlink;
+    /// A reply carries `attr`.
+    pub fn report(&mut self, attr: &Attr, commands: &AtomicUsize) {
+        // The kernel discards a reply that the reply to link(2) has overtaken, and keeps the higher count.
+        let is_overtaken = attr.change < self.change && attr.nlink < self.stored;
+        self.change = self.change.max(attr.change);
+        if self.unconfirmed.is_none() && !is_overtaken && !self.may_be_early(attr.nlink, commands) {
+            self.stored = attr.nlink;
         }
     }
 }

@@ -57,6 +57,10 @@ impl Vfs {
         if self.tables.notify.is_refresher(caller.pid) {
             let mut reply = self.names.attr_reply(&inode, &attr);
             inode.state.lock().size_before_writes().apply(&mut reply.attr, &mut reply.attr_valid);
+            // The kernel must store this reply, so the count includes the link that it may still subtract.
+            if reply.attr.nlink == 1 && self.kernel.may_lower_links(&inode, 1) {
+                (reply.attr.nlink, reply.attr_valid) = (2, std::time::Duration::ZERO);
+            }
             return Ok(reply);
         }
         let limit = self.kernel.size_limit(&inode, size, caller.pid, handle.is_none()).await;
