@@ -140,18 +140,18 @@ pub fn append_once(file: &File, data: &[u8]) -> Result<()> {
     whole(checked(unsafe { libc::pwritev2(file.as_raw_fd(), &part, 1, 0, libc::RWF_APPEND) } as i64)?, data.len())
 }
 
-/// Calls fcntl(2) about an exclusive lock on the whole file, and returns the lock's type afterwards.
-fn record_lock(file: &File, command: i32) -> Result<i32> {
+/// Calls fcntl(2) about a lock of this type on the whole file, and returns the lock's type afterwards.
+fn record_lock(file: &File, command: i32, kind: i32) -> Result<i32> {
     // SAFETY: the structure consists of integers.
     let mut lock: libc::flock = unsafe { std::mem::zeroed() };
-    lock.l_type = libc::F_WRLCK as i16;
+    lock.l_type = kind as i16;
     // SAFETY: `lock` outlives the call.
     checked(unsafe { libc::fcntl(file.as_raw_fd(), command, &mut lock) })?;
     Ok(lock.l_type.into())
 }
 
 pub fn has_conflicting_ofd_lock(file: &File) -> Result<bool> {
-    Ok(record_lock(file, libc::F_OFD_GETLK)? != libc::F_UNLCK)
+    Ok(record_lock(file, libc::F_OFD_GETLK, libc::F_WRLCK)? != libc::F_UNLCK)
 }
 
 /// Takes an exclusive flock or OFD lock. False if it would have to wait.
@@ -160,10 +160,14 @@ pub fn lock(file: &File, is_flock: bool, waits: bool) -> Result<bool> {
         // SAFETY: the call takes only integers.
         checked(unsafe { libc::flock(file.as_raw_fd(), if waits { libc::LOCK_EX } else { libc::LOCK_EX | libc::LOCK_NB }) }).map(drop)
     } else {
-        record_lock(file, if waits { libc::F_OFD_SETLKW } else { libc::F_OFD_SETLK }).map(drop)
+        record_lock(file, if waits { libc::F_OFD_SETLKW } else { libc::F_OFD_SETLK }, libc::F_WRLCK).map(drop)
     };
     match result {
         Err(error) if error.kind() == ErrorKind::WouldBlock && !waits => Ok(false),
         result => result.map(|()| true),
     }
+}
+
+pub fn unlock(file: &File, is_flock: bool) -> Result<()> {
+    if is_flock { file.unlock() } else { record_lock(file, libc::F_OFD_SETLK, libc::F_UNLCK).map(drop) }
 }

@@ -30,6 +30,8 @@ pub struct Metrics {
     pub glimpses: Counter,
     pub claims: Counter,
     pub handovers: Counter,
+    pub lock_delegations: Counter,
+    pub lock_recalls: Counter,
     /// Sessions ended against their will.
     pub evictions: Counter,
     /// Folds of the overlay into the durable state.
@@ -116,6 +118,8 @@ impl Metrics {
         r.register("glimpses", "writers asked for their changes without a recall", self.glimpses.clone());
         r.register("claims", "ranges and names granted to mounts that write together", self.claims.clone());
         r.register("lock_handovers", "mounts asked to commit because another has taken their lock", self.handovers.clone());
+        r.register("lock_delegations", "files whose locks were delegated to a mount", self.lock_delegations.clone());
+        r.register("lock_recalls", "recalls of delegated locks", self.lock_recalls.clone());
         r.register("notifications_delivered", "notifications that webhooks have acknowledged", self.notifications_delivered.clone());
         r.register("evictions", "sessions evicted", self.evictions.clone());
         r.register("checkpoints", "checkpoints of the metadata database", self.checkpoints.clone());

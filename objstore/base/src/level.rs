@@ -93,6 +93,8 @@ pub enum Feature {
     WholeLookups,
     /// A peek at a directory names the entry or the attributes that it needs.
     NarrowPeeks,
+    /// The only mount that locks a file decides its locks itself.
+    DelegatedLocks,
     /// Temporary keys that name a user of an identity provider, and the policy variable for that user.
     SignIn,
     /// Restores check rights and serve ordinary users. A tree's history records how and when each name left.
@@ -103,7 +105,7 @@ impl Feature {
     pub const fn level(self) -> FormatLevel {
         use Feature::*;
         match self {
-            NarrowPeeks => FormatLevel::V7,
+            NarrowPeeks | DelegatedLocks => FormatLevel::V7,
             DiskRecords => FormatLevel::V6,
             EventDetails | BearerTokens | NumberedPromotions | SharedVersions => FormatLevel::V7,
             LargeStripes | Reclamation | GivenUpStripes | ScanRecords | RemoteBuilds | Shares | MapParts | Topology | OutagePolicy

@@ -1,4 +1,6 @@
 //! Threads raise a counter under a lock, which they release by closing the file. A lock ends with that close on every mount.
+//!
+//! A busy file stays with the leader. Further threads therefore lock new files, which are delegated, and recall them from the next mount.
 
 use super::Workload;
 use crate::plan::Plan;
@@ -76,9 +78,37 @@ fn close_and_ask(worker: &mut Worker<'_>) -> Result {
     Ok(())
 }
 
+/// One thread uses both descriptors, so it knows the outcome of every request.
+fn delegate_and_recall(worker: &mut Worker<'_>) -> Result {
+    let run = worker.run;
+    let is_flock = run.plan.has("flock");
+    let name = format!("new{}", worker.number);
+    while worker.continues_after(2000) {
+        let holder = open(&run.path(worker.number, &name), libc::O_RDWR | libc::O_CREAT | libc::O_EXCL)?;
+        let rival = open(&run.path(worker.number + 1, &name), libc::O_RDWR)?;
+        for _ in 0..worker.rng.below(4) {
+            require!(sys::lock(&holder, is_flock, false)?, "the only user of a file is refused its lock");
+            sys::unlock(&holder, is_flock)?;
+            worker.continues_after(2000);
+        }
+        require!(sys::lock(&holder, is_flock, false)?, "the only user of a file is refused its lock");
+        if worker.rng.below(2) == 0 {
+            let is_held =
+                if worker.call("r-") == "r-query" { sys::has_conflicting_ofd_lock(&rival)? } else { !sys::lock(&rival, is_flock, false)? };
+            require!(is_held, "a held lock is free for another descriptor");
+        }
+        sys::unlock(&holder, is_flock)?;
+        require!(sys::lock(&rival, is_flock, worker.call("w-") == "w-wait")?, "a lock is refused after its unlock");
+        require!(!sys::lock(&holder, is_flock, false)?, "two descriptors hold the lock");
+        std::fs::remove_file(run.path(worker.number, &name))?;
+        run.count_check();
+    }
+    Ok(())
+}
+
 fn run(run: &Run) -> Result {
     std::fs::write(run.path(0, "counter"), [0; 8])?;
     let counter = Counter::default();
-    run.in_parallel(&[(4, &|worker| count(worker, &counter)), (2, &close_and_ask)]);
+    run.in_parallel(&[(4, &|worker| count(worker, &counter)), (2, &close_and_ask), (2, &delegate_and_recall)]);
     Ok(())
 }

@@ -148,7 +148,7 @@ actions! {
     }
     SharedWrites 10 Call "share" shared::share { file: Shared, mounts: OneOf(&[3, 5, 6, 7, 7]), calls: OneOf(&[2, 6, 30]), ends: Percent(50) }
     SharedWrites 8 Call "use" shared::use_once { mount: MOUNT, file: Shared, call: Below(shared::CALLS) }
-    Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15) }
+    Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15), earlier_ms: OneOf(&[0, 0, 1, 1100]) }
     Mappings 12 Call "store" shared::store { mount: MOUNT, file: Shared, cell: Below(16), path: Path }
     Copies 5 Call "copy" files::copy { mount: MOUNT, path: Path, to: Path, count: OneOf(&[1, 1, 9]), whole: Percent(70), kib: LargeKib }
     Copies 2 Call "punch" files::punch { mount: MOUNT, path: Path }

@@ -1,5 +1,7 @@
 //! A mount's process is replaced, also together with the leader and on a lossy network.
 
+mod delegated_locks;
+
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Mounted, World, simulate};
 use holdfast_fs_vfs::ledger::{self, Ledger};
@@ -132,6 +134,34 @@ fn restart_with_locks_and_unlinked_files(seeds: Range<u64>) {
                 assert_eq!(first_byte(&process.vfs, unlinked).await, Ok(Bytes::from_static(&[7])), "seed {seed}");
             }
             assert_eq!(lock(&process.vfs, locked, LockMode::Unlocked).await, Ok(LockReply::Done));
+            assert_eq!(waiter.await.unwrap(), Ok(LockReply::Done));
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_lock_that_only_a_delegate_knew_passes_to_the_next_process() {
+    for is_failover in [false, true] {
+        scenario(1, async |world| {
+            world.build(3, 1, Code::new(2, 1)).await?;
+            let process = Process::start(world, 0, None).await?;
+            let rival = world.mount("rival", "home").await?;
+            let locked = open(&process.vfs, "locked").await;
+            let contested = open(&rival.vfs, "locked").await;
+            assert_eq!(lock(&process.vfs, locked, LockMode::Shared).await, Ok(LockReply::Done));
+            world.network.isolate(&process.address);
+            assert_eq!(lock(&process.vfs, locked, LockMode::Exclusive).await, Ok(LockReply::Done));
+            let legacy = process.kill(world);
+            let waiting = rival.vfs.clone();
+            let waiter = tokio::spawn(async move { lock(&waiting, contested, LockMode::Shared).await });
+            if is_failover {
+                world.power_off(world.leader().await?);
+            }
+            let next = Process::start(world, 1, legacy).await?;
+            sleep(Duration::from_secs(20)).await;
+            assert!(!waiter.is_finished());
+            assert_eq!(lock(&next.vfs, locked, LockMode::Unlocked).await, Ok(LockReply::Done));
             assert_eq!(waiter.await.unwrap(), Ok(LockReply::Done));
             Ok(())
         });

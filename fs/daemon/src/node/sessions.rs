@@ -18,6 +18,8 @@ const ROWS_MAX: usize = 1000;
 /// More than any screen shows.
 const CONTENDED_MAX: usize = 100;
 const RECALL_OVERDUE: Duration = Duration::from_secs(1);
+/// The operator often asks because a mount is silent.
+const LOCK_REPORT_WAIT: Duration = Duration::from_secs(1);
 const EVICTION_WAIT: Duration = Duration::from_secs(2);
 
 call!(api::ListClientsRequest, Leader, clients, |_| Need::ReadCluster.reading());
@@ -75,6 +77,7 @@ pub(super) fn describe(node: &LocalNode, client: &ClientStatus) -> api::Client {
 call!(api::ListLocksRequest, Leader, locks, |_| Need::ReadCluster.reading());
 async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLocksReply> {
     let service = node.mode.leading()?.service.clone();
+    service.refresh_locks(LOCK_REPORT_WAIT).await;
     let ((locks, total), recalls) = (service.locks(ROWS_MAX), service.overdue_recalls(RECALL_OVERDUE));
     let (omitted, recalls) = (total - locks.len() + recalls.len().saturating_sub(ROWS_MAX), &recalls[..recalls.len().min(ROWS_MAX)]);
     let clients = BTreeMap::from_iter(service.clients().iter().map(|client| (client.session.id, describe(node, client))));

@@ -1,4 +1,5 @@
-//! flock(2) and fcntl(2) locks. The metadata service decides conflicts. This module waits, finds deadlocks and releases on close.
+//! flock(2) and fcntl(2) locks. The session decides conflicts, or asks the leader.
+//! This module waits, finds deadlocks and releases on close.
 //!
 //! FUSE does not say whether a process or an open file owns a record lock. Each close(2) names its process and ends that owner's locks.
 //! An owner that is left when the handle is released is therefore the open file.
@@ -18,7 +19,6 @@ use holdfast_meta_client::locks::{Lock, LockChange, LockOutcome, LockOwner, Lock
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -117,10 +117,6 @@ impl Drop for Waiting<'_> {
 
 fn unlock_all(owner: LockOwner) -> Lock {
     Lock::whole_file(owner, LockMode::Unlocked)
-}
-
-fn owners_of(ino: InodeId) -> RangeInclusive<LockOwner> {
-    LockOwner { ino, class: LockClass::Record, id: 0 }..=LockOwner { ino, class: LockClass::Flock, id: u64::MAX }
 }
 
 fn service(s: &Session) -> Result<&dyn Locks> {
@@ -345,7 +341,7 @@ impl Delegations {
         }
         let users = self.locks.users.lock();
         users
-            .range(owners_of(self.tables.ino_of(node)))
+            .range(LockOwner::all_of(self.tables.ino_of(node)))
             .filter(|(_, handles)| handles.contains_key(&handle))
             .map(|(owner, _)| *owner)
             .collect()
@@ -396,7 +392,7 @@ impl Delegations {
             }
             is_last
         };
-        let ended: Vec<_> = self.locks.edit_users(|users| users.extract_if(owners_of(ino), is_last).collect());
+        let ended: Vec<_> = self.locks.edit_users(|users| users.extract_if(LockOwner::all_of(ino), is_last).collect());
         let s = self.tables.current_session();
         let Ok(locks) = service(&s) else { return };
         for lower in ended.iter().map(|(owner, _)| LockChange::Lower(unlock_all(*owner))) {

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 /// By first byte.
 type Ranges = BTreeMap<u64, Lock>;
 
-#[derive(Default)]
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
 pub struct LockTable {
     owners: BTreeMap<(LockOwner, SessionId), Ranges>,
     counts: BTreeMap<SessionId, usize>,
@@ -74,6 +74,11 @@ impl LockTable {
         owners.flat_map(|((_, session), ranges)| ranges.values().map(|lock| (*session, *lock)))
     }
 
+    /// The owners that hold a lock on the file, with their sessions.
+    pub fn holders(&self, ino: InodeId) -> impl Iterator<Item = (LockOwner, SessionId)> {
+        self.owners.range(LockOwner::all_with_sessions(ino)).map(|(key, _)| *key)
+    }
+
     pub fn total(&self) -> usize {
         self.counts.values().sum()
     }
@@ -89,6 +94,14 @@ impl LockTable {
 
     pub fn raise(&mut self, session: SessionId, lock: Lock) {
         self.combine(session, lock, Ord::max);
+    }
+
+    /// Replaces the session's locks on one file. Does not check for conflicts.
+    pub fn replace(&mut self, session: SessionId, ino: InodeId, locks: &[Lock]) {
+        for (_, ranges) in self.owners.extract_if(LockOwner::all_with_sessions(ino), |(_, holder), _| *holder == session) {
+            self.counts.entry(session).and_modify(|count| *count -= ranges.len());
+        }
+        locks.iter().for_each(|lock| self.raise(session, *lock));
     }
 
     pub fn end_session(&mut self, session: SessionId) {

@@ -86,17 +86,25 @@ impl Session {
         loop {
             number += 1;
             let buffered = self.events.buffered_bytes();
-            let locks = self.lock_update(number);
             let mut files = None;
             if Instant::now() >= files_due {
                 files = self.events.files_being_written();
                 files_due = Instant::now() + FILES_INTERVAL_MIN;
+                self.locks.holder.lock().request_report();
             }
+            let (locks, delegated) = self.lock_update(number);
             let update = {
                 let mut state = self.state.lock();
                 let writes = Appended(WriteUpdate { files, received: std::mem::take(&mut state.received_losses) });
                 let reserved_bytes = state.credit.own_bytes.max(buffered);
-                Update { number, notices: state.holdings.take_notices(), reserved_bytes, locks, writes }
+                Update {
+                    number,
+                    notices: state.holdings.take_notices(),
+                    reserved_bytes,
+                    locks,
+                    writes,
+                    delegated_locks: Appended(delegated),
+                }
             };
             let successor = async {
                 tokio::time::sleep(SUSPECT_AFTER).await;
@@ -116,7 +124,7 @@ impl Session {
 
     async fn send_update(&self, leader: &Leader, update: Update) -> MetaResult<()> {
         let request = LeaseRequest::Update(self.key(leader), update.clone());
-        let (sent_ns, renewal) = loop {
+        let (sent_ns, mut renewal) = loop {
             let sent_ns = self.clock.boot_ns();
             match leader.ask::<Renewal>(&request, TIMEOUT_MIN.min(self.lease() / 2)).await {
                 Err(MetaError::NotLeader) => tokio::time::sleep(2 * RESEND_PAUSE).await,
@@ -128,10 +136,10 @@ impl Session {
             let mut state = self.state.lock();
             (state.credit, state.limits) = (renewal.credit, renewal.limits);
         }
-        self.learn_about_peers(renewal.peers.0);
+        self.learn_about_peers(std::mem::take(&mut renewal.peers.0));
         // The leader counts from its receipt, which is later.
         self.lease_end_ns.tell(|end| *end = sent_ns + self.lease().as_nanos() as u64);
-        self.confirm_locks(&renewal.locks);
+        self.confirm_locks(&renewal);
         if update.notices.iter().any(|notice| matches!(notice, Notice::Reclaimed { .. })) {
             self.set_link(Link::Ready(leader.clone()));
         }
@@ -169,7 +177,12 @@ impl Session {
                         self.answer_glimpse(leader.tenure, ino, stamp, self.events.peek(ino, stamp, wanted))
                     }
                     Callback::CommitAll { ticket } => self.answer_ticket(leader.tenure, ticket, self.events.commit_all()),
-                    Callback::WritesLost { ticket, loss } => self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(loss)),
+                    Callback::WritesLost { ticket, loss } => {
+                        // Only the leader can fence a file, and it needs to see the attached programs for that.
+                        self.locks.holder.lock().recall_all();
+                        self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(loss));
+                    }
+                    Callback::ReportLocks { ticket, recalled } => self.report_locks(ticket, recalled),
                 }
             }
         }

@@ -108,7 +108,7 @@ impl Session {
             deadline,
             state: Mutex::default(),
             link: Told::new(Link::Reclaiming),
-            locks: SessionLocks::default(),
+            locks: SessionLocks::new(opened.session),
             lease_end_ns: Told::new(0),
             beat: Notify::new(),
             command_finished: Notify::new(),

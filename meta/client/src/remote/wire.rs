@@ -2,7 +2,7 @@
 //!
 //! Every reply is a `MetaResult`. `NotLeader` means "send it again, here or to the next leader", and says nothing about the outcome.
 
-use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockTest};
+use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockOwner, LockTest};
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, Wanted};
@@ -102,6 +102,8 @@ pub enum Callback {
     Peek { ino: InodeId, stamp: u64, wanted: Wanted },
     CommitAll { ticket: u64 },
     WritesLost { ticket: u64, loss: LostWrites },
+    // Only a session that has accepted delegated locks gets this. It returns the `recalled` file, or else reports all changed ones.
+    ReportLocks { ticket: u64, recalled: Option<InodeId> },
 }
 
 /// A callback that concerns no delegation is answered like a glimpse of this inode, with its ticket as the stamp.
@@ -111,7 +113,7 @@ impl Callback {
     /// The ticket of a callback that needs protocol version 5.
     pub fn ticket(&self) -> Option<u64> {
         match self {
-            Self::CommitAll { ticket } | Self::WritesLost { ticket, .. } => Some(*ticket),
+            Self::CommitAll { ticket } | Self::WritesLost { ticket, .. } | Self::ReportLocks { ticket, .. } => Some(*ticket),
             Self::Recall(_) | Self::Glimpse { .. } | Self::Peek { .. } => None,
         }
     }
@@ -143,6 +145,7 @@ pub struct Update {
     pub reserved_bytes: u64,
     pub locks: LockUpdate,
     pub writes: Appended<WriteUpdate>,
+    pub delegated_locks: Appended<DelegatedLocks>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -153,11 +156,32 @@ pub struct WriteUpdate {
     pub received: Vec<InodeId>,
 }
 
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LockUpdate {
     /// All locks from earlier tenures. Only in the first update.
     pub reclaimed: Vec<Lock>,
     pub changes: Vec<LockChange>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct DelegatedLocks {
+    /// The renewal may delegate files. False below format level 7.
+    pub accepts_more: bool,
+    /// The leader applies these before the changes of the update.
+    pub reports: Vec<LockReport>,
+}
+
+/// All locks of a file that is delegated to the session.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LockReport {
+    pub ino: InodeId,
+    pub held: Vec<Lock>,
+    /// The requests that wait, each with its age.
+    pub waiting: Vec<(Lock, Duration)>,
+    /// In a return: the owners with a recent [`LockChange::Closing`].
+    pub closing: Vec<LockOwner>,
+    /// The delegation ends with this report.
+    pub is_returned: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -189,6 +213,8 @@ pub struct Renewal {
     /// One outcome for each lock change of the update.
     pub locks: Vec<LockOutcome>,
     pub peers: Appended<PeerNews>,
+    /// The files whose locks the session decides after the changes of this update.
+    pub delegated_locks: Appended<Vec<InodeId>>,
 }
 
 /// What a mount learns about the other mounts of its bucket.

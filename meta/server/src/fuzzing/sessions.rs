@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_meta_client::remote::wire::{
-    Answer, Caching, Call, Callback, ExtentPage, LeaseRequest, LockUpdate, MetaReply, MetaRequest, Notice, Opened, Recalls, Relayed,
-    Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
+    Answer, Caching, Call, Callback, DelegatedLocks, ExtentPage, LeaseRequest, LockReport, LockUpdate, MetaReply, MetaRequest, Notice,
+    Opened, Recalls, Relayed, Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
 };
 use holdfast_meta_client::{Appended, MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
@@ -34,11 +34,14 @@ pub fn requests() -> Vec<Vec<u8>> {
     let lock = Lock::whole_file(LockOwner { ino: INO, class: LockClass::Record, id: 3 }, LockMode::Shared);
     let locks = LockUpdate { reclaimed: vec![lock], changes: vec![LockChange::Lower(lock), LockChange::Closing(lock.owner)] };
     let writes = Appended(WriteUpdate { files: Some(vec![INO]), received: vec![INO] });
+    let waiting = vec![(lock, std::time::Duration::from_millis(1500))];
+    let report = LockReport { ino: INO, held: vec![lock], waiting, closing: vec![lock.owner], is_returned: true };
+    let delegated_locks = Appended(DelegatedLocks { accepts_more: true, reports: vec![report] });
     let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
     let relayed = Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) };
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
-        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks, writes })),
+        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks, writes, delegated_locks })),
         encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&relayed),
@@ -58,7 +61,8 @@ pub fn replies() -> Vec<Vec<u8>> {
     let extent = MappedExtent { offset: 5, len: 3, stripe, stripe_offset: 1, inline: Some(Bytes::from_static(b"data")) };
     vec![
         encode(&MetaReply::Ok((Answer::Extents(ExtentPage::new(8, vec![extent], 0..8)), WriteLimits::default()))),
-        encode(&MetaResult::Ok(Renewal { stale: vec![INO], ..Renewal::default() })),
+        encode(&MetaResult::Ok(Renewal { stale: vec![INO], delegated_locks: Appended(vec![INO]), ..Renewal::default() })),
+        encode(&MetaResult::<Recalls>::Ok(vec![(2, Callback::ReportLocks { ticket: 1, recalled: Some(INO) })])),
         encode(&MetaResult::<Recalls>::Ok(vec![(1, Callback::Recall(Recall { ino: INO, stamp: 4, name: Some("file".into()) }))])),
     ]
 }

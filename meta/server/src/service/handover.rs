@@ -70,16 +70,22 @@ impl Handovers {
 
     /// Call it before `lower` is applied to the locks that are `held`.
     pub fn note_release(&self, session: &Session, held: &LockTable, lower: Lock) {
-        let released = &mut *self.released.lock();
         let is_lowered = |lock: &Lock| lock.mode > lower.mode && lock.start <= lower.end && lower.start <= lock.end;
-        for lock in held.around(session.id, lower).into_iter().filter(is_lowered) {
+        let clip = |lock: Lock| Lock { start: lock.start.max(lower.start), end: lock.end.min(lower.end), ..lock };
+        self.note_released(session, held.around(session.id, lower).into_iter().filter(is_lowered).map(clip));
+    }
+
+    /// Makes the session a previous holder of `locks`.
+    pub fn note_released(&self, session: &Session, locks: impl IntoIterator<Item = Lock>) {
+        let released = &mut *self.released.lock();
+        for lock in locks {
             let holder = released.holders.entry(session.id).or_default();
             if released.unknown.contains_key(&session.id) || released.ranges.count(session.id) >= RANGES_MAX {
                 released.unknown.insert(session.id, (holder.round, session.cache_scope()));
                 return;
             }
             let owner = LockOwner { id: holder.round, ..lock.owner };
-            let range = Lock { owner, start: lock.start.max(lower.start), end: lock.end.min(lower.end), ..lock };
+            let range = Lock { owner, ..lock };
             if !released.ranges.covers(session.id, range) {
                 holder.owners.insert(owner);
                 released.ranges.raise(session.id, range);
@@ -89,6 +95,11 @@ impl Handovers {
 
     pub fn is_needed(&self, session: SessionId, bucket: BucketId, lock: Lock) -> bool {
         !self.released.lock().previous_holders(session, bucket, lock).is_empty()
+    }
+
+    pub fn previous_holders(&self, session: SessionId, bucket: BucketId, locks: &[Lock]) -> BTreeSet<SessionId> {
+        let released = self.released.lock();
+        locks.iter().flat_map(|lock| released.previous_holders(session, bucket, *lock)).collect()
     }
 
     /// Only once the session's end is committed.
@@ -121,7 +132,7 @@ impl Core {
         }
     }
 
-    fn start_commit(self: &Arc<Self>, id: SessionId) {
+    pub(super) fn start_commit(self: &Arc<Self>, id: SessionId) {
         let Some(session) = self.sessions.lock().get(&id).cloned() else { return };
         let round = {
             let mut released = self.handovers.released.lock();

@@ -128,7 +128,7 @@ impl Service {
         let sessions = self.all_sessions();
         let count = |session: &Session| (session.calls(), session.events.traffic());
         let (before, started) = (BTreeMap::from_iter(sessions.iter().map(|(id, session)| (*id, count(session)))), Instant::now());
-        sleep(RATE_WINDOW).await;
+        futures::future::join(sleep(RATE_WINDOW), self.refresh_locks(RATE_WINDOW)).await;
         let (mut clients, elapsed) = (self.clients(), started.elapsed());
         for client in &mut clients {
             let Some((session, before)) = sessions.get(&client.session.id).zip(before.get(&client.session.id)) else { continue };
@@ -142,6 +142,7 @@ impl Service {
     }
 
     /// At most `max` waiters and `max` holders, and the number of all of them. The locks that others wait for come first.
+    /// Call [`Self::refresh_locks`] before.
     pub fn locks(&self, max: usize) -> (Vec<LockStatus>, usize) {
         self.core.locks.list(max)
     }

@@ -1,6 +1,10 @@
 //! The leader's table of file locks. A waiter is told when to try again, so an interrupted wait leaves nothing to cancel.
 
+mod delegates;
+mod delegation;
 mod fence;
+#[cfg(test)]
+mod model;
 
 use super::core::Core;
 use super::grace::Subject;
@@ -8,8 +12,10 @@ use super::inspect::LockStatus;
 use super::local::Local;
 use super::session::Session;
 use futures::FutureExt;
-use holdfast_meta_client::locks::{Conflict, Lock, LockChange, LockMode, LockOutcome, LockOwner, LockTable, LockTest, Locks, RANGES_MAX};
-use holdfast_meta_client::remote::wire::{BATCH_MAX, LockUpdate};
+use holdfast_meta_client::locks::{
+    CLOSE_WAIT, Conflict, Lock, LockChange, LockMode, LockOutcome, LockOwner, LockTable, LockTest, Locks, RANGES_MAX,
+};
+use holdfast_meta_client::remote::wire::{BATCH_MAX, Update};
 use holdfast_meta_core::SERVICE_SESSION;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
@@ -24,15 +30,14 @@ use tokio::time::{Instant, timeout_at};
 
 /// Below the shortest wait limit of a remote call.
 const WAIT: Duration = Duration::from_millis(900);
-/// How long after a close the lock's end is awaited. The kernel reports the last close of a file only after close(2) has returned, and
-/// never says that a close was not the last.
-const CLOSE_WAIT: Duration = Duration::from_millis(500);
 /// A mount that keeps to its limit can briefly have twice as many ranges, between the two steps of a downgrade.
 const SESSION_RANGES_MAX: usize = 3 * RANGES_MAX;
 
 #[derive(Default)]
 pub(crate) struct FileLocks {
     table: Mutex<LockTable>,
+    /// Locked after `table`, and before the other fields.
+    delegates: Mutex<delegates::Delegates>,
     /// By inode number, so that an unlock wakes few waiters of other files.
     lowered: [Notify; 31],
     waiters: Mutex<Waiters>,
@@ -65,6 +70,18 @@ impl Waiters {
         let earlier = self.all.remove(&key).filter(|waiter| waiter.lock == lock && now - waiter.asked < WAITER_EXPIRY);
         if is_blocked {
             self.all.insert(key, Waiter { lock, since: earlier.map_or(now, |waiter| waiter.since), asked: now });
+        }
+        if self.all.len() > self.prune_at {
+            self.prune();
+        }
+    }
+
+    /// Replaces the waiters of a delegate.
+    fn replace(&mut self, session: SessionId, ino: InodeId, waiting: &[(Lock, Duration)]) {
+        let now = Instant::now();
+        self.all.extract_if(LockOwner::all_with_sessions(ino), |(_, waiter), _| *waiter == session).for_each(drop);
+        for &(lock, age) in waiting {
+            self.all.insert((lock.owner, session), Waiter { lock, since: now.checked_sub(age).unwrap_or(now), asked: now });
         }
         if self.all.len() > self.prune_at {
             self.prune();
@@ -106,6 +123,7 @@ impl FileLocks {
     /// Only once the session's end is committed.
     pub fn end_session(&self, session: SessionId) {
         self.table.lock().end_session(session);
+        self.delegates.lock().end_session(session);
         self.lowered.iter().for_each(Notify::notify_waiters);
     }
 
@@ -117,8 +135,11 @@ impl FileLocks {
         }
         let Some(first) = locks.first() else { return Ok(()) };
         let mut table = self.table_for(heir, first)?;
-        let is_lost =
-            |lock: &Lock| table.conflicts(heir.id, *lock).any(|(holder, _)| holder != from) || is_known && !table.covers(from, *lock);
+        let delegates = self.delegates.lock();
+        let is_lost = |lock: &Lock| match delegates.delegate_of(lock.owner.ino) {
+            Some(delegate) => delegate != from,
+            None => table.conflicts(heir.id, *lock).any(|(holder, _)| holder != from) || is_known && !table.covers(from, *lock),
+        };
         if locks.iter().any(is_lost) {
             return Err(MetaError::Stale);
         }
@@ -138,14 +159,12 @@ impl FileLocks {
         Ok(table)
     }
 
-    fn note_close(&self, session: &Session, owner: LockOwner) -> MetaResult<()> {
-        let (all, now) = (Lock::whole_file(owner, LockMode::Unlocked), Instant::now());
-        if self.table_for(session, &all)?.exceeds(session.id, all) {
-            let mut closing = self.closing.lock();
-            closing.retain(|_, until| *until > now);
-            closing.insert((owner, session.id), now + CLOSE_WAIT);
-        }
-        Ok(())
+    fn note_closes(&self, table: &LockTable, session: SessionId, owners: &[LockOwner]) {
+        let now = Instant::now();
+        let holders = owners.iter().filter(|owner| table.exceeds(session, Lock::whole_file(**owner, LockMode::Unlocked)));
+        let mut closing = self.closing.lock();
+        closing.retain(|_, until| *until > now);
+        closing.extend(holders.map(|owner| ((*owner, session), now + CLOSE_WAIT)));
     }
 
     /// Until when the conflicts of `lock` may all end by closes in progress. A mount sees its own closes in order, and need not wait.
@@ -158,6 +177,9 @@ impl FileLocks {
 
     fn raise(&self, session: &Session, lock: Lock) -> MetaResult<LockOutcome> {
         let mut table = self.table_for(session, &lock)?;
+        if !self.delegates.lock().admit(session.id, lock.owner.ino, Instant::now()) {
+            return Ok(LockOutcome::Grace);
+        }
         if table.conflicts(session.id, lock).next().is_some() {
             return Ok(if self.closing_until(&table, session.id, lock).is_some() { LockOutcome::Grace } else { LockOutcome::Conflict });
         }
@@ -193,7 +215,10 @@ impl Core {
                 self.locks.lowered(&lock).notify_waiters();
                 Ok(LockOutcome::Applied)
             }
-            LockChange::Closing(owner) => self.locks.note_close(session, owner).map(|()| LockOutcome::Applied),
+            LockChange::Closing(owner) => {
+                self.locks.note_closes(&*self.locks.table_for(session, &change.lock())?, session.id, &[owner]);
+                Ok(LockOutcome::Applied)
+            }
         }
     }
 
@@ -220,18 +245,20 @@ impl Core {
     }
 
     /// Applies the locks of a heartbeat. `None` if the session broke the protocol.
-    pub(super) fn update_locks(self: &Arc<Self>, session: &Session, number: u64, update: &LockUpdate) -> Option<Vec<LockOutcome>> {
+    pub(super) fn update_locks(self: &Arc<Self>, session: &Session, update: &Update) -> Option<Vec<LockOutcome>> {
+        self.apply_lock_reports(session, &update.delegated_locks.0.reports)?;
         let is_ignored = |lock: &Lock| self.permits_lock(session, lock) == Ok(false);
-        let reclaim = |lock: &Lock| number == 1 && (is_ignored(lock) || self.reclaim_lock(session, *lock));
-        if update.changes.len() > BATCH_MAX || !update.reclaimed.iter().all(reclaim) {
+        let reclaim = |lock: &Lock| update.number == 1 && (is_ignored(lock) || self.reclaim_lock(session, *lock));
+        if update.locks.changes.len() > BATCH_MAX || !update.locks.reclaimed.iter().all(reclaim) {
             return None;
         }
-        update.changes.iter().map(|change| self.change_lock(session, *change).ok()).collect()
+        update.locks.changes.iter().map(|change| self.change_lock(session, *change).ok()).collect()
     }
 
     pub(super) async fn test_lock(self: &Arc<Self>, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
-        let mut deadline = Instant::now() + WAIT;
         self.pass_grace(None, Subject::Bucket(test.bucket)).await?;
+        self.recall_locks(session, test).await?;
+        let mut deadline = Instant::now() + WAIT;
         let (is_held, is_fenced, closing_until) = {
             let table = self.locks.table_for(session, &test.lock)?;
             let is_held = test.lock.mode != LockMode::Unlocked && table.covers(session.id, test.lock);

@@ -89,7 +89,7 @@ impl Core {
             Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),
             Callback::Glimpse { .. } => session.events.glimpse(ino, stamp),
             Callback::Peek { wanted, .. } => session.events.peek(ino, stamp, wanted),
-            Callback::CommitAll { .. } | Callback::WritesLost { .. } => deliver(&session, stamp, callback),
+            Callback::CommitAll { .. } | Callback::WritesLost { .. } | Callback::ReportLocks { .. } => deliver(&session, stamp, callback),
         };
         let answer = tokio::select! {
             biased;

@@ -114,24 +114,33 @@ async fn set_lock(user: &User<'_>, open: &Open, mode: LockMode, wait: bool) -> D
 }
 
 /// Takes the lock of a shared file, writes to another file, and with `keep` leaves the lock held.
+///
+/// With `earlier_ms`, it first takes and releases the lock that much earlier. A mount that gets the delegation then holds a lock which
+/// the leader has not seen.
 pub async fn lock(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
         let (open, claimed) = kept(user, step.index("file")).await?;
         if open.lock.get().is_none() {
+            if step.is("earlier_ms") {
+                acquire(user, &open).await?;
+                release(user, &open).await?;
+                sleep(Duration::from_millis(step.get("earlier_ms"))).await;
+            }
             acquire(user, &open).await?;
         }
         drop(claimed);
         tolerate(write_beside(user, step.index("path"), &mut step.rng()).await)?;
         let _claimed = user.claim_file(open.file)?;
-        if let Some(author) = open.lock.get().filter(|_| !step.is("keep")) {
-            open.lock.set(None);
-            let now = run.model.borrow_mut().tick();
-            run.clients.releases.borrow_mut().entry((user.place, open.file)).or_default().insert(author, now);
-            set_lock(user, &open, LockMode::Unlocked, false).await?;
-        }
-        Ok(())
+        if step.is("keep") { Ok(()) } else { release(user, &open).await }
     })
     .await
+}
+
+async fn release(user: &User<'_>, open: &Open) -> Done {
+    let Some(author) = open.lock.take() else { return Ok(()) };
+    let now = user.run.model.borrow_mut().tick();
+    user.run.clients.releases.borrow_mut().entry((user.place, open.file)).or_default().insert(author, now);
+    set_lock(user, open, LockMode::Unlocked, false).await.map(drop)
 }
 
 async fn acquire(user: &User<'_>, open: &Open) -> Done {

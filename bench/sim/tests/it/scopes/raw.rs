@@ -79,7 +79,14 @@ impl Raw {
     }
 
     pub async fn update(&self, notices: Vec<Notice>, locks: LockUpdate) -> MetaResult<Renewal> {
-        let update = Update { number: next(&self.updates), notices, reserved_bytes: 0, locks, writes: Default::default() };
+        let update = Update {
+            number: next(&self.updates),
+            notices,
+            reserved_bytes: 0,
+            locks,
+            writes: Default::default(),
+            delegated_locks: Default::default(),
+        };
         self.lease(LeaseRequest::Update(self.key.get(), update)).await.value().unwrap()
     }
 
@@ -113,7 +120,14 @@ impl Raw {
     /// Tries another client's session, the relay, a leader's term, Raft and the cluster service. `hidden` is outside the scope.
     pub async fn check_other_services(&self, token: TokenId, foreign: SessionId, hidden: InodeId) {
         let key = SessionKey { session: foreign, ..self.key.get() };
-        let update = Update { number: 1, notices: Vec::new(), reserved_bytes: 0, locks: LockUpdate::default(), writes: Default::default() };
+        let update = Update {
+            number: 1,
+            notices: Vec::new(),
+            reserved_bytes: 0,
+            locks: LockUpdate::default(),
+            writes: Default::default(),
+            delegated_locks: Default::default(),
+        };
         let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
         let requests = [
             LeaseRequest::Update(key, update),

@@ -213,6 +213,9 @@ async fn locks_that_do_not_pass_between_mounts_cause_no_commit() {
     let c = Cluster::new(1).await;
     let (a, b) = (c.mount("a").await, c.mount("b").await);
     let (on_a, on_b) = (a.file("f").await, open(&b, "f").await);
+    // While both mounts hold a lock, the file is not delegated.
+    assert_eq!(a.test_lock(byte(on_a, 2, 3, Shared)).await, Ok(None));
+    assert_eq!((lock(&b, byte(on_b, 2, 3, Shared)).await, lock(&a, byte(on_a, 2, 3, Shared)).await), (Ok(Done), Ok(Done)));
     for mode in [Exclusive, Unlocked].repeat(5) {
         assert_eq!((lock(&a, byte(on_a, 1, 0, mode)).await, lock(&b, byte(on_b, 1, 1, mode)).await), (Ok(Done), Ok(Done)));
     }

@@ -16,6 +16,8 @@ pub(super) struct Fence {
     reports: u32,
     /// Sessions that will not detach. Their locks end with them.
     silent: BTreeSet<SessionId>,
+    /// The file was delegated, and its return has shown no attached program.
+    is_void: bool,
 }
 
 impl Fence {
@@ -36,14 +38,27 @@ impl FileLocks {
         Vec::from_iter(BTreeSet::from_iter(held.map(|(_, lock)| lock.owner.ino)))
     }
 
-    /// Returns those `files` that have attached programs. Pass them to [`Self::end_fence`].
+    /// Returns those `files` that have attached programs, or may have some on a delegate. Pass them to [`Self::end_fence`].
     pub fn begin_fence(&self, files: &[InodeId]) -> Vec<InodeId> {
         let table = self.table.lock();
+        let delegates = self.delegates.lock();
         let mut fences = self.fences.lock();
-        fences.retain(|ino, fence| fence.is_needed(&table, *ino));
-        let fenced = Vec::from_iter(files.iter().copied().filter(|ino| attachments(&table, *ino).next().is_some()));
-        fenced.iter().for_each(|ino| fences.entry(*ino).or_default().reports += 1);
+        fences.retain(|ino, fence| delegates.get(*ino).is_some() || fence.is_needed(&table, *ino));
+        let fenced =
+            Vec::from_iter(files.iter().copied().filter(|ino| delegates.get(*ino).is_some() || attachments(&table, *ino).next().is_some()));
+        for ino in &fenced {
+            let fence = fences.entry(*ino).or_default();
+            fence.reports += 1;
+            fence.is_void = false;
+        }
         fenced
+    }
+
+    /// Call it when a delegate has returned the file.
+    pub(super) fn review_fence(&self, table: &LockTable, ino: InodeId) {
+        if let Some(fence) = self.fences.lock().get_mut(&ino) {
+            fence.is_void = attachments(table, ino).next().is_none();
+        }
     }
 
     /// All mounts have answered, except the `silent` ones.
@@ -59,13 +74,21 @@ impl FileLocks {
 
     /// Whether `lock` would be its owner's first on a fenced file.
     pub(super) fn is_fenced(&self, table: &LockTable, session: SessionId, lock: Lock) -> bool {
+        // The copy of a delegate's locks cannot show that a fence has ended. The delegation keeps the other sessions out.
+        let is_delegated = self.delegates.lock().get(lock.owner.ino).is_some();
+        !is_delegated
+            && self.has_fence(table, lock.owner.ino)
+            && lock.owner.class == LockClass::Record
+            && !table.exceeds(session, Lock::whole_file(lock.owner, LockMode::Unlocked))
+    }
+
+    pub(super) fn has_fence(&self, table: &LockTable, ino: InodeId) -> bool {
         let mut fences = self.fences.lock();
-        let ino = lock.owner.ino;
         let Some(fence) = fences.get(&ino) else { return false };
         if !fence.is_needed(table, ino) {
             fences.remove(&ino);
             return false;
         }
-        lock.owner.class == LockClass::Record && !table.exceeds(session, Lock::whole_file(lock.owner, LockMode::Unlocked))
+        !fence.is_void
     }
 }

@@ -58,6 +58,7 @@ struct Updates {
     stale: Vec<InodeId>,
     reclaimed: bool,
     locks: Vec<LockOutcome>,
+    delegated_locks: Vec<InodeId>,
     peers: PeerNews,
 }
 
@@ -256,7 +257,7 @@ impl Core {
             updates.number = update.number;
             updates.stale.clear();
             // Before the notices, which can end the grace period.
-            updates.locks = self.update_locks(session, update.number, &update.locks).ok_or_else(|| {
+            updates.locks = self.update_locks(session, update).ok_or_else(|| {
                 tracing::warn!(session = %session.id, "invalid lock update");
                 self.evict_in_background(session.clone());
                 MetaError::Evicted
@@ -268,6 +269,7 @@ impl Core {
                     return Err(MetaError::Evicted);
                 }
             }
+            updates.delegated_locks = self.delegate_locks(session, update, &updates.locks);
             updates.peers = self.exchange_write_news(session, lease, update);
         }
         lease.silence.tell(|silence| *silence = Duration::ZERO);
@@ -275,7 +277,15 @@ impl Core {
         let mut credits = self.credits.lock();
         let credit = if writes { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
         let peers = Appended(updates.peers.clone());
-        Ok(Renewal { stale: updates.stale.clone(), credit, limits: self.write_limits(), locks: updates.locks.clone(), peers })
+        let delegated_locks = Appended(updates.delegated_locks.clone());
+        Ok(Renewal {
+            stale: updates.stale.clone(),
+            credit,
+            limits: self.write_limits(),
+            locks: updates.locks.clone(),
+            peers,
+            delegated_locks,
+        })
     }
 
     /// False if the session claims something that it cannot have.

@@ -67,6 +67,8 @@ async fn a_downgrade_whose_reply_was_lost_is_reclaimed_as_shared() {
     let g = Group::new(1).await;
     let (a, b) = (g.mount("a").await, g.mount("b").await);
     take(&a, Exclusive).await;
+    // This recalls the file, so the downgrade goes to the leader.
+    assert!(b.meta.locks().unwrap().test(LockTest { bucket: BUCKET, lock: lock(Shared), wait: false }).await.unwrap().is_some());
     let old = g.leader().await;
     g.net.intercept(|e| if (e.service, e.direction) == (Service::Lease, Direction::Reply) { Verdict::Hold } else { Verdict::Deliver });
     let failover = async {
