@@ -33,6 +33,14 @@ impl Names {
         let ask = async {
             let inode = self.tables.inode(node).or_else(|_| self.tables.inode(crate::types::ROOT)).ok();
             let inode = inode.filter(|_| s.meta.lease_left() != Some(Duration::ZERO))?;
+            let is_unlimited = {
+                let st = inode.state.lock();
+                st.lease.may_buffer() && !st.namespace.has_quota()
+            };
+            if is_unlimited {
+                // A new quota recalls every write delegation of the bucket.
+                return None;
+            }
             self.quota_view(&s, &inode).await.ok()
         };
         let view = tokio::time::timeout(QUOTA_WAIT, ask).await.ok().flatten().unwrap_or_default();

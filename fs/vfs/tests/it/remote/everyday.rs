@@ -440,3 +440,16 @@ async fn a_read_that_races_with_an_emptying_brings_no_old_bytes_back() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn statfs_of_a_delegated_directory_asks_nothing_until_the_bucket_has_a_quota() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let dir = a.mkdir(ROOT, "d").await;
+    a.syncfs().await.unwrap();
+    assert_eq!(c.messages_during(async { assert_eq!(a.statfs_at(dir).await.blocks, a.statfs().blocks) }).await, 0);
+    assert_eq!(c.service().set_quota(&name("home"), name(""), Some(4 << 20), None).await, Ok(true));
+    assert_eq!(a.statfs_at(dir).await.blocks, 1024);
+    a.mkdir(dir, "delegated again").await;
+    assert_eq!(a.statfs_at(dir).await.blocks, 1024);
+}
