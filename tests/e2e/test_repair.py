@@ -1,12 +1,14 @@
 """OSDs come, go, rot and are replaced while the cluster serves; redundancy comes back, and everything reads right."""
 import glob
 import hashlib
+import http.client
 import json
 import mmap
 import os
 import random
 import subprocess
 import threading
+import urllib.parse
 
 import pytest
 
@@ -351,6 +353,25 @@ def test_an_osd_that_went_back_within_one_run_is_named_and_filled_again(work):
         osd(c, "replace", "2")
         assert until_healthy(c)["warnings"] == []
         check(c, "a", "b")
+    finally:
+        c.destroy()
+
+
+def test_a_replacement_that_would_lose_a_running_upload_is_refused(work):
+    c = Cluster(work, osds=3, code="2+1").start()
+    try:
+        body, target = content(1, 24 << 20), {"Bucket": "home", "Key": "slow"}
+        url = urllib.parse.urlsplit(c.s3().generate_presigned_url("put_object", Params=target))
+        upload = http.client.HTTPConnection(url.netloc, timeout=SECONDS)
+        upload.request("PUT", f"{url.path}?{url.query}", body[:-1], {"Content-Length": str(len(body))})
+        wait_for("its first stripes", lambda: c.status()["space"]["live"] >= 24 << 20)
+        osd(c, "replace", "1")
+        until_healthy(c)
+        refused(c, "replace", "2", says="not committed yet")
+        upload.send(body[-1:])
+        assert upload.getresponse().status == 200
+        upload.close()
+        assert c.s3().get_object(**target)["Body"].read() == body
     finally:
         c.destroy()
 

@@ -42,7 +42,7 @@ pub use protocol::{
     Admission, Answer, Change, Error, Heartbeat, Join, Member, NewScopedToken, OsdReport, Request, Result, is_twin_refusal, twin_refusal,
 };
 pub use recovery::{knows_more, unconfirmed_refusal};
-pub use removal::unsynced_refusal;
+pub use removal::{uncommitted_refusal, unsynced_refusal};
 pub use risk::{Evidence, HostOsd, data_risks};
 pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances, data_tolerance};
 pub use store::{MapObserver, MapStore};

@@ -4,6 +4,9 @@
 //! of the check still holds when the removal commits.
 
 mod checks;
+mod uncommitted;
+
+pub use uncommitted::uncommitted_refusal;
 
 use crate::manager::Manager;
 use crate::members::label;
@@ -89,9 +92,13 @@ impl Manager {
             osd.health == OsdHealth::Up && self.store.service.status().buckets.iter().any(|(bucket, _)| bucket.code.m == 0);
         // This comes before the records are read, so a stripe that is published meanwhile is counted there.
         let may_have_unsynced = has_sole_copies && (!osd.is_leaving() || !self.await_writes_in_flight(&[id]).await?);
+        let refusal = match may_have_unsynced {
+            true => Some(unsynced_refusal(id)),
+            false => uncommitted_refusal(&self.store.service, &*self.deps.objects, id, &self.erasing()).await?,
+        };
         self.check_readable_without(&[id]).await?;
-        if may_have_unsynced {
-            return refused(unsynced_refusal(id));
+        if let Some(why) = refusal {
+            return refused(why);
         }
         self.released.lock().insert(id, tokio::time::Instant::now());
         Ok(format!("every stripe can be read without {id}"))

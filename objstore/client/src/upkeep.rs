@@ -151,6 +151,11 @@ pub trait Upkeep: Objects {
     /// Keys that an OSD holds, greater than `after`, in order, at most `max`. Empty when it is out of service.
     fn holdings(&self, osd: OsdId, after: Option<ShardKey>, max: usize) -> BoxFuture<'_, Result<Vec<ShardKey>>>;
 
+    /// Whether a stripe without a record needs its shard on the OSD. The shards on the `absent` OSDs do not count.
+    fn depends_on(&self, _: StripeId, _: OsdId, _absent: Vec<OsdId>) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(true))
+    }
+
     /// The spans that an OSD holds keys of, in order, from the span that starts at `from`, at most `max`. `None` if it cannot tell.
     fn held_spans(&self, osd: OsdId, from: StripeId, max: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
         let _ = (osd, from, max);

@@ -3,10 +3,14 @@
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Ledger, Mounted, World, simulate};
 use holdfast_fs_node::{Change, Error, To, Tolerance, WorkerStatus};
+use holdfast_meta_client::NoEvents;
+use holdfast_objstore_client::{Objects, StripeWrite};
 use holdfast_objstore_proto::cluster::{NodeId, Roles};
+use holdfast_objstore_proto::meta::{Command, Reply};
 use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Envelope, Verdict};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -83,6 +87,26 @@ fn the_leader_is_drained_and_removed_once_another_host_has_joined() {
         world.await_redundancy().await?;
         ledger.fill(&mount.vfs, 1).await
     });
+}
+
+#[test]
+fn an_osd_that_an_uncommitted_stripe_needs_is_not_released() {
+    let result = simulate(1, None, true, async |world| {
+        let code = Code::new(2, 1);
+        world.build(3, 1, code).await?;
+        let client = world.client("writer").await?;
+        let (meta, objects) = (client.meta().connect("writer", false, Arc::new(NoEvents)).await.unwrap(), client.objects());
+        let Ok(Reply::Stripes(ids)) = meta.submit(Command::GrantStripes { count: 1 }).await else { panic!("no stripe id") };
+        let ((session, epoch), data) = (meta.session(), vec![Bytes::from(vec![7; 100_000])]);
+        let write = StripeWrite { id: ids.first, code, data, session, epoch, hint: Default::default(), background: false, frees: false };
+        objects.flush(vec![objects.write(write).await.unwrap()]).await.unwrap();
+        world.power_off(2);
+        assert_refused(world, Change::ReleaseOsd(OsdId(1)), "not committed yet").await;
+        world.power_on(2).await?;
+        world.await_redundancy().await?;
+        world.change(Change::ReleaseOsd(OsdId(1))).await
+    });
+    result.unwrap_or_else(|failure| panic!("{failure}"));
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod disks;
 use super::{Change, OsdAuthority, OsdHost, OsdTable, ROOM_MORE_PARTS, steps};
 use crate::{Background, DiskRecords, ServiceRanges};
 use anyhow::ensure;
-use holdfast_meta_manager::{unconfirmed_refusal, unsynced_refusal};
+use holdfast_meta_manager::{uncommitted_refusal, unconfirmed_refusal, unsynced_refusal};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::units::MIB;
@@ -307,6 +307,10 @@ impl Single {
         let has_sole_copies = state.failure().is_none() && self.metadata_status().buckets.iter().any(|(bucket, _)| bucket.code.m == 0);
         // This comes before the records are read, so a stripe that is published meanwhile is counted there.
         let may_have_unsynced = has_sole_copies && (!state.draining() || self.unpublished(state).await? > 0);
+        let refusal = match may_have_unsynced {
+            true => Some(unsynced_refusal(id)),
+            false => uncommitted_refusal(&self.background.service, self.cluster(), id, &silent).await?,
+        };
         let named = self.named(id, &silent).await?;
         ensure!(
             named.bare == 0 || state.failure().is_some(),
@@ -338,8 +342,7 @@ impl Single {
                 Some(_) => format!(" or restart to bring it back (remove {} if it is permanently lost)", state.path.display()),
             }
         );
-        ensure!(!may_have_unsynced, "{}", unsynced_refusal(id));
-        Ok(())
+        refusal.map_or(Ok(()), |why| Err(anyhow::anyhow!(why)))
     }
 
     /// OSDs in service whose devices do not answer now: they may never again.

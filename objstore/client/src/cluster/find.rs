@@ -16,17 +16,26 @@ const SHARDS_MAX: usize = 64;
 impl Cluster {
     /// A stripe's record, as the OSDs tell of it; `None`: too few of its shards are left.
     pub async fn find(&self, id: StripeId) -> Option<StripeMeta> {
-        self.find_among(id, SHARDS_MAX).await
+        self.find_among(id, SHARDS_MAX, &[]).await
     }
 
-    /// The same. A client that may not list asks each OSD for the first `shards` shard numbers.
-    pub(super) async fn find_among(&self, id: StripeId, shards: usize) -> Option<StripeMeta> {
+    /// See [`crate::Upkeep::depends_on`].
+    pub(super) async fn is_dependent(&self, id: StripeId, osd: OsdId, mut absent: Vec<OsdId>) -> bool {
+        absent.extend(self.slots().list.iter().filter(|slot| slot.failure().is_some() || slot.hangs()).map(|slot| slot.osd));
+        let has_outage = absent.iter().any(|other| *other != osd);
+        absent.push(osd);
+        // A failed write leaves shards that nobody can read. During an outage, the absent OSDs may have the rest.
+        self.find_among(id, SHARDS_MAX, &absent).await.is_none() && (has_outage || self.find(id).await.is_some())
+    }
+
+    /// Like [`Cluster::find`]. A client that may not list asks each OSD for the first `shards` shard numbers.
+    pub(super) async fn find_among(&self, id: StripeId, shards: usize, without: &[OsdId]) -> Option<StripeMeta> {
         if let Some(store) = self.external() {
             return super::external::find(&**store, id).await;
         }
         // A stripe may have been written again in another code: two writings differ in their digests.
         let mut writings: BTreeMap<(u8, u8, u64), Shards> = BTreeMap::new();
-        for slot in self.slots().list.iter().filter(|s| s.failure().is_none()) {
+        for slot in self.slots().list.iter().filter(|s| s.failure().is_none() && !without.contains(&s.osd)) {
             let keys = match self.config.may_list {
                 true => slot.service.list(ShardKey::before(id), SHARDS_MAX).await.unwrap_or_default(),
                 false => (0..shards as u8).map(|shard| ShardKey { stripe: id, shard }).collect(),

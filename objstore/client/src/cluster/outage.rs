@@ -71,7 +71,7 @@ impl Cluster {
     /// The caller's record may predate a repair. A stripe's data is the same wherever its shards are now.
     async fn read_moved(&self, stripe: &StripeMeta, range: Range<u32>) -> Option<Vec<Bytes>> {
         let same_data = |found: &StripeMeta| found.len == stripe.len && (found.code != stripe.code || found.digest == stripe.digest);
-        let found = self.find_among(stripe.id, stripe.code.n()).await.filter(same_data)?;
+        let found = self.find_among(stripe.id, stripe.code.n(), &[]).await.filter(same_data)?;
         self.read_osds(&Arc::new(found), range).await.ok()
     }
 }

@@ -94,6 +94,10 @@ impl Upkeep for Cluster {
         })
     }
 
+    fn depends_on(&self, id: StripeId, osd: OsdId, absent: Vec<OsdId>) -> BoxFuture<'_, bool> {
+        Box::pin(self.is_dependent(id, osd, absent))
+    }
+
     fn held_spans(&self, osd: OsdId, from: StripeId, max: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
         Box::pin(async move {
             let unavailable = || Error::Unavailable { up: 0, need: 1 };
