@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use holdfast_meta_server::{PackStore, PackWrite, Redundancy, Room, StripeReaper, Turn};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Cluster, Objects, StripeWrite, Upkeep, Usage, maintenance};
 use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::scan::{Tolerance, survived};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
+use holdfast_objstore_proto::space::Lender;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::CopyPace;
@@ -38,8 +40,11 @@ impl PackStore for Packs {
         Box::pin(async move {
             let hint = Hint { bucket: w.bucket.0, ..Hint::default() };
             let PackWrite { id, code, data, session, epoch, frees, .. } = w;
-            let write = StripeWrite { id, code: code.unwrap_or(self.code), data, session, epoch, hint, background: true, frees };
+            let (code, claim) = (code.unwrap_or(self.code), if frees { Claim::Freeing } else { Claim::Copy });
+            let write = StripeWrite { id, code, data, session, epoch, hint, claim };
+            let space = self.objects.admission().admit_copy(claim, code, write.bytes()).await.map_err(|e| e.to_string())?;
             let stripe = self.objects.write(write).await.map_err(|e| e.to_string())?;
+            drop(space);
             let stable = self.objects.flush(vec![stripe]).await.map_err(|e| e.to_string())?;
             stable.into_iter().next().ok_or_else(|| "a flush answered no stripe".to_string())
         })
@@ -116,7 +121,11 @@ impl PackStore for Packs {
 
     fn room_for(&self, code: Code) -> Room {
         let space = self.objects.space(code);
-        Room { total: space.total, free: space.free, own: space.free_own, doubtful: space.doubtful }
+        Room { total: space.total, free: space.free, own: space.free_own }
+    }
+
+    fn lender(&self) -> Option<(Arc<dyn Lender>, Code)> {
+        Some((self.objects.admission().clone(), self.code))
     }
 }
 

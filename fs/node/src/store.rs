@@ -4,8 +4,9 @@
 
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_client::{Cluster, Config, RepairSink, Returning, ShardFault};
+use holdfast_objstore_client::{Cluster, Config, Objects, RepairSink, ShardFault};
 use holdfast_objstore_proto::shard::{ShardKey, ShardService};
+use holdfast_objstore_proto::space::{Reclaimer, Shortage};
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use parking_lot::RwLock;
 use std::sync::{Arc, Weak};
@@ -20,14 +21,14 @@ impl Store {
     pub fn new(osds: Vec<Arc<dyn ShardService>>, budget: Budget, config: Config) -> Store {
         let links = Arc::new(Links::default());
         let objects = Cluster::with_repair(osds, budget, config, links.clone());
-        objects.set_returning(links.clone());
+        objects.admission().set_reclaimer(links.clone());
         Store { objects, links }
     }
 
     /// For a client that delivers its own reports of bad shards.
     pub(crate) fn around(objects: Arc<Cluster>) -> Store {
         let links = Arc::new(Links::default());
-        objects.set_returning(links.clone());
+        objects.admission().set_reclaimer(links.clone());
         Store { objects, links }
     }
 
@@ -72,22 +73,12 @@ impl RepairSink for Links {
     }
 }
 
-impl Returning for Links {
-    fn pending(&self) -> u64 {
-        self.service().map_or(0, |service| service.returning() + u64::from(service.has_yielding_holds()))
+impl Reclaimer for Links {
+    fn is_freeing(&self, shortage: Shortage) -> bool {
+        self.service().is_some_and(|service| service.is_freeing(shortage))
     }
 
-    fn worn(&self) -> u64 {
-        self.service().map_or(0, |service| service.worn_bytes())
-    }
-
-    fn rewritten(&self) -> u64 {
-        self.service().map_or(0, |service| service.rewritten_bytes())
-    }
-
-    fn hurry(&self) {
-        if let Some(service) = self.service() {
-            service.hurry_returning();
-        }
+    fn hurry_backlog(&self) {
+        self.service().inspect(|service| service.hurry_backlog());
     }
 }

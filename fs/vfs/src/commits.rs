@@ -65,7 +65,7 @@ impl Commits {
 impl Commits {
     /// While space is short, changes are synchronous so that their callers get ENOSPC. Not to be called under an inode's lock.
     pub(crate) fn is_queueing(&self, s: &Session) -> bool {
-        !self.tables.config.dirsync && s.meta.delegations().may_queue && !self.writer.is_tight(0)
+        !self.tables.config.dirsync && s.meta.delegations().may_queue && !self.writer.is_tight()
     }
 
     /// Gives the file's dirty data its place in the queue. Unlike a change, this is allowed during a recall.

@@ -10,7 +10,7 @@ pub(crate) mod blocks;
 mod due;
 mod extent;
 mod fragments;
-mod full;
+pub(crate) mod full;
 mod gather;
 mod inline;
 pub(crate) mod map;
@@ -108,7 +108,6 @@ pub(crate) struct Writer {
     /// The same for the small stripes of syncs, which must not wait behind those of streams.
     urgent_flights: Semaphore,
     pacing: pacing::Pacing,
-    pub allowance: full::Allowance,
     early: full::EarlyPublishes,
     throttle: throttle::Throttle,
     /// Counts the lists of the files being written, from 1.
@@ -137,7 +136,6 @@ impl Writer {
             flights: Semaphore::new(tables.config.stripes_in_flight_max),
             urgent_flights: Semaphore::new(2 * tables.config.stripes_in_flight_max),
             pacing: Default::default(),
-            allowance: Default::default(),
             early: Default::default(),
             throttle: Default::default(),
             lists: AtomicU64::new(1),

@@ -125,6 +125,7 @@ impl Vfs {
         let delegations = Delegations::new(&tables, &garbage, &losses, &kernel, evictions, note);
         let reader = Reader::new(&tables, &kernel, &delegations, group.maps.clone(), group.blocks.clone());
         let writer = Writer::new(&tables, &garbage, &losses, &delegations, &reader, group.writers.clone());
+        tables.objects.admission().add_buffers(Arc::<Writer>::downgrade(&writer));
         let commits = Commits::new(&tables, &garbage, &losses, &kernel, &delegations, &writer);
         let recalls = Recalls::new(&tables, &garbage, &kernel, &delegations, &commits, group.recallers.clone());
         let names = Names::new(&tables, &losses, &kernel, &delegations, &reader, &writer, &commits, &recalls, memory_bytes);

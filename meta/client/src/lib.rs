@@ -4,7 +4,6 @@
 //! from every call, for ever.
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
-pub mod credit;
 mod delegation;
 pub mod ids;
 mod located;
@@ -17,7 +16,6 @@ pub mod takeover;
 pub mod timed;
 mod traffic;
 
-pub use credit::SpaceCredit;
 pub use delegation::{
     ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, PREFETCH_MAX, Prefetched, Wanted,
 };

@@ -12,6 +12,7 @@ mod locks;
 mod report;
 mod route;
 mod session;
+mod space;
 pub mod wire;
 
 use crate::timed::Timed;

@@ -18,7 +18,7 @@ use crate::MapPart;
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Wanted};
-use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched, SpaceCredit};
+use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
@@ -29,6 +29,7 @@ use holdfast_objstore_proto::meta::{
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -182,7 +183,7 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
     /// `None` for a session without a lease. Cheap.
-    fn space_credit(&self) -> Option<SpaceCredit> {
+    fn space_lease(&self) -> Option<Arc<dyn SpaceLease>> {
         None
     }
 

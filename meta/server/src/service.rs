@@ -32,6 +32,7 @@ mod protection;
 mod quota;
 mod reads;
 mod recall;
+mod reclaimer;
 mod remote;
 mod repair;
 mod replica;

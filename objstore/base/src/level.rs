@@ -95,6 +95,8 @@ pub enum Feature {
     NarrowPeeks,
     /// The only mount that locks a file decides its locks itself.
     DelegatedLocks,
+    /// OSDs report the space that surely fits, and credits come from that figure.
+    SureSpace,
     /// Temporary keys that name a user of an identity provider, and the policy variable for that user.
     SignIn,
     /// Restores check rights and serve ordinary users. A tree's history records how and when each name left.
@@ -105,7 +107,7 @@ impl Feature {
     pub const fn level(self) -> FormatLevel {
         use Feature::*;
         match self {
-            NarrowPeeks | DelegatedLocks => FormatLevel::V7,
+            NarrowPeeks | DelegatedLocks | SureSpace => FormatLevel::V7,
             DiskRecords => FormatLevel::V6,
             EventDetails | BearerTokens | NumberedPromotions | SharedVersions => FormatLevel::V7,
             LargeStripes | Reclamation | GivenUpStripes | ScanRecords | RemoteBuilds | Shares | MapParts | Topology | OutagePolicy

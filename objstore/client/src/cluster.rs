@@ -17,7 +17,6 @@ mod encoded;
 mod external;
 mod find;
 mod flush;
-mod headroom;
 mod hedges;
 mod hosts;
 mod impaired;
@@ -52,7 +51,8 @@ pub use stream::Stream;
 
 use crate::disk_cache::DiskCache;
 use crate::remote::Role;
-use crate::{CountingSink, Metrics, Objects, RepairSink, Result, Returning, StripeWrite, UsableSpace};
+use crate::space::Admission;
+use crate::{CountingSink, Metrics, Objects, RepairSink, Result, StripeWrite, UsableSpace};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::{Budget, Charge};
@@ -63,9 +63,8 @@ use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
 use slot::{Slot, Slots};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use tokio::sync::Notify;
 use tokio::time::Instant;
 
 pub struct Cluster {
@@ -83,17 +82,8 @@ pub struct Cluster {
     disk_cache: OnceLock<(Arc<DiskCache>, Charge)>,
     workers: holdfast_objstore_base::exec::ThreadSet,
     repair: Arc<dyn RepairSink>,
-    returning: OnceLock<Arc<dyn Returning>>,
-    /// Rung by each deletion.
-    deleted: Notify,
+    admission: Arc<Admission>,
     missed: delete::Missed,
-    /// Writes that wait for room are let through one after the other.
-    turn: tokio::sync::Mutex<()>,
-    progress: pace::Progress,
-    stall: pace::Stall,
-    refusals: pace::Refusals,
-    /// Bytes of writes that were let through and are not answered yet.
-    writing: Arc<AtomicU64>,
     readers: readers::Readers,
     /// `Some` if the OSDs are reached over the network.
     role: Option<Role>,
@@ -136,11 +126,14 @@ impl Cluster {
         let slots = RwLock::new(Arc::new(Slots::new(osds, None)));
         let memory_bytes = budget.bytes_max();
         let cache = cache::Cache::new(budget, config.cache_bytes);
+        let metrics = Metrics::default();
+        let supply = |me: Weak<Cluster>| move |code| me.upgrade().map(|cluster| cluster.supply(code)).unwrap_or_default();
         Arc::new_cyclic(|me| Cluster {
+            admission: Admission::new(supply(me.clone()), metrics.clone()),
             me: me.clone(),
             slots,
             config,
-            metrics: Metrics::default(),
+            metrics,
             write_times: Arc::new(recent::Recent::new()),
             flush_times: Arc::new(recent::Recent::new()),
             get_times: [recent::Recent::new(), recent::Recent::new()],
@@ -150,14 +143,7 @@ impl Cluster {
             disk_cache: OnceLock::new(),
             workers: holdfast_objstore_base::exec::ThreadSet::default(),
             repair,
-            returning: OnceLock::new(),
-            deleted: Notify::new(),
             missed: delete::Missed::default(),
-            turn: tokio::sync::Mutex::default(),
-            progress: pace::Progress::default(),
-            stall: pace::Stall::default(),
-            refusals: pace::Refusals::default(),
-            writing: Arc::default(),
             readers: readers::Readers::default(),
             role,
             closed: AtomicBool::new(false),
@@ -313,6 +299,10 @@ impl Objects for Cluster {
 
     fn drop_caches(&self) {
         self.cache.clear();
+    }
+
+    fn admission(&self) -> &Arc<Admission> {
+        &self.admission
     }
 
     fn space(&self, code: Code) -> UsableSpace {

@@ -4,6 +4,7 @@
 //! provider with at least six OSDs (or what stands for them) in service.
 //! What it leaves out: faults; a provider's own tests inject those where they arise.
 
+use crate::space::Claim;
 use crate::{Error, Objects, Rebuild, StripeWrite, Upkeep};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -46,7 +47,7 @@ pub fn content(id: StripeId, len: u32) -> Bytes {
 pub fn stripe(counter: u64, code: Code, len: u32) -> StripeWrite {
     let id = StripeId { incarnation: 1, group: 0, counter };
     let (session, epoch) = (SessionId(7), SessionEpoch(1));
-    StripeWrite { id, code, data: vec![content(id, len)], session, epoch, hint: Hint::default(), background: false, frees: false }
+    StripeWrite { id, code, data: vec![content(id, len)], session, epoch, hint: Hint::default(), claim: Claim::New }
 }
 
 /// Reads `range` and holds it against [`content`].

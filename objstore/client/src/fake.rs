@@ -5,6 +5,7 @@
 //! was answered. Faults and holds apply only where a test asked for them; nothing is random.
 //! What it leaves out: shards, quorums, caches. A code only decides the shape of the record it answers.
 
+use crate::space::{Admission, Supply};
 use crate::{Error, Examined, Objects, Rebuild, Result, Standing, StripeWrite, Upkeep, UsableSpace};
 use bytes::{Bytes, BytesMut};
 use holdfast_objstore_base::BoxFuture;
@@ -80,6 +81,7 @@ struct Gate {
 
 /// See the module. Make one per test; clone the `Arc` to keep what was stored over a "restart".
 pub struct Fake {
+    admission: Arc<Admission>,
     state: Mutex<State>,
     gates: [watch::Sender<Gate>; POINTS],
 }
@@ -121,7 +123,18 @@ impl Fake {
             write_rate: None,
             live: 0,
         };
-        Arc::new(Fake { state: Mutex::new(state), gates: std::array::from_fn(|_| watch::Sender::new(Gate::default())) })
+        let supply = |me: std::sync::Weak<Fake>| move |code| me.upgrade().map(|fake| fake.supply(code)).unwrap_or_default();
+        Arc::new_cyclic(|me| Fake {
+            admission: Admission::new(supply(me.clone()), Default::default()),
+            state: Mutex::new(state),
+            gates: std::array::from_fn(|_| watch::Sender::new(Gate::default())),
+        })
+    }
+
+    /// All of its free space surely fits.
+    pub fn supply(&self, code: Code) -> Supply {
+        let space = self.space(code);
+        Supply::new(code, space.total, space.free, space.free)
     }
 
     /// Writes then end one after the other, at this rate.
@@ -345,11 +358,15 @@ impl Objects for Fake {
 
     fn drop_caches(&self) {}
 
+    fn admission(&self) -> &Arc<Admission> {
+        &self.admission
+    }
+
     fn space(&self, code: Code) -> UsableSpace {
         let s = self.state.lock();
         let usable = |raw: u64| (raw as u128 * code.k as u128 / code.n() as u128) as u64;
         let free = usable(s.bytes_max.saturating_sub(s.live));
-        UsableSpace { total: usable(s.bytes_max), used: usable(s.live), free, free_own: free, doubtful: 0 }
+        UsableSpace { total: usable(s.bytes_max), used: usable(s.live), free, free_own: free }
     }
 
     fn osds(&self) -> Vec<(OsdId, Option<String>)> {
@@ -449,8 +466,7 @@ mod tests {
             session: SessionId(1),
             epoch: SessionEpoch(1),
             hint: Hint::default(),
-            background: false,
-            frees: false,
+            claim: crate::space::Claim::New,
         }
     }
 

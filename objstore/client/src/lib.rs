@@ -16,7 +16,7 @@ mod metrics;
 pub mod objects;
 pub mod remote;
 mod repair;
-mod returning;
+pub mod space;
 mod upkeep;
 mod watched;
 
@@ -30,6 +30,5 @@ pub use holdfast_objstore_ec::tolerance::{Tolerance, default_code, tolerance};
 pub use metrics::Metrics;
 pub use objects::*;
 pub use repair::{CountingSink, RepairSink, ShardFault};
-pub use returning::Returning;
 pub use upkeep::{ClientDemand, Examined, Impairment, MoveFilter, Outlook, Placed, Rebuild, Standing, Upkeep, Usage, repair_reserve};
 pub use watched::Watched;

@@ -102,6 +102,8 @@ metrics! {
     full_waits,
     /// Waits of writes for the rewriting of partly overwritten stripes
     worn_waits,
+    /// Stripes that the OSDs refused although their space was reserved
+    reserved_refusals,
     /// OSDs skipped by a delete because they are out of service; reconciling deletes there later
     deletes_skipped,
 }

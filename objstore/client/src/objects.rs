@@ -1,6 +1,7 @@
 //! The seam: what `fs/vfs`, `objstore/s3` and background work ask of the object cluster.
 
 use crate::Stream;
+use crate::space::{Admission, Claim};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::shard::Hint;
@@ -22,10 +23,14 @@ pub struct StripeWrite {
     pub session: SessionId,
     pub epoch: SessionEpoch,
     pub hint: Hint,
-    /// The cluster's own work, packing and rewriting: it is not slowed, and waits for no room that only it can make.
-    pub background: bool,
-    /// Of that, what gives more room back than it takes: it may have the room that is kept for it.
-    pub frees: bool,
+    /// The writer keeps its [`Reservation`](crate::space::Reservation) until the answer.
+    pub claim: Claim,
+}
+
+impl StripeWrite {
+    pub fn bytes(&self) -> u64 {
+        self.data.iter().map(|piece| piece.len() as u64).sum()
+    }
 }
 
 /// Space over all OSDs for one code, bytes a user can write or has written.
@@ -37,14 +42,6 @@ pub struct UsableSpace {
     pub free: u64,
     /// What background writes may still take: with what is kept for them.
     pub free_own: u64,
-    /// So much of `free` may not exist. A full OSD reports one segment as free until its cleaning has failed to win it.
-    pub doubtful: u64,
-}
-
-impl UsableSpace {
-    pub fn surely_free(&self) -> u64 {
-        self.free.saturating_sub(self.doubtful)
-    }
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -135,6 +132,9 @@ pub trait Objects: Send + Sync + 'static {
 
     /// Drops every cached byte (for tests of what is on the devices, and for `admin`).
     fn drop_caches(&self);
+
+    /// The ledger that every writer asks before it writes.
+    fn admission(&self) -> &Arc<Admission>;
 
     /// What writes of `code` can use.
     fn space(&self, code: Code) -> UsableSpace;

@@ -109,7 +109,7 @@ impl Uploads {
         assert!(len > 0 && len <= STRIPE_BYTES_MAX as usize, "a stripe has 1 to {STRIPE_BYTES_MAX} bytes, not {len}");
         let (id, len) = (write.id, len as u32);
         // Packs and metadata snapshots cannot be moved out of a shared object.
-        let shared = len < OWN_OBJECT_BYTES && !write.background;
+        let shared = len < OWN_OBJECT_BYTES && !write.claim.is_background();
         // The caller's buffer may be as large as a full stripe. Small stripes are copied out of it.
         let plain_bytes = if shared { len } else { STRIPE_BYTES_MAX };
         let admitted = self.pacing.admit(len.into()).await;

@@ -20,6 +20,7 @@ pub mod scan;
 pub mod scope;
 pub mod scrub;
 pub mod shard;
+pub mod space;
 pub mod stripe;
 pub mod topology;
 

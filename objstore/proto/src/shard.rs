@@ -138,6 +138,9 @@ pub struct OsdSpace {
     pub free_own: u64,
     /// Bytes that cleaning has to move before there is as much free room as it keeps: its debt. 0 while there is.
     pub debt: u64,
+    /// The part of `free` that fits whatever the sizes of the shards are. The shard protocol sends it after the released fields.
+    #[serde(skip)]
+    pub sure: u64,
 }
 
 /// The properties of an OSD that decide the size of its shards and the way they are read.
@@ -388,6 +391,10 @@ pub trait ShardService: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(None)))
     }
     fn space(&self) -> OsdSpace;
+    /// Brings [`ShardService::space`] of a remote OSD up to date.
+    fn refresh_space(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
     /// Waits while cleaning is behind, the longer the less room is left, and returns at once when nothing could come of
     /// waiting. To be called before a client's put of `bytes`, outside of any time that counts against the OSD; deletes, repair and
     /// cleaning itself never call it. Cancel-safe.

@@ -10,7 +10,6 @@ use crate::operator::OperatorSettings;
 use crate::service::Operations;
 use crate::transfers::Transfers;
 use bytes::Bytes;
-use holdfast_meta_client::credit::wait_for_unreserved_space;
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
@@ -103,9 +102,10 @@ pub fn request<T>(input: T) -> S3Request<T> {
     }
 }
 
-async fn connect(service: &dyn MetaService, metrics: &Metrics) -> MetaResult<Arc<Session>> {
+async fn connect(service: &dyn MetaService, objects: &dyn Objects, metrics: &Metrics) -> MetaResult<Arc<Session>> {
     let over = Arc::new(AtomicBool::new(false));
     let meta = service.connect("s3", false, Arc::new(Events(over.clone(), metrics.clone()))).await?;
+    objects.admission().add_session(meta.session().0, meta.space_lease());
     Ok(Arc::new(Session { ids: IdPool::new(meta.clone()), meta, over }))
 }
 
@@ -118,7 +118,7 @@ impl Door {
         config: Config,
         metrics: Metrics,
     ) -> MetaResult<Door> {
-        let session = Mutex::new(connect(&*service, &metrics).await?);
+        let session = Mutex::new(connect(&*service, &*objects, &metrics).await?);
         let transfers = Transfers::new(budget.clone());
         Ok(Door(Arc::new(Inner {
             service,
@@ -184,7 +184,7 @@ impl Inner {
         if !now.over.load(Ordering::Acquire) {
             return Ok(now);
         }
-        let fresh = connect(&*self.service, &self.metrics).await.map_err(meta_error)?;
+        let fresh = connect(&*self.service, &*self.objects, &self.metrics).await.map_err(meta_error)?;
         let mut held = self.session.lock();
         if held.over.load(Ordering::Acquire) {
             *held = fresh.clone();
@@ -194,12 +194,6 @@ impl Inner {
         drop(held);
         tokio::spawn(async move { fresh.meta.close_session().await });
         Ok(kept)
-    }
-
-    /// Leaves the last free space to writes that remote mounts have already acknowledged.
-    pub async fn yield_to_mounts(&self, code: Code, bytes: u64) {
-        let session = self.session.lock().clone();
-        wait_for_unreserved_space(&*session.meta, code, bytes, || self.objects.space(code).surely_free()).await;
     }
 
     pub async fn bucket(&self, session: &Session, name: &str) -> S3Result<Bucket> {

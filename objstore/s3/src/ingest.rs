@@ -23,6 +23,7 @@ use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::{exec, request};
 use holdfast_objstore_client::StripeWrite;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Bucket, CHUNK_BYTES, Extent, Inline};
 use holdfast_objstore_proto::shard::Hint;
@@ -280,8 +281,7 @@ impl Writer<'_> {
             session,
             epoch,
             hint: Hint { bucket: self.bucket.id.0, inode: self.ino, chunk: (offset / CHUNK_BYTES) as u32 },
-            background: false,
-            frees: false,
+            claim: Claim::New,
         };
         self.door.metrics.stripes.inc();
         let (session, wanted, stripes) = (self.session.clone(), self.wanted.watch(), self.stripes.clone());

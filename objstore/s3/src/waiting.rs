@@ -46,7 +46,6 @@ impl Inner {
 
     /// Writes a stripe whose data is in memory of the budget.
     pub async fn write(&self, write: StripeWrite, wanted: &Weak<()>) -> Result<Arc<StripeMeta>, Error> {
-        self.yield_to_mounts(write.code, write.data.iter().map(|piece| piece.len() as u64).sum()).await;
         let deadline = Instant::now() + self.config.unavailable_wait;
         loop {
             match self.objects.write(write.clone()).await {

@@ -5,6 +5,7 @@ use super::tap::{Point, Tap};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_client::space::Admission;
 use holdfast_objstore_client::{Objects, Result, Stream, StripeWrite, UsableSpace};
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
@@ -92,6 +93,10 @@ impl Objects for Hung {
     fn drop_caches(&self) {
         self.inner.drop_caches();
     }
+    fn admission(&self) -> &Arc<Admission> {
+        self.inner.admission()
+    }
+
     fn space(&self, code: Code) -> UsableSpace {
         self.inner.space(code)
     }

@@ -8,7 +8,7 @@ use holdfast_meta_client::locks::Locks;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::{
     Claim, Claimed, Delegations, DirPage, DirQuery, Grant, Located, Looked, MapPart, Meta, MetaResult, MetaService, ObjectQuery,
-    Prefetched, SessionEvents, SpaceCredit, Use,
+    Prefetched, SessionEvents, Use,
 };
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
@@ -17,6 +17,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
 use std::sync::Arc;
@@ -107,7 +108,7 @@ impl Meta for Tapped<dyn Meta> {
         fn lease_left() -> Option<Duration>;
         fn ends_in_outage() -> bool;
         fn lease_renewed() -> BoxFuture<'_, MetaResult<()>>;
-        fn space_credit() -> Option<SpaceCredit>;
+        fn space_lease() -> Option<Arc<dyn SpaceLease>>;
         fn readlink(ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>>;
         fn parent(dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>>;
         fn bucket(name: Name) -> BoxFuture<'_, MetaResult<Bucket>>;

@@ -44,6 +44,10 @@ impl Excuses {
         self.causes.borrow().get(&victim).copied()
     }
 
+    pub fn has_causes(&self) -> bool {
+        !self.causes.borrow().is_empty()
+    }
+
     /// The cause for which any call of a client may fail.
     pub fn cause_for(&self, site: usize, process: usize) -> Option<&'static str> {
         self.cause(Victim::Mount(process)).or(self.cause(Victim::Site(site)))

@@ -42,7 +42,7 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 20] = [
+const REQUIRED_EVENTS: [&str; 21] = [
     "backups restored",
     "committed states judged",
     "destructive rounds",
@@ -52,6 +52,7 @@ const REQUIRED_EVENTS: [&str; 20] = [
     "harmless rounds",
     "incomplete versions judged",
     "quotas reached",
+    "refusals timed",
     "restores by users judged",
     "overlapping syncs judged",
     "points read back",
@@ -343,7 +344,8 @@ impl Run {
                 site.background().inspect(|leader| leader.service.deliver_events_to(self.consumers.receivers[number].clone()));
                 site.background().inspect(|leader| leader.service.replicate_from(self.sources.link()));
             }
-            if let Err(broken) = listings.check(self.site(0)).await.and(properties::harmless::check_placements(self)) {
+            let checked = properties::space::check_reservations(self).and(listings.check(self.site(0)).await);
+            if let Err(broken) = checked.and(properties::harmless::check_placements(self)) {
                 return broken;
             }
             sleep(WATCH_EVERY).await;

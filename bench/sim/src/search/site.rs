@@ -82,8 +82,7 @@ pub struct Access {
 impl Access {
     /// What `holdfast up` gives its gateway.
     pub fn backend(&self, setup: &Setup, tap: Arc<Tap>) -> Backend {
-        let mounts = self.group.clone().unwrap_or_else(|| MountGroup::new(self.budget.clone()));
-        let objects = BehindMount { objects: self.objects.clone(), mounts, data: tokio::runtime::Handle::current(), limit: REQUEST_WAIT };
+        let objects = BehindMount { objects: self.objects.clone(), limit: REQUEST_WAIT };
         let meta = Arc::new(Tapped { inner: self.meta.clone(), tap: tap.clone() });
         Backend { meta, objects: Hung::over(Arc::new(objects), tap), code: setup.code, budget_bytes: setup.budget_bytes }
     }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Ledger, Mounted, World, simulate};
 use holdfast_fs_node::{Change, Error, To, Tolerance, WorkerStatus};
 use holdfast_meta_client::NoEvents;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Objects, StripeWrite};
 use holdfast_objstore_proto::cluster::{NodeId, Roles};
 use holdfast_objstore_proto::meta::{Command, Reply};
@@ -98,7 +99,7 @@ fn an_osd_that_an_uncommitted_stripe_needs_is_not_released() {
         let (meta, objects) = (client.meta().connect("writer", false, Arc::new(NoEvents)).await.unwrap(), client.objects());
         let Ok(Reply::Stripes(ids)) = meta.submit(Command::GrantStripes { count: 1 }).await else { panic!("no stripe id") };
         let ((session, epoch), data) = (meta.session(), vec![Bytes::from(vec![7; 100_000])]);
-        let write = StripeWrite { id: ids.first, code, data, session, epoch, hint: Default::default(), background: false, frees: false };
+        let write = StripeWrite { id: ids.first, code, data, session, epoch, hint: Default::default(), claim: Claim::New };
         objects.flush(vec![objects.write(write).await.unwrap()]).await.unwrap();
         world.power_off(2);
         assert_refused(world, Change::ReleaseOsd(OsdId(1)), "not committed yet").await;

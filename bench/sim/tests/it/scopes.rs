@@ -14,6 +14,7 @@ use holdfast_meta_client::{Meta, MetaError, NoEvents, Use};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::wire::{self, Op, Report};
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Objects, ShardFault, StripeWrite};
 use holdfast_objstore_proto::cluster::{Secret, TokenId};
 use holdfast_objstore_proto::meta::{Bucket, Command, Extent, PutObject, Reply, Shape, SnapshotTag};
@@ -84,7 +85,7 @@ impl Target {
         let ((session, epoch), mut stripes, mut extents) = (meta.session(), Vec::new(), Vec::new());
         for (n, named) in [(0, bucket.id.0), (1, 0)] {
             let (data, hint) = (vec![Bytes::from(vec![7; STRIPE_BYTES as usize])], Hint { bucket: named, ..Hint::default() });
-            let write = StripeWrite { id: id(n), code: CODE, data, session, epoch, hint, background: false, frees: false };
+            let write = StripeWrite { id: id(n), code: CODE, data, session, epoch, hint, claim: Claim::New };
             stripes.push(objects.write(write).await.unwrap());
             extents.push(Extent { offset: n * u64::from(STRIPE_BYTES), len: STRIPE_BYTES, stripe: id(n), stripe_offset: 0 });
         }

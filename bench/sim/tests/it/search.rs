@@ -45,6 +45,17 @@ fn long_saved_plans_keep_every_property() {
 }
 
 #[test]
+fn an_exhausted_cluster_keeps_its_reservations_and_refuses_promptly() {
+    for layout in ["hosts=1 disks=3", "hosts=3 disks=1"] {
+        let settings = format!("settings seed=1 {layout} k=1 m=1 segment_kib=4352 segments=12 pace=10 checkpoint_kib=256 day=5");
+        let steps =
+            "stream kib=300 gap=300 overlap=1\nfill mount=1 percent=100\nidle seconds=15\nfill mount=2 percent=100\nfill percent=100";
+        let report = pass(&format!("{settings}\n{steps}").parse().unwrap());
+        assert!(report.coverage.count(Kind::Event, "refusals timed") > 0, "{layout}");
+    }
+}
+
+#[test]
 fn fixed_seeds_keep_every_property() {
     let outcome = Campaign { first: 1, seeds: 3, threads: 1, ..Campaign::default() }.run(&|_| {});
     assert!(outcome.plans == 3 && outcome.failures.is_empty(), "{outcome}");

@@ -116,7 +116,7 @@ pub(crate) async fn start(
     let (layout, shares, limits, osds) = (&storage.layout, storage.shares, storage.limits, &storage.osds);
     plan.tls.iter().for_each(|tls| osds.workers.add(&tls.worker));
     let expiry = plan.options.upload_expiry.map(|_| osds.workers.enter("s3-expiry", "uploads"));
-    let Backend { meta: service, objects, config, cluster, data, .. } = mounts.backend.clone();
+    let Backend { meta: service, objects, config, cluster, .. } = mounts.backend.clone();
     let config = Config {
         region: REGION.into(),
         code: layout.code,
@@ -139,7 +139,7 @@ pub(crate) async fn start(
         upload_expiry: plan.options.upload_expiry,
         workers: workers.iter().map(|worker| worker.handle.clone()).collect(),
     };
-    let objects: Arc<dyn Objects> = Arc::new(BehindMount { objects, mounts: mounts.group.clone(), data, limit: limits.for_requests() });
+    let objects: Arc<dyn Objects> = Arc::new(BehindMount { objects, limit: limits.for_requests() });
     let (stop, stopped) = oneshot::channel();
     let (tell, told) = oneshot::channel();
     let (end, over) = oneshot::channel();

@@ -15,7 +15,7 @@ impl Commits {
             return Ok(());
         }
         self.delegations.await_lease().await?;
-        if !handle.inode.state.lock().is_clean() && self.writer.is_tight(0) {
+        if !handle.inode.state.lock().is_clean() && self.writer.is_tight() {
             self.writer.write_back_buffered().await;
             let synced = self.sync_inode(&handle.inode).await;
             return handle.check_at_close().and(synced);

@@ -19,8 +19,8 @@ impl Commits {
     /// Returns the number of inodes that were due.
     pub(crate) async fn write_back_due(&self) -> usize {
         let now = self.tables.clock.boot_ns();
-        self.writer.allowance.renew();
-        if self.tables.leased && self.tables.dirty_bytes() > 0 && self.writer.is_tight(0) {
+        self.tables.objects.admission().forget_reports();
+        if self.tables.leased && self.tables.dirty_bytes() > 0 && self.writer.is_tight() {
             // The space credit has shrunk.
             self.writer.press(true);
         }

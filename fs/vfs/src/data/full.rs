@@ -5,12 +5,14 @@
 //! a file in place needs room for what is on its way and not for a second copy. A wait ends with its session or at its bound.
 
 use crate::data::Writer;
+use crate::data::write::Admitted;
 use crate::inode::Inode;
 use crate::tables::session::Session;
-use holdfast_meta_client::credit::{user_bytes, wait_for_unreserved_space};
+use holdfast_objstore_client::space::{Buffers, Reservation};
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use prometheus_client::metrics::counter::Counter;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long a write waits for room at most, as long as something that was published gives it back.
@@ -27,15 +29,8 @@ const REST_FACTOR: u64 = 15;
 const REST_NS_MAX: u64 = 5_000_000_000;
 /// Between tries.
 const RETRY: Duration = Duration::from_millis(50);
-/// Buffered writes end where this part of all room is left, within these bounds: what is free on paper may be in rests that no shard fits in.
-const TIGHT_PARTS: u64 = 32;
-const TIGHT_BYTES: (u64, u64) = (8 << 20, 1 << 30);
-/// A refusal with more than this part free says nothing of the next write.
-const REFUSED_PARTS: u64 = 4;
-/// Bytes buffered between two looks at the room, at most: others take from it too.
-const LOOK_BYTES: u64 = 64 << 20;
-/// Other writers use the room too. A look counts only until they could have taken it at this rate, which is 10 GB/s.
-const OTHERS_BYTES_PER_NS: u64 = 10;
+/// A write that waits for other mounts checks its session and its delegation at this interval.
+const ADMISSION_WAIT: Duration = Duration::from_secs(1);
 
 /// Decides when landed data is published before it is due.
 #[derive(Default)]
@@ -50,51 +45,17 @@ pub(super) struct EarlyPublishes {
     rested_at: AtomicU64,
 }
 
-/// What may be buffered before the room is looked at again.
-#[derive(Default)]
-pub(crate) struct Allowance {
-    left: AtomicI64,
-    /// The boot time at which `left` ends.
-    expires_ns: AtomicU64,
-    /// Free bytes at which a stripe was refused, and what has to come to them before anything is buffered again; 0: none was.
-    refused: AtomicU64,
+/// The space of a write that is about to take its route.
+pub(crate) struct WriteSpace {
+    pub reservation: Reservation,
+    /// Nothing is promised, so the write must reach the devices before its answer.
+    pub is_tight: bool,
 }
 
-impl Allowance {
-    /// Takes `len` bytes off it; `look` answers all room, what is free of it, and what is buffered. Whether they do not surely fit.
-    fn exceeded(&self, len: u64, now_ns: u64, look: impl FnOnce() -> (u64, u64, u64)) -> bool {
-        let len = len as i64;
-        if self.left.fetch_sub(len, Ordering::Relaxed) > len && now_ns < self.expires_ns.load(Ordering::Relaxed) {
-            return false;
-        }
-        let (total, free, buffered) = look();
-        if free > self.refused.load(Ordering::Relaxed) {
-            self.refused.store(0, Ordering::Relaxed);
-        }
-        let kept = kept(total) + buffered;
-        let room = if self.refused.load(Ordering::Relaxed) > 0 { 0 } else { free.saturating_sub(kept) };
-        self.left.store(room.min(LOOK_BYTES) as i64, Ordering::Relaxed);
-        self.expires_ns.store(now_ns.saturating_add(room / OTHERS_BYTES_PER_NS), Ordering::Relaxed);
-        room as i64 <= len
+impl Buffers for Writer {
+    fn write_back(self: Arc<Self>) {
+        self.tables.runtime.clone().spawn(async move { drop(self.launch_dirty()) });
     }
-
-    fn refused(&self, total: u64, free: u64) {
-        // With so much free it was something else, and has passed.
-        if free > total / REFUSED_PARTS {
-            return;
-        }
-        self.refused.store(free + kept(total), Ordering::Relaxed);
-        self.left.store(0, Ordering::Relaxed);
-    }
-
-    /// The next write looks.
-    pub fn renew(&self) {
-        self.left.store(0, Ordering::Relaxed);
-    }
-}
-
-fn kept(total: u64) -> u64 {
-    (total / TIGHT_PARTS).clamp(TIGHT_BYTES.0, TIGHT_BYTES.1)
 }
 
 /// What a stripe that was refused remembers.
@@ -105,37 +66,39 @@ pub(crate) struct RoomWait {
 }
 
 impl Writer {
-    /// Whether `len` more bytes may find no room once they are written back. Then they are written at once, and whoever writes or closes hears of it:
-    /// most programs look at no later moment.
-    pub fn is_tight(&self, len: u64) -> bool {
-        self.allowance.exceeded(len, self.tables.clock.boot_ns(), || {
-            let space = self.tables.objects.space(self.tables.code());
-            // Small files are kept in whole copies, which take more of the room.
-            let (k, m) = (self.tables.code().k as u64, self.tables.code().m as u64);
-            let buffered = self.tables.dirty_bytes() * (k * (m + 1)).div_ceil(k + m);
-            // Free space beyond a remote mount's credit counts as taken.
-            let withheld = self.tables.current_session().meta.space_credit().map_or(0, |credit| {
-                let beyond_credit = space.free.saturating_sub(kept(space.total) + user_bytes(credit.own_bytes, self.tables.code()));
-                beyond_credit.max(user_bytes(credit.others_bytes, self.tables.code()))
-            });
-            tracing::trace!(?space, buffered, withheld, "the mount looks at the free space");
-            let doubtful = space.doubtful.saturating_sub(kept(space.total));
-            // Each other mount of the process may buffer its own share of the rest before it looks again.
-            let (taken, mounts) = (buffered.saturating_add(withheld).saturating_add(doubtful), self.writers.members().len().max(1) as u64);
-            (space.total, space.free, taken + space.free.saturating_sub(taken.saturating_add(kept(space.total))) / mounts * (mounts - 1))
-        })
+    /// Whether the ledger promises nothing more. A close must then wait for its data, because most programs check no later call.
+    pub fn is_tight(&self) -> bool {
+        self.tables.objects.admission().is_tight(self.tables.current_session().id, self.tables.code())
     }
 
-    /// Leaves the last free space to writes that other mounts have already acknowledged.
-    pub(crate) async fn yield_to_other_mounts(&self, len: u64) {
-        let (meta, code) = (self.tables.current_session().meta.clone(), self.tables.code());
-        wait_for_unreserved_space(&*meta, code, len, || self.tables.objects.space(code).surely_free()).await;
+    /// `None`: accepted writes still need the space, begin again.
+    pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Option<WriteSpace> {
+        let (admission, session, code) = (self.tables.objects.admission(), self.tables.current_session().id, self.tables.code());
+        if write.args.from_cache {
+            return Some(WriteSpace { reservation: admission.overdraw(session, code, write.len), is_tight: false });
+        }
+        if is_delegated {
+            match admission.promise(session, code, write.len) {
+                Some(reservation) => return Some(WriteSpace { reservation, is_tight: false }),
+                None => Box::pin(self.write_back_buffered()).await,
+            }
+        }
+        // A longer write has one stripe in flight at a time.
+        let admitted = Box::pin(admission.admit(session, code, write.len.min(STRIPE_BYTES_MAX.into()), ADMISSION_WAIT)).await;
+        admitted.ok().map(|reservation| WriteSpace { reservation, is_tight: true })
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.
     pub(super) async fn write_back_own(&self) {
+        for inode in self.launch_dirty() {
+            inode.until(|st| (st.data.unpublished.buffered_bytes == 0).then_some(())).await;
+        }
+    }
+
+    /// Returns the inodes that may have flights.
+    fn launch_dirty(&self) -> Vec<Arc<Inode>> {
         if self.tables.dirty_bytes() == 0 {
-            return;
+            return Vec::new();
         }
         let (s, active) = (self.tables.current_session(), self.active_inodes());
         for inode in &active {
@@ -146,15 +109,7 @@ impl Writer {
             };
             self.launch(&s, departed);
         }
-        for inode in active {
-            inode.until(|st| (st.data.unpublished.buffered_bytes == 0).then_some(())).await;
-        }
-    }
-
-    /// A stripe was refused for want of room.
-    pub(super) fn refused_for_room(&self) {
-        let space = self.tables.objects.space(self.tables.code());
-        self.allowance.refused(space.total, space.free);
+        active
     }
 
     pub(super) fn room_wait(&self) -> RoomWait {
@@ -249,38 +204,5 @@ impl Writer {
             me.early.making_room.store(false, Ordering::Release);
         });
         true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn nothing_is_buffered_that_may_not_fit_nor_after_a_refusal_until_room_has_come_back() {
-        let a = Allowance::default();
-        let at = |len, free, buffered| a.exceeded(len, 0, || (512 * MIB, free, buffered));
-        assert!(!at(MIB, 100 * MIB, 0));
-        // Not looked at again until much was taken.
-        assert!(!at(MIB, 0, 0));
-        a.renew();
-        assert!(at(MIB, 16 * MIB, 0), "a part is kept");
-        assert!(!at(MIB, 40 * MIB, 0));
-        a.renew();
-        assert!(at(MIB, 40 * MIB, 24 * MIB), "what is buffered takes room too");
-        a.refused(512 * MIB, 100 * MIB);
-        assert!(at(1, 100 * MIB, 0) && at(1, 116 * MIB, 0));
-        assert!(!at(1, 117 * MIB, 0));
-    }
-
-    #[test]
-    fn a_look_ends_when_others_could_have_taken_the_room() {
-        let allowance = Allowance::default();
-        let is_tight = |ms: u64, free| allowance.exceeded(1, ms * 1_000_000, || (512 * MIB, free, 0));
-        assert!(!is_tight(0, 116 * MIB));
-        assert!(!is_tight(10, 0));
-        assert!(is_tight(11, 0));
     }
 }

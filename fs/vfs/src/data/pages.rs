@@ -9,6 +9,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::backlog::Admitted;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::units::block_up;
+use holdfast_objstore_client::space::Reservation;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ struct Run {
     buf: AlignedBuf,
     /// `None` only when the budget was smaller than one request.
     charge: Option<DirtyCharge>,
+    space: Reservation,
 }
 
 /// A run on its way out.
@@ -30,6 +32,7 @@ pub struct Frozen {
     pub offset: u64,
     pub data: Bytes,
     pub charge: Option<DirtyCharge>,
+    pub space: Reservation,
 }
 
 #[derive(Clone, Copy)]
@@ -158,7 +161,7 @@ impl Pages {
                     buf.copy_from_slice(&data[from..from + n]);
                     let charge = charge.as_mut().and_then(|c| c.split(capacity));
                     self.bytes += buf.capacity() as u64;
-                    self.runs.insert(at, Run { buf, charge });
+                    self.runs.insert(at, Run { buf, charge, space: Reservation::default() });
                     from += n;
                 }
             }
@@ -167,11 +170,17 @@ impl Pages {
         copied + data.len() as u64
     }
 
+    /// Moves to each run that overlaps `range` what it lacks of the `cost` of its length.
+    pub fn cover(&mut self, range: Range<u64>, space: &mut Reservation, cost: impl Fn(u64) -> u64) {
+        let touched = self.runs.range_mut(..range.end).rev().take_while(|(start, run)| **start + run.buf.len() as u64 > range.start);
+        touched.for_each(|(_, run)| run.space.top_up(space, cost(run.buf.len() as u64)));
+    }
+
     fn take(&mut self, start: u64) -> Frozen {
         let run = self.runs.remove(&start).expect("listed under this lock");
         self.queued = None;
         self.bytes -= run.buf.capacity() as u64;
-        Frozen { offset: start, data: run.buf.freeze(), charge: run.charge }
+        Frozen { offset: start, data: run.buf.freeze(), charge: run.charge, space: run.space }
     }
 
     /// Takes the runs within `range` that have reached the end of their chunk as part of a stream, once their stripe is full.

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_proto::meta::{Command, Extent, Publish};
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, member_start};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
@@ -183,7 +184,8 @@ impl Writer {
         }
         let first = members[0].flight.inode.clone();
         let _encoding = self.reserve_encoding(s, first.ino, &data).await;
-        let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, 0).await else { return (None, members) };
+        // The members keep their reservations. After any failure, each is written again under its own.
+        let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, 0, Claim::New).await else { return (None, members) };
         for member in &mut members {
             member.flight.leave_backlog();
             member.ids = s.ids.stripe().await.ok().map(|id| (stripe.id, id));

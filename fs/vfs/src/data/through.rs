@@ -9,6 +9,7 @@ use crate::tables::session::unexpected;
 use crate::types::{Error, Result, WriteArgs};
 use holdfast_meta_client::{MetaError, Use};
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::{ANY_NUMBER, CHUNK_BYTES, Command, Extent, Inline, Publish, Reply, WriteMode};
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, STRIPE_BYTES_MAX};
@@ -37,7 +38,7 @@ impl Writer {
             let part = data.slice(from..data.len().min(from + STRIPE_BYTES_MAX as usize));
             from += part.len();
             let chunk = (offset.unwrap_or(0) / CHUNK_BYTES) as u32;
-            written.stripes.extend(self.put_stripes(&s, inode, vec![part], chunk).await?);
+            written.stripes.extend(self.put_stripes(&s, inode, vec![part], chunk, Claim::New).await?);
         }
         let (stripes, lost) = self.stabilise(&s, written.stripes.clone()).await;
         if lost {

@@ -11,6 +11,7 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::ordering::ChangeId;
 use crate::types::{Error, Result, WriteArgs};
+use holdfast_objstore_client::space::{Reservation, buffered_cost};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::ops::Range;
@@ -99,7 +100,7 @@ impl Writer {
     }
 
     /// Starts the flight, and waits until it is within the handle's window. It waits for the devices if memory is short.
-    pub(crate) async fn write_behind(&self, write: &Admitted<'_>) -> Result<bool> {
+    pub(crate) async fn write_behind(&self, write: &Admitted<'_>, space: &mut Reservation) -> Result<bool> {
         let charge = self.tables.budget.try_charge(write.len).filter(|_| write.len <= STRIPE_BYTES_MAX.into());
         let Some(charge) = charge else { return self.write_direct(write).await };
         let (s, inode) = (self.delegations.session().await?, write.inode);
@@ -111,7 +112,8 @@ impl Writer {
             // What is dirty there is older: it departs first, so that this write lies over it.
             let below = st.data.pages.take_overlapping(range.clone());
             let below = st.depart_runs(inode, below);
-            let departed = st.depart(inode, whole(at, write.args.data.clone()), vec![charge], true);
+            let mut departed = st.depart(inode, whole(at, write.args.data.clone()), vec![charge], true);
+            departed.space = std::mem::take(space);
             st.wrote(range.end, self.tables.now(), write.args.kill_suidgid);
             st.kept_meanwhile(&range);
             self.touch_for(write, &mut st);
@@ -130,12 +132,12 @@ impl Writer {
     }
 
     /// Into dirty pages. False: the grant went away or the count of `errors` has changed, begin again.
-    pub(crate) async fn write_buffered(&self, write: &Admitted<'_>) -> Result<bool> {
+    pub(crate) async fn write_buffered(&self, write: &Admitted<'_>, space: &mut Reservation) -> Result<bool> {
         let (inode, a) = (write.inode, write.args);
         let _admitted = if a.from_cache { None } else { self.pace_write(inode, write.offset, write.len).await };
         let mut charge = None;
         let mut charged = 0;
-        let stripe_bytes = self.tables.stripe_bytes().unwrap_or(0);
+        let (stripe_bytes, code) = (self.tables.stripe_bytes().unwrap_or(0), self.tables.code());
         loop {
             if !a.from_cache {
                 self.bound_dirty(inode).await;
@@ -152,6 +154,7 @@ impl Writer {
                     let was_clean = st.data.pages.is_empty();
                     st.data.pages.stripe_bytes = stripe_bytes;
                     let copied = st.data.pages.apply(plan, &a.data, charge.take());
+                    st.data.pages.cover(at..end, space, |len| buffered_cost(code, len));
                     self.tables.metrics().vfs_copied.inc_by(copied);
                     st.wrote(end, self.tables.now(), a.kill_suidgid);
                     if !a.from_cache {

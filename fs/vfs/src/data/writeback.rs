@@ -23,6 +23,7 @@ use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::{exec, failpoint, request};
 use holdfast_objstore_client as objects;
 use holdfast_objstore_client::StripeWrite;
+use holdfast_objstore_client::space::{Claim, Reservation};
 use holdfast_objstore_proto::gather::slice;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::shard::Hint;
@@ -59,6 +60,8 @@ pub(crate) struct Departed {
     /// Counts the loss, once the flight has started.
     losses: Option<LossCounter>,
     _departing: Option<InFlight>,
+    /// Empty if the writer waits for the flight, and keeps the reservation itself.
+    pub(super) space: Reservation,
 }
 
 impl State {
@@ -87,13 +90,17 @@ impl State {
 
     pub(super) fn depart_together(&mut self, inode: &Arc<Inode>, runs: Vec<Frozen>) -> Departed {
         let (mut pieces, mut charges, mut stripe_offset) = (SmallVec::new(), Vec::new(), 0);
-        for Frozen { offset, data, charge } in runs {
+        let mut reserved = Reservation::default();
+        for Frozen { offset, data, charge, space } in runs {
+            reserved.merge(space);
             let len = data.len() as u32;
             pieces.push(Piece { offset, data, stripe_offset });
             charges.extend(charge);
             stripe_offset += len;
         }
-        self.depart(inode, pieces, charges, true)
+        let mut departed = self.depart(inode, pieces, charges, true);
+        departed.space = reserved;
+        departed
     }
 
     pub(crate) fn depart(
@@ -106,7 +113,18 @@ impl State {
         let data = pieces.iter().map(|p| p.data.clone()).collect();
         let chunk = (pieces[0].offset / CHUNK_BYTES) as u32;
         let seq = self.data.unpublished.depart(pieces, charges, buffered);
-        Departed { inode: inode.clone(), seq, landed: false, buffered, data, chunk, inline: false, losses: None, _departing: None }
+        Departed {
+            inode: inode.clone(),
+            seq,
+            landed: false,
+            buffered,
+            data,
+            chunk,
+            inline: false,
+            losses: None,
+            _departing: None,
+            space: Reservation::default(),
+        }
     }
 }
 
@@ -187,20 +205,28 @@ impl Writer {
         inode: &Inode,
         data: Vec<Bytes>,
         chunk: u32,
+        claim: Claim,
     ) -> Result<SmallVec<[Arc<StripeMeta>; 1]>> {
-        if let Some(stripe) = self.put_stripe(s, inode, &data, chunk).await? {
+        if let Some(stripe) = self.put_stripe(s, inode, &data, chunk, claim).await? {
             return Ok([stripe].into());
         }
         let (len, mut written) = (data.iter().map(Bytes::len).sum(), Unnamed { garbage: &self.garbage, stripes: Vec::new() });
         for (chunk, start) in (chunk..).zip((0..len).step_by(STRIPE_BYTES_MAX as usize)) {
             let part = slice(&data, start, STRIPE_BYTES_MAX as usize);
-            written.stripes.push(self.put_stripe(s, inode, &part, chunk).await?.ok_or(Error::Io)?);
+            written.stripes.push(self.put_stripe(s, inode, &part, chunk, claim).await?.ok_or(Error::Io)?);
         }
         Ok(written.named().into())
     }
 
     /// Writes one stripe; waits while too few OSDs are in service. `None`: it is too long for them.
-    pub(super) async fn put_stripe(&self, s: &Session, inode: &Inode, data: &[Bytes], chunk: u32) -> Result<Option<Arc<StripeMeta>>> {
+    pub(super) async fn put_stripe(
+        &self,
+        s: &Session,
+        inode: &Inode,
+        data: &[Bytes],
+        chunk: u32,
+        claim: Claim,
+    ) -> Result<Option<Arc<StripeMeta>>> {
         let next_deadline = || self.tables.clock.boot_ns().saturating_add(self.tables.config.unavailable_wait.as_nanos() as u64);
         let mut deadline = next_deadline();
         let hint = Hint { bucket: self.tables.bucket.id.0, inode: inode.ino, chunk };
@@ -213,16 +239,7 @@ impl Writer {
                 }
                 id => id.map_err(|e| self.delegations.meta_error(s, e))?,
             };
-            let write = StripeWrite {
-                id,
-                code: self.tables.code(),
-                data: data.to_vec(),
-                session: s.id,
-                epoch: s.epoch,
-                hint,
-                background: false,
-                frees: false,
-            };
+            let write = StripeWrite { id, code: self.tables.code(), data: data.to_vec(), session: s.id, epoch: s.epoch, hint, claim };
             let mut attempt = Attempt { garbage: &self.garbage, id: Some(id) };
             match s.telling(inode.ino, self.tables.objects.write(write)).await {
                 Ok(meta) => {
@@ -243,12 +260,7 @@ impl Writer {
                 }
                 Err(e) if self.delegations.outlasted_outage(&e).await => {}
                 Err(objects::Error::Full) if self.room_may_come(s, inode, &mut full).await => {}
-                Err(e) => {
-                    if matches!(e, objects::Error::Full) {
-                        self.refused_for_room();
-                    }
-                    return Err(error::from_objects(e));
-                }
+                Err(e) => return Err(error::from_objects(e)),
             }
         }
     }
@@ -258,9 +270,10 @@ impl Writer {
     pub(super) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
         let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].inline);
         let data: Vec<Bytes> = flights.iter().flat_map(|d| d.data.iter().cloned()).collect();
+        let claim = flights[0].space.claim();
         let (stripes, inline) = match is_inline {
             true => self.inline_stripe(s, &data).await.map(|(stripe, data)| (SmallVec::from([stripe]), Some(data)))?,
-            false => (self.put_stripes(s, &inode, data, chunk).await?, None),
+            false => (self.put_stripes(s, &inode, data, chunk, claim).await?, None),
         };
         let mut st = inode.state.lock();
         if s.is_over() {
@@ -268,7 +281,7 @@ impl Writer {
             self.garbage.bury(stripes.into_vec());
             return Err(Error::Io);
         }
-        flights.iter_mut().for_each(|d| d.landed = true);
+        flights.iter_mut().for_each(|d| (d.landed, d.space) = (true, Reservation::default()));
         let len = stripes.iter().map(|stripe| stripe.len).sum();
         let end = st.data.unpublished.land_all(flights.iter().map(|d| (d.seq, d.bytes() as u32)), &stripes, inline);
         landed(&mut st, end);

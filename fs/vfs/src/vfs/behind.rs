@@ -3,9 +3,9 @@
 //! What always holds: what the mount has buffered was told to have succeeded; where room is short it goes to the devices before anything of S3
 //! takes its room. A request stops waiting for hung OSDs at the outage timeout, while the mount keeps waiting.
 
-use crate::vfs::group::MountGroup;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::Stream;
+use holdfast_objstore_client::space::Admission;
 use holdfast_objstore_client::{Cluster, Error, Objects, Result, StripeWrite, UsableSpace};
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
@@ -15,9 +15,6 @@ use std::time::Duration;
 
 pub struct BehindMount {
     pub objects: Arc<Cluster>,
-    pub mounts: Arc<MountGroup>,
-    /// Of the thread that serves the mount.
-    pub data: tokio::runtime::Handle,
     pub limit: Duration,
 }
 
@@ -37,16 +34,10 @@ impl BehindMount {
 
 impl Objects for BehindMount {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
-        let len: usize = write.data.iter().map(|d| d.len()).sum();
-        let Some(vfs) = self.mounts.members().into_iter().find(|vfs| vfs.is_tight(len as u64)) else {
-            return self.unless_hung(self.objects.write(write));
-        };
-        Box::pin(async move {
-            // If that thread has ended, nothing is buffered any more.
-            let written_back = self.data.spawn(async move { vfs.write_back_buffered().await });
-            let _ = tokio::time::timeout(self.limit, written_back).await.map_err(|_| Error::Unavailable { up: 0, need: 1 })?;
-            self.unless_hung(self.objects.write(write)).await
-        })
+        self.unless_hung(Box::pin(async move {
+            let _space = self.admission().admit(write.session, write.code, write.bytes(), self.limit).await?;
+            self.objects.write(write).await
+        }))
     }
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
         self.unless_hung(self.objects.flush(stripes))
@@ -75,6 +66,10 @@ impl Objects for BehindMount {
     fn drop_caches(&self) {
         self.objects.drop_caches()
     }
+    fn admission(&self) -> &Arc<Admission> {
+        self.objects.admission()
+    }
+
     fn space(&self, code: Code) -> UsableSpace {
         self.objects.space(code)
     }

@@ -23,6 +23,7 @@ pub struct Events {
 
 impl Events {
     pub fn attach(&self, vfs: &Vfs, session: &Arc<Session>) {
+        vfs.tables.objects.admission().add_session(session.id, session.meta.space_lease());
         let mut early_losses = self.early_losses.lock();
         let _ = self.session.set(Arc::downgrade(session));
         let _ = self.vfs.set((vfs.me.clone(), session.generation));
@@ -117,7 +118,6 @@ impl SessionEvents for Events {
     }
 
     fn buffered_bytes(&self) -> u64 {
-        // Small files are stored as whole copies.
-        self.vfs().map_or(0, |(vfs, _)| vfs.tables.dirty_bytes() * (u64::from(vfs.tables.code().m) + 1))
+        self.live().map_or(0, |(vfs, session)| vfs.tables.objects.admission().promised_by(session.id))
     }
 }

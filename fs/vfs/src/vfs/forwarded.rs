@@ -58,11 +58,6 @@ impl Vfs {
             pub fn forget(&self, nodes: &[(NodeId, u64)]);
         }
 
-        to self.writer {
-            pub fn is_tight(&self, len: u64) -> bool;
-            pub async fn write_back_buffered(&self);
-        }
-
         to self.reader {
             pub fn map_cache_bytes(&self) -> usize;
             pub async fn read(&self, a: ReadArgs) -> Result<Vec<Bytes>>;

@@ -1,6 +1,7 @@
 //! `write`: admission, one of the routes of [`crate::data::route`], and completion.
 
 use crate::data::batch::BATCHED_WRITE_BYTES_MAX;
+use crate::data::full::WriteSpace;
 use crate::data::route::{self, Conditions, Durability, Route};
 use crate::data::write::{Admitted, FILE_BYTES_MAX};
 use crate::delegations::acquire::Mode;
@@ -144,13 +145,7 @@ impl Vfs {
         self.delegations.await_write_lease(write.handle).await?;
         self.check_session(write)?;
 
-        let is_tight = is_delegated && !args.from_cache && self.writer.is_tight(len);
-        if is_tight {
-            self.writer.write_back_buffered().await;
-        }
-        if is_tight || !is_delegated {
-            self.writer.yield_to_other_mounts(len).await;
-        }
+        let Some(WriteSpace { mut reservation, is_tight }) = self.writer.reserve_space(write, is_delegated).await else { return Ok(false) };
         let may_write_behind = self.tables.config.write_behind && !inode.state.lock().lease.is_recalled();
         let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.writer.gathers(write);
         let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
@@ -161,10 +156,11 @@ impl Vfs {
                 }
                 return Ok(is_written);
             }
-            Route::Buffered => self.writer.write_buffered(write).await?,
+            Route::Buffered => self.writer.write_buffered(write, &mut reservation).await?,
             Route::Direct => self.writer.write_direct(write).await?,
-            Route::Behind => Box::pin(self.writer.write_behind(write)).await?,
+            Route::Behind => Box::pin(self.writer.write_behind(write, &mut reservation)).await?,
         };
+        drop(reservation);
         if is_taken {
             self.complete(write).await?;
         } else if self.tables.is_stopping() && self.tables.current_session().is_over() {

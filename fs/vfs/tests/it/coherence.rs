@@ -6,6 +6,7 @@ use holdfast_fs_vfs::{Config, LookupReply, OpenFlags, ROOT, ReadArgs, WriteArgs}
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_client::StripeWrite;
 use holdfast_objstore_client::fake::Point;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_proto::meta::{AttrChange, Command, Condition, Extent, MetaError, Owner, PutObject, Reply};
 use holdfast_objstore_proto::{Code, InodeId};
 
@@ -39,8 +40,7 @@ impl Rig {
             session,
             epoch,
             hint: Default::default(),
-            background: false,
-            frees: false,
+            claim: Claim::New,
         };
         let stripe = self.fake.write(write).await.unwrap();
         let stripes = self.fake.flush(vec![stripe]).await.unwrap();

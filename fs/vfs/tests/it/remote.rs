@@ -21,8 +21,10 @@ use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::sim::SimDisk;
 use holdfast_objstore_client::Fake;
+use holdfast_objstore_client::space::Admission;
 use holdfast_objstore_proto::cluster::{NodeId as Member, TokenId};
 use holdfast_objstore_proto::meta::{Command, Owner, Shape};
+use holdfast_objstore_proto::space::Lender;
 use holdfast_objstore_proto::{Code, StripeMeta};
 use holdfast_objstore_rpc::sim::{Direction, Endpoint, Faults, SimNetwork, Verdict};
 use holdfast_objstore_rpc::{Access, Peer, Service, Target};
@@ -59,6 +61,10 @@ impl PackStore for SpaceOnly {
     }
     fn room(&self) -> Room {
         Pool(self.0.clone()).room()
+    }
+    fn lender(&self) -> Option<(Arc<dyn Lender>, Code)> {
+        let fake = self.0.clone();
+        Some((Admission::new(move |code| fake.supply(code), Default::default()), CODE))
     }
 }
 

@@ -11,6 +11,7 @@ use holdfast_meta_server::{PackStore, PackWrite, Room, Service, StripeReaper};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::{Clock, ManualClock};
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Fake, Objects, StripeWrite};
 use holdfast_objstore_proto::meta::{Command, Kind, Owner, Reply, Shape};
 use holdfast_objstore_proto::{Code, InodeId, StripeMeta};
@@ -186,8 +187,8 @@ impl Rig {
 pub struct Pool(pub Arc<dyn Objects>);
 
 impl PackStore for Pool {
-    fn write(&self, PackWrite { id, code, data, session, epoch, frees, .. }: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
-        let write = StripeWrite { id, code: code.unwrap(), data, session, epoch, hint: Default::default(), background: false, frees };
+    fn write(&self, PackWrite { id, code, data, session, epoch, .. }: PackWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>, String>> {
+        let write = StripeWrite { id, code: code.unwrap(), data, session, epoch, hint: Default::default(), claim: Claim::New };
         Box::pin(async move { Ok(self.0.flush(vec![self.0.write(write).await.unwrap()]).await.unwrap().remove(0)) })
     }
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>, String>> {
@@ -195,7 +196,7 @@ impl PackStore for Pool {
     }
     fn room(&self) -> Room {
         let space = self.0.space(Code::new(4, 2));
-        Room { total: space.total, free: space.free, own: space.free, doubtful: 0 }
+        Room { total: space.total, free: space.free, own: space.free }
     }
 }
 

@@ -5,7 +5,7 @@ use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
 use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Prefetched};
-use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, SpaceCredit, Use};
+use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
@@ -16,6 +16,7 @@ use holdfast_objstore_proto::meta::{
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -307,8 +308,8 @@ impl Meta for Remote {
         Some(&*self.0)
     }
 
-    fn space_credit(&self) -> Option<SpaceCredit> {
-        Some(self.0.state.lock().credit)
+    fn space_lease(&self) -> Option<Arc<dyn SpaceLease>> {
+        Some(self.0.clone())
     }
 
     fn lease_left(&self) -> Option<Duration> {

@@ -30,6 +30,7 @@ impl Session {
             () = self.report_lapses() => {}
             reason = self.track_leaders(&discovery, leader) => tracing::debug!(session = %self.opened.session, %reason, "session ended"),
         }
+        self.space.tell(|space| space.has_ended = true);
         self.end();
     }
 
@@ -85,7 +86,8 @@ impl Session {
         let mut files_due = Instant::now();
         loop {
             number += 1;
-            let buffered = self.events.buffered_bytes();
+            let space = self.space.get();
+            let reserved_bytes = self.reserved_bytes();
             let mut files = None;
             if Instant::now() >= files_due {
                 files = self.events.files_being_written();
@@ -96,7 +98,6 @@ impl Session {
             let update = {
                 let mut state = self.state.lock();
                 let writes = Appended(WriteUpdate { files, received: std::mem::take(&mut state.received_losses) });
-                let reserved_bytes = state.credit.own_bytes.max(buffered);
                 Update {
                     number,
                     notices: state.holdings.take_notices(),
@@ -104,6 +105,7 @@ impl Session {
                     locks,
                     writes,
                     delegated_locks: Appended(delegated),
+                    is_refused: Appended(space.asked > space.answered),
                 }
             };
             let successor = async {
@@ -112,7 +114,7 @@ impl Session {
             };
             tokio::select! {
                 biased;
-                sent = self.send_update(leader, update) => sent?,
+                sent = self.send_update(leader, update, space.asked) => sent?,
                 next = successor => return next,
             }
             if leader.is_relayed() {
@@ -122,7 +124,11 @@ impl Session {
         }
     }
 
-    async fn send_update(&self, leader: &Leader, update: Update) -> MetaResult<()> {
+    fn reserved_bytes(&self) -> u64 {
+        self.space.get().terms.credit.own_bytes.max(self.events.buffered_bytes())
+    }
+
+    async fn send_update(&self, leader: &Leader, update: Update, asked: u64) -> MetaResult<()> {
         let request = LeaseRequest::Update(self.key(leader), update.clone());
         let (sent_ns, mut renewal) = loop {
             let sent_ns = self.clock.boot_ns();
@@ -132,9 +138,11 @@ impl Session {
             }
         };
         self.notify(|holdings| holdings.confirm(&update.notices, &renewal.stale));
-        {
-            let mut state = self.state.lock();
-            (state.credit, state.limits) = (renewal.credit, renewal.limits);
+        self.state.lock().limits = renewal.limits;
+        self.space.tell(|space| space.renewed(asked, &renewal, Instant::now()));
+        if self.reserved_bytes() < update.reserved_bytes / 4 * 3 {
+            // Other writers may be waiting for the credit that this session has just lost.
+            self.beat.notify_one();
         }
         self.learn_about_peers(std::mem::take(&mut renewal.peers.0));
         // The leader counts from its receipt, which is later.

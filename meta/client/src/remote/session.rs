@@ -4,11 +4,12 @@ use super::commands::Commands;
 use super::holdings::Holdings;
 use super::locks::SessionLocks;
 use super::route::Leader;
+use super::space::SessionSpace;
 use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, SessionService, Tenure, WriteLimits};
 use crate::locks::Locks;
 use crate::takeover::{Inherited, Takeover};
 use crate::timed::{Timed, is_failure};
-use crate::{Appended, CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, SpaceCredit, Use};
+use crate::{Appended, CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::latency::Latencies;
@@ -46,7 +47,6 @@ pub(super) struct State {
     pub holdings: Holdings,
     pub commands: Commands,
     pub limits: WriteLimits,
-    pub credit: SpaceCredit,
     pub throttled: BTreeSet<InodeId>,
     pub has_peers: bool,
     /// For the next update.
@@ -63,6 +63,7 @@ pub(super) struct Session {
     pub state: Mutex<State>,
     pub link: Told<Link>,
     pub locks: SessionLocks,
+    pub space: Told<SessionSpace>,
     /// In boot time.
     pub lease_end_ns: Told<u64>,
     /// Asks for the next heartbeat now.
@@ -109,6 +110,7 @@ impl Session {
             state: Mutex::default(),
             link: Told::new(Link::Reclaiming),
             locks: SessionLocks::new(opened.session),
+            space: Told::default(),
             lease_end_ns: Told::new(0),
             beat: Notify::new(),
             command_finished: Notify::new(),

@@ -6,7 +6,7 @@ use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockOwner, LockTest}
 use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, Wanted};
-use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, SpaceCredit, Traffic, Use};
+use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::Term;
@@ -16,6 +16,7 @@ use holdfast_objstore_proto::meta::{
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::space::SpaceCredit;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
 use serde::{Deserialize, Serialize};
@@ -146,6 +147,8 @@ pub struct Update {
     pub locks: LockUpdate,
     pub writes: Appended<WriteUpdate>,
     pub delegated_locks: Appended<DelegatedLocks>,
+    /// The OSDs have refused a write, which waits for [`SpaceNews::is_freeing`].
+    pub is_refused: Appended<bool>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -215,6 +218,16 @@ pub struct Renewal {
     pub peers: Appended<PeerNews>,
     /// The files whose locks the session decides after the changes of this update.
     pub delegated_locks: Appended<Vec<InodeId>>,
+    /// Releases before 0.6.0 lack it.
+    pub space: Appended<Option<SpaceNews>>,
+}
+
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct SpaceNews {
+    /// The number of open sessions.
+    pub sessions: u32,
+    /// Answers [`Update::is_refused`].
+    pub is_freeing: bool,
 }
 
 /// What a mount learns about the other mounts of its bucket.

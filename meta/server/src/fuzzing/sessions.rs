@@ -41,7 +41,10 @@ pub fn requests() -> Vec<Vec<u8>> {
     let relayed = Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) };
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
-        encode(&LeaseRequest::Update(key, Update { number: 1, notices, reserved_bytes: 1 << 20, locks, writes, delegated_locks })),
+        encode(&LeaseRequest::Update(
+            key,
+            Update { number: 1, notices, reserved_bytes: 1 << 20, locks, writes, delegated_locks, is_refused: Appended(true) },
+        )),
         encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&relayed),

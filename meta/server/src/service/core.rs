@@ -60,6 +60,7 @@ pub(crate) struct Core {
     pub deposed: Told<bool>,
     pub grace: Grace,
     pub credits: Mutex<Credits>,
+    pub reclaimer: Mutex<super::reclaimer::Progress>,
     /// An older release holds it shared to open a session. An upgrade holds it exclusively.
     pub older_sessions: Arc<tokio::sync::RwLock<()>>,
 }
@@ -140,6 +141,7 @@ impl Core {
             deposed: Told::new(false),
             grace: Grace::default(),
             credits: Mutex::default(),
+            reclaimer: Mutex::default(),
             older_sessions: Arc::default(),
         }
     }

@@ -6,6 +6,7 @@
 use super::cache::Room;
 use super::{Cluster, Slot};
 use crate::demand::maintenance;
+use crate::space::Claim;
 use crate::{Objects, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::Charge;
@@ -82,6 +83,7 @@ impl Cluster {
 
     /// On the leader. The hosts take turns. The stripe is durable on return.
     pub async fn build_elsewhere(&self, build: StripeBuild) -> Option<Arc<StripeMeta>> {
+        let _space = self.admission.admit_copy(Claim::Copy, build.code, build.parts.last()?.end().into()).await.ok()?;
         if !self.is_networked() {
             return self.build_here(build).await;
         }
@@ -113,10 +115,9 @@ impl Cluster {
             return None;
         }
         let data = self.assemble(&parts).await.ok()?;
-        let written = self
-            .write(StripeWrite { id, code, data: vec![data], session, epoch, hint, background: !self.is_networked(), frees: false })
-            .await
-            .ok()?;
+        // A storage node writes as a client. The leader has admitted the stripe.
+        let claim = if self.is_networked() { Claim::New } else { Claim::Copy };
+        let written = self.write(StripeWrite { id, code, data: vec![data], session, epoch, hint, claim }).await.ok()?;
 
         self.flush(vec![written]).await.ok()?.pop()
     }

@@ -107,7 +107,7 @@ impl Cluster {
         match refused {
             0 => {
                 self.metrics.deletes.inc_by(stripes.len() as u64);
-                self.deleted.notify_waiters();
+                self.admission.note_deletion();
                 Ok(())
             }
             _ if full => Err(Error::Full),

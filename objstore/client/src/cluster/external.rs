@@ -58,7 +58,7 @@ impl Cluster {
 
 pub(super) fn space(store: &dyn External) -> UsableSpace {
     let used = store.used().load(Ordering::Relaxed);
-    UsableSpace { total: used + FREE_BYTES, used, free: FREE_BYTES, free_own: FREE_BYTES, doubtful: 0 }
+    UsableSpace { total: used + FREE_BYTES, used, free: FREE_BYTES, free_own: FREE_BYTES }
 }
 
 /// Extends read-ahead to the end of the stripe, unless it is a small part from within. Each request costs money and a round trip.

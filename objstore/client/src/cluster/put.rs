@@ -250,7 +250,7 @@ impl Cluster {
             epoch: write.epoch,
             hint: write.hint,
         };
-        ShardPut { head, data: data.clone(), crcs: crcs.clone(), background: write.background }
+        ShardPut { head, data: data.clone(), crcs: crcs.clone(), background: write.claim.is_background() }
     }
 
     /// How long to wait for the slowest of `osds` before the quorum is enough.

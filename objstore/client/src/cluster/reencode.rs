@@ -6,6 +6,7 @@
 use super::plan::Known;
 use super::slot::Slot;
 use super::{Cluster, encoded};
+use crate::space::Claim;
 use crate::{Error, Result, StripeWrite};
 use futures::future::join_all;
 use holdfast_objstore_proto::shard::{self, ShardKey};
@@ -37,7 +38,7 @@ impl Cluster {
             return Err(Error::Unavailable { up: homes.len(), need: code.n() });
         }
         let encoded = encoded::encode(code, &data, stripe.len, &self.metrics).await;
-        let write = StripeWrite { id: stripe.id, code, data: Vec::new(), session, epoch, hint, background: true, frees: false };
+        let write = StripeWrite { id: stripe.id, code, data: Vec::new(), session, epoch, hint, claim: Claim::Copy };
         let placed = (0..code.n() as u8).map(|shard| {
             let (home, put) = (homes[shard as usize].clone(), self.shard_put(&write, &encoded, shard));
             async move { self.place_shard(&home, &put).await }

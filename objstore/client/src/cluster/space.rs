@@ -9,37 +9,85 @@ use super::hosts::Hosts;
 use super::plan::Known;
 use super::slot::Slot;
 use crate::UsableSpace;
+use crate::space::Supply;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::OsdSpace;
-use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::{Code, StripeId};
 use smallvec::SmallVec;
+use std::time::Duration;
 
 /// A profile gives the payload of a segment. A full OSD reports the whole segment as free, which is less than this much more.
 const SEGMENT_HEADERS_BYTES: u64 = 64 << 10;
 
+/// An OSD that takes longer keeps its last report.
+const REFRESH_WAIT: Duration = Duration::from_millis(500);
+
+/// The reports of the OSDs that take new stripes, sorted by failure domain.
+type Reports = SmallVec<[(HostId, OsdSpace); 16]>;
+
+/// The bytes of data that fit into one figure of the reports.
+fn usable(reports: &Reports, code: Code, of: fn(&OsdSpace) -> u64) -> u64 {
+    let protected = Hosts::of(reports.iter().map(|(host, _)| *host)).protect(code);
+    let by_osds = shard_bytes_max(reports.iter().map(|(_, s)| of(s)).collect(), code.n());
+    code.k as u64 * if protected { cap_by_hosts(by_osds, reports, of, code) } else { by_osds }
+}
+
 impl Cluster {
-    pub(crate) fn usable_space(&self, code: Code) -> UsableSpace {
-        // An unreachable OSD keeps its last known space, so that an outage does not look like a full cluster.
-        let counts = |s: &Slot| if self.is_networked() { s.service.space().total > 0 } else { s.failure().is_none() };
+    /// An unreachable OSD keeps its last known space, so that an outage does not look like a full cluster.
+    fn has_report(&self, slot: &Slot) -> bool {
+        if self.is_networked() { slot.service.space().total > 0 } else { slot.failure().is_none() }
+    }
+
+    fn reports(&self, code: Code) -> Reports {
         let by_zone = self.slots().zones().is_some_and(|zones| zones.protect(code));
         let domain = |s: &Slot| if by_zone { s.zone() } else { s.site.host };
-        let mut spaces: SmallVec<[(HostId, OsdSpace); 16]> =
-            self.slots().list.iter().filter(|s| counts(s) && !s.leaving()).map(|s| (domain(s), s.service.space())).collect();
-        spaces.sort_unstable_by_key(|(host, _)| *host);
-        let (stored, is_complete) = (self.stored_bytes(code, counts), spaces.len() == self.slots().list.len());
-        let Some(code) = code.narrowed(spaces.len()) else { return UsableSpace::default() };
-        let protected = Hosts::of(spaces.iter().map(|(host, _)| *host)).protect(code);
-        let usable = |of: fn(&OsdSpace) -> u64| {
-            let by_osds = shard_bytes_max(spaces.iter().map(|(_, s)| of(s)).collect(), code.n());
-            code.k as u64 * if protected { cap_by_hosts(by_osds, &spaces, of, code) } else { by_osds }
-        };
-        let (total, free) = (usable(|s| s.total), usable(|s| s.free));
+        let mut reports: Reports =
+            self.slots().list.iter().filter(|s| self.has_report(s) && !s.leaving()).map(|s| (domain(s), s.service.space())).collect();
+        reports.sort_unstable_by_key(|(host, _)| *host);
+        reports
+    }
+
+    pub(crate) fn usable_space(&self, code: Code) -> UsableSpace {
+        let reports = self.reports(code);
+        let (stored, is_complete) = (self.stored_bytes(code, |s| self.has_report(s)), reports.len() == self.slots().list.len());
+        let Some(code) = code.narrowed(reports.len()) else { return UsableSpace::default() };
+        let (total, free) = (usable(&reports, code, |s| s.total), usable(&reports, code, |s| s.free));
         // Without some OSDs, new stripes may be narrower than the stored ones. That lowers the free space, and not the usage.
         let used = if is_complete { stored.min(total.saturating_sub(free)) } else { stored };
-        let segment_bytes = self.profile().segment_bytes.saturating_add(SEGMENT_HEADERS_BYTES);
-        let doubtful = segment_bytes.saturating_mul(spaces.len() as u64) / code.n() as u64 * u64::from(code.k);
-        UsableSpace { total: total.max(used + free), used, free, free_own: usable(|s| s.free_own), doubtful }
+        UsableSpace { total: total.max(used + free), used, free, free_own: usable(&reports, code, |s| s.free_own) }
+    }
+
+    pub(super) fn supply(&self, code: Code) -> Supply {
+        if let Some(store) = self.external() {
+            let space = super::external::space(&**store);
+            return Supply::new(Code::new(1, 0), space.total, space.free, space.free);
+        }
+        let mut reports = self.reports(code);
+        let Some(code) = code.narrowed(reports.len()) else { return Supply::default() };
+        let segment_bytes = self.profile().segment_bytes;
+        let is_reported = !self.is_networked() || self.config.level.has(Feature::SureSpace);
+        for (_, space) in &mut reports {
+            space.sure = match is_reported {
+                // A shard cannot be divided among the last bytes of several OSDs.
+                true => space.sure.saturating_sub(segment_bytes.min(shard_bytes(code, STRIPE_BYTES_MAX).into())),
+                // A leader of release 0.5.0 lends from this estimate.
+                false => space.free.saturating_sub(segment_bytes.saturating_add(SEGMENT_HEADERS_BYTES)),
+            };
+        }
+        let staying = self.slots().list.iter().filter(|s| !s.leaving()).count().max(reports.len());
+        let sum = |of| usable(&reports, code, of);
+        Supply {
+            known_percent: (100 * reports.len() / staying) as u64,
+            ..Supply::new(code, sum(|s| s.total), sum(|s| s.free), sum(|s| s.sure))
+        }
+    }
+
+    pub(super) async fn refresh_reports(&self) {
+        let slots = self.slots();
+        let refreshes = Vec::from_iter(slots.list.iter().filter(|s| s.failure().is_none()).map(|s| s.service.refresh_space()));
+        let _ = tokio::time::timeout(REFRESH_WAIT, futures::future::join_all(refreshes)).await;
     }
 
     /// The data bytes, if all stripes have the code `wanted`. It extrapolates from the OSDs whose usage `is_known`.

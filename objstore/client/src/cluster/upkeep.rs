@@ -6,6 +6,7 @@ use super::rebuild::flush_shard;
 use super::spread::Spread;
 use crate::demand::maintenance;
 use crate::remote::Role;
+use crate::space::Claim;
 use crate::upkeep::{ClientDemand, Examined, Impairment, MoveFilter, Outlook, Placed, Rebuild, Standing, Upkeep, Usage};
 use crate::{Error, Result, Site};
 use futures::future::join_all;
@@ -41,11 +42,17 @@ impl Upkeep for Cluster {
             let why = "its object in the store is missing or damaged".into();
             return Box::pin(std::future::ready(Err(Error::Lost { stripe: rebuild.stripe.id, why })));
         }
-        Box::pin(maintenance(self.rebuild_shards(rebuild)))
+        Box::pin(maintenance(async move {
+            // A stripe without redundancy is durable data at risk, so it does not wait for buffered writes.
+            let claim = if self.reserve_for(&rebuild.stripe) == super::rebuild::Reserve::Use { Claim::Accepted } else { Claim::Copy };
+            let _space = self.admission.admit_copy(claim, rebuild.stripe.code, rebuild.stripe.len.into()).await?;
+            self.rebuild_shards(rebuild).await
+        }))
     }
 
     fn reencode(&self, stripe: Arc<StripeMeta>, code: Code, task: u64) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(maintenance(async move {
+            let _space = self.admission.admit_copy(Claim::Copy, code, stripe.len.into()).await?;
             // Other shard borders need a copy of the data.
             let _memory = self.reserve_memory(2 * stripe.len).await;
             self.reencode_stripe(stripe, code, task).await

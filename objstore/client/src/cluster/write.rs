@@ -7,10 +7,10 @@
 //! before the write is answered, also when it fails: its session may live for long, and room is perhaps what it lacked. Those of a
 //! process that ended meanwhile go when reconciling finds them.
 
-use super::pace::FullWait;
 use super::plan::Known;
 use super::put::Round;
 use super::{Cluster, encoded, write_quorum};
+use crate::space::Claim;
 use crate::{Error, Result, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
@@ -33,7 +33,6 @@ type Left = SmallVec<[(OsdId, u8); 6]>;
 impl Cluster {
     pub(crate) async fn write_stripe(&self, write: StripeWrite) -> Result<Arc<StripeMeta>> {
         self.pace(&write).await;
-        let _taken = self.headroom(&write).await;
         let mut left = Left::new();
         let done = self.write_until(&write, &mut left).await;
         self.drop_left(&write, left, &done).await;
@@ -59,14 +58,28 @@ impl Cluster {
     }
 
     async fn write_until(&self, write: &StripeWrite, left: &mut Left) -> Result<Arc<StripeMeta>> {
-        let (mut wait_until, mut full) = (None, FullWait::new(self.metrics.deletes.get()));
+        let (mut wait_until, mut is_exhausted) = (None, false);
         loop {
             match self.write_rounds(write, left).await {
                 // Smaller shards may still fit.
-                Err(Error::Full) if !write.background && write.data.iter().map(Bytes::len).sum::<usize>() > STRIPE_BYTES_MAX as usize => {
+                Err(Error::Full)
+                    if !write.claim.is_background() && write.data.iter().map(Bytes::len).sum::<usize>() > STRIPE_BYTES_MAX as usize =>
+                {
                     return Err(Error::TooLong);
                 }
-                Err(Error::Full) if self.room_may_come(write, &mut full).await => {}
+                Err(Error::Full) if !is_exhausted => {
+                    // The reclaimer may have finished just after the refusal, so one more attempt follows its last word.
+                    is_exhausted = !self.admission.await_reclaimer(write.session, write.claim).await;
+                    if is_exhausted {
+                        self.refresh_reports().await;
+                    }
+                }
+                Err(Error::Full) if write.claim == Claim::Accepted => {
+                    self.metrics.reserved_refusals.inc();
+                    let ledger = self.admission.describe(write.session, write.code);
+                    tracing::warn!(stripe = %write.id, %ledger, "reserved space is gone: a disk has failed, or something else has filled it");
+                    return Err(Error::Full);
+                }
                 Err(Error::Unavailable { .. }) if !self.config.unavailable_wait.is_zero() => {
                     let now = Instant::now();
                     let until = *wait_until.get_or_insert(now + self.config.unavailable_wait);
@@ -86,7 +99,8 @@ impl Cluster {
         let len = len as u32;
         let wanted = if len <= COPIES_BYTES_MAX { write.code.copies() } else { write.code };
         let origin = Some(write.hint).filter(|hint| len > STRIPE_BYTES_MAX && hint.inode.0 != 0);
-        let mut known = Known { own: write.frees, class: self.bucket_class(BucketId(write.hint.bucket)), origin, ..Known::default() };
+        let mut known =
+            Known { own: write.claim == Claim::Freeing, class: self.bucket_class(BucketId(write.hint.bucket)), origin, ..Known::default() };
         let mut shards: Option<encoded::Encoded> = None;
         let mut last = Error::Unavailable { up: 0, need: write_quorum(wanted) };
         for round in 0..ROUNDS_MAX {
@@ -109,7 +123,7 @@ impl Cluster {
             }
             let (acked, quorum) = (done.acked.count_ones() as usize, done.needed(encoded.code));
             // An OSD that is only full costs a user's data no parity: that is for those that are away, and the cluster's own writes give back room.
-            let full = done.lacks_room() && !write.background;
+            let full = done.lacks_room() && !write.claim.is_background();
             if acked >= quorum && !full {
                 if self.is_networked() && (encoded.code != wanted || round > 0 || !done.refused.is_empty() || self.has_outage()) {
                     self.repair.degraded(write.id);
@@ -127,7 +141,6 @@ impl Cluster {
 
     fn written(&self, write: &StripeWrite, encoded: &encoded::Encoded, done: &Round) -> Arc<StripeMeta> {
         let missing = !done.acked & encoded.code.all_shards();
-        self.refusals.clear();
         self.metrics.writes.inc();
         self.metrics.write_bytes.inc_by(encoded.len as u64);
         self.metrics.missing_shards.inc_by(missing.count_ones() as u64);

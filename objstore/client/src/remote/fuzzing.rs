@@ -89,7 +89,7 @@ fn replies() -> Vec<Vec<u8>> {
         Ok(Answer::Keys(vec![KEY])),
         Err(Error::Full { osd: OsdId(1) }),
     ];
-    let calls = results.into_iter().map(|result| encode(&CallReply { status: Status::default(), result }));
+    let calls = results.into_iter().map(|result| encode(&CallReply { status: Status::default(), result, sure: Default::default() }));
     calls.chain([encode(&ProbeReply { osds: vec![(OsdId(1), Status::default())], reports: reports() })]).collect()
 }
 

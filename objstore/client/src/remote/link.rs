@@ -7,7 +7,7 @@ use super::Role;
 use super::channels::{Channels, Lane};
 use super::reports::Reports;
 use super::server::NOT_OPEN;
-use super::wire::{ProbeReply, Profiles, Request, Runs, Status};
+use super::wire::{ProbeReply, Profiles, Request, Runs, Status, SureBytes};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::level::FormatLevel;
@@ -140,7 +140,9 @@ impl Link {
         self.reach.tell(|reach| if *reach == Reach::Closed { Reach::Closed } else { std::mem::replace(reach, new) })
     }
 
-    fn probe_replied(&self, (reply, Appended(profiles), Appended(runs)): (ProbeReply, Appended<Profiles>, Appended<Runs>)) {
+    fn probe_replied(&self, message: (ProbeReply, Appended<Profiles>, Appended<Runs>, Appended<SureBytes>)) {
+        let (mut reply, Appended(profiles), Appended(runs), Appended(sure)) = message;
+        reply.osds.iter_mut().zip(sure).for_each(|((_, status), sure)| status.space.sure = sure);
         {
             let mut state = self.state.lock();
             state.profiles = profiles;

@@ -3,7 +3,7 @@
 use super::gate::Gate;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
-use super::wire::{Answer, CallReply, Op, ProbeReply, Profiles, Report, Request, Runs, Status};
+use super::wire::{Answer, CallReply, Op, ProbeReply, Profiles, Report, Request, Runs, Status, SureBytes};
 use crate::demand::maintenance;
 use crate::{Cluster, DownOsd};
 use bytes::Bytes;
@@ -129,7 +129,9 @@ impl ShardServer {
                 self.accept_reports(limits, reports);
                 let profiles: Profiles = (self.osds)().iter().map(|osd| (osd.osd(), osd.profile())).collect();
                 let runs: Runs = (self.osds)().iter().filter_map(|osd| Some((osd.osd(), osd.run()?))).collect();
-                return Message::new(&(self.probe(term), profiles, runs), Bytes::new());
+                let reply = self.probe(term);
+                let sure: SureBytes = reply.osds.iter().map(|(_, status)| status.space.sure).collect();
+                return Message::new(&(reply, profiles, runs, sure), Bytes::new());
             }
             Request::Call { osd, op, .. } => (osd, op),
         };
@@ -163,7 +165,8 @@ impl ShardServer {
         if is_demand {
             gate.demand.record(begun, received + body.len());
         }
-        Message::new(&CallReply { status: self.status(&*osd), result }, body)
+        let status = self.status(&*osd);
+        Message::new(&CallReply { sure: Appended(status.space.sure), status, result }, body)
     }
 
     fn probe(&self, term: Option<Term>) -> ProbeReply {

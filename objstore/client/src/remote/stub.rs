@@ -144,7 +144,8 @@ impl RemoteOsd {
 }
 
 pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
-    let reply: CallReply = message.value()?;
+    let mut reply: CallReply = message.value()?;
+    reply.status.space.sure = reply.sure.0;
     match reply.result {
         Ok(Answer::Data { crc, .. }) if crc != crc32c(&message.body) => {
             Err(rpc::Error::OutcomeUnknown("checksum mismatch in a reply".into()))
@@ -327,6 +328,11 @@ impl ShardService for RemoteOsd {
 
     fn space(&self) -> OsdSpace {
         self.link.status(self.osd, |status| status.space)
+    }
+
+    fn refresh_space(&self) -> BoxFuture<'_, ()> {
+        // Every reply carries the space, and every writer may send this request.
+        Box::pin(async move { drop(self.ask(Op::Pace { bytes: 0 }).await) })
     }
 
     fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {

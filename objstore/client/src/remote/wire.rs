@@ -12,6 +12,7 @@ use holdfast_objstore_proto::shard::{
 };
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_rpc::Appended;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -125,6 +126,8 @@ pub enum Answer {
 pub struct CallReply {
     pub status: Status,
     pub result: shard::Result<Answer>,
+    /// [`OsdSpace::sure`]. Releases before 0.6.0 lack it.
+    pub sure: Appended<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -139,6 +142,9 @@ pub type Profiles = Vec<(OsdId, OsdProfile)>;
 
 /// Follows the [`Profiles`]. It shows that an OSD was reopened or replaced between two probes. Releases before 0.5.0 lack it.
 pub type Runs = Vec<(OsdId, OsdRun)>;
+
+/// Follows the [`Runs`]: [`OsdSpace::sure`] for each OSD of the reply. Releases before 0.6.0 lack it.
+pub type SureBytes = Vec<u64>;
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Status {

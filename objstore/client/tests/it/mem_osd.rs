@@ -238,6 +238,7 @@ impl ShardService for MemOsd {
             live: s.total - s.free,
             used: s.total - s.free,
             free: s.free,
+            sure: s.free,
             free_own: s.free + s.kept,
             debt: s.cleaning.is_some() as u64,
         }

@@ -3,6 +3,7 @@
 use crate::rig::{Domains, Rig};
 use holdfast_objstore_base::exec::InHand;
 use holdfast_objstore_client::conformance::{expect, stripe};
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Config, DownOsd, Error, Objects, StripeWrite, write_quorum};
 use holdfast_objstore_proto::shard::{self, ShardService};
 use holdfast_objstore_proto::{Code, OsdId};
@@ -154,10 +155,11 @@ async fn full_osds_are_left_out_and_at_last_the_write_is_refused() {
 async fn what_the_cluster_rewrites_has_room_where_users_have_none() {
     let rig = Rig::new(6, Domains::One);
     rig.osds.iter().for_each(|osd| (osd.state.lock().free, osd.state.lock().kept) = (0, 1 << 20));
-    for background in [false, true] {
-        assert!(matches!(rig.cluster.write(StripeWrite { background, ..stripe(1, CODE, LARGE) }).await, Err(Error::Full)));
+    for claim in [Claim::New, Claim::Accepted, Claim::Copy] {
+        assert!(matches!(rig.cluster.write(StripeWrite { claim, ..stripe(1, CODE, LARGE) }).await, Err(Error::Full)));
     }
-    let meta = rig.cluster.write(StripeWrite { background: true, frees: true, ..stripe(2, CODE, LARGE) }).await.unwrap();
+    assert_eq!(rig.cluster.metrics().reserved_refusals(), 1);
+    let meta = rig.cluster.write(StripeWrite { claim: Claim::Freeing, ..stripe(2, CODE, LARGE) }).await.unwrap();
     assert_eq!((meta.code, meta.missing), (CODE, 0));
 }
 
@@ -177,7 +179,7 @@ async fn an_osd_that_turns_out_to_be_full_costs_no_parity() {
         rig.osds[..4].iter().for_each(|o| o.state.lock().full = true);
         assert!(matches!(rig.cluster.write(stripe(9, CODE, LARGE)).await, Err(Error::Full)));
         // What gives room back may go on with less.
-        let packing = StripeWrite { background: true, ..stripe(10, Code::new(1, 2), 5000) };
+        let packing = StripeWrite { claim: Claim::Copy, ..stripe(10, Code::new(1, 2), 5000) };
         assert_eq!(rig.cluster.write(packing).await.unwrap().missing.count_ones(), 1);
     }
 }

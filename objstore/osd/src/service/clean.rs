@@ -19,6 +19,7 @@ use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::StripeId;
+use holdfast_objstore_proto::stripe::FULL_SHARD_BYTES;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Notify;
@@ -266,6 +267,17 @@ impl Inner {
             + space.segments_free as u64
             + more.saturating_sub(used.saturating_sub(space.segments_normal as u64));
         self.free_after_cleaning(space, live).max(self.free_of(segments, live))
+    }
+
+    /// What fits even if each segment ends with a rest that is just too short for a shard.
+    pub(super) fn surely_free(&self, space: &Space, live: u64) -> u64 {
+        let room = self.log.segment_room();
+        // A rest is shorter than the record that follows it, so rests never take more than half.
+        let rest = u64::from(FULL_SHARD_BYTES).max(room / 8).min(room / 2);
+        let packed = |bytes: u64| (u128::from(bytes) * u128::from(room - rest) / u128::from(room)) as u64;
+        let segments = (space.used / self.log.segment_bytes()).min(space.segments_normal.into()) + u64::from(space.segments_free);
+        let after_cleaning = if self.is_exhausted() { 0 } else { packed(self.free_of(segments, 0)).saturating_sub(live) };
+        packed(space.free).max(after_cleaning)
     }
 
     fn free_of(&self, segments: u64, live: u64) -> u64 {

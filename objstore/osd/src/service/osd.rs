@@ -293,7 +293,7 @@ impl ShardService for Osd {
             true => (0, 0),
             false => (self.0.free_after_cleaning(&s, live), self.0.free_in_background(&s, live)),
         };
-        OsdSpace { total: s.total, live, used: s.used, free, free_own, debt: self.0.debt() }
+        OsdSpace { total: s.total, live, used: s.used, free, free_own, debt: self.0.debt(), sure: self.0.surely_free(&s, live).min(free) }
     }
 
     fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {

@@ -1,6 +1,7 @@
 //! A download returns one version of a file, however often its data moves.
 
 use super::*;
+use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_client::{Objects, StripeWrite};
 use holdfast_objstore_proto::meta::{Relocate, Run};
 
@@ -8,8 +9,7 @@ use holdfast_objstore_proto::meta::{Relocate, Run};
 async fn relocate(rig: &Rig, ino: InodeId, size: u64) {
     let old = rig.session.meta.extents(ino, 0..1).await.unwrap().remove(0).stripe;
     let (id, (session, epoch)) = (rig.session.ids.stripe().await.unwrap(), rig.session.meta.session());
-    let copy =
-        StripeWrite { id, code: old.code, data: pieces(size), session, epoch, hint: Default::default(), background: false, frees: false };
+    let copy = StripeWrite { id, code: old.code, data: pieces(size), session, epoch, hint: Default::default(), claim: Claim::New };
     let stripe = rig.fake.flush(vec![rig.fake.write(copy).await.unwrap()]).await.unwrap().remove(0);
     let runs = vec![Run { ino, offset: 0, len: size as u32, from: old.id, from_at: 0, at: 0 }];
     let command = Command::Relocate(Relocate { bucket: rig.bucket.id, stripe, runs });

@@ -9,6 +9,7 @@ use crate::search::model::site_of;
 use crate::search::mounts::Claimed;
 use crate::search::plan::Values;
 use crate::search::properties::kept;
+use crate::search::properties::space::Attempt;
 use crate::search::run::Run;
 use crate::{Broken, stuck};
 use bytes::Bytes;
@@ -120,6 +121,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
             Some(vfs.statfs())
                 .is_some_and(|space| step.get("percent") == 100 || 100 * space.bavail > (100 - step.get("percent")) * space.blocks)
         };
+        let mut attempt = Attempt::begin(run, &user.mount);
         let filled = async {
             for offset in (0..BALLAST_PIECES_MAX)
                 .map(|piece| piece * BALLAST_PIECE_BYTES as u64)
@@ -127,6 +129,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
             {
                 run.model.borrow_mut().written[site_of(user.place)] += BALLAST_PIECE_BYTES as u64;
                 user.write_request(buffered(node, handle, offset, piece.clone())).await?;
+                attempt = Attempt::begin(run, &user.mount);
             }
             vfs.fsync(handle, false).await
         };
@@ -135,6 +138,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
         vfs.forget(&[(node, 1)]);
         if filled == Err(Error::NoSpace) {
             run.effect_at(site_of(user.place), Feature::Full);
+            attempt.check_refusal(run, &user.mount).map_err(Stop::Broken)?;
         }
         filled.map_err(|error| user.fail("filling", error))
     })

@@ -1,17 +1,24 @@
 //! Whether a site may be full, judged by the bytes that the reference state says are live or retained.
+//! A full site keeps its reservations, and refuses other writes promptly.
 
 use super::bounded::{FACTOR, SLACK_BYTES, distinct_bytes};
 use super::facts;
 use crate::cluster::name;
 use crate::search::model::site_of;
+use crate::search::mounts::Mount;
 use crate::search::run::Run;
 use crate::{Broken, stuck};
 use holdfast_meta_core::read;
 use holdfast_meta_server::Service;
+use holdfast_objstore_client::Objects;
 use std::cell::Cell;
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// The rest may be lost at the ends of segments, which hold only one to four large shards here.
 const FULL_PERCENT: u64 = 66;
+
+const REFUSAL_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The counts of one site, in bytes of data.
 #[derive(Default)]
@@ -100,4 +107,60 @@ pub async fn recount(run: &Run) -> Result<(), Broken> {
     let needed = ballast + FACTOR * live + model.unreferenced + SLACK_BYTES;
     run.space[0].unneeded.update(|bytes| bytes.max(model.written[0].saturating_sub(needed)));
     Ok(())
+}
+
+/// Sound disks never refuse a write whose space a mount has reserved.
+pub fn check_reservations(run: &Run) -> Result<(), Broken> {
+    for mount in run.clients.all().iter().filter(|mount| mount.access.objects.metrics().reserved_refusals() > 0) {
+        // A session's credit ends with the session.
+        if !run.space[site_of(mount.place)].is_uneven.get() && mount.vfs.sessions_ended() == 0 {
+            return Err(("Told", format!("sound disks refused a reserved write; {}", describe(run, mount))));
+        }
+    }
+    Ok(())
+}
+
+/// The start of a write.
+pub struct Attempt {
+    at: Instant,
+    progress: Option<u64>,
+}
+
+impl Attempt {
+    pub fn begin(run: &Run, mount: &Mount) -> Attempt {
+        let site = run.site(site_of(mount.place));
+        // Only a fault delays an answer, or leaves credit with a silent mount.
+        let is_sound =
+            !run.has_faults || run.is_calm() && site.is_whole.get() && site.hurt.borrow().is_empty() && !run.excuses.has_causes();
+        let cleaned =
+            site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().cleaned_bytes.get())).sum::<u64>();
+        let freed = |service: &Service| service.metrics().stripes_deleted.get() + service.rewritten_bytes();
+        Attempt { at: Instant::now(), progress: site.background().filter(|_| is_sound).map(|leader| cleaned + freed(&leader.service)) }
+    }
+
+    /// The write has got ENOSPC. The site was exhausted all along if it has deleted, rewritten and cleaned nothing meanwhile.
+    pub fn check_refusal(self, run: &Run, mount: &Mount) -> Result<(), Broken> {
+        if self.progress.is_some() && self.progress == Attempt::begin(run, mount).progress {
+            run.count("refusals timed");
+            if self.at.elapsed() > REFUSAL_TIME_MAX {
+                return Err((
+                    "Told",
+                    format!("an exhausted site took {:?} to refuse a write; {}", self.at.elapsed(), describe(run, mount)),
+                ));
+            }
+        }
+        check_reservations(run)
+    }
+}
+
+fn describe(run: &Run, mount: &Mount) -> String {
+    let site = run.site(site_of(mount.place));
+    let ledger = |objects: &dyn Objects| objects.admission().describe(mount.vfs.session_id(), site.setup.code);
+    let leader = site.background().map(|leader| {
+        let (service, ledger) = (&leader.service, ledger(&*leader.packs.objects));
+        let failures = service.metrics().pack_failures.get();
+        format!("{} deletions due, {} worn bytes, {failures} failed rounds, {ledger}", service.returning(), service.worn_bytes())
+    });
+    let osds = Vec::from_iter(site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.space())));
+    format!("{}: {}; the leader: {leader:?}; the OSDs: {osds:?}", mount.address, ledger(&*mount.access.objects))
 }

@@ -86,6 +86,7 @@ impl Raw {
             locks,
             writes: Default::default(),
             delegated_locks: Default::default(),
+            is_refused: Default::default(),
         };
         self.lease(LeaseRequest::Update(self.key.get(), update)).await.value().unwrap()
     }
@@ -127,6 +128,7 @@ impl Raw {
             locks: LockUpdate::default(),
             writes: Default::default(),
             delegated_locks: Default::default(),
+            is_refused: Default::default(),
         };
         let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
         let requests = [

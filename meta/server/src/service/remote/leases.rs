@@ -11,7 +11,7 @@ use crate::service::session::Session;
 use crate::service::work::is_system_name;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{
-    BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, Tenure, Update,
+    BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, SpaceNews, Tenure, Update,
 };
 use holdfast_meta_client::{Appended, Glimpsed};
 use holdfast_meta_core::lease::Hold;
@@ -160,6 +160,9 @@ impl Core {
         self.losses.add_mount(id, record.scope);
         if is_adopted {
             self.handovers.adopt(id, record.scope);
+            if record.scope != CacheScope::Nothing {
+                self.credits.lock().adopt(id);
+            }
         }
         let mut sessions = self.sessions.lock();
         let session = sessions.entry(id).or_insert_with(|| {
@@ -234,7 +237,6 @@ impl Core {
         let command = Command::OpenLeasedSession { client: client.clone(), lease };
         match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command }).await? {
             Reply::Session { session, epoch } => {
-                self.measure_free_space();
                 let outage_deadline_s = self.mount_deadline().map(|deadline| deadline.as_secs().try_into().unwrap_or(u32::MAX));
                 Ok(Opened {
                     tenure: self.tenure()?,
@@ -273,9 +275,16 @@ impl Core {
             updates.peers = self.exchange_write_news(session, lease, update);
         }
         lease.silence.tell(|silence| *silence = Duration::ZERO);
-        let writes = session.caching && !session.scope().is_some_and(|scope| scope.read_only);
-        let mut credits = self.credits.lock();
-        let credit = if writes { credits.renew(session.id, update.reserved_bytes) } else { credits.for_gateway() };
+        let may_write = !session.scope().is_some_and(|scope| scope.read_only);
+        let (credit, lender) = {
+            // The end of a session takes this lock too, so a late heartbeat leaves no credit behind.
+            let credits = self.credits.lock();
+            let in_use = (may_write && session.caching && !session.is_over()).then_some(update.reserved_bytes);
+            (credits.renew(session.id, in_use), credits.lender())
+        };
+        // A new leader cannot tell before its background work has started.
+        let is_freeing = may_write && update.is_refused.0 && lender.is_none_or(|lender| lender.is_freeing());
+        let space = Appended(Some(SpaceNews { sessions: self.sessions.lock().len() as u32, is_freeing }));
         let peers = Appended(updates.peers.clone());
         let delegated_locks = Appended(updates.delegated_locks.clone());
         Ok(Renewal {
@@ -285,6 +294,7 @@ impl Core {
             locks: updates.locks.clone(),
             peers,
             delegated_locks,
+            space,
         })
     }
 
@@ -336,14 +346,6 @@ impl Core {
         Ok(true)
     }
 
-    fn measure_free_space(&self) {
-        let Some(store) = self.credits.lock().store() else { return };
-        let codes = self.credits.lock().codes.clone();
-        let rooms: Vec<_> =
-            if codes.is_empty() { vec![store.room()] } else { codes.into_iter().map(|code| store.room_for(code)).collect() };
-        self.credits.lock().set_rooms(&rooms);
-    }
-
     fn refresh_bucket_codes(&self) {
         if let Ok(buckets) = self.view_applied(|kv| read::buckets(kv)) {
             self.credits.lock().codes = buckets.iter().filter(|bucket| !is_system_name(&bucket.name)).map(|bucket| bucket.code).collect();
@@ -361,7 +363,6 @@ impl Core {
             let started = Instant::now();
             tokio::time::sleep(TICK).await;
             let listening = started.elapsed() < STALL && self.may_read().is_ok();
-            self.measure_free_space();
             for (session, lease) in self.all_leased() {
                 if !listening {
                     session.moved_all();

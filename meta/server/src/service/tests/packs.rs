@@ -107,7 +107,7 @@ impl PackStore for To {
         let total = self.0.room.load(Ordering::SeqCst) as u64;
         let used: usize = self.0.stripes.lock().values().map(Bytes::len).sum();
         let free = total.saturating_sub(used as u64);
-        Room { total, free, own: free, doubtful: 0 }
+        Room { total, free, own: free }
     }
 
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {

@@ -99,7 +99,7 @@ impl PackStore for To {
     }
     fn room(&self) -> Room {
         let free = if self.0.short.load(Ordering::SeqCst) { 1 << 20 } else { 1 << 40 };
-        Room { total: 1 << 40, free, own: 1 << 40, doubtful: 0 }
+        Room { total: 1 << 40, free, own: 1 << 40 }
     }
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
         Box::pin(std::future::ready(vec![Some(0); stripes.len()]))

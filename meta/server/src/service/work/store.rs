@@ -5,6 +5,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::gather::{self, Part};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
+use holdfast_objstore_proto::space::Lender;
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta};
 use std::ops::Range;
@@ -34,8 +35,6 @@ pub struct Room {
     pub free: u64,
     /// What the packer itself may still write: with what is kept from users.
     pub own: u64,
-    /// So much of `free` may not exist.
-    pub doubtful: u64,
 }
 
 /// The object cluster, as the packer uses it.
@@ -82,6 +81,11 @@ pub trait PackStore: Send + Sync + 'static {
     /// The same for stripes in the given code.
     fn room_for(&self, _: Code) -> Room {
         self.room()
+    }
+
+    /// The ledger of free space, and the cluster's own code.
+    fn lender(&self) -> Option<(Arc<dyn Lender>, Code)> {
+        None
     }
 
     /// `None` while one of the OSDs has no credit for a copy of `bytes`. Repair uses the same credit.

@@ -59,6 +59,27 @@ async fn a_device_overwritten_twenty_times_at_four_fifths_never_says_full_and_gi
 }
 
 #[tokio::test]
+async fn what_surely_fits_is_never_refused() {
+    for seed in 0..12 {
+        let (disk, mut rng) = (rig(), Rng::new(seed));
+        let osd = open(&disk).await;
+        let stored = fill(&osd, 1 + rng.below(8) as usize).await;
+        osd.delete((0..stored).filter(|_| rng.below(12) <= seed).map(stripe).collect()).await.unwrap();
+        let (promised, mut used) = (osd.space(), 0);
+        assert!(seed < 11 || promised.sure > promised.free / 3, "{promised:?}");
+        for id in 5000.. {
+            // A record with six blocks takes just over half of a segment.
+            let blocks = if seed % 2 == 0 { 6 } else { 1 + rng.below(10) };
+            used += (blocks + 1) * 4096;
+            if used > promised.sure {
+                break;
+            }
+            osd.put(shard(key(id), 0, blocks as usize)).await.unwrap_or_else(|e| panic!("seed {seed}: {e} at {used} of {promised:?}"));
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_full_device_takes_what_is_put_once_a_twentieth_is_deleted_here_and_there() {
     let disk = rig();
     let osd = open(&disk).await;

@@ -1,0 +1,64 @@
+//! A session's space credit, and its questions to the reclaimer. Both travel in heartbeats.
+
+use super::session::Session;
+use super::wire::Renewal;
+use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::space::{SpaceLease, SpaceTerms};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A leader before release 0.6.0 does not answer. Consecutive refusals then share this wait, which covers its reaper's grace period.
+const REAPER_WAIT: Duration = Duration::from_secs(6);
+const REFUSAL_GAP: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct SessionSpace {
+    pub terms: SpaceTerms,
+    pub has_ended: bool,
+    /// Counts the refused writes. Only a heartbeat that was sent after a refusal answers it.
+    pub asked: u64,
+    pub answered: u64,
+    is_freeing: bool,
+    /// The first and the latest of the consecutive refusals that such a leader has left unanswered.
+    unanswered: Option<(Instant, Instant)>,
+}
+
+impl SessionSpace {
+    /// `asked` is the count at which the heartbeat was sent.
+    pub fn renewed(&mut self, asked: u64, renewal: &Renewal, now: Instant) {
+        let news = renewal.space.0;
+        self.terms = SpaceTerms { credit: renewal.credit, sessions: news.map_or(0, |news| news.sessions), renewal: self.terms.renewal + 1 };
+        if asked > self.answered {
+            self.answered = asked;
+            self.is_freeing = news.map_or_else(|| self.may_be_reaping(now), |news| news.is_freeing);
+        }
+    }
+
+    fn may_be_reaping(&mut self, now: Instant) -> bool {
+        let first = self.unanswered.filter(|(_, latest)| now < *latest + REFUSAL_GAP).map_or(now, |(first, _)| first);
+        self.unanswered = Some((first, now));
+        now < first + REAPER_WAIT
+    }
+}
+
+impl SpaceLease for Session {
+    fn terms(&self) -> Option<SpaceTerms> {
+        Some(self.space.get()).filter(|space| !space.has_ended).map(|space| space.terms)
+    }
+
+    fn renew(&self) {
+        self.beat.notify_one();
+    }
+
+    fn is_freeing(&self) -> BoxFuture<'_, bool> {
+        let asked = self.space.tell(|space| {
+            space.asked += 1;
+            space.asked
+        });
+        self.beat.notify_one();
+        Box::pin(
+            self.space
+                .until(move |space| if space.has_ended { Some(false) } else { (space.answered >= asked).then_some(space.is_freeing) }),
+        )
+    }
+}
