@@ -8,6 +8,7 @@ use crate::data::shared::Shared;
 use crate::tables::queue::{Entry, Next};
 use crate::tables::session::Session;
 use holdfast_meta_client::{MetaError, MetaResult};
+use holdfast_objstore_proto::meta::BATCH_STEPS_MAX;
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -72,19 +73,13 @@ impl Commits {
         let mut entries = Vec::new();
         let mut last = 0;
         let mut shared = Shared::default();
-        // A file that was written again needs every entry before that write in its batch.
-        let mut needs_rest = false;
-        while let Some(next) = ahead.pop_front_if(|next| entries.is_empty() || needs_rest || next.shared.is_finished()) {
+        // A longer batch would be split into commands, perhaps between entries that a rewrite has tied together.
+        let may_join = |next: &Ahead, count: usize| next.shared.is_finished() && count + next.entries.len() <= BATCH_STEPS_MAX;
+        while let Some(next) = ahead.pop_front_if(|next| entries.is_empty() || may_join(next, entries.len())) {
             let written = if entries.is_empty() { self.write_ahead_during(s, ahead, next.shared).await } else { next.shared.await };
             shared.merge(written.map_err(|error| MetaError::Failed(error.to_string()))?);
             entries.extend(next.entries);
             last = next.last;
-            needs_rest = needs_rest || !entries.iter().all(Entry::has_no_later_writes);
-        }
-        if needs_rest {
-            let rest;
-            (rest, last) = s.queue.take_all();
-            entries.extend(rest);
         }
         if s.is_over() {
             return Ok(());

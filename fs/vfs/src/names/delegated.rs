@@ -32,7 +32,7 @@ impl State {
         plain && self.lease.may_buffer() && self.namespace.changing == 0 && !self.data.is_publishing_through()
     }
 
-    pub(super) fn may_queue(&self, s: &Session) -> bool {
+    pub(crate) fn may_queue(&self, s: &Session) -> bool {
         !s.is_over() && self.lease.may_queue() && self.is_delegated()
     }
 
@@ -253,6 +253,7 @@ impl Names {
 
     /// Sets a size that cuts no committed data, so that a Publish can carry it, or empties a small file. Returns the file's mode.
     pub(crate) async fn queue_resize(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<Option<u32>> {
+        s.admit_rewrite(inode).await;
         if !self.delegate(s, inode).await? {
             return Ok(None);
         }
@@ -283,6 +284,7 @@ impl Names {
 
     /// Makes the file at least `size` bytes long.
     pub(crate) async fn queue_growth(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<bool> {
+        s.admit_rewrite(inode).await;
         if !self.delegate(s, inode).await? {
             return Ok(false);
         }

@@ -3,6 +3,7 @@
 //! The queue's lock is taken after the locks of inodes.
 
 use crate::inode::Inode;
+use crate::tables::rewrites::Rewrites;
 use crate::tables::unsettled::Unsettled;
 use crate::types::{Error, Result};
 use holdfast_objstore_base::told::Told;
@@ -49,6 +50,7 @@ struct Waiting {
     /// The waiting entries on which a caller is blocked.
     awaited: BTreeSet<u64>,
     unsettled: Unsettled,
+    rewrites: Rewrites,
     /// The entries up to here have enough data for whole shared stripes.
     full: u64,
     /// The data for shared stripes in the entries after those.
@@ -72,13 +74,6 @@ impl Entry {
     /// The file whose dirty data has its place here.
     pub fn written_file(&self) -> Option<&Arc<Inode>> {
         if self.step.is_none() { Some(&self.inodes[0]) } else { self.replacement() }
-    }
-
-    /// A batch publishes all of a file's data, which must not overtake the entries before its last write.
-    /// The caller may hold the queue's lock, so this only tries the file's.
-    pub fn has_no_later_writes(&self) -> bool {
-        self.written_file()
-            .is_none_or(|file| self.step.is_none() && file.state.try_lock().is_some_and(|st| st.data.attr_changes() == self.writes))
     }
 
     /// Folds `next` into this entry if one step can do both, as with the chown, chmod and utimes of an unpacked file.
@@ -122,11 +117,12 @@ impl Waiting {
         // A caller does not wait for large files that were closed after its call.
         let needed = self.awaited.first().map_or(count, |number| (number - self.taken()) as usize);
         let large = (needed..count).find(|index| self.entries[*index].is_large);
-        let count = large.filter(|large| self.entries.range(..large).all(Entry::has_no_later_writes)).unwrap_or(count);
-        Some(self.take(count))
+        Some(self.take(large.unwrap_or(count)))
     }
 
     fn take(&mut self, count: usize) -> (Vec<Entry>, u64) {
+        let taken = self.taken();
+        let count = (self.rewrites.take(taken + count as u64) - taken) as usize;
         let entries = self.entries.drain(..count).collect();
         self.awaited = self.awaited.split_off(&(self.taken() + 1));
         if self.entries.is_empty() {
@@ -158,6 +154,8 @@ impl Queue {
             }
             let number = waiting.last;
             waiting.unsettled.add(number, &entry);
+            let only = (entry.inodes.len() == 1).then(|| entry.inodes[0].ino);
+            waiting.rewrites.add(number, entry.written_file().map(|file| file.ino), only);
             waiting.entries.push_back(entry);
         }
         if waiting.entries.len() == BATCH_STEPS_MAX {
@@ -201,10 +199,15 @@ impl Queue {
         }
     }
 
-    pub(crate) fn take_all(&self) -> (Vec<Entry>, u64) {
-        let mut waiting = self.waiting.lock();
-        let count = waiting.entries.len();
-        waiting.take(count)
+    /// Waits until a write to `file` cannot become durable before the entries that are queued now, or until the session ends.
+    pub(super) async fn admit_rewrite(&self, file: InodeId) {
+        let position = self.last();
+        loop {
+            let Some(number) = self.waiting.lock().rewrites.admit(file, position, BATCH_STEPS_MAX as u64) else { return };
+            if self.commit_through(number).await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Completes when a batch may have become due.
@@ -213,7 +216,10 @@ impl Queue {
     }
 
     pub fn committed(&self, last: u64) {
-        self.waiting.lock().unsettled.settle_through(last);
+        let mut waiting = self.waiting.lock();
+        waiting.unsettled.settle_through(last);
+        waiting.rewrites.committed(last);
+        drop(waiting);
         self.progress.tell(|progress| progress.committed = last);
     }
 

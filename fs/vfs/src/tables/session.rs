@@ -84,6 +84,13 @@ impl Session {
         let origin = inode.state.lock().namespace.origin();
         self.queue.commit_through(origin).await
     }
+
+    /// Call it before a file's data or size changes, without its `order`.
+    pub async fn admit_rewrite(&self, file: &Inode) {
+        if file.state.lock().namespace.queued() > 0 {
+            Box::pin(self.telling(file.ino, self.queue.admit_rewrite(file.ino))).await;
+        }
+    }
 }
 
 pub(crate) fn unexpected(reply: Reply) -> Error {

@@ -73,8 +73,16 @@ impl Vfs {
         inode: &'a Arc<Inode>,
     ) -> Result<Option<Admitted<'a>>> {
         let (handle, change) = source.unzip();
-        let errors = inode.state.lock().errors.seq;
+        let (errors, is_queued) = {
+            let st = inode.state.lock();
+            (st.errors.seq, st.namespace.queued() > 0)
+        };
         let len = u32::try_from(args.data.len()).map_err(|_| Error::Invalid)?;
+        // A page of a mapping belongs to the session in which it arrived.
+        let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
+        if is_queued {
+            self.tables.current_session().admit_rewrite(inode).await;
+        }
         if let Some(h) = handle {
             if !h.writable() {
                 return Err(Error::BadHandle);
@@ -100,7 +108,6 @@ impl Vfs {
             Some(h) if args.sync || h.syncs() || is_followed => Durability::Now,
             _ => Durability::Later,
         };
-        let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
         Ok(Some(Admitted { args, handle, change, inode, len: len.into(), offset, durability, errors, sent_in }))
     }
 
