@@ -112,6 +112,11 @@ pub fn punch(file: &File, offset: usize, len: usize) -> Result<()> {
     checked(unsafe { libc::fallocate(file.as_raw_fd(), mode, offset as i64, len as i64) }).map(drop)
 }
 
+pub fn zero(file: &File, offset: usize, len: usize) -> Result<()> {
+    // SAFETY: the call takes only integers.
+    checked(unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_ZERO_RANGE, offset as i64, len as i64) }).map(drop)
+}
+
 /// Copies the first `len` bytes of `source`.
 pub fn copy_range(source: &File, target: &File, offset: usize, len: usize) -> Result<()> {
     let mut from = 0;

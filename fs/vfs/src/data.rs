@@ -12,6 +12,7 @@ mod extent;
 mod fragments;
 pub(crate) mod full;
 mod gather;
+mod holes;
 mod inline;
 pub(crate) mod map;
 mod neighbours;
@@ -291,8 +292,8 @@ impl FileData {
         std::mem::take(&mut self.suid_shown)
     }
 
-    pub fn forget_map(&mut self) {
-        self.map.forget();
+    pub fn forget_map(&mut self, bytes: Range<u64>) {
+        self.map.forget_range(bytes);
     }
 
     /// Applies a truncation from `old_size` that the service has not confirmed yet.

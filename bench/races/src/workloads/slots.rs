@@ -128,7 +128,13 @@ impl<'a> Routes<'a> {
             }
             ("w-aio" | "w-direct-aio", _) => self.aio.write(file, data, offset)?,
             ("w-reopen", _) => self.reopen(libc::O_WRONLY)?.write_all_at(data, offset as u64)?,
-            ("w-punch", _) => sys::punch(file, offset, data.len())?,
+            ("w-punch", _) => {
+                sys::punch(file, offset, data.len())?;
+                // Zeroing a hole takes another route, without a commit.
+                if slot.is_multiple_of(2) {
+                    sys::zero(file, offset, data.len())?;
+                }
+            }
             ("w-copy", _) => {
                 let source = open(&self.run.path(self.mount, &format!("source{slot}")), libc::O_RDWR | libc::O_CREAT)?;
                 source.write_all_at(data, 0)?;

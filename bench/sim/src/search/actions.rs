@@ -151,7 +151,7 @@ actions! {
     Locks 12 Call "lock" shared::lock { mount: MOUNT, file: Shared, path: Path, keep: Percent(15), earlier_ms: OneOf(&[0, 0, 1, 1100]) }
     Mappings 12 Call "store" shared::store { mount: MOUNT, file: Shared, cell: Below(16), path: Path }
     Copies 5 Call "copy" files::copy { mount: MOUNT, path: Path, to: Path, count: OneOf(&[1, 1, 9]), whole: Percent(70), kib: LargeKib }
-    Copies 2 Call "punch" files::punch { mount: MOUNT, path: Path }
+    Copies 2 Call "punch" files::punch { mount: MOUNT, path: Path, clusters: OneOf(&[0, 1, 4]) }
     Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 20, 80, 400, 400]), sync: Percent(50) }
     Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(3), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
     Full 4 Call "fill" bulk::fill { mount: MOUNT, percent: OneOf(&[74, 90, 100, 100]) }

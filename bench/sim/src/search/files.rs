@@ -444,6 +444,11 @@ impl<'a> User<'a> {
             .map(drop)
     }
 
+    pub async fn zero(&self, open: &Open, at: usize, len: usize) -> Done {
+        let call = self.vfs().fallocate(open.handle, libc::FALLOC_FL_ZERO_RANGE, (at * CELL) as u64, (len * CELL) as u64);
+        self.edit(open, Edit::Zero { at, len }, call).await.map(drop)
+    }
+
     /// Copies `from`, from the cell `at` on, to the same offset.
     pub async fn copy(&self, from: &Open, to: &Open, at: usize) -> Done {
         self.mount.kernel.write_back(from.node).await;

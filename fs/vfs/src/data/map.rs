@@ -159,6 +159,19 @@ impl MapCache {
         self.known = None;
     }
 
+    /// Also voids the requests in flight, which may have seen the range before its change.
+    pub fn forget_range(&mut self, range: Range<u64>) {
+        self.epoch += 1;
+        self.change(|known| {
+            let chunks = chunks_of(&range);
+            let candidates =
+                if chunks.len() < known.chunks.len() { Vec::from_iter(chunks) } else { known.chunks.keys().copied().collect() };
+            for chunk in candidates.into_iter().map(chunk_range) {
+                known.set_all(chunk.start.max(range.start)..chunk.end.min(range.end), UNKNOWN);
+            }
+        });
+    }
+
     pub fn forget_chunk(&mut self, index: u32) {
         self.change(|known| known.remove(index));
     }
@@ -300,7 +313,11 @@ mod tests {
                     model.iter_mut().filter(|byte| matches!(byte, Some(Some((..10, _))))).for_each(|byte| *byte = None);
                     assert_eq!(keeper.bytes(), 0);
                 }
-                3..15 => {
+                3..5 => {
+                    map.forget_range(BASE + start..BASE + end);
+                    model[start as usize..end as usize].fill(None);
+                }
+                5..15 => {
                     load_hole(&mut map, &maps, BASE + start..BASE + end);
                     model[start as usize..end as usize].fill(Some(None));
                 }

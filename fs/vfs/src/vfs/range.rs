@@ -1,9 +1,11 @@
 //! fallocate and copy_file_range. Both publish earlier writes first, and then change only the committed extent map.
+//! Growing a file and zeroing a hole need no commit.
 //!
 //! The kernel holds the file's lock meanwhile, and updates its own page cache and size afterwards.
 
 use crate::data::write::FILE_BYTES_MAX;
 use crate::delegations::acquire::Mode;
+use crate::handle::Handle;
 use crate::inode::Inode;
 use crate::names::quota::{Reservation, WINDOW_BYTES_MIN};
 use crate::tables::session::unexpected;
@@ -11,6 +13,7 @@ use crate::types::{CopyArgs, Error, HandleId, NodeId, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, RangeContent, Reply};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A smaller copy is left to the kernel, whose buffered reads and writes do not wait for a commit.
@@ -51,7 +54,29 @@ impl Vfs {
             }
         }
         let len = end.min(FILE_BYTES_MAX).saturating_sub(offset);
-        self.change_range(&inode, ChangeRange { ino: inode.ino, offset, len, content, keep_size, mtime: self.tables.now() }).await.map(drop)
+        let change = ChangeRange { ino: inode.ino, offset, len, content, keep_size, mtime: self.tables.now() };
+        if content == RangeContent::Hole && len > 0 {
+            return self.zero(&*self.tables.handle(id)?, change).await;
+        }
+        self.change_range(&inode, change).await.map(drop)
+    }
+
+    async fn zero(&self, handle: &Handle, change: ChangeRange) -> Result<()> {
+        let inode = &handle.inode;
+        let mode = self.delegations.hold(inode, Use::Write).await?;
+        let s = self.delegations.session().await?;
+        let range = change.offset..change.offset + change.len;
+        let size_min = if change.keep_size { 0 } else { range.end };
+        let may_buffer = matches!(mode, Mode::Held) && !handle.syncs() && self.commits.is_queueing(&s);
+        let reserved = if may_buffer { Some(self.reserve_growth(inode, &mode, Some(size_min), 0).await?) } else { None };
+        let zeroing = async {
+            if may_buffer && self.writer.zero_hole(&s, inode, range.clone(), size_min).await? {
+                return self.delegations.await_write_lease(Some(handle)).await;
+            }
+            drop(reserved);
+            self.commit_ranges(inode, change).await.map(drop)
+        };
+        self.in_order_with_pages(inode, range.clone(), zeroing).await
     }
 
     /// Returns the number of bytes copied. `NotSupported` makes the kernel copy the data instead.
@@ -97,9 +122,13 @@ impl Vfs {
     async fn change_range(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
         self.delegations.hold(inode, Use::Write).await?;
         let len = if change.content == RangeContent::Unchanged { 0 } else { change.len };
-        let in_kernel = self.kernel.begin_range_change(inode, change.offset..change.offset.saturating_add(len));
+        self.in_order_with_pages(inode, change.offset..change.offset.saturating_add(len), self.commit_ranges(inode, change)).await
+    }
+
+    async fn in_order_with_pages<T>(&self, inode: &Arc<Inode>, range: Range<u64>, change: impl Future<Output = Result<T>>) -> Result<T> {
+        let in_kernel = self.kernel.begin_range_change(inode, range);
         in_kernel.follow_write_backs().await;
-        let changed = self.commit_ranges(inode, change).await;
+        let changed = change.await;
         self.kernel.end_change(in_kernel, changed.is_err()).await;
         changed
     }
@@ -121,7 +150,7 @@ impl Vfs {
         let _changing = self.names.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
         let reply = self.delegations.submit(&s, Command::ChangeRange(change)).await;
-        inode.state.lock().data.forget_map();
+        inode.state.lock().data.forget_map(change.offset..change.offset.saturating_add(change.len).min(FILE_BYTES_MAX));
         self.names.quotas.expire();
         let (attr, len) = match reply? {
             Reply::RangeChanged { attr, len } => (attr, len),

@@ -173,11 +173,17 @@ pub async fn truncate(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
+/// Then it zeroes `clusters` ranges around the file's end and writes into some, as a disk image does.
 pub async fn punch(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
         let ((open, _claimed), mut rng) = (user.open(&path(step.get("path")), false).await?, step.rng());
         let size = user.sizes(&open).1 as u64 + 1;
         user.punch(&open, rng.below(size) as usize, 1 + rng.below(size) as usize).await?;
+        for _ in 0..step.get("clusters") {
+            let at = (user.sizes(&open).1 + 8).saturating_sub(rng.below(24) as usize);
+            user.zero(&open, at, 8).await?;
+            user.write(&open, at, rng.below(3) as usize, 0).await?;
+        }
         user.close(&open).await
     })
     .await

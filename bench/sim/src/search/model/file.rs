@@ -103,6 +103,11 @@ pub enum Edit {
         at: usize,
         len: usize,
     },
+    /// A punch that also extends the file.
+    Zero {
+        at: usize,
+        len: usize,
+    },
     Resize(usize),
 }
 
@@ -118,14 +123,14 @@ impl Edit {
             Edit::Write { at, len, id } => (n >= *at && n < at + len).then_some(*id),
             Edit::Store { at, id } => (n == *at).then_some(*id),
             Edit::Copy { at, cells } => cells.get(n.checked_sub(*at)?).copied(),
-            Edit::Punch { at, len } => (n >= *at && n < at + len).then_some(0),
+            Edit::Punch { at, len } | Edit::Zero { at, len } => (n >= *at && n < at + len).then_some(0),
             Edit::Resize(len) => (n >= *len).then_some(0),
         }
     }
 
     fn size(&self, before: usize) -> usize {
         match self {
-            Edit::Write { at, len, .. } if *len > 0 => before.max(at + len),
+            Edit::Write { at, len, .. } | Edit::Zero { at, len } if *len > 0 => before.max(at + len),
             Edit::Copy { at, cells } if !cells.is_empty() => before.max(at + cells.len()),
             Edit::Resize(len) => *len,
             _ => before,

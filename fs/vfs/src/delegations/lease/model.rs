@@ -18,6 +18,8 @@ enum Bug {
     ShareDuringUpgrade,
     ForgetEarlyRecall,
     SkipReclaimOfReaders,
+    /// A cached map shows a hole under any delegation, but zeroing it still changes the size and the times.
+    ZeroUnderReadDelegation,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -205,7 +207,9 @@ impl World {
                     }
                 }));
             }
-            if mount.lease.may_queue() && !self.has_queued {
+            // A queued change, or the zeroing of a range that the cached version shows as a hole.
+            let may_change = if bug == Some(Bug::ZeroUnderReadDelegation) { mount.lease.may_cache() } else { mount.lease.may_queue() };
+            if may_change && !self.has_queued {
                 all.push(self.after(|w| {
                     w.newest += 1;
                     (w.has_queued, w.mounts[who].dirty, w.mounts[who].cached) = (true, true, w.newest);
@@ -258,9 +262,13 @@ fn every_interleaving_of_delegations_is_coherent() {
 
 #[test]
 fn each_broken_variant_of_the_protocol_is_caught() {
-    for (bug, requests) in
-        [(Bug::ShareWithoutCommit, 2), (Bug::ShareDuringUpgrade, 3), (Bug::ForgetEarlyRecall, 2), (Bug::SkipReclaimOfReaders, 2)]
-    {
+    for (bug, requests) in [
+        (Bug::ShareWithoutCommit, 2),
+        (Bug::ShareDuringUpgrade, 3),
+        (Bug::ForgetEarlyRecall, 2),
+        (Bug::SkipReclaimOfReaders, 2),
+        (Bug::ZeroUnderReadDelegation, 2),
+    ] {
         assert!(explore(requests, Some(bug)).is_err(), "{bug:?}");
     }
 }

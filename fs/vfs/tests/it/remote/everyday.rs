@@ -453,3 +453,32 @@ async fn statfs_of_a_delegated_directory_asks_nothing_until_the_bucket_has_a_quo
     a.mkdir(dir, "delegated again").await;
     assert_eq!(a.statfs_at(dir).await.blocks, 1024);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_disk_image_that_zeroes_each_new_cluster_commits_only_for_syncs_and_real_punches() {
+    const CLUSTER: u64 = 64 << 10;
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let image = a.file("image").await;
+    a.resize(image.0, 50 * CLUSTER).await;
+    a.put(image, 0, "header").await;
+    a.fsync(image.1, false).await.unwrap();
+    let before = c.counts();
+    for cluster in 1..200 {
+        a.fallocate(image.1, libc::FALLOC_FL_ZERO_RANGE, cluster * CLUSTER, CLUSTER).await.unwrap();
+        a.put(image, cluster * CLUSTER, "data").await;
+    }
+    assert_eq!(c.since(before)[0], 0);
+    a.fsync(image.1, false).await.unwrap();
+    let mut expected = a.all(image.0).await;
+    assert_eq!(expected.len() as u64, 200 * CLUSTER);
+
+    a.fallocate(image.1, libc::FALLOC_FL_ZERO_RANGE, 2, 100).await.unwrap();
+    expected[2..102].fill(0);
+    let map_reads = a.metrics().vfs_map_reads.get();
+    assert_eq!(a.get(image, 150 * CLUSTER, 4).await, b"data");
+    assert_eq!(a.metrics().vfs_map_reads.get(), map_reads);
+    assert_eq!(a.get(image, 0, 4).await, b"he\0\0");
+    c.net.isolate("a");
+    assert!(c.mount("b").await.contents(ROOT, "image").await == expected);
+}

@@ -14,7 +14,7 @@ fn xattr(key: &str, value: &[u8]) -> SetXattrArgs {
 /// The closed files need the devices, which are held. The index is small enough to travel in a command.
 #[tokio::test(start_paused = true)]
 async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() {
-    for call in ["punch", "copy", "capability", "replace", "fsync"] {
+    for call in ["punch", "zero", "copy", "capability", "replace", "fsync"] {
         let c = Cluster::new(1).await;
         let a = c.mount("a").await;
         let index = a.file("index").await;
@@ -29,7 +29,8 @@ async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() 
         a.put(index, 0, "done").await;
         let calling = async {
             match call {
-                "punch" => a.fallocate(index.1, libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, 100, 100).await,
+                "punch" => a.fallocate(index.1, libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE, 3, 100).await,
+                "zero" => a.fallocate(index.1, libc::FALLOC_FL_ZERO_RANGE, 100, 100).await,
                 "copy" => {
                     a.copy_file_range(CopyArgs { from: index.1, from_offset: 0, to: other.1, to_offset: 0, len: 1 << 20 }).await.map(drop)
                 }
@@ -79,4 +80,44 @@ async fn an_xattr_of_a_committed_file_is_durable_when_the_call_returns() {
     let b = c.mount("b").await;
     b.find(ROOT, "f").await.unwrap();
     assert_eq!(b.getxattr(node, b"user.kept").await, Ok(name("value")));
+}
+
+/// The first batch needs no device. The last closed file does, and is lost.
+#[tokio::test(start_paused = true)]
+async fn an_early_entry_does_not_publish_a_write_that_follows_a_longer_queue() {
+    for call in ["zero", "allocate", "truncate", "close"] {
+        let c = Cluster::new(1).await;
+        let a = c.mount("a").await;
+        let index = a.file("index").await;
+        let dir = a.mkdir(ROOT, "dir").await;
+        let gate = a.file("gate").await;
+        a.sync_all().await.unwrap();
+        let flushes = c.fake.hold(Point::Flush);
+        a.put(gate, 0, noise(0, 100_000)).await;
+        a.flush(gate.1).await.unwrap();
+        tokio::time::sleep(SECOND).await;
+        let devices = c.fake.hold(Point::Write);
+        a.put(index, 0, "busy").await;
+        match call {
+            "zero" => a.fallocate(index.1, libc::FALLOC_FL_ZERO_RANGE, 4, 4).await.unwrap(),
+            "allocate" => a.fallocate(index.1, 0, 0, 8).await.unwrap(),
+            "truncate" => a.resize(index.0, 8).await,
+            _ => a.flush(index.1).await.unwrap(),
+        }
+        for number in 0..1100 {
+            a.mkdir(dir, &number.to_string()).await;
+        }
+        let last = a.make(dir, "last", libc::O_WRONLY).await;
+        a.put(last, 0, noise(1, 100_000)).await;
+        a.flush(last.1).await.unwrap();
+        futures::future::join(a.put(index, 0, "done"), async { drop(flushes) }).await;
+        tokio::time::sleep(SECOND).await;
+        c.net.isolate("a");
+        drop(devices);
+        let b = c.mount("b").await;
+        b.find(ROOT, "dir").await.unwrap();
+        b.find(ROOT, "index").await.unwrap();
+        assert!(b.find(dir, "0").await.is_some() && b.find(dir, "last").await.is_none(), "{call}");
+        assert!(!b.all(index.0).await.starts_with(b"done"), "{call}");
+    }
 }
