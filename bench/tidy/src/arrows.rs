@@ -1,4 +1,4 @@
-//! Who may depend on whom. A new arrow is a design change: it goes into docs/dev/ARCHITECTURE.md and here in one commit.
+//! Who may depend on whom. A new arrow is a design change.
 
 use crate::tree::read;
 
@@ -127,10 +127,7 @@ fn arrows_only_point_down() {
     for (folder, allowed) in ARROWS.iter().copied() {
         for d in dependencies(folder) {
             if let Some(ours) = d.strip_prefix("holdfast-") {
-                assert!(
-                    allowed.contains(&ours),
-                    "{folder} depends on {d}: a new arrow needs a change of docs/dev/ARCHITECTURE.md and of bench/tidy"
-                );
+                assert!(allowed.contains(&ours), "{folder} depends on {d}: a new arrow needs a change of bench/tidy/src/arrows.rs");
             }
         }
     }

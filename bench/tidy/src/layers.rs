@@ -10,7 +10,7 @@ const MOUNT_PARTS: [&str; 11] =
     ["Tables", "Garbage", "Losses", "Kernel", "Delegations", "Reader", "Writer", "Commits", "Recalls", "Names", "Vfs"];
 
 /// Words and single punctuation marks, without line comments and the contents of string literals.
-fn tokens(mut text: &str) -> Vec<&str> {
+pub fn tokens(mut text: &str) -> Vec<&str> {
     let is_escaped = |before: &str| (before.len() - before.trim_end_matches('\\').len()) % 2 == 1;
     let mut out = Vec::new();
     while let Some(first) = text.chars().next() {

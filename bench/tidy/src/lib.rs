@@ -18,6 +18,8 @@ mod fuzzed;
 mod layers;
 #[cfg(test)]
 mod sources;
+#[cfg(test)]
+mod workers;
 
 #[cfg(test)]
 mod tree {

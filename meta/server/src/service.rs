@@ -10,11 +10,15 @@ mod cold;
 mod connect;
 mod core;
 mod diff;
+mod effects;
+mod errors;
 mod evict;
+mod feed;
 mod freeze;
 mod glimpse;
 mod grace;
 mod grants;
+mod handles;
 mod handover;
 mod history;
 mod info;
@@ -42,11 +46,15 @@ mod session;
 mod shares;
 mod status;
 mod storage;
+mod store;
 mod submit;
 mod takeover;
 mod term;
+#[cfg(feature = "testing")]
+mod testing;
 #[cfg(test)]
 mod tests;
+mod unfinished;
 mod work;
 
 pub use buckets::{BucketJob, DeletionPlan, ListedKeys};
@@ -59,18 +67,41 @@ pub use quota::Quota;
 pub use replica::Replica;
 pub use restore::{RestoreAction, RestoreCounts, RestorePlan, SnapshotRestore};
 pub use status::{SessionStatus, Status};
+pub use store::{PackStore, PackWrite, Redundancy, Room, Turn};
 pub use work::events::{Blame, Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use work::replication::{Promotion, ReplicaStatus, Source, Sources, wire as replication_wire};
-pub use work::{
-    CompactionConfig, NoStripes, OverdueSchedule, PackStore, PackWrite, Redundancy, RepackStatus, Room, SnapshotStatus, SnapshotStore,
-    Snapshots, StripeReaper, Turn,
-};
+pub use work::{CompactionConfig, NoStripes, OverdueSchedule, RepackStatus, SnapshotStatus, SnapshotStore, Snapshots, StripeReaper};
 
 use self::core::Core;
 use std::sync::Arc;
+use work::Work;
 
 /// A running metadata service. Dropping it without [`Service::shutdown`] is a crash: the next start recovers.
 /// In a networked cluster a [`Replica`] runs one for each term that it leads.
 pub struct Service {
     core: Arc<Core>,
+    /// The operator's commands in `work` use it in place of `core`.
+    ctx: handles::Context,
+    work: Work,
+}
+
+impl Service {
+    /// `earlier` is another service on the same storage.
+    fn new(core: Core, earlier: Option<&Service>) -> Arc<Self> {
+        let core = Arc::new(core);
+        let (ctx, clients, holds) = handles::of(&core);
+        let work = Work::new(ctx.clone(), clients, holds, earlier.map(|service| &service.work));
+        Arc::new(Self { core, ctx, work })
+    }
+
+    /// Ends background work; none is left when it returns.
+    async fn stop_work(&self) {
+        self.core.announce_stop();
+        self.work.join().await;
+    }
+
+    /// Stops the snapshots in the pool until the next start.
+    fn retire_snapshots(&self) {
+        self.work.retire_snapshots();
+    }
 }

@@ -4,8 +4,8 @@
 
 use super::Service;
 use super::core::Core;
+use super::effects::Effect;
 use super::grace::Subject;
-use super::work::retention::now;
 use bytes::Bytes;
 use holdfast_meta_core::bucket::deletion::{self, LockSearch};
 use holdfast_meta_core::bucket::job::{self, Job};
@@ -21,6 +21,14 @@ use holdfast_objstore_proto::meta::{
     Amount, Bucket, BucketChange, CloneFrom, Command, MetaError, MetaResult, Name, PolicyChange, Reply, Shape, TimeNs, XATTR_BUCKET_POLICY,
 };
 use std::sync::Arc;
+
+/// The bucket that images lie in. No session sees it: S3 takes no name with such a beginning.
+pub(crate) const SYSTEM_BUCKET: &[u8] = b".metadata";
+
+/// Whether sessions do not see a bucket of this name.
+pub(crate) fn is_system_name(name: &[u8]) -> bool {
+    name.starts_with(b".")
+}
 
 /// A running clone or recursive deletion.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -205,7 +213,7 @@ impl Service {
                 None => None,
             };
             let Job { bucket: id, name, started, files, files_expected, .. } = job;
-            Ok(BucketJob { id, bucket: name, source, started, files, files_expected, failure: self.core.work.buckets.failure(id) })
+            Ok(BucketJob { id, bucket: name, source, started, files, files_expected, failure: self.work.job_failure(id) })
         };
         self.core.view_applied(|kv| job::jobs(kv)?.into_iter().map(|job| describe(kv, job)).collect::<Result<_, _>>().map(Ok))
     }
@@ -233,7 +241,16 @@ impl Core {
     }
 
     async fn change_bucket(&self, change: BucketChange) -> MetaResult<Reply> {
-        self.propose_own(Command::Bucket(change)).await.inspect(|_| self.work.buckets.started.notify())
+        self.propose_own(Command::Bucket(change)).await.inspect(|_| self.effects.publish(Effect::BucketJobStarted))
+    }
+
+    /// The job has ended or was turned into a deletion. If it was a clone with a snapshot of its own, that snapshot is deleted now.
+    pub(crate) fn after_clone(self: &Arc<Self>, job: &Job) {
+        if let job::Task::Clone(cloning) = &job.task
+            && cloning.is_temporary
+        {
+            self.recall_snapshot(cloning.snapshot.tag());
+        }
     }
 
     /// The running clone that has reserved this name.
@@ -268,12 +285,12 @@ impl Core {
         }
         self.view(|kv| deletion::check_deletable(kv, bucket.id))?;
         let snapshots = self.view(|kv| snapshot::list(kv, bucket.id, u64::MAX, usize::MAX).map(Ok))?;
-        if snapshots.iter().any(|snapshot| self.work.retention.is_pinned(snapshot)) {
+        if snapshots.iter().any(|snapshot| self.pins.is_pinned(snapshot)) {
             return Err(MetaError::Invalid("a restore or a diff is using a snapshot of the bucket; try again when it has ended".into()));
         }
         let mut search = self.view(|kv| LockSearch::new(kv, bucket.id).map(Ok))?;
         while !search.is_done() {
-            self.view(|kv| search.step(kv, now(self)))?;
+            self.view(|kv| search.step(kv, self.wall_time()))?;
             tokio::task::yield_now().await;
         }
         Ok(search.checked_at)

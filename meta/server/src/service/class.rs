@@ -1,6 +1,6 @@
 //! How the service treats each command that a session submits.
 
-use super::work::Leaves;
+use super::effects::Leaves;
 use holdfast_objstore_proto::meta::{Change, Command, HistoryChange, RangeContent, Sender, VersionChange};
 
 #[derive(Clone, Copy)]

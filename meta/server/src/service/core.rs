@@ -1,15 +1,17 @@
-//! What all parts of the service share, and the way to the log and the state.
+//! What the requests of one term share, and the way to the log and the state. It knows no worker, and only publishes effects.
 
 use super::diff::PagedDiff;
+use super::effects::Effects;
+use super::errors::{log_error, state_error};
 use super::grace::Grace;
 use super::grants::Grants;
 use super::handover::Handovers;
 use super::locks::FileLocks;
 use super::losses::Losses;
 use super::opens::Opens;
+use super::protection::Pins;
 use super::remote::Credits;
 use super::session::Session;
-use super::work::{Known, Work};
 use crate::ballast::Ballast;
 use crate::config::Config;
 use crate::metrics::{Metrics, Wait};
@@ -22,7 +24,7 @@ use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::cluster::Term;
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request, TimeNs};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -45,8 +47,18 @@ pub(crate) struct Core {
     pub handovers: Handovers,
     pub losses: Losses,
     pub sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
-    pub work: Work,
-    pub snapshots: Arc<Known>,
+    pub effects: Effects,
+    pub pins: Pins,
+    /// Held from the beginning of a backup hold until its seal.
+    pub capturing: tokio::sync::Mutex<()>,
+    /// Writers may send their bytes inline, because those will leave the log again.
+    pub accepts_inline: AtomicBool,
+    /// See [`Config::keeps_orphans`].
+    pub keeps_orphans: AtomicBool,
+    /// The process sets this flag while restored metadata is unconfirmed.
+    pub unconfirmed: OnceLock<Arc<AtomicBool>>,
+    /// The term has ended, or the service is shutting down.
+    pub stopping: Told<bool>,
     pub paged_diff: PagedDiff,
     /// The last command that would have made metadata grow was refused for want of room.
     pub refusing: AtomicBool,
@@ -93,20 +105,6 @@ impl Kept {
     }
 }
 
-pub(super) fn log_error(e: LogError) -> MetaError {
-    match e {
-        LogError::NotLeader { .. } | LogError::Unconfirmed => MetaError::NotLeader,
-        LogError::OutcomeUnknown => MetaError::OutcomeUnknown(e.to_string()),
-        LogError::Refused(why) => MetaError::Retry(why),
-        LogError::Failed(why) => MetaError::Failed(why),
-        _ => MetaError::Failed(e.to_string()),
-    }
-}
-
-pub(crate) fn state_error(e: StateError) -> MetaError {
-    MetaError::Failed(e.reason)
-}
-
 impl Core {
     pub(super) fn new(
         state: Arc<State>,
@@ -122,6 +120,7 @@ impl Core {
             kept,
             clock,
             grants: Grants::new(config.leases, metrics.clone()),
+            keeps_orphans: AtomicBool::new(config.keeps_orphans),
             config,
             metrics,
             runtime: Handle::current(),
@@ -130,8 +129,12 @@ impl Core {
             handovers: Handovers::default(),
             losses: Losses::default(),
             sessions: Mutex::default(),
-            work: Work::default(),
-            snapshots: Arc::default(),
+            effects: Effects::default(),
+            pins: Pins::default(),
+            capturing: Default::default(),
+            accepts_inline: AtomicBool::new(false),
+            unconfirmed: OnceLock::new(),
+            stopping: Told::new(false),
             paged_diff: PagedDiff::default(),
             refusing: AtomicBool::new(false),
             notes: Arc::default(),
@@ -152,6 +155,10 @@ impl Core {
 
     pub(crate) fn now_ns(&self) -> u64 {
         self.clock.boot_ns()
+    }
+
+    pub(super) fn wall_time(&self) -> TimeNs {
+        TimeNs::try_from(self.clock.wall_ns()).unwrap_or(TimeNs::MAX)
     }
 
     /// Ok while reads may be answered from applied state.
@@ -226,6 +233,18 @@ impl Core {
     /// A command of the service itself; safe to repeat.
     pub(crate) async fn propose_own(&self, command: Command) -> MetaResult<Reply> {
         self.propose(&Request { session: SERVICE_SESSION, epoch: SERVICE_EPOCH, seq: 0, acked: 0, command }).await
+    }
+
+    /// The same for one of many steps. It waits for space in the overlays, and lets requests go first.
+    pub(super) async fn propose_step(&self, command: Command) -> MetaResult<Reply> {
+        drop(self.state.room().await);
+        tokio::task::yield_now().await;
+        self.propose_own(command).await
+    }
+
+    /// Whether a writer may send this many bytes inline.
+    pub(crate) fn inline_room(&self, bytes: usize) -> bool {
+        self.accepts_inline.load(Ordering::Relaxed) && self.config.external.is_none() && self.state.staged_room(bytes)
     }
 
     /// Refuses what an ended session asks, and everything once the service has failed.

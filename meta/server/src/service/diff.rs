@@ -91,7 +91,7 @@ impl Service {
 
     async fn all_differences(&self, bucket: &Bucket, first: &Snapshot, second: Option<&Snapshot>) -> MetaResult<Vec<Difference>> {
         let (core, snapshots) = (&self.core, Vec::from_iter([first].into_iter().chain(second)));
-        let _pinned = Vec::from_iter(snapshots.iter().map(|snapshot| core.work.retention.pin(snapshot)));
+        let _pinned = Vec::from_iter(snapshots.iter().map(|snapshot| core.pins.pin(snapshot)));
         if second.is_none() {
             // The mounts commit what they have queued.
             drop(core.freeze(bucket.id).await?);

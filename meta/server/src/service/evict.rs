@@ -5,6 +5,7 @@
 //! What it leaves out: deciding that a session is dead (a recall's deadline or an expired lease does).
 
 use super::core::Core;
+use super::effects::Effect;
 use super::session::Session;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::failpoint;
@@ -79,13 +80,13 @@ impl Core {
 
     pub(super) fn forget(&self, session: &Arc<Session>) {
         self.grants.lock().end_session(session.id);
-        self.work.orphans.look_at(self.opens.end_session(session.id));
+        self.effects.orphans.look_at(self.opens.end_session(session.id));
         self.locks.end_session(session.id);
         self.handovers.end_session(session.id);
         self.losses.remove_mount(session.id, session.cache_scope());
         // Its ranges are retired.
-        self.work.ranges.notify();
-        self.work.stripes.notify();
+        self.effects.publish(Effect::RangesClosed);
+        self.effects.publish(Effect::StripesRetired);
         self.sessions.lock().remove(&session.id);
         if let Some(lease) = &session.lease {
             lease.recalls.clear();

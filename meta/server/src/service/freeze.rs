@@ -65,7 +65,7 @@ impl Core {
     /// The inodes that are delegated for writing, except those of other buckets. `elsewhere` remembers those.
     async fn writers(&self, bucket: BucketId, elsewhere: &mut HashSet<InodeId>) -> MetaResult<Vec<InodeId>> {
         self.check_term()?;
-        self.state.check().map_err(super::core::state_error)?;
+        self.state.check().map_err(super::errors::state_error)?;
         let mut writers =
             self.grants.lock().table().inodes(|ino, row| (row.writer().is_some() || row.is_shared()) && !elsewhere.contains(&ino));
         for page in writers.chunks(PAGE) {

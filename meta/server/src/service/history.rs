@@ -6,7 +6,6 @@ use super::Service;
 use super::core::Core;
 use super::freeze::Frozen;
 use super::session::Session;
-use super::work::retention::now;
 use holdfast_meta_core::read::{self, HistoryQuery};
 use holdfast_meta_core::{SERVICE_SESSION, finished, snapshot};
 use holdfast_objstore_base::level::Feature;
@@ -23,7 +22,7 @@ struct KeptCopy<'a>(&'a Core, InodeId);
 impl Drop for KeptCopy<'_> {
     fn drop(&mut self) {
         self.0.opens.close(self.1, SERVICE_SESSION);
-        self.0.work.orphans.look_at([self.1]);
+        self.0.effects.orphans.look_at([self.1]);
     }
 }
 
@@ -94,7 +93,7 @@ impl Core {
 
     /// Ends the walks of the directories that were renamed above, at or below `path`. A restore needs their markers and records.
     async fn complete_moves(&self, bucket: BucketId, path: &[u8]) -> MetaResult<()> {
-        let began = now(self);
+        let began = self.wall_time();
         while let Some(from) = self.view_applied(|kv| finished::pending_move(kv, bucket, path, began).map(Ok))?
             && self.may_grow()
         {
@@ -110,7 +109,7 @@ impl Core {
         }
         let versions = Vec::from_iter(entries.into_iter().map(|entry| (entry.key.clone(), entry.sequence)));
         let reply = self.change_history(HistoryChange::Purge { bucket, versions }).await?;
-        self.work.orphans.look_at_all();
+        self.effects.orphans.look_at_all();
         Ok(if let Reply::Expired { count } = reply { count } else { 0 })
     }
 
@@ -131,7 +130,7 @@ impl Core {
             let mut removed = 0;
             while let Some(cursor) = next {
                 let query = HistoryQuery { bucket: bucket.id, path: b"", cursor, user: None };
-                let (entries, rest) = self.view_applied(|kv| read::history(kv, &query, now(self)))?;
+                let (entries, rest) = self.view_applied(|kv| read::history(kv, &query, self.wall_time()))?;
                 if entries.iter().any(|entry| entry.key == entry.path) {
                     return Ok(());
                 }
@@ -152,7 +151,7 @@ impl Core {
 impl Service {
     pub async fn list_history(&self, query: &HistoryQuery<'_>) -> MetaResult<HistoryPage> {
         self.core.catch_up(query.bucket, &query.cursor).await?;
-        self.core.view(|kv| read::history(kv, query, now(&self.core)))
+        self.core.view(|kv| read::history(kv, query, self.core.wall_time()))
     }
 
     /// Returns each version of the page with its fate. A directory's record goes only in a pass after the versions below it.
@@ -164,7 +163,7 @@ impl Service {
         if query.cursor.key.is_empty() {
             self.core.complete_moves(query.bucket, query.path).await?;
         }
-        let (page, next) = self.core.view(|kv| read::plan_purge(kv, query, now(&self.core)))?;
+        let (page, next) = self.core.view(|kv| read::plan_purge(kv, query, self.core.wall_time()))?;
         if !is_dry_run {
             let doomed = Vec::from_iter(page.iter().filter(|entry| entry.fate == Some(Fate::Purged)));
             self.core.purge_versions(query.bucket, doomed).await?;

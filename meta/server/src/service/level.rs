@@ -1,5 +1,6 @@
 //! Reading and raising the format level.
 
+use super::effects::Effect;
 use super::{Service, SessionStatus};
 use holdfast_meta_core::format_level;
 use holdfast_objstore_base::level::FormatLevel;
@@ -28,7 +29,7 @@ impl Service {
         // A level-1 log must not contain this command: the first release cannot decode it.
         if level > self.format_level()? {
             self.core.propose_own(Command::RaiseFormatLevel { level: level.0 }).await?;
-            self.core.work.counting.notify();
+            self.core.effects.publish(Effect::AccountsChanged);
         }
         self.core.config.level.raise(self.format_level()?);
         Ok(())

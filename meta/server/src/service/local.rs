@@ -1,7 +1,8 @@
 //! One session's view of the service, by function call.
 
 use super::cold::Rows;
-use super::core::{Core, state_error};
+use super::core::Core;
+use super::errors::state_error;
 use super::session::Session;
 use bytes::Bytes;
 use futures::FutureExt;
@@ -223,7 +224,7 @@ impl Meta for Local {
     }
 
     fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<std::num::NonZeroU64> {
-        self.core.work.compaction.write_rate_limit(ino, bytes)
+        self.core.effects.fragments.write_rate_limit(ino, bytes)
     }
 
     fn acquire(&self, ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>> {
@@ -248,7 +249,7 @@ impl Core {
         // Most closed files have a name. Checking that here saves waking the worker's thread after every GET.
         let is_orphan = || self.view_applied(|kv| holdfast_meta_core::read::is_orphan(kv, ino).map(Ok));
         if self.opens.close(ino, session.id) && self.state.if_cached(is_orphan) != Some(Ok(false)) {
-            self.work.orphans.look_at([ino]);
+            self.effects.orphans.look_at([ino]);
         }
     }
 
@@ -265,7 +266,7 @@ impl Core {
         })?;
         if session.is_over() {
             // Its end may have passed by before the handle was counted.
-            self.work.orphans.look_at(self.opens.end_session(session.id));
+            self.effects.orphans.look_at(self.opens.end_session(session.id));
             return Err(MetaError::Evicted);
         }
         self.state.check().map_err(state_error)

@@ -5,9 +5,10 @@
 //! What it leaves out: formatting (`format`).
 
 use super::core::{Core, Kept};
+use super::effects::Effect;
 use super::outage::overdue;
-use super::work::{PackStore, SnapshotStore, StripeReaper};
-use super::{Service, SnapshotStatus};
+use super::work::Supply;
+use super::{PackStore, Service, SnapshotStatus, SnapshotStore, StripeReaper};
 use crate::ballast::{Ballast, Cushioned};
 use crate::config::Config;
 use crate::image::{Export, incarnation_at};
@@ -158,7 +159,7 @@ impl Service {
         let log = log.map_err(|error| OpenError::from(error).or_damage_of(&state))?;
         let service = Self::assemble(state, log, Some(kept), clock, config, metrics);
         if service.core.config.snapshots.is_some() {
-            service.core.snapshots.begin();
+            service.work.expect_snapshots();
         }
         let to_raise = superblock::is_to_raise(&*disk, &dir)?.then_some((disk, dir, id));
         Ok((service, Startup { accept_stale, to_raise, twin }))
@@ -179,8 +180,7 @@ impl Service {
         }
         startup.to_raise = None;
         core.begin_tenure()?;
-        core.start_orphans();
-        core.start_lifecycle();
+        self.work.start(Supply::Leadership);
         Ok(startup.twin.take().map_or(Ok(()), |twin| twin.keep_copies())?)
     }
 
@@ -198,8 +198,7 @@ impl Service {
         let state = State::in_memory(config.level.get(), config.state.clone(), metrics.clone()).expect("memory holds a fresh state");
         let log = Solo::open(clock.clone(), state.clone()).expect("memory does not fail");
         let service = Self::assemble(state, log, None, clock, config, metrics);
-        service.core.start_orphans();
-        service.core.start_lifecycle();
+        service.work.start(Supply::Leadership);
         service
     }
 
@@ -211,7 +210,7 @@ impl Service {
         config: Config,
         metrics: Metrics,
     ) -> Arc<Self> {
-        Arc::new(Self { core: Arc::new(Core::new(state, log, kept, clock, config, metrics)) })
+        Self::new(Core::new(state, log, kept, clock, config, metrics), None)
     }
 
     async fn wait_to_lead(&self) -> Result<(), OpenError> {
@@ -255,33 +254,41 @@ impl Service {
     async fn part_from_lost(&self) -> Result<(), OpenError> {
         let core = &self.core;
         core.propose_own(Command::RaiseIncarnation { at_least: incarnation_at(core.clock.wall_ns()) }).await?;
-        core.stage_all_anew(|| false).await?;
+        self.work.stage_all_anew().await?;
         failpoint::reached("meta.parted_from_lost");
         Ok(())
     }
 
     /// Starts packing inline bytes and other small stripes through `store`. Once in a run; without it writers send nothing inline.
     pub fn pack_stripes(&self, store: Arc<dyn PackStore>) {
-        self.core.start_packs(store);
+        self.core.credits.lock().attach(&store);
+        self.work.start(Supply::Store(store));
     }
 
     /// Starts making snapshots of the state in the pool, in stripes of `code` that `packs` writes. Once in a run.
     pub fn make_snapshots(&self, packs: Arc<dyn PackStore>, store: Arc<dyn SnapshotStore>, code: Code) {
-        self.core.start_snapshots(packs, store, code);
+        self.work.start(Supply::ImageStore(packs, store, code));
     }
 
     /// Makes a snapshot in the pool of all that is applied now; an error is the sentence that says why not.
     pub async fn snapshot(&self) -> Result<SnapshotStatus, String> {
         if self.core.log.external().is_none() {
-            return self.core.snapshot_now().await;
+            return self.work.snapshot_now().await;
         }
-        let made = self.core.runtime.spawn(self.core.clone().trim_log());
+        let made = self.work.trim_log();
         self.core.unless_overdue(made, || Ok(Err(overdue().to_string()))).await.map_err(|e| e.to_string())?
+    }
+
+    /// Lets lifecycle passes run, except while `unconfirmed` is set. Restored metadata may bring back deleted rules, and lack newer locks.
+    /// The reaper follows the same flag, so this comes before [`Service::reap_stripes`].
+    pub fn allow_lifecycle(&self, unconfirmed: Arc<std::sync::atomic::AtomicBool>) {
+        self.core.unconfirmed.get_or_init(|| unconfirmed);
+        self.core.effects.publish(Effect::ExpiriesChanged);
     }
 
     /// Starts deleting retired stripes through `reaper`. Once in a run.
     pub fn reap_stripes(&self, reaper: Arc<dyn StripeReaper>) {
-        self.core.start_stripes(reaper);
+        self.work.start(Supply::Reaper(reaper));
     }
 
     /// Makes all that is applied durable in the state, so that the next start replays little; the index of the last command in it.
@@ -301,9 +308,9 @@ impl Service {
             for s in sessions {
                 self.core.close(&s).await;
             }
-            self.core.stop_work().await;
+            self.stop_work().await;
         };
-        self.core.unless_overdue(drain, || self.core.work.request_stop()).await;
+        self.core.unless_overdue(drain, || self.core.announce_stop()).await;
         self.core.state.hurry();
         let checkpoint = self.core.state.checkpoint().await;
         self.core.log.shutdown().await;

@@ -1,8 +1,8 @@
 //! The operator's commands for snapshots and backup holds. The workers in `work/retention` do the rest.
 
 use super::core::Core;
-use super::work::{OverdueSchedule, scheduler};
-use super::{OpenError, Service};
+use super::effects::Effect;
+use super::{OpenError, OverdueSchedule, Service};
 use crate::image::Export;
 use crate::superblock::ClusterId;
 use holdfast_meta_core::hold::{self, BackupHold};
@@ -12,6 +12,7 @@ use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Name, Reply, SnapshotChange, TimeNs};
 use holdfast_objstore_proto::{BucketId, StripeId};
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,35 @@ pub struct Protection {
     /// The newest hold whose backup was completed.
     pub newest_backup: Option<BackupHold>,
     pub overdue: Vec<OverdueSchedule>,
+}
+
+/// The numbers of the snapshots that restores and diffs are using, once for each use.
+#[derive(Default)]
+pub(crate) struct Pins {
+    pinned: Mutex<Vec<u64>>,
+}
+
+/// Keeps a snapshot from being deleted.
+pub(crate) struct Pinned<'a>(&'a Pins, u64);
+
+impl Drop for Pinned<'_> {
+    fn drop(&mut self) {
+        let mut pinned = self.0.pinned.lock();
+        if let Some(at) = pinned.iter().position(|number| *number == self.1) {
+            pinned.swap_remove(at);
+        }
+    }
+}
+
+impl Pins {
+    pub fn pin(&self, snapshot: &Snapshot) -> Pinned<'_> {
+        self.pinned.lock().push(snapshot.number);
+        Pinned(self, snapshot.number)
+    }
+
+    pub fn is_pinned(&self, snapshot: &Snapshot) -> bool {
+        self.pinned.lock().contains(&snapshot.number)
+    }
 }
 
 fn nanos(duration: Duration) -> TimeNs {
@@ -80,7 +110,7 @@ impl Service {
         // The command checks this itself only from format level 4 on.
         keep_ns.map_or(Ok(()), |keep_ns| self.core.view(|kv| snapshot::check_capacity(kv, bucket, every_ns, keep_ns)))?;
         self.core.protect(Command::Snapshot(SnapshotChange::Schedule { bucket, every_ns, keep_ns })).await?;
-        self.core.work.retention.schedules.notify();
+        self.core.effects.publish(Effect::SchedulesChanged);
         Ok(())
     }
 
@@ -96,7 +126,7 @@ impl Service {
             return Ok((self.export(cluster).await?, None));
         }
         let begin = async {
-            let only_one = self.core.work.retention.capturing.lock().await;
+            let only_one = self.core.capturing.lock().await;
             self.core.begin_hold(keep, gives_way).await.map(|id| (id, only_one))
         };
         let Some((id, _only_one)) = hold_step(gives_way, begin).await? else {
@@ -123,7 +153,7 @@ impl Service {
         let completes = matches!(change, HoldChange::Complete { .. });
         self.core.protect(Command::Hold(change)).await?;
         if completes {
-            super::work::retention::forget_warning(&self.core);
+            self.work.forget_hold_warning();
         }
         Ok(())
     }
@@ -151,7 +181,7 @@ impl Service {
         let now = TimeNs::try_from(self.core.clock.wall_ns()).unwrap_or(TimeNs::MAX);
         while let Some(hold) = self.read(|kv| hold::overdue_keeper(kv, stripe, now))? {
             match self.change_hold(if hold.is_released { HoldChange::Purge } else { HoldChange::Release { id: hold.id } }).await {
-                Ok(()) | Err(MetaError::NotFound) => self.core.work.stripes.notify(),
+                Ok(()) | Err(MetaError::NotFound) => self.core.effects.publish(Effect::StripesRetired),
                 Err(error) => return Err(error),
             }
         }
@@ -161,7 +191,7 @@ impl Service {
         }
         let bucket = self.stripe(stripe)?.filter(|stripe| !stripe.is_bare()).and(self.stripe_bucket(stripe)?);
         // The metadata's own snapshots are made again.
-        bucket.map_or(Ok(false), |bucket| self.core.is_system(bucket).map(|is_system| !is_system))
+        bucket.map_or(Ok(false), |bucket| self.ctx.is_system(bucket).map(|is_system| !is_system))
     }
 
     /// Newest first.
@@ -177,7 +207,7 @@ impl Service {
     /// From the applied state, so it also answers on a follower.
     pub fn protection(&self) -> Protection {
         let read = self.core.state.view(|kv| {
-            let overdue = scheduler::overdue(&self.core, kv)?;
+            let overdue = self.work.overdue_schedules(kv)?;
             Ok(Protection { totals: snapshot::totals(kv)?, newest_backup: hold::newest_complete(kv)?, overdue })
         });
         read.unwrap_or_default()
@@ -185,7 +215,7 @@ impl Service {
 
     /// Whether a backup hold would free space for a write that finds none.
     pub fn has_yielding_holds(&self) -> bool {
-        self.core.work.retention.can_give_way()
+        self.work.holds_can_give_way()
     }
 }
 
@@ -217,10 +247,10 @@ impl Core {
         let had_time = self.view_applied(|kv| read::trusted_time(kv).map(Ok))?.is_some();
         let reply = self.propose_own(command).await;
         if !had_time {
-            // That worker reports the passing of time.
-            self.work.lifecycle.changed.notify();
+            // The passing of time must be reported from now on.
+            self.effects.publish(Effect::ExpiriesChanged);
         }
-        self.work.retention.changed();
+        self.effects.publish(Effect::RetentionChanged);
         reply
     }
 
@@ -253,7 +283,7 @@ impl Core {
     }
 
     pub(super) async fn delete_snapshot(self: &Arc<Self>, snapshot: &Snapshot) -> MetaResult<()> {
-        if self.work.retention.is_pinned(snapshot) {
+        if self.pins.is_pinned(snapshot) {
             return Err(MetaError::Invalid("a restore or a diff is using this snapshot; delete it when that has ended".into()));
         }
         let pins = self.view_applied(|kv| replication::all_pins(kv, Some(snapshot.bucket)).map(Ok))?;

@@ -3,9 +3,10 @@
 //! The leader keeps nothing about quotas in memory, so a failover changes nothing.
 
 use super::Service;
+use super::buckets::is_system_name;
 use super::core::Core;
+use super::effects::Effect;
 use super::session::Session;
-use super::work::is_system_name;
 use holdfast_meta_core::quota::{self, Account, Paths};
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_base::detach::Detach;
@@ -107,7 +108,7 @@ impl Core {
         let commit = async move {
             let _frozen = self.freeze(bucket).await?;
             let reply = self.propose_own(Command::Quota(change)).await;
-            self.work.counting.notify();
+            self.effects.publish(Effect::AccountsChanged);
             reply.map(drop)
         };
         Detach::begin(&runtime, commit).await
@@ -117,12 +118,12 @@ impl Core {
     pub(super) fn quota_view(&self, session: &Session, bucket: BucketId, target: &QuotaTarget) -> MetaResult<QuotaView> {
         self.admits(session)?;
         let view = self.view_applied(|kv| quota::view(kv, bucket, target).map(Ok))?;
-        Ok(QuotaView { is_reaping: self.work.orphans.queued() > 0, ..view })
+        Ok(QuotaView { is_reaping: self.effects.orphans.queued() > 0, ..view })
     }
 
     /// Delays a command that would exceed a quota only because deleted files are not freed yet.
     pub(super) async fn await_reaper(&self, session: &Session, command: &Command) -> MetaResult<()> {
-        if self.work.orphans.queued() == 0 {
+        if self.effects.orphans.queued() == 0 {
             return Ok(());
         }
         let Some((bucket, target, need)) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else { return Ok(()) };

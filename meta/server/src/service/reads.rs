@@ -4,12 +4,12 @@
 //! between the two. The state's read lock is taken first, the grant table's below it.
 //! What it leaves out: what readers see (`meta/core`'s `read`).
 
+use super::buckets::is_system_name;
 use super::cold::Rows;
 use super::core::Core;
 use super::grace::Subject;
 use super::grants::{Blocked, Grants};
 use super::session::Session;
-use super::work::is_system_name;
 use crate::state::Layers;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
@@ -229,7 +229,7 @@ impl Core {
             Ok(read::getattr(kv, ino)?.and_then(|attr| Ok(Ok((attr.size, map?)))))
         })
         .await
-        .inspect(|(_, map)| self.work.compaction.map_was_read(ino, &chunks, map, self.config.compaction.fragments_min))
+        .inspect(|(_, map)| self.effects.fragments.map_was_read(ino, &chunks, map, self.config.compaction.fragments_min))
     }
 
     pub(crate) async fn map_part(self: &Arc<Self>, session: &Session, ino: InodeId, chunk: u32, bytes: Range<u32>) -> MetaResult<MapPart> {

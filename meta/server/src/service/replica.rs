@@ -1,6 +1,7 @@
 //! A member of a networked metadata group. It keeps the state and the log, and runs one [`Service`] for each term that it leads.
 
-use super::core::{Kept, state_error};
+use super::core::Kept;
+use super::errors::state_error;
 use super::open::Startup;
 use super::storage::{Relocation, Storage};
 use super::{Deps, OpenError, Service, Status, remote};
@@ -170,7 +171,7 @@ impl Replica {
         self.stop();
         self.log().hand_over().await;
         if let Some(service) = leader {
-            service.core.stop_work().await;
+            service.stop_work().await;
         }
         self.local().shutdown().await
     }
@@ -231,7 +232,7 @@ async fn serve_storage(
         let _replacing = storage.replacing.write().await;
         if let Some(service) = leader.filter(|_| relocation.is_some()) {
             local.core.log.hand_over().await;
-            service.core.stop_work().await;
+            service.stop_work().await;
         }
         startup = Box::pin(storage.reopen(relocation)).await?;
         if let Some(reopened) = reopened {
@@ -285,7 +286,7 @@ async fn watch_storage(local: &Service) -> Result<(), OpenError> {
         core.state.check()?;
         let replicated = core.has_several_voters();
         if replicated && !retired {
-            core.retire_snapshots();
+            local.retire_snapshots();
             if let Some(Kept::Twin(twin)) = core.kept.clone() {
                 tokio::task::spawn_blocking(move || twin.keep_in(Vec::new(), &[]));
             }

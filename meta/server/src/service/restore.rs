@@ -12,6 +12,7 @@ pub use plan::{RestoreAction, RestoreCounts, RestorePlan};
 
 use super::Service;
 use super::core::Core;
+use super::effects::Effect;
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_meta_core::snapshot::diff::Diff;
 use holdfast_meta_core::snapshot::{self, Snapshot};
@@ -40,10 +41,10 @@ impl Service {
     pub async fn restore_snapshot(&self, bucket: &Name, name: &[u8], path: &Name) -> MetaResult<SnapshotRestore> {
         let (core, bucket) = (&self.core, self.core.bucket(bucket)?);
         let source = core.snapshot_named(bucket.id, name)?;
-        let _source = core.work.retention.pin(&source);
+        let _source = core.pins.pin(&source);
         let (path, warnings) = core.check_restore(&bucket, &source, path)?;
         let before = self.snapshot_before_restore(&bucket).await?;
-        let pinned = core.work.retention.pin(&before);
+        let pinned = core.pins.pin(&before);
         let before_expires = core.view_applied(|kv| snapshot::expiry_of(kv, &before).map(Ok))?;
         let mut scope = Scope::new(core, &bucket, Diff::new(&source, Some(&before)), path);
         let Findings { mut plan, links, has_work, .. } = match scope.survey().await {
@@ -70,7 +71,7 @@ impl Service {
     pub async fn plan_restore(&self, bucket: &Name, name: &[u8], path: &Name) -> MetaResult<RestorePlan> {
         let (core, bucket) = (&self.core, self.core.bucket(bucket)?);
         let source = core.snapshot_named(bucket.id, name)?;
-        let _source = core.work.retention.pin(&source);
+        let _source = core.pins.pin(&source);
         let (path, warnings) = core.check_restore(&bucket, &source, path)?;
         // The mounts commit what they have queued.
         drop(core.freeze(bucket.id).await?);
@@ -91,7 +92,7 @@ impl Service {
         }
         let create = SnapshotChange::CreateBeforeRestore { bucket: bucket.id, name: name.clone(), keep_ns: BEFORE_KEEP_NS };
         let before = self.core.clone().take_snapshot(bucket.id, name, create).await;
-        self.core.work.retention.schedules.notify();
+        self.core.effects.publish(Effect::SchedulesChanged);
         before
     }
 

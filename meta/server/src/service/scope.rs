@@ -4,9 +4,9 @@
 //! Its result still holds afterwards, because an inode never changes its bucket and an id that others may yet use is refused.
 
 use super::Service;
+use super::buckets::is_system_name;
 use super::core::Core;
 use super::session::Session;
-use super::work::is_system_name;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode};
 use holdfast_meta_client::remote::wire::{Caching, Call, Notice, Tenure};
 use holdfast_meta_client::{PREFETCH_MAX, Use};

@@ -103,7 +103,7 @@ impl Core {
             rows.change(ino, |row| match &claim {
                 Claim::Bytes { range, .. } => claimed.range = row.claimed_range(session.id, range.start).unwrap_or_default(),
                 Claim::Name { .. } | Claim::Removal { .. } | Claim::Rename { .. } => {
-                    row.advance_time(&claimed.attr, super::work::retention::now(self));
+                    row.advance_time(&claimed.attr, self.wall_time());
                     claimed.attr = row.with_claimed_names(claimed.attr.clone());
                 }
             });
@@ -159,7 +159,7 @@ impl Core {
             })
         })
         .await
-        .inspect(|part| self.work.compaction.map_was_read(ino, &chunks, &part.extents, self.config.compaction.fragments_min))
+        .inspect(|part| self.effects.fragments.map_was_read(ino, &chunks, &part.extents, self.config.compaction.fragments_min))
     }
 
     pub(super) async fn flush_writers(self: &Arc<Self>, session: &Session, ino: InodeId) -> MetaResult<()> {

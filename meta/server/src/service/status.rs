@@ -1,7 +1,7 @@
 //! What the service says of itself.
 
+use super::buckets::is_system_name;
 use super::core::Kept;
-use super::work::is_system_name;
 use super::{Service, SnapshotStatus};
 use holdfast_meta_log::raft::mirror::{Place, Reached};
 use holdfast_meta_log::{Devices, Error as LogError, ExternalStatus, Mirror};
@@ -132,7 +132,7 @@ impl Service {
             grants,
             stats: stats.unwrap_or_default(),
             missing: missing.map_or(0, |m| m.len()),
-            orphans_queued: core.work.orphans.queued(),
+            orphans_queued: core.effects.orphans.queued(),
             overlay_bytes: core.state.overlay_bytes(),
             held_bytes: core.state.staged_now().held_bytes,
             commands: core.metrics.commands.get(),
@@ -141,15 +141,15 @@ impl Service {
             evictions: core.metrics.evictions.get(),
             checkpoints: core.metrics.checkpoints.get(),
             mirrors: core.log.mirrors(),
-            snapshot: core.snapshot_status(),
+            snapshot: self.work.snapshot_status(),
             external: core.log.external().map(|log| log.status()),
             notes: core
                 .log
                 .notes()
                 .into_iter()
                 .chain(core.notes.lock().clone())
-                .chain(core.work.trimming.failure.lock().clone())
-                .chain(super::work::retention::stored_warning(core))
+                .chain(self.work.trimming_failure())
+                .chain(self.work.hold_warning())
                 .collect(),
         }
     }
@@ -177,21 +177,9 @@ impl Service {
         }
     }
 
-    /// Stripes and inodes that nobody can reach any more and that are not deleted yet; what somebody has open does not count.
-    pub fn returning(&self) -> u64 {
-        let retired = self.core.state.view(|kv| holdfast_meta_core::read::stats(kv)).ok().and_then(Result::ok).map_or(0, |s| s.retired);
-        let retired = if self.core.keeps_all_retired() { 0 } else { retired };
-        retired + self.core.work.orphans.queued() as u64 + u64::from(self.core.work.retention.is_purging())
-    }
-
-    /// Data bytes that are dead in stripes which are partly alive, and that rewriting is about to give back.
-    pub fn worn_bytes(&self) -> u64 {
-        self.core.worn_bytes()
-    }
-
     /// Chunks that compaction has yet to examine or rewrite.
     pub fn compaction_backlog(&self) -> u64 {
-        self.core.work.compaction.pending_chunks() as u64
+        self.core.effects.fragments.pending_chunks() as u64
     }
 
     /// Bytes that rewriting has copied since the start.
@@ -234,20 +222,9 @@ impl Service {
         self.core.view(|kv| holdfast_meta_core::read::held_in(kv, range))
     }
 
-    /// Completes when ranges were closed since the last call.
-    pub async fn ranges_closed(&self) {
-        self.core.work.ranges.notified().await;
-    }
-
     /// Whether the device of the metadata has no room left for it to grow.
     pub fn tight(&self) -> bool {
         self.core.tight()
-    }
-
-    /// Asks for them to be deleted now: space is short.
-    pub fn hurry_returning(&self) {
-        self.core.work.hurry();
-        self.core.work.retention.hurry();
     }
 
     /// Every metric, for a registry.

@@ -6,14 +6,17 @@
 //! what was missed is recalled before the change is answered.
 //! What it leaves out: what a command touches (`meta/core`'s `touches`).
 
+use super::buckets::is_system_name;
 use super::class::Class;
 use super::cold::Rows;
-use super::core::{Core, state_error};
+use super::core::Core;
+use super::effects::backlog::PartialWrites;
+use super::effects::{Effect, is_bulk_write};
+use super::errors::state_error;
 use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
 use super::session::{Number, Session};
 use super::shares::ClaimedSteps;
-use super::work::{PartialWrites, is_bulk_write, is_system_name};
 use crate::state::inline_of;
 use futures::future::join_all;
 use holdfast_meta_client::Delegations;
@@ -97,7 +100,7 @@ impl Drop for ClaimedRoot<'_> {
     fn drop(&mut self) {
         self.core.opens.end_free(self.root);
         // Whoever frees orphans may have met the claim.
-        self.core.work.orphans.look_at([self.root]);
+        self.core.effects.orphans.look_at([self.root]);
     }
 }
 
@@ -183,21 +186,27 @@ impl Core {
             let offset = attr.size.saturating_sub(append.size);
             partial_writes = vec![PartialWrites::of(&append.shifted(offset), self.config.compaction.fragments_min)];
         }
-        self.work.after(&reply, class.leaves);
+        self.effects.publish_reply(&reply, class.leaves);
         if unmounted.is_some() {
             // A deleted clone leaves a job behind.
-            self.work.buckets.started.notify();
+            self.effects.publish(Effect::BucketJobStarted);
         }
-        if is_bulk {
-            self.after_bulk_write();
+        if is_bulk && !self.has_download() {
+            self.effects.publish(Effect::BulkWritten);
         }
         for writes in partial_writes {
-            self.work.compaction.published(writes);
+            self.effects.fragments.published(writes);
         }
         for ino in missed.into_iter().chain(kept_dirs) {
             self.take_back(&session, ino).await?;
         }
         Ok(reply)
+    }
+
+    /// Whether S3 is reading. A download can finish from a map that it has saved.
+    pub(super) fn has_download(&self) -> bool {
+        let uncached: Vec<_> = self.sessions.lock().values().filter(|session| !session.caching).map(|session| session.id).collect();
+        uncached.into_iter().any(|session| self.opens.open_by(session) > 0)
     }
 
     fn claim_deleted_root(&self, command: &Command) -> MetaResult<Option<ClaimedRoot<'_>>> {
@@ -210,11 +219,11 @@ impl Core {
     fn claim_expiring_files(&self, command: &mut Command) -> MetaResult<Vec<ClaimedRoot<'_>>> {
         let mut claims = Vec::new();
         if let Command::Expire(step) = command
-            && let Some(due) = self.view_applied(|kv| read::due_files(kv, step, super::work::retention::now(self)))?
+            && let Some(due) = self.view_applied(|kv| read::due_files(kv, step, self.wall_time()))?
         {
             step.versions.clear();
             // While the mounts pass from one process to the next, the service does not know which files are open.
-            if self.work.orphans.kept.load(std::sync::atomic::Ordering::SeqCst) {
+            if self.keeps_orphans.load(std::sync::atomic::Ordering::SeqCst) {
                 return Ok(claims);
             }
             for (key, number) in due {
@@ -230,7 +239,7 @@ impl Core {
     /// Keeps `command` from making files look old to lifecycle rules, and from removing the root of a mount. What that takes is committed
     /// first. Returns the directories whose attributes have changed.
     async fn guard_against_expiry(&self, command: &mut Command, changed: &[InodeId]) -> MetaResult<Vec<InodeId>> {
-        let now = super::work::retention::now(self);
+        let now = self.wall_time();
         let day_ns = self.config.lifecycle_day.as_nanos() as TimeNs;
         read::correct_change_times(command, now, day_ns);
         let mut changes = self.view_applied(|kv| read::keep_open_directories(kv, command, &|ino| !self.opens.holders(ino).is_empty()))?;

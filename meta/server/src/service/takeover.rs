@@ -22,8 +22,8 @@ const RECLAIMS_WAIT: Duration = Duration::from_secs(3);
 impl super::Service {
     /// Changes [`Config::keeps_orphans`](crate::Config::keeps_orphans).
     pub fn keep_orphans(&self, keep: bool) {
-        self.core.work.orphans.kept.store(keep, std::sync::atomic::Ordering::SeqCst);
-        self.core.work.orphans.look_at_all();
+        self.core.keeps_orphans.store(keep, std::sync::atomic::Ordering::SeqCst);
+        self.core.effects.orphans.look_at_all();
     }
 }
 

@@ -1,7 +1,8 @@
 //! A service as the leader of one term. It commits only in that term. Once deposed it fails every call, and the replica stays healthy.
 
 use super::Service;
-use super::core::{Core, log_error};
+use super::core::Core;
+use super::errors::log_error;
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::cluster::Term;
@@ -14,7 +15,7 @@ impl Service {
     pub(super) fn for_term(&self, term: Term) -> Arc<Service> {
         let c = &self.core;
         let fresh = Core::new(c.state.clone(), c.log.clone(), c.kept.clone(), c.clock.clone(), c.config.clone(), c.metrics.clone());
-        Arc::new(Service { core: Arc::new(Core { term: Some(term), snapshots: c.snapshots.clone(), notes: c.notes.clone(), ..fresh }) })
+        Service::new(Core { term: Some(term), notes: c.notes.clone(), ..fresh }, Some(self))
     }
 
     /// The default term in a single process.
@@ -82,13 +83,17 @@ impl Core {
         if self.deposed.tell(|deposed| std::mem::replace(deposed, true)) {
             return;
         }
-        self.work.request_stop();
+        self.announce_stop();
         self.grace.cancel();
         self.grants.lock().wake_all();
         self.metrics.grants_held.set(0);
         // The next leader evicts the sessions that have no lease.
         let sessions: Vec<_> = self.sessions.lock().values().cloned().collect();
         sessions.iter().filter(|session| session.lease.is_none()).for_each(|session| session.events.evicted());
+    }
+
+    pub(super) fn announce_stop(&self) {
+        self.stopping.tell(|is_stopping| *is_stopping = true);
     }
 
     pub(super) fn has_several_voters(&self) -> bool {

@@ -4,7 +4,6 @@ use crate::service::Service;
 use crate::service::core::Core;
 use crate::service::local::Local;
 use crate::service::session::Session;
-use crate::service::work::retention::now;
 use futures::{StreamExt, stream};
 use holdfast_meta_client::{Meta, NoEvents};
 use holdfast_meta_core::read::{self, Deletions, HistoryQuery};
@@ -45,7 +44,7 @@ impl Core {
         let query = HistoryQuery { bucket, path: &path, cursor, user: Some(&user) };
         let (mut entries, next) = match request.restore {
             Some(how) => self.restore_page(query, how).await?,
-            None => self.view(|kv| read::history(kv, &query, now(&self)))?,
+            None => self.view(|kv| read::history(kv, &query, self.wall_time()))?,
         };
         for entry in &mut entries {
             entry.path = Name::copy_from_slice(entry.path.strip_prefix(&prefix[..]).unwrap_or_default());
@@ -57,13 +56,13 @@ impl Core {
     async fn restore_page(self: &Arc<Self>, mut query: HistoryQuery<'_>, how: VersionRestore) -> MetaResult<HistoryPage> {
         if query.cursor.key.is_empty() {
             self.complete_moves(query.bucket, query.path).await?;
-            query.cursor.began = now(self);
+            query.cursor.began = self.wall_time();
             query.cursor.below = self.view(|kv| read::next_sequence(kv, query.bucket).map(Ok))?;
             if how.target == RestoreTarget::Last {
                 query.cursor.deletion = self.latest_deletion(query.clone()).await?;
             }
         }
-        let (mut page, next) = self.view(|kv| read::plan_restore(kv, &query, how, now(self)))?;
+        let (mut page, next) = self.view(|kv| read::plan_restore(kv, &query, how, self.wall_time()))?;
         if how.is_dry_run || !page.iter().any(returns) {
             return Ok((page, next));
         }
@@ -84,7 +83,7 @@ impl Core {
 
     async fn latest_deletion(&self, mut query: HistoryQuery<'_>) -> MetaResult<Option<(TimeNs, TimeNs)>> {
         let mut deletions = Deletions::default();
-        while let Some(next) = self.view(|kv| read::survey_deletions(kv, &query, &mut deletions, now(self)))? {
+        while let Some(next) = self.view(|kv| read::survey_deletions(kv, &query, &mut deletions, self.wall_time()))? {
             query.cursor = next;
             tokio::task::yield_now().await;
         }

@@ -15,7 +15,7 @@ const PAGE_CHUNKS: u32 = 128;
 
 impl Core {
     pub(super) fn write_limits(&self) -> WriteLimits {
-        let (rate, unlimited_bytes_min) = self.work.compaction.write_limit();
+        let (rate, unlimited_bytes_min) = self.effects.fragments.write_limit();
         WriteLimits { inline_room: self.inline_room(INLINE_BYTES_MAX), rate, unlimited_bytes_min, delegations: self.delegations() }
     }
 
@@ -30,7 +30,7 @@ impl Core {
             Call::Submit(command) => {
                 let sequence = sequence.ok_or_else(|| MetaError::Invalid("a command needs a sequence number".into()))?;
                 let reply = lease.commands.run_once(self, s, sequence, *command).await?;
-                let throttled = matches!(&reply, Reply::Attr(attr) if self.work.compaction.write_rate_limit(attr.ino, 1).is_some());
+                let throttled = matches!(&reply, Reply::Attr(attr) if self.effects.fragments.write_rate_limit(attr.ino, 1).is_some());
                 Ok(Answer::Applied { reply, throttled })
             }
             Call::TakeOver(takeover) => self.take_over_leased(s, takeover).await.map(Answer::Inherited),

@@ -6,9 +6,9 @@
 use super::commands::Commands;
 use super::recalls::RecallQueue;
 use crate::service::Service;
+use crate::service::buckets::is_system_name;
 use crate::service::core::Core;
 use crate::service::session::Session;
-use crate::service::work::is_system_name;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, SpaceNews, Tenure, Update,

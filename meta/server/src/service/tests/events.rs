@@ -102,7 +102,7 @@ async fn idle_logs_cost_no_round_until_an_event_is_due() {
     site.service.change_events(EventChange::Keep { bucket: site.bucket.id, keep_ns }).await.unwrap();
     site.put(n("key"), vec![1]).await.unwrap();
     sleep(MINUTE).await;
-    let rounds = || *site.service.core.work.events.rounds.lock();
+    let rounds = || site.service.event_rounds();
     let before = rounds();
     sleep(25 * MINUTE).await;
     assert_eq!(rounds(), before);

@@ -297,7 +297,7 @@ async fn a_device_that_hangs_does_not_keep_the_log_from_letting_go_and_the_end_o
     until("it is staged anew", || service.metrics().restaged_bytes.get() > 0 && service.status().held_bytes < 100 << 10).await;
     assert_eq!(a.bytes(f, &store).await.expect("reads")[..4], *b"kept");
     assert!(a.meta.inline_room(1));
-    service.core.stop_work().await;
+    service.stop_work().await;
     assert!(!a.meta.inline_room(1), "nobody packs here any more");
 }
 

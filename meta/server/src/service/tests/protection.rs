@@ -1,7 +1,7 @@
 //! Restores of flat buckets, what a restore reads, lifetimes, overdue schedules and abandoned holds.
 
 use super::rig::*;
-use crate::service::work::retention;
+use crate::service::effects::Effect;
 use crate::{Config, RestoreCounts, Service};
 use holdfast_meta_core::read;
 use holdfast_objstore_base::level::FormatLevel;
@@ -165,7 +165,7 @@ async fn the_snapshot_of_a_restore_expires_after_a_week() {
     assert_eq!(restore.before_expires, Some(restore.before.created + 7 * DAY_NS));
     clock.advance((7 * 24 * HOUR + HOUR).as_nanos() as u64);
     s.service.core.propose_own(Command::ReportClock { elapsed_ns: (7 * 24 * HOUR + HOUR).as_nanos() as u64 }).await.unwrap();
-    s.service.core.work.retention.schedules.notify();
+    s.service.core.effects.publish(Effect::SchedulesChanged);
     eventually("the expiry", || s.service.snapshots(&n("data")).unwrap().len() == 1).await;
     assert_eq!(s.service.snapshots(&n("data")).unwrap()[0].name, "s");
 }
@@ -180,7 +180,7 @@ async fn a_schedule_whose_snapshot_is_missing_is_overdue() {
     assert_eq!(s.service.protection().overdue, []);
     gate.close();
     clock.advance((2 * HOUR).as_nanos() as u64);
-    s.service.core.work.retention.schedules.notify();
+    s.service.core.effects.publish(Effect::SchedulesChanged);
     gate.stands(1).await;
     assert!(matches!(&s.service.protection().overdue[..], [late] if late.bucket == "data" && late.every == HOUR));
     gate.open();
@@ -205,6 +205,6 @@ async fn a_new_leader_releases_the_holds_of_unfinished_backups_but_not_those_of_
     }
     assert_eq!(service.holds().unwrap().len(), 3);
     let running = back_up().await;
-    tokio::spawn(retention::purge(service.core.clone(), abandoned));
+    service.work.purge_after(abandoned);
     eventually("the release", || service.holds().unwrap().iter().map(|hold| hold.id).eq([running, complete, restored])).await;
 }

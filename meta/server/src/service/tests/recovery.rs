@@ -98,13 +98,13 @@ async fn the_last_acknowledged_root_survives_failed_requests_restarts_and_recove
         for size in 1..=16 {
             stripes.insert(size, Client::gateway(&service).await.write(file, size).await.id);
             *store.steps_left.lock() = (size > 1).then(|| rng.below(24));
-            if service.core.publish_recovery_root().await.is_ok() {
+            if service.publish_recovery_root().await.is_ok() {
                 acknowledged = size;
             }
             *store.steps_left.lock() = None;
             // Only a hold keeps the stripe of the root now.
             Client::gateway(&service).await.write(file, size).await;
-            eventually("released holds are purged", || !service.core.work.retention.is_purging()).await;
+            eventually("released holds are purged", || !service.work.is_purging()).await;
 
             let (new_disk, mut recovered) = recover(&store).await;
             let found = recovered.read(|kv| read::getattr(kv, file)).unwrap().unwrap().size as u32;
@@ -122,7 +122,7 @@ async fn the_last_acknowledged_root_survives_failed_requests_restarts_and_recove
             recovered.shutdown().await.unwrap();
         }
         for _ in 0..2 {
-            service.core.publish_recovery_root().await.unwrap();
+            service.publish_recovery_root().await.unwrap();
         }
         let (names, images) = (store.list().await.unwrap(), store.newest().await.images.len());
         assert_eq!((service.holds().unwrap().len(), names.len()), (2, images + 4), "seed {seed}: {names:?}");
@@ -140,15 +140,15 @@ async fn a_root_uploads_what_changed_and_a_replaced_process_deletes_nothing() {
     client.write_stripes(client.file(dir, "large").await, 2000, 4096).await;
     for name in ["a", "b", "c"] {
         client.file(dir, name).await;
-        service.core.publish_recovery_root().await.unwrap();
+        service.publish_recovery_root().await.unwrap();
     }
     let bytes: Vec<u64> = store.newest().await.images.iter().map(|image| image.bytes).collect();
     assert!(matches!(bytes[..], [(100_000..), 0..2000, 0..2000]), "{bytes:?}");
 
     let (_, successor) = recover(&store).await;
-    successor.core.publish_recovery_root().await.unwrap();
+    successor.publish_recovery_root().await.unwrap();
     let (names, newest) = (store.list().await.unwrap(), store.newest().await);
-    assert!(service.core.publish_recovery_root().await.is_err());
+    assert!(service.publish_recovery_root().await.is_err());
     assert!(names[0].ends_with("notes") && names.iter().all(|name| store.objects.lock().contains_key(name)));
     assert!(store.newest().await == newest);
 }
@@ -170,7 +170,7 @@ async fn a_root_is_renewed_without_rounds_and_a_failure_is_in_the_status() {
     let (_, service) = create(&store).await;
     service.renew_recovery_root().await.unwrap();
     assert!(store.objects.lock().is_empty(), "a cluster without replicas copies no metadata");
-    service.core.publish_recovery_root().await.unwrap();
+    service.publish_recovery_root().await.unwrap();
     let client = Client::gateway(&service).await;
     let file = client.file(home(&client).await, "later").await;
     let stripe = client.write(file, 7).await.id;

@@ -9,28 +9,22 @@
 //! | overwrites fill the space budget | all in turn | set by the [`pacer`], which also throttles writers |
 //! | little free space | none | the low-space pass (`worn`) picks the stripes that free the most |
 
-mod backlog;
 mod cursor;
 mod pacer;
 
-pub(crate) use backlog::PartialWrites;
-
-use super::super::core::Core;
-use super::rewriter::{CREDIT_POLL, Content, Fault, Job, Purpose, Rewriter};
-use super::store::PackStore;
+use super::rewriter::{CREDIT_POLL, Content, Job, Purpose, Rewriter};
+use super::runner::{Fault, Next, Report, Task, Worker};
+use super::space::Space;
 use super::worn;
-use backlog::{Backlog, Charge, Due, LARGE_WRITE_BYTES};
+use crate::service::effects::backlog::{Charge, Due};
+use crate::service::handles::{Clients, Context};
+use crate::service::store::PackStore;
 use futures::future::try_join_all;
 use holdfast_meta_core::limits::RUNS_MAX;
 use holdfast_meta_core::read::{self, ChunkId, CompactionPlan};
-use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, MappedExtent};
+use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use pacer::{Pace, Pacer, Pressure};
-use parking_lot::Mutex;
-use std::num::NonZeroU64;
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -69,77 +63,10 @@ impl Default for CompactionConfig {
     }
 }
 
-/// The state that the compactor shares with the sessions.
-#[derive(Default)]
-pub(crate) struct Compaction {
-    backlog: Mutex<Backlog>,
-    /// Chunks that have left the backlog and are being copied.
-    copying: AtomicUsize,
-    /// User bytes per second; 0 means no limit.
-    write_rate: AtomicU64,
-}
-
-impl Compaction {
-    /// Call after the Publish has been applied.
-    pub fn published(&self, writes: PartialWrites) {
-        self.backlog.lock().record(writes, Instant::now());
-    }
-
-    /// Chunks that had to stay fragmented may be worth compacting now.
-    pub fn rescan(&self) {
-        self.backlog.lock().needs_scan = true;
-    }
-
-    /// Notes the answer to a map read. One of several chunks comes from a sequential reader.
-    pub fn map_was_read(&self, ino: InodeId, chunks: &Range<u32>, extents: &[MappedExtent], fragments_min: usize) {
-        if chunks.len() < 2 || extents.len() < fragments_min {
-            return;
-        }
-        let (mut backlog, now) = (self.backlog.lock(), Instant::now());
-        for chunk in extents.chunk_by(|a, b| a.offset / CHUNK_BYTES == b.offset / CHUNK_BYTES).filter(|chunk| chunk.len() >= fragments_min)
-        {
-            backlog.push_read(ChunkId { ino, index: (chunk[0].offset / CHUNK_BYTES) as u32 }, now);
-        }
-    }
-
-    /// Chunks that wait to be examined, or are being copied.
-    pub fn pending_chunks(&self) -> usize {
-        let backlog = self.backlog.lock();
-        backlog.len() + self.copying.load(Relaxed)
-    }
-
-    /// Stored bytes of the small writes whose chunks are still in the backlog.
-    pub(super) fn pending_bytes(&self) -> u64 {
-        self.backlog.lock().charge.stored
-    }
-
-    pub fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<NonZeroU64> {
-        NonZeroU64::new(self.write_rate.load(Relaxed)).filter(|_| bytes < LARGE_WRITE_BYTES && self.backlog.lock().contains_file(ino))
-    }
-
-    /// The current rate (0 means no limit), and the write size from which it does not apply.
-    pub fn write_limit(&self) -> (u64, u32) {
-        (self.write_rate.load(Relaxed), LARGE_WRITE_BYTES)
-    }
-
-    fn take(&self, age: Duration) -> Option<Due> {
-        let mut backlog = self.backlog.lock();
-        backlog.pop(age, Instant::now()).inspect(|_| _ = self.copying.fetch_add(1, Relaxed))
-    }
-
-    fn finish(&self, requeue: Option<Due>) {
-        let mut backlog = self.backlog.lock();
-        match requeue {
-            Some(Due { id, has_reader: true }) => backlog.push_read(id, Instant::now()),
-            Some(Due { id, .. }) => backlog.push(id, Charge::default(), Instant::now()),
-            None => {}
-        }
-        self.copying.fetch_sub(1, Relaxed);
-    }
-}
-
-struct Compactor {
-    core: Arc<Core>,
+pub(super) struct Compactor {
+    ctx: Context,
+    clients: Clients,
+    space: Arc<Space>,
     store: Arc<dyn PackStore>,
     rewriter: Rewriter,
     pacer: Pacer,
@@ -152,52 +79,66 @@ struct Compactor {
     cursor: cursor::StoredCursor,
 }
 
-pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
-    let (config, now) = (&core.config.compaction, Instant::now());
-    let mut compactor = Compactor {
-        core: core.clone(),
-        rewriter: Rewriter::new(core.clone(), store.clone(), "compactor"),
-        store,
-        pacer: Pacer::new(config.budget_bytes_min),
-        has_refusals: false,
-        paused_until: now,
-        scan: Some(ChunkId::default()),
-        cursor: Default::default(),
-    };
-    let (worker, mut pause) = (&core.work.workers.compactor, config.idle_after);
-    loop {
-        let step = async {
-            if pause.is_zero() {
-                tokio::task::yield_now().await
-            } else {
-                tokio::time::sleep(pause).await
-            }
-            compactor.step().await
-        };
-        match core.work.or_stop(step).await {
-            Some(Ok(next)) => {
-                pause = next;
-                if next.is_zero() {
-                    worker.advance(0);
-                }
-            }
-            Some(Err(Fault::Later(error))) => {
-                core.metrics.compaction_failures.inc();
-                worker.fail(&error);
-                tracing::warn!(error, "compaction failed and will be retried");
-                compactor.suspend().await;
-                pause = worker.back_off();
-            }
-            Some(Err(Fault::Over)) | None => return compactor.suspend().await,
+impl Worker for Compactor {
+    const NAME: &str = "compactor";
+    const UNIT: &str = "chunks";
+    const ROUND_ENDS_FAILURE: bool = false;
+    const USES_MAINTENANCE_THREAD: bool = true;
+    const NEVER_BLOCKS: bool = true;
+
+    fn report(&self) -> Report {
+        Box::new(|task| {
+            task.progress.report(task.ctx.metrics().compacted_chunks.get(), Some(task.ctx.effects().fragments.pending_chunks() as u64))
+        })
+    }
+
+    async fn wait_to_start(&mut self, task: &Task) {
+        self.wait(task, Some(task.ctx.config().compaction.idle_after)).await;
+    }
+
+    async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
+        let pause = self.step().await?;
+        if pause.is_zero() {
+            task.progress.advance(0);
         }
+        Ok(Next::After(pause))
+    }
+
+    async fn wait(&mut self, task: &Task, pause: Option<Duration>) {
+        if pause == Some(Duration::ZERO) { tokio::task::yield_now().await } else { task.sleep(pause).await }
+    }
+
+    async fn failed(&mut self, _: &Task, fault: &Fault) {
+        self.ctx.metrics().compaction_failures.inc();
+        tracing::warn!(error = fault.to_string(), "compaction failed and will be retried");
+        self.suspend().await;
+    }
+
+    async fn close(&mut self) {
+        self.suspend().await;
     }
 }
 
 impl Compactor {
+    pub fn new(clients: Clients, space: Arc<Space>, store: Arc<dyn PackStore>) -> Self {
+        Self {
+            ctx: space.ctx.clone(),
+            clients,
+            pacer: Pacer::new(space.ctx.config().compaction.budget_bytes_min),
+            rewriter: Rewriter::new(space.clone(), store.clone(), "compactor"),
+            space,
+            store,
+            has_refusals: false,
+            paused_until: Instant::now(),
+            scan: Some(ChunkId::default()),
+            cursor: Default::default(),
+        }
+    }
+
     /// Does one piece of work if any is due. Returns how long to wait before the next step.
     async fn step(&mut self) -> Result<Duration, Fault> {
-        let core = self.core.clone();
-        let (shared, config) = (&core.work.compaction, &core.config.compaction);
+        let ctx = self.ctx.clone();
+        let (shared, config) = (&ctx.effects().fragments, &ctx.config().compaction);
         let started = Instant::now();
         let pace = self.pace()?;
         let poll = if pace.write_rate.is_some() && shared.pending_chunks() > 0 { SWEEP_POLL } else { POLL };
@@ -230,27 +171,19 @@ impl Compactor {
         if is_parallel { self.store.builders().clamp(1, CHUNKS_AT_ONCE_MAX) } else { 1 }
     }
 
-    /// Whether an S3 download has the file open. Once a mount appends to the file, the download depends on the extent map that it
-    /// started with, so optional compaction waits for it.
-    fn is_downloading(&self, ino: InodeId) -> bool {
-        let holders = self.core.opens.holders(ino);
-        let sessions = self.core.sessions.lock();
-        holders.iter().any(|id| sessions.get(id).is_some_and(|session| !session.caching))
-    }
-
     /// Consults the pacer and publishes its limit for writers.
     fn pace(&mut self) -> Result<Pace, Fault> {
-        let shared = &self.core.work.compaction;
+        let shared = &self.ctx.effects().fragments;
         let (next, chunks, charge, written) = {
             let backlog = shared.backlog.lock();
             (backlog.next_due(Duration::ZERO, Instant::now()), backlog.len(), backlog.charge, backlog.stored_total)
         };
         let mut pressure = Pressure { chunks, coded: 0.0, waste: 0.0, free: 0.0, written, width: 1 };
         if let Some(next) = next {
-            let code = self.core.view(|kv| read::code_of(kv, next.ino))?;
+            let code = self.ctx.view(|kv| read::code_of(kv, next.ino))?;
             let overhead = code.map_or(1.0, |code| code.n() as f64 / f64::from(code.k));
             // Small writes waste space only as far as they have left dead bytes behind.
-            let dead = self.core.dead_bytes(&self.core.view(|kv| read::stats(kv))?);
+            let dead = self.space.dead_bytes(&self.ctx.view(|kv| read::stats(kv))?);
             pressure.waste = dead.min(charge.user) as f64 * charge.amplification();
             pressure.coded = (chunks as u64 * CHUNK_BYTES) as f64 * overhead;
             pressure.free = self.store.room().free as f64 * overhead;
@@ -258,22 +191,22 @@ impl Compactor {
         }
         let pace = self.pacer.pace(pressure);
         let rate = pace.write_rate.map_or(0, |stored| ((stored / charge.amplification()) as u64).max(WRITE_RATE_MIN));
-        shared.write_rate.store(rate, Relaxed);
+        shared.set_write_rate(rate);
         Ok(pace)
     }
 
     async fn plan(&self, id: ChunkId, fragments_min: usize) -> Result<Option<CompactionPlan>, Fault> {
         // A page that is read under the state's lock delays the next command, and with it every request.
         let rows = move |kv: &dyn holdfast_meta_core::KvRead| drop(read::plan_compaction(kv, id, fragments_min));
-        let preloaded = self.core.state.preload(&self.core.runtime, vec![rows]).await;
-        let core = self.core.clone();
-        let plan = move || core.view(|kv| read::plan_compaction(kv, id, fragments_min));
+        let preloaded = self.ctx.state().preload(self.ctx.runtime(), vec![rows]).await;
+        let ctx = self.ctx.clone();
+        let plan = move || ctx.view(|kv| read::plan_compaction(kv, id, fragments_min));
         if preloaded.is_none() || self.width() == 1 {
             return Ok(plan()?);
         }
         // The chunks of one step are planned at the same time.
         let (sender, planned) = tokio::sync::oneshot::channel();
-        self.core.state.load(&self.core.runtime, true, move |_| drop(sender.send(plan()))).await;
+        self.ctx.state().load(self.ctx.runtime(), true, move |_| drop(sender.send(plan()))).await;
         Ok(planned.await.map_err(|_| Fault::Later("the metadata database does not answer".into()))??)
     }
 
@@ -292,9 +225,11 @@ impl Compactor {
 
     /// Compacts those of the chunks that are worth it. Returns the ones that need another turn.
     async fn compact(&mut self, chunks: &[Due], is_optional: bool) -> Result<Vec<ChunkId>, Fault> {
-        let core = self.core.clone();
-        let config = &core.config.compaction;
-        let (postponed, chunks): (Vec<Due>, Vec<Due>) = chunks.iter().partition(|due| is_optional && self.is_downloading(due.id.ino));
+        let ctx = self.ctx.clone();
+        let config = &ctx.config().compaction;
+        // Once a mount appends to a file, a download depends on the extent map that it started with.
+        let (postponed, chunks): (Vec<Due>, Vec<Due>) =
+            chunks.iter().partition(|due| is_optional && self.clients.is_downloading(due.id.ino));
         let mut unfinished = Vec::from_iter(postponed.iter().map(|due| due.id));
         let fragments_min = |due: &Due| if due.has_reader || !is_optional { config.fragments_min } else { config.fragments_max };
         let plans = try_join_all(Vec::from_iter(chunks.iter().map(|due| self.plan(due.id, fragments_min(due))))).await?;
@@ -323,9 +258,9 @@ impl Compactor {
         let copied = self.rewriter.run(jobs).await?;
         self.has_refusals |= copied.is_cut && self.rewriter.is_restricted()?;
         if copied.jobs > 0 {
-            neighbours.into_iter().for_each(|id| core.work.compaction.backlog.lock().push(id, Charge::default(), Instant::now()));
-            core.metrics.compacted_chunks.inc_by(copied.jobs + extra_chunks);
-            core.metrics.compacted_bytes.inc_by(copied.bytes);
+            neighbours.into_iter().for_each(|id| ctx.effects().fragments.backlog.lock().push(id, Charge::default(), Instant::now()));
+            ctx.metrics().compacted_chunks.inc_by(copied.jobs + extra_chunks);
+            ctx.metrics().compacted_bytes.inc_by(copied.bytes);
             if !is_alone || copied.unreadable == 0 && !copied.is_cut {
                 unfinished.extend(truncated);
             }
@@ -337,9 +272,9 @@ impl Compactor {
     async fn scan_step(&mut self) -> Result<bool, Fault> {
         if self.has_refusals && !self.rewriter.is_restricted()? {
             self.has_refusals = false;
-            self.core.work.compaction.rescan();
+            self.ctx.effects().fragments.rescan();
         }
-        let backlog = &self.core.work.compaction.backlog;
+        let backlog = &self.ctx.effects().fragments.backlog;
         let wanted = {
             let backlog = backlog.lock();
             (self.scan.is_some() || backlog.needs_scan) && !backlog.is_half_full()
@@ -347,15 +282,15 @@ impl Compactor {
         if !wanted || worn::is_short(&self.store.room()) {
             return Ok(false);
         }
-        if let Some(at) = self.cursor.resume(&self.core)? {
+        if let Some(at) = self.cursor.resume(&self.ctx)? {
             (self.scan, backlog.lock().needs_scan) = (Some(at), true);
         }
         let from = *self.scan.get_or_insert_with(|| {
             backlog.lock().needs_scan = false;
             ChunkId::default()
         });
-        let (found, next) = self.core.view(|kv| read::fragmented_chunks(kv, from, self.core.config.compaction.fragments_min, SCAN_ROWS))?;
-        self.cursor.advance(&self.core, next).await?;
+        let (found, next) = self.ctx.view(|kv| read::fragmented_chunks(kv, from, self.ctx.config().compaction.fragments_min, SCAN_ROWS))?;
+        self.cursor.advance(&self.ctx, next).await?;
         self.scan = next;
         let (mut backlog, now) = (backlog.lock(), Instant::now());
         found.into_iter().for_each(|id| backlog.push(id, Charge::default(), now));
@@ -364,7 +299,7 @@ impl Compactor {
 
     /// Lifts the write limit and ends the session, which lets reconciliation collect a stripe that was written but not committed.
     async fn suspend(&mut self) {
-        self.core.work.compaction.write_rate.store(0, Relaxed);
+        self.ctx.effects().fragments.set_write_rate(0);
         self.rewriter.close().await;
     }
 }

@@ -1,30 +1,44 @@
 //! The worker that counts the files which existed before format level 3 or before a directory quota. Its progress is in the state, so
 //! the next leader continues it.
 
-use super::super::core::Core;
-use super::retention::repeat;
+use super::runner::{Fault, Next, Report, Task, Worker};
+use crate::service::effects::Effect;
+use crate::service::handles::{Clients, Context};
 use holdfast_meta_core::quota::{self, Work};
 use holdfast_objstore_proto::meta::{Command, MetaResult, QuotaChange, Reply};
-use std::sync::Arc;
-use std::time::Duration;
 
-pub(super) async fn run(core: Arc<Core>) {
-    repeat(&core, &core.work.workers.usage, &core.work.counting, || round(&core)).await;
+pub(super) struct UsageCounter {
+    clients: Clients,
 }
 
-async fn round(core: &Arc<Core>) -> MetaResult<Option<Duration>> {
-    while let Some(work) = core.view_applied(|kv| quota::work(kv).map(Ok))? {
-        match work {
-            Work::BeginCensus => _ = core.propose_own(Command::Quota(QuotaChange::BeginCensus)).await?,
-            Work::Count => while step(core).await? == (Reply::Reaped { done: false }) {},
-            Work::MarkCounted(bucket, project) => core.clone().change_quota(bucket, QuotaChange::Counted { bucket, project }).await?,
-        }
+impl UsageCounter {
+    pub fn new(clients: Clients) -> Self {
+        Self { clients }
     }
-    Ok(None)
 }
 
-async fn step(core: &Core) -> MetaResult<Reply> {
-    drop(core.state.room().await);
-    tokio::task::yield_now().await;
-    core.propose_own(Command::Quota(QuotaChange::Count)).await.inspect(|_| _ = core.metrics.count_steps.inc())
+impl Worker for UsageCounter {
+    const NAME: &str = "usage";
+    const UNIT: &str = "steps";
+    const WAKES_ON: &[Effect] = &[Effect::AccountsChanged];
+
+    fn report(&self) -> Report {
+        Box::new(|task| task.progress.report(task.ctx.metrics().count_steps.get(), None))
+    }
+
+    async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
+        let ctx = &task.ctx;
+        while let Some(work) = ctx.view_applied(|kv| quota::work(kv).map(Ok))? {
+            match work {
+                Work::BeginCensus => _ = ctx.propose_own(Command::Quota(QuotaChange::BeginCensus)).await?,
+                Work::Count => while step(ctx).await? == (Reply::Reaped { done: false }) {},
+                Work::MarkCounted(bucket, project) => self.clients.change_quota(bucket, QuotaChange::Counted { bucket, project }).await?,
+            }
+        }
+        Ok(Next::WhenWoken)
+    }
+}
+
+async fn step(ctx: &Context) -> MetaResult<Reply> {
+    ctx.propose_step(Command::Quota(QuotaChange::Count)).await.inspect(|_| _ = ctx.metrics().count_steps.inc())
 }

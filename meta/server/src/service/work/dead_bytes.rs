@@ -3,9 +3,9 @@
 //! The metadata counts no dead bytes inside the members of packs. They show only as stored bytes minus live bytes, where every shared
 //! byte cancels one of them. The leader therefore measures the shared bytes when that difference has moved. The result is only a hint.
 
-use super::super::core::Core;
 use super::packs::Packer;
-use super::rewriter::Fault;
+use super::runner::Fault;
+use super::space::Space;
 use holdfast_meta_core::read::{self, Stats};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use parking_lot::Mutex;
@@ -36,16 +36,16 @@ pub(super) fn worth_min(stats: &Stats) -> u64 {
     u64::from(STRIPE_BYTES_MAX).max(stats.bytes / WORTH_PARTS)
 }
 
-impl Core {
+impl Space {
     pub(super) fn dead_bytes(&self, stats: &Stats) -> u64 {
-        let shared = self.work.sharing.0.lock().shared;
+        let shared = self.sharing.0.lock().shared;
         stats.dead_bytes().max((stats.bytes + shared).saturating_sub(stats.live).min(stats.counted_dead_bytes() + stats.packed_bytes))
     }
 
     pub(super) fn is_survey_due(&self) -> bool {
-        let Ok(stats) = self.view(|kv| read::stats(kv)) else { return false };
+        let Ok(stats) = self.ctx.view(|kv| read::stats(kv)) else { return false };
         let balance = (stats.bytes + stats.staged_bytes) as i64 - (stats.counted_dead_bytes() + stats.live) as i64;
-        let mut state = self.work.sharing.0.lock();
+        let mut state = self.sharing.0.lock();
         state.drift += std::mem::replace(&mut state.balance, balance).abs_diff(balance);
         stats.packs > 0 && state.drift >= worth_min(&stats) && state.rests_until.is_none_or(|until| until <= Instant::now())
     }
@@ -53,12 +53,12 @@ impl Core {
 
 impl Packer {
     pub(super) async fn survey_sharing(&mut self) -> Result<(), Fault> {
-        if !self.core.is_survey_due() {
+        if !self.space.is_survey_due() {
             return Ok(());
         }
         let (began, mut shared, mut after) = (Instant::now(), 0, None);
         loop {
-            let (found, next) = self.core.view(|kv| read::shared_bytes(kv, after, RECORDS))?;
+            let (found, next) = self.ctx.view(|kv| read::shared_bytes(kv, after, RECORDS))?;
             (shared, after) = (shared + found, next);
             if after.is_none() {
                 break;
@@ -66,7 +66,7 @@ impl Packer {
             self.drain_if_due().await?;
             tokio::task::yield_now().await;
         }
-        let mut state = self.core.work.sharing.0.lock();
+        let mut state = self.space.sharing.0.lock();
         *state = State { shared, drift: 0, rests_until: Some(Instant::now() + began.elapsed() * REST_FACTOR), ..*state };
         Ok(())
     }

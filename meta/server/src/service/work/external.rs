@@ -1,8 +1,9 @@
 //! What the garbage collector of an external store asks of the service.
 
 use super::writer::Writer;
-use super::{PackStore, PackWrite};
 use crate::Service;
+use crate::service::effects::Effect;
+use crate::service::store::{PackStore, PackWrite};
 use futures::future::join_all;
 use holdfast_meta_core::read::{self, StripeUse};
 use holdfast_objstore_proto::meta::{Command, Home, MetaError, MetaResult, Pack, PackMember};
@@ -16,17 +17,17 @@ const READS_AT_ONCE: usize = 16;
 
 impl Service {
     pub fn stripe_uses(&self, ids: &[StripeId]) -> MetaResult<Vec<StripeUse>> {
-        self.core.view(|kv| read::stripe_uses(kv, ids))
+        self.ctx.view(|kv| read::stripe_uses(kv, ids))
     }
 
     /// The lowest stripe id that has not been granted.
     pub fn next_stripe(&self) -> MetaResult<StripeId> {
-        self.core.view(|kv| read::next_stripe(kv).map(Ok))
+        self.ctx.view(|kv| read::next_stripe(kv).map(Ok))
     }
 
     /// The data bytes of all referenced stripes.
     pub fn stripe_bytes(&self) -> MetaResult<u64> {
-        Ok(self.core.view(|kv| read::stats(kv))?.bytes)
+        Ok(self.ctx.view(|kv| read::stats(kv))?.bytes)
     }
 
     /// Moves stripes into new packs, which retires their old copies. Stripes that are gone or unreadable are skipped.
@@ -40,7 +41,7 @@ impl Service {
         if by_bucket.is_empty() {
             return Ok(());
         }
-        let (mut writer, mut result) = (Writer::open(&self.core, "collector").await?, Ok(()));
+        let (mut writer, mut result) = (Writer::open(&self.ctx, "collector").await?, Ok(()));
         for (bucket, stripes) in by_bucket {
             let mut rest = &stripes[..];
             while !rest.is_empty() && result.is_ok() {
@@ -49,8 +50,8 @@ impl Service {
                 rest = later;
             }
         }
-        writer.close(&self.core).await;
-        self.core.work.stripes.notify();
+        writer.close(&self.ctx).await;
+        self.ctx.publish(Effect::StripesRetired);
         result
     }
 
@@ -74,10 +75,10 @@ impl Service {
         if members.is_empty() {
             return Ok(());
         }
-        let id = writer.stripe(&self.core).await?;
+        let id = writer.stripe(&self.ctx).await?;
         let write = PackWrite { id, bucket, code: None, data, session: writer.id, epoch: writer.epoch, frees: true };
         let stripe = store.write(write).await.map_err(MetaError::Retry)?;
-        writer.run(&self.core, Command::Pack(Pack { bucket, stripe, members })).await.map(drop)
+        writer.run(&self.ctx, Command::Pack(Pack { bucket, stripe, members })).await.map(drop)
     }
 }
 

@@ -3,20 +3,16 @@
 //! It recalls nothing. Each mount lists the files that it is writing. A file finishes if its data has kept one number for two seconds,
 //! and every mount that could write it has made a list without it since that number was seen.
 
-use super::super::core::Core;
-use super::super::session::Session;
-use super::retention::now;
-use holdfast_meta_core::finished::{self, BUSY_FINISHES, QUIET_NS, Unfinished};
-use holdfast_meta_core::lease::Using;
+use super::runner::{Fault, Next, Report, Task, Worker};
+use crate::service::handles::{Clients, Context};
+use crate::service::unfinished::LocalLists;
+use holdfast_meta_core::finished::{self, BUSY_FINISHES, QUIET_NS};
 use holdfast_meta_core::read;
-use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_base::worker::{self, Worker};
-use holdfast_objstore_proto::meta::{Command, HISTORY_ITEMS_MAX, HistoryChange, MetaError, MetaResult, Name, Reply, TimeNs};
-use holdfast_objstore_proto::{InodeId, SessionId};
+use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::{Command, HISTORY_ITEMS_MAX, HistoryChange, MetaResult, Name, Reply, TimeNs};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -35,21 +31,11 @@ const BUSY_PAUSE: Duration = Duration::from_nanos(finished::BUSY_PAUSE_NS as u64
 const REMEMBERED_MAX: usize = 1 << 16;
 
 #[derive(Default)]
-pub(super) struct Finishing(Mutex<Progress>);
-
-#[derive(Default)]
 struct Progress {
     finished: u64,
     /// At the last pass.
     unfinished: u64,
     is_used: bool,
-}
-
-impl Finishing {
-    pub fn status(&self, worker: &Worker) -> Option<worker::Status> {
-        let progress = self.0.lock();
-        worker.report(progress.finished, Some(progress.unfinished)).filter(|_| progress.is_used)
-    }
 }
 
 /// What the last pass has seen of an unfinished file.
@@ -61,9 +47,6 @@ struct Seen {
     row_since: TimeNs,
 }
 
-/// What each mount in this process is writing, in ascending order.
-type LocalLists = BTreeMap<SessionId, Option<Vec<InodeId>>>;
-
 /// It changes when a file is written or closed. Reading it costs the same for any number of files.
 #[derive(Default, PartialEq, Eq)]
 struct Activity {
@@ -71,16 +54,10 @@ struct Activity {
     closes: u64,
 }
 
-impl Activity {
-    fn of(core: &Core) -> Self {
-        let sessions = Vec::from_iter(core.sessions.lock().values().cloned());
-        let closes = sessions.iter().map(|session| session.writes.list_changes() + session.events.released_writers()).sum();
-        Self { applied: core.log.applied(), closes }
-    }
-}
-
-struct Finisher {
-    core: Arc<Core>,
+pub(super) struct Finisher {
+    ctx: Context,
+    clients: Clients,
+    progress: Arc<Mutex<Progress>>,
     seen: BTreeMap<InodeId, Seen>,
     finishes: BTreeMap<InodeId, Vec<Instant>>,
     /// They are made again for each page.
@@ -91,35 +68,24 @@ struct Finisher {
     active_at: Instant,
 }
 
-pub(super) async fn run(core: Arc<Core>) {
-    let work = &core.work;
-    if !work.unless_stopped(core.grace.ended()).await {
-        return;
-    }
-    let mut finisher = Finisher {
-        core: core.clone(),
-        seen: BTreeMap::new(),
-        finishes: BTreeMap::new(),
-        local_lists: BTreeMap::new(),
-        last_walk: Name::new(),
-        activity: Activity::default(),
-        active_at: Instant::now(),
-    };
-    while let Some(result) = work.or_stop(finisher.round()).await {
-        match result {
-            Ok(()) => work.workers.finisher.advance(0),
-            Err(MetaError::Failed(_)) => return,
-            Err(error) => {
-                work.workers.finisher.fail(&error);
-                work.unless_stopped(tokio::time::sleep(work.workers.finisher.back_off())).await;
-            }
-        }
-    }
-}
+impl Worker for Finisher {
+    const NAME: &str = "finisher";
+    const UNIT: &str = "files";
 
-impl Finisher {
-    async fn round(&mut self) -> MetaResult<()> {
-        let core = self.core.clone();
+    fn report(&self) -> Report {
+        let progress = self.progress.clone();
+        Box::new(move |task| {
+            let progress = progress.lock();
+            task.progress.report(progress.finished, Some(progress.unfinished)).filter(|_| progress.is_used)
+        })
+    }
+
+    async fn wait_to_start(&mut self, _: &Task) {
+        self.clients.reclaimed().await;
+    }
+
+    async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
+        let ctx = &task.ctx;
         self.pass().await?;
         let next_pass = Instant::now() + PASS_EVERY;
         let mut has_steps = true;
@@ -127,23 +93,43 @@ impl Finisher {
             has_steps = self.step(next_pass).await?;
         }
         if self.seen.is_empty() && !has_steps {
-            core.state.tree_work.notified().await;
-            core.work.finishing.0.lock().is_used = true;
+            ctx.state().tree_work.notified().await;
+            self.progress.lock().is_used = true;
         }
         tokio::time::sleep_until(next_pass).await;
         // A version that moves or is replaced can leave an orphan, which no reply names.
-        core.work.orphans.look_at_all();
+        ctx.effects().orphans.look_at_all();
         if !has_steps {
             self.rest().await;
         }
-        Ok(())
+        Ok(Next::Now)
+    }
+
+    async fn failed(&mut self, _: &Task, _: &Fault) {
+        // Only the status shows it.
+    }
+}
+
+impl Finisher {
+    pub fn new(ctx: Context, clients: Clients) -> Self {
+        Self {
+            ctx,
+            clients,
+            progress: Arc::default(),
+            seen: BTreeMap::new(),
+            finishes: BTreeMap::new(),
+            local_lists: BTreeMap::new(),
+            last_walk: Name::new(),
+            activity: Activity::default(),
+            active_at: Instant::now(),
+        }
     }
 
     /// Delays the next pass while the unfinished files merely stay open.
     async fn rest(&mut self) {
         let end = Instant::now() + (PASS_EVERY * (self.seen.len() / IDLE_FILES_PER_PASS) as u32).min(IDLE_PAUSE_MAX);
         loop {
-            let activity = Activity::of(&self.core);
+            let activity = Activity { applied: self.ctx.applied(), closes: self.clients.closes() };
             if activity != self.activity {
                 self.activity = activity;
                 self.active_at = Instant::now();
@@ -157,21 +143,21 @@ impl Finisher {
 
     /// One step of indexing and one of a walk. Returns whether there was any.
     async fn step(&mut self, next_pass: Instant) -> MetaResult<bool> {
-        let is_indexing = self.core.view_applied(|kv| finished::is_indexing(kv).map(Ok))?;
-        let walk = self.core.view_applied(|kv| finished::next_walk(kv, &self.last_walk).map(Ok))?;
+        let is_indexing = self.ctx.view_applied(|kv| finished::is_indexing(kv).map(Ok))?;
+        let walk = self.ctx.view_applied(|kv| finished::next_walk(kv, &self.last_walk).map(Ok))?;
         if !is_indexing && walk.is_none() {
             return Ok(false);
         }
-        if !self.core.may_grow() {
+        if !self.ctx.may_grow() {
             tokio::time::sleep_until(next_pass).await;
             return Ok(true);
         }
         if is_indexing {
-            self.core.change_history(HistoryChange::IndexNames).await?;
+            self.ctx.propose_step(Command::History(HistoryChange::IndexNames)).await?;
         }
         if let Some(from) = walk {
             self.last_walk = from.clone();
-            self.core.change_history(HistoryChange::Walk { from }).await?;
+            self.ctx.propose_step(Command::History(HistoryChange::Walk { from })).await?;
         }
         Ok(true)
     }
@@ -181,7 +167,7 @@ impl Finisher {
         let mut due = Vec::new();
         let mut from = InodeId(0);
         loop {
-            let page = self.core.view_applied(|kv| {
+            let page = self.ctx.view_applied(|kv| {
                 let mut page = Vec::new();
                 for (ino, row) in finished::unfinished(kv, from, HISTORY_ITEMS_MAX)? {
                     page.push((ino, row, read::getattr(kv, ino)?.map_or(0, |attr| attr.number)));
@@ -193,7 +179,8 @@ impl Finisher {
                 let unchanged = earlier.get(ino).filter(|seen| (seen.number, seen.row_since) == (*number, row.since));
                 let seen = unchanged.copied().unwrap_or(Seen { number: *number, since: Instant::now(), row_since: row.since });
                 self.seen.insert(*ino, seen);
-                if seen.since.elapsed() >= QUIET && !self.is_busy(*ino) && self.is_closed(*ino, seen.since) {
+                if seen.since.elapsed() >= QUIET && !self.is_busy(*ino) && self.clients.have_closed(*ino, seen.since, &mut self.local_lists)
+                {
                     due.push((*ino, *number, row.is_new));
                 }
             }
@@ -201,7 +188,7 @@ impl Finisher {
             from = InodeId(last.0 + 1);
             tokio::task::yield_now().await;
         }
-        self.core.work.finishing.0.lock().unfinished = self.seen.len() as u64;
+        self.progress.lock().unfinished = self.seen.len() as u64;
         for files in due.chunks(HISTORY_ITEMS_MAX) {
             self.finish(files).await?;
         }
@@ -209,17 +196,16 @@ impl Finisher {
     }
 
     async fn finish(&mut self, files: &[(InodeId, u64, bool)]) -> MetaResult<()> {
-        // While the mounts pass from one process to the next, the service does not know which files are open.
-        if self.core.work.orphans.kept.load(Ordering::SeqCst) || !self.core.may_grow() {
+        if self.clients.are_restarting() || !self.ctx.may_grow() {
             return Ok(());
         }
         let change = HistoryChange::Finish(files.iter().map(|(ino, number, _)| (*ino, *number)).collect());
-        if let Reply::Expired { count } = self.core.change_history(change).await? {
-            self.core.work.finishing.0.lock().finished += u64::from(count);
+        if let Reply::Expired { count } = self.ctx.propose_step(Command::History(change)).await? {
+            self.progress.lock().finished += u64::from(count);
         }
         for (ino, ..) in files.iter().filter(|(_, _, is_new)| !is_new) {
             // A file with many names takes several commands, which count as one finish.
-            if self.core.view_applied(|kv| finished::row(kv, *ino).map(Ok))?.is_none() {
+            if self.ctx.view_applied(|kv| finished::row(kv, *ino).map(Ok))?.is_none() {
                 self.remember(*ino);
             }
         }
@@ -243,72 +229,5 @@ impl Finisher {
     fn is_busy(&self, ino: InodeId) -> bool {
         let Some(times) = self.finishes.get(&ino).filter(|times| times.len() == BUSY_FINISHES) else { return false };
         times[0].elapsed() < BUSY_WINDOW && times[BUSY_FINISHES - 1].elapsed() < BUSY_PAUSE
-    }
-
-    fn is_closed(&mut self, ino: InodeId, since: Instant) -> bool {
-        self.core.possible_writers(ino).into_iter().all(|id| self.core.has_closed(id, ino, Some(since), &mut self.local_lists))
-    }
-}
-
-impl Core {
-    /// Answers [`Meta::finish_file`](holdfast_meta_client::Meta::finish_file). Usually the worker was first, and this reads one row.
-    pub(crate) async fn finish_file(self: &Arc<Self>, session: &Session, ino: InodeId, number: u64) -> MetaResult<()> {
-        self.admits(session)?;
-        self.config.level.require(Feature::Undelete)?;
-        if !self.view_applied(|kv| finished::awaits_version(kv, ino, number, now(self)))? || !self.may_grow() {
-            return Ok(());
-        }
-        let mut local_lists = LocalLists::new();
-        if !self.possible_writers(ino).into_iter().all(|id| id == session.id || self.has_closed(id, ino, None, &mut local_lists)) {
-            return Ok(());
-        }
-        let core = self.clone();
-        let finish = async move { core.change_history(HistoryChange::Finish(vec![(ino, number)])).await };
-        match self.runtime.spawn(finish).await {
-            // The number makes the call safe to repeat at the next leader.
-            Err(_) | Ok(Err(MetaError::OutcomeUnknown(_))) => Err(MetaError::NotLeader),
-            Ok(result) => result.map(drop),
-        }
-    }
-
-    /// A mount that writes a file has its write delegation or a share, or has reported it as open.
-    fn possible_writers(&self, ino: InodeId) -> Vec<SessionId> {
-        // In this order, because a mount reports its open file before it returns the delegation.
-        let holds = self.grants.lock().table().row(ino).holds;
-        let writers = holds.iter().filter(|hold| hold.using != Using::Read).map(|hold| hold.session);
-        writers.chain(self.opens.holders(ino)).collect()
-    }
-
-    fn has_closed(&self, id: SessionId, ino: InodeId, since: Option<Instant>, local_lists: &mut LocalLists) -> bool {
-        let session = self.sessions.lock().get(&id).cloned();
-        match session.filter(|session| self.may_write(session)) {
-            None => true,
-            Some(session) if session.is_over() => false,
-            Some(session) if session.lease.is_some() => session.writes.has_closed(ino, since),
-            Some(session) => {
-                let list = local_lists.entry(id).or_insert_with(|| session.events.files_being_written());
-                list.as_ref().is_some_and(|list| list.binary_search(&ino).is_err())
-            }
-        }
-    }
-
-    pub(crate) async fn change_history(&self, change: HistoryChange) -> MetaResult<Reply> {
-        drop(self.state.room().await);
-        tokio::task::yield_now().await;
-        self.propose_own(Command::History(change)).await
-    }
-
-    /// Marks the unfinished files that an ended session was writing. If this fails, so does the commit of that session's end.
-    pub(crate) async fn mark_incomplete(&self, is_cut_off: impl Fn(InodeId, &Unfinished) -> bool) {
-        let mut from = InodeId(0);
-        while let Ok(page) = self.view_applied(|kv| finished::unfinished(kv, from, HISTORY_ITEMS_MAX).map(Ok))
-            && let Some((last, _)) = page.last()
-        {
-            from = InodeId(last.0 + 1);
-            let files = Vec::from_iter(page.iter().filter(|(ino, row)| !row.is_incomplete && is_cut_off(*ino, row)).map(|(ino, _)| *ino));
-            if !files.is_empty() && self.propose_own(Command::History(HistoryChange::MarkIncomplete(files))).await.is_err() {
-                return;
-            }
-        }
     }
 }

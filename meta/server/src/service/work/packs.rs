@@ -7,11 +7,14 @@
 //! What it leaves out: deleting what packs took the place of (`stripes`); staged bytes that cannot be packed for long (`relief`); extents,
 //! which never change.
 
-use super::super::core::Core;
 use super::repacking::{self, Repacker};
-use super::rewriter::{Content, Fault, Job, Purpose, Rewriter};
-use super::store::PackStore;
+use super::rewriter::{Content, Job, Purpose, Rewriter};
+use super::runner::{Fault, Next, Report, Task, Worker};
+use super::space::{Space, applied_stats};
 use super::worn::Worn;
+use crate::service::effects::Effect;
+use crate::service::handles::{Clients, Context};
+use crate::service::store::PackStore;
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::units::BLOCK;
@@ -19,13 +22,15 @@ use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Home;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// One pack: a stripe's worth of bytes, and no more members than one command moves without keeping others waiting.
 pub(super) const BOUNDS: PackBounds = PackBounds { bytes_max: STRIPE_BYTES_MAX as u64, members_max: 512 };
 
 pub(super) struct Packer {
-    pub(super) core: Arc<Core>,
+    pub(super) ctx: Context,
+    pub(super) space: Arc<Space>,
     pub(super) store: Arc<dyn PackStore>,
     pub(super) worn: Worn,
     pub(super) rewriter: Rewriter,
@@ -40,59 +45,95 @@ pub(super) struct Packer {
     failed: bool,
 }
 
-pub(super) async fn run(core: Arc<Core>, store: Arc<dyn PackStore>) {
-    let mut packer = Packer::new(core.clone(), store);
-    let worker = &core.work.workers.packer;
-    while core.work.unless_stopped(packer.due()).await {
-        // Half a pack does no harm: its shards are garbage, and what it was made of is where it was.
-        match core.work.or_stop(packer.round()).await {
-            None => break,
-            Some(Ok(())) => worker.advance(0),
-            Some(Err(Fault::Over)) => return,
-            Some(Err(Fault::Later(why))) => {
-                failpoint::reached("meta.pack_failed");
-                core.metrics.pack_failures.inc();
-                worker.fail(&why);
-                tracing::warn!(error = %why, "small writes could not be packed; trying again later");
-                // Only of a session that is over nothing can be published any more.
-                packer.rewriter.close().await;
-                if !core.work.unless_stopped(tokio::time::sleep(worker.back_off())).await {
-                    break;
-                }
-            }
-        }
+/// The packer as a worker. Writers may send their bytes inline until it is dropped, however that happens.
+pub(super) struct Packing {
+    packer: Packer,
+    clients: Clients,
+}
+
+impl Packing {
+    pub fn new(clients: Clients, space: Arc<Space>, store: Arc<dyn PackStore>) -> Self {
+        clients.accept_inline(true);
+        Self { packer: Packer::new(space, store), clients }
     }
-    packer.rewriter.close().await;
+}
+
+impl Drop for Packing {
+    fn drop(&mut self) {
+        self.clients.accept_inline(false);
+    }
+}
+
+impl Worker for Packing {
+    const NAME: &str = "packer";
+    const UNIT: &str = "bytes";
+    const WAKES_ON: &[Effect] = &[Effect::SpaceWanted, Effect::RepackingWanted];
+    const USES_MAINTENANCE_THREAD: bool = true;
+
+    fn report(&self) -> Report {
+        Box::new(|task| task.progress.report(task.ctx.metrics().drained_bytes.get(), Some(applied_stats(&task.ctx).staged_bytes)))
+    }
+
+    async fn wait_to_start(&mut self, task: &Task) {
+        self.packer.due(task).await;
+    }
+
+    async fn run_round(&mut self, _: &Task) -> Result<Next, Fault> {
+        // Half a pack does no harm: its shards are garbage, and what it was made of is where it was.
+        self.packer.round().await?;
+        Ok(Next::WhenWoken)
+    }
+
+    async fn wait(&mut self, task: &Task, _: Option<Duration>) {
+        self.packer.due(task).await;
+    }
+
+    async fn failed(&mut self, task: &Task, fault: &Fault) {
+        failpoint::reached("meta.pack_failed");
+        task.ctx.metrics().pack_failures.inc();
+        tracing::warn!(error = %fault, "small writes could not be packed; trying again later");
+        // Only of a session that is over nothing can be published any more.
+        self.packer.rewriter.close().await;
+    }
+
+    async fn wait_to_retry(&mut self, task: &Task, backoff: Duration) {
+        tokio::time::sleep(backoff).await;
+        self.packer.due(task).await;
+    }
+
+    async fn close(&mut self) {
+        self.packer.rewriter.close().await;
+    }
 }
 
 impl Packer {
-    pub(super) fn new(core: Arc<Core>, store: Arc<dyn PackStore>) -> Self {
+    pub(super) fn new(space: Arc<Space>, store: Arc<dyn PackStore>) -> Self {
+        let ctx = space.ctx.clone();
         let now = Instant::now();
-        let (repacker, worn) = (Repacker::new(now + core.config.pack_cold), Worn::default());
-        let rewriter = Rewriter::new(core.clone(), store.clone(), "packer");
-        Self { core, store, worn, rewriter, repacker, sparse_after: None, sparse_left: 0, drained_at: now, failed: false }
+        let (repacker, worn) = (Repacker::new(now + ctx.config().pack_cold), Worn::default());
+        let rewriter = Rewriter::new(space.clone(), store.clone(), "packer");
+        Self { ctx, space, store, worn, rewriter, repacker, sparse_after: None, sparse_left: 0, drained_at: now, failed: false }
     }
 
     /// Waits until there is a reason for a round.
-    async fn due(&mut self) {
-        let core = self.core.clone();
-        let config = &core.config;
+    async fn due(&mut self, task: &Task) {
+        let config = task.ctx.config();
         let mut since = None;
         loop {
-            let now = self.core.state.staged_now();
+            let now = self.ctx.state().staged_now();
             if now.stripes == 0 {
                 since = None;
                 tokio::select! {
                     biased;
-                    () = self.core.state.packable() => {}
-                    () = self.core.work.worn.notified() => {}
+                    () = self.ctx.state().packable() => {}
+                    () = task.effects.next() => {}
                     () = tokio::time::sleep(config.worn_look) => {}
                     () = tokio::time::sleep_until(self.repacker.due) => return,
                 }
                 self.end_rests_if_due();
-                let now = self.core.state.staged_now();
+                let now = self.ctx.state().staged_now();
                 let has_work =
-                    || self.is_sparse() || self.is_repacking_wanted() || self.worn_below().is_some() || self.core.is_survey_due();
+                    || self.is_sparse() || self.is_repacking_wanted() || self.worn_below().is_some() || self.space.is_survey_due();
                 if now.stripes == 0 && has_work() {
                     return;
                 }
@@ -104,9 +145,9 @@ impl Packer {
             }
             tokio::select! {
                 biased;
-                () = self.core.state.packable() => {}
+                () = self.ctx.state().packable() => {}
                 () = tokio::time::sleep(config.pack_idle) => {
-                    let then = self.core.state.staged_now();
+                    let then = self.ctx.state().staged_now();
                     if then.stripes > 0 && then.newest == now.newest {
                         return;
                     }
@@ -116,7 +157,7 @@ impl Packer {
     }
 
     fn end_rests_if_due(&mut self) {
-        if self.core.work.worn_rest.take_ended() {
+        if self.space.worn_rest.take_ended() {
             self.end_rests();
         }
     }
@@ -157,7 +198,7 @@ impl Packer {
 
     /// Packs all that is staged now; what is staged meanwhile waits for its own turn.
     async fn drain(&mut self) -> Result<(), Fault> {
-        let newest = self.core.state.staged_now().newest;
+        let newest = self.ctx.state().staged_now().newest;
         self.drained_at = Instant::now();
         while let Some(found) = self.staged_until(newest)? {
             self.pack_staged(found).await?;
@@ -167,10 +208,10 @@ impl Packer {
 
     /// The same between other packs, when much waits, or may have waited for long. Where it has no room the round tells.
     pub(super) async fn drain_if_due(&mut self) -> Result<(), Fault> {
-        let config = &self.core.config;
-        if config.state.is_much(&self.core.state.staged_now()) || self.drained_at + config.pack_delay <= Instant::now() {
+        let config = self.ctx.config();
+        if config.state.is_much(&self.ctx.state().staged_now()) || self.drained_at + config.pack_delay <= Instant::now() {
             match self.drain().await {
-                Err(Fault::Later(why)) => tracing::debug!("packing of small writes is postponed: {why}"),
+                Err(why @ (Fault::Later(_) | Fault::NoLease)) => tracing::debug!("packing of small writes is postponed: {why}"),
                 drained => drained?,
             }
         }
@@ -179,19 +220,19 @@ impl Packer {
 
     /// Whether some pack is half dead, beside those that could not be read. A state that cannot be read is the next round's affair.
     fn is_sparse(&self) -> bool {
-        self.core.view(|kv| read::stats(kv)).map_or(true, |s| s.sparse as i64 > self.sparse_left)
+        self.ctx.view(|kv| read::stats(kv)).map_or(true, |s| s.sparse as i64 > self.sparse_left)
     }
 
     /// Rewrites half-dead packs into one; whether there may be more to do. What cannot be read keeps nothing behind it from its turn.
     async fn sparse(&mut self) -> Result<bool, Fault> {
-        if self.sparse_after.is_none() && self.sparse_left > 0 && self.core.view(|kv| read::stats(kv))?.sparse as i64 == self.sparse_left {
+        if self.sparse_after.is_none() && self.sparse_left > 0 && self.ctx.view(|kv| read::stats(kv))?.sparse as i64 == self.sparse_left {
             return Ok(false);
         }
         let (after, bounds) = (self.sparse_after, repacking::window(self.store.stripe_sizes(None), 2));
-        let Some(found) = self.core.view(|kv| read::gather_sparse(kv, after, bounds))? else {
+        let Some(found) = self.ctx.view(|kv| read::gather_sparse(kv, after, bounds))? else {
             if after.is_some() {
                 self.sparse_after = None;
-                self.sparse_left = self.core.view(|kv| read::stats(kv))?.sparse as i64;
+                self.sparse_left = self.ctx.view(|kv| read::stats(kv))?.sparse as i64;
             }
             return Ok(false);
         };
@@ -204,7 +245,7 @@ impl Packer {
 
     /// The next of what is staged, if the oldest of it is no younger than that.
     fn staged_until(&self, newest: u64) -> Result<Option<Gathered>, Fault> {
-        let found = self.core.view(|kv| kv.gather_staged(BOUNDS))?;
+        let found = self.ctx.view(|kv| kv.gather_staged(BOUNDS))?;
         Ok(found.filter(|f| f.places.first().is_some_and(|p| matches!(p.from, Home::Staged { index } if index <= newest))))
     }
 
@@ -213,9 +254,9 @@ impl Packer {
         // Whole blocks first, so that they lie on blocks of the pack.
         found.places.sort_by_key(|place| !place.len.is_multiple_of(BLOCK as u32));
         let staged =
-            found.places.into_iter().filter_map(|place| self.core.state.staged(place.stripe).map(|bytes| (place, bytes))).collect();
+            found.places.into_iter().filter_map(|place| self.ctx.state().staged(place.stripe).map(|bytes| (place, bytes))).collect();
         let job = Job { bucket: found.bucket, code: found.code, purpose: Purpose::Drain, content: Content::Staged(staged) };
-        self.core.metrics.drained_bytes.inc_by(self.rewriter.run(vec![job]).await?.bytes);
+        self.ctx.metrics().drained_bytes.inc_by(self.rewriter.run(vec![job]).await?.bytes);
         Ok(())
     }
 }

@@ -4,9 +4,10 @@
 //! A round writes the first root. From then on the leader renews it, because a promoted replica changes without rounds.
 //! Images are not stripes: the recovered metadata could not know those, and would collect the objects that it came from.
 
-use super::super::core::{Core, state_error};
 use crate::image::stored::{Image, ImageId, RecoveryRoot, RecoveryStore, TRANSFERS_MAX};
 use crate::image::{Export, Parts};
+use crate::service::errors::state_error;
+use crate::service::handles::{Context, Holds};
 use crate::state::Change;
 use futures::future::try_join_all;
 use holdfast_meta_core::hold::{self, BackupHold};
@@ -33,64 +34,79 @@ const OUTDATED: &str = "`up --recover` would lose recent changes";
 
 /// The roots of this term. Each term starts with an image of all rows.
 #[derive(Default)]
-pub(crate) struct Chain {
+struct Chain {
     newest: Option<RecoveryRoot>,
     /// The store has acknowledged `newest`, and older roots are deleted.
     is_settled: bool,
     uploaded: Option<Instant>,
 }
 
+pub(super) struct Roots {
+    ctx: Context,
+    holds: Holds,
+    chain: tokio::sync::Mutex<Chain>,
+}
+
 impl crate::Service {
+    #[cfg(test)]
+    pub(crate) async fn publish_recovery_root(&self) -> MetaResult<()> {
+        self.work.site.roots.publish_recovery_root().await
+    }
+
     /// Brings the recovery root up to date, if the cluster has one. It is cancel-safe.
     pub async fn renew_recovery_root(&self) -> MetaResult<()> {
-        self.core.renew_recovery_root().await
+        self.work.site.roots.renew_recovery_root().await
     }
 }
 
 /// Returns only if there is no S3 store. The status has a warning while renewals fail.
-pub(super) async fn renew_regularly(core: &Core) {
-    if core.config.recovery_store.is_none() {
+pub(super) async fn renew_regularly(roots: &Roots) {
+    if roots.ctx.config().recovery_store.is_none() {
         return;
     }
-    futures::future::join(renew(core), show_life(core)).await;
+    futures::future::join(renew(roots), show_life(roots)).await;
 }
 
-async fn show_life(core: &Core) {
+async fn show_life(roots: &Roots) {
     loop {
         sleep(HEARTBEAT).await;
-        if core.recovery_holds().is_ok_and(|holds| !holds.is_empty())
-            && let Err(error) = core.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await
+        if roots.recovery_holds().is_ok_and(|holds| !holds.is_empty())
+            && let Err(error) = roots.ctx.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await
         {
             tracing::debug!(%error, "a heartbeat for the store is left out");
         }
     }
 }
 
-async fn renew(core: &Core) {
+async fn renew(roots: &Roots) {
     let mut pause = RENEWAL;
     loop {
         sleep(pause).await;
-        let age = core.work.recovery_chain.lock().await.uploaded.map_or(RENEWAL, |at| at.elapsed());
+        let age = roots.chain.lock().await.uploaded.map_or(RENEWAL, |at| at.elapsed());
         let started = Instant::now();
-        let outcome = if age < RENEWAL { Ok(()) } else { core.renew_recovery_root().await };
+        let outcome = if age < RENEWAL { Ok(()) } else { roots.renew_recovery_root().await };
         pause = if age < RENEWAL { RENEWAL.saturating_sub(age) } else { (started.elapsed() * PAUSE_FACTOR).clamp(RENEWAL, PAUSE_MAX) };
-        core.notes.lock().retain(|note| !note.starts_with(OUTDATED));
+        roots.ctx.notes().lock().retain(|note| !note.starts_with(OUTDATED));
         if let Err(error) = outcome {
             let note = format!("{OUTDATED}: {error}");
             tracing::warn!("{note}");
-            core.notes.lock().push(note);
+            roots.ctx.notes().lock().push(note);
         }
     }
 }
 
-impl Core {
+impl Roots {
+    pub fn new(ctx: Context, holds: Holds) -> Self {
+        Self { ctx, holds, chain: Default::default() }
+    }
+
     /// An operator ends the renewals by releasing the holds of the roots.
     pub(super) async fn renew_recovery_root(&self) -> MetaResult<()> {
-        if self.config.recovery_store.is_none() || self.recovery_holds()?.is_empty() {
+        if self.ctx.config().recovery_store.is_none() || self.recovery_holds()?.is_empty() {
             return Ok(());
         }
         // Restored metadata may be older than the roots that it would replace.
-        if self.is_unconfirmed()? {
+        if self.ctx.is_unconfirmed()? {
             return Err(store_error("the metadata awaits `holdfast meta confirm`"));
         }
         self.publish_recovery_root().await
@@ -101,25 +117,25 @@ impl Core {
     ///
     /// A replication round calls it after its last command, and before it reports its point or releases its base.
     pub(crate) async fn publish_recovery_root(&self) -> MetaResult<()> {
-        let Some(store) = self.config.recovery_store.as_deref() else { return Ok(()) };
-        let mut chain = self.work.recovery_chain.lock().await;
+        let Some(store) = self.ctx.config().recovery_store.as_deref() else { return Ok(()) };
+        let mut chain = self.chain.lock().await;
         // Finishing the previous attempt first keeps holds and images from piling up while the store refuses some requests.
         self.settle_root(store, &mut chain).await?;
         self.release_recovery_holds(|hold| !hold.is_complete).await?;
         let root = self.upload_image(store, chain.newest.as_ref()).await?;
-        self.state.recovery_cover().taken(root.id.applied);
+        self.ctx.state().recovery_cover().taken(root.id.applied);
         *chain = Chain { newest: Some(root), is_settled: false, uploaded: Some(Instant::now()) };
         self.settle_root(store, &mut chain).await
     }
 
     async fn upload_image(&self, store: &dyn RecoveryStore, previous: Option<&RecoveryRoot>) -> MetaResult<RecoveryRoot> {
-        let cover = self.state.recovery_cover();
+        let cover = self.ctx.state().recovery_cover();
         if previous.is_none() {
             cover.begin(0, 0);
         }
         let (export, hold) = self.capture_held().await?;
         let head = export.head().clone();
-        let (incarnation, level) = self.view_applied(|kv| Ok(Ok((incarnation(kv)?, format_level(kv)?))))?;
+        let (incarnation, level) = self.ctx.view_applied(|kv| Ok(Ok((incarnation(kv)?, format_level(kv)?))))?;
         let id = ImageId { incarnation, applied: head.applied };
         let (mut images, change) = match (previous.filter(|root| takes_more(root)), cover.change()) {
             (Some(root), change @ Change::Rows(_)) => (root.images.clone(), change),
@@ -130,16 +146,15 @@ impl Core {
         store.put(id.inline(), inline).await.map_err(store_error)?;
         let secrets = store.secrets().await.map_err(store_error)?;
         // A new leader releases incomplete holds, so this precedes the root.
-        self.protect(Command::Hold(HoldChange::Complete { id: hold })).await?;
+        self.holds.change(HoldChange::Complete { id: hold }).await?;
         Ok(RecoveryRoot { cluster: head.cluster, id, format_level: level.0, wall_ns: head.wall_ns, hold, images, secrets })
     }
 
     async fn capture_held(&self) -> MetaResult<(Export, u64)> {
-        let _only_one = self.work.retention.capturing.lock().await;
-        let id = self.begin_hold(Duration::MAX, false).await?;
-        self.protect(Command::Hold(HoldChange::NameFile { id, file: LABEL.into() })).await?;
-        let export = self.state.capture(self.config.cluster, self.clock.wall_ns()).await.map_err(state_error)?;
-        self.protect(Command::Hold(HoldChange::Seal { id })).await?;
+        let (id, _only_one) = self.holds.begin().await?;
+        self.holds.change(HoldChange::NameFile { id, file: LABEL.into() }).await?;
+        let export = self.ctx.state().capture(self.ctx.config().cluster, self.ctx.clock().wall_ns()).await.map_err(state_error)?;
+        self.holds.change(HoldChange::Seal { id }).await?;
         Ok((export, id))
     }
 
@@ -151,7 +166,7 @@ impl Core {
                 (batch, parts)
             };
             let batch;
-            (batch, parts) = match self.state.blocking() {
+            (batch, parts) = match self.ctx.state().blocking() {
                 Blocking::Here => cut(),
                 Blocking::Pool => tokio::task::spawn_blocking(cut).await.map_err(store_error)?,
             };
@@ -194,14 +209,14 @@ impl Core {
     async fn release_recovery_holds(&self, is_unused: impl Fn(&BackupHold) -> bool) -> MetaResult<()> {
         for hold in self.recovery_holds()? {
             if is_unused(&hold) {
-                self.protect(Command::Hold(HoldChange::Release { id: hold.id })).await?;
+                self.holds.change(HoldChange::Release { id: hold.id }).await?;
             }
         }
         Ok(())
     }
 
     fn recovery_holds(&self) -> MetaResult<Vec<BackupHold>> {
-        self.view_applied(|kv| {
+        self.ctx.view_applied(|kv| {
             let mut found = Vec::new();
             for hold in hold::holds(kv)?.into_iter().filter(|hold| hold.is_for_recovery() && !hold.is_released) {
                 // A backup with a `--keep` of centuries also has no end.

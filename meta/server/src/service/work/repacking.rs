@@ -7,8 +7,10 @@ mod plan;
 mod thin;
 
 use super::packs::{BOUNDS, Packer};
-use super::rewriter::{CREDIT_POLL, Copied, Fault, Job, Purpose, is_worth_joining};
+use super::rewriter::{CREDIT_POLL, Copied, Job, Purpose, is_worth_joining};
+use super::runner::Fault;
 use super::writer::Writer;
+use crate::service::effects::Effect;
 use futures::future::join_all;
 use holdfast_meta_core::limits::PACK_MEMBERS_MAX;
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
@@ -100,8 +102,8 @@ pub(super) fn window(sizes: Option<StripeSizes>, stripes: u64) -> PackBounds {
 impl Packer {
     /// `None` while repacking must wait. A copy frees nothing until a restore is confirmed.
     fn repacking(&self) -> MetaResult<Option<Repacking>> {
-        let state = self.core.view(|kv| repacking(kv).map(Ok))?;
-        Ok((!state.is_paused && !self.core.is_unconfirmed()?).then_some(state))
+        let state = self.ctx.view(|kv| repacking(kv).map(Ok))?;
+        Ok((!state.is_paused && !self.ctx.is_unconfirmed()?).then_some(state))
     }
 
     /// Whether there is work before [`Repacker::due`].
@@ -111,14 +113,14 @@ impl Packer {
 
     fn must_begin_pass(&self, state: Repacking) -> bool {
         let is_listing = self.repacker.pass.as_ref().is_some_and(|pass| pass.buckets.is_none());
-        self.core.work.repacking.0.lock().is_requested || state.listing_from.is_some() && !is_listing
+        self.space.repacking.0.lock().is_requested || state.listing_from.is_some() && !is_listing
     }
 
     /// Does one step if one is due.
     pub(super) async fn repack_step(&mut self) -> Result<(), Fault> {
         let began = Instant::now();
         let Some(state) = self.repacking()? else {
-            self.repacker.due = self.repacker.due.max(began + self.core.config.worn_look);
+            self.repacker.due = self.repacker.due.max(began + self.ctx.config().worn_look);
             return Ok(());
         };
         if self.must_begin_pass(state) {
@@ -128,7 +130,7 @@ impl Packer {
         }
         let mut pass = self.repacker.pass.take().unwrap_or_else(|| self.begin_repacking());
         let pause = self.advance(&mut pass, state).await;
-        self.core.work.repacking.0.lock().has_failed = pause.is_err();
+        self.space.repacking.0.lock().has_failed = pause.is_err();
         if let Ok(None) = pause {
             self.end_repacking(&pass);
             return Ok(());
@@ -139,11 +141,11 @@ impl Packer {
     }
 
     fn begin_repacking(&self) -> Pass {
-        let mut progress = self.core.work.repacking.0.lock();
+        let mut progress = self.space.repacking.0.lock();
         let is_requested = std::mem::take(&mut progress.is_requested);
         progress.is_running = true;
-        let age = if is_requested { 0 } else { i64::try_from(self.core.config.pack_cold.as_nanos()).unwrap_or(i64::MAX) };
-        let until = i64::try_from(self.core.clock.wall_ns()).unwrap_or(i64::MAX).saturating_sub(age);
+        let age = if is_requested { 0 } else { i64::try_from(self.ctx.config().pack_cold.as_nanos()).unwrap_or(i64::MAX) };
+        let until = i64::try_from(self.ctx.clock().wall_ns()).unwrap_or(i64::MAX).saturating_sub(age);
         Pass { until, lists_again: is_requested, yields: !is_requested, ..Pass::default() }
     }
 
@@ -151,10 +153,10 @@ impl Packer {
         // Repair may have restored what could not be read.
         self.end_rests();
         self.rewriter.note_outage();
-        let mut progress = self.core.work.repacking.0.lock();
+        let mut progress = self.space.repacking.0.lock();
         progress.is_running = false;
         progress.shortenings += u64::from(pass.has_shortened);
-        self.repacker.due = Instant::now() + self.core.config.pack_cold;
+        self.repacker.due = Instant::now() + self.ctx.config().pack_cold;
     }
 
     /// Lets the sparse and thin packs that had to stay be tried again.
@@ -185,7 +187,7 @@ impl Packer {
         let jobs: Vec<_> = pass.jobs.drain(..count).collect();
         let shortens = jobs.iter().any(|job| job.purpose == Purpose::Shorten);
         let moved = self.repack(jobs).await?.moved;
-        self.core.metrics.stripes_gathered.inc_by(moved.into());
+        self.ctx.metrics().stripes_gathered.inc_by(moved.into());
         if moved > 0 {
             pass.fruitless_to = None;
             pass.has_shortened |= shortens;
@@ -195,18 +197,18 @@ impl Packer {
 
     async fn repack(&mut self, jobs: Vec<Job>) -> Result<Copied, Fault> {
         let copied = self.rewriter.run(jobs).await?;
-        self.core.metrics.packs_unreadable.inc_by(copied.unreadable);
-        self.core.metrics.repacked_bytes.inc_by(copied.bytes);
+        self.ctx.metrics().packs_unreadable.inc_by(copied.unreadable);
+        self.ctx.metrics().repacked_bytes.inc_by(copied.bytes);
         Ok(copied)
     }
 
     /// Moves the remaining members of packs into new ones. Returns whether none had to stay.
     pub(super) async fn rewrite_packs(&mut self, found: &Gathered, purpose: Purpose) -> Result<bool, Fault> {
         let mut is_whole = true;
-        for group in self.core.view(|kv| read::separate_clones(kv, found))? {
+        for group in self.ctx.view(|kv| read::separate_clones(kv, found))? {
             let sizes = self.store.stripe_sizes(group.code);
             let copied = self.repack(plan::cut(group, sizes, purpose)).await?;
-            self.core.metrics.packs_rewritten.inc_by(copied.jobs);
+            self.ctx.metrics().packs_rewritten.inc_by(copied.jobs);
             is_whole &= copied.unreadable == 0 && !copied.is_cut;
         }
         Ok(is_whole)
@@ -219,7 +221,7 @@ impl Packer {
     async fn plan_window(&mut self, pass: &mut Pass) -> Result<bool, Fault> {
         let buckets = match &mut pass.buckets {
             Some(buckets) => buckets,
-            none => none.insert(self.core.view(|kv| read::small_buckets(kv))?.into()),
+            none => none.insert(self.ctx.view(|kv| read::small_buckets(kv))?.into()),
         };
         let Some(&bucket) = buckets.front() else { return Ok(false) };
         pass.after = pass.fruitless_to.take().or(pass.after);
@@ -229,7 +231,7 @@ impl Packer {
             return Ok(true);
         };
         pass.fruitless_to = Some(found.last);
-        for group in self.core.view(|kv| read::separate_clones(kv, &found))? {
+        for group in self.ctx.view(|kv| read::separate_clones(kv, &found))? {
             let sizes = self.store.stripe_sizes(group.code);
             let plan::Sorted { too_long, mut too_short, large_enough } = plan::sort(group, sizes);
             if !large_enough.is_empty() {
@@ -245,17 +247,17 @@ impl Packer {
     }
 
     fn next_window(&self, bucket: BucketId, until: TimeNs, after: Option<StripeId>) -> MetaResult<Option<Gathered>> {
-        let code = self.core.view(|kv| target_code(kv, bucket).map(Ok))?.map(|(code, _)| code);
+        let code = self.ctx.view(|kv| target_code(kv, bucket).map(Ok))?.map(|(code, _)| code);
         let sizes = self.store.stripe_sizes(code);
         // A root names the stripes of a metadata image, so they must not move. A narrowed pack would have to be written again.
-        if self.core.is_system(bucket)? || code.is_some() && sizes.is_some_and(|sizes| sizes.is_narrowed) {
+        if self.ctx.is_system(bucket)? || code.is_some() && sizes.is_some_and(|sizes| sizes.is_narrowed) {
             return Ok(None);
         }
         // The rewriter decides for each job. This only avoids planning what it would refuse.
-        let purpose = if self.core.view(|kv| is_reencoding(kv, bucket).map(Ok))? { Purpose::Shorten } else { Purpose::Join };
+        let purpose = if self.ctx.view(|kv| is_reencoding(kv, bucket).map(Ok))? { Purpose::Shorten } else { Purpose::Join };
         let may_copy_held = self.rewriter.may_copy_held(purpose, sizes.map_or(BOUNDS.bytes_max, |sizes| sizes.now.into()))?;
         let gather = if may_copy_held { read::gather_small } else { read::gather_small_unheld };
-        self.core.view(|kv| gather(kv, bucket, until, after, window(sizes, WINDOW_STRIPES)))
+        self.ctx.view(|kv| gather(kv, bucket, until, after, window(sizes, WINDOW_STRIPES)))
     }
 
     /// Only a shard's header names its file. Stripes without one, and members of packs, keep their order.
@@ -276,38 +278,38 @@ impl Packer {
 
 impl crate::Service {
     pub fn repack_status(&self) -> MetaResult<RepackStatus> {
-        let (state, stats) = (self.core.view(|kv| repacking(kv).map(Ok))?, self.core.view(|kv| read::stats(kv))?);
-        let is_unconfirmed = self.core.is_unconfirmed()?;
-        let (progress, is_listing) = (self.core.work.repacking.0.lock(), state.listing_from.is_some());
+        let (state, stats) = (self.ctx.view(|kv| repacking(kv).map(Ok))?, self.ctx.view(|kv| read::stats(kv))?);
+        let is_unconfirmed = self.ctx.is_unconfirmed()?;
+        let (progress, is_listing) = (self.work.space.repacking.0.lock(), state.listing_from.is_some());
         Ok(RepackStatus {
             is_paused: state.is_paused,
             is_blocked: progress.has_failed || is_unconfirmed,
             is_listing,
             is_running: progress.is_running || progress.is_requested || is_listing,
             listed_stripes: stats.small,
-            copied_bytes: self.core.metrics.repacked_bytes.get(),
+            copied_bytes: self.ctx.metrics().repacked_bytes.get(),
         })
     }
 
     /// Starts a pass that also takes young stripes, and does not yield to clients.
     pub fn repack_now(&self) -> MetaResult<()> {
         self.format_level()?.require(Feature::LargeStripes)?;
-        self.core.work.repacking.0.lock().is_requested = true;
-        self.core.work.worn.notify();
+        self.work.space.repacking.0.lock().is_requested = true;
+        self.ctx.publish(Effect::RepackingWanted);
         Ok(())
     }
 
     /// Durable on return. Needs format level 5.
     pub async fn set_repacking_paused(&self, is_paused: bool) -> MetaResult<()> {
         self.format_level()?.require(Feature::LargeStripes)?;
-        let mut writer = Writer::open(&self.core, "packer").await?;
-        let result = writer.run(&self.core, Command::Repack(RepackChange::SetPaused(is_paused))).await;
-        writer.close(&self.core).await;
+        let mut writer = Writer::open(&self.ctx, "packer").await?;
+        let result = writer.run(&self.ctx, Command::Repack(RepackChange::SetPaused(is_paused))).await;
+        writer.close(&self.ctx).await;
         result.map(drop)
     }
 
     /// It grows when stripes that were too long for their bucket's code have been replaced.
     pub fn shortenings(&self) -> u64 {
-        self.core.work.repacking.0.lock().shortenings
+        self.work.space.repacking.0.lock().shortenings
     }
 }

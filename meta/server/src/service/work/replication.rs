@@ -16,16 +16,18 @@ pub mod wire;
 
 pub use operator::{Promotion, ReplicaStatus};
 
-use super::super::core::Core;
-use super::retention::now;
-use super::{PackStore, Signal};
+use super::recovery_root::{self, Roots};
+use super::runner::{Fault, Next, Report, Task, Worker};
+use super::{PackStore, Supply};
+use crate::service::effects::Effect;
+use crate::service::handles::{Clients, Context, Holds};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_core::replication::{self, Replica};
 use holdfast_meta_core::{cluster_map, format_level};
+use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, SnapshotTag, TimeNs};
@@ -71,9 +73,11 @@ pub trait Source: Send + Sync + 'static {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct Replication {
-    changed: Signal,
+/// This cluster's side of replication. The worker, the operator's commands and the answers to targets share it.
+pub(super) struct Site {
+    ctx: Context,
+    clients: Clients,
+    pub roots: Roots,
     store: OnceLock<Weak<dyn PackStore>>,
     sources: OnceLock<Arc<dyn Sources>>,
     slots: Mutex<BTreeMap<BucketId, Arc<Slot>>>,
@@ -103,12 +107,22 @@ struct SlotState {
     pause: Duration,
 }
 
-impl Replication {
+impl Site {
+    pub(super) fn new(ctx: Context, clients: Clients, holds: Holds) -> Self {
+        let roots = Roots::new(ctx.clone(), holds);
+        Self { ctx, clients, roots, store: OnceLock::new(), sources: OnceLock::new(), slots: Mutex::default(), searched: Mutex::default() }
+    }
+
+    /// Returns false, and changes nothing, after the first call.
+    pub(super) fn set_sources(&self, sources: Arc<dyn Sources>) -> bool {
+        self.sources.set(sources).is_ok()
+    }
+
     pub(super) fn attach(&self, store: &Arc<dyn PackStore>) {
         self.store.get_or_init(|| Arc::downgrade(store));
     }
 
-    pub(super) fn has_replicas(&self) -> bool {
+    fn has_replicas(&self) -> bool {
         !self.slots.lock().is_empty()
     }
 
@@ -146,78 +160,105 @@ impl crate::Service {
     /// Starts the worker that pulls into replicas, frees the pins of revoked tokens and renews the recovery root.
     /// Only the first call has an effect.
     pub fn replicate_from(&self, sources: Arc<dyn Sources>) {
-        if self.core.work.replication.sources.set(sources).is_ok() {
-            self.core.work.workers.replicator.spawn(&self.core.runtime, exec::background(run(self.core.clone())));
-        }
+        self.work.start(Supply::Sources(sources));
     }
 }
 
-impl Core {
-    async fn change_replication(self: &Arc<Self>, bucket: BucketId, change: ReplicationChange) -> MetaResult<()> {
+impl Site {
+    async fn change_replication(&self, bucket: BucketId, change: ReplicationChange) -> MetaResult<()> {
         // A log below level 5 must never contain the command.
-        self.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Replication)?;
-        let before = self.view_applied(|kv| replication::transient_points(kv, bucket).map(Ok))?;
+        self.ctx.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Replication)?;
+        let before = self.ctx.view_applied(|kv| replication::transient_points(kv, bucket).map(Ok))?;
         let unpins = matches!(change, ReplicationChange::Pin { .. } | ReplicationChange::Unpin { .. });
-        self.propose_own(Command::Replication(bucket, Box::new(change))).await?;
+        self.ctx.propose_own(Command::Replication(bucket, Box::new(change))).await?;
         if unpins {
             // The scheduler deletes a point that a clone is still reading.
-            self.work.retention.schedules.notify();
+            self.ctx.publish(Effect::SchedulesChanged);
         }
         for number in before {
-            if self.view_applied(|kv| replication::point(kv, bucket, number).map(Ok))?.is_none() {
-                self.recall_snapshot(SnapshotTag::of_number(number));
-                self.work.retention.changed();
+            if self.ctx.view_applied(|kv| replication::point(kv, bucket, number).map(Ok))?.is_none() {
+                self.clients.recall_snapshot(SnapshotTag::of_number(number));
+                self.ctx.publish(Effect::RetentionChanged);
             }
         }
         Ok(())
     }
 
     fn replica(&self, bucket: BucketId) -> MetaResult<Replica> {
-        let found = self.view_applied(|kv| replication::replica(kv, bucket).map(Ok))?;
+        let found = self.ctx.view_applied(|kv| replication::replica(kv, bucket).map(Ok))?;
         found.filter(|replica| !replica.is_promoted).map_or_else(|| stopped("the bucket is not a replica"), Ok)
     }
 }
 
-async fn run(core: Arc<Core>) {
-    let (work, mut turns) = (&core.work, FuturesUnordered::new());
-    let dispatch = async {
-        loop {
-            let due = due_replicas(&core).unwrap_or_default();
-            let concurrent = (turns.len() + due.len()).min(TURNS_MAX);
-            for (bucket, slot) in due.into_iter().take(TURNS_MAX - turns.len()) {
-                slot.state.lock().is_running = true;
-                turns.push(take_turn(&core, bucket, slot, concurrent));
-            }
-            tokio::select! {
-                biased;
-                Some(()) = turns.next() => tokio::task::yield_now().await,
-                () = work.replication.changed.notified() => {}
-                () = tokio::time::sleep(POLL), if work.replication.has_replicas() => {}
-            }
+/// A round only starts turns. They run, together with the upkeep, while the worker waits.
+pub(super) struct Replicator {
+    site: Arc<Site>,
+    turns: FuturesUnordered<BoxFuture<'static, ()>>,
+    /// It never completes.
+    upkeep: BoxFuture<'static, ()>,
+}
+
+impl Replicator {
+    pub fn new(site: Arc<Site>) -> Self {
+        Self { upkeep: Box::pin(upkeep(site.clone())), site, turns: FuturesUnordered::new() }
+    }
+}
+
+impl Worker for Replicator {
+    const NAME: &str = "replicator";
+    const UNIT: &str = "turns";
+    const WAKES_ON: &[Effect] = &[Effect::ReplicaChanged];
+    const ROUND_ENDS_FAILURE: bool = false;
+    const NEVER_BLOCKS: bool = true;
+
+    fn report(&self) -> Report {
+        let site = self.site.clone();
+        Box::new(move |task| task.progress.status().filter(|_| site.has_replicas()))
+    }
+
+    async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
+        let due = due_replicas(&self.site).unwrap_or_default();
+        let concurrent = (self.turns.len() + due.len()).min(TURNS_MAX);
+        for (bucket, slot) in due.into_iter().take(TURNS_MAX - self.turns.len()) {
+            slot.state.lock().is_running = true;
+            self.turns.push(Box::pin(take_turn(self.site.clone(), task.clone(), bucket, slot, concurrent)));
         }
-    };
-    let upkeep = async {
+        Ok(if self.site.has_replicas() { Next::After(POLL) } else { Next::WhenWoken })
+    }
+
+    async fn wait(&mut self, task: &Task, pause: Option<Duration>) {
+        tokio::select! {
+            biased;
+            () = &mut self.upkeep => {}
+            Some(()) = self.turns.next() => tokio::task::yield_now().await,
+            () = task.sleep(pause) => {}
+        }
+    }
+}
+
+async fn upkeep(site: Arc<Site>) {
+    let expiry = async {
         loop {
             tokio::time::sleep(UPKEEP).await;
-            if let Err(error) = free_points(&core).await {
+            if let Err(error) = free_points(&site).await {
                 tracing::debug!(%error, "the expiry of points is postponed");
             }
         }
     };
-    work.or_stop(futures::future::join3(dispatch, upkeep, super::recovery_root::renew_regularly(&core))).await;
+    futures::future::join(expiry, recovery_root::renew_regularly(&site.roots)).await;
 }
 
 /// The replica that has waited longest comes first.
-fn due_replicas(core: &Core) -> MetaResult<Vec<(BucketId, Arc<Slot>)>> {
-    let (mut replicas, mut due) = (core.view_applied(|kv| replication::replicas(kv).map(Ok))?, Vec::new());
+fn due_replicas(site: &Site) -> MetaResult<Vec<(BucketId, Arc<Slot>)>> {
+    let (mut replicas, mut due) = (site.ctx.view_applied(|kv| replication::replicas(kv).map(Ok))?, Vec::new());
     replicas.retain(|replica| !replica.is_promoted);
     let exists = |bucket: &BucketId| replicas.binary_search_by_key(bucket, |replica| replica.bucket).is_ok();
-    core.work.replication.slots.lock().retain(|bucket, slot| exists(bucket) || Arc::strong_count(slot) > 1);
+    site.slots.lock().retain(|bucket, slot| exists(bucket) || Arc::strong_count(slot) > 1);
     for replica in &replicas {
-        let slot = core.work.replication.slot(replica.bucket);
+        let slot = site.slot(replica.bucket);
         let SlotState { is_running, last_turn, pause, .. } = *slot.state.lock();
         let is_free = !is_running && slot.waiting.get() == 0 && last_turn.is_none_or(|at| at.elapsed() >= pause);
-        if is_free && (turn::needs_round(core, replica)? || verify::is_due(core, replica)) {
+        if is_free && (turn::needs_round(site, replica)? || verify::is_due(site, replica)) {
             due.push((replica.bucket, slot));
         }
     }
@@ -225,9 +266,9 @@ fn due_replicas(core: &Core) -> MetaResult<Vec<(BucketId, Arc<Slot>)>> {
     Ok(due)
 }
 
-async fn take_turn(core: &Arc<Core>, bucket: BucketId, slot: Arc<Slot>, concurrent: usize) {
-    let (_exclusive, worker) = (slot.lock.lock().await, &core.work.workers.replicator);
-    let turn = Turn::new(core.clone(), bucket, concurrent);
+async fn take_turn(site: Arc<Site>, task: Task, bucket: BucketId, slot: Arc<Slot>, concurrent: usize) {
+    let (_exclusive, worker) = (slot.lock.lock().await, &task.progress);
+    let turn = Turn::new(site, bucket, concurrent);
     let outcome = tokio::select! {
         biased;
         () = slot.waiting.until(|waiting| (*waiting > 0).then_some(())) => Ok(()),
@@ -253,25 +294,27 @@ fn lets_points_expire(replica: &Replica) -> bool {
 }
 
 /// Restored metadata may lack newer holds and tokens, so nothing expires until it is confirmed.
-async fn free_points(core: &Arc<Core>) -> MetaResult<()> {
-    let (pins, replicas) = core.view_applied(|kv| Ok(Ok((replication::all_pins(kv, None)?, replication::replicas(kv)?))))?;
-    if (pins.is_empty() && replicas.is_empty()) || core.is_unconfirmed()? {
+async fn free_points(site: &Site) -> MetaResult<()> {
+    let (pins, replicas) = site.ctx.view_applied(|kv| Ok(Ok((replication::all_pins(kv, None)?, replication::replicas(kv)?))))?;
+    if (pins.is_empty() && replicas.is_empty()) || site.ctx.is_unconfirmed()? {
         return Ok(());
     }
-    let map = core.view_applied(|kv| cluster_map(kv).map(Ok))?;
+    let map = site.ctx.view_applied(|kv| cluster_map(kv).map(Ok))?;
     for pins in pins.iter().filter(|pins| map.as_ref().is_some_and(|map| map.is_revoked(TokenId(pins.token)))) {
-        core.change_replication(pins.bucket, ReplicationChange::Unpin { token: pins.token, keep: None }).await?;
+        site.change_replication(pins.bucket, ReplicationChange::Unpin { token: pins.token, keep: None }).await?;
     }
     for replica in replicas.iter().filter(|replica| lets_points_expire(replica)) {
-        let Some(bucket) = core.view_applied(|kv| holdfast_meta_core::read::bucket_by_id(kv, replica.bucket).map(Ok))? else { continue };
-        for point in core.view_applied(|kv| replication::expired(kv, replica, now(core)).map(Ok))? {
+        let Some(bucket) = site.ctx.view_applied(|kv| holdfast_meta_core::read::bucket_by_id(kv, replica.bucket).map(Ok))? else {
+            continue;
+        };
+        for point in site.ctx.view_applied(|kv| replication::expired(kv, replica, site.ctx.wall_time()).map(Ok))? {
             // A round may have ended, or the operator may have stepped in, while the previous point was being deleted.
-            if !core.view_applied(|kv| replication::replica(kv, replica.bucket).map(Ok))?.as_ref().is_some_and(lets_points_expire) {
+            if !site.ctx.view_applied(|kv| replication::replica(kv, replica.bucket).map(Ok))?.as_ref().is_some_and(lets_points_expire) {
                 break;
             }
-            let is_mounted = !core.opens.holders(point.tag().inode(bucket.root)).is_empty();
-            if !is_mounted && !core.is_in_use(&point)? {
-                core.delete_snapshot(&point).await?;
+            let is_mounted = site.clients.is_open(point.tag().inode(bucket.root));
+            if !is_mounted && !site.clients.is_in_use(&point)? {
+                site.clients.delete_snapshot(&point).await?;
             }
         }
     }

@@ -7,15 +7,17 @@ mod job;
 mod limits;
 
 pub(super) use job::{Content, Job, Purpose, is_worth_joining};
-pub use limits::Redundancy;
 
-use super::super::core::Core;
-use super::store::{PackStore, PackWrite, Turn};
+use super::runner::Fault;
+use super::space::Space;
 use super::worn::is_short;
 use super::writer::Writer;
+use crate::service::effects::Effect;
+use crate::service::handles::Context;
+use crate::service::store::{PackStore, PackWrite, Turn};
 use bytes::Bytes;
 use futures::future::{FutureExt, join_all};
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply};
+use holdfast_objstore_proto::meta::{Command, MetaResult, Reply};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for};
 use holdfast_objstore_proto::{StripeId, StripeMeta};
@@ -26,23 +28,6 @@ use std::time::Duration;
 /// Between requests for a turn. Devices get new credit less often.
 pub(super) const CREDIT_POLL: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// Why a copy did not come about.
-pub(super) enum Fault {
-    /// The store, or the log, cannot do it now.
-    Later(String),
-    /// The service is over.
-    Over,
-}
-
-impl From<MetaError> for Fault {
-    fn from(e: MetaError) -> Self {
-        match e {
-            MetaError::Failed(_) => Fault::Over,
-            e => Fault::Later(e.to_string()),
-        }
-    }
-}
 
 #[derive(Default)]
 pub(super) struct Copied {
@@ -57,7 +42,8 @@ pub(super) struct Copied {
 }
 
 pub(super) struct Rewriter {
-    core: Arc<Core>,
+    ctx: Context,
+    space: Arc<Space>,
     store: Arc<dyn PackStore>,
     /// The name of its session.
     client: &'static str,
@@ -66,8 +52,8 @@ pub(super) struct Rewriter {
 }
 
 impl Rewriter {
-    pub fn new(core: Arc<Core>, store: Arc<dyn PackStore>, client: &'static str) -> Self {
-        Self { core, store, client, writer: None, outage: Default::default() }
+    pub fn new(space: Arc<Space>, store: Arc<dyn PackStore>, client: &'static str) -> Self {
+        Self { ctx: space.ctx.clone(), space, store, client, writer: None, outage: Default::default() }
     }
 
     /// Optional jobs run only while they hold a turn. `None`: one of their devices has no credit.
@@ -116,11 +102,11 @@ impl Rewriter {
                 Reply::Packed { moved } => moved,
                 other => return Err(Fault::Later(format!("unexpected reply to a copy: {other:?}"))),
             };
-            self.core.metrics.packs_written.inc_by(u64::from(!matches!(job.content, Content::Runs(_))));
+            self.ctx.metrics().packs_written.inc_by(u64::from(!matches!(job.content, Content::Runs(_))));
             if is_short(&self.store.room()) && job.purpose == Purpose::Reclaim {
-                self.core.work.hurry();
+                self.ctx.publish(Effect::SpaceWanted);
             } else {
-                self.core.work.stripes.notify();
+                self.ctx.publish(Effect::StripesRetired);
             }
         }
         if has_garbage {
@@ -131,7 +117,7 @@ impl Rewriter {
 
     /// The stripes of each job that storage nodes have built completely. Empty if none was asked.
     async fn build_elsewhere(&mut self, jobs: &[Job]) -> Result<Vec<Option<Vec<Arc<StripeMeta>>>>, Fault> {
-        let (core, store) = (self.core.clone(), self.store.clone());
+        let (ctx, store) = (self.ctx.clone(), self.store.clone());
         let is_on_ssds = |job: &Job| store.stripe_sizes(job.code).is_some_and(|sizes| !sizes.on_hard_disks);
         let is_suitable = |job: &Job| match job.content {
             Content::Staged(_) => false,
@@ -146,7 +132,7 @@ impl Rewriter {
         let (writer, mut builds) = (self.writer().await?, Vec::new());
         for job in jobs {
             let (stripes, code) = (job.stripes(), job.code.expect("checked above"));
-            let first = writer.stripes(&core, stripes.len() as u64).await?;
+            let first = writer.stripes(&ctx, stripes.len() as u64).await?;
             let (session, epoch, hint) = (writer.id, writer.epoch, Hint { bucket: job.bucket.0, ..Hint::default() });
             // A node that reaches fewer OSDs than the leader narrows the code without need.
             let is_narrowed = store.stripe_sizes(job.code).is_some_and(|sizes| sizes.is_narrowed);
@@ -162,9 +148,9 @@ impl Rewriter {
 
     /// Removes from the job what cannot be read. If nothing is left, the stripes that it returns are garbage.
     async fn build_here(&mut self, job: &mut Job) -> Result<Vec<Arc<StripeMeta>>, Fault> {
-        let (core, store, mut written) = (self.core.clone(), self.store.clone(), Vec::new());
+        let (ctx, store, mut written) = (self.ctx.clone(), self.store.clone(), Vec::new());
         let (mut stripes, writer) = (job.stripes(), self.writer().await?);
-        let first = writer.stripes(&core, stripes.len().max(1) as u64).await?;
+        let first = writer.stripes(&ctx, stripes.len().max(1) as u64).await?;
         let (bucket, code, session, epoch) = (job.bucket, job.code, writer.id, writer.epoch);
         let frees = !matches!(job.purpose, Purpose::Drain | Purpose::Shorten | Purpose::Salvage);
         let write = |number: usize, data: Vec<Bytes>| PackWrite {
@@ -194,13 +180,13 @@ impl Rewriter {
 
     /// Runs a command in the rewriter's session.
     pub async fn command(&mut self, command: Command) -> MetaResult<Reply> {
-        let core = self.core.clone();
-        self.writer().await?.run(&core, command).await
+        let ctx = self.ctx.clone();
+        self.writer().await?.run(&ctx, command).await
     }
 
     async fn writer(&mut self) -> MetaResult<&mut Writer> {
         if self.writer.as_ref().is_none_or(|w| w.over) {
-            self.writer = Some(Writer::open(&self.core, self.client).await?);
+            self.writer = Some(Writer::open(&self.ctx, self.client).await?);
         }
         Ok(self.writer.as_mut().expect("just made"))
     }
@@ -208,7 +194,7 @@ impl Rewriter {
     /// Ends the session. Reconciliation then deletes the stripes that it has written and not committed.
     pub async fn close(&mut self) {
         if let Some(writer) = self.writer.take() {
-            writer.close(&self.core).await;
+            writer.close(&self.ctx).await;
         }
     }
 }

@@ -2,7 +2,8 @@
 
 use super::PackStore;
 use super::packs::Packer;
-use super::rewriter::{Fault, Purpose};
+use super::rewriter::Purpose;
+use super::runner::Fault;
 use holdfast_meta_core::read::{self, StripeUse};
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
@@ -21,32 +22,32 @@ pub(super) struct Searched(Mutex<BTreeSet<StripeId>>);
 impl crate::Service {
     /// Moves what has no byte in `lost` to new stripes. The damaged stripe ends with the last file that needs a lost byte.
     pub async fn salvage(&self, store: Arc<dyn PackStore>, stripe: StripeId, lost: &[Range<u32>]) -> MetaResult<()> {
-        let mut packer = Packer::new(self.core.clone(), store);
+        let mut packer = Packer::new(self.work.space.clone(), store);
         let moved = packer.salvage(stripe, lost).await;
         packer.rewriter.close().await;
         match moved {
             Ok(()) => Ok(()),
-            Err(Fault::Later(why)) => Err(MetaError::Retry(why)),
             Err(Fault::Over) => Err(MetaError::NotLeader),
+            Err(fault) => Err(MetaError::Retry(fault.to_string())),
         }
     }
 }
 
 impl Packer {
     async fn salvage(&mut self, stripe: StripeId, lost: &[Range<u32>]) -> Result<(), Fault> {
-        if let Some(found) = self.core.view(|kv| read::gather_intact(kv, stripe, lost))? {
+        if let Some(found) = self.ctx.view(|kv| read::gather_intact(kv, stripe, lost))? {
             self.rewrite_packs(&found, Purpose::Salvage).await?;
         }
         // A stripe or a member can hold several files, and bytes that no file needs. Finding them reads every map. That is affordable
         // for a few rotten blocks, but not for each stripe of a lost disk.
         let lost_bytes: u32 = lost.iter().map(|range| range.end - range.start).sum();
-        let uses = self.core.view(|kv| read::stripe_uses(kv, &[stripe]))?;
+        let uses = self.ctx.view(|kv| read::stripe_uses(kv, &[stripe]))?;
         let is_rot = matches!(&uses[..], [StripeUse::Stored(meta)] if lost_bytes < meta.shard_bytes().min(meta.len) / 2);
-        if !is_rot || self.core.work.searched.0.lock().contains(&stripe) {
+        if !is_rot || self.space.searched.0.lock().contains(&stripe) {
             return Ok(());
         }
         self.move_intact_runs(stripe, lost).await?;
-        let mut searched = self.core.work.searched.0.lock();
+        let mut searched = self.space.searched.0.lock();
         if searched.len() == SEARCHED_MAX {
             searched.clear();
         }

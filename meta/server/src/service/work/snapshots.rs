@@ -9,10 +9,14 @@
 //! no root names, which are deleted later. A chain of which something is gone covers nothing, and is written anew from all rows.
 //! What it leaves out: where roots are kept (the caller's); reading a snapshot back (`image/rebuild`).
 
-use super::super::core::{Core, state_error};
+use super::runner::{Fault, Next, Report, Task, Worker};
 use super::writer::Writer;
-use super::{Leaves, PackStore, PackWrite};
 use crate::image::{Head, Live, Parts, Piece, Root};
+use crate::service::buckets::SYSTEM_BUCKET;
+use crate::service::effects::Leaves;
+use crate::service::errors::state_error;
+use crate::service::handles::Context;
+use crate::service::store::{PackStore, PackWrite};
 use crate::state::{Change, Mark};
 use bytes::Bytes;
 use holdfast_meta_core::{incarnation, read};
@@ -33,8 +37,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The bucket that images lie in. No session sees it: S3 takes no name with such a beginning.
-pub(crate) const BUCKET: &[u8] = b".metadata";
 /// Images in a chain, at most.
 const PIECES_MAX: usize = 64;
 /// An image of all rows may always be this large, whatever changes come to.
@@ -48,11 +50,6 @@ const PAGE: usize = 256;
 /// How long an image that was too large is not tried again, unless an operator asks or the format level rises.
 const TOO_LARGE_PAUSE: Duration = Duration::from_secs(6 * 3600);
 const REPLICATED: &str = "the metadata has several voters: no snapshots are written to the OSDs";
-
-/// Whether sessions do not see a bucket of this name.
-pub(crate) fn is_system_name(name: &[u8]) -> bool {
-    name.starts_with(b".")
-}
 
 /// The object cluster and the OSDs' folders, as snapshots use them.
 pub trait SnapshotStore: Send + Sync + 'static {
@@ -93,7 +90,7 @@ pub struct SnapshotStatus {
 
 /// What is known of the newest snapshot. `None` where none are made.
 #[derive(Default)]
-pub(crate) struct Known {
+pub(super) struct Known {
     inner: Mutex<Option<Inner>>,
     /// Somebody wants one now.
     asked: AtomicBool,
@@ -110,9 +107,6 @@ struct Inner {
 }
 
 impl Known {
-    pub(crate) fn begin(&self) {
-        self.inner.lock().get_or_insert_default();
-    }
     fn note(&self, change: impl FnOnce(&mut Inner)) {
         if let Some(inner) = self.inner.lock().as_mut() {
             change(inner);
@@ -125,23 +119,11 @@ impl Known {
     }
 }
 
-/// Why a snapshot did not come about.
-enum Fault {
-    Later(String),
-    Over,
-}
-
-impl From<MetaError> for Fault {
-    fn from(e: MetaError) -> Self {
-        match e {
-            MetaError::Failed(_) => Fault::Over,
-            e => Fault::Later(e.to_string()),
-        }
-    }
-}
-
-struct Maker {
-    core: Arc<Core>,
+pub(super) struct Maker {
+    ctx: Context,
+    known: Arc<Known>,
+    /// A round has succeeded.
+    has_begun: bool,
     packs: Arc<dyn PackStore>,
     store: Arc<dyn SnapshotStore>,
     code: Code,
@@ -161,89 +143,100 @@ struct Maker {
     too_large: Option<(Instant, FormatLevel)>,
 }
 
-pub(super) async fn run(core: Arc<Core>, packs: Arc<dyn PackStore>, store: Arc<dyn SnapshotStore>, code: Code) {
-    let Some(mut config) = core.config.snapshots.clone() else { return };
-    config.roots.extend(core.snapshots.published.lock().clone());
-    let number = config.roots.iter().chain(&config.void).map(|r| r.number).max().unwrap_or(0);
-    let mut maker = Maker {
-        core: core.clone(),
-        packs,
-        store,
-        code,
-        config,
-        writer: None,
-        bucket: None,
-        root: None,
-        others: Vec::new(),
-        tried: None,
-        number,
-        has_leftovers: false,
-        too_large: None,
-    };
-    let worker = &core.work.workers.images;
-    let mut begun = false;
-    while core.snapshots.inner.lock().is_some() {
+impl Worker for Maker {
+    const NAME: &str = "snapshots";
+    const UNIT: &str = "snapshots";
+
+    fn report(&self) -> Report {
+        Box::new(|task| task.progress.report(task.ctx.metrics().snapshots.get(), None).filter(|_| !task.ctx.has_several_voters()))
+    }
+
+    async fn run_round(&mut self, _: &Task) -> Result<Next, Fault> {
+        if self.known.inner.lock().is_none() {
+            return Err(Fault::Over);
+        }
         let step = async {
-            if !begun {
-                maker.begin().await?;
+            if !self.has_begun {
+                self.begin().await?;
             }
-            maker.round().await
+            self.round().await
         };
-        match core.work.or_stop(step).await {
-            None => break,
-            Some(Ok(())) => {
-                begun = true;
-                worker.advance(0);
-                core.snapshots.ended(None);
-                let due = async {
-                    tokio::select! {
-                        biased;
-                        () = core.state.folded() => {}
-                        () = tokio::time::sleep(LOOK) => {}
-                    }
-                };
-                if !core.work.unless_stopped(due).await {
-                    break;
-                }
-            }
-            Some(Err(Fault::Over)) => {
-                // Whoever waits for one is told.
-                core.snapshots.ended(Some("the metadata service has failed".into()));
-                return;
-            }
-            Some(Err(Fault::Later(why))) => {
-                core.state.cover().given_up();
-                core.metrics.snapshot_failures.inc();
-                worker.fail(&why);
-                tracing::warn!(error = %why, "no snapshot of the metadata could be stored; trying again later");
-                core.snapshots.ended(Some(why));
-                // Half an image would take room from the next try.
-                if let Some(writer) = maker.writer.take() {
-                    writer.close(&core).await;
-                }
-                if !core.work.unless_stopped(tokio::time::sleep(worker.back_off())).await {
-                    break;
-                }
-            }
+        let outcome = step.await;
+        if let Err(fault @ Fault::Over) = &outcome {
+            // Whoever waits for one is told.
+            self.known.ended(Some(fault.to_string()));
+        }
+        outcome?;
+        self.has_begun = true;
+        self.known.ended(None);
+        Ok(Next::After(LOOK))
+    }
+
+    async fn wait(&mut self, task: &Task, pause: Option<Duration>) {
+        tokio::select! {
+            biased;
+            () = task.ctx.state().folded() => {}
+            () = task.sleep(pause) => {}
         }
     }
-    if let Some(writer) = maker.writer.take() {
-        writer.close(&core).await;
+
+    async fn failed(&mut self, _: &Task, fault: &Fault) {
+        self.ctx.state().cover().given_up();
+        self.ctx.metrics().snapshot_failures.inc();
+        tracing::warn!(error = %fault, "no snapshot of the metadata could be stored; trying again later");
+        self.known.ended(Some(fault.to_string()));
+        // Half an image would take room from the next try.
+        self.close().await;
+    }
+
+    async fn close(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.close(&self.ctx).await;
+        }
     }
 }
 
 impl Maker {
+    pub fn new(
+        ctx: Context,
+        known: Arc<Known>,
+        mut config: Snapshots,
+        packs: Arc<dyn PackStore>,
+        store: Arc<dyn SnapshotStore>,
+        code: Code,
+    ) -> Self {
+        config.roots.extend(known.published.lock().clone());
+        let number = config.roots.iter().chain(&config.void).map(|r| r.number).max().unwrap_or(0);
+        Self {
+            ctx,
+            known,
+            has_begun: false,
+            packs,
+            store,
+            code,
+            config,
+            writer: None,
+            bucket: None,
+            root: None,
+            others: Vec::new(),
+            tried: None,
+            number,
+            has_leftovers: false,
+            too_large: None,
+        }
+    }
+
     /// Takes up the newest root whose images are all there, and makes sure that it is found everywhere.
     async fn begin(&mut self) -> Result<(), Fault> {
         let mut roots = self.config.roots.clone();
         roots.sort_by_key(|r| std::cmp::Reverse(r.number));
         self.others = roots.iter().chain(&self.config.void).cloned().collect();
-        let core = self.core.clone();
-        let (cover, found) = (core.state.cover(), !roots.is_empty());
+        let ctx = self.ctx.clone();
+        let (cover, found) = (ctx.state().cover(), !roots.is_empty());
         for root in roots {
             // One that got to a few OSDs only may name what the next attempt wrote anew.
-            if core.log.kept().first <= root.applied() + 1 && self.is_whole(&root)? {
-                cover.goes_on_from(root.applied(), core.state.durable());
+            if ctx.log_kept().first <= root.applied() + 1 && self.is_whole(&root)? {
+                cover.goes_on_from(root.applied(), ctx.state().durable());
                 self.publish(root).await?;
                 return self.clean().await;
             }
@@ -255,7 +248,7 @@ impl Maker {
             return Ok(());
         }
         // The log tells everything from its beginning, or all is to be written anew.
-        cover.reaches_back_to(core.log.kept().first);
+        cover.reaches_back_to(ctx.log_kept().first);
         self.clean().await
     }
 
@@ -267,7 +260,7 @@ impl Maker {
             failpoint::reached("meta.snapshot_broken");
             tracing::warn!(number = root.number, "the stored metadata snapshot can no longer be read: writing a new one");
             self.others.extend(self.root.take());
-            self.core.state.cover().reaches_back_to(u64::MAX);
+            self.ctx.state().cover().reaches_back_to(u64::MAX);
         }
         Ok(())
     }
@@ -278,7 +271,7 @@ impl Maker {
         for piece in &root.pieces {
             let (mut rest, mut object) = (&piece.stripes[..], 0);
             while !rest.is_empty() {
-                let stored = self.core.view(|kv| {
+                let stored = self.ctx.view(|kv| {
                     let (attr, _) = match read::resolve(kv, bucket, &object_key(piece.applied, object))? {
                         Ok(found) => found,
                         Err(MetaError::NotFound) => return Ok(Ok(Vec::new())),
@@ -300,7 +293,7 @@ impl Maker {
 
     fn found_bucket(&mut self) -> MetaResult<Option<BucketId>> {
         if self.bucket.is_none() {
-            self.bucket = self.core.system_bucket()?;
+            self.bucket = self.ctx.system_bucket()?;
         }
         Ok(self.bucket)
     }
@@ -310,7 +303,7 @@ impl Maker {
             return Ok(there);
         }
         let create = Command::CreateBucket {
-            name: Name::from_static(BUCKET),
+            name: Name::from_static(SYSTEM_BUCKET),
             shape: Shape::Flat,
             code: self.code,
             owner: Owner { uid: 0, gid: 0 },
@@ -324,15 +317,15 @@ impl Maker {
 
     async fn writer(&mut self) -> MetaResult<&mut Writer> {
         if self.writer.as_ref().is_none_or(|w| w.over) {
-            self.writer = Some(Writer::open(&self.core, "snapshots").await?);
+            self.writer = Some(Writer::open(&self.ctx, "snapshots").await?);
         }
         Ok(self.writer.as_mut().expect("just made"))
     }
 
     async fn run(&mut self, command: Command) -> MetaResult<Reply> {
-        let core = self.core.clone();
-        let reply = self.writer().await?.run(&core, command).await?;
-        core.work.after(&reply, Leaves::Stripes);
+        let ctx = self.ctx.clone();
+        let reply = self.writer().await?.run(&ctx, command).await?;
+        ctx.effects().publish_reply(&reply, Leaves::Stripes);
         Ok(reply)
     }
 
@@ -340,28 +333,28 @@ impl Maker {
     async fn round(&mut self) -> Result<(), Fault> {
         self.look()?;
         loop {
-            let core = self.core.clone();
-            let (cover, kept) = (core.state.cover(), core.log.kept());
+            let ctx = self.ctx.clone();
+            let (cover, kept) = (ctx.state().cover(), ctx.log_kept());
             cover.reaches_back_to(kept.first);
-            let asked = core.snapshots.asked.swap(false, Ordering::AcqRel);
-            if core.snapshots.inner.lock().is_none() || (!asked && cover.whole() && kept.bytes < self.config.every_bytes) {
+            let asked = self.known.asked.swap(false, Ordering::AcqRel);
+            if self.known.inner.lock().is_none() || (!asked && cover.whole() && kept.bytes < self.config.every_bytes) {
                 return Ok(());
             }
             if self.has_leftovers {
                 self.clean().await?;
             }
-            if !asked && self.too_large.is_some_and(|(at, level)| at.elapsed() < TOO_LARGE_PAUSE && level == core.config.level.get()) {
+            if !asked && self.too_large.is_some_and(|(at, level)| at.elapsed() < TOO_LARGE_PAUSE && level == ctx.config().level.get()) {
                 return Err(self.size_fault());
             }
-            if core.tight() {
+            if ctx.tight() {
                 return Err(Fault::Later("the device of the metadata has no room".into()));
             }
-            let before = core.state.durable();
+            let before = ctx.state().durable();
             cover.take(before);
             if asked || !cover.whole() || before <= cover.covered() {
-                core.state.checkpoint().await.map_err(|e| Fault::from(state_error(e)))?;
+                ctx.state().checkpoint().await.map_err(|e| Fault::from(state_error(e)))?;
             }
-            let (mark, rows) = match core.state.newest_image().map_err(|e| Fault::from(state_error(e)))? {
+            let (mark, rows) = match ctx.state().newest_image().map_err(|e| Fault::from(state_error(e)))? {
                 Some(found) if found.0.applied > cover.covered() || !cover.whole() => found,
                 // Nothing was committed since.
                 _ => {
@@ -382,7 +375,7 @@ impl Maker {
             }
             let behind = if change == Change::All { 0 } else { cover.covered() };
             let head =
-                Head { cluster: self.core.config.cluster, applied, wall_ns: core.clock.wall_ns(), behind: Some(behind), tail: mark.tail };
+                Head { cluster: self.ctx.config().cluster, applied, wall_ns: ctx.clock().wall_ns(), behind: Some(behind), tail: mark.tail };
             let all = change == Change::All;
             if all {
                 self.check_size(&head).await?;
@@ -390,7 +383,7 @@ impl Maker {
             let parts = match change {
                 Change::All if self.may_outlast_log() => {
                     drop(rows);
-                    Parts::live(head.clone(), Live::new(&core.state))
+                    Parts::live(head.clone(), Live::new(ctx.state()))
                 }
                 Change::All => Parts::all(head.clone(), rows),
                 Change::Rows(keys) => Parts::changed(head.clone(), rows, keys),
@@ -408,11 +401,11 @@ impl Maker {
                 Some(mark) if mark.applied < applied => return Err(Fault::Later("a checkpoint has not ended yet".into())),
                 _ => {}
             }
-            let incarnation = core.view(|kv| incarnation(kv).map(Ok))?;
+            let incarnation = ctx.view(|kv| incarnation(kv).map(Ok))?;
             let unconfirmed = self.store.unconfirmed();
-            self.publish(Root { cluster: self.core.config.cluster, number: 0, incarnation, unconfirmed, pieces }).await?;
+            self.publish(Root { cluster: self.ctx.config().cluster, number: 0, incarnation, unconfirmed, pieces }).await?;
             cover.taken(applied);
-            core.metrics.snapshots.inc();
+            ctx.metrics().snapshots.inc();
             tracing::debug!(applied, all, bytes = written, "stored a metadata snapshot");
             self.clean().await?;
         }
@@ -420,13 +413,13 @@ impl Maker {
 
     /// Whether an image of all rows is so large, above 800 MiB by default, that it must follow the changes while it is written.
     fn may_outlast_log(&self) -> bool {
-        let large = self.core.config.snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX) / 16;
-        self.core.config.level.allows(FormatLevel::V3) && self.core.state.file_bytes().is_some_and(|bytes| bytes > large)
+        let large = self.ctx.config().snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX) / 16;
+        self.ctx.config().level.allows(FormatLevel::V3) && self.ctx.state().file_bytes().is_some_and(|bytes| bytes > large)
     }
 
     fn size_fault(&self) -> Fault {
-        let mib = (self.core.config.snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX)) >> 20;
-        Fault::Later(match self.core.config.level.allows(FormatLevel::V3) {
+        let mib = (self.ctx.config().snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX)) >> 20;
+        Fault::Later(match self.ctx.config().level.allows(FormatLevel::V3) {
             true => "the metadata is too large for a snapshot: make backups".into(),
             false => format!("the metadata has more than {mib} MiB, and a snapshot of it needs format level 3: run holdfast admin upgrade"),
         })
@@ -435,7 +428,7 @@ impl Maker {
     /// Prevents a repeat of an image that cannot be named. After an image of changed rows, the next one has all rows.
     fn refuse_size(&mut self, all: bool) -> Fault {
         match all {
-            true => self.too_large = Some((Instant::now(), self.core.config.level.get())),
+            true => self.too_large = Some((Instant::now(), self.ctx.config().level.get())),
             false => self.others.extend(self.root.take()),
         }
         self.size_fault()
@@ -444,12 +437,12 @@ impl Maker {
     /// Below level 3, counts the parts of a large database before any is written.
     async fn check_size(&mut self, head: &Head) -> Result<(), Fault> {
         self.too_large = None;
-        let (core, max) = (self.core.clone(), self.core.config.snapshot_stripes_max);
-        let is_small = core.state.file_bytes().is_some_and(|bytes| bytes < max as u64 * u64::from(STRIPE_BYTES_MAX) / 2);
-        if is_small || core.config.level.allows(FormatLevel::V3) {
+        let (ctx, max) = (self.ctx.clone(), self.ctx.config().snapshot_stripes_max);
+        let is_small = ctx.state().file_bytes().is_some_and(|bytes| bytes < max as u64 * u64::from(STRIPE_BYTES_MAX) / 2);
+        if is_small || ctx.config().level.allows(FormatLevel::V3) {
             return Ok(());
         }
-        let Some((_, rows)) = core.state.newest_image().map_err(state_error)? else { return Ok(()) };
+        let Some((_, rows)) = ctx.state().newest_image().map_err(state_error)? else { return Ok(()) };
         let mut parts = Parts::all(head.clone(), rows);
         for _ in 0..=max {
             let part;
@@ -463,19 +456,19 @@ impl Maker {
 
     /// Writes an image's parts as stripes, a chunk each, and commits them as objects. Also returns where a live image has ended.
     async fn write(&mut self, mut parts: Parts, applied: u64, all: bool) -> Result<(Piece, Option<Mark>), Fault> {
-        let (core, bucket) = (self.core.clone(), self.bucket().await?);
+        let (ctx, bucket) = (self.ctx.clone(), self.bucket().await?);
         let (mut extents, mut stripes, mut piece) = (Vec::new(), Vec::new(), Piece { applied, bytes: 0, stripes: Vec::new() });
-        let (is_level_3, mut object) = (core.config.level.allows(FormatLevel::V3), 0);
+        let (is_level_3, mut object) = (ctx.config().level.allows(FormatLevel::V3), 0);
         loop {
             let part;
             (part, parts) = self.next(parts).await?;
             if let Some(mark) = parts.live_mark() {
                 // Only the log after this commit is needed now.
-                core.state.cover().reaches_back_to(core.log.kept().first);
-                core.state.cover().take(mark.applied);
+                ctx.state().cover().reaches_back_to(ctx.log_kept().first);
+                ctx.state().cover().take(mark.applied);
             }
             let Some(part) = part else { break };
-            if stripes.len() >= core.config.snapshot_stripes_max {
+            if stripes.len() >= ctx.config().snapshot_stripes_max {
                 if !is_level_3 {
                     return Err(self.refuse_size(all));
                 }
@@ -485,20 +478,20 @@ impl Maker {
             let len = part.len() as u32;
             let begun = Instant::now();
             let writer = self.writer().await?;
-            let id = writer.stripe(&core).await?;
+            let id = writer.stripe(&ctx).await?;
             let (session, epoch) = (writer.id, writer.epoch);
             // Without snapshots the log overflows, and the database is the only copy. So they may use the reserve of a full cluster.
             let write = PackWrite { id, bucket, code: Some(self.code), data: vec![part.into()], session, epoch, frees: true };
             let stripe: Arc<StripeMeta> = self.packs.write(write).await.map_err(Fault::Later)?;
-            core.metrics.snapshot_bytes.inc_by(len as u64);
+            ctx.metrics().snapshot_bytes.inc_by(len as u64);
             let offset = extents.len() as u64 * CHUNK_BYTES;
             extents.push(Extent { offset, len, stripe: id, stripe_offset: 0 });
             stripes.push(stripe);
             piece.stripes.push((id, if is_level_3 { Piece::UNRECORDED } else { len }));
             piece.bytes += len as u64;
             // Clients come first, as long as the log has room.
-            let kept = core.log.kept();
-            if all && core.state.cover().whole() && kept.bytes < kept.bytes_max / 2 {
+            let kept = ctx.log_kept();
+            if all && ctx.state().cover().whole() && kept.bytes < kept.bytes_max / 2 {
                 tokio::time::sleep(begun.elapsed().min(PAUSE_MAX)).await;
             }
         }
@@ -509,8 +502,8 @@ impl Maker {
     }
 
     async fn put(&mut self, bucket: BucketId, key: Name, extents: Vec<Extent>, stripes: Vec<Arc<StripeMeta>>) -> Result<(), Fault> {
-        let (core, size) = (self.core.clone(), extents.last().map_or(0, |e| e.offset + e.len as u64));
-        let ino = self.writer().await?.inode(&core).await?;
+        let (ctx, size) = (self.ctx.clone(), extents.last().map_or(0, |e| e.offset + e.len as u64));
+        let ino = self.writer().await?.inode(&ctx).await?;
         let put = PutObject {
             bucket,
             key,
@@ -532,7 +525,7 @@ impl Maker {
     /// Cuts the next part where blocking is allowed.
     async fn next(&self, mut parts: Parts) -> Result<(Option<Vec<u8>>, Parts), Fault> {
         let cut = move || (parts.next(), parts);
-        let (next, parts) = match self.core.state.blocking() {
+        let (next, parts) = match self.ctx.state().blocking() {
             Blocking::Here => cut(),
             Blocking::Pool => tokio::task::spawn_blocking(cut).await.map_err(|e| Fault::Later(e.to_string()))?,
         };
@@ -550,11 +543,11 @@ impl Maker {
         }
         // Before an OSD may have it: the next try takes its image away.
         self.tried = Some(root.clone());
-        *self.core.snapshots.published.lock() = self.root.iter().chain(&self.others).chain(&self.tried).cloned().collect();
+        *self.known.published.lock() = self.root.iter().chain(&self.others).chain(&self.tried).cloned().collect();
         self.store.publish(bytes.into()).await.map_err(Fault::Later)?;
         self.tried = None;
         self.others.clear();
-        self.core.snapshots.note(|s| s.root = Some(root.clone()));
+        self.known.note(|s| s.root = Some(root.clone()));
         self.root = Some(root);
         Ok(())
     }
@@ -567,7 +560,7 @@ impl Maker {
         let mut after = None;
         loop {
             let query = ListQuery { prefix: Name::new(), delimiter: None, after, keys_max: PAGE };
-            let page = self.core.view(|kv| read::list(kv, bucket, &query))?;
+            let page = self.ctx.view(|kv| read::list(kv, bucket, &query))?;
             for item in page.items {
                 if let ListItem::Object { key, .. } = item
                     && !named.iter().any(|first| key.starts_with(first))
@@ -594,57 +587,48 @@ fn object_key(applied: u64, object: u32) -> Name {
     if object == 0 { key(applied) } else { format!("{applied:020}.{object}").into() }
 }
 
-impl Core {
+impl super::Work {
+    pub(crate) fn expect_snapshots(&self) {
+        self.images.inner.lock().get_or_insert_default();
+    }
+
     /// Stops snapshots until the next start. With several voters, a damaged member copies the state from the leader.
     pub(crate) fn retire_snapshots(&self) {
-        *self.snapshots.inner.lock() = None;
-        self.state.cover().end();
-        self.snapshots.ended(Some(REPLICATED.into()));
-    }
-
-    pub(super) fn system_bucket(&self) -> MetaResult<Option<BucketId>> {
-        match self.view(|kv| read::bucket(kv, BUCKET)) {
-            Ok(bucket) => Ok(Some(bucket.id)),
-            Err(MetaError::NoSuchBucket) => Ok(None),
-            Err(e) => Err(e),
-        }
-    }
-
-    /// Whether it is the bucket of images.
-    pub(crate) fn is_system(&self, bucket: BucketId) -> MetaResult<bool> {
-        Ok(self.system_bucket()? == Some(bucket))
+        *self.images.inner.lock() = None;
+        self.ctx.state().cover().end();
+        self.images.ended(Some(REPLICATED.into()));
     }
 
     /// Makes a snapshot of all that is applied now.
     pub(crate) async fn snapshot_now(&self) -> Result<SnapshotStatus, String> {
-        if self.has_several_voters() {
+        if self.ctx.has_several_voters() {
             return Err(REPLICATED.into());
         }
         let none = || "the metadata is kept on one device: no snapshots are written to the OSDs".to_string();
         self.snapshot_status().ok_or_else(none)?;
-        let want = self.log.applied();
-        let (before, _) = self.snapshots.rounds.get();
-        self.snapshots.asked.store(true, Ordering::Release);
-        self.state.folded_or_asked();
+        let want = self.ctx.applied();
+        let (before, _) = self.images.rounds.get();
+        self.images.asked.store(true, Ordering::Release);
+        self.ctx.state().folded_or_asked();
         loop {
-            let changed = self.snapshots.rounds.changed();
-            self.state.check().map_err(|e| e.reason)?;
-            let (rounds, why) = self.snapshots.rounds.get();
-            if self.state.cover().covered() >= want {
+            let changed = self.images.rounds.changed();
+            self.ctx.state().check().map_err(|e| e.reason)?;
+            let (rounds, why) = self.images.rounds.get();
+            if self.ctx.state().cover().covered() >= want {
                 return self.snapshot_status().ok_or_else(none);
             }
             if let Some(why) = why.filter(|_| rounds > before) {
                 return Err(why);
             }
-            self.work.or_stop(changed).await.ok_or("the metadata service has stopped")?;
+            self.ctx.or_stop(changed).await.ok_or("the metadata service has stopped")?;
         }
     }
 
     /// What is known of snapshots; `None` where none are made.
     pub(crate) fn snapshot_status(&self) -> Option<SnapshotStatus> {
-        let known = self.snapshots.inner.lock();
+        let known = self.images.inner.lock();
         let inner = known.as_ref()?;
-        let (cover, kept) = (self.state.cover(), self.log.kept());
+        let (cover, kept) = (self.ctx.state().cover(), self.ctx.log_kept());
         cover.reaches_back_to(kept.first);
         let root = inner.root.as_ref();
         Some(SnapshotStatus {

@@ -7,12 +7,16 @@
 //! A bulk write ends the grace too, so that the writer can reuse the space of what it overwrites.
 //! What it leaves out: shards that no record names; reconciling finds those.
 
-use super::super::core::Core;
+use super::runner::{Fault, Next, Report, Task, Worker};
+use super::space::{Space, applied_stats};
+use super::unconfirmed::last_kept;
+use crate::service::effects::{Effect, Subscription};
+use crate::service::handles::{Clients, Context};
 use holdfast_meta_core::read;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::StripeMeta;
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
+use holdfast_objstore_proto::meta::{Command, MetaResult};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,9 +26,6 @@ const ROUND_MAX: usize = 65_536;
 
 /// Stripes read from the state at a time.
 const PAGE: usize = 512;
-
-/// A command that publishes this much is a batch by itself. It fills a segment of an OSD.
-const BULK_BYTES_MIN: u64 = 64 << 20;
 
 const CONFIRMATION_POLL: Duration = Duration::from_secs(1);
 
@@ -43,96 +44,90 @@ impl StripeReaper for NoStripes {
     }
 }
 
-pub(crate) fn is_bulk_write(command: &Command) -> bool {
-    command.publishes().flat_map(|publish| &publish.stripes).map(|stripe| u64::from(stripe.len)).sum::<u64>() >= BULK_BYTES_MIN
+pub(super) struct Reaper {
+    clients: Clients,
+    space: Arc<Space>,
+    store: Arc<dyn StripeReaper>,
+    space_wanted: Subscription,
+    bulk_written: Subscription,
+    /// A bulk write has ended the last grace. The next round has the stripes that it retired.
+    follows_bulk: bool,
 }
 
-impl Core {
-    /// Ends the grace of the stripes that are retired now, unless S3 is reading: a download can finish from a map that it has saved.
-    pub(crate) fn after_bulk_write(&self) {
-        if !self.has_download() {
-            self.work.bulk.store(true, Ordering::Release);
-            self.work.bulk_published.notify_waiters();
-            self.work.stripes.notify();
-        }
+impl Reaper {
+    pub fn new(ctx: &Context, clients: Clients, space: Arc<Space>, store: Arc<dyn StripeReaper>) -> Self {
+        let space_wanted = ctx.effects().subscribe(&[Effect::SpaceWanted]);
+        let bulk_written = ctx.effects().subscribe(&[Effect::BulkWritten]);
+        Self { clients, space, store, space_wanted, bulk_written, follows_bulk: false }
     }
 
-    fn has_download(&self) -> bool {
-        let uncached: Vec<_> = self.sessions.lock().values().filter(|session| !session.caching).map(|session| session.id).collect();
-        uncached.into_iter().any(|session| self.opens.open_by(session) > 0)
-    }
-
-    /// Waits for the end of a round's grace. False: it is to stop.
-    async fn pass_stripe_grace(&self) -> bool {
-        let bulk_published = self.work.bulk_published.notified();
-        if self.work.bulk.load(Ordering::Acquire) && !self.has_download() {
-            return true;
+    /// Waits for the end of a round's grace, so that what is retired meanwhile shares the next one.
+    async fn pass_grace(&mut self, grace: Duration) {
+        self.follows_bulk = self.bulk_written.take();
+        if (self.follows_bulk && !self.clients.has_download()) || grace.is_zero() || self.space.short.load(Ordering::Relaxed) {
+            return;
         }
         tokio::select! {
             biased;
-            goes_on = self.work.gather(self.config.stripe_grace) => goes_on,
-            () = bulk_published => true,
+            () = tokio::time::sleep(grace) => {}
+            () = self.space_wanted.next() => {}
+            () = self.bulk_written.next() => self.follows_bulk = true,
         }
     }
 }
 
-/// Completes when there may be stripes to delete. `is_keeping`: the last round left stripes for the confirmation of a restore.
-async fn wake(core: &Core, is_keeping: bool) {
-    match is_keeping {
-        true => drop(tokio::time::timeout(CONFIRMATION_POLL, core.work.stripes.notified()).await),
-        false => core.work.stripes.notified().await,
-    }
-}
+impl Worker for Reaper {
+    const NAME: &str = "reaper";
+    const UNIT: &str = "stripes";
+    const WAKES_ON: &[Effect] = &[Effect::StripesRetired, Effect::BulkWritten, Effect::SpaceWanted];
+    const IS_CANCEL_SAFE: bool = false;
 
-pub(super) async fn run(core: Arc<Core>, reaper: Arc<dyn StripeReaper>) {
-    let worker = &core.work.workers.reaper;
-    let mut is_keeping = false;
-    while core.work.unless_stopped(wake(&core, is_keeping)).await {
-        loop {
-            is_keeping = core.is_unconfirmed().unwrap_or(true);
-            let follows_bulk = core.work.bulk.swap(false, Ordering::AcqRel);
-            let round = match round(&core).await {
-                Ok(round) => round,
-                Err(MetaError::Failed(_)) => return,
-                // The read lease has lapsed.
-                Err(_) => {
-                    if !core.work.unless_stopped(tokio::time::sleep(worker.back_off())).await {
-                        return;
-                    }
-                    continue;
+    fn report(&self) -> Report {
+        Box::new(|task| task.progress.report(task.ctx.metrics().stripes_deleted.get(), Some(applied_stats(&task.ctx).retired)))
+    }
+
+    async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
+        let ctx = &task.ctx;
+        let is_keeping = ctx.is_unconfirmed().unwrap_or(true);
+        let follows_bulk = std::mem::take(&mut self.follows_bulk) | self.bulk_written.take();
+        let round = round(ctx).await?;
+        if round.is_empty() {
+            return Ok(if is_keeping { Next::After(CONFIRMATION_POLL) } else { Next::WhenWoken });
+        }
+        // A download may have begun since the bulk write, and this round may hold stripes that were retired after that.
+        if !follows_bulk || self.clients.has_download() {
+            ctx.or_stop(self.pass_grace(ctx.config().stripe_grace)).await.ok_or(Fault::Over)?;
+        }
+        let mut outcome = Ok(Next::Now);
+        for batch in round.chunks(ctx.config().stripe_batch.max(1)) {
+            match delete(ctx, &*self.store, batch).await {
+                Ok(()) => {}
+                Err(Fault::Over) => return Err(Fault::Over),
+                Err(fault) => {
+                    task.progress.fail(&fault);
+                    outcome = Err(fault);
                 }
-            };
-            if round.is_empty() {
-                break;
-            }
-            // A download may have begun since the bulk write, and this round may hold stripes that were retired after that.
-            let skips_grace = follows_bulk && !core.has_download();
-            if !skips_grace && !core.pass_stripe_grace().await {
-                return;
-            }
-            let mut failed = false;
-            for batch in round.chunks(core.config.stripe_batch.max(1)) {
-                if core.work.stopping() {
-                    return;
-                }
-                failed |= !delete(&core, &*reaper, batch).await;
-            }
-            if !failed {
-                worker.advance(0);
-            } else if !core.work.unless_stopped(tokio::time::sleep(worker.back_off())).await {
-                return;
             }
         }
+        outcome
+    }
+
+    async fn failed(&mut self, _: &Task, _: &Fault) {
+        // Each batch has logged its own failure.
+    }
+
+    async fn wait_to_retry(&mut self, _: &Task, backoff: Duration) {
+        tokio::time::sleep(backoff).await;
     }
 }
 
 /// What is retired now, up to a bound, looked up a page at a time so that nobody waits long for the state.
-pub(super) async fn round(core: &Arc<Core>) -> MetaResult<Vec<Arc<StripeMeta>>> {
+pub(super) async fn round(ctx: &Context) -> MetaResult<Vec<Arc<StripeMeta>>> {
     let mut round: Vec<Arc<StripeMeta>> = Vec::new();
-    let last_kept = core.last_kept()?;
+    let last_kept = last_kept(ctx)?;
     while round.len() < ROUND_MAX {
         let after = round.last().map(|s| s.id).or(last_kept);
-        let page = core.view(|kv| read::retired(kv, after, PAGE))?;
+        let page = ctx.view(|kv| read::retired(kv, after, PAGE))?;
         let more = page.len() == PAGE;
         round.extend(page);
         if !more {
@@ -143,12 +138,12 @@ pub(super) async fn round(core: &Arc<Core>) -> MetaResult<Vec<Arc<StripeMeta>>> 
     Ok(round)
 }
 
-/// Deletes and forgets one batch; whether it is done.
-pub(super) async fn delete(core: &Arc<Core>, reaper: &dyn StripeReaper, batch: &[Arc<StripeMeta>]) -> bool {
+/// Deletes and forgets one batch.
+pub(super) async fn delete(ctx: &Context, reaper: &dyn StripeReaper, batch: &[Arc<StripeMeta>]) -> Result<(), Fault> {
     // Half a deletion does no harm: it is made again.
-    let Some(deleted) = core.work.or_stop(reaper.delete(batch.to_vec())).await else { return false };
+    let deleted = ctx.or_stop(async { reaper.delete(batch.to_vec()).await }).await.ok_or(Fault::Over)?;
     let done = match deleted {
-        Ok(()) => core
+        Ok(()) => ctx
             .propose_own(Command::ForgetStripes { stripes: batch.iter().map(|s| s.id).collect() })
             .await
             .map(drop)
@@ -157,15 +152,14 @@ pub(super) async fn delete(core: &Arc<Core>, reaper: &dyn StripeReaper, batch: &
     };
     match done {
         Ok(()) => {
-            core.metrics.stripes_deleted.inc_by(batch.len() as u64);
-            true
+            ctx.metrics().stripes_deleted.inc_by(batch.len() as u64);
+            Ok(())
         }
         Err(why) => {
             failpoint::reached("meta.stripe_delete_failed");
-            core.metrics.stripe_delete_failures.inc();
-            core.work.workers.reaper.fail(&why);
+            ctx.metrics().stripe_delete_failures.inc();
             tracing::warn!(stripes = batch.len(), error = %why, "retired stripes could not be deleted; trying again later");
-            false
+            Err(Fault::Later(why))
         }
     }
 }

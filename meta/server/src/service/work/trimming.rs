@@ -3,12 +3,17 @@
 //! Each stripe is read back the way a recovery reads it. The stripes are then committed as an object of the system bucket, so that
 //! repair and garbage collection know them. Older snapshots are deleted only after the log has recorded the new one.
 
-use super::super::core::{Core, log_error};
-use super::snapshots::{BUCKET, key};
+use super::SnapshotStatus;
+use super::runner::{Fault, Next, Report, Task, Worker};
+use super::snapshots::key;
 use super::writer::Writer;
-use super::{Leaves, PackStore, PackWrite, SnapshotStatus};
 use crate::external::read_stripe;
 use crate::image::Reader;
+use crate::service::buckets::SYSTEM_BUCKET;
+use crate::service::effects::Leaves;
+use crate::service::errors::log_error;
+use crate::service::handles::Context;
+use crate::service::store::{PackStore, PackWrite};
 use bytes::{BufMut, Bytes, BytesMut};
 use holdfast_meta_core::read;
 use holdfast_meta_log::{ExternalLog, SnapshotStripe};
@@ -23,56 +28,87 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const STARTING: &str = "the leader is starting; try again";
 const OWNER: Owner = Owner { uid: 0, gid: 0 };
 
 #[derive(Default)]
-pub(crate) struct Trimming {
+pub(super) struct Trimming {
     pool: OnceLock<(Arc<dyn PackStore>, Code)>,
     running: tokio::sync::Mutex<()>,
     /// A warning about the last attempt, if it failed.
-    pub failure: Mutex<Option<String>>,
+    failure: Mutex<Option<String>>,
 }
 
-impl Core {
-    pub(super) fn start_trimming(self: &Arc<Self>, pool: Arc<dyn PackStore>, code: Code) {
-        self.work.trimming.pool.get_or_init(|| (pool, code));
-        let core = self.clone();
-        self.work.workers.images.spawn(&self.runtime, async move {
-            let (mut pause, worker) = (CHECK_INTERVAL, &core.work.workers.images);
-            while core.work.unless_stopped(tokio::time::sleep(pause)).await {
-                if core.log.external().is_some_and(|log| log.wants_snapshot()) && core.clone().trim_log().await.is_err() {
-                    pause = worker.back_off();
-                } else {
-                    pause = CHECK_INTERVAL;
-                    worker.advance(0);
-                }
-            }
-        });
+pub(super) struct Trimmer(Arc<Trimming>);
+
+impl Trimmer {
+    pub fn new(trimming: Arc<Trimming>, pool: Arc<dyn PackStore>, code: Code) -> Self {
+        trimming.pool.get_or_init(|| (pool, code));
+        Self(trimming)
+    }
+}
+
+impl Worker for Trimmer {
+    const NAME: &str = "snapshots";
+    const UNIT: &str = "snapshots";
+
+    fn report(&self) -> Report {
+        Box::new(|task| task.progress.report(task.ctx.metrics().snapshots.get(), None))
     }
 
+    async fn wait_to_start(&mut self, _: &Task) {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+
+    async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
+        if task.ctx.external_log().is_some_and(|log| log.wants_snapshot()) {
+            self.0.trim_log(task).await.map_err(Fault::Later)?;
+        }
+        Ok(Next::After(CHECK_INTERVAL))
+    }
+
+    async fn failed(&mut self, _: &Task, _: &Fault) {
+        // The attempt has logged it.
+    }
+}
+
+impl super::Work {
+    /// Trims in a task of its own, which continues if the caller leaves.
+    pub fn trim_log(&self) -> tokio::task::JoinHandle<Result<SnapshotStatus, String>> {
+        let task = self.runner.task_of::<Trimmer>();
+        let trimming = self.trimming.clone();
+        self.ctx.runtime().spawn(async move { trimming.trim_log(&task.ok_or(STARTING)?).await })
+    }
+
+    pub fn trimming_failure(&self) -> Option<String> {
+        self.trimming.failure.lock().clone()
+    }
+}
+
+impl Trimming {
     /// Makes a snapshot of everything applied. Not cancel-safe.
-    pub(crate) async fn trim_log(self: Arc<Self>) -> Result<SnapshotStatus, String> {
-        let trimming = &self.work.trimming;
-        let (log, (pool, code)) = self.log.external().zip(trimming.pool.get()).ok_or("the leader is starting; try again")?;
+    async fn trim_log(&self, task: &Task) -> Result<SnapshotStatus, String> {
+        let ctx = &task.ctx;
+        let (log, (pool, code)) = ctx.external_log().zip(self.pool.get()).ok_or(STARTING)?;
         let attempt = async {
-            let _only_one = trimming.running.lock().await;
+            let _only_one = self.running.lock().await;
             // The default code of a networked cluster can change during a term.
-            let code = self.view_applied(|kv| holdfast_meta_core::cluster_map(kv).map(Ok))?.map_or(*code, |map| map.code);
-            let mut upload = Upload { core: &self, pool: &**pool, code, writer: Writer::open(&self, "snapshots").await? };
+            let code = ctx.view_applied(|kv| holdfast_meta_core::cluster_map(kv).map(Ok))?.map_or(*code, |map| map.code);
+            let mut upload = Upload { ctx, pool: &**pool, code, writer: Writer::open(ctx, "snapshots").await? };
             let result = upload.run(log).await;
             // This makes the stripes of a failed attempt garbage.
-            upload.writer.close(&self).await;
+            upload.writer.close(ctx).await;
             result
         };
-        let result = self.work.or_stop(attempt).await.ok_or("the metadata service has stopped")?;
+        let result = ctx.or_stop(attempt).await.ok_or("the metadata service has stopped")?;
         let failure = result.err().map(|error| format!("the metadata log cannot be trimmed, because a snapshot failed: {error}"));
-        trimming.failure.lock().clone_from(&failure);
+        self.failure.lock().clone_from(&failure);
         if let Some(why) = failure {
-            self.metrics.snapshot_failures.inc();
-            self.work.workers.images.warn(why.clone());
+            ctx.metrics().snapshot_failures.inc();
+            task.progress.warn(why.clone());
             return Err(why);
         }
-        self.metrics.snapshots.inc();
+        ctx.metrics().snapshots.inc();
         let now = log.status();
         let (number, applied, bytes) = (now.snapshots, now.snapshot_applied, now.snapshot_bytes);
         Ok(SnapshotStatus { number, applied, bytes, pieces: 1, covers: true, ..SnapshotStatus::default() })
@@ -80,7 +116,7 @@ impl Core {
 }
 
 struct Upload<'a> {
-    core: &'a Core,
+    ctx: &'a Context,
     pool: &'a dyn PackStore,
     code: Code,
     writer: Writer,
@@ -88,9 +124,9 @@ struct Upload<'a> {
 
 impl Upload<'_> {
     async fn run(&mut self, log: &dyn ExternalLog) -> MetaResult<()> {
-        let (core, bucket) = (self.core, self.bucket().await?);
-        let term = core.term.or(core.log.leadership().leading).ok_or(MetaError::NotLeader)?;
-        let mut source = crate::image::stream::whole(core.state.clone()).await.map_err(log_error)?;
+        let (ctx, bucket) = (self.ctx, self.bucket().await?);
+        let term = ctx.term()?;
+        let mut source = crate::image::stream::whole(ctx.state().clone()).await.map_err(log_error)?;
         let mut next = source.next().await.map_err(log_error)?;
         let head = Reader::open(next.as_deref().unwrap_or_default()).map_err(|e| MetaError::Failed(e.to_string()))?.head().clone();
         let (mut buffer, mut written) = (BytesMut::new(), Vec::new());
@@ -111,22 +147,27 @@ impl Upload<'_> {
     }
 
     async fn bucket(&mut self) -> MetaResult<BucketId> {
-        self.core.confirm().await?;
-        if self.core.system_bucket()?.is_none() {
-            let create =
-                Command::CreateBucket { name: Name::from_static(BUCKET), shape: Shape::Flat, code: self.code, owner: OWNER, mode: 0o700 };
-            self.writer.run(self.core, create).await?;
+        self.ctx.confirm().await?;
+        if self.ctx.system_bucket()?.is_none() {
+            let create = Command::CreateBucket {
+                name: Name::from_static(SYSTEM_BUCKET),
+                shape: Shape::Flat,
+                code: self.code,
+                owner: OWNER,
+                mode: 0o700,
+            };
+            self.writer.run(self.ctx, create).await?;
         }
-        self.core.system_bucket()?.ok_or(MetaError::NoSuchBucket)
+        self.ctx.system_bucket()?.ok_or(MetaError::NoSuchBucket)
     }
 
     async fn write_stripe(&mut self, bucket: BucketId, data: Bytes) -> MetaResult<(SnapshotStripe, Arc<StripeMeta>)> {
-        let stripe = SnapshotStripe { id: self.writer.stripe(self.core).await?, len: data.len() as u32, crc32c: crc32c(&data) };
+        let stripe = SnapshotStripe { id: self.writer.stripe(self.ctx).await?, len: data.len() as u32, crc32c: crc32c(&data) };
         let (session, epoch) = (self.writer.id, self.writer.epoch);
         let write = PackWrite { id: stripe.id, bucket, code: Some(self.code), data: vec![data], session, epoch, frees: false };
         let record = self.pool.write(write).await.map_err(MetaError::Retry)?;
         read_stripe(self.pool, stripe).await.map_err(MetaError::Retry)?;
-        self.core.metrics.snapshot_bytes.inc_by(stripe.len.into());
+        self.ctx.metrics().snapshot_bytes.inc_by(stripe.len.into());
         Ok((stripe, record))
     }
 
@@ -139,7 +180,7 @@ impl Upload<'_> {
         let put = PutObject {
             bucket,
             key,
-            ino: self.writer.inode(self.core).await?,
+            ino: self.writer.inode(self.ctx).await?,
             size: extents.last().map_or(0, |last| last.offset + u64::from(last.len)),
             extents,
             stripes,
@@ -149,18 +190,18 @@ impl Upload<'_> {
             condition: Condition::default(),
             copy_from: None,
         };
-        self.writer.run(self.core, Command::PutObject(put)).await.map(drop)
+        self.writer.run(self.ctx, Command::PutObject(put)).await.map(drop)
     }
 
     /// Any beyond the first page go with the next snapshot.
     async fn delete_others(&mut self, bucket: BucketId, current: Name) -> MetaResult<()> {
         let query = ListQuery { prefix: Name::new(), delimiter: None, after: None, keys_max: 256 };
-        for item in self.core.view_applied(|kv| read::list(kv, bucket, &query))?.items {
+        for item in self.ctx.view_applied(|kv| read::list(kv, bucket, &query))?.items {
             if let ListItem::Object { key, .. } = item
                 && key != current
             {
-                let reply = self.writer.run(self.core, Command::DeleteObject { bucket, key, condition: Condition::default() }).await?;
-                self.core.work.after(&reply, Leaves::Orphans);
+                let reply = self.writer.run(self.ctx, Command::DeleteObject { bucket, key, condition: Condition::default() }).await?;
+                self.ctx.effects().publish_reply(&reply, Leaves::Orphans);
             }
         }
         Ok(())

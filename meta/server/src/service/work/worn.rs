@@ -4,14 +4,15 @@
 //! the data. A pass begins with a choice: the stripes of the deadest segments, so that OSDs get whole segments back and copy nothing, or where
 //! none is dead enough the deadest stripes; and no more of them than there is room to copy; only users' writes on the way keep one of them from ending with the pass. A copy is durable before it is committed, and the
 //! commit moves only runs that are still where they were copied from. Stripes that a snapshot's root may name stay what they are.
-//! What it leaves out: which maps to look at (`meta/core`'s passes); slowing writers meanwhile (the object cluster's pace); keeping users
+//! What it leaves out: which maps to look at (`meta/ctx`'s passes); slowing writers meanwhile (the object cluster's pace); keeping users
 //! out of the room that copies need (the OSDs').
 
-use super::super::core::Core;
 use super::dead_bytes::worth_min;
 use super::packs::Packer;
-use super::rewriter::{Content, Fault, Job, Purpose};
-use super::store::Room;
+use super::rewriter::{Content, Job, Purpose};
+use super::runner::Fault;
+use super::space::Space;
+use crate::service::store::Room;
 use holdfast_meta_core::read::{self, Cursor, Segments, Stats, Victims, WornBounds, WornRun};
 use holdfast_meta_core::{KvRead, StateError};
 use holdfast_objstore_base::failpoint;
@@ -123,7 +124,7 @@ pub(super) fn is_short(room: &Room) -> bool {
     room.free < (room.total / SHORT_PARTS).max(TIGHT_BYTES)
 }
 
-impl Core {
+impl Space {
     /// What rewriting could give back, if it is worth a pass.
     pub(super) fn worth(&self, stats: &Stats) -> u64 {
         Some(self.dead_bytes(stats)).filter(|dead| *dead >= worth_min(stats)).unwrap_or(0)
@@ -131,41 +132,41 @@ impl Core {
 
     /// Bytes that rewriting is about to give back while room is short.
     pub(crate) fn worn_bytes(&self) -> u64 {
-        if !self.work.packs() || self.is_unconfirmed().unwrap_or(true) {
+        if self.ctx.is_unconfirmed().unwrap_or(true) {
             return 0;
         }
-        let dead = self.view(|kv| read::stats(kv)).map_or(0, |s| self.worth(&s));
-        if self.work.worn_rest.holds(dead, WORN_MAX) && !self.work.repacking.is_thinning() { 0 } else { dead }
+        let dead = self.ctx.view(|kv| read::stats(kv)).map_or(0, |s| self.worth(&s));
+        if self.worn_rest.holds(dead, WORN_MAX) && !self.repacking.is_thinning() { 0 } else { dead }
     }
 }
 
 impl Packer {
     /// Below how many thousandths of life stripes are to be rewritten now; `None`: there is no need.
     pub(super) fn worn_below(&self) -> Option<u32> {
-        let stats = self.core.view(|kv| read::stats(kv)).ok()?;
-        let dead = self.core.worth(&stats);
+        let stats = self.ctx.view(|kv| read::stats(kv)).ok()?;
+        let dead = self.space.worth(&stats);
         let room = self.store.room();
-        self.core.work.short.store(is_short(&room), Ordering::Relaxed);
+        self.space.short.store(is_short(&room), Ordering::Relaxed);
         let below = match room {
             // A copy frees nothing until a restore is confirmed.
-            _ if dead == 0 || self.core.is_unconfirmed().ok()? => return None,
+            _ if dead == 0 || self.ctx.is_unconfirmed().ok()? => return None,
             room if room.free < (room.total / TIGHT_PARTS).max(TIGHT_BYTES) => WORN_MAX,
             room if room.free < room.total / SHORT_PARTS => {
                 let live = stats.bytes.saturating_sub(dead) as u128;
                 ((live * 1000 / stats.bytes.max(1) as u128) as u32).clamp(WORN, WORN_MAX)
             }
             // Compaction frees what the writes in its backlog have left dead.
-            _ if dead.saturating_sub(2 * self.core.work.compaction.pending_bytes()) * 2 > stats.bytes => WORN,
+            _ if dead.saturating_sub(2 * self.ctx.effects().fragments.pending_bytes()) * 2 > stats.bytes => WORN,
             _ => return None,
         };
-        (!self.core.work.worn_rest.holds(dead, below)).then_some(below)
+        (!self.space.worn_rest.holds(dead, below)).then_some(below)
     }
 
     /// Rewrites as long as there is need; what is staged has its turn in between.
     pub(super) async fn rewrite_worn(&mut self) -> Result<(), Fault> {
         while let Some(below) = self.worn_below() {
             if self.worn.pass.as_ref().is_none_or(|p| p.below < below) {
-                let dead = self.core.dead_bytes(&self.core.view(|kv| read::stats(kv))?);
+                let dead = self.space.dead_bytes(&self.ctx.view(|kv| read::stats(kv))?);
                 self.worn.pass = Some(Pass { dead, ..self.begin_pass(below).await? });
             }
             let Some(pass) = &self.worn.pass else { break };
@@ -226,8 +227,8 @@ impl Packer {
     }
 
     async fn begin_listed_pass(&self, live_max: u64, below: u32) -> Result<Option<Pass>, Fault> {
-        let stats = self.core.view(|kv| read::stats(kv))?;
-        if self.worn.is_list_spent || stats.stripes + stats.packed < self.core.config.worn_list_records_min {
+        let stats = self.ctx.view(|kv| read::stats(kv))?;
+        if self.worn.is_list_spent || stats.stripes + stats.packed < self.ctx.config().worn_list_records_min {
             return Ok(None);
         }
         let mut stripes = Victims::new(live_max, below);
@@ -240,7 +241,7 @@ impl Packer {
         let (victims, mut files) = (stripes.ids(), BTreeSet::new());
         let ids = Vec::from_iter(victims.iter().copied());
         for page in ids.chunks(STRIPES) {
-            files.extend(self.core.view(|kv| read::listed_files(kv, page).map(Ok))?);
+            files.extend(self.ctx.view(|kv| read::listed_files(kv, page).map(Ok))?);
         }
         Ok((!ids.is_empty()).then(|| Pass { below, victims, left: stripes.live(), is_listed: true, files: Some(files), ..Pass::default() }))
     }
@@ -249,14 +250,14 @@ impl Packer {
     async fn look_at_stripes(&self, read_page: Lives, mut look: impl FnMut(Seen)) -> Result<(), Fault> {
         let mut after = None;
         loop {
-            let (mut lives, next) = self.core.view(|kv| read_page(kv, after, STRIPES))?;
+            let (mut lives, next) = self.ctx.view(|kv| read_page(kv, after, STRIPES))?;
             let may_copy_held = self.rewriter.may_copy_held(Purpose::Reclaim, 0)?;
             for life in lives.iter_mut().filter(|life| life.has_hold && !may_copy_held) {
                 life.live = life.live.max(life.len.into());
             }
             let segments = self.store.neighbours(lives.iter().map(|l| l.id).collect()).await;
             // Asked for after the look: the bucket may have been made just before it.
-            let system = self.core.system_bucket()?;
+            let system = self.ctx.system_bucket()?;
             lives.iter().zip(segments).for_each(|(life, segment)| look(Seen { life, segment, stays: Some(life.bucket) == system }));
             match next {
                 Some(next) => after = Some(next),
@@ -269,11 +270,11 @@ impl Packer {
     /// A pass that moved something is followed by another; one that did not, by a rest.
     fn end_pass(&mut self) {
         let Some(pass) = self.worn.pass.take() else { return };
-        self.core.metrics.worn_passes.inc();
+        self.ctx.metrics().worn_passes.inc();
         tracing::debug!(victims = pass.victims.len(), pass.moved, pass.dead, pass.below, "a pass over worn stripes has ended");
         self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
         // The pass has not looked at what died while it ran. On a full cluster it can run for long.
-        *self.core.work.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((pass.dead, pass.below));
+        *self.space.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((pass.dead, pass.below));
     }
 
     /// Runs for one new stripe, as many as fit, of what they are, and where to go on.
@@ -284,7 +285,7 @@ impl Packer {
         for _ in 0..LOOKS_MAX {
             let bounds = WornBounds { bytes_max: self.worn.bytes_max - bytes, runs_max: RUNS - runs.len(), pieces_max: PIECES };
             let mut found =
-                self.core.view(|kv| read::gather_worn_in(kv, cursor, bounds, &pass.victims, pass.files.as_ref(), pass.unshares))?;
+                self.ctx.view(|kv| read::gather_worn_in(kv, cursor, bounds, &pass.victims, pass.files.as_ref(), pass.unshares))?;
             // Where little is worn each look is a long one.
             tokio::task::yield_now().await;
             let next = found.next;
@@ -319,7 +320,7 @@ impl Packer {
             let (found, mut runs, next) = self.gather_worn(&pass).await?;
             runs.retain(is_intact);
             // A root names the stripes of a metadata image.
-            if !runs.is_empty() && !self.core.is_system(found.bucket)? {
+            if !runs.is_empty() && !self.ctx.is_system(found.bucket)? {
                 let job = Job { bucket: found.bucket, code: found.code, purpose: Purpose::Salvage, content: Content::Runs(runs) };
                 self.rewriter.run(vec![job]).await?;
             }
@@ -343,7 +344,7 @@ impl Packer {
             pass.left = pass.left.saturating_sub(bytes);
             pass.moved += u64::from(copied.moved);
         }
-        self.core.metrics.worn_copied_bytes.inc_by(copied.bytes);
+        self.ctx.metrics().worn_copied_bytes.inc_by(copied.bytes);
         Ok(())
     }
 }

@@ -3,7 +3,8 @@
 //!
 //! What always holds: one command at a time, so each acknowledges all before it.
 
-use super::super::core::Core;
+use crate::service::effects::Effect;
+use crate::service::handles::Context;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request};
 use holdfast_objstore_proto::{InodeId, InodeRange, SessionEpoch, SessionId, StripeId, StripeRange};
 
@@ -21,39 +22,39 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub async fn open(core: &Core, client: &str) -> MetaResult<Self> {
+    pub async fn open(ctx: &Context, client: &str) -> MetaResult<Self> {
         let command = Command::OpenSession { client: client.into() };
         let open = Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command };
-        match core.propose(&open).await? {
+        match ctx.propose(&open).await? {
             Reply::Session { session: id, epoch } => Ok(Self { id, epoch, seq: 0, ids: None, inodes: None, over: false }),
             other => Err(MetaError::Failed(format!("OpenSession answered {other:?}"))),
         }
     }
 
-    pub async fn run(&mut self, core: &Core, command: Command) -> MetaResult<Reply> {
+    pub async fn run(&mut self, ctx: &Context, command: Command) -> MetaResult<Reply> {
         self.seq += 1;
         let (session, epoch, seq) = (self.id, self.epoch, self.seq);
-        let reply = core.propose(&Request { session, epoch, seq, acked: seq - 1, command }).await;
+        let reply = ctx.propose(&Request { session, epoch, seq, acked: seq - 1, command }).await;
         self.over |= matches!(reply, Err(MetaError::Evicted));
         reply
     }
 
     /// Ends the session: what it wrote and did not commit goes with it. One that cannot be ended now is ended by the next start.
-    pub async fn close(mut self, core: &Core) {
-        if self.run(core, Command::CloseSession).await.is_ok() {
-            core.work.ranges.notify();
+    pub async fn close(mut self, ctx: &Context) {
+        if self.run(ctx, Command::CloseSession).await.is_ok() {
+            ctx.publish(Effect::RangesClosed);
         }
     }
 
-    pub async fn stripe(&mut self, core: &Core) -> MetaResult<StripeId> {
-        self.stripes(core, 1).await
+    pub async fn stripe(&mut self, ctx: &Context) -> MetaResult<StripeId> {
+        self.stripes(ctx, 1).await
     }
 
     /// The first of `count` consecutive ids.
-    pub async fn stripes(&mut self, core: &Core, count: u64) -> MetaResult<StripeId> {
+    pub async fn stripes(&mut self, ctx: &Context, count: u64) -> MetaResult<StripeId> {
         assert!(count <= IDS.into());
         if self.ids.is_none_or(|r| r.count < count) {
-            match self.run(core, Command::GrantStripes { count: IDS }).await? {
+            match self.run(ctx, Command::GrantStripes { count: IDS }).await? {
                 Reply::Stripes(range) => self.ids = Some(range),
                 other => return Err(MetaError::Failed(format!("GrantStripes answered {other:?}"))),
             }
@@ -65,9 +66,9 @@ impl Writer {
         Ok(id)
     }
 
-    pub async fn inode(&mut self, core: &Core) -> MetaResult<InodeId> {
+    pub async fn inode(&mut self, ctx: &Context) -> MetaResult<InodeId> {
         if self.inodes.is_none_or(|r| r.count == 0) {
-            match self.run(core, Command::GrantInodes { count: 1 }).await? {
+            match self.run(ctx, Command::GrantInodes { count: 1 }).await? {
                 Reply::Inodes(range) => self.inodes = Some(range),
                 other => return Err(MetaError::Failed(format!("GrantInodes answered {other:?}"))),
             }

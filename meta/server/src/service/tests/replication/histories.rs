@@ -100,7 +100,7 @@ impl History<'_> {
         self.catch_up(false).await;
         for _ in 0..5 {
             // Truncated chunks then stay beyond the next point.
-            self.source.service.core.work.orphans.kept.store(self.rng.coin(), Ordering::SeqCst);
+            self.source.service.core.keeps_orphans.store(self.rng.coin(), Ordering::SeqCst);
             self.source.churn(&mut self.rng, 20, self.may_lock).await;
             match self.rng.below(10) {
                 0 => self.switch().await,

@@ -1,6 +1,6 @@
 //! Stores the position of a long search for fragmented chunks, so that a new leader continues there and then wraps around.
 
-use super::super::super::core::Core;
+use crate::service::handles::Context;
 use holdfast_meta_core::read::ChunkId;
 use holdfast_meta_core::{compaction_cursor, format_level};
 use holdfast_objstore_base::level::Feature;
@@ -19,22 +19,22 @@ pub(super) struct StoredCursor {
 
 impl StoredCursor {
     /// The first call returns the position of an unfinished search.
-    pub fn resume(&mut self, core: &Core) -> MetaResult<Option<ChunkId>> {
+    pub fn resume(&mut self, ctx: &Context) -> MetaResult<Option<ChunkId>> {
         if self.stored.is_some() {
             return Ok(None);
         }
-        let CompactionCursor { ino, index } = core.view(|kv| compaction_cursor(kv).map(Ok))?;
+        let CompactionCursor { ino, index } = ctx.view(|kv| compaction_cursor(kv).map(Ok))?;
         self.stored = Some(ChunkId { ino, index });
         Ok(self.stored.filter(|at| *at != ChunkId::default()))
     }
 
     /// Call it after each step. `next` is `None` at the end.
-    pub async fn advance(&mut self, core: &Core, next: Option<ChunkId>) -> MetaResult<()> {
+    pub async fn advance(&mut self, ctx: &Context, next: Option<ChunkId>) -> MetaResult<()> {
         self.steps = if next.is_some() { (self.steps + 1) % STEPS } else { 0 };
         let at = next.unwrap_or_default();
-        if self.steps == 0 && self.stored != Some(at) && core.view(|kv| format_level(kv).map(Ok))?.has(Feature::Reclamation) {
+        if self.steps == 0 && self.stored != Some(at) && ctx.view(|kv| format_level(kv).map(Ok))?.has(Feature::Reclamation) {
             let cursor = CompactionCursor { ino: at.ino, index: at.index };
-            core.propose_own(Command::RecordScan(Box::new(ScanResult::Compaction(cursor)))).await?;
+            ctx.propose_own(Command::RecordScan(Box::new(ScanResult::Compaction(cursor)))).await?;
             self.stored = Some(at);
         }
         Ok(())
@@ -52,13 +52,13 @@ mod tests {
     #[tokio::test]
     async fn the_next_leader_continues_only_an_unfinished_search() {
         let service = Service::in_memory_with(Config::default(), Arc::new(ManualClock::default()));
-        let (core, mut cursor, chunk) = (&service.core, StoredCursor::default(), |index| Some(ChunkId { ino: InodeId(7), index }));
-        assert_eq!(cursor.resume(core), Ok(None));
+        let (ctx, mut cursor, chunk) = (&service.ctx, StoredCursor::default(), |index| Some(ChunkId { ino: InodeId(7), index }));
+        assert_eq!(cursor.resume(ctx), Ok(None));
         for index in 1..2 * STEPS {
-            cursor.advance(core, chunk(index)).await.unwrap();
+            cursor.advance(ctx, chunk(index)).await.unwrap();
         }
-        assert_eq!((cursor.resume(core), StoredCursor::default().resume(core)), (Ok(None), Ok(chunk(STEPS))));
-        cursor.advance(core, None).await.unwrap();
-        assert_eq!(StoredCursor::default().resume(core), Ok(None));
+        assert_eq!((cursor.resume(ctx), StoredCursor::default().resume(ctx)), (Ok(None), Ok(chunk(STEPS))));
+        cursor.advance(ctx, None).await.unwrap();
+        assert_eq!(StoredCursor::default().resume(ctx), Ok(None));
     }
 }

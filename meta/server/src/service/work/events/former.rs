@@ -3,7 +3,7 @@
 //! It is a hidden attribute of the bucket's root: the number of the first later event, and the period, in 8 big-endian bytes each.
 
 use crate::Service;
-use crate::service::core::Core;
+use crate::service::handles::Context;
 use holdfast_meta_core::events::{self, Log};
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::BucketId;
@@ -19,36 +19,34 @@ pub(super) struct FormerPeriod {
     pub keep_ns: u64,
 }
 
-impl Core {
-    /// The number of the first event that a webhook has not received.
-    fn first_awaited(&self, log: &Log) -> MetaResult<u64> {
-        Ok(self.view_applied(|kv| events::positions(kv, log.bucket).map(Ok))?.into_values().fold(log.next, u64::min).max(log.first))
-    }
+/// The number of the first event that a webhook has not received.
+fn first_awaited(ctx: &Context, log: &Log) -> MetaResult<u64> {
+    Ok(ctx.view_applied(|kv| events::positions(kv, log.bucket).map(Ok))?.into_values().fold(log.next, u64::min).max(log.first))
+}
 
-    pub(super) fn former_period(&self, log: &Log) -> MetaResult<FormerPeriod> {
-        let bucket = if log.has_rules { self.view_applied(|kv| read::bucket_by_id(kv, log.bucket).map(Ok))? } else { None };
-        let Some(bucket) = bucket else { return Ok(FormerPeriod::default()) };
-        let xattrs = self.view_applied(|kv| Ok(Ok(read::xattrs(kv, bucket.root)?.unwrap_or_default())))?;
-        let Some([end, keep_ns]) = xattrs.get(XATTR_FORMER_PERIOD).map(|value| value.as_chunks::<8>().0) else {
-            return Ok(FormerPeriod::default());
-        };
-        Ok(FormerPeriod { numbers: self.first_awaited(log)?..u64::from_be_bytes(*end), keep_ns: u64::from_be_bytes(*keep_ns) })
-    }
+pub(super) fn former_period(ctx: &Context, log: &Log) -> MetaResult<FormerPeriod> {
+    let bucket = if log.has_rules { ctx.view_applied(|kv| read::bucket_by_id(kv, log.bucket).map(Ok))? } else { None };
+    let Some(bucket) = bucket else { return Ok(FormerPeriod::default()) };
+    let xattrs = ctx.view_applied(|kv| Ok(Ok(read::xattrs(kv, bucket.root)?.unwrap_or_default())))?;
+    let Some([end, keep_ns]) = xattrs.get(XATTR_FORMER_PERIOD).map(|value| value.as_chunks::<8>().0) else {
+        return Ok(FormerPeriod::default());
+    };
+    Ok(FormerPeriod { numbers: first_awaited(ctx, log)?..u64::from_be_bytes(*end), keep_ns: u64::from_be_bytes(*keep_ns) })
 }
 
 impl Service {
     /// Call it before the bucket's events get the period `keep_ns`.
     pub async fn remember_event_period(&self, bucket: BucketId, keep_ns: Option<TimeNs>) -> MetaResult<()> {
-        let core = &self.core;
-        let Some(log) = core.view_applied(|kv| Log::of(kv, bucket).map(Ok))? else { return Ok(()) };
-        let Some(record) = core.view_applied(|kv| read::bucket_by_id(kv, bucket).map(Ok))? else { return Ok(()) };
+        let ctx = &self.ctx;
+        let Some(log) = ctx.view_applied(|kv| Log::of(kv, bucket).map(Ok))? else { return Ok(()) };
+        let Some(record) = ctx.view_applied(|kv| read::bucket_by_id(kv, bucket).map(Ok))? else { return Ok(()) };
         let present_ns = log.keep_ns.unwrap_or(DAY_NS);
-        if keep_ns.unwrap_or(DAY_NS) >= present_ns || core.first_awaited(&log)? >= log.next {
+        if keep_ns.unwrap_or(DAY_NS) >= present_ns || first_awaited(ctx, &log)? >= log.next {
             return Ok(());
         }
-        let earlier = core.former_period(&log)?;
+        let earlier = former_period(ctx, &log)?;
         let former_ns = present_ns.unsigned_abs().max(if earlier.numbers.is_empty() { 0 } else { earlier.keep_ns });
         let value = [log.next.to_be_bytes(), former_ns.to_be_bytes()].concat();
-        core.propose_own(Command::SetXattr(SetXattr::new(record.root, XATTR_FORMER_PERIOD, Some(value.into())))).await.map(drop)
+        ctx.propose_own(Command::SetXattr(SetXattr::new(record.root, XATTR_FORMER_PERIOD, Some(value.into())))).await.map(drop)
     }
 }

@@ -4,7 +4,7 @@
 
 use super::{LaneId, wake_worker};
 use crate::service::cold::Rows;
-use crate::service::core::Core;
+use crate::service::handles::Context;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_core::events::{self, Log};
 use holdfast_meta_core::{KvRead, StateError, read};
@@ -132,13 +132,13 @@ impl Lane {
     }
 
     /// Ends when no rule names the webhook, or when the state has failed.
-    pub async fn run(self: Arc<Self>, core: Arc<Core>) {
-        while let Ok(Some(settings)) = core.view_applied(|kv| self.settings(kv).map(Ok)) {
-            if self.deliver(&core, &settings).await.is_err() {
+    pub async fn run(self: Arc<Self>, ctx: Context) {
+        while let Ok(Some(settings)) = ctx.view_applied(|kv| self.settings(kv).map(Ok)) {
+            if self.deliver(&ctx, &settings).await.is_err() {
                 break;
             }
         }
-        wake_worker(&core);
+        wake_worker(&ctx);
     }
 
     fn settings(&self, kv: &dyn KvRead) -> Result<Option<Settings>, StateError> {
@@ -150,37 +150,37 @@ impl Lane {
     }
 
     /// Returns when the settings have changed.
-    async fn deliver(&self, core: &Core, settings: &Settings) -> MetaResult<()> {
+    async fn deliver(&self, ctx: &Context, settings: &Settings) -> MetaResult<()> {
         let mut window = Window { waiting: VecDeque::new(), unread: settings.position.max(self.state.lock().next) };
         let mut posts = FuturesUnordered::new();
-        let watch = core.state.event_logs.watch(self.bucket);
+        let watch = ctx.state().event_logs.watch(self.bucket);
         loop {
             let changed = watch.notified();
-            let log = core.view_applied(|kv| Log::of(kv, self.bucket).map(Ok))?;
+            let log = ctx.view_applied(|kv| Log::of(kv, self.bucket).map(Ok))?;
             let Some(log) = log.filter(|log| log.revision == settings.revision) else { return Ok(()) };
             // A post in flight stays, so that no later one for its key overtakes it.
             window.waiting.retain(|waiting| waiting.is_posting || waiting.delivery.notification.number >= log.first);
             if window.wants_more(&log) {
-                self.read(core, settings, &log, &mut window).await?;
+                self.read(ctx, settings, &log, &mut window).await?;
             }
             while let Some(waiting) = window.next_to_post() {
                 waiting.is_posting = true;
                 posts.push(self.post(&settings.endpoint, waiting.delivery.clone(), waiting.attempts));
             }
-            self.publish(core, &window, &log);
+            self.publish(ctx, &window, &log);
             tokio::select! {
                 biased;
-                Some((delivery, outcome)) = posts.next() => self.settle(core, &mut window, &delivery, outcome),
+                Some((delivery, outcome)) = posts.next() => self.settle(ctx, &mut window, &delivery, outcome),
                 () = tokio::task::yield_now(), if window.wants_more(&log) => {}
                 () = async { changed.await; sleep(GATHER).await } => {}
             }
         }
     }
 
-    async fn read(&self, core: &Core, settings: &Settings, log: &Log, window: &mut Window) -> MetaResult<()> {
+    async fn read(&self, ctx: &Context, settings: &Settings, log: &Log, window: &mut Window) -> MetaResult<()> {
         let from = window.unread.max(log.first);
-        let read = || core.view_applied(|kv| Ok(Ok((events::stored_from(kv, self.bucket, from, WINDOW_EVENTS)?, self.bucket_name(kv)?))));
-        let (mut found, bucket_name) = core.when_cached(Rows::Events(self.bucket, from), read).await?;
+        let read = || ctx.view_applied(|kv| Ok(Ok((events::stored_from(kv, self.bucket, from, WINDOW_EVENTS)?, self.bucket_name(kv)?))));
+        let (mut found, bucket_name) = ctx.when_cached(Rows::Events(self.bucket, from), read).await?;
         // Newer events may fall under newer rules.
         found.retain(|stored| stored.number < log.next);
         window.unread = found.last().map_or(log.next, |last| last.number + 1);
@@ -229,10 +229,10 @@ impl Lane {
         (delivery, outcome)
     }
 
-    fn settle(&self, core: &Core, window: &mut Window, delivery: &Arc<Delivery>, outcome: Result<(), PostError>) {
+    fn settle(&self, ctx: &Context, window: &mut Window, delivery: &Arc<Delivery>, outcome: Result<(), PostError>) {
         let Some(index) = window.waiting.iter().position(|waiting| Arc::ptr_eq(&waiting.delivery, delivery)) else { return };
         let Err(error) = outcome else {
-            core.metrics.notifications_delivered.inc();
+            ctx.metrics().notifications_delivered.inc();
             self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
             window.waiting.remove(index);
             return;
@@ -262,12 +262,12 @@ impl Lane {
         }
     }
 
-    fn publish(&self, core: &Core, window: &Window, log: &Log) {
+    fn publish(&self, ctx: &Context, window: &Window, log: &Log) {
         let mut state = self.state.lock();
         let mut numbers = window.waiting.iter().map(|waiting| waiting.delivery.notification.number);
         let next = numbers.find(|number| *number >= log.first).unwrap_or(window.unread);
         if next != state.next || state.skipped > 0 {
-            wake_worker(core);
+            wake_worker(ctx);
         }
         state.next = next;
         state.failure = window.waiting.iter().find_map(|waiting| waiting.failure.clone());

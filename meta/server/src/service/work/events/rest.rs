@@ -1,9 +1,8 @@
 //! The pause between two rounds. It lasts until a log or a lane changes, or until something is due. Its cost is the same for any
 //! number of logs.
 
-use super::super::retention::now;
-use super::{ROUND_INTERVAL, feed, trimming};
-use crate::service::core::Core;
+use super::{ROUND_INTERVAL, listeners, trimming};
+use crate::service::handles::Context;
 use holdfast_meta_core::events::Log;
 use holdfast_objstore_proto::meta::{MetaResult, TimeNs};
 use std::ops::Range;
@@ -19,23 +18,23 @@ pub(super) struct Rest {
 
 impl Rest {
     /// Call it before the round, so that no change during the round is missed.
-    pub fn new(core: &Core) -> MetaResult<Rest> {
-        Ok(Rest { quiet: now(core)..TimeNs::MAX, bytes: 0, was_unconfirmed: core.is_unconfirmed()? })
+    pub fn new(ctx: &Context) -> MetaResult<Rest> {
+        Ok(Rest { quiet: ctx.wall_time()..TimeNs::MAX, bytes: 0, was_unconfirmed: ctx.is_unconfirmed()? })
     }
 
-    pub fn add(&mut self, core: &Core, log: &Log) {
+    pub fn add(&mut self, ctx: &Context, log: &Log) {
         self.bytes += log.bytes;
-        self.quiet.end = [trimming::due(log), feed::listeners_due(core, log)].into_iter().flatten().fold(self.quiet.end, TimeNs::min);
+        self.quiet.end = [trimming::due(log), listeners::due(ctx, log)].into_iter().flatten().fold(self.quiet.end, TimeNs::min);
     }
 
     /// No notification announces a jump of the clock, a shrinking device or a confirmation, so it looks at those once a second.
-    pub async fn wait(&self, core: &Core) {
+    pub async fn wait(&self, ctx: &Context) {
         sleep(ROUND_INTERVAL).await;
-        while self.quiet.contains(&now(core))
-            && trimming::excess(core, self.bytes) == 0
-            && core.is_unconfirmed() == Ok(self.was_unconfirmed)
+        while self.quiet.contains(&ctx.wall_time())
+            && trimming::excess(ctx, self.bytes) == 0
+            && ctx.is_unconfirmed() == Ok(self.was_unconfirmed)
         {
-            if timeout(ROUND_INTERVAL, core.state.event_logs.any_changed.notified()).await.is_ok() {
+            if timeout(ROUND_INTERVAL, ctx.state().event_logs.any_changed.notified()).await.is_ok() {
                 return;
             }
         }

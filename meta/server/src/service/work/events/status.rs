@@ -1,6 +1,5 @@
 //! The size of the event logs and the state of each webhook, for the operator.
 
-use super::super::retention::now;
 use crate::Service;
 use holdfast_meta_core::events::{self, Log};
 use holdfast_objstore_proto::events::Webhook;
@@ -30,10 +29,10 @@ pub struct WebhookStatus {
 impl Service {
     pub fn event_status(&self) -> MetaResult<EventStatus> {
         let (logs, webhooks) = self.read(|kv| Ok((events::logs(kv)?, events::webhooks(kv)?)))?;
-        let is_held = self.core.is_unconfirmed()?;
+        let is_held = self.ctx.is_unconfirmed()?;
         let mut status = EventStatus { log_bytes: logs.iter().map(|log| log.bytes).sum(), is_held, webhooks: Vec::new() };
         for webhook in webhooks {
-            let failure = self.core.work.events.health_failures.lock().get(&webhook.name).cloned();
+            let failure = self.work.events.health_failures.lock().get(&webhook.name).cloned();
             let failure = if is_held { Some("its messages wait for `holdfast meta confirm`".into()) } else { failure };
             status.webhooks.push(WebhookStatus { webhook, failure, ..WebhookStatus::default() });
         }
@@ -51,14 +50,14 @@ impl Service {
     /// The webhooks for health messages. There are none while restored metadata is unconfirmed.
     pub fn health_webhooks(&self) -> MetaResult<Vec<Webhook>> {
         let mut webhooks = self.read(events::webhooks)?;
-        let is_confirmed = !self.core.is_unconfirmed()?;
+        let is_confirmed = !self.ctx.is_unconfirmed()?;
         webhooks.retain(|webhook| is_confirmed && webhook.wants_health);
         Ok(webhooks)
     }
 
     /// Replaces the reasons, by webhook, why health messages are failing.
     pub fn set_health_failures(&self, failures: BTreeMap<String, String>) {
-        *self.core.work.events.health_failures.lock() = failures;
+        *self.work.events.health_failures.lock() = failures;
     }
 
     /// A promotion skips numbers. Of the events before it, at most one page is counted.
@@ -73,11 +72,11 @@ impl Service {
 
     fn add_backlog(&self, status: &mut WebhookStatus, log: &Log, position: u64) -> MetaResult<()> {
         let id = (log.bucket, status.webhook.name.clone());
-        let lane = self.core.work.events.lanes.lock().get(&id).map(|(lane, _)| lane.state.lock().clone()).unwrap_or_default();
+        let lane = self.work.events.lanes.lock().get(&id).map(|(lane, _)| lane.state.lock().clone()).unwrap_or_default();
         status.failure = status.failure.take().or(lane.failure);
         if let Some(oldest) = self.read(|kv| events::stored_from(kv, log.bucket, position.max(lane.next).max(log.first), 1))?.first() {
             status.backlog += self.events_from(log, oldest.number)?;
-            status.lag = status.lag.max(Duration::from_nanos(now(&self.core).saturating_sub(oldest.event.time).max(0).unsigned_abs()));
+            status.lag = status.lag.max(Duration::from_nanos(self.ctx.wall_time().saturating_sub(oldest.event.time).max(0).unsigned_abs()));
         }
         Ok(())
     }

@@ -1,9 +1,10 @@
 //! Decides which events to remove: those past their retention, those that nobody can read, and the oldest of the largest log.
 
-use super::super::retention::now;
+use super::super::runner::Task;
+use super::former::former_period;
 use super::{ROUND_INTERVAL, step};
 use crate::service::cold::Rows;
-use crate::service::core::Core;
+use crate::service::handles::Context;
 use holdfast_meta_core::events::{self, Log, Stored};
 use holdfast_objstore_proto::events::EventChange;
 use holdfast_objstore_proto::meta::{DAY_NS, MetaResult, TimeNs};
@@ -19,19 +20,20 @@ const FREE_SPACE_DIVISOR: u64 = 8;
 const EXPIRY_SLACK_NS: u64 = 60_000_000_000;
 
 /// Keeps `logs` up to date. Only trimming for space may take much longer than a round.
-pub(super) async fn trim(core: &Core, logs: &mut [Log]) -> MetaResult<()> {
+pub(super) async fn trim(task: &Task, logs: &mut [Log]) -> MetaResult<()> {
+    let ctx = &task.ctx;
     let deadline = Instant::now() + ROUND_INTERVAL;
     for log in logs.iter_mut() {
-        while Instant::now() < deadline && trim_obsolete(core, log).await? {}
+        while Instant::now() < deadline && trim_obsolete(task, log).await? {}
     }
     if Instant::now() >= deadline {
-        super::wake_worker(core);
+        super::wake_worker(ctx);
     }
-    let mut excess = excess(core, logs.iter().map(|log| log.bytes).sum());
+    let mut excess = excess(ctx, logs.iter().map(|log| log.bytes).sum());
     while excess > 0
         && let Some(largest) = logs.iter_mut().max_by_key(|log| log.bytes)
     {
-        match trim_page(core, largest, |_| true).await? {
+        match trim_page(task, largest, |_| true).await? {
             0 => break,
             freed => excess = excess.saturating_sub(freed),
         }
@@ -40,8 +42,8 @@ pub(super) async fn trim(core: &Core, logs: &mut [Log]) -> MetaResult<()> {
 }
 
 /// The bytes by which all logs together are too large.
-pub(super) fn excess(core: &Core, total: u64) -> u64 {
-    if total > BYTES_MIN { total.saturating_sub(budget(core)) } else { 0 }
+pub(super) fn excess(ctx: &Context, total: u64) -> u64 {
+    if total > BYTES_MIN { total.saturating_sub(budget(ctx)) } else { 0 }
 }
 
 /// When the oldest event is trimmed for its age.
@@ -53,41 +55,39 @@ fn with_slack(keep_ns: u64) -> u64 {
     keep_ns + EXPIRY_SLACK_NS.min(keep_ns / 8)
 }
 
-fn budget(core: &Core) -> u64 {
-    if core.tight() {
-        return BYTES_MIN;
-    }
-    let free = core.kept.as_ref().and_then(|kept| kept.ballast().room().ok());
-    free.map_or(BYTES_MAX, |free| (free / FREE_SPACE_DIVISOR).clamp(BYTES_MIN, BYTES_MAX))
+fn budget(ctx: &Context) -> u64 {
+    ctx.free_bytes().map_or(BYTES_MAX, |free| (free / FREE_SPACE_DIVISOR).clamp(BYTES_MIN, BYTES_MAX))
 }
 
 /// Returns whether it removed anything.
-async fn trim_obsolete(core: &Core, log: &mut Log) -> MetaResult<bool> {
+async fn trim_obsolete(task: &Task, log: &mut Log) -> MetaResult<bool> {
+    let ctx = &task.ctx;
     let Some(oldest) = log.oldest else { return Ok(false) };
     // No cursor reaches back past an interruption, but a webhook may still need those events.
     let mut needed_from = log.first;
     if log.first.saturating_add(1) < log.unbroken_from {
-        needed_from = core.view_applied(|kv| events::positions(kv, log.bucket).map(Ok))?.into_values().fold(log.unbroken_from, u64::min);
+        needed_from = ctx.view_applied(|kv| events::positions(kv, log.bucket).map(Ok))?.into_values().fold(log.unbroken_from, u64::min);
     }
     // The distance counts in both directions. Otherwise one event from a clock that was far ahead would keep all later ones.
-    let time = now(core);
+    let time = ctx.wall_time();
     let keep_ns = log.keep_ns.unwrap_or(DAY_NS).unsigned_abs();
     if needed_from <= log.first && time.abs_diff(oldest) <= with_slack(keep_ns) {
         return Ok(false);
     }
-    let former = core.former_period(log)?;
+    let former = former_period(ctx, log)?;
     let period_ns = |number| if former.numbers.contains(&number) { former.keep_ns.max(keep_ns) } else { keep_ns };
-    Ok(trim_page(core, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > period_ns(stored.number)).await? > 0)
+    Ok(trim_page(task, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > period_ns(stored.number)).await? > 0)
 }
 
 /// Removes the oldest events while they are obsolete, and returns their bytes. The read also spares the command a wait for the device.
-async fn trim_page(core: &Core, log: &mut Log, is_obsolete: impl Fn(&Stored) -> bool) -> MetaResult<u64> {
+async fn trim_page(task: &Task, log: &mut Log, is_obsolete: impl Fn(&Stored) -> bool) -> MetaResult<u64> {
+    let ctx = &task.ctx;
     let Log { bucket, first, .. } = *log;
-    let read = || core.view_applied(|kv| events::stored_from(kv, bucket, first, usize::MAX).map(Ok));
-    let page = core.when_cached(Rows::Events(bucket, first), read).await?;
+    let read = || ctx.view_applied(|kv| events::stored_from(kv, bucket, first, usize::MAX).map(Ok));
+    let page = ctx.when_cached(Rows::Events(bucket, first), read).await?;
     let obsolete = Vec::from_iter(page.into_iter().take_while(is_obsolete));
     let Some(last) = obsolete.last() else { return Ok(0) };
-    step(core, EventChange::Trim { bucket, below: last.number + 1 }).await?;
-    *log = core.view_applied(|kv| Log::of(kv, bucket).map(Ok))?.unwrap_or_default();
+    step(task, EventChange::Trim { bucket, below: last.number + 1 }).await?;
+    *log = ctx.view_applied(|kv| Log::of(kv, bucket).map(Ok))?.unwrap_or_default();
     Ok(obsolete.iter().map(|stored| stored.bytes).sum())
 }

@@ -4,7 +4,9 @@
 //! has a higher threshold than the one before. Clients need this space, so it is neither paced nor paused.
 
 use super::super::packs::Packer;
-use super::super::rewriter::{Fault, Purpose};
+use super::super::rewriter::Purpose;
+use super::super::runner::Fault;
+use crate::service::effects::Effect;
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -32,7 +34,7 @@ impl Thin {
 
 impl Packer {
     fn dead_bytes_in_packs(&self) -> u64 {
-        self.core.view(|kv| read::stats(kv)).map_or(0, |stats| stats.pack_bytes.saturating_sub(stats.packed_bytes))
+        self.ctx.view(|kv| read::stats(kv)).map_or(0, |stats| stats.pack_bytes.saturating_sub(stats.packed_bytes))
     }
 
     pub(super) fn has_thin_packs(&self) -> bool {
@@ -40,32 +42,32 @@ impl Packer {
         dead > left + left / 8 + u64::from(STRIPE_BYTES_MAX)
             && dead > self.store.room().free / FREE_PARTS
             && self.store.stripe_sizes(None).is_some()
-            && !self.core.is_unconfirmed().unwrap_or(true)
+            && !self.ctx.is_unconfirmed().unwrap_or(true)
     }
 
     /// Rewrites packs for about as long as staged data may wait. Returns whether more is to be done.
     pub(in super::super) async fn rewrite_thin_packs(&mut self) -> Result<bool, Fault> {
         let is_due = self.has_thin_packs();
-        self.core.work.repacking.0.lock().is_thinning = is_due;
+        self.space.repacking.0.lock().is_thinning = is_due;
         let has_more = self.sweep_thin_packs().await;
-        self.core.work.repacking.0.lock().is_thinning = matches!(has_more, Ok(true));
+        self.space.repacking.0.lock().is_thinning = matches!(has_more, Ok(true));
         has_more
     }
 
     async fn sweep_thin_packs(&mut self) -> Result<bool, Fault> {
-        let until = Instant::now() + self.core.config.pack_delay;
+        let until = Instant::now() + self.ctx.config().pack_delay;
         while self.has_thin_packs() {
             if Instant::now() >= until {
-                self.core.work.worn.notify();
+                self.ctx.publish(Effect::RepackingWanted);
                 return Ok(true);
             }
             let (Thin { sweep, after, .. }, bounds) = (&self.repacker.thin, super::window(self.store.stripe_sizes(None), WINDOW_STRIPES));
-            let (found, next) = self.core.view(|kv| read::gather_thin(kv, *after, THRESHOLDS[*sweep], bounds))?;
+            let (found, next) = self.ctx.view(|kv| read::gather_thin(kv, *after, THRESHOLDS[*sweep], bounds))?;
             if let Some(found) = found
-                && !self.core.is_system(found.bucket)?
+                && !self.ctx.is_system(found.bucket)?
             {
                 self.rewrite_packs(&found, Purpose::Reclaim).await?;
-                self.core.work.hurry();
+                self.ctx.publish(Effect::SpaceWanted);
             }
             self.repacker.thin.after = next;
             self.repacker.thin.sweep += usize::from(next.is_none());

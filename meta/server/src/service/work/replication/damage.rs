@@ -2,18 +2,15 @@
 //!
 //! The verdict follows from the points alone, so a new leader can repeat it. No point expires between the end of a round and its verdict.
 
-use super::super::super::core::Core;
-use super::super::retention::now;
 use super::data::{self, Ranges};
-use super::stopped;
 use super::turn::Turn;
+use super::{Site, stopped};
 use bytes::Bytes;
 use holdfast_meta_core::replication::{self, Comparison, HELD_MAX, LockChange, Loss, Measurement, Point, Replica, UnsharedChunk};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, DAY_NS, MetaResult, TimeNs};
 use holdfast_objstore_proto::replication::{PointId, ReplicationChange};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 /// The losses of this many rounds add up, as far as they have ended within `RECENT_NS`.
 const RECENT_ROUNDS: usize = 50;
@@ -49,20 +46,20 @@ fn with_holes(read: &Ranges, data: &[Bytes]) -> Vec<u8> {
 impl Turn {
     /// Judges the round that has just ended. It may be repeated.
     pub async fn hold_before_damage(&self, replica: &Replica) -> MetaResult<()> {
-        let points = self.core.view_applied(|kv| replication::newest_points(kv, self.bucket, RECENT_ROUNDS + 1).map(Ok))?;
-        let held = self.core.view_applied(|kv| replication::held_points(kv, replica).map(Ok))?;
+        let points = self.site.ctx.view_applied(|kv| replication::newest_points(kv, self.bucket, RECENT_ROUNDS + 1).map(Ok))?;
+        let held = self.site.ctx.view_applied(|kv| replication::held_points(kv, replica).map(Ok))?;
         let [newest, previous, ..] = &points[..] else { return Ok(()) };
         if held.contains(&previous.snapshot.number) {
             return Ok(());
         }
-        if self.lock_change(previous, newest, now(&self.core)).await? == LockChange::Vanished {
+        if self.lock_change(previous, newest, self.site.ctx.wall_time()).await? == LockChange::Vanished {
             if held.len() >= LOCKED_HELD_MAX {
                 return stopped("the source has removed a locked version, and too many points are held; run `holdfast replica release`");
             }
             return self.hold(previous.snapshot.number).await;
         }
         // An older point that is not superseded stays anyway.
-        let since = now(&self.core).saturating_sub(RECENT_NS);
+        let since = self.site.ctx.wall_time().saturating_sub(RECENT_NS);
         let count = points[1..].iter().take_while(|point| point.superseded.is_some_and(|time| time >= since)).count();
         if held.len() < HELD_MAX
             && let Some(intact) = self.point_before_damage(&points[..=count], &held, replica).await?
@@ -104,7 +101,7 @@ impl Turn {
 
     /// The loss of each round, newest first.
     async fn steps(&self, points: &[Point], replica: &Replica) -> MetaResult<Vec<Loss>> {
-        let slot = self.core.work.replication.slot(self.bucket);
+        let slot = self.site.slot(self.bucket);
         let oldest = points.last().map_or(0, |point| point.snapshot.number);
         slot.measured.lock().losses.retain(|(from, _), _| *from >= oldest);
         slot.measured.lock().holes.retain(|number, _| *number >= oldest);
@@ -132,10 +129,10 @@ impl Turn {
 
     fn is_half(&self, loss: Loss, point: &Point) -> MetaResult<bool> {
         let Some(contents) = point.contents else { return Ok(false) };
-        let slot = self.core.work.replication.slot(self.bucket);
+        let slot = self.site.slot(self.bucket);
         let mut holes = slot.measured.lock().holes.get(&point.snapshot.number).copied();
         if holes.is_none() && loss.depends_on_holes() {
-            let sampled = self.core.view_applied(|kv| replication::sampled_holes(kv, &point.snapshot))?;
+            let sampled = self.site.ctx.view_applied(|kv| replication::sampled_holes(kv, &point.snapshot))?;
             slot.measured.lock().holes.insert(point.snapshot.number, sampled);
             holes = Some(sampled);
         }
@@ -146,7 +143,7 @@ impl Turn {
         let comparison = from_to(point, later);
         let mut measurement = Measurement::default();
         while !measurement.is_complete {
-            measurement = self.core.view_applied(|kv| comparison.measure(kv, measurement))?;
+            measurement = self.site.ctx.view_applied(|kv| comparison.measure(kv, measurement))?;
             tokio::task::yield_now().await;
         }
         Ok(measurement.loss)
@@ -156,10 +153,10 @@ impl Turn {
     pub async fn lock_change(&self, from: &Point, to: &Point, time: TimeNs) -> MetaResult<LockChange> {
         let comparison = from_to(from, to);
         let mut worst = LockChange::None;
-        let mut next = self.core.view_applied(|kv| comparison.may_have_locks(kv).map(Ok))?.then(Bytes::new);
+        let mut next = self.site.ctx.view_applied(|kv| comparison.may_have_locks(kv).map(Ok))?.then(Bytes::new);
         while let Some(cursor) = next {
-            let page = self.core.view_applied(|kv| comparison.page(kv, &cursor))?;
-            let changes = self.core.view_applied(|kv| comparison.lock_changes(kv, &page.records, time))?;
+            let page = self.site.ctx.view_applied(|kv| comparison.page(kv, &cursor))?;
+            let changes = self.site.ctx.view_applied(|kv| comparison.lock_changes(kv, &page.records, time))?;
             worst = worst.max(changes.worst);
             for inodes in changes.moved {
                 if !self.have_same_bytes(from, to, inodes).await? {
@@ -176,13 +173,13 @@ impl Turn {
     async fn have_same_bytes(&self, from: &Point, to: &Point, inodes: [InodeId; 2]) -> MetaResult<bool> {
         let comparison = from_to(from, to);
         let mut next = 0;
-        while let Some(unshared) = self.core.view_applied(|kv| comparison.next_unshared_chunk(kv, inodes, next))? {
+        while let Some(unshared) = self.site.ctx.view_applied(|kv| comparison.next_unshared_chunk(kv, inodes, next))? {
             let UnsharedChunk { chunk, ranges: [before, after] } = unshared;
             let reads = [
                 Ranges { ino: from.snapshot.tag().inode(inodes[0]), chunk, ranges: before },
                 Ranges { ino: to.snapshot.tag().inode(inodes[1]), chunk, ranges: after },
             ];
-            let results = data::read(&self.core, &reads).await?;
+            let results = data::read(&self.site, &reads).await?;
             let [Ok(before), Ok(after)] = &results[..] else { return Ok(false) };
             if with_holes(&reads[0], before) != with_holes(&reads[1], after) {
                 return Ok(false);
@@ -201,16 +198,16 @@ impl Turn {
 
     /// Each hold also pins the point that was the newest. This moves that pin to the present one.
     pub async fn renew_holds(&self) -> MetaResult<()> {
-        for number in self.core.view_applied(|kv| replication::leader_holds(kv, self.bucket).map(Ok))? {
+        for number in self.site.ctx.view_applied(|kv| replication::leader_holds(kv, self.bucket).map(Ok))? {
             self.hold(number).await?;
         }
         Ok(())
     }
 }
 
-impl Core {
-    pub(super) async fn release_holds(self: &Arc<Self>, bucket: BucketId) -> MetaResult<()> {
-        for number in self.view_applied(|kv| replication::leader_holds(kv, bucket).map(Ok))? {
+impl Site {
+    pub(super) async fn release_holds(&self, bucket: BucketId) -> MetaResult<()> {
+        for number in self.ctx.view_applied(|kv| replication::leader_holds(kv, bucket).map(Ok))? {
             self.change_replication(bucket, ReplicationChange::Unpin { token: replication::hold_token(number), keep: None }).await?;
         }
         Ok(())

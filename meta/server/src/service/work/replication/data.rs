@@ -1,7 +1,6 @@
 //! Reads byte ranges of files in snapshots.
 
-use super::super::super::core::Core;
-use super::stopped;
+use super::{Site, stopped};
 use bytes::Bytes;
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::InodeId;
@@ -24,11 +23,11 @@ pub(super) struct Ranges {
 }
 
 impl Ranges {
-    fn locate(&self, core: &Core) -> MetaResult<Vec<MappedExtent>> {
+    fn locate(&self, site: &Site) -> MetaResult<Vec<MappedExtent>> {
         if self.ranges.is_empty() {
             return Ok(Vec::new());
         }
-        let map = core.view(|kv| read::extents(kv, self.ino, self.chunk..self.chunk.saturating_add(1), &|id| kv.staged(id)))?;
+        let map = site.ctx.view(|kv| read::extents(kv, self.ino, self.chunk..self.chunk.saturating_add(1), &|id| kv.staged(id)))?;
         let (base, mut parts) = (u64::from(self.chunk) * CHUNK_BYTES, Vec::new());
         let end_of = |extent: &MappedExtent| extent.offset + u64::from(extent.len);
         for range in &self.ranges {
@@ -44,19 +43,19 @@ impl Ranges {
 }
 
 /// The data of each entry, without its holes.
-pub(super) async fn read(core: &Core, wanted: &[Ranges]) -> MetaResult<Vec<MetaResult<Vec<Bytes>>>> {
+pub(super) async fn read(site: &Site, wanted: &[Ranges]) -> MetaResult<Vec<MetaResult<Vec<Bytes>>>> {
     for _ in 1..ATTEMPTS {
-        let results = read_once(core, wanted).await?;
+        let results = read_once(site, wanted).await?;
         if results.iter().all(Result::is_ok) {
             return Ok(results);
         }
     }
-    read_once(core, wanted).await
+    read_once(site, wanted).await
 }
 
-async fn read_once(core: &Core, wanted: &[Ranges]) -> MetaResult<Vec<MetaResult<Vec<Bytes>>>> {
-    let store = core.work.replication.store()?;
-    let maps = wanted.iter().map(|ranges| ranges.locate(core)).collect::<MetaResult<Vec<_>>>()?;
+async fn read_once(site: &Site, wanted: &[Ranges]) -> MetaResult<Vec<MetaResult<Vec<Bytes>>>> {
+    let store = site.store()?;
+    let maps = wanted.iter().map(|ranges| ranges.locate(site)).collect::<MetaResult<Vec<_>>>()?;
     let stored = maps.iter().flatten().filter(|part| !part.stripe.is_bare());
     let slices = Vec::from_iter(stored.map(|part| (&part.stripe, part.stripe_offset..part.stripe_offset + part.len)));
     let mut results = gather(&slices, READS_MAX, |stripe, range| store.read(stripe, range)).await.into_iter();

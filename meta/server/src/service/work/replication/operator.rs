@@ -1,14 +1,13 @@
 //! The operator's commands for replicas.
 
-use super::super::super::core::Core;
-use super::super::retention::now;
 use super::turn::Turn;
 use super::wire::{Reply, Request, ask, malformed};
-use super::{Slot, Source, stopped};
+use super::{Site, Slot, Source, stopped};
 use crate::Service;
+use crate::service::effects::Effect;
 use bytes::Bytes;
 use holdfast_meta_core::replication::{self, Goal, LockChange, Pins, Point, Replica, Role, Round};
-use holdfast_meta_core::{KvRead, StateError, read};
+use holdfast_meta_core::{KvRead, StateError, read, snapshot};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name, Shape, TimeNs, XATTR_BUCKET_POLICY, Xattrs};
@@ -48,7 +47,7 @@ pub struct Promotion {
 type Rewrite<'a> = &'a (dyn Fn(&[u8], &[u8]) -> Result<Bytes, String> + Sync);
 
 /// Keeps the worker away from a replica.
-struct Waiting<'a>(&'a Core, Arc<Slot>);
+struct Waiting<'a>(&'a Site, Arc<Slot>);
 
 impl Drop for Waiting<'_> {
     fn drop(&mut self) {
@@ -56,20 +55,22 @@ impl Drop for Waiting<'_> {
         (state.failure, state.pause) = (None, Duration::ZERO);
         drop(state);
         self.1.waiting.tell(|waiting| *waiting -= 1);
-        self.0.work.replication.changed.notify();
+        self.0.ctx.publish(Effect::ReplicaChanged);
     }
 }
 
-impl Core {
+impl Site {
     pub(super) async fn connect_source(&self, config: &ReplicaConfig) -> MetaResult<Arc<dyn Source>> {
-        self.work.replication.sources()?.connect(config).await.or_else(|why| stopped(format!("cannot reach the source: {why}")))
+        self.sources()?.connect(config).await.or_else(|why| stopped(format!("cannot reach the source: {why}")))
     }
 
     /// Writes a recovery root, and returns what the operator must know about it. `None` without an S3 store.
     async fn store_promotion(&self) -> Option<String> {
-        self.config.recovery_store.as_ref()?;
+        self.ctx.config().recovery_store.as_ref()?;
         // The promotion may have interrupted the first round before its root.
-        let storing = async { if self.is_unconfirmed()? { self.renew_recovery_root().await } else { self.publish_recovery_root().await } };
+        let storing = async {
+            if self.ctx.is_unconfirmed()? { self.roots.renew_recovery_root().await } else { self.roots.publish_recovery_root().await }
+        };
         let why = match tokio::time::timeout(ROOT_TIMEOUT, storing).await {
             Ok(Ok(())) => return Some("the metadata is copied to the store every minute; `up --recover` loses later changes".into()),
             Ok(Err(error)) => error.to_string(),
@@ -80,7 +81,7 @@ impl Core {
 
     /// Ends the replica's turn first. The next one starts at once, so any failure in the status is newer than `work`.
     async fn between_turns<T>(&self, bucket: BucketId, work: impl Future<Output = T>) -> T {
-        let waiting = Waiting(self, self.work.replication.slot(bucket));
+        let waiting = Waiting(self, self.slot(bucket));
         waiting.1.waiting.tell(|waiting| *waiting += 1);
         let _exclusive = waiting.1.lock.lock().await;
         work.await
@@ -88,12 +89,12 @@ impl Core {
 
     /// `BucketInUse` if the bucket is mounted, because that mount would show the working tree.
     async fn make_replica(self: Arc<Self>, bucket: Bucket, change: ReplicationChange) -> MetaResult<()> {
-        let _frozen = self.freeze(bucket.id).await?;
-        let _unmounted = self.claim_root(bucket.root)?;
+        let _frozen = self.clients.freeze(bucket.id).await?;
+        let _unmounted = self.clients.claim_root(bucket.root)?;
         self.between_turns(bucket.id, self.change_replication(bucket.id, change)).await?;
-        // That worker reports the passing of time, by which points expire.
-        self.work.lifecycle.changed.notify();
-        self.work.counting.notify();
+        // Points expire against the trusted time.
+        self.ctx.publish(Effect::ExpiriesChanged);
+        self.ctx.publish(Effect::AccountsChanged);
         Ok(())
     }
 }
@@ -102,47 +103,47 @@ impl Service {
     /// Checks the configuration, and that the source accepts its token.
     pub async fn source_shape(&self, config: &ReplicaConfig) -> MetaResult<Shape> {
         replication::check_config(config)?;
-        let answer = ask(&*self.core.connect_source(config).await?, &Request::Describe).await?;
+        let answer = ask(&*self.work.site.connect_source(config).await?, &Request::Describe).await?;
         if let Reply::Described(shape) = answer.reply { Ok(shape) } else { malformed() }
     }
 
     /// Makes an empty bucket a replica. `attributes` replace its S3 settings.
     pub async fn attach_replica(&self, bucket: &Name, config: ReplicaConfig, attributes: Xattrs) -> MetaResult<()> {
-        let change = ReplicationChange::Attach { config, point: self.core.work.replication.sources()?.new_point(), attributes };
-        Detach::begin(&self.core.runtime, self.core.clone().make_replica(self.core.bucket(bucket)?, change)).await
+        let change = ReplicationChange::Attach { config, point: self.work.site.sources()?.new_point(), attributes };
+        Detach::begin(self.ctx.runtime(), self.work.site.clone().make_replica(self.bucket(bucket)?, change)).await
     }
 
     /// Stops writes, and returns the name of the snapshot that keeps the present state.
     pub async fn demote(&self, bucket: &Name, config: ReplicaConfig) -> MetaResult<Name> {
-        let (bucket, point) = (self.core.bucket(bucket)?, self.core.work.replication.sources()?.new_point());
+        let (bucket, point) = (self.bucket(bucket)?, self.work.site.sources()?.new_point());
         let (id, change) = (bucket.id, ReplicationChange::Demote { config, point, settings: self.portable_settings(&bucket)? });
-        Detach::begin(&self.core.runtime, self.core.clone().make_replica(bucket, change)).await?;
+        Detach::begin(self.ctx.runtime(), self.work.site.clone().make_replica(bucket, change)).await?;
         Ok(self.read(|kv| replication::find_point(kv, id, 0, &[point]))?.ok_or(MetaError::NotFound)?.snapshot.name)
     }
 
     /// Commits what `change` makes of the replica's row.
     pub async fn change_replica(&self, bucket: &Name, change: impl FnOnce(Replica) -> ReplicationChange) -> MetaResult<ReplicaStatus> {
-        let id = self.core.bucket(bucket)?.id;
+        let id = self.bucket(bucket)?.id;
         let changed = async {
             let change = change(self.replica_status(bucket)?.replica);
             if change == ReplicationChange::ReleaseHeld {
-                self.core.release_holds(id).await?;
+                self.work.site.release_holds(id).await?;
             }
-            self.core.change_replication(id, change).await?;
+            self.work.site.change_replication(id, change).await?;
             Ok(ReplicaStatus { failure: None, ..self.replica_status(bucket)? })
         };
-        self.core.between_turns(id, changed).await
+        self.work.site.between_turns(id, changed).await
     }
 
     /// Returns the working tree to a complete point, and allows writes. It needs no source. After an error the bucket is still a replica,
     /// unless the error says otherwise.
     /// The source's settings take effect only with `settings`.
     pub async fn promote(&self, name: &Name, at: Option<&Name>, settings: Option<Rewrite<'_>>) -> MetaResult<Promotion> {
-        let turn = Turn::new(self.core.clone(), self.core.bucket(name)?.id, 1);
-        let promoted = self.core.between_turns(turn.bucket, promote(&turn, at, settings)).await;
+        let turn = Turn::new(self.work.site.clone(), self.bucket(name)?.id, 1);
+        let promoted = self.work.site.between_turns(turn.bucket, promote(&turn, at, settings)).await;
         turn.close().await;
         let Promoted { mut promotion, settings, needs_restore } = promoted?;
-        self.core.work.lifecycle.changed.notify();
+        self.ctx.publish(Effect::ExpiriesChanged);
         let restored = if needs_restore { self.restore_promoted(name, &mut promotion).await } else { Ok(()) };
         for (path, limits) in settings.unwrap_or_default().quotas {
             let why = match self.set_quota(name, path.clone(), limits.bytes.or(Some(0)), limits.files.or(Some(0))).await {
@@ -152,7 +153,7 @@ impl Service {
             };
             promotion.warnings.push(format!("the quota of /{} was not set: {why}", String::from_utf8_lossy(&path)));
         }
-        promotion.warnings.extend(self.core.store_promotion().await);
+        promotion.warnings.extend(self.work.site.store_promotion().await);
         restored.map(|()| promotion)
     }
 
@@ -173,7 +174,7 @@ impl Service {
     }
 
     pub fn replica_status(&self, bucket: &Name) -> MetaResult<ReplicaStatus> {
-        let id = self.core.bucket(bucket)?.id;
+        let id = self.bucket(bucket)?.id;
         let status = self.read(|kv| replication::replica(kv, id)?.map(|replica| self.describe_replica(kv, replica)).transpose())?;
         status.map_or_else(|| stopped("the bucket is not a replica"), Ok)
     }
@@ -204,9 +205,9 @@ impl Service {
             held.extend(replication::point(kv, id, number)?.map(|point| point.snapshot.name));
         }
         let bucket = read::bucket_by_id(kv, id)?.map(|bucket| bucket.name).unwrap_or_default();
-        let failure = self.core.work.replication.slots.lock().get(&id).and_then(|slot| slot.state.lock().failure.clone());
+        let failure = self.work.site.slots.lock().get(&id).and_then(|slot| slot.state.lock().failure.clone());
         let as_of = as_of(kv, &replica)?;
-        let compared_bytes = self.core.work.replication.slots.lock().get(&id).map_or(0, |slot| *slot.compared_bytes.lock());
+        let compared_bytes = self.work.site.slots.lock().get(&id).map_or(0, |slot| *slot.compared_bytes.lock());
         let point_bytes = replication::point(kv, id, replica.base)?.and_then(|point| point.contents).map(|contents| contents.bytes);
         Ok(ReplicaStatus { bucket, replica, round: replication::round(kv, id)?, held, as_of, failure, compared_bytes, point_bytes })
     }
@@ -226,18 +227,21 @@ struct Promoted {
 }
 
 async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -> MetaResult<Promoted> {
-    let core = &turn.core;
+    let site = &turn.site;
     // The interrupted turn may have left a command in the log. This one comes after it.
-    turn.change(ReplicationChange::Configure(core.replica(turn.bucket)?.config)).await?;
-    let (replica, shown) = (core.replica(turn.bucket)?, turn.shown()?);
+    turn.change(ReplicationChange::Configure(site.replica(turn.bucket)?.config)).await?;
+    let (replica, shown) = (site.replica(turn.bucket)?, turn.shown()?);
     let point = match at {
-        Some(name) => turn.point(core.snapshot_named(turn.bucket, name)?.number).or_else(|_| stopped("that snapshot is not a point"))?,
+        Some(name) => {
+            let snapshot = site.ctx.view(|kv| Ok(snapshot::by_name(kv, turn.bucket, name)?.ok_or(MetaError::NotFound)))?;
+            turn.point(snapshot.number).or_else(|_| stopped("that snapshot is not a point"))?
+        }
         None => shown.clone(),
     };
     if point.role == Role::Empty {
         return stopped("the replica has no complete point yet");
     }
-    let mut settings = rewrite.map(|_| core.view(|kv| replication::received_settings(kv, &point.snapshot))).transpose()?;
+    let mut settings = rewrite.map(|_| site.ctx.view(|kv| replication::received_settings(kv, &point.snapshot))).transpose()?;
     if let Some((settings, rewrite)) = settings.as_mut().zip(rewrite)
         && let Some(policy) = settings.attributes.0.get_mut(XATTR_BUCKET_POLICY)
     {
@@ -252,9 +256,9 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     let as_of = match &replica.unconfirmed {
         _ if point != shown => point.as_of,
         Some(summary) => summary.asked.at,
-        None => core.view_applied(|kv| as_of(kv, &replica).map(Ok))?,
+        None => site.ctx.view_applied(|kv| as_of(kv, &replica).map(Ok))?,
     };
-    let time = core.view_applied(|kv| read::for_expiry(kv, now(core)).map(Ok))?;
+    let time = site.ctx.view_applied(|kv| read::for_expiry(kv, site.ctx.wall_time()).map(Ok))?;
     let needs_restore = point != shown && turn.lock_change(&shown, &point, time).await? != LockChange::None;
     if needs_restore {
         // A restore does not bring back noncurrent versions.

@@ -1,11 +1,10 @@
 //! Pulls the pages of a round. The data of several pages is fetched and written at once, and the pages are committed in order.
 
-use super::super::super::core::Core;
-use super::super::PackWrite;
 use super::data::{self, Ranges};
 use super::turn::{TURN, Turn};
 use super::wire::{Answer, Points, Reply, Request, Wanted, ask, digest, malformed};
-use super::{Source, stopped};
+use super::{Site, Source, stopped};
+use crate::service::store::PackWrite;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
 use holdfast_meta_core::replication::{self, Comparison, Point, Replica, Role};
@@ -38,17 +37,17 @@ impl Turn {
             let mut paid_until = tokio::time::Instant::now();
             while let Some(mut fetching) = fetched.recv().await {
                 let page = fetching.join_next().await.and_then(Result::ok).ok_or(MetaError::NotLeader)??;
-                if !self.core.may_grow() {
+                if !self.site.ctx.may_grow() {
                     return Err(MetaError::NoSpace);
                 }
-                self.core.metrics.replica_received_bytes.inc_by(page.wire_bytes);
+                self.site.ctx.metrics().replica_received_bytes.inc_by(page.wire_bytes);
                 if limit > 0 {
                     paid_until =
                         (paid_until + Duration::from_secs_f64(page.wire_bytes as f64 / limit as f64)).max(tokio::time::Instant::now());
                     tokio::time::sleep_until(paid_until).await;
                 }
                 self.commit(page).await?;
-                self.core.work.replication.slot(self.bucket).state.lock().failure = None;
+                self.site.slot(self.bucket).state.lock().failure = None;
             }
             Ok(())
         };
@@ -59,8 +58,8 @@ impl Turn {
 
     async fn list(&self, round: u64, points: Points, cursor: Bytes, pages: mpsc::Sender<Fetching>) -> MetaResult<()> {
         let (source, shown, mut links, mut next) = (self.source().await?, self.shown()?, Links::default(), Some(cursor));
-        let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.core.runtime.clone());
-        let may_share = self.core.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::SharedVersions);
+        let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.site.ctx.runtime().clone());
+        let may_share = self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::SharedVersions);
         let mut versions = Versions::default();
         while let Some(cursor) = next {
             let is_first = cursor.is_empty();
@@ -76,7 +75,7 @@ impl Turn {
             let mut records = links.without_repeats(self, round, page.records)?;
             // Restored metadata can make a source forget its versioning. It then says nothing about the versions.
             let is_silent = !records.iter().any(|record| matches!(record, Record::OnlyListed { .. }));
-            if is_first && points.base.is_none() && is_silent && self.core.is_tree_with_versions(self.bucket)? {
+            if is_first && points.base.is_none() && is_silent && self.site.ctx.is_tree_with_versions(self.bucket)? {
                 records.push(Record::OnlyListed { from: KeyPosition { key: Bytes::new(), below: u64::MAX }, to: None });
             }
             let likes = if may_share { versions.likes(&records) } else { Vec::new() };
@@ -87,7 +86,7 @@ impl Turn {
                 fetching.spawn(std::future::ready(Ok(page)));
             } else {
                 let ids = self.stripe_ids(chunks + u64::from(chunks > 1)).await?;
-                let fetch = Fetch { core: self.core.clone(), source: source.clone(), shown: shown.clone(), points, ids, announced, likes };
+                let fetch = Fetch { site: self.site.clone(), source: source.clone(), shown: shown.clone(), points, ids, announced, likes };
                 fetching.spawn_on(exec::background(fetch.run(page)), &runtime);
             }
             place.send(fetching);
@@ -120,7 +119,7 @@ impl Links {
                 _ => None,
             };
             if let Some(state) = listed.filter(|state| state.has_links) {
-                let is_stored = turn.core.view_applied(|kv| replication::was_received_in(kv, turn.bucket, state.id, round).map(Ok))?;
+                let is_stored = turn.site.ctx.view_applied(|kv| replication::was_received_in(kv, turn.bucket, state.id, round).map(Ok))?;
                 self.repeated = (is_stored || self.recent.contains(&state.id)).then_some(state.id);
                 self.recent.push_front(state.id);
                 self.recent.truncate((PAGES_AHEAD + 2) * PAGE_RECORDS_MAX);
@@ -168,7 +167,7 @@ impl Versions {
 }
 
 struct Fetch {
-    core: Arc<Core>,
+    site: Arc<Site>,
     source: Arc<dyn Source>,
     shown: Point,
     points: Points,
@@ -205,8 +204,8 @@ impl Fetch {
         if data.is_empty() {
             return Ok(page);
         }
-        let (store, bucket, (id, session, epoch)) = (self.core.work.replication.store()?, self.shown.snapshot.bucket, self.ids);
-        let code = self.core.view_applied(|kv| Ok(read::bucket_by_id(kv, bucket)?.ok_or(MetaError::NoSuchBucket)))?.code;
+        let (store, bucket, (id, session, epoch)) = (self.site.store()?, self.shown.snapshot.bucket, self.ids);
+        let code = self.site.ctx.view_applied(|kv| Ok(read::bucket_by_id(kv, bucket)?.ok_or(MetaError::NoSuchBucket)))?.code;
         // Background writes may use the space that is kept from users, which a replica must leave to compaction.
         let room = store.room_for(code);
         if room.total > 0 && room.free < data.len() as u64 {
@@ -232,8 +231,8 @@ impl Fetch {
             if is_whole
                 && self.shown.role != Role::Empty
                 && bytes <= 2 * STRIPE_BYTES_MAX
-                && let Some(ino) = self.core.view(|kv| replication::similar_inode(kv, &whole.point, file, announced))?
-                && let Ok(own) = self.core.view(|kv| whole.chunk(kv, ino, chunk).map(Ok))?
+                && let Some(ino) = self.site.ctx.view(|kv| replication::similar_inode(kv, &whole.point, file, announced))?
+                && let Ok(own) = self.site.ctx.view(|kv| whole.chunk(kv, ino, chunk).map(Ok))?
             {
                 bytes += own.data_bytes_max();
                 read = Ranges { ino: tag.inode(ino), chunk, ranges: own.added };
@@ -241,7 +240,7 @@ impl Fetch {
             wanted.push(Wanted { ino: source, chunk, digest: None });
             reads.push(read);
         }
-        let (results, mut own) = (data::read(&self.core, &reads).await?, Vec::new());
+        let (results, mut own) = (data::read(&self.site, &reads).await?, Vec::new());
         for ((wanted, read), data) in wanted.iter_mut().zip(reads).zip(results) {
             wanted.digest = data.ok().filter(|data| !data.is_empty()).map(|data| digest(&read.ranges, &data));
             own.push(wanted.digest.map(|_| read.ino));

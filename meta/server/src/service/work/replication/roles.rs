@@ -3,10 +3,9 @@
 //! No clock orders the two sites. Of two that have both taken writes, the *later primary* is the one whose promotion has replaced the
 //! other's. If their numbers do not tell, it is the one that has received their newest common point, and was promoted after that.
 
-use super::super::super::core::Core;
 use super::source::BASES_MAX;
-use super::stopped;
 use super::wire::{SiteRole, Standing, inspect};
+use super::{Site, stopped};
 use crate::Service;
 use holdfast_meta_core::read;
 use holdfast_meta_core::replication::{self, Goal, Point, Promotions, Role};
@@ -19,7 +18,7 @@ use std::time::Duration;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const TOKEN_IN_USE: &str = "another replica uses this token; create one for this replica with `holdfast token create --replica`";
 
-impl Core {
+impl Site {
     /// Whether following a source from `common` would undo writes that this bucket took after its promotion.
     pub(super) fn is_later_primary(&self, common: &Point, source: &Promotions) -> MetaResult<bool> {
         // An unsent point with later writes stems from an earlier demotion.
@@ -29,16 +28,16 @@ impl Core {
     }
 
     pub(super) fn promotions(&self, bucket: BucketId) -> MetaResult<Promotions> {
-        self.view_applied(|kv| replication::promotions(kv, bucket).map(Ok))
+        self.ctx.view_applied(|kv| replication::promotions(kv, bucket).map(Ok))
     }
 
     fn has_writes_since(&self, point: &Point) -> MetaResult<bool> {
-        let shown = self.view_applied(|kv| replication::shown(kv, point.snapshot.bucket).map(Ok))?;
-        self.view_applied(|kv| replication::files_changed(kv, point, shown.as_ref()).map(Ok))
+        let shown = self.ctx.view_applied(|kv| replication::shown(kv, point.snapshot.bucket).map(Ok))?;
+        self.ctx.view_applied(|kv| replication::files_changed(kv, point, shown.as_ref()).map(Ok))
     }
 
     fn recent_points(&self, bucket: BucketId) -> MetaResult<Vec<Point>> {
-        self.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))
+        self.ctx.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))
     }
 
     /// `None` if the source's release cannot tell.
@@ -50,10 +49,10 @@ impl Core {
 impl Service {
     /// Refuses a promotion that would leave newer writes of a demoted source behind. Returns warnings.
     pub async fn check_promotion(&self, bucket: &Name) -> MetaResult<Vec<String>> {
-        let id = self.core.bucket(bucket)?.id;
-        let replica = self.core.replica(id)?;
-        let points = self.core.recent_points(id)?;
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.core.standing_of(&replica.config, &points)).await;
+        let id = self.bucket(bucket)?.id;
+        let replica = self.work.site.replica(id)?;
+        let points = self.work.site.recent_points(id)?;
+        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.work.site.standing_of(&replica.config, &points)).await;
         let refuse = || {
             stopped(
                 "the other site has newer writes that this bucket lacks; run `holdfast replica sync` first, or promote the other site. \
@@ -67,7 +66,7 @@ impl Service {
             return if replica.is_demoted && has_begun { refuse() } else { Ok(Vec::new()) };
         };
         let common = points.iter().find(|point| Some(point.id) == source.common);
-        let is_later = |common| self.core.is_later_primary(common, &source.promotions.0);
+        let is_later = |common| self.work.site.is_later_primary(common, &source.promotions.0);
         if !source.has_changed || (replica.is_demoted && common.map_or(Ok(false), is_later)?) {
             return Ok(Vec::new());
         }
@@ -82,25 +81,25 @@ impl Service {
 
     /// Refuses to follow a source that this bucket has replaced as the primary, and that lacks its writes.
     pub async fn check_demotion(&self, bucket: &Name, config: &ReplicaConfig) -> MetaResult<()> {
-        let id = self.core.bucket(bucket)?.id;
+        let id = self.bucket(bucket)?.id;
         if self.read(|kv| replication::shown(kv, id))?.is_some() {
             return Ok(());
         }
-        let points = self.core.recent_points(id)?;
-        let standing = self.core.standing_of(config, &points).await?;
+        let points = self.work.site.recent_points(id)?;
+        let standing = self.work.site.standing_of(config, &points).await?;
         let Some(source) = standing.filter(|source| source.role == SiteRole::Primary) else { return Ok(()) };
-        if self.core.promotions(id)?.is_later_than(&source.promotions.0) == Some(false) {
+        if self.work.site.promotions(id)?.is_later_than(&source.promotions.0) == Some(false) {
             return Ok(());
         }
         // The mounts commit what they have queued.
-        drop(self.core.freeze(id).await?);
+        drop(self.work.site.clients.freeze(id).await?);
         // A bucket that has undone its demotion was promoted at a point of its own, which the other site may never have received.
         let base = self.read(|kv| replication::replica(kv, id))?.map(|replica| replica.base);
         let promoted_at = points.iter().find(|point| Some(point.snapshot.number) == base);
         let is_later = |common: &Point| -> MetaResult<bool> {
             let since_common = promoted_at.filter(|point| point.snapshot.number >= common.snapshot.number);
-            Ok(self.core.is_later_primary(common, &source.promotions.0)?
-                || since_common.map_or(Ok(false), |point| self.core.has_writes_since(point))?)
+            Ok(self.work.site.is_later_primary(common, &source.promotions.0)?
+                || since_common.map_or(Ok(false), |point| self.work.site.has_writes_since(point))?)
         };
         match points.iter().find(|point| Some(point.id) == source.common) {
             Some(common) if is_later(common)? => stopped(
@@ -113,12 +112,12 @@ impl Service {
 
     /// Refuses the token of another replica, whose points this bucket's rounds would unpin. The bucket need not exist.
     pub async fn check_token(&self, bucket: &Name, config: &ReplicaConfig) -> MetaResult<()> {
-        let id = match self.core.bucket(bucket) {
+        let id = match self.bucket(bucket) {
             Err(MetaError::NoSuchBucket) => None,
             found => Some(found?.id),
         };
-        let points = id.map_or(Ok(Vec::new()), |id| self.core.recent_points(id))?;
-        let Some(source) = self.core.standing_of(config, &points).await? else { return Ok(()) };
+        let points = id.map_or(Ok(Vec::new()), |id| self.work.site.recent_points(id))?;
+        let Some(source) = self.work.site.standing_of(config, &points).await? else { return Ok(()) };
         let round = id.map_or(Ok(None), |id| self.read(|kv| replication::round(kv, id)))?;
         let is_own = |pinned: &PointId| {
             points.iter().any(|point| point.id == *pinned)
@@ -133,6 +132,6 @@ impl Service {
     fn may_become_replica(&self, bucket: Option<BucketId>) -> MetaResult<bool> {
         let Some(id) = bucket else { return Ok(true) };
         let root = self.read(|kv| read::bucket_by_id(kv, id))?.ok_or(MetaError::NoSuchBucket)?.root;
-        Ok(self.read(|kv| replication::replica(kv, id))?.is_none() && self.core.view(|kv| read::getattr(kv, root))?.size == 0)
+        Ok(self.read(|kv| replication::replica(kv, id))?.is_none() && self.ctx.view(|kv| read::getattr(kv, root))?.size == 0)
     }
 }

@@ -1,10 +1,8 @@
 //! Answers a target. Each call is bounded, and reads only the points that the caller's token has pinned.
 
-use super::super::super::core::Core;
-use super::super::retention::now;
 use super::data::{self, Ranges, WHOLE_CHUNK};
 use super::wire::{Begin, OfferNotes, Points, Reply, Request, SiteRole, Standing, Wanted, digest};
-use super::{stopped, unreadable, verify};
+use super::{Site, stopped, unreadable, verify};
 use crate::Service;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
@@ -35,10 +33,10 @@ struct Planned<'a> {
 impl Service {
     /// Answers one request of a target. The caller has checked that `token` may replicate the bucket.
     pub async fn serve_replica(&self, token: u64, bucket: &Bucket, request: &[u8]) -> MetaResult<Vec<u8>> {
-        let (core, mut data) = (&self.core, Vec::new());
+        let (site, mut data) = (&self.work.site, Vec::new());
         let reply = match Request::decode(request)? {
             Request::Describe => Reply::Described(bucket.shape),
-            Request::Begin(_) if !Request::takes_tree_versions(request) && core.is_tree_with_versions(bucket.id)? => {
+            Request::Begin(_) if !Request::takes_tree_versions(request) && site.ctx.is_tree_with_versions(bucket.id)? => {
                 return stopped(
                     "the bucket is a tree with versions; upgrade the replica's cluster, and run `holdfast admin upgrade` there",
                 );
@@ -46,29 +44,29 @@ impl Service {
             Request::Begin(begin) => {
                 // Read first, because a round that ends meanwhile makes the point younger.
                 let status = self.replica_status(&bucket.name).ok().filter(|status| !status.replica.is_promoted);
-                let age = status.map_or(0, |status| now(core).saturating_sub(status.as_of));
+                let age = status.map_or(0, |status| site.ctx.wall_time().saturating_sub(status.as_of));
                 data.push(OfferNotes { age, promotions: self.read(|kv| replication::promotions(kv, bucket.id))? }.encode());
                 self.offer(token, bucket, begin).await?
             }
             Request::Inspect(points) => Reply::Standing(self.standing(token, bucket.id, &points)?),
-            Request::Changes(points, cursor) => match pinned(core, bucket.id, token, points)? {
-                Some(comparison) => Reply::Changes(core.view(|kv| comparison.page(kv, &cursor))?),
+            Request::Changes(points, cursor) => match pinned(site, bucket.id, token, points)? {
+                Some(comparison) => Reply::Changes(site.ctx.view(|kv| comparison.page(kv, &cursor))?),
                 None => Reply::UnknownPoint,
             },
-            Request::Read(points, wanted, Appended(likes)) => match pinned(core, bucket.id, token, points)? {
-                Some(comparison) => match read(core, &comparison, &wanted, &likes, &mut data).await {
+            Request::Read(points, wanted, Appended(likes)) => match pinned(site, bucket.id, token, points)? {
+                Some(comparison) => match read(site, &comparison, &wanted, &likes, &mut data).await {
                     Err(MetaError::Stale) => return Ok(Reply::UnknownPoint.encode(&[])),
                     reply => reply?,
                 },
                 None => Reply::UnknownPoint,
             },
             Request::Release(point) => {
-                core.change_replication(bucket.id, ReplicationChange::Unpin { token, keep: Some(point) }).await?;
+                site.change_replication(bucket.id, ReplicationChange::Unpin { token, keep: Some(point) }).await?;
                 Reply::Released
             }
-            Request::Survey { point, after, is_deep } => match pinned(core, bucket.id, token, Points { base: None, point })? {
+            Request::Survey { point, after, is_deep } => match pinned(site, bucket.id, token, Points { base: None, point })? {
                 Some(Comparison { point, .. }) => {
-                    let items = verify::digests(core, &point, after.as_ref(), is_deep).await?.into_iter();
+                    let items = verify::digests(site, &point, after.as_ref(), is_deep).await?.into_iter();
                     let named = items.map(|(position, digest, _)| match digest {
                         Ok(digest) => Ok((position, digest)),
                         Err(cause) => Err(unreadable::describe(Some(&position), cause)),
@@ -82,7 +80,7 @@ impl Service {
     }
 
     async fn offer(&self, token: u64, bucket: &Bucket, begin: Begin) -> MetaResult<Reply> {
-        let (core, id) = (self.core.clone(), bucket.id);
+        let (site, id) = (self.work.site.clone(), bucket.id);
         if begin.needs_primary && self.read(|kv| replication::shown(kv, id))?.is_some() {
             return Ok(Reply::NotPrimary);
         }
@@ -95,10 +93,10 @@ impl Service {
         let pin = ReplicationChange::Pin { token, base: base.as_ref().map(|base| base.snapshot.number), point: begin.point, is_forced };
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let pinning = async move {
-            let _frozen = core.freeze(id).await?;
-            core.change_replication(id, pin).await
+            let _frozen = site.clients.freeze(id).await?;
+            site.change_replication(id, pin).await
         };
-        Detach::begin(&self.core.runtime, pinning).await?;
+        Detach::begin(self.ctx.runtime(), pinning).await?;
         let offered = self.read(|kv| replication::pins(kv, id, token))?.points.pop().ok_or(MetaError::NotFound)?;
         let point = self.read(|kv| replication::point(kv, id, offered.1))?.ok_or(MetaError::NotFound)?;
         // Read after the point, so that they allow every version and lock in it.
@@ -129,19 +127,19 @@ impl Service {
     /// A replica passes on the settings that it has received.
     pub(super) fn portable_settings(&self, bucket: &Bucket) -> MetaResult<BucketSettings> {
         if let Some(shown) = self.read(|kv| replication::shown(kv, bucket.id))? {
-            return self.core.view(|kv| replication::received_settings(kv, &shown.snapshot));
+            return self.ctx.view(|kv| replication::received_settings(kv, &shown.snapshot));
         }
         let quotas = self.quotas(Some(&bucket.name), usize::MAX)?.into_iter();
         let quotas = quotas.map(|quota| (Name::from(quota.path.trim_start_matches('/').to_string()), quota.usage.limits)).collect();
-        Ok(BucketSettings { quotas, ..self.core.view(|kv| replication::own_settings(kv, bucket.id))? })
+        Ok(BucketSettings { quotas, ..self.ctx.view(|kv| replication::own_settings(kv, bucket.id))? })
     }
 }
 
-fn pinned(core: &Core, bucket: BucketId, token: u64, points: Points) -> MetaResult<Option<Comparison>> {
-    let pins = core.view(|kv| replication::pins(kv, bucket, token).map(Ok))?;
+fn pinned(site: &Site, bucket: BucketId, token: u64, points: Points) -> MetaResult<Option<Comparison>> {
+    let pins = site.ctx.view(|kv| replication::pins(kv, bucket, token).map(Ok))?;
     let find = |wanted: PointId| -> MetaResult<Option<Snapshot>> {
         let Some((_, number)) = pins.points.iter().find(|(id, _)| *id == wanted) else { return Ok(None) };
-        Ok(core.view(|kv| replication::point(kv, bucket, *number).map(Ok))?.map(|point| point.snapshot))
+        Ok(site.ctx.view(|kv| replication::point(kv, bucket, *number).map(Ok))?.map(|point| point.snapshot))
     };
     Ok(match (points.base.map(find).transpose()?, find(points.point)?) {
         (Some(None), _) | (_, None) => None,
@@ -151,7 +149,7 @@ fn pinned(core: &Core, bucket: BucketId, token: u64, points: Points) -> MetaResu
 
 /// Appends the data of the patches to `sent`. Small files are read together, because they share stripes.
 async fn read(
-    core: &Core,
+    site: &Site,
     comparison: &Comparison,
     wanted: &[Wanted],
     likes: &[Option<InodeId>],
@@ -163,9 +161,9 @@ async fn read(
         if index >= PAGE_RECORDS_MAX || patches.iter().flatten().map(Patch::data_bytes).sum::<u64>() > STRIPE_BYTES_MAX.into() {
             return stopped("the request asks for more than one page");
         }
-        let mut difference = core.view(|kv| comparison.chunk(kv, chunk.ino, chunk.chunk))?;
+        let mut difference = site.ctx.view(|kv| comparison.chunk(kv, chunk.ino, chunk.chunk))?;
         let mut shared = match likes.get(index) {
-            Some(&Some(like)) if difference.is_whole => core.view(|kv| comparison.shared_ranges(kv, [chunk.ino, like], chunk.chunk))?,
+            Some(&Some(like)) if difference.is_whole => site.ctx.view(|kv| comparison.shared_ranges(kv, [chunk.ino, like], chunk.chunk))?,
             _ => Vec::new(),
         };
         shared.truncate(SHARED_RANGES_MAX);
@@ -177,7 +175,7 @@ async fn read(
         all_shared.push(shared.clone());
         group.push(Planned { wanted: chunk, difference, shared });
         if group_bytes >= STRIPE_BYTES_MAX || index + 1 == wanted.len() {
-            patches.extend(read_group(core, comparison, std::mem::take(&mut group), sent).await?);
+            patches.extend(read_group(site, comparison, std::mem::take(&mut group), sent).await?);
             group_bytes = 0;
         }
     }
@@ -198,7 +196,7 @@ fn outside(range: &Range<u32>, others: &[Range<u32>]) -> Vec<Range<u32>> {
 }
 
 async fn read_group(
-    core: &Core,
+    site: &Site,
     comparison: &Comparison,
     group: Vec<Planned<'_>>,
     sent: &mut Vec<Bytes>,
@@ -209,12 +207,12 @@ async fn read_group(
         let sides = [(new, added), (new, moved), (old, moved)];
         reads.extend(sides.map(|(tag, ranges)| Ranges { ino: tag.inode(wanted.ino), chunk: wanted.chunk, ranges: ranges.clone() }));
     }
-    let (results, mut patches) = (data::read(core, &reads).await?, Vec::new());
+    let (results, mut patches) = (data::read(site, &reads).await?, Vec::new());
     for (Planned { wanted, difference, shared }, [added, moved, former]) in group.into_iter().zip(results.as_chunks().0.iter().cloned()) {
         let (added, moved) = match (added, moved) {
             (Ok(added), Ok(moved)) => (added, moved),
             (Err(cause), _) | (_, Err(cause)) => {
-                return Err(unreadable::explain(core, &comparison.point, wanted.ino, wanted.chunk, cause).await?);
+                return Err(unreadable::explain(site, &comparison.point, wanted.ino, wanted.chunk, cause).await?);
             }
         };
         if difference.is_whole && wanted.digest.is_some_and(|known| known == digest(&difference.added, &added)) {

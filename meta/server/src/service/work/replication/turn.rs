@@ -1,14 +1,13 @@
 //! One turn of a replica. Each step follows from the stored rows, so a turn continues wherever an earlier one has ended.
 
-use super::super::super::core::Core;
-use super::super::retention::now;
 use super::super::writer::Writer;
 use super::data::UNREADABLE;
 use super::pull::NOT_STORED;
 use super::roles::TOKEN_IN_USE;
 use super::source::BASES_MAX;
 use super::wire::{Answer, Begin, CALL_TIMEOUT, OfferNotes, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
-use super::{Source, stopped, verify};
+use super::{Site, Source, stopped, verify};
+use crate::service::effects::Effect;
 use holdfast_meta_core::format_level;
 use holdfast_meta_core::replication::{self, Comparison, Goal, Point, Replica, Role, Round, Stage};
 use holdfast_objstore_base::level::Feature;
@@ -32,7 +31,7 @@ const OLDER_PRIMARY: &str = "the source is an older primary, and lacks the write
 const RECLAMATION: Duration = Duration::from_secs(15);
 
 pub(super) struct Turn {
-    pub core: Arc<Core>,
+    pub site: Arc<Site>,
     pub bucket: BucketId,
     /// The number of replicas that share the memory for pages.
     pub concurrent: usize,
@@ -44,18 +43,18 @@ pub(super) struct Turn {
 }
 
 /// A paused replica still runs the rounds that an operator asks for.
-pub(super) fn needs_round(core: &Core, replica: &Replica) -> MetaResult<bool> {
-    let asked = *core.work.replication.slot(replica.bucket).asked.lock();
+pub(super) fn needs_round(site: &Site, replica: &Replica) -> MetaResult<bool> {
+    let asked = *site.slot(replica.bucket).asked.lock();
     let last = replica.synced.map(|synced| asked.unwrap_or(synced.at));
-    let is_recent = last.is_some_and(|at| (0..replica.config.every_ns).contains(&now(core).saturating_sub(at)));
-    let is_under_way = core.view_applied(|kv| replication::round(kv, replica.bucket).map(Ok))?.is_some();
+    let is_recent = last.is_some_and(|at| (0..replica.config.every_ns).contains(&site.ctx.wall_time().saturating_sub(at)));
+    let is_under_way = site.ctx.view_applied(|kv| replication::round(kv, replica.bucket).map(Ok))?.is_some();
     Ok(replica.has_request() || replica.unconfirmed.is_some() || !replica.config.is_paused && (is_under_way || !is_recent))
 }
 
 impl Turn {
-    pub fn new(core: Arc<Core>, bucket: BucketId, concurrent: usize) -> Turn {
+    pub fn new(site: Arc<Site>, bucket: BucketId, concurrent: usize) -> Turn {
         Turn {
-            core,
+            site,
             bucket,
             concurrent,
             started: Instant::now(),
@@ -66,7 +65,7 @@ impl Turn {
     }
 
     pub async fn run(&self) -> MetaResult<()> {
-        if needs_round(&self.core, &self.core.replica(self.bucket)?)? {
+        if needs_round(&self.site, &self.site.replica(self.bucket)?)? {
             while !self.step().await? {
                 if self.started.elapsed() >= TURN {
                     return Ok(());
@@ -74,31 +73,31 @@ impl Turn {
                 tokio::task::yield_now().await;
             }
         }
-        if verify::is_due(&self.core, &self.core.replica(self.bucket)?) { self.verify().await } else { Ok(()) }
+        if verify::is_due(&self.site, &self.site.replica(self.bucket)?) { self.verify().await } else { Ok(()) }
     }
 
     /// Reconciliation deletes the stripes that the session has written and not committed.
     pub async fn close(self) {
         let writer = self.writer.lock().await.take();
         if let Some(writer) = writer {
-            writer.close(&self.core).await;
+            writer.close(&self.site.ctx).await;
         }
         self.reclaim();
     }
 
     fn reclaim(&self) {
-        self.core.work.orphans.look_at_all();
-        self.core.work.stripes.notify();
+        self.site.ctx.effects().orphans.look_at_all();
+        self.site.ctx.publish(Effect::StripesRetired);
     }
 
     /// Returns whether the replica is up to date.
     async fn step(&self) -> MetaResult<bool> {
-        let (replica, shown) = (self.core.replica(self.bucket)?, self.shown()?);
+        let (replica, shown) = (self.site.replica(self.bucket)?, self.shown()?);
         if let Some(summary) = &replica.unconfirmed {
             self.hold_before_damage(&replica).await?;
             self.renew_holds().await?;
             // The source keeps the old base until a recovered replica would have the new point.
-            self.core.publish_recovery_root().await?;
+            self.site.roots.publish_recovery_root().await?;
             // The next round releases it too.
             let _ = async { ask(&*self.source().await?, &Request::Release(shown.id)).await }.await;
             return self.change(ReplicationChange::Confirm(summary.asked)).await.map(|()| true);
@@ -139,7 +138,7 @@ impl Turn {
             self.change(ReplicationChange::RequestRound { is_resync: true }).await?;
         }
         self.change(ReplicationChange::RollBack { to: shown.snapshot.number }).await?;
-        *self.core.work.replication.slot(self.bucket).asked.lock() = None;
+        *self.site.slot(self.bucket).asked.lock() = None;
         match self.restarted.set(Instant::now()) {
             Ok(()) => Ok(()),
             Err(_) if error == MetaError::Stale => {
@@ -170,7 +169,7 @@ impl Turn {
 
     /// The id for the source's next point. Until its first round begins, a replica marks the ids, and so recognises its own pins.
     async fn next_point(&self, replica: &Replica, shown: &Point) -> MetaResult<PointId> {
-        let random = self.core.work.replication.sources()?.new_point();
+        let random = self.site.sources()?.new_point();
         if shown.role != Role::Empty || replica.rounds > 0 {
             return Ok(random);
         }
@@ -184,14 +183,14 @@ impl Turn {
     }
 
     async fn begin(&self, replica: &Replica, shown: &Point) -> MetaResult<bool> {
-        let (core, bucket) = (&self.core, self.bucket);
+        let (site, bucket) = (&self.site, self.bucket);
         let bases = match shown.role {
             Role::Empty => Vec::new(),
-            _ if replica.is_demoted => core.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))?,
+            _ if replica.is_demoted => site.ctx.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))?,
             // An older base would let a restored source take the replica back in time unnoticed.
             _ => vec![shown.clone()],
         };
-        let settings = core.view_applied(|kv| replication::received_settings(kv, &shown.snapshot))?;
+        let settings = site.ctx.view_applied(|kv| replication::received_settings(kv, &shown.snapshot))?;
         let begin = Begin {
             point: self.next_point(replica, shown).await?,
             bases: bases.iter().map(|base| base.id).collect(),
@@ -200,8 +199,8 @@ impl Turn {
         };
         let source = self.source().await?;
         // A replaced leader must not move the pins of its successor.
-        core.may_read()?;
-        let started = now(core);
+        site.ctx.may_read()?;
+        let started = site.ctx.wall_time();
         // A resync names its bases too. The source then keeps their common point until the new one is complete, for a failback.
         let mut answer = ask(&*source, &Request::Begin(begin.clone())).await;
         if replica.needs_resync && matches!(answer, Err(MetaError::Stale)) {
@@ -222,7 +221,7 @@ impl Turn {
             return malformed();
         }
         if let Some(base) = base.filter(|base| replica.is_demoted && base.id != shown.id) {
-            if core.is_later_primary(base, &promotions)? {
+            if site.is_later_primary(base, &promotions)? {
                 return stopped(OLDER_PRIMARY);
             }
             // The end of a failback drops every pin that covers its base.
@@ -237,13 +236,13 @@ impl Turn {
             _ if is_current => self.change(ReplicationChange::Confirm(asked)).await?,
             _ => self.change(ReplicationChange::Begin { offer, asked }).await?,
         }
-        *core.work.replication.slot(bucket).asked.lock() = Some(started);
+        *site.slot(bucket).asked.lock() = Some(started);
         Ok(is_current)
     }
 
     async fn follow_promotion(&self, number: Option<u64>) -> MetaResult<()> {
-        let level = self.core.view_applied(|kv| format_level(kv).map(Ok))?;
-        if level.has(Feature::NumberedPromotions) && self.core.promotions(self.bucket)?.followed != number {
+        let level = self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?;
+        if level.has(Feature::NumberedPromotions) && self.site.promotions(self.bucket)?.followed != number {
             self.change(ReplicationChange::Follow(number)).await?;
         }
         Ok(())
@@ -251,15 +250,15 @@ impl Turn {
 
     /// It runs before the round is stored, so a complete round never has older keys than data.
     async fn copy_keys(&self, source: &dyn Source) -> MetaResult<()> {
-        if !self.core.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::KeyChanges) {
+        if !self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::KeyChanges) {
             return Ok(());
         }
-        let stored = self.core.view_applied(|kv| replication::copied_keys(kv, self.bucket).map(Ok))?;
+        let stored = self.site.ctx.view_applied(|kv| replication::copied_keys(kv, self.bucket).map(Ok))?;
         let answer = tokio::time::timeout(CALL_TIMEOUT, source.keys(stored.clone())).await;
         let answer = answer.unwrap_or_else(|_| Err("it does not answer".into()));
         let current = answer.or_else(|why| stopped(format!("cannot copy the source's S3 keys: {why:.500}")))?;
         if current != stored {
-            self.core.propose_own(Command::S3(S3Change::CopyKeys(self.bucket, current))).await?;
+            self.site.ctx.propose_own(Command::S3(S3Change::CopyKeys(self.bucket, current))).await?;
         }
         Ok(())
     }
@@ -270,7 +269,7 @@ impl Turn {
             return self.change(ReplicationChange::Advance).await;
         };
         let comparison = Comparison { base: Some(self.point(from)?.snapshot), point: self.point(to)?.snapshot };
-        let page = self.core.view(|kv| comparison.page(kv, cursor))?;
+        let page = self.site.ctx.view(|kv| comparison.page(kv, cursor))?;
         let shared = |record: &Record| match record {
             Record::Chunk { source, .. } => Some(Content::Shared(comparison.point.tag().inode(*source))),
             _ => None,
@@ -282,7 +281,7 @@ impl Turn {
     pub async fn commit(&self, page: ReceivedPage) -> MetaResult<()> {
         loop {
             let Some(Round { stage: Stage::Records(cursor), pages: index, .. }) = self.round()? else { return Err(MetaError::NotFound) };
-            let records = self.core.view_applied(|kv| replication::excess(kv, self.bucket, &page.records))?;
+            let records = self.site.ctx.view_applied(|kv| replication::excess(kv, self.bucket, &page.records))?;
             if records.is_empty() {
                 return self.receive(ReceivedPage { index, ..page }).await;
             }
@@ -295,46 +294,46 @@ impl Turn {
         if page.stripe.is_none() {
             return self.change(ReplicationChange::Receive(page)).await;
         }
-        drop(self.core.state.room().await);
+        drop(self.site.ctx.state().room().await);
         let command = Command::Replication(self.bucket, Box::new(ReplicationChange::Receive(page)));
-        self.writer().await?.run(&self.core, command).await.map(drop)
+        self.writer().await?.run(&self.site.ctx, command).await.map(drop)
     }
 
     /// The first of `count` consecutive ids, and their session.
     pub async fn stripe_ids(&self, count: u64) -> MetaResult<(StripeId, SessionId, SessionEpoch)> {
         let mut writer = self.writer().await?;
-        Ok((writer.stripes(&self.core, count).await?, writer.id, writer.epoch))
+        Ok((writer.stripes(&self.site.ctx, count).await?, writer.id, writer.epoch))
     }
 
     async fn writer(&self) -> MetaResult<MappedMutexGuard<'_, Writer>> {
         let mut slot = self.writer.lock().await;
         let writer = match slot.take() {
             Some(writer) => writer,
-            None => Writer::open(&self.core, "replicator").await?,
+            None => Writer::open(&self.site.ctx, "replicator").await?,
         };
         Ok(MutexGuard::map(slot, |slot| slot.insert(writer)))
     }
 
     pub async fn change(&self, change: ReplicationChange) -> MetaResult<()> {
-        drop(self.core.state.room().await);
+        drop(self.site.ctx.state().room().await);
         tokio::task::yield_now().await;
-        self.core.change_replication(self.bucket, change).await
+        self.site.change_replication(self.bucket, change).await
     }
 
     pub async fn source(&self) -> MetaResult<Arc<dyn Source>> {
-        let connect = || async { self.core.connect_source(&self.core.replica(self.bucket)?.config).await };
+        let connect = || async { self.site.connect_source(&self.site.replica(self.bucket)?.config).await };
         self.source.get_or_try_init(connect).await.cloned()
     }
 
     pub fn round(&self) -> MetaResult<Option<Round>> {
-        self.core.view_applied(|kv| replication::round(kv, self.bucket).map(Ok))
+        self.site.ctx.view_applied(|kv| replication::round(kv, self.bucket).map(Ok))
     }
 
     pub fn shown(&self) -> MetaResult<Point> {
-        self.core.view_applied(|kv| Ok(replication::shown(kv, self.bucket)?.ok_or(MetaError::NotFound)))
+        self.site.ctx.view_applied(|kv| Ok(replication::shown(kv, self.bucket)?.ok_or(MetaError::NotFound)))
     }
 
     pub fn point(&self, number: u64) -> MetaResult<Point> {
-        self.core.view_applied(|kv| Ok(replication::point(kv, self.bucket, number)?.ok_or(MetaError::NotFound)))
+        self.site.ctx.view_applied(|kv| Ok(replication::point(kv, self.bucket, number)?.ok_or(MetaError::NotFound)))
     }
 }

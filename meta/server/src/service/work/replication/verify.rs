@@ -2,12 +2,10 @@
 //!
 //! A position means the same in every point. A long verification therefore lets rounds run between its turns, and continues in the newer point.
 
-use super::super::super::core::Core;
-use super::super::retention::now;
 use super::data::{self, Ranges, WHOLE_CHUNK};
-use super::stopped;
 use super::turn::{TURN, Turn};
 use super::wire::{Digest, Reply, Request, ask, digest, malformed};
+use super::{Site, stopped};
 use holdfast_meta_core::replication::{self, Replica, SurveyItem};
 use holdfast_meta_core::snapshot::Snapshot;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, MetaError, MetaResult};
@@ -20,27 +18,27 @@ use tokio::time::Instant;
 const DEEP_BYTES: u64 = 16 << 20;
 const EXAMPLES_MAX: usize = 10;
 
-pub(super) fn is_due(core: &Core, replica: &Replica) -> bool {
-    let (config, age) = (&replica.config, now(core).saturating_sub(replica.deeply_verified.unwrap_or(replica.created)));
+pub(super) fn is_due(site: &Site, replica: &Replica) -> bool {
+    let (config, age) = (&replica.config, site.ctx.wall_time().saturating_sub(replica.deeply_verified.unwrap_or(replica.created)));
     let is_scheduled = !config.is_paused && config.verify_every_ns > 0 && age >= config.verify_every_ns;
     replica.last.is_some() && (replica.verifying.is_some() || is_scheduled)
 }
 
 /// The next items of a point, with their bytes of data. A deep digest covers the data, and is an error if that is unreadable.
 pub(super) async fn digests(
-    core: &Core,
+    site: &Site,
     point: &Snapshot,
     after: Option<&Position>,
     is_deep: bool,
 ) -> MetaResult<Vec<(Position, MetaResult<Digest>, u64)>> {
-    let items = core.view(|kv| replication::survey(kv, point, after, if is_deep { DEEP_BYTES } else { u64::MAX }))?;
+    let items = site.ctx.view(|kv| replication::survey(kv, point, after, if is_deep { DEEP_BYTES } else { u64::MAX }))?;
     let read = |item: &SurveyItem| Ranges {
         ino: item.data.unwrap_or_default().0,
         chunk: item.position.chunk.unwrap_or(0),
         ranges: Vec::from_iter((is_deep && item.data.is_some()).then_some(WHOLE_CHUNK)),
     };
     let reads = Vec::from_iter(items.iter().map(read));
-    let results = data::read(core, &reads).await?;
+    let results = data::read(site, &reads).await?;
     Ok(items
         .into_iter()
         .zip(results)
@@ -50,19 +48,19 @@ pub(super) async fn digests(
 
 impl Turn {
     pub async fn verify(&self) -> MetaResult<()> {
-        let replica = self.core.replica(self.bucket)?;
+        let replica = self.site.replica(self.bucket)?;
         let Some(mut progress) = replica.verifying else {
             return self.change(ReplicationChange::RequestVerification { is_deep: true }).await;
         };
         let (shown, source) = (self.shown()?, self.source().await?);
         let deadline = Instant::now() + TURN.min(Duration::from_nanos(replica.config.every_ns.unsigned_abs()));
-        let slot = self.core.work.replication.slot(self.bucket);
+        let slot = self.site.slot(self.bucket);
         if progress.items == 0 {
             *slot.compared_bytes.lock() = 0;
         }
         while progress.ended.is_none() && Instant::now() < deadline {
             let request = Request::Survey { point: shown.id, after: progress.after.clone(), is_deep: progress.is_deep };
-            let own = digests(&self.core, &shown.snapshot, progress.after.as_ref(), progress.is_deep);
+            let own = digests(&self.site, &shown.snapshot, progress.after.as_ref(), progress.is_deep);
             let (theirs, own) = match futures::future::try_join(ask(&*source, &request), own).await {
                 Err(MetaError::Stale) => return stopped("the source no longer has the replica's point, so it cannot be verified"),
                 both => both?,
@@ -71,7 +69,7 @@ impl Turn {
             if !progress.after.iter().chain(theirs.iter().map(|(position, _)| position)).is_sorted_by(|a, b| a < b) {
                 return malformed();
             }
-            progress.ended = (theirs.is_empty() && own.is_empty()).then(|| now(&self.core));
+            progress.ended = (theirs.is_empty() && own.is_empty()).then(|| self.site.ctx.wall_time());
             let bytes = compare(&mut progress, theirs, own);
             *slot.compared_bytes.lock() += bytes;
             tokio::task::yield_now().await;

@@ -1,8 +1,8 @@
 //! Removes from a job what must not be copied now. `docs/dev/RECLAMATION.md` gives the reasons.
 
-use super::super::store::Room;
 use super::super::worn::is_short;
 use super::{Fault, Job, Purpose, Rewriter};
+use crate::service::store::{Redundancy, Room};
 use holdfast_meta_core::{read, snapshot};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::MetaResult;
@@ -16,9 +16,6 @@ const PLENTY_PARTS: u64 = 4;
 /// Joining frees nothing. It copies held stripes only while holds keep less than one part of this many of the free space.
 /// Without that allowance, overlapping backups would keep every stripe from ever being joined.
 const JOIN_HOLD_PARTS: u64 = 64;
-
-/// How many zones, hosts and disks may fail before a stripe is unreadable.
-pub type Redundancy = [u32; 3];
 
 fn exceeds(a: Redundancy, b: Redundancy) -> bool {
     a.iter().zip(b).any(|(a, b)| *a > b)
@@ -35,14 +32,14 @@ impl Rewriter {
     /// Whether `bytes` of stripes that a backup holds may be copied now.
     pub fn may_copy_held(&self, purpose: Purpose, bytes: u64) -> MetaResult<bool> {
         let Room { total, free, .. } = self.store.room();
-        let kept = self.core.view(|kv| snapshot::totals(kv).map(Ok))?.hold_bytes;
+        let kept = self.ctx.view(|kv| snapshot::totals(kv).map(Ok))?.hold_bytes;
         Ok(free.saturating_sub(bytes) >= total / PLENTY_PARTS && (purpose != Purpose::Join || kept + bytes <= free / JOIN_HOLD_PARTS))
     }
 
     /// Whether optional jobs are cut for a reason that will pass.
     pub fn is_restricted(&mut self) -> MetaResult<bool> {
         self.note_outage();
-        Ok(!self.outage.reached.is_empty() || is_short(&self.store.room()) || self.core.is_unconfirmed()?)
+        Ok(!self.outage.reached.is_empty() || is_short(&self.store.room()) || self.ctx.is_unconfirmed()?)
     }
 
     /// A change of the outage ends its limits.
@@ -50,7 +47,7 @@ impl Rewriter {
         let osds = self.store.unwritable_osds();
         if osds != self.outage.osds {
             if !self.outage.reached.is_empty() {
-                self.core.work.worn_rest.end();
+                self.space.worn_rest.end();
             }
             self.outage = Outage { osds, reached: Vec::new() };
         }
@@ -72,7 +69,7 @@ impl Rewriter {
             return Ok(false);
         }
         // A root names the stripes of a metadata image. An unconfirmed restore keeps every old stripe.
-        if self.core.is_unconfirmed()? || job.purpose != Purpose::Reclaim && self.core.is_system(job.bucket)? {
+        if self.ctx.is_unconfirmed()? || job.purpose != Purpose::Reclaim && self.ctx.is_system(job.bucket)? {
             return Ok(job.leave_out(|_| true));
         }
         let mut is_cut = false;
@@ -98,11 +95,11 @@ impl Rewriter {
             return Ok(BTreeSet::new());
         }
         let sources = BTreeSet::from_iter(job.sources().iter().map(|(stripe, _)| stripe.id));
-        self.core.view(|kv| read::costly_to_copy(kv, &sources))
+        self.ctx.view(|kv| read::costly_to_copy(kv, &sources))
     }
 
     pub(super) fn last_hold(&self) -> MetaResult<u64> {
-        Ok(self.core.view_applied(|kv| snapshot::totals(kv).map(Ok))?.last_hold)
+        Ok(self.ctx.view_applied(|kv| snapshot::totals(kv).map(Ok))?.last_hold)
     }
 
     /// Whether a hold that is newer than `last_hold` forbids a job that is already built.

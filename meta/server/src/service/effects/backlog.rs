@@ -14,11 +14,11 @@ use tokio::time::Instant;
 /// 256 GiB of files, in about 5 MiB of memory.
 const CHUNKS_MAX: usize = 65_536;
 /// Writes of this size or more are neither charged nor throttled.
-pub(super) const LARGE_WRITE_BYTES: u32 = 1 << 20;
+pub(crate) const LARGE_WRITE_BYTES: u32 = 1 << 20;
 
 /// Bytes of small writes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Charge {
+pub(crate) struct Charge {
     pub user: u64,
     /// On the devices, with replicas, parity and record headers.
     pub stored: u64,
@@ -82,14 +82,14 @@ struct Queued {
 
 /// A chunk whose turn has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Due {
+pub(crate) struct Due {
     pub id: ChunkId,
     /// A sequential reader has met its fragments.
     pub has_reader: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     chunks: BTreeMap<ChunkId, Queued>,
     /// The chunk taken last. Chunks are taken in file order, round and round.
     cursor: ChunkId,

@@ -1,6 +1,5 @@
 //! The object store as the metadata service's background work uses it.
 
-use super::rewriter::Redundancy;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::gather::{self, Part};
@@ -10,6 +9,9 @@ use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// How many zones, hosts and disks may fail before a stripe is unreadable.
+pub type Redundancy = [u32; 3];
 
 /// Permission for an optional copy. Its devices are charged until it is dropped.
 pub type Turn = Box<dyn Send + Sync>;

@@ -1,33 +1,22 @@
 //! Serves the readers of event logs, and the settings that turn recording on and off.
 
-use super::super::retention::now;
+use super::cold::Rows;
+use super::core::Core;
+use super::session::Session;
 use crate::Service;
-use crate::service::cold::Rows;
-use crate::service::core::Core;
-use crate::service::session::Session;
 use holdfast_meta_core::events::{self, Log};
 use holdfast_meta_core::format_level;
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{EventChange, Gap, Page, Start};
-use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, TimeNs};
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 /// A remote session sends its call again after one second.
 const READ_WAIT: Duration = Duration::from_millis(500);
-/// A bucket records for this long after its last reader.
-const LISTENER_MEMORY_NS: TimeNs = 3600 * 1_000_000_000;
-/// A connected reader asks more often than this, so a jump of the wall clock does not interrupt it.
-const READER_ABSENCE_MIN: Duration = Duration::from_secs(3);
-
-/// When each log was last read. The times are not stored, so a new leader counts from its own start.
-#[derive(Default)]
-pub(super) struct LastReads(Mutex<BTreeMap<BucketId, (TimeNs, Instant)>>);
 
 impl Service {
     pub async fn read_events(&self, bucket: BucketId, start: Start) -> MetaResult<Result<Page, Gap>> {
@@ -56,7 +45,7 @@ impl Core {
         if has_cursor && found.is_err() {
             return Ok(found);
         }
-        self.work.events.last_reads.0.lock().insert(bucket, (now(self), Instant::now()));
+        self.effects.event_reads.lock().insert(bucket, (self.wall_time(), Instant::now()));
         if !self.view_applied(|kv| Log::of(kv, bucket).map(Ok))?.is_some_and(|log| log.is_listened) {
             self.change_events(EventChange::Listen { bucket, is_listened: true }).await?;
         }
@@ -91,23 +80,4 @@ impl Core {
         let Some(bucket) = change.starts_recording() else { return Ok(None) };
         self.view_applied(|kv| Ok(Ok(if events::is_recording(kv, bucket)? { None } else { Some(bucket) })))
     }
-}
-
-/// When the log stops recording for its listeners, unless one of them reads before.
-pub(super) fn listeners_due(core: &Core, log: &Log) -> Option<TimeNs> {
-    let (time, _) = *core.work.events.last_reads.0.lock().get(&log.bucket).filter(|_| log.is_listened)?;
-    Some(time.saturating_add(LISTENER_MEMORY_NS))
-}
-
-/// `logs` are in the order of their buckets.
-pub(super) async fn forget_listeners(core: &Core, logs: &[Log]) -> MetaResult<()> {
-    let last_reads = &core.work.events.last_reads.0;
-    last_reads.lock().retain(|bucket, _| logs.binary_search_by_key(bucket, |log| log.bucket).is_ok());
-    for log in logs.iter().filter(|log| log.is_listened) {
-        let (time, instant) = *last_reads.lock().entry(log.bucket).or_insert((now(core), Instant::now()));
-        if now(core).abs_diff(time) > LISTENER_MEMORY_NS.unsigned_abs() && instant.elapsed() > READER_ABSENCE_MIN {
-            super::step(core, EventChange::Listen { bucket: log.bucket, is_listened: false }).await?;
-        }
-    }
-    Ok(())
 }

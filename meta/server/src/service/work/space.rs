@@ -1,0 +1,60 @@
+//! What the workers that free space know in common, and what a writer that waits for space may ask of them.
+
+use super::unconfirmed::keeps_all_retired;
+use super::{dead_bytes, repacking, salvage, worn};
+use crate::Service;
+use crate::service::effects::Effect;
+use crate::service::handles::Context;
+use holdfast_meta_core::read::{self, Stats};
+use std::sync::atomic::AtomicBool;
+
+pub(super) struct Space {
+    pub ctx: Context,
+    /// Space was short when the packer looked last, so retired stripes get no grace.
+    pub short: AtomicBool,
+    /// It holds while rewriting worn stripes gives nothing.
+    pub worn_rest: worn::Rest,
+    pub sharing: dead_bytes::Sharing,
+    pub repacking: repacking::Shared,
+    pub searched: salvage::Searched,
+}
+
+impl Space {
+    pub fn new(ctx: Context) -> Self {
+        Self {
+            ctx,
+            short: AtomicBool::new(false),
+            worn_rest: Default::default(),
+            sharing: Default::default(),
+            repacking: Default::default(),
+            searched: Default::default(),
+        }
+    }
+}
+
+/// The totals for a report. They are zero once the metadata has failed.
+pub(super) fn applied_stats(ctx: &Context) -> Stats {
+    ctx.view_applied(|kv| read::stats(kv)).unwrap_or_default()
+}
+
+impl Service {
+    /// Stripes and inodes that nobody can reach any more and that are not deleted yet; what somebody has open does not count.
+    pub fn returning(&self) -> u64 {
+        let retired = if keeps_all_retired(&self.ctx) { 0 } else { applied_stats(&self.ctx).retired };
+        retired + self.ctx.effects().orphans.queued() as u64 + u64::from(self.work.is_purging())
+    }
+
+    /// Asks for them to be deleted now: space is short.
+    pub fn hurry_returning(&self) {
+        self.ctx.publish(Effect::SpaceWanted);
+        if self.has_yielding_holds() {
+            self.ctx.publish(Effect::WriteStarved);
+        }
+    }
+
+    /// Data bytes that are dead in stripes which are partly alive, and that rewriting is about to give back.
+    pub fn worn_bytes(&self) -> u64 {
+        // Inline data is accepted for as long as the packer runs.
+        if self.work.clients.accepts_inline() { self.work.space.worn_bytes() } else { 0 }
+    }
+}
