@@ -319,6 +319,27 @@ def test_a_scoped_mount_with_a_wrong_clock_destroys_no_locked_version(work):
         cli(b, "meta", "check")
 
 
+def test_the_default_retention_locks_the_key_of_a_directory(home):
+    s3 = home.s3()
+    cli(home, "bucket", "create", "folders")
+    cli(home, "bucket", "set", "folders", "--keep-versions", "7d")
+    rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+    s3.put_object_lock_configuration(Bucket="folders", ObjectLockConfiguration={"ObjectLockEnabled": "Enabled", "Rule": rule})
+    folder = {"Bucket": "folders", "Key": "dir/"}
+    version = s3.put_object(**folder, Metadata={"case": "17"})["VersionId"]
+    assert outcome(s3.put_object, Bucket="folders", Key="dir") != outcome(s3.head_object, **folder), "only a tree refuses this key"
+    assert s3.head_object(**folder)["ObjectLockMode"] == "COMPLIANCE"
+    assert outcome(s3.delete_object, **folder, VersionId=version) == "AccessDenied"
+    marker = s3.delete_object(**folder)["VersionId"]
+    assert s3.list_objects_v2(Bucket="folders")["KeyCount"] == 0
+    cli(home, "versions", "purge", "folders:/", "--yes")
+    assert history(s3, "", bucket="folders") == {("dir/", version): b""}
+    s3.delete_object(**folder, VersionId=marker)
+    assert s3.get_object(**folder)["Metadata"] == {"case": "17"}
+    assert s3.copy_object(**folder, CopySource={**folder, "VersionId": version})["VersionId"] != version
+    cli(home, "meta", "check")
+
+
 @pytest.mark.full
 def test_a_database_that_stays_open_adds_few_versions(home, top):
     with sqlite3.connect(top / "db", isolation_level=None) as database:

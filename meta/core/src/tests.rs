@@ -5,6 +5,7 @@ mod buckets;
 mod cluster;
 mod damage;
 mod data;
+mod directory_keys;
 mod formats;
 mod holds;
 mod large_stripes;

@@ -53,9 +53,12 @@ pub(crate) fn record_object_changes(tx: &mut Tx, ctx: Ctx, command: &Command) ->
 fn record_directory(tx: &mut Tx, ctx: Ctx, bucket: BucketId, record: &BucketRecord, key: &Name, command: &Command) -> Done<()> {
     let Some(found) = object::find(tx.before(), record, key)?.and(object::find(tx, record, key)?) else { return Ok(()) };
     let ino = found.dentry.ino;
+    let before = object::info(tx.before(), ino)?;
+    let after = object::info(tx, ino)?;
     let (action, content) = match command {
         Command::PutObject(_) | Command::PutObjectWithUmask(..) => (Action::Created, Some(ino)),
-        _ if object::info(tx.before(), ino)?.is_some() && object::info(tx, ino)?.is_none() => (Action::ObjectRemoved, None),
+        Command::ChangeVersion { .. } if after.is_some() && after != before => (Action::Uncovered, Some(ino)),
+        _ if before.is_some() && after.is_none() => (Action::ObjectRemoved, None),
         _ => return Ok(()),
     };
     let path = key.slice(..key.len() - 1);

@@ -114,6 +114,9 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
             records::keep(tx, ctx, watched, &former, old.ino, is_young, Removal::dated(left, tree::moved(&former, path)))?;
         }
         records::keep(tx, ctx, watched, path, old.ino, is_young, removal)?;
+        if inode.is_dir() {
+            tree::mark_removed(tx, ctx, watched, &[path, &b"/"[..]].concat().into(), removal)?;
+        }
         if inode.is_dir() && inode.size > 0 {
             let purpose = if level::has_undelete(tx)? { Purpose::Leave(cause) } else { Purpose::Departure };
             walk::queue(tx, ctx, watched.id, path, purpose);

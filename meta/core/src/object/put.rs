@@ -9,11 +9,12 @@ use crate::rules;
 use crate::snapshot::reads::of_inode;
 use crate::stripes::{self, Claimed, Net};
 use crate::tx::Tx;
+use crate::versions::tree::directories;
 use crate::{bucket, chunk, dir, ids, keys, level, map, publish, versions, xattr};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::DEFAULT_UMASK;
 use holdfast_objstore_proto::meta::{
-    CHUNK_BYTES, Condition, Extent, Kind, MetaError, Name, ObjectInfo, Owner, PutObject, RESTORE_HEADER, Reply,
+    CHUNK_BYTES, Condition, Extent, Kind, LOCK_HEADER, MetaError, Name, ObjectInfo, Owner, PutObject, RESTORE_HEADER, Reply,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -59,9 +60,6 @@ fn put_new(tx: &mut Tx, ctx: Ctx, p: &PutObject) -> Done<Reply> {
         let data = !p.extents.is_empty() || !p.stripes.is_empty() || !p.inline.is_empty();
         if p.size != 0 || data || p.copy_from.is_some() {
             return Err(MetaError::KeyConflict("a key that ends in '/' makes a directory, which has no data".into()).into());
-        }
-        if p.info.headers.iter().any(|(name, _)| name == holdfast_objstore_proto::meta::LOCK_HEADER) {
-            return Err(MetaError::KeyConflict("a key that ends in '/' makes a directory, which cannot be locked".into()).into());
         }
         return put_dir(tx, ctx, p, &bucket, spot);
     }
@@ -207,6 +205,10 @@ fn make_dir(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &mut Inode, name: &Name
 
 /// A key `name/`: the directory itself becomes an object.
 fn put_dir(tx: &mut Tx, ctx: Ctx, p: &PutObject, bucket: &BucketRecord, spot: Spot) -> Done<Reply> {
+    let versioned = directories::versioned(tx, p.bucket)?;
+    if versioned.is_none() && p.info.headers.iter().any(|(name, _)| name == LOCK_HEADER) {
+        return Err(MetaError::KeyConflict("a key that ends in '/' makes a directory, which cannot be locked".into()).into());
+    }
     let marker = match spot.found {
         Some(d) => info(tx, d.ino)?.map(|i| (d.ino, i)),
         None => None,
@@ -216,6 +218,9 @@ fn put_dir(tx: &mut Tx, ctx: Ctx, p: &PutObject, bucket: &BucketRecord, spot: Sp
         None => None,
     };
     check_condition(&p.condition, etag)?;
+    if let Some(watched) = &versioned {
+        directories::before_put(tx, ctx, watched, &p.key)?;
+    }
     let (ino, inode) = match spot.found {
         Some(d) => {
             let mut inode = dir::open(tx, d.ino)?;
@@ -232,6 +237,13 @@ fn put_dir(tx: &mut Tx, ctx: Ctx, p: &PutObject, bucket: &BucketRecord, spot: Sp
         }
     };
     debug_assert_ne!(ino, bucket.root, "a root has no name");
-    tx.put(keys::info(ino), encode(&p.info));
-    Ok(Reply::Put { attr: inode.attr(ino), etag: etag_of(ino, &inode, Some(&p.info)), replaced: None })
+    let mut stored = p.info.clone();
+    stored.headers.retain(|(name, _)| name != LOCK_HEADER);
+    tx.put(keys::info(ino), encode(&stored));
+    let etag = etag_of(ino, &inode, Some(&stored));
+    if versioned.is_none() {
+        return Ok(Reply::Put { attr: inode.attr(ino), etag, replaced: None });
+    }
+    let version = directories::put(tx, ctx, p.bucket, &p.key, ino, &p.info)?;
+    Ok(Reply::PutVersion { attr: inode.attr(ino), etag, replaced: None, version: Some(version), expiry: None })
 }

@@ -4,7 +4,7 @@ use super::versions::{Keys, successor};
 use crate::fail::{Done, invalid, split};
 use crate::record::BucketRecord;
 use crate::snapshot::reads::of_bucket;
-use crate::versions::tree::{self, Key, clearance, records};
+use crate::versions::tree::{self, Key, clearance, directories, records};
 use crate::versions::{History, Settings, Version, lock, purge};
 use crate::{KvRead, StateError, bucket, dir, paths};
 use holdfast_objstore_proto::meta::{
@@ -57,13 +57,15 @@ impl<'a> Scope<'a> {
         key.map(|key| self.history(&key)).transpose()
     }
 
-    /// Visits one page of keys, and returns the start of the next.
+    /// Visits one page of keys, and returns the start of the next. A directory returns from its record, so its S3 key is left out.
     pub fn each_key(&self, mut visit: impl FnMut(&History) -> Done<()>) -> Done<Option<HistoryCursor>> {
         let mut keys = Keys::new(self.kv, self.bucket, self.record.flat_root());
         let mut from = self.query.cursor.key.to_vec();
         for _ in 0..HISTORY_ITEMS_MAX {
             let Some(history) = self.next(&mut keys, &from)? else { return Ok(None) };
-            visit(&history)?;
+            if !directories::is_key(history.key()) {
+                visit(&history)?;
+            }
             from = successor(history.key());
         }
         Ok(Some(HistoryCursor { key: from.into(), ..self.query.cursor.clone() }))
@@ -84,7 +86,9 @@ impl<'a> Scope<'a> {
             Some(_) => Some(*version),
             None => history.below(self.kv, version.sequence, 1)?.pop(),
         };
-        let Some(shown) = shown.filter(|_| self.record.shape == Shape::Tree) else { return Ok(false) };
+        let Some(shown) = shown.filter(|_| self.record.shape == Shape::Tree && !directories::is_key(history.key())) else {
+            return Ok(false);
+        };
         clearance::is_visible(self.kv, self.bucket, &self.record, history, &shown, user, self.query.path.len())
     }
 

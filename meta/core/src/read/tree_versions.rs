@@ -7,8 +7,8 @@ use crate::fail::Done;
 use crate::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
 use crate::object::{attr_of, info, with_etag};
 use crate::record::BucketRecord;
-use crate::versions::tree::{Key, records};
-use crate::versions::{Settings, lifecycle, object_of};
+use crate::versions::tree::{Key, directories, records};
+use crate::versions::{History, Settings, lifecycle, object_of};
 use crate::{KvRead, dir, keys};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{
@@ -29,14 +29,14 @@ pub(super) fn version(
     has_versions: bool,
 ) -> Done<StoredObject> {
     let with_expiry = |object: StoredObject| -> Done<StoredObject> {
-        if settings.lifecycle.is_none() {
+        if settings.lifecycle.is_none() || directories::is_key(path) {
             return Ok(object);
         }
         let now = super::trusted_time(kv)?.map_or(object.attr.ctime, |trusted| trusted.time);
         let aged = super::ages::at_path(kv, record, path, &object.attr, now)?;
         Ok(StoredObject { expiry: lifecycle::expiry(kv, settings, path, &aged, &object.info)?, ..object })
     };
-    if !has_versions || path.ends_with(b"/") || !is_visible(path) {
+    if !has_versions || !is_visible(path) || directories::is_key(path) && !directories::have_versions(kv, settings)? {
         if matches!(wanted, Some(VersionId::Sequence(_))) {
             return Err(MetaError::NoSuchVersion.into());
         }
@@ -124,7 +124,9 @@ pub(super) fn list(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, que
         from = behind(&shown);
         match live.next_if(|item| last_key(item) == shown) {
             _ if is_prefix(&shown) => items.push(VersionItem::CommonPrefix(shown)),
-            Some(ListItem::Object { attr, info, .. }) if shown.ends_with(b"/") => {
+            Some(ListItem::Object { attr, info, .. })
+                if directories::is_key(&shown) && History::in_tree(kv, bucket, &shown)?.head.is_none() =>
+            {
                 let object = Some((0, info.etag.clone().unwrap_or_default()));
                 items.push(VersionItem::Version { key: shown, id: VersionId::Null, is_latest: true, modified: attr.mtime, object });
             }

@@ -90,7 +90,7 @@ pub(super) fn item(kv: &dyn KvRead, key: &Name, id: VersionId, version: &Version
     let object = match version.ino {
         Some(ino) => {
             let inode = dir::inode(kv, ino)?;
-            Some((inode.size, etag_of(ino, &inode, info(kv, ino)?.as_ref())))
+            Some((attr_of(ino, &inode).size, etag_of(ino, &inode, info(kv, ino)?.as_ref())))
         }
         None => None,
     };

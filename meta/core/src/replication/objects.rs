@@ -9,7 +9,7 @@ use crate::limits::KEY_BYTES_MAX;
 use crate::record::{Body, Inode};
 use crate::snapshot::view::View;
 use crate::tx::Tx;
-use crate::versions::tree::{self, records};
+use crate::versions::tree::{self, directories, records};
 use crate::versions::{History, Settings, Version, lock};
 use crate::{KvRead, dir, format_level};
 use holdfast_objstore_base::level::Feature;
@@ -127,7 +127,8 @@ impl Receiver {
     /// The root keeps its times.
     fn change_history(&mut self, tx: &mut Tx, key: &Name, change: impl FnOnce(&mut Self, &mut Tx, &mut History) -> Done<()>) -> Done<()> {
         if self.is_tree_with_versions(tx)? {
-            let path = records::path_of(key);
+            let is_directory = directories::is_key(key) && directories::have_versions(tx, &Settings::of(tx, self.files.bucket)?)?;
+            let path = if is_directory { key.slice(..key.len() - 1) } else { records::path_of(key) };
             if path.len() > crate::paths::PATH_BYTES_MAX || path.ends_with(b"/") || crate::object::why_no_path(&path).is_some() {
                 return invalid("it is not a path");
             }

@@ -1,5 +1,6 @@
 //! One path as S3 shows it: its recorded versions, and above them what the tree has that is not recorded yet.
 
+use super::directories;
 use crate::apply::Ctx;
 use crate::fail::Done;
 use crate::finished::{self, Watched, walk};
@@ -17,7 +18,7 @@ const ALIASES_MAX: usize = 256;
 
 pub(crate) struct Key {
     pub history: History,
-    /// The file at the path.
+    /// The file at the path. For the key of a directory, see [`directories::shown`].
     pub file: Option<InodeId>,
     /// An unfinished file, or a change that a walk has not reached.
     pub pending: Option<(VersionId, Version)>,
@@ -32,13 +33,21 @@ fn provisional_id(kv: &dyn KvRead, ino: InodeId) -> Done<u64> {
 impl Key {
     pub fn load(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, key: &Name) -> Done<Key> {
         let history = History::in_tree(kv, bucket, key)?;
-        let file = object::find(kv, record, key)?.filter(|found| !found.is_dir).map(|found| found.dentry.ino);
+        let file = match object::find(kv, record, key)? {
+            Some(found) if found.is_dir => directories::shown(kv, &history, found.dentry.ino)?,
+            found => found.map(|found| found.dentry.ino),
+        };
         if history.object() == file {
             return Ok(Key { history, file, pending: None });
         }
         let (recorded_sequence, recorded_time) = history.head.map_or((0, 0), |head| (head.current.sequence, head.current.created));
         let (id, created) = match file {
             None => (VersionId::Sequence(PROVISIONAL | recorded_sequence), recorded_time),
+            // All versions of a directory key have the same contents, so the id follows from the position, as that of a marker does.
+            Some(ino) if directories::is_key(key) => {
+                let id = if history.head.is_none() { VersionId::Null } else { VersionId::Sequence(PROVISIONAL | recorded_sequence) };
+                (id, dir::inode(kv, ino)?.mtime.max(recorded_time))
+            }
             Some(ino) if history.head.is_none() && walk::is_adopting(kv, bucket)? && finished::row(kv, ino)?.is_none() => {
                 (VersionId::Null, dir::inode(kv, ino)?.mtime)
             }
@@ -81,8 +90,8 @@ impl Key {
         let versions = self.history.below(kv, u64::MAX, ALIASES_MAX)?;
         for (at, version) in versions.iter().enumerate() {
             let own = match version.ino {
-                Some(ino) => Some(provisional_id(kv, ino)?),
-                None => versions.get(at + 1).map(|older| PROVISIONAL | older.sequence),
+                Some(ino) if !directories::is_key(self.history.key()) => Some(provisional_id(kv, ino)?),
+                _ => versions.get(at + 1).map(|older| PROVISIONAL | older.sequence),
             };
             if own == Some(alias) {
                 found.push((head.id(version), *version));
@@ -98,9 +107,13 @@ impl Key {
     pub fn record(&mut self, tx: &mut Tx, ctx: Ctx, watched: &Watched) -> Done<()> {
         let key = self.history.key().clone();
         match self.file {
-            Some(ino) => super::keep_found(tx, ctx, watched, &key, ino, ctx.leader_now)?,
-            None => super::mark_removed(tx, ctx, watched, &key, super::Removal::dated(ctx.leader_now, Leaving::Deleted))?,
-        };
+            _ if self.pending.is_none() => return Ok(()),
+            Some(ino) if directories::is_key(&key) => {
+                self.file = Some(directories::keep_found(tx, ctx, watched.id, &mut self.history, ino)?)
+            }
+            Some(ino) => _ = super::keep_found(tx, ctx, watched, &key, ino, ctx.leader_now)?,
+            None => _ = super::mark_removed(tx, ctx, watched, &key, super::Removal::dated(ctx.leader_now, Leaving::Deleted))?,
+        }
         self.history = History::in_tree(tx, watched.id, &key)?;
         self.pending = None;
         Ok(())

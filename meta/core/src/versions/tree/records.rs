@@ -68,13 +68,13 @@ pub(crate) fn path_of(key: &Name) -> Name {
     key.slice_ref(key.strip_suffix(b"/\0").or(key.strip_suffix(b"\0")).unwrap_or(key))
 }
 
-/// Whether this is the record of a directory with history below it. Restoring that needs the directory's owner and mode.
+/// Whether this is the record of a directory with history at or below its key. Restoring that needs the directory's owner and mode.
 pub(crate) fn is_needed(kv: &dyn KvRead, bucket: BucketId, key: &[u8]) -> Result<bool, StateError> {
     if !key.ends_with(b"/\0") {
         return Ok(false);
     }
     let below = keys::version_head(bucket, &key[..key.len() - 1]);
-    Ok(!rows(kv, &[&below[..], &[1]].concat(), &keys::end_of(&below), 1)?.is_empty())
+    Ok(!rows(kv, &[&below[..], &[1]].concat(), &keys::end_of(&below), 1)?.is_empty() || kv.get(&below)?.is_some())
 }
 
 /// `xattrs` are those of `inode`.

@@ -1,12 +1,12 @@
 //! The requests of S3 and of `holdfast versions restore` in a tree, and what the service must do before it proposes a command.
 //!
-//! A key that ends with a slash is a directory. It has only a null version, as every key has without versioning.
+//! A key that ends with a slash is a directory. It has only a null version, unless [`directories`] keeps more.
 
 use super::access::Access;
 use super::clearance::{self, Requester};
 use super::sharing::{is_unseen, selected};
 use super::undelete;
-use super::{Key, Recording, records, separate, versions_of};
+use super::{Key, Recording, directories, records, separate, versions_of};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken, split};
 use crate::finished::{self, Watched};
@@ -26,6 +26,17 @@ const SMALL_FILE_BYTES: u64 = CHUNK_BYTES;
 
 fn versioned(kv: &dyn KvRead, bucket: BucketId, key: &[u8]) -> Result<Option<Watched>, StateError> {
     Ok(Watched::of(kv, bucket)?.filter(|watched| watched.has_versions && !key.ends_with(b"/")))
+}
+
+/// The same, but it also accepts the key of a directory that has a version.
+fn versioned_key(kv: &dyn KvRead, bucket: BucketId, key: &Name) -> Done<Option<Watched>> {
+    if !directories::is_key(key) {
+        return Ok(versioned(kv, bucket, key)?);
+    }
+    match directories::versioned(kv, bucket)? {
+        Some(watched) if Key::load(kv, bucket, &watched.record, key)?.current().is_some() => Ok(Some(watched)),
+        _ => Ok(None),
+    }
 }
 
 /// Records the object that a PUT has just given its name.
@@ -65,12 +76,16 @@ pub(crate) fn narrowed_directories(
 /// `DeleteObject` with versioning. As on AWS, it adds a marker even if the key has no file.
 pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, condition: &Condition) -> Done<Reply> {
     let is_path = key.len() <= crate::limits::KEY_BYTES_MAX && object::why_no_path(key).is_none();
-    let Some(watched) = versioned(tx, bucket, key)?.filter(|_| is_path) else { return object::unlink(tx, ctx, bucket, key, condition) };
+    let Some(watched) = versioned_key(tx, bucket, key)?.filter(|_| is_path) else { return object::unlink(tx, ctx, bucket, key, condition) };
     let mut found = Key::load(tx, bucket, &watched.record, key)?;
+    // The gateway removes an empty directory that is no object, if the reply says that nothing was there.
+    if found.file.is_none() && directories::is_key(key) && object::find(tx, &watched.record, key)?.is_some() {
+        return object::unlink(tx, ctx, bucket, key, condition);
+    }
     found.record(tx, ctx, &watched)?;
     tx.tree.recording = Recording::Delete;
     object::unlink(tx, ctx, bucket, key, condition)?;
-    if found.file.is_none() {
+    if found.file.is_none() || directories::is_key(key) {
         super::push(tx, ctx, bucket, &mut found.history, None, None, None)?;
     }
     finished::settle(tx, ctx)?;
@@ -97,8 +112,8 @@ pub(crate) fn change(
     wanted: Option<VersionId>,
     change: &VersionChange,
 ) -> Done<Reply> {
-    let is_visible = !records::is_record(path) || change.is_restore();
-    let Some(watched) = versioned(tx, bucket, path)?.filter(|_| is_visible) else {
+    let is_visible = if change.is_restore() { !directories::is_key(path) } else { !records::is_record(path) };
+    let Some(watched) = versioned_key(tx, bucket, path)?.filter(|_| is_visible) else {
         return change_null(tx, ctx, bucket, path, wanted, change);
     };
     let mut key = Key::load(tx, bucket, &watched.record, path)?;
@@ -130,6 +145,12 @@ pub(crate) fn change(
     let mut settings = Settings::of(tx, bucket)?;
     let (id, version, mut ino) = object_of(found, wanted, &settings)?;
     match change {
+        VersionChange::Header { name, value } if directories::is_key(path) => {
+            object::set_header_of(tx, ino, name, value.as_deref())?;
+            if key.is_current(&version) {
+                object::set_header(tx, bucket, path, name, value.as_deref())?;
+            }
+        }
         VersionChange::Header { name, value } => {
             if let Some(others) = parted_by_header(tx, &key, &version, ino)? {
                 separate(tx, ctx, ino, &others)?;

@@ -6,7 +6,7 @@
 use super::access::{Access, SET_ID_BITS};
 use super::clearance::{self, Clearance, Requester};
 use super::sharing::{blank_copy, is_unseen};
-use super::{records, separate, versions_of};
+use super::{directories, records, separate, versions_of};
 use crate::apply::Ctx;
 use crate::fail::{Done, broken};
 use crate::finished::Watched;
@@ -42,6 +42,10 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
         return undelete.link_record(tx, parent, &name, &path, ino, None).map(drop);
     }
     let spot = object::locate_path(tx, &watched.record, &path)?;
+    if directories::is_key(key) {
+        let directory = undelete.directory_of_key(tx, spot, version.created)?;
+        return directories::uncover(tx, ctx, directory, ino);
+    }
     if spot.found.is_some() && (!requester.overwrites() || records::is_record(key)) {
         return Err(MetaError::Exists.into());
     }
@@ -119,6 +123,16 @@ impl<'a> Undelete<'a> {
             dir::put(tx, *ino, &directory);
         }
         Ok(Self { ctx, watched, began, clearance: Some(clearance) })
+    }
+
+    /// A missing directory returns as it would for a file in it.
+    fn directory_of_key(&self, tx: &mut Tx, mut spot: Spot, time: TimeNs) -> Done<InodeId> {
+        if let Some(found) = spot.found {
+            return Ok(found.ino);
+        }
+        spot.missing.push(std::mem::take(&mut spot.name));
+        spot.is_dir = false;
+        self.make_parents(tx, &spot, time)
     }
 
     fn make_parents(&self, tx: &mut Tx, spot: &Spot, time: TimeNs) -> Done<InodeId> {

@@ -4,7 +4,7 @@ use super::super::rig::n;
 use super::site::{MIB, Site, assert_same, pair, pair_at};
 use crate::replication_wire::Reply as Answer;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{DefaultRetention, ProtectionChange, RetentionMode, RetentionPeriod, Shape};
+use holdfast_objstore_proto::meta::{DefaultRetention, ProtectionChange, Reply, RetentionMode, RetentionPeriod, Shape};
 use holdfast_objstore_proto::replication::Record;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -18,6 +18,23 @@ async fn locked_tree() -> (Site, Site) {
     source.protect(ProtectionChange::EnableVersioning).await.unwrap();
     source.protect(ProtectionChange::Lock(Some(retention))).await.unwrap();
     (source, target)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_receives_the_locked_versions_of_a_directory_key() {
+    let (source, target) = locked_tree().await;
+    for _ in 0..2 {
+        let reply = source.run(source.client.put(source.bucket.id, "folder/").await).await.unwrap();
+        assert!(matches!(reply, Reply::PutVersion { version: Some(_), .. }), "{reply:?}");
+        target.sync().await;
+        assert_same(&target.image(), &source.image());
+    }
+    source.rename((source.bucket.root, n("folder")), (source.bucket.root, n("moved"))).await.unwrap();
+    target.sync().await;
+    assert_same(&target.image(), &source.image());
+    assert_eq!(target.verify(true).await, Vec::<String>::new());
+    assert!(target.status().held.is_empty());
+    target.check();
 }
 
 /// Syncs a new draft, renames it to the article, and appends to it.
