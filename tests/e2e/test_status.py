@@ -68,3 +68,17 @@ def test_a_new_leader_does_not_advise_replacing_osds_that_have_yet_to_report(sit
     # A slow machine may have marked the node down already.
     assert status["osds"][2]["state"] in ("unknown", "down") and not any("replace" in text for text in texts), texts
     assert status["osds"][2]["state"] == "down" or "osd.2 on b has not reported to the leader yet" in texts
+
+
+def test_the_error_of_an_election_leaves_the_status_with_the_next_heartbeat(site):
+    a = site.node("a", "--init", "--osds", 1).start()
+    b = site.joiner("b", site.token(a), "--roles", "osd", "--osds", 1).start()
+
+    def heartbeat():
+        return next(worker for worker in b.status()["workers"] if worker["name"] == "heartbeat")
+
+    a.kill()
+    wait_for("a heartbeat to fail", lambda: heartbeat()["failing"], 120)
+    a.start()
+    wait_for("the error to leave", lambda: not re.search(r"^heartbeat ", cli(b, "status", check=False).stdout, re.M), 120)
+    assert heartbeat()["last_error"] in cli(b, "status", "--all", check=False).stdout
