@@ -23,6 +23,7 @@ mod machine;
 mod packs;
 mod protection;
 mod recovery;
+mod released_logs;
 mod remote;
 mod replication;
 mod restart;
