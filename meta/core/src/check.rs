@@ -29,8 +29,9 @@ mod xattrs;
 
 pub use sort::{SCRATCH_BLOCK_BYTES, Scratch};
 
-use crate::record::{Inode, Record, decode};
-use crate::{KvRead, StateError, initialise, keys};
+use crate::state::keys;
+use crate::state::record::{Inode, Record, decode};
+use crate::{KvRead, StateError, initialise};
 use bytes::Bytes;
 use cursor::Cursor;
 use holdfast_objstore_proto::InodeId;

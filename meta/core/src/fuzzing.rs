@@ -2,9 +2,10 @@
 
 mod replication;
 
-use crate::kv::MemKv;
-use crate::record::ROUND_TRIPS;
-use crate::{apply, check, dump, initialise_at, read};
+use crate::state::dump;
+use crate::state::families::ROUND_TRIPS;
+use crate::state::kv::MemKv;
+use crate::{apply, check, initialise_at, read};
 use bytes::Bytes;
 use holdfast_objstore_base::dump::Line;
 use holdfast_objstore_base::fuzzing::Target;

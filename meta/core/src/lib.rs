@@ -4,96 +4,56 @@
 //! containers; the same commands in the same order make the same bytes. A command that fails leaves nothing behind but
 //! its reply (and, for a Publish or Truncate, its number).
 //! What it leaves out: durability, ordering, sessions' connections. `meta/log` and `meta/server` add them.
+//!
+//! A change passes the folders in this order: `sessions` admits it, `commands` decides it, `files` makes it, `tracking` and `storage`
+//! account for it, and `state` stores it. `settings` holds the configuration. `read` and `check` change nothing.
 
-mod access_keys;
-mod apply;
-mod batch;
-mod chunk;
-mod clock;
-mod cluster;
-mod codes;
-mod dir;
-mod fail;
-mod ids;
-mod incarnation;
-mod initialise;
-mod keys;
-mod level;
-mod map;
-mod namespace;
-mod object;
-mod orphan;
-mod outage;
-mod packs;
-mod paths;
-mod publish;
-mod range;
-mod record;
-mod recovered;
-mod reencoding;
-mod relocate;
-mod repack;
-mod repair_share;
-mod row_key;
-mod s3_settings;
-mod scans;
-mod session;
-mod sharded;
-mod stripes;
-mod trace;
-mod truncate;
-mod tx;
-mod upload;
-mod usage;
-mod versions;
-mod worn;
-mod xattr;
+mod commands;
+mod files;
+mod sessions;
+mod settings;
+mod state;
+mod storage;
+mod tracking;
 
-pub mod bucket;
 pub mod check;
-pub mod disks;
-pub mod dump;
-pub mod events;
-pub mod finished;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-pub mod hold;
-pub mod kv;
-pub mod lease;
-pub mod limits;
-pub mod quota;
 pub mod read;
-pub mod replication;
-pub mod rights;
-pub mod rules;
-pub mod snapshot;
-pub mod topology;
-mod touch;
 
 #[cfg(test)]
 mod tests;
 
-pub use access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy, key_rows};
-pub use apply::{apply, apply_with};
+pub use commands::{bucket, replication};
+pub use files::rules;
+pub use read::rights;
+pub use sessions::lease;
+pub use settings::{disks, topology};
+pub use state::{dump, kv, limits};
+pub use storage::hold;
+pub use tracking::{events, finished, quota, snapshot};
+
 pub use check::check;
-pub use cluster::{cluster_map, cluster_secrets};
-pub use codes::{AutomaticCodes, automatic_codes, changeable_home_code};
-pub use incarnation::{incarnation, is_unconfirmed, raise_incarnation};
-pub use initialise::{initialise, initialise_at};
+pub use commands::apply::{apply, apply_with};
+pub use sessions::incarnation::{incarnation, is_unconfirmed, raise_incarnation};
+pub use sessions::session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
+pub use sessions::touch::{Touch, TouchKind, touches};
+pub use sessions::trace::{Traversal, traced};
+pub use settings::access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy, key_rows};
+pub use settings::cluster::{cluster_map, cluster_secrets};
+pub use settings::codes::{AutomaticCodes, automatic_codes, changeable_home_code};
+pub use settings::outage::outage_policy;
+pub use settings::repair_share::repair_share;
+pub use settings::s3_settings::{gateway_xattrs, s3_settings};
+pub use settings::topology::topology;
+pub use state::initialise::{initialise, initialise_at};
 #[cfg(feature = "testing")]
-pub use kv::MemKv;
-pub use kv::{Kv, KvRead, StateError, scan_changed};
-pub use level::format_level;
-pub use outage::outage_policy;
-pub use recovered::recovered_value;
-pub use reencoding::{is_reencoding, pending_reencodings, target_code};
-pub use repack::{Repacking, repacking};
-pub use repair_share::repair_share;
-pub use row_key::RowKey;
-pub use s3_settings::{gateway_xattrs, s3_settings};
-pub use scans::{balance, compaction_cursor, scrubs, span_summaries};
-pub use session::{SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
-pub use topology::topology;
-pub use touch::{Touch, TouchKind, touches};
-pub use trace::{Traversal, traced};
-pub use tx::Effects;
+pub use state::kv::MemKv;
+pub use state::kv::{Kv, KvRead, StateError, scan_changed};
+pub use state::level::format_level;
+pub use state::recovered::recovered_value;
+pub use state::row_key::RowKey;
+pub use state::tx::Effects;
+pub use storage::reencoding::{is_reencoding, pending_reencodings, target_code};
+pub use storage::repack::{Repacking, repacking};
+pub use storage::scans::{balance, compaction_cursor, scrubs, span_summaries};

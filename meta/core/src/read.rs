@@ -18,6 +18,7 @@ mod packs;
 mod paths;
 mod ranges;
 mod restore;
+pub mod rights;
 mod tree_versions;
 mod unreadable;
 mod uses;
@@ -25,10 +26,10 @@ mod versions;
 mod worn;
 mod writes;
 
-pub use crate::record::Stats;
-pub use crate::versions::tree::{adds_versions, keeps_tree_versions, separations};
-pub use crate::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
-pub use crate::xattr::xattrs;
+pub use crate::files::xattr::xattrs;
+pub use crate::state::record::Stats;
+pub use crate::tracking::versions::tree::{adds_versions, keeps_tree_versions, separations};
+pub use crate::tracking::versions::trusted_time::{CLOCK_REPORT_NS, Jump, TrustedTime, for_expiry, trusted_time};
 pub use admin::{
     Orphans, SessionInfo, is_orphan, missing, orphans, retired, sessions, stats, stripe, stripe_bucket, stripe_keeper, stripes,
     stripes_live, stripes_with_buckets,

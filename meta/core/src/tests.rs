@@ -7,6 +7,7 @@ mod damage;
 mod data;
 mod directory_keys;
 mod formats;
+mod guards;
 mod holds;
 mod large_stripes;
 mod level;

@@ -1,10 +1,10 @@
 //! Checks the access keys, the re-encodings, and the cluster map against its secrets and its OSD bitmap.
 
 use super::Report;
-use crate::cluster::UsableOsds;
-use crate::keys;
-use crate::record::BucketRecord;
-use crate::reencoding::Reencoding;
+use crate::settings::cluster::UsableOsds;
+use crate::state::keys;
+use crate::state::record::BucketRecord;
+use crate::storage::reencoding::Reencoding;
 use holdfast_objstore_proto::access::{KeyPolicy, S3Settings, StoredKey};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ pub(super) fn check(report: &mut Report) {
         let id = String::from_utf8_lossy(&id);
         report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || format!("the deleted access key {id} has a policy"));
     }
-    for (id, _) in report.all::<crate::access_keys::KeyChanged>(keys::KEY_CHANGED) {
+    for (id, _) in report.all::<crate::settings::access_keys::KeyChanged>(keys::KEY_CHANGED) {
         let id = String::from_utf8_lossy(&id);
         report.expect(matches!(crate::access_key(report.kv, &id), Ok(Some(_))), || {
             format!("the deleted access key {id} has a time of change")

@@ -1,7 +1,7 @@
 //! Reads one family in key order, a page at a time, so that several families can be merged.
 
 use super::Report;
-use crate::record::Record;
+use crate::state::record::Record;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
 

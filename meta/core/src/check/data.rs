@@ -4,9 +4,9 @@ use super::cursor::Cursor;
 use super::sort::Sorter;
 use super::stripes::{Claim, Claims, Referrer};
 use super::{Report, number};
-use crate::keys;
-use crate::map::{CHUNK, is_sound};
-use crate::record::{Chunk, Completed, Inode, Orphan, Part, Piece, Pieces, UploadRecord};
+use crate::files::map::{CHUNK, is_sound};
+use crate::state::keys;
+use crate::state::record::{Chunk, Completed, Inode, Orphan, Part, Piece, Pieces, UploadRecord};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Kind};
 use holdfast_objstore_proto::{InodeId, UploadId};
 use std::collections::BTreeSet;
@@ -48,7 +48,7 @@ pub(super) fn check_map(r: &mut Report, rows: &mut Cursor, ino: InodeId, inode: 
                     r.expect(block.len() == key.len() + 1, || format!("key {block:02x?} of the maps has another form"));
                     let from = block.last().map_or(0, |block| u32::from(*block)) * BLOCK_BYTES;
                     if check_pieces(r, born, &pieces, from, from + BLOCK_BYTES) {
-                        pieces.iter().for_each(|piece| crate::map::append(&mut found, *piece));
+                        pieces.iter().for_each(|piece| crate::files::map::append(&mut found, *piece));
                     }
                 }
                 r.expect(fragments as usize == found.len(), || {

@@ -1,8 +1,8 @@
 //! Checks each event log against its events, its rules and the webhooks.
 
 use super::{Report, number};
-use crate::events::{Log, Positions, Rules, stored_bytes};
-use crate::keys;
+use crate::state::keys;
+use crate::tracking::events::{Log, Positions, Rules, stored_bytes};
 use holdfast_objstore_proto::events::{Event, Webhook};
 use holdfast_objstore_proto::meta::TimeNs;
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,8 +4,10 @@ use super::cursor::Cursor;
 use super::sort::Sorter;
 use super::usage::Recount;
 use super::{Report, data, names, number, stripes, xattrs};
-use crate::record::{Body, Inode, Orphan};
-use crate::{format_level, keys, paths};
+use crate::files::paths;
+use crate::format_level;
+use crate::state::keys;
+use crate::state::record::{Body, Inode, Orphan};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{InodeFlags, Kind, ObjectInfo, ProjectId};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -85,7 +87,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         let listed = std::iter::from_fn(|| version_rows.row_of(r, key)).count() as u64;
         let is_consistent = listed == claimed.tree_versions && inode.marks.has_versions == (listed > 0);
         r.expect(is_consistent, || format!("{ino} lists {listed} versions, and {} name it", claimed.tree_versions));
-        emptying.record_of::<crate::versions::tree::records::Emptying>(r, key);
+        emptying.record_of::<crate::tracking::versions::tree::records::Emptying>(r, key);
         cookies.check(r, ino, &inode, claimed.names);
         while infos.record_of::<ObjectInfo>(r, key).is_some() {
             r.expect(matches!(inode.kind(), Kind::File | Kind::Dir), || format!("{ino} has an object record and is no file or directory"));

@@ -1,11 +1,13 @@
 //! Checks the jobs of buckets against the hidden buckets, the snapshots and the rows that belong to a job.
 
 use super::Report;
-use crate::bucket::clone::Link;
-use crate::bucket::deletion::Stage;
-use crate::bucket::job::{Frame, Job, Task};
-use crate::record::BucketRecord;
-use crate::{bucket, keys, snapshot};
+use crate::commands::bucket;
+use crate::commands::bucket::clone::Link;
+use crate::commands::bucket::deletion::Stage;
+use crate::commands::bucket::job::{Frame, Job, Task};
+use crate::state::keys;
+use crate::state::record::BucketRecord;
+use crate::tracking::snapshot;
 use holdfast_objstore_proto::BucketId;
 use std::collections::{BTreeMap, BTreeSet};
 

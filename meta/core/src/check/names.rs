@@ -4,8 +4,8 @@ use super::cursor::Cursor;
 use super::inodes::{Claim, Claims};
 use super::sort::{Sorted, Sorter};
 use super::{Report, number, pair};
-use crate::keys;
-use crate::record::{Body, BucketRecord, CookieRecord, Dentry, Inode};
+use crate::state::keys;
+use crate::state::record::{Body, BucketRecord, CookieRecord, Dentry, Inode};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Kind, Shape};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -86,7 +86,7 @@ pub(super) fn dentries<'a>(r: &mut Report<'a>, claims: &mut Claims) -> Cookies<'
                 r.say(format!("{}: a directory's key does not end in a slash", show(&key)));
                 continue;
             };
-            r.expect(flat || crate::rules::check_name(name).is_ok(), || format!("{}: it cannot be a name", show(&key)));
+            r.expect(flat || crate::files::rules::check_name(name).is_ok(), || format!("{}: it cannot be a name", show(&key)));
             if kind == Kind::Dir {
                 subdirectories += 1;
                 let other = r.get::<Dentry>(&keys::dentry(dir, name));

@@ -2,8 +2,8 @@
 
 use super::Report;
 use super::stripes::{Claim, Claimed, Claims};
-use crate::keys;
-use crate::record::{Packed, Small, Stats, StripeRecord};
+use crate::state::keys;
+use crate::state::record::{Packed, Small, Stats, StripeRecord};
 use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Home;
 

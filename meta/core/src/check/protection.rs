@@ -2,11 +2,12 @@
 
 use super::stripes::{Claim, Claimed, Claims, Referrer};
 use super::{Report, number};
-use crate::hold::{BackupHold, Late};
-use crate::record::StripeRecord;
-use crate::snapshot::space::{Held, only_in_snapshots};
-use crate::snapshot::{self, Expiry, Schedule, Snapshot, Totals, saved};
-use crate::{KvRead, keys};
+use crate::KvRead;
+use crate::state::keys;
+use crate::state::record::StripeRecord;
+use crate::storage::hold::{BackupHold, Late};
+use crate::tracking::snapshot::space::{Held, only_in_snapshots};
+use crate::tracking::snapshot::{self, Expiry, Schedule, Snapshot, Totals, saved};
 use holdfast_objstore_proto::meta::Home;
 use std::collections::{BTreeMap, BTreeSet};
 

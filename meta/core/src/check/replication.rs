@@ -1,10 +1,10 @@
 //! Checks replicas, points and pins against their buckets and snapshots, and the two maps of files against each other.
 
 use super::{Report, number};
-use crate::keys;
-use crate::replication::files::{LocalFile, local_key};
-use crate::replication::{Goal, Pins, Point, Replica, Round, Site};
-use crate::snapshot::{Snapshot, keys_of};
+use crate::commands::replication::files::{LocalFile, local_key};
+use crate::commands::replication::{Goal, Pins, Point, Replica, Round, Site};
+use crate::state::keys;
+use crate::tracking::snapshot::{Snapshot, keys_of};
 use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::replication::{BucketSettings, FileId};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -49,7 +49,7 @@ pub(super) fn check(r: &mut Report) {
         let exists = r.has(&keys::bucket(bucket_of(key)));
         r.expect(exists, || format!("{} has copied keys and does not exist", bucket_of(key)));
     });
-    r.each(keys::PROMOTIONS, |r, key, _: crate::replication::Promotions| {
+    r.each(keys::PROMOTIONS, |r, key, _: crate::commands::replication::Promotions| {
         let exists = r.has(&keys::bucket(bucket_of(key)));
         r.expect(exists, || format!("{} has promotions and does not exist", bucket_of(key)));
     });

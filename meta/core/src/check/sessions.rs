@@ -1,9 +1,9 @@
 //! Checks sessions, their replies and their id blocks, and the counters of them.
 
 use super::{Report, number};
-use crate::keys::{self, BlockId};
-use crate::record::{Block, BucketRecord, Counters, Session, load};
-use crate::session::SERVICE_SESSION;
+use crate::sessions::session::SERVICE_SESSION;
+use crate::state::keys::{self, BlockId};
+use crate::state::record::{Block, BucketRecord, Counters, Session, load};
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::SessionLease;
 use std::collections::BTreeMap;

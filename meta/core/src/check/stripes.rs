@@ -3,8 +3,9 @@
 use super::protection::Protection;
 use super::sort::Sorter;
 use super::{Report, packs};
-use crate::record::{Retired, Stats, StripeRecord, load};
-use crate::{ids, keys};
+use crate::sessions::ids;
+use crate::state::keys;
+use crate::state::record::{Retired, Stats, StripeRecord, load};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::Home;
 use holdfast_objstore_proto::scan::{Balance, SpanSummary};
@@ -118,13 +119,13 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, inodes: u64) {
     r.count::<Balance>(keys::BALANCE);
     r.count::<holdfast_objstore_proto::scrub::ScrubRecord>(keys::SCRUBS);
     r.count::<holdfast_objstore_proto::scan::CompactionCursor>(keys::COMPACTION_CURSOR);
-    r.count::<crate::worn::Listed>(keys::WORN);
-    r.each(keys::SHARDED, |r, key, listed: crate::sharded::Sharded| {
-        let is_complete = crate::sharded::is_complete(r.kv, key, &listed).unwrap_or(false);
+    r.count::<crate::storage::worn::Listed>(keys::WORN);
+    r.each(keys::SHARDED, |r, key, listed: crate::storage::sharded::Sharded| {
+        let is_complete = crate::storage::sharded::is_complete(r.kv, key, &listed).unwrap_or(false);
         r.expect(is_complete, || format!("the list of the span {key:02x?} lacks a stripe with shards"));
     });
     r.each(keys::SPAN, |r, key, summary: SpanSummary| {
-        let matches = key == summary.first.to_bytes() && crate::scans::matches_records(r.kv, &summary).unwrap_or(false);
+        let matches = key == summary.first.to_bytes() && crate::storage::scans::matches_records(r.kv, &summary).unwrap_or(false);
         r.expect(matches, || format!("the summary of the span at {} contradicts its stripes", summary.first));
     });
     if let Some(found) = r.ok(load::<Stats>(r.kv, &keys::stats())).map(Option::unwrap_or_default) {

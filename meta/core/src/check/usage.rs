@@ -1,14 +1,14 @@
 //! Recounts the usage of every bucket and directory quota, and checks that the inodes of a limited tree carry a project id.
 
 use super::{Report, Rules, number};
-use crate::keys;
-use crate::quota::links::{self, Links, Sweep};
-use crate::quota::walk::Walk;
-use crate::quota::{self, Account, Paths, QuotaPath};
-use crate::record::{BucketRecord, Inode, UploadRecord};
-use crate::usage::Charge;
-use crate::usage::census::{self, Census};
-use crate::usage::uploads::{UploadUsage, sum_parts};
+use crate::state::keys;
+use crate::state::record::{BucketRecord, Inode, UploadRecord};
+use crate::tracking::quota::links::{self, Links, Sweep};
+use crate::tracking::quota::walk::Walk;
+use crate::tracking::quota::{self, Account, Paths, QuotaPath};
+use crate::tracking::usage::Charge;
+use crate::tracking::usage::census::{self, Census};
+use crate::tracking::usage::uploads::{UploadUsage, sum_parts};
 use holdfast_objstore_proto::meta::{ProjectId, Usage};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,10 +4,11 @@ use super::cursor::Cursor;
 use super::inodes::{Claim, Claims};
 use super::sort::Sorter;
 use super::{Report, number, pair};
-use crate::record::BucketRecord;
-use crate::versions::trusted_time::TrustedTime;
-use crate::versions::{Head, Settings, Version};
-use crate::{dir, keys};
+use crate::files::dir;
+use crate::state::keys;
+use crate::state::record::BucketRecord;
+use crate::tracking::versions::trusted_time::TrustedTime;
+use crate::tracking::versions::{Head, Settings, Version};
 use holdfast_objstore_proto::meta::{Lifecycle, ObjectLock, Pass, Versioning};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::collections::BTreeMap;
@@ -35,11 +36,11 @@ pub(super) fn check(r: &mut Report, claims: &mut Claims) {
     let mut older = Cursor::new(keys::VERSION);
     heads.sorted().finish(|_, (row, head)| check_key(r, &row, &head, &buckets[&bucket_of(&row)], &mut older, claims));
     older.finish(r);
-    r.count::<crate::paths::Pass>(keys::NAME_PASS);
-    r.count::<crate::finished::Unfinished>(keys::UNFINISHED);
-    r.count::<crate::finished::walk::Walk>(keys::TREE_WALK);
-    r.each(keys::OLD_VERSIONS, |r, row, _: crate::usage::OldVersions| {
-        let has_versions = crate::versions::has_any(r.kv, BucketId(bucket_of(row))).unwrap_or(false);
+    r.count::<crate::files::paths::Pass>(keys::NAME_PASS);
+    r.count::<crate::tracking::finished::Unfinished>(keys::UNFINISHED);
+    r.count::<crate::tracking::finished::walk::Walk>(keys::TREE_WALK);
+    r.each(keys::OLD_VERSIONS, |r, row, _: crate::tracking::usage::OldVersions| {
+        let has_versions = crate::tracking::versions::has_any(r.kv, BucketId(bucket_of(row))).unwrap_or(false);
         r.expect(has_versions, || format!("bucket {} counts old versions and has none", bucket_of(row)));
     });
 }
@@ -59,7 +60,7 @@ fn check_key(
         has_lock |= version.lock != ObjectLock::default();
         if let (Some(ino), None) = (version.ino, flat_root) {
             claims.push(ino.0, &Claim::TreeVersion(bucket));
-            let is_listed = r.has(&crate::versions::tree::version_row(ino, row.get(4..).unwrap_or_default(), version.sequence));
+            let is_listed = r.has(&crate::tracking::versions::tree::version_row(ino, row.get(4..).unwrap_or_default(), version.sequence));
             r.expect(is_listed, || complaint(row, "name an inode that does not list them"));
         } else if let Some(ino) = version.ino {
             claims.push(ino.0, &Claim::Version { bucket, is_current });

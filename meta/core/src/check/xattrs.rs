@@ -2,7 +2,7 @@
 
 use super::Report;
 use super::cursor::Cursor;
-use crate::record::Inode;
+use crate::state::record::Inode;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{InodeFlags, Xattrs};
 

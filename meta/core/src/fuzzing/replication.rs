@@ -1,7 +1,7 @@
 //! Pages of records from a broken source, and cursors from a broken target.
 
 use super::World;
-use crate::replication::{self, Comparison, survey};
+use crate::commands::replication::{self, Comparison, survey};
 use crate::{check, read};
 use holdfast_objstore_proto::meta::{Command, Owner, Reply, Shape, SnapshotTag, Versioning};
 use holdfast_objstore_proto::replication::*;
@@ -66,7 +66,7 @@ impl Scene {
     }
 
     fn describe(&self, tag: SnapshotTag) -> Vec<(Position, Vec<u8>)> {
-        let point = crate::snapshot::by_tag(&self.world.kv, tag).expect("a sound state").expect("the point stays");
+        let point = crate::tracking::snapshot::by_tag(&self.world.kv, tag).expect("a sound state").expect("the point stays");
         survey(&self.world.kv, &point, None, u64::MAX)
             .expect("a sound state")
             .expect("it exists")

@@ -1,10 +1,12 @@
 //! What the service reads for its background work and for `status`.
 
-use crate::bucket::shared::Keepers;
-use crate::fail::broken;
-use crate::record::{Retired, Session, StripeRecord, decode, load};
-use crate::session::SERVICE_SESSION;
-use crate::{KvRead, StateError, ids, keys};
+use crate::commands::bucket::shared::Keepers;
+use crate::sessions::ids;
+use crate::sessions::session::SERVICE_SESSION;
+use crate::state::fail::broken;
+use crate::state::keys;
+use crate::state::record::{Retired, Session, StripeRecord, decode, load};
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{MetaResult, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta};
@@ -33,7 +35,7 @@ fn page(kv: &dyn KvRead, family: u8, after: Option<Vec<u8>>, max: usize) -> Resu
         }
         None => family,
     };
-    crate::kv::rows(kv, &from, &to, max)
+    crate::state::kv::rows(kv, &from, &to, max)
 }
 
 /// What waits to be freed, in order of ids: inodes without names (send `ReapOrphan` once nobody has them open), and hidden ids
@@ -88,7 +90,7 @@ pub fn stripes(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<M
 pub fn stripes_with_buckets(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<Vec<(Arc<StripeMeta>, BucketId)>, StateError> {
     let mut keepers = Keepers::default();
     let with_keeper = |record: StripeRecord| keepers.of(kv, record.meta.id, record.bucket).map(|keeper| (record.meta, keeper));
-    crate::sharded::records(kv, after, max)?.into_iter().map(with_keeper).collect()
+    crate::storage::sharded::records(kv, after, max)?.into_iter().map(with_keeper).collect()
 }
 
 /// The bucket whose code a stripe should have. That is the one that it was published in, or a clone that has outlived it.

@@ -4,11 +4,13 @@
 //! the files that are due by both. It keeps that time in a hidden attribute of a directory, which every release stores alike.
 
 use super::trusted_time;
-use crate::fail::{Done, split};
-use crate::record::{Body, BucketRecord};
-use crate::versions::lifecycle::after_days;
-use crate::versions::{Settings, trusted_time::for_start};
-use crate::{KvRead, StateError, bucket, dir, format_level, object, replication, xattr};
+use crate::commands::{bucket, object, replication};
+use crate::files::{dir, xattr};
+use crate::state::fail::{Done, split};
+use crate::state::record::{Body, BucketRecord};
+use crate::tracking::versions::lifecycle::after_days;
+use crate::tracking::versions::{Settings, trusted_time::for_start};
+use crate::{KvRead, StateError, format_level};
 use bytes::Bytes;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;

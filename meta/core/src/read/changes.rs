@@ -3,8 +3,9 @@
 //! It goes by birth and change times, so a wrong clock makes it inexact. It reads every inode once, and keeps only counts and a few names.
 
 use super::PathSearch;
-use crate::record::{BucketRecord, Inode, decode};
-use crate::{KvRead, StateError, keys};
+use crate::state::keys;
+use crate::state::record::{BucketRecord, Inode, decode};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::TimeNs;
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};

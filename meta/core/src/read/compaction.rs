@@ -5,12 +5,16 @@
 //! Bytes that a snapshot or a backup hold would keep are copied only from stripes that the current files have mostly left.
 
 use super::WornRun;
-use crate::fail::{Done, split};
-use crate::limits::RUNS_MAX;
-use crate::record::{Body, Chunk, Inode, Piece, decode, load};
-use crate::snapshot::space::{self, Sharing};
-use crate::stripes::{self, Found};
-use crate::{KvRead, StateError, bucket, chunk, hold, keys};
+use crate::commands::bucket;
+use crate::files::chunk;
+use crate::state::fail::{Done, split};
+use crate::state::keys;
+use crate::state::limits::RUNS_MAX;
+use crate::state::record::{Body, Chunk, Inode, Piece, decode, load};
+use crate::storage::hold;
+use crate::storage::stripes::{self, Found};
+use crate::tracking::snapshot::space::{self, Sharing};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId};
 use std::collections::hash_map::{Entry, HashMap};

@@ -3,11 +3,13 @@
 //! No command says which removals one `rm -r` has made. A deletion is therefore a run of removals without a pause, however long it lasts.
 
 use super::history::{HistoryQuery, Scope};
-use crate::fail::{Done, split};
-use crate::record::Dentry;
-use crate::versions::tree::records;
-use crate::versions::{History, Leaving, Version, etag};
-use crate::{KvRead, StateError, dir, object};
+use crate::commands::object;
+use crate::files::dir;
+use crate::state::fail::{Done, split};
+use crate::state::record::Dentry;
+use crate::tracking::versions::tree::records;
+use crate::tracking::versions::{History, Leaving, Version, etag};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{HistoryCursor, Kind, MetaResult, Name, TimeNs};
 use std::collections::BTreeMap;
 use std::ops::Range;

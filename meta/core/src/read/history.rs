@@ -1,12 +1,14 @@
 //! The pages of `holdfast versions`: the recorded versions at and below one path, and which of them a purge removes.
 
 use super::versions::{Keys, successor};
-use crate::fail::{Done, invalid, split};
-use crate::record::BucketRecord;
-use crate::snapshot::reads::of_bucket;
-use crate::versions::tree::{self, Key, clearance, directories, records};
-use crate::versions::{History, Settings, Version, lock, purge};
-use crate::{KvRead, StateError, bucket, dir, paths};
+use crate::commands::bucket;
+use crate::files::{dir, paths};
+use crate::state::fail::{Done, invalid, split};
+use crate::state::record::BucketRecord;
+use crate::tracking::snapshot::reads::of_bucket;
+use crate::tracking::versions::tree::{self, Key, clearance, directories, records};
+use crate::tracking::versions::{History, Settings, Version, lock, purge};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{
     Fate, Governance, HISTORY_ITEMS_MAX, HistoryCursor, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, Shape, TimeNs, User,
     VersionId,
@@ -163,7 +165,7 @@ pub fn history(kv: &dyn KvRead, query: &HistoryQuery, now: TimeNs) -> Result<Met
 /// The same, and whether a purge would remove each version now.
 pub fn plan_purge(kv: &dyn KvRead, query: &HistoryQuery, now: TimeNs) -> Result<MetaResult<HistoryPage>, StateError> {
     split(Scope::new(kv, query.bucket, query, now).and_then(|scope| {
-        crate::replication::check_writable(kv, query.bucket)?;
+        crate::commands::replication::check_writable(kv, query.bucket)?;
         scope.versions(Scope::purge_entry)
     }))
 }

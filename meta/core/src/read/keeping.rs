@@ -1,10 +1,14 @@
 //! How long buckets keep old versions, and how much those take.
 
-use crate::fail::split;
-use crate::kv::rows;
-use crate::record::decode;
-use crate::versions::{Settings, lifecycle};
-use crate::{KvRead, StateError, bucket, keys, usage, xattr};
+use crate::commands::bucket;
+use crate::files::xattr;
+use crate::state::fail::split;
+use crate::state::keys;
+use crate::state::kv::rows;
+use crate::state::record::decode;
+use crate::tracking::usage;
+use crate::tracking::versions::{Settings, lifecycle};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Amount, Name, Rule, Versioning};
 
@@ -42,7 +46,7 @@ pub fn old_versions(kv: &dyn KvRead) -> Result<Vec<OldVersions>, StateError> {
     for (row, value) in rows(kv, &[keys::OLD_VERSIONS], &[keys::OLD_VERSIONS + 1], usize::MAX)? {
         let id = bucket_of(&row);
         let Ok(record) = split(bucket::by_id(kv, id))? else { continue };
-        let expire = !noncurrent_rules(kv, id)?.is_empty() || crate::replication::readable(kv, id)? != id;
+        let expire = !noncurrent_rules(kv, id)?.is_empty() || crate::commands::replication::readable(kv, id)? != id;
         found.push(OldVersions { bucket: record.name, amount: decode::<usage::OldVersions>(&value)?.0, expire });
     }
     Ok(found)
@@ -71,7 +75,7 @@ pub fn replaced_rule(kv: &dyn KvRead) -> Result<Option<(Name, u32)>, StateError>
             && let Ok(xattrs) = split(xattr::stored(kv, record.root))?
             && let Some(days) = xattrs.get(XATTR_KEEP_VERSIONS).and_then(|value| str::from_utf8(value).ok()?.parse::<u32>().ok())
             && !rules(kv, id)?.iter().any(|rule| rule.filter.prefix.is_empty() && rule.noncurrent.is_some_and(|expiry| expiry.days == days))
-            && crate::replication::readable(kv, id)? == id
+            && crate::commands::replication::readable(kv, id)? == id
         {
             return Ok(Some((record.name, days)));
         }

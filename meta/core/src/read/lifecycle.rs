@@ -2,12 +2,15 @@
 
 use super::ages;
 use super::versions::{Keys, successor};
-use crate::fail::{Done, broken, split};
-use crate::limits::EXPIRE_ITEMS_MAX;
-use crate::record::{BucketRecord, decode, load};
-use crate::versions::lifecycle::{Evaluator, IS_VERSION};
-use crate::versions::{History, Settings, trusted_time};
-use crate::{KvRead, StateError, bucket, dir, keys, object};
+use crate::commands::{bucket, object};
+use crate::files::dir;
+use crate::state::fail::{Done, broken, split};
+use crate::state::keys;
+use crate::state::limits::EXPIRE_ITEMS_MAX;
+use crate::state::record::{BucketRecord, decode, load};
+use crate::tracking::versions::lifecycle::{Evaluator, IS_VERSION};
+use crate::tracking::versions::{History, Settings, trusted_time};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{
     CurrentExpiry, DAY_NS, Expire, ListItem, ListQuery, MetaResult, Name, Pass, PassCursor, Shape, TimeNs,
 };
@@ -28,7 +31,7 @@ pub fn due_passes(kv: &dyn KvRead, now: TimeNs, day_ns: TimeNs) -> Result<Vec<(B
     for (id, settings) in rows {
         let bucket = BucketId(id.map_err(|_| broken("the key of a bucket's settings has another form"))?);
         let Some(revision) = settings?.lifecycle else { continue };
-        if crate::replication::shown(kv, bucket)?.is_some() {
+        if crate::commands::replication::shown(kv, bucket)?.is_some() {
             continue;
         }
         match load::<Pass>(kv, &keys::lifecycle_pass(bucket))? {

@@ -5,12 +5,15 @@
 //! by visiting what is below. What always holds: the cost of a page is in what it returns, the hidden names it
 //! passes and the depth; a page that passed 20,000 names without filling up ends early, with a key to go on from.
 
-use crate::fail::{Done, split};
-use crate::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
-use crate::object::{attr_of, info, with_etag};
-use crate::record::{Dentry, decode};
-use crate::snapshot::view::View;
-use crate::{KvRead, StateError, bucket, dir, keys};
+use crate::commands::bucket;
+use crate::commands::object::{attr_of, info, with_etag};
+use crate::files::dir;
+use crate::state::fail::{Done, split};
+use crate::state::keys;
+use crate::state::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
+use crate::state::record::{Dentry, decode};
+use crate::tracking::snapshot::view::View;
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Kind, ListItem, ListPage, ListQuery, MetaResult, Name, Shape, SnapshotTag};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -19,7 +22,9 @@ use std::ops::ControlFlow;
 
 /// One page of keys. `NoSuchBucket`. Objects have their ETag filled in.
 pub fn list(kv: &dyn KvRead, bucket: BucketId, query: &ListQuery) -> Result<MetaResult<ListPage>, StateError> {
-    let Some(tag) = SnapshotTag::of_bucket(crate::replication::readable(kv, bucket)?) else { return split(list_in(kv, bucket, query)) };
+    let Some(tag) = SnapshotTag::of_bucket(crate::commands::replication::readable(kv, bucket)?) else {
+        return split(list_in(kv, bucket, query));
+    };
     split(View::open(kv, tag).map(View::with_gaps).and_then(|view| {
         let mut page = list_in(&view, view.bucket, query)?;
         for item in &mut page.items {
@@ -121,7 +126,7 @@ pub(crate) fn entries_from(kv: &dyn KvRead, root: InodeId, prefix: &[u8], from: 
     while found.len() < max
         && let Some(Step { key, dentry: Some(dentry) }) = walk.next()?.filter(|step| step.key.starts_with(prefix))
     {
-        if key.len() > crate::paths::PATH_BYTES_MAX + 1 {
+        if key.len() > crate::files::paths::PATH_BYTES_MAX + 1 {
             walk.leave();
         }
         found.push((key, dentry));

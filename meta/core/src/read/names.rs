@@ -1,11 +1,14 @@
 //! What a mount reads: names, attributes, maps.
 
-use crate::fail::{Done, broken, invalid, split};
-use crate::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
-use crate::record::Piece;
-use crate::record::{Body, CookieRecord, Inode, decode};
-use crate::snapshot::reads::{List, Numbers, attr, of_inode};
-use crate::{KvRead, StateError, chunk, dir, keys, stripes};
+use crate::files::{chunk, dir};
+use crate::state::fail::{Done, broken, invalid, split};
+use crate::state::keys;
+use crate::state::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
+use crate::state::record::Piece;
+use crate::state::record::{Body, CookieRecord, Inode, decode};
+use crate::storage::stripes;
+use crate::tracking::snapshot::reads::{List, Numbers, attr, of_inode};
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, DirEntry, Entry, MappedExtent, MetaError, MetaResult, SnapshotTag};
 use holdfast_objstore_proto::{InodeId, StripeId};

@@ -1,11 +1,14 @@
 //! What S3 reads, but for listings: buckets, objects by key, uploads.
 
-use crate::fail::{Done, split};
-use crate::object::{self, attr_of, info, with_etag};
-use crate::record::{BucketRecord, Part, UploadRecord, decode};
-use crate::snapshot::reads::of_bucket;
-use crate::versions::lifecycle::IS_VERSION;
-use crate::{KvRead, StateError, bucket as buckets_of, dir, keys, upload};
+use crate::commands::object::{self, attr_of, info, with_etag};
+use crate::commands::{bucket as buckets_of, upload};
+use crate::files::dir;
+use crate::state::fail::{Done, split};
+use crate::state::keys;
+use crate::state::record::{BucketRecord, Part, UploadRecord, decode};
+use crate::tracking::snapshot::reads::of_bucket;
+use crate::tracking::versions::lifecycle::IS_VERSION;
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, MetaError, MetaResult, Name, ObjectInfo, SetXattr, Shape, Upload, UploadPart, VersionChange,

@@ -1,9 +1,12 @@
 //! Whom an inode id or a stripe id belongs to, for the checks of scoped tokens.
 
-use crate::keys::{self, BlockId};
-use crate::limits::BLOCK_IDS;
-use crate::record::{Block, BucketRecord, Inode, load};
-use crate::{KvRead, StateError, bucket, ids, snapshot};
+use crate::commands::bucket;
+use crate::sessions::ids;
+use crate::state::keys::{self, BlockId};
+use crate::state::limits::BLOCK_IDS;
+use crate::state::record::{Block, BucketRecord, Inode, load};
+use crate::tracking::snapshot;
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{Bucket, SessionLease, SessionOwner, SnapshotTag};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId, StripeId, StripeRange};
 

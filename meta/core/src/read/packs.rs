@@ -2,11 +2,13 @@
 //!
 //! What always holds: all of one answer belong to one bucket; an answer costs no more than its bounds, however much waits.
 
-use crate::fail::broken;
-use crate::kv::rows;
-use crate::limits::PACK_MEMBERS_MAX;
-use crate::record::{Packed, Small, StripeRecord, decode, load};
-use crate::{KvRead, StateError, bucket, keys};
+use crate::commands::bucket;
+use crate::state::fail::broken;
+use crate::state::keys;
+use crate::state::kv::rows;
+use crate::state::limits::PACK_MEMBERS_MAX;
+use crate::state::record::{Packed, Small, StripeRecord, decode, load};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{Home, MetaResult, TimeNs};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, STRIPE_BYTES_MAX};
 use holdfast_objstore_proto::{BucketId, Code, StripeId, StripeMeta};
@@ -122,7 +124,7 @@ impl<'a> Gathering<'a> {
         if self.found.iter().flat_map(|found| &found.places).any(|place| place.stripe == id) {
             return Ok(true);
         }
-        let whole = crate::stripes::find(self.kv, id)?;
+        let whole = crate::storage::stripes::find(self.kv, id)?;
         let mut parts = whole.packs.into_iter().map(|(part, _)| part);
         let is_taken = self.take(id, &whole.record, parts.next().map(|first| (first, 0)));
         if is_taken && let Some(place) = self.found.as_mut().and_then(|found| found.places.last_mut()) {
@@ -137,8 +139,8 @@ impl<'a> Gathering<'a> {
         found.code = match bucket::code(self.kv, found.bucket) {
             Ok(None) => bucket::shared::code_after_deletion(self.kv, &Vec::from_iter(found.places.iter().map(|place| place.stripe)))?,
             Ok(code) => code,
-            Err(crate::fail::Fail::State(e)) => return Err(e),
-            Err(crate::fail::Fail::Meta(e)) => return Ok(Err(e)),
+            Err(crate::state::fail::Fail::State(e)) => return Err(e),
+            Err(crate::state::fail::Fail::Meta(e)) => return Ok(Err(e)),
         };
         Ok(Ok(Some(found)))
     }
@@ -272,7 +274,7 @@ pub fn gather_thin(
         };
         let (pack, _) = keys::parse_packed(&key).ok_or_else(other_form)?;
         let record = g.record(pack)?;
-        if record.live * 1000 < u64::from(record.meta.len) * below && !crate::hold::is_covered(kv, pack)? {
+        if record.live * 1000 < u64::from(record.meta.len) * below && !crate::storage::hold::is_covered(kv, pack)? {
             let (count, bytes) = g.found.as_ref().map_or((0, 0), |found| (found.places.len(), found.bytes));
             if !g.take_members(pack)?
                 && let Some(found) = g.found.as_mut().filter(|_| count > 0)
@@ -338,7 +340,7 @@ pub fn gather_small_unheld(
     after: Option<StripeId>,
     bounds: PackBounds,
 ) -> Result<MetaResult<Option<Gathered>>, StateError> {
-    gather_small_except(kv, bucket, until, after, bounds, |id| crate::hold::is_covered(kv, id))
+    gather_small_except(kv, bucket, until, after, bounds, |id| crate::storage::hold::is_covered(kv, id))
 }
 
 fn gather_small_except(
@@ -376,7 +378,7 @@ fn gather_small_except(
             }
             Ok(goes_on(g.is_full() || held == HELD_MAX))
         })?;
-        let next = if held == HELD_MAX { crate::hold::covered_end(kv)? } else { None };
+        let next = if held == HELD_MAX { crate::storage::hold::covered_end(kv)? } else { None };
         let Some(next) = next.filter(|next| *next > g.last) else { return g.finish() };
         from = keys::small(bucket, next);
     }
@@ -386,7 +388,7 @@ fn gather_small_except(
 pub fn costly_to_copy(kv: &dyn KvRead, stripes: &BTreeSet<StripeId>) -> Result<MetaResult<BTreeSet<StripeId>>, StateError> {
     let mut held = BTreeSet::new();
     for &id in stripes {
-        if crate::hold::is_covered(kv, id)? {
+        if crate::storage::hold::is_covered(kv, id)? {
             let is_short = load::<StripeRecord>(kv, &keys::stripe(id))?.is_some_and(|record| record.meta.len <= COPIES_BYTES_MAX);
             held.extend((!is_short || members(kv, id)?.is_empty()).then_some(id));
         }

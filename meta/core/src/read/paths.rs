@@ -4,8 +4,9 @@
 //! The scan runs in short steps, each of which may see a later
 //! state. A file that is renamed meanwhile may be missed.
 
-use crate::record::{Dentry, decode};
-use crate::{KvRead, StateError, keys};
+use crate::state::keys;
+use crate::state::record::{Dentry, decode};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::InodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
@@ -60,7 +61,7 @@ impl PathSearch {
             if super::parent(kv, ino)?.is_ok() {
                 search.dirs.insert(ino, None);
             } else if super::getattr(kv, ino)?.is_ok_and(|attr| attr.nlink > 0) {
-                match crate::paths::links(kv, ino, &[], 1)?.pop() {
+                match crate::files::paths::links(kv, ino, &[], 1)?.pop() {
                     Some(link) => search.note(ino, link.dir, link.name.into()),
                     None => _ = search.files.insert(ino),
                 }
@@ -77,7 +78,7 @@ impl PathSearch {
     pub fn step(&mut self, kv: &dyn KvRead, rows: usize) -> Result<(), StateError> {
         let mut found = Vec::new();
         if let Some((dir, cursor)) = self.dirs.pop_first() {
-            if let Some(link) = crate::paths::links(kv, dir, &[], 1)?.pop() {
+            if let Some(link) = crate::files::paths::links(kv, dir, &[], 1)?.pop() {
                 self.note(dir, link.dir, [&link.name[..], b"/"].concat());
                 return Ok(());
             }
@@ -86,7 +87,7 @@ impl PathSearch {
                 self.roots.insert(dir);
                 return Ok(());
             }
-            let start = keys::dentry(parent, b"");
+            let start = keys::dentry(parent, b"").to_vec();
             let from = cursor.filter(|cursor| cursor.starts_with(&start)).unwrap_or_else(|| start.clone());
             let next = scan(kv, (&from, &keys::end_of(&start)), rows, |key, ino| {
                 found.extend((ino == dir).then(|| (ino, entry_of(key))));

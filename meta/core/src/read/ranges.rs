@@ -2,11 +2,12 @@
 //!
 //! What always holds: an id in a closed range is published already or never will be; a range once closed stays so.
 
-use crate::fail::broken;
-use crate::keys::{self, BlockId};
-use crate::limits::BLOCK_IDS;
-use crate::record::{StripeRecord, decode};
-use crate::{KvRead, StateError, ids};
+use crate::sessions::ids;
+use crate::state::fail::broken;
+use crate::state::keys::{self, BlockId};
+use crate::state::limits::BLOCK_IDS;
+use crate::state::record::{StripeRecord, decode};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::{StripeId, StripeRange};
 use std::ops::ControlFlow;

@@ -4,12 +4,15 @@
 
 use super::deletions::{Companion, PAUSE_NS, SQLITE_SUFFIXES};
 use super::history::{HistoryQuery, Scope};
-use crate::fail::{Done, invalid, split};
-use crate::record::{Dentry, Inode, load};
-use crate::versions::tree::clearance::{self, Requester};
-use crate::versions::tree::{self, Key, records};
-use crate::versions::{History, Version};
-use crate::{KvRead, StateError, dir, finished, keys, level, paths};
+use crate::files::{dir, paths};
+use crate::state::fail::{Done, invalid, split};
+use crate::state::record::{Dentry, Inode, load};
+use crate::state::{keys, level};
+use crate::tracking::finished;
+use crate::tracking::versions::tree::clearance::{self, Requester};
+use crate::tracking::versions::tree::{self, Key, records};
+use crate::tracking::versions::{History, Version};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
     Fate, HISTORY_ITEMS_MAX, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, RestoreTarget, Shape, TimeNs, VersionId,
@@ -47,7 +50,7 @@ struct Plan<'a> {
 impl<'a> Scope<'a> {
     pub fn for_restore(kv: &'a dyn KvRead, query: &'a HistoryQuery<'a>, now: TimeNs) -> Done<Self> {
         let scope = Self::new(kv, query.bucket, query, now)?;
-        crate::replication::check_writable(kv, query.bucket)?;
+        crate::commands::replication::check_writable(kv, query.bucket)?;
         if scope.record.shape == Shape::Flat {
             return invalid("this is a flat bucket; restore its versions over S3, for example with `mc undo`");
         }

@@ -3,13 +3,15 @@
 use super::list::{last_key, list_in};
 use super::objects::object_at;
 use super::versions::{Keys, common_prefix, item, page_of, successor};
-use crate::fail::Done;
-use crate::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
-use crate::object::{attr_of, info, with_etag};
-use crate::record::BucketRecord;
-use crate::versions::tree::{Key, directories, records};
-use crate::versions::{History, Settings, lifecycle, object_of};
-use crate::{KvRead, dir, keys};
+use crate::KvRead;
+use crate::commands::object::{attr_of, info, with_etag};
+use crate::files::dir;
+use crate::state::fail::Done;
+use crate::state::keys;
+use crate::state::limits::{KEY_BYTES_MAX, LIST_VISITS_MAX};
+use crate::state::record::BucketRecord;
+use crate::tracking::versions::tree::{Key, directories, records};
+use crate::tracking::versions::{History, Settings, lifecycle, object_of};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{
     ListItem, ListQuery, MetaError, Name, StoredObject, VersionId, VersionItem, VersionMarker, VersionPage, VersionQuery,

@@ -4,9 +4,10 @@
 
 mod kept;
 
-use crate::record::{Body, BucketRecord, Chunk, Dentry, Inode, Part, Piece, Pieces, StripeRecord, UploadRecord, decode, load};
-use crate::versions::{Head, Version};
-use crate::{KvRead, StateError, keys};
+use crate::state::keys;
+use crate::state::record::{Body, BucketRecord, Chunk, Dentry, Inode, Part, Piece, Pieces, StripeRecord, UploadRecord, decode, load};
+use crate::tracking::versions::{Head, Version};
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Home, Kind, Name};
 use holdfast_objstore_proto::{BucketId, InodeId, StripeId, StripeMeta, UploadId};
@@ -112,7 +113,7 @@ fn noncurrent_versions(kv: &dyn KvRead, files: &BTreeMap<InodeId, (u64, u64)>) -
 }
 
 /// Calls `see` with each key and record of a family.
-fn each<T: crate::record::Record>(kv: &dyn KvRead, family: u8, mut see: impl FnMut(&[u8], T)) -> Result<(), StateError> {
+fn each<T: crate::state::record::Record>(kv: &dyn KvRead, family: u8, mut see: impl FnMut(&[u8], T)) -> Result<(), StateError> {
     let from = keys::family(family);
     let mut wrong = None;
     kv.scan(&from, &keys::end_of(&from), &mut |key, value| match decode(value) {

@@ -2,9 +2,11 @@
 //!
 //! `Unused` is final: every later state gives the same answer. It is therefore safe to act on however stale the state is.
 
-use crate::limits::BLOCK_IDS;
-use crate::record::{StripeRecord, load};
-use crate::{KvRead, StateError, ids, keys};
+use crate::sessions::ids;
+use crate::state::keys;
+use crate::state::limits::BLOCK_IDS;
+use crate::state::record::{StripeRecord, load};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::sync::Arc;

@@ -1,10 +1,13 @@
 //! Reads of object versions: one by its id, and listings. A page costs what it returns, however many versions it skips.
 
-use crate::fail::{Done, split};
-use crate::object::{attr_of, etag_of, info, with_etag};
-use crate::snapshot::reads::of_bucket;
-use crate::versions::{History, Settings, Version, lifecycle, object_of};
-use crate::{KvRead, StateError, bucket, dir, keys};
+use crate::commands::bucket;
+use crate::commands::object::{attr_of, etag_of, info, with_etag};
+use crate::files::dir;
+use crate::state::fail::{Done, split};
+use crate::state::keys;
+use crate::tracking::snapshot::reads::of_bucket;
+use crate::tracking::versions::{History, Settings, Version, lifecycle, object_of};
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
     MetaResult, Name, Protection, Shape, SnapshotTag, StoredObject, VersionId, VersionItem, VersionMarker, VersionPage, VersionQuery,
@@ -50,7 +53,7 @@ pub(crate) struct Keys<'a> {
 
 impl<'a> Keys<'a> {
     pub fn new(kv: &'a dyn KvRead, bucket: BucketId, flat_root: Option<InodeId>) -> Self {
-        let starts = flat_root.map(|root| keys::dentry(root, b"")).into_iter().chain([keys::version_head(bucket, b"")]);
+        let starts = flat_root.map(|root| keys::dentry(root, b"").to_vec()).into_iter().chain([keys::version_head(bucket, b"")]);
         Self { kv, sources: starts.map(|start| (start, None)).collect() }
     }
 

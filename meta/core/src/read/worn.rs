@@ -7,13 +7,18 @@
 //! belong to one bucket.
 //! What it leaves out: when a pass is worth it (the packer's affair), and stripes whose bytes are staged.
 
-use crate::fail::broken;
-use crate::limits::RUNS_MAX;
+use crate::commands::bucket;
+use crate::files::chunk;
 use crate::read::packs::members;
-use crate::record::{Body, Inode, Piece, StripeRecord, decode, load};
-use crate::snapshot::space::{self, Sharing};
-use crate::stripes::{self, Found};
-use crate::{KvRead, StateError, bucket, chunk, hold, keys, snapshot, worn};
+use crate::state::fail::broken;
+use crate::state::keys;
+use crate::state::limits::RUNS_MAX;
+use crate::state::record::{Body, Inode, Piece, StripeRecord, decode, load};
+use crate::storage::stripes::{self, Found};
+use crate::storage::{hold, worn};
+use crate::tracking::snapshot;
+use crate::tracking::snapshot::space::{self, Sharing};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Home, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
@@ -134,7 +139,7 @@ pub fn lives(kv: &dyn KvRead, after: Option<StripeId>, looks_max: usize) -> Resu
 
 fn records(kv: &dyn KvRead, after: Option<StripeId>, max: usize) -> Result<Vec<(StripeId, StripeRecord)>, StateError> {
     let from = after.map_or_else(|| keys::family(keys::STRIPE), |id| keys::end_of(&keys::stripe(id)));
-    let rows = crate::kv::rows(kv, &from, &keys::end_of(&keys::family(keys::STRIPE)), max)?;
+    let rows = crate::state::kv::rows(kv, &from, &keys::end_of(&keys::family(keys::STRIPE)), max)?;
     rows.iter().map(|(k, v)| Ok((keys::parse_stripe(k).ok_or_else(|| broken("a stripe's key has another form"))?, decode(v)?))).collect()
 }
 
@@ -151,9 +156,9 @@ pub fn listed_lives(
     after: Option<StripeId>,
     looks_max: usize,
 ) -> Result<MetaResult<(Vec<Life>, Option<StripeId>)>, StateError> {
-    let from = after.map_or_else(|| keys::family(keys::WORN), |id| keys::end_of(&worn::key(id)));
+    let from = after.map_or_else(|| keys::family(keys::WORN), |id| keys::end_of(&keys::worn(id)));
     let mut page = Vec::new();
-    for (row, _) in crate::kv::rows(kv, &from, &[keys::WORN + 1], looks_max)? {
+    for (row, _) in crate::state::kv::rows(kv, &from, &[keys::WORN + 1], looks_max)? {
         let id = keys::parse_stripe(&row).ok_or_else(|| broken("a stripe's key has another form"))?;
         page.extend(load::<StripeRecord>(kv, &keys::stripe(id))?.map(|record| (id, record)));
     }
@@ -162,7 +167,7 @@ pub fn listed_lives(
 
 /// The files with which these stripes are listed.
 pub fn listed_files(kv: &dyn KvRead, stripes: &[StripeId]) -> Result<Vec<InodeId>, StateError> {
-    stripes.iter().filter_map(|id| load::<worn::Listed>(kv, &worn::key(*id)).transpose()).map(|listed| Ok(listed?.file)).collect()
+    stripes.iter().filter_map(|id| load::<worn::Listed>(kv, &keys::worn(*id)).transpose()).map(|listed| Ok(listed?.file)).collect()
 }
 
 fn lives_of(
@@ -381,8 +386,8 @@ pub fn gather_worn_in(
     if !worn.runs.is_empty() {
         worn.code = match bucket::code_for_copies(kv, worn.bucket) {
             Ok(code) => code,
-            Err(crate::fail::Fail::State(e)) => return Err(e),
-            Err(crate::fail::Fail::Meta(e)) => return Ok(Err(e)),
+            Err(crate::state::fail::Fail::State(e)) => return Err(e),
+            Err(crate::state::fail::Fail::Meta(e)) => return Ok(Err(e)),
         };
     }
     Ok(Ok(worn))

@@ -1,7 +1,9 @@
 //! Reads the rows that a Publish will need, so that they are at hand when it is applied.
 
-use crate::record::{Inode, StripeRecord, load};
-use crate::{KvRead, StateError, chunk, keys};
+use crate::files::chunk;
+use crate::state::keys;
+use crate::state::record::{Inode, StripeRecord, load};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Extent};
 

@@ -2,9 +2,11 @@
 
 use super::lock::retained;
 use super::world::{OWNER, World, name};
-use crate::bucket::deletion::LockSearch;
-use crate::bucket::{job, shared};
-use crate::{access_key, check, keys, read, snapshot};
+use crate::commands::bucket::deletion::LockSearch;
+use crate::commands::bucket::{job, shared};
+use crate::state::keys;
+use crate::tracking::snapshot;
+use crate::{access_key, check, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::access::{AccessKey, Permissions, StoredKey};
 use holdfast_objstore_proto::meta::*;
@@ -241,7 +243,7 @@ fn no_deletion_or_rename_gets_past_object_lock() {
         assert_eq!(w.serve(deletion(bucket, LockSearch::new(&w.kv, bucket).unwrap().checked_at)), Reply::Done);
         let stopped = (0..20).map(|_| w.job_step(bucket)).last();
         assert!(matches!(stopped, Some(Reply::Error(MetaError::Locked(_)))), "{stopped:?}");
-        let history = crate::versions::History::load(&w.kv, bucket, w.tree.root, &name("z")).unwrap();
+        let history = crate::tracking::versions::History::load(&w.kv, bucket, w.tree.root, &name("z")).unwrap();
         assert!(history.find(&w.kv, Some(locked)).unwrap().is_some());
         w.pass_time(2 * DAY_NS);
         assert_eq!((0..20).map(|_| w.job_step(bucket)).last() == Some(Reply::Reaped { done: true }), lock != held);
@@ -353,7 +355,7 @@ fn deleting_a_source_starts_a_scan_for_its_clone_if_either_code_was_changed() {
         w.finish_job(clone);
         let changed = if changes_source { home } else { clone };
         w.serve(Command::ChangeCodes(CodeChange::Bucket(changed, Code::new(2, 1))));
-        let pending = |w: &World| crate::reencoding::pending_reencodings(&w.kv).unwrap();
+        let pending = |w: &World| crate::storage::reencoding::pending_reencodings(&w.kv).unwrap();
         let since = pending(&w)[0].1;
         w.serve(Command::ChangeCodes(CodeChange::Reencoded(changed, since)));
         w.delete_recursively(home);
@@ -382,7 +384,7 @@ fn a_flat_bucket_becomes_a_tree_exactly_if_the_check_finds_nothing() {
             let put = w.put(flat.id, key, *size);
             w.run(Command::PutObject(put));
         }
-        let mut paths = crate::bucket::paths::PathCheck::new(flat.root, None);
+        let mut paths = crate::commands::bucket::paths::PathCheck::new(flat.root, None);
         paths.step(&w.kv).unwrap().unwrap();
         let from = CloneFrom::Now { snapshot: name("now") };
         let change = BucketChange::CloneAsTree { source: flat.id, from, name: name("paths"), allow_keys: false };

@@ -1,7 +1,8 @@
 //! The cluster map's command, and publishing to OSDs that have left.
 
 use super::world::World;
-use crate::{AutomaticCodes, automatic_codes, check, cluster_map, cluster_secrets, dump, keys, read};
+use crate::state::{dump, keys};
+use crate::{AutomaticCodes, automatic_codes, check, cluster_map, cluster_secrets, read};
 use holdfast_objstore_base::dump::{Line, json};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::*;

@@ -3,8 +3,9 @@
 use super::rng::Rng;
 use super::world::{World, name};
 use crate::check::{Rules, Scratch, check_with};
-use crate::record::{Body, CookieRecord, Dentry, Inode, Record, encode, load};
-use crate::{Kv, MemKv, check, keys};
+use crate::state::keys;
+use crate::state::record::{Body, CookieRecord, Dentry, Inode, Record, encode, load};
+use crate::{Kv, MemKv, check};
 use holdfast_objstore_proto::meta::Kind;
 use std::cell::RefCell;
 use std::io;

@@ -153,7 +153,7 @@ fn a_fragmented_chunk_changes_its_form_and_not_its_data() {
     let biggest = w.kv.0.values().map(|v| v.len()).max().unwrap();
     assert!(biggest < 1500, "{biggest}");
     // And it goes back to one record once it has half the fragments that changed its form.
-    let split = |w: &World| w.kv.0.keys().filter(|k| k[0] == crate::keys::CHUNK && k.len() == 14).count();
+    let split = |w: &World| w.kv.0.keys().filter(|k| k[0] == crate::state::keys::CHUNK && k.len() == 14).count();
     assert!(split(&w) > 10);
     let calm = w.write(f, 0, 3 << 20);
     assert!(split(&w) > 10, "a hundred fragments are left");
@@ -272,7 +272,7 @@ fn cuts_lie_behind_one_another_and_are_paid_off() {
 }
 
 fn dir_cuts(w: &World, f: InodeId) -> usize {
-    crate::dir::inode(&w.kv, f).unwrap().cuts().len()
+    crate::files::dir::inode(&w.kv, f).unwrap().cuts().len()
 }
 
 #[test]

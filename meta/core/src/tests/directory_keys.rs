@@ -113,7 +113,7 @@ fn a_directory_key_from_level_6_becomes_the_null_version() {
     let bucket = w.tree.id;
     lock(&mut w, bucket);
     assert_eq!(put(&mut w, bucket, "a/", "old"), VersionId::Null);
-    assert!(!crate::versions::has_any(&w.kv, bucket).unwrap());
+    assert!(!crate::tracking::versions::has_any(&w.kv, bucket).unwrap());
     assert_eq!(w.serve(Command::RaiseFormatLevel { level: 7 }), Reply::Done);
     let new = put(&mut w, bucket, "a/", "new");
     let marker = w.add_marker(bucket, "a/");

@@ -2,8 +2,9 @@
 
 use super::rng::Rng;
 use super::world::{World, name};
-use crate::record::*;
-use crate::{KvRead, check, keys, read};
+use crate::state::keys;
+use crate::state::record::*;
+use crate::{KvRead, check, read};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::*;
@@ -65,10 +66,10 @@ fn records_are_the_bytes_the_format_page_draws() {
 #[test]
 fn keys_are_a_family_and_big_endian_ids() {
     let ino = InodeId(0x0102);
-    assert_eq!(keys::inode(ino), [0x20, 0, 0, 0, 0, 0, 0, 1, 2]);
-    assert_eq!(keys::dentry_dir(ino, b"n"), [0x30, 0, 0, 0, 0, 0, 0, 1, 2, b'n', b'/']);
-    assert_eq!(keys::cookie(ino, 3), [0x31, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3]);
-    assert_eq!(keys::chunk_block(ino, 5, 6), [0x22, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 5, 6]);
+    assert_eq!(*keys::inode(ino), [0x20, 0, 0, 0, 0, 0, 0, 1, 2]);
+    assert_eq!(*keys::dentry_dir(ino, b"n"), [0x30, 0, 0, 0, 0, 0, 0, 1, 2, b'n', b'/']);
+    assert_eq!(*keys::cookie(ino, 3), [0x31, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3]);
+    assert_eq!(*keys::chunk_block(ino, 5, 6), [0x22, 0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 5, 6]);
     assert_eq!(keys::after_prefix(b"a\xff\xff").as_deref(), Some(&b"b"[..]));
     assert_eq!(keys::after_prefix(b"\xff"), None);
     let longest = keys::dentry(ino, &[b'k'; 1024]);

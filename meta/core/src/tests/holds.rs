@@ -1,7 +1,8 @@
 //! Backup holds: which stripes they keep, and that those return.
 
+use crate::read;
+use crate::storage::hold;
 use crate::tests::world::World;
-use crate::{hold, read};
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta, StripeRange};
 use std::sync::Arc;

@@ -1,7 +1,8 @@
 //! The format level and the command that raises it.
 
 use super::world::World;
-use crate::{MemKv, SERVICE_EPOCH, SERVICE_SESSION, apply, format_level, initialise, keys};
+use crate::state::keys;
+use crate::{MemKv, SERVICE_EPOCH, SERVICE_SESSION, apply, format_level, initialise};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request};
 

@@ -2,8 +2,8 @@
 
 use super::lock::retained;
 use super::world::{World, name, shown};
-use crate::limits::EXPIRE_ITEMS_MAX;
 use crate::read;
+use crate::state::limits::EXPIRE_ITEMS_MAX;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::*;
 

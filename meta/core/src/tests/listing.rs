@@ -2,7 +2,8 @@
 
 use super::rng::Rng;
 use super::world::{World, name, shown};
-use crate::{KvRead, StateError, kv::MemKv, read};
+use crate::state::kv::MemKv;
+use crate::{KvRead, StateError, read};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::*;
 use std::cell::Cell;
@@ -174,7 +175,7 @@ fn a_page_that_passes_too_much_ends_early_and_can_go_on() {
     w.checked = false;
     let root = w.tree.root;
     // The last name of the first page is the directory.
-    for i in 0..crate::limits::LIST_VISITS_MAX + 9 {
+    for i in 0..crate::state::limits::LIST_VISITS_MAX + 9 {
         if i % 4000 == 0 {
             w.open();
         }

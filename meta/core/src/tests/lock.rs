@@ -180,7 +180,7 @@ fn a_snapshot_restore_adds_versions_and_removes_none() {
     let dir = read::bucket(&w.kv, b"locked").unwrap().unwrap().root;
     let (first, old) = w.put_version(bucket, "k");
     assert_eq!(w.serve(Command::Snapshot(SnapshotChange::Create { bucket, name: name("s"), scheduled: None })), Reply::Done);
-    let source = crate::snapshot::by_name(&w.kv, bucket, b"s").unwrap().unwrap().tag().inode(old);
+    let source = crate::tracking::snapshot::by_name(&w.kv, bucket, b"s").unwrap().unwrap().tag().inode(old);
     let (second, newer) = w.put_version(bucket, "k");
     let at = |expected: Option<InodeId>| RestoredName { dir, name: name("k"), expected: expected.map(|ino| (ino, 0)) };
     let (over_object, over_marker) = (w.ino(), w.ino());

@@ -4,7 +4,9 @@ mod reference;
 
 use super::rng::Rng;
 use super::world::{OWNER, World, name, shown};
-use crate::{check, dir, keys, read};
+use crate::files::dir;
+use crate::state::keys;
+use crate::{check, read};
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::*;
 use reference::{CELL, Model, Put, Run};
@@ -149,7 +151,7 @@ impl Game {
             runs.push(Run { from, len, stripe, at: 0 });
         }
         // What a command may carry inline is bounded.
-        while new.inline.iter().map(|i| i.data.len()).sum::<usize>() > crate::limits::INLINE_BYTES_MAX {
+        while new.inline.iter().map(|i| i.data.len()).sum::<usize>() > crate::state::limits::INLINE_BYTES_MAX {
             let gone = new.inline.pop().unwrap().stripe;
             runs.retain(|r| r.stripe != gone);
         }
@@ -529,7 +531,7 @@ impl Game {
     }
 }
 
-fn play(seed: u64, steps: usize) -> (crate::kv::MemKv, BTreeMap<String, u32>) {
+fn play(seed: u64, steps: usize) -> (crate::state::kv::MemKv, BTreeMap<String, u32>) {
     let mut g = Game::new(seed);
     for step in 0..steps {
         g.step();

@@ -1,8 +1,9 @@
 //! Names, as POSIX has them.
 
 use super::world::{OWNER, World, name};
-use crate::limits::LINKS_MAX;
-use crate::{dir, read};
+use crate::files::dir;
+use crate::read;
+use crate::state::limits::LINKS_MAX;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;
 
@@ -114,7 +115,7 @@ fn an_inode_has_at_most_so_many_links() {
     w.checked = false;
     let mut inode = dir::inode(&w.kv, f).unwrap();
     inode.nlink = LINKS_MAX;
-    crate::Kv::put(&mut w.kv, &crate::keys::inode(f), crate::record::encode(&inode));
+    crate::Kv::put(&mut w.kv, &crate::state::keys::inode(f), crate::state::record::encode(&inode));
     w.fails(Command::Link { dir: root, name: name("g"), ino: f }, MetaError::TooManyLinks);
 }
 

@@ -254,7 +254,7 @@ fn a_copy_of_what_lies_in_too_many_pieces_is_refused_before_it_takes_long() {
     let mut w = World::new();
     w.checked = false;
     let f = w.file(w.tree.root, "f");
-    let most = crate::limits::EXTENTS_MAX as u32;
+    let most = crate::state::limits::EXTENTS_MAX as u32;
     w.scatter(f, 0, most, 1, 64);
     let copy = |w: &mut World| {
         let change = w.attr(f).change;

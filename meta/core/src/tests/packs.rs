@@ -1,8 +1,8 @@
 //! Inline stripes, packs, and how stripes move between them.
 
 use super::world::{World, name};
-use crate::limits::INLINE_BYTES_MAX;
 use crate::read::{self, PackBounds};
+use crate::state::limits::INLINE_BYTES_MAX;
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::*;

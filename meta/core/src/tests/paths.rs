@@ -1,7 +1,8 @@
 //! The rows that lead from an inode to its names.
 
 use super::world::World;
-use crate::{KvRead, StateError, paths};
+use crate::files::paths;
+use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;

@@ -2,8 +2,9 @@
 
 use super::rng::Rng;
 use super::world::{OWNER, World, name};
-use crate::record::{decode, encode};
-use crate::{keys, read, touches};
+use crate::state::keys;
+use crate::state::record::{decode, encode};
+use crate::{read, touches};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{
     CHUNK_BYTES, ChangeRange, Command, InodeFlags, Kind, MetaError, RangeContent, RenameMode, Reply, SetXattr, XATTR_ACCESS_ACL,

@@ -2,10 +2,11 @@
 
 mod random;
 
-use crate::quota::{self, Work};
+use crate::check;
+use crate::state::keys;
 use crate::tests::world::{OWNER, World, name};
-use crate::usage::census;
-use crate::{check, keys};
+use crate::tracking::quota::{self, Work};
+use crate::tracking::usage::census;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};

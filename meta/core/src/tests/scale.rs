@@ -1,6 +1,6 @@
 //! What an operation reads and writes does not grow with the number of files: counted, at 500, 5,000 and 50,000.
 
-use crate::kv::{Kv, KvRead, MemKv, StateError};
+use crate::state::kv::{Kv, KvRead, MemKv, StateError};
 use crate::tests::world::{OWNER, World, name};
 use crate::{apply, read};
 use bytes::Bytes;

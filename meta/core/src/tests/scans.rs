@@ -93,6 +93,6 @@ fn a_listed_span_is_scanned_without_its_bare_records_until_it_gets_another_strip
     assert_eq!(scan(&w), sharded, "a move keeps the list");
     w.truncate(file, 0);
     w.reap_all(16);
-    assert_eq!(crate::kv::rows(&w.kv, &[crate::keys::SHARDED], &[crate::keys::SHARDED + 1], 1).unwrap().len(), 0);
+    assert_eq!(crate::state::kv::rows(&w.kv, &[crate::state::keys::SHARDED], &[crate::state::keys::SHARDED + 1], 1).unwrap().len(), 0);
     assert_eq!(list(&mut World::at_level(FormatLevel::V4)), Reply::Error(MetaError::NeedsUpgrade));
 }

@@ -1,8 +1,9 @@
 //! Sessions, exactly-once, id ranges.
 
 use super::world::{World, name};
-use crate::limits::{BLOCK_AGE_NS, BLOCKS_MAX, GRANT_MAX, REPLIES_MAX};
-use crate::{SERVICE_EPOCH, SERVICE_SESSION, initialise, kv::MemKv, read};
+use crate::state::kv::MemKv;
+use crate::state::limits::{BLOCK_AGE_NS, BLOCKS_MAX, GRANT_MAX, REPLIES_MAX};
+use crate::{SERVICE_EPOCH, SERVICE_SESSION, initialise, read};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::*;
@@ -35,7 +36,7 @@ fn replies_are_forgotten_when_acknowledged_and_bounded_when_not() {
     for _ in 0..1000 {
         w.run(Command::GrantInodes { count: 1 });
     }
-    let replies = w.kv.0.keys().filter(|k| k[0] == crate::keys::REPLY).count();
+    let replies = w.kv.0.keys().filter(|k| k[0] == crate::state::keys::REPLY).count();
     assert!(replies <= 65, "{replies}");
     let (s, e) = (w.session, w.epoch);
     assert!(invalid(w.request(s, e, 1, 0, Command::GrantInodes { count: 1 })));
@@ -68,7 +69,8 @@ fn an_ended_session_can_do_nothing() {
     assert_eq!(w.run(Command::CloseSession), Reply::Done);
     assert_eq!(w.run(Command::GrantInodes { count: 1 }), Reply::Error(MetaError::Evicted));
     assert!(read::sessions(&w.kv).unwrap().unwrap().is_empty());
-    let left = w.kv.0.keys().filter(|k| [crate::keys::REPLY, crate::keys::BLOCK, crate::keys::OWNED].contains(&k[0])).count();
+    let left =
+        w.kv.0.keys().filter(|k| [crate::state::keys::REPLY, crate::state::keys::BLOCK, crate::state::keys::OWNED].contains(&k[0])).count();
     assert_eq!(left, 0);
 }
 
@@ -142,7 +144,7 @@ fn ids_are_granted_once_and_spent_once() {
 }
 
 fn stripe_blocks(w: &World) -> usize {
-    w.kv.0.keys().filter(|k| k[0] == crate::keys::BLOCK && k[1] == b's').count()
+    w.kv.0.keys().filter(|k| k[0] == crate::state::keys::BLOCK && k[1] == b's').count()
 }
 
 #[test]

@@ -3,9 +3,10 @@
 mod bounds;
 mod model;
 
-use crate::snapshot::{self, Snapshot, Totals};
+use crate::read;
+use crate::state::keys;
 use crate::tests::world::{World, name};
-use crate::{keys, read};
+use crate::tracking::snapshot::{self, Snapshot, Totals};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;
@@ -296,7 +297,7 @@ fn a_clock_that_keeps_jumping_expires_no_scheduled_snapshot_for_a_day() {
 fn a_listing_of_a_snapshot_ends_its_page_among_later_keys() {
     let mut w = World::new();
     w.tree = w.bucket("flat", Shape::Flat);
-    let (bucket, later) = (w.tree.id, crate::limits::LIST_VISITS_MAX + 9);
+    let (bucket, later) = (w.tree.id, crate::state::limits::LIST_VISITS_MAX + 9);
     // The page would end at "m/", which is no reason to skip what has that prefix.
     for key in ["m/\0", "m/x", "z"] {
         w.put_ok(bucket, key, 1);

@@ -1,6 +1,6 @@
 //! A state with one session and one tree, and short ways to command it. The state is checked after every command.
 
-use crate::kv::MemKv;
+use crate::state::kv::MemKv;
 use crate::{SERVICE_EPOCH, SERVICE_SESSION, apply_with, check, initialise_at, read};
 use bytes::Bytes;
 use holdfast_objstore_base::level::FormatLevel;

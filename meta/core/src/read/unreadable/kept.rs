@@ -1,11 +1,13 @@
 //! The snapshots and backup holds that keep lost stripes. The cluster reports lost data until they are gone.
 
 use super::{Lost, LostRanges, Unreadable, each, ino};
-use crate::kv::rows;
-use crate::record::{BucketRecord, Dentry, Inode, StripeRecord, decode, load};
-use crate::snapshot::view::View;
-use crate::snapshot::{Snapshot, saved};
-use crate::{KvRead, StateError, hold, keys};
+use crate::state::keys;
+use crate::state::kv::rows;
+use crate::state::record::{BucketRecord, Dentry, Inode, StripeRecord, decode, load};
+use crate::storage::hold;
+use crate::tracking::snapshot::view::View;
+use crate::tracking::snapshot::{Snapshot, saved};
+use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{Kind, Name};
 use holdfast_objstore_proto::{InodeId, StripeId};
 use std::collections::{BTreeMap, BTreeSet};

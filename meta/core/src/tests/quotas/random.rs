@@ -1,9 +1,10 @@
 //! Random commands across an upgrade, with quotas that come and go. In the end the counters must equal a walk of the namespace.
 
 use super::{completion, empty_part, extension, moving};
+use crate::read;
 use crate::tests::rng::Rng;
 use crate::tests::world::{OWNER, World, name};
-use crate::{quota, read};
+use crate::tracking::quota;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::{InodeId, UploadId};

@@ -1,11 +1,14 @@
 //! What snapshots, schedules and holds cost over time, in rows and bytes.
 
 use super::{MIB, SECOND};
-use crate::limits::{SCHEDULED_SNAPSHOTS_MAX, SNAPSHOTS_MAX};
+use crate::state::keys;
+use crate::state::limits::{SCHEDULED_SNAPSHOTS_MAX, SNAPSHOTS_MAX};
+use crate::storage::hold;
 use crate::tests::rng::Rng;
 use crate::tests::scale::{Counting, create};
 use crate::tests::world::{World, name};
-use crate::{check, hold, keys, read, snapshot};
+use crate::tracking::snapshot;
+use crate::{check, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;

@@ -1,9 +1,9 @@
 //! Random changes, snapshots, deletions, purge steps, reaping and rewriting. Every snapshot must keep reading what the bucket once read.
 
 use crate::read;
-use crate::snapshot::Snapshot;
 use crate::tests::rng::Rng;
 use crate::tests::world::{OWNER, World, name};
+use crate::tracking::snapshot::Snapshot;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::{InodeId, StripeId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -1,0 +1,55 @@
+//! The row with the [`Topology`]. Each change also drops the entries of deleted buckets, removed hosts and removed OSDs.
+
+use crate::commands::bucket;
+use crate::state::fail::{Done, invalid};
+use crate::state::keys;
+use crate::state::record::{encode, load};
+use crate::state::tx::Tx;
+use crate::{KvRead, StateError, cluster_map, format_level, incarnation};
+use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::Reply;
+use holdfast_objstore_proto::topology::{CLASSED_BUCKETS_MAX, Topology, TopologyChange, zone_name};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Its version has the present incarnation, so that a restored topology replaces the copies that processes hold.
+pub fn topology(kv: &dyn KvRead) -> Result<Topology, StateError> {
+    let mut topology: Topology = load(kv, &[keys::TOPOLOGY])?.unwrap_or_default();
+    topology.version.incarnation = incarnation(kv)?;
+    Ok(topology)
+}
+
+pub(crate) fn change(tx: &mut Tx, change: &TopologyChange) -> Done<Reply> {
+    format_level(tx)?.require(Feature::Topology)?;
+    let mut topology = topology(tx)?;
+    match change {
+        TopologyChange::Zone(host, name) => set(&mut topology.zones, *host, name.as_deref().map(zone_name).transpose().or_else(invalid)?),
+        TopologyChange::OsdClass(osd, class) => set(&mut topology.osds, *osd, *class),
+        TopologyChange::BucketClass(id, class) => {
+            bucket::by_id(tx, *id)?;
+            set(&mut topology.buckets, *id, *class);
+        }
+    }
+    for (id, class) in std::mem::take(&mut topology.buckets) {
+        if tx.get(&keys::bucket(id))?.is_some() {
+            topology.buckets.insert(id, class);
+        }
+    }
+    if topology.buckets.len() > CLASSED_BUCKETS_MAX {
+        return invalid(format!("at most {CLASSED_BUCKETS_MAX} buckets can have a device class"));
+    }
+    if let Some(map) = cluster_map(tx)? {
+        let hosts: BTreeSet<_> = map.nodes.values().map(|node| node.host_id).collect();
+        topology.zones.retain(|host, _| hosts.contains(host));
+        topology.osds.retain(|osd, _| map.osds.contains_key(osd));
+    }
+    topology.version.epoch += 1;
+    tx.put(vec![keys::TOPOLOGY], encode(&topology));
+    Ok(Reply::Done)
+}
+
+fn set<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => entries.insert(key, value),
+        None => entries.remove(&key),
+    };
+}

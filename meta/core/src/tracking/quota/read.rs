@@ -1,0 +1,119 @@
+//! Reads of usage and quotas.
+
+use super::{Account, account, directory_at, enclosing, is_counting, project_of, project_of_key};
+use crate::commands::bucket;
+use crate::files::dir;
+use crate::state::fail::{broken, split};
+use crate::state::record::{Body, Inode, UploadRecord, decode, load};
+use crate::state::{keys, kv};
+use crate::tracking::usage::census;
+use crate::{KvRead, StateError};
+use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, ProjectId, QuotaTarget, QuotaView, RangeContent};
+use holdfast_objstore_proto::{BucketId, InodeId};
+
+/// What the leader has to do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Work {
+    BeginCensus,
+    Count,
+    /// All inodes of the tree have the id. Mounts may still have cached that some have none.
+    MarkCounted(BucketId, ProjectId),
+}
+
+pub fn work(kv: &dyn KvRead) -> Result<Option<Work>, StateError> {
+    if census::must_begin(kv)? {
+        return Ok(Some(Work::BeginCensus));
+    }
+    if is_counting(kv)? {
+        return Ok(Some(Work::Count));
+    }
+    let uncounted = accounts(kv, None)?.into_iter().find(|(_, project, account)| !project.is_none() && !account.is_counted);
+    Ok(uncounted.map(|(bucket, project, _)| Work::MarkCounted(bucket, project)))
+}
+
+/// The accounts of one bucket or of all. A bucket's own account comes before those of its directories.
+pub fn accounts(kv: &dyn KvRead, bucket: Option<BucketId>) -> Result<Vec<(BucketId, ProjectId, Account)>, StateError> {
+    let prefix = bucket.map_or_else(|| vec![keys::ACCOUNT], |bucket| keys::key(keys::ACCOUNT, &[&bucket.0.to_be_bytes()]));
+    let mut found = Vec::new();
+    for (key, value) in kv::rows(kv, &prefix, &keys::end_of(&prefix), usize::MAX)? {
+        let ids = key[1..].first_chunk::<4>().zip(keys::tail_u64(&key));
+        let (bucket, project) = ids.ok_or_else(|| broken("an account's key is cut short"))?;
+        found.push((BucketId(u32::from_be_bytes(*bucket)), ProjectId(project), decode(&value)?));
+    }
+    Ok(found)
+}
+
+/// Whether the bucket or any of its directories has a quota.
+pub fn is_limited(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<bool, StateError> {
+    Ok(account(kv, bucket, ProjectId::NONE)?.is_some_and(|whole| whole.projects > 0 || whole.usage.limits.is_set()))
+}
+
+/// The id of the quota that is set on exactly this path, if there is one.
+pub fn project_at(kv: &dyn KvRead, bucket: BucketId, path: &[u8]) -> Result<MetaResult<Option<ProjectId>>, StateError> {
+    split(bucket::by_id(kv, bucket).and_then(|record| {
+        let ino = directory_at(kv, &record, path)?;
+        let project = dir::open(kv, ino)?.project;
+        Ok(account(kv, bucket, project)?.filter(|account| account.root == ino && account.usage.limits.is_set()).map(|_| project))
+    }))
+}
+
+/// A directory belongs to its tree's quota before the count has reached it. Mounts rely on that when they queue a move.
+fn project_of_inode(kv: &dyn KvRead, ino: InodeId) -> Result<ProjectId, StateError> {
+    let Some(inode) = load::<Inode>(kv, &keys::inode(ino))? else { return Ok(ProjectId::NONE) };
+    if inode.nlink == 0 || !matches!(inode.body, Body::Dir { .. }) {
+        return project_of(kv, &inode);
+    }
+    split(enclosing(kv, ino, &inode))?.or_else(|_| project_of(kv, &inode))
+}
+
+/// A target that does not exist in the bucket has only the bucket's quota.
+pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<QuotaView, StateError> {
+    let Some(whole) = account(kv, bucket, ProjectId::NONE)? else { return Ok(QuotaView::default()) };
+    let (project, mut replaced_bytes) = match target {
+        QuotaTarget::Key(key) => project_of_key(kv, bucket, key)?,
+        QuotaTarget::Inode(_) | QuotaTarget::Project(_) if whole.projects == 0 => (ProjectId::NONE, None),
+        QuotaTarget::Project(project) => (*project, None),
+        QuotaTarget::Inode(ino) => (project_of_inode(kv, *ino)?, None),
+    };
+    if let QuotaTarget::Inode(ino) = target
+        && whole.usage.limits.bytes.is_some()
+    {
+        let is_kept = |inode: &Inode| inode.bucket == bucket && inode.marks.has_versions && inode.nlink > 0;
+        replaced_bytes = load::<Inode>(kv, &keys::inode(*ino))?.filter(is_kept).map(|inode| inode.size);
+    }
+    let directory = if project.is_none() { None } else { account(kv, bucket, project)?.map(|account| (project, account.usage)) };
+    Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false })
+}
+
+/// Where a command that a quota can refuse adds usage, and about how much. `None` for other commands and in a bucket without quotas.
+pub fn demand(kv: &dyn KvRead, command: &Command) -> Result<Option<(BucketId, QuotaTarget, Amount)>, StateError> {
+    use Command as C;
+    let inode = |ino| load::<Inode>(kv, &keys::inode(ino));
+    let in_upload = |id, need| -> Result<_, StateError> {
+        Ok(load::<UploadRecord>(kv, &keys::upload(id))?.map(|upload| (upload.bucket, QuotaTarget::Key(upload.key), need)))
+    };
+    let found = match command {
+        C::Create { dir, .. } | C::CreateUnnamed { dir, .. } => {
+            inode(*dir)?.map(|found| (found.bucket, QuotaTarget::Inode(*dir), Amount::ONE_FILE))
+        }
+        C::ChangeRange(range) if !range.keep_size => {
+            let len = match range.content {
+                RangeContent::Copy { source, offset } => inode(source)?.map_or(range.len, |from| from.size.saturating_sub(offset)),
+                _ => range.len,
+            };
+            let growth = |file: &Inode| Amount::of_bytes(range.offset.saturating_add(len.min(range.len)).saturating_sub(file.size));
+            inode(range.ino)?.map(|file| (file.bucket, QuotaTarget::Inode(range.ino), growth(&file)))
+        }
+        C::PutObject(put) | C::PutObjectWithUmask(put, _) => {
+            let source = put.copy_from.map_or(Ok(None), |(source, _)| inode(source))?;
+            Some((put.bucket, QuotaTarget::Key(put.key.clone()), Amount { bytes: source.map_or(put.size, |source| source.size), files: 1 }))
+        }
+        C::PutPart { upload, size, .. } => in_upload(*upload, Amount::of_bytes(*size))?,
+        C::CompleteUpload { upload, .. } | C::CompleteUploadWithUmask { upload, .. } => in_upload(*upload, Amount::ONE_FILE)?,
+        _ => None,
+    };
+    match found {
+        Some(found) if is_limited(kv, found.0)? => Ok(Some(found)),
+        _ => Ok(None),
+    }
+}

@@ -1,0 +1,185 @@
+//! Counts the bytes and files of each bucket and of each directory quota.
+//!
+//! Every write of an inode goes through `dir::put`, which notes the inode's old and new charge in the transaction's [`Ledger`]. An inode
+//! remembers the charge that it was decoded with, so this costs no read. [`settle`] then changes the accounts and checks their limits.
+//!
+//! The sums wrap, because 1,024 sparse files of the largest size exceed 64 bits. They are right again when those files are gone.
+
+pub(crate) mod census;
+pub(crate) mod uploads;
+
+use crate::state::fail::Done;
+use crate::state::keys;
+use crate::state::record::{Inode, encode, load};
+use crate::state::tx::Tx;
+use crate::tracking::quota::links;
+use crate::{KvRead, StateError};
+use holdfast_objstore_proto::meta::{Amount, Kind, MetaError, ProjectId, Usage};
+use holdfast_objstore_proto::{BucketId, InodeId};
+use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
+use std::collections::BTreeMap;
+
+/// The row of a bucket or of a directory quota.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Account {
+    /// The top directory, which is not counted itself.
+    pub root: InodeId,
+    pub usage: Usage,
+    /// False while what existed before the account is being counted.
+    pub is_counted: bool,
+    /// Of a bucket: the number of its directory quotas.
+    pub projects: u32,
+}
+
+impl Account {
+    pub(crate) fn new(root: InodeId, is_counted: bool) -> Self {
+        Self { root, usage: Usage::default(), is_counted, projects: 0 }
+    }
+}
+
+/// What one inode or upload adds to its accounts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Charge {
+    pub bucket: BucketId,
+    pub project: ProjectId,
+    pub amount: Amount,
+    pub is_unlinked: bool,
+    /// Only versions keep the inode.
+    pub is_old_version: bool,
+}
+
+impl Charge {
+    /// `None` once the reaper has begun with the inode.
+    pub fn of(inode: &Inode) -> Option<Self> {
+        let amount = Amount { bytes: if inode.kind() == Kind::File { inode.size } else { 0 }, files: 1 };
+        (!inode.reaping()).then_some(Self {
+            bucket: inode.bucket,
+            project: inode.project,
+            amount,
+            is_unlinked: !inode.is_linked(),
+            is_old_version: inode.nlink == 0 && inode.is_linked(),
+        })
+    }
+
+    pub fn projects(&self) -> impl Iterator<Item = ProjectId> + use<> {
+        std::iter::once(ProjectId::NONE).chain(Some(self.project).filter(|project| !project.is_none()))
+    }
+
+    /// `combine` is `u64::wrapping_add` or `u64::wrapping_sub`.
+    pub fn apply_to(&self, usage: &mut Usage, combine: fn(u64, u64) -> u64) {
+        usage.used = usage.used.zip(self.amount, combine);
+        if self.is_unlinked {
+            usage.unlinked = usage.unlinked.zip(self.amount, combine);
+        }
+    }
+}
+
+/// A charge before and after a transaction.
+type Entry = (Option<Charge>, Option<Charge>);
+
+/// The changes of usage in one transaction.
+#[derive(Default)]
+pub(crate) struct Ledger {
+    inodes: BTreeMap<InodeId, Entry>,
+    uploads: Vec<Entry>,
+    pub links: links::Changes,
+}
+
+impl Ledger {
+    /// `stored` counts only in the first note that changes the inode's charge.
+    pub fn note(&mut self, ino: InodeId, stored: Option<Charge>, new: Option<Charge>) {
+        match self.inodes.get_mut(&ino) {
+            Some(entry) => entry.1 = new,
+            None if stored != new => _ = self.inodes.insert(ino, (stored, new)),
+            None => {}
+        }
+    }
+}
+
+pub fn account(kv: &(impl KvRead + ?Sized), bucket: BucketId, project: ProjectId) -> Result<Option<Account>, StateError> {
+    load(kv, &keys::account(bucket, project))
+}
+
+pub(crate) fn put_account(tx: &mut Tx, bucket: BucketId, project: ProjectId, account: &Account) {
+    tx.put(keys::account(bucket, project), encode(account));
+}
+
+/// The part of a tree's usage that only versions keep. A bucket without any has no row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct OldVersions(pub Amount);
+
+pub(crate) fn old_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<Amount, StateError> {
+    Ok(load::<OldVersions>(kv, &keys::old_versions(bucket))?.unwrap_or_default().0)
+}
+
+fn count_old_version(tx: &mut Tx, charge: &Charge, combine: fn(u64, u64) -> u64) -> Result<(), StateError> {
+    let key = keys::old_versions(charge.bucket);
+    match old_versions(tx, charge.bucket)?.zip(charge.amount, combine) {
+        sum if sum == Amount::default() => tx.delete(key),
+        sum => tx.put(key, encode(&OldVersions(sum))),
+    }
+    Ok(())
+}
+
+/// An account that a transaction changes.
+struct Changed {
+    id: (BucketId, ProjectId),
+    /// `None` below format level 3, and for a bucket or quota that was removed.
+    stored: Option<Account>,
+    usage: Usage,
+    /// What has lost its last name in this transaction, such as the object that a PUT replaces.
+    released: Amount,
+    /// Inodes from this one on are left to the census.
+    counted_below: u64,
+}
+
+impl Changed {
+    fn load(tx: &Tx, id: (BucketId, ProjectId)) -> Result<Self, StateError> {
+        let stored = account(tx, id.0, id.1)?;
+        let is_in_census = id.1.is_none() && stored.is_some_and(|account| !account.is_counted);
+        let counted_below = if is_in_census { census::counted_below(tx)? } else { u64::MAX };
+        Ok(Self { id, stored, usage: stored.map(|account| account.usage).unwrap_or_default(), released: Amount::default(), counted_below })
+    }
+}
+
+/// Applies the ledger to the accounts. If `may_refuse`, fails when the transaction adds more than a quota has room for.
+pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
+    links::settle(tx)?;
+    let Ledger { inodes, uploads, .. } = std::mem::take(&mut tx.ledger);
+    let entries = inodes.into_iter().map(|(ino, entry)| (Some(ino), entry)).chain(uploads.into_iter().map(|entry| (None, entry)));
+    let mut accounts = SmallVec::<[Changed; 2]>::new();
+    for (ino, (old, new)) in entries {
+        let loses_name = old.is_some_and(|old| !old.is_unlinked) && new.is_some_and(|new| new.is_unlinked);
+        for (charge, is_new) in [(old, false), (new, true)] {
+            let Some(charge) = charge else { continue };
+            if charge.is_old_version {
+                count_old_version(tx, &charge, if is_new { u64::wrapping_add } else { u64::wrapping_sub })?;
+            }
+            for project in charge.projects() {
+                let id = (charge.bucket, project);
+                if accounts.iter().all(|changed| changed.id != id) {
+                    accounts.push(Changed::load(tx, id)?);
+                }
+                let Some(changed) = accounts.iter_mut().find(|changed| changed.id == id) else { continue };
+                let Some(stored) = changed.stored else { continue };
+                if ino.is_some_and(|ino| ino == stored.root || ino.0 >= changed.counted_below) {
+                    continue;
+                }
+                charge.apply_to(&mut changed.usage, if is_new { u64::wrapping_add } else { u64::wrapping_sub });
+                if is_new && loses_name {
+                    changed.released = changed.released.zip(charge.amount, u64::saturating_add);
+                }
+            }
+        }
+    }
+    for Changed { id, stored, usage, released, .. } in accounts {
+        let Some(stored) = stored.filter(|stored| stored.usage != usage) else { continue };
+        let growth = usage.used.zip(stored.usage.used, u64::saturating_sub).zip(released, u64::saturating_sub);
+        if may_refuse && !growth.fits_in(stored.usage.room()) {
+            return Err(MetaError::QuotaExceeded.into());
+        }
+        put_account(tx, id.0, id.1, &Account { usage, ..stored });
+    }
+    Ok(())
+}

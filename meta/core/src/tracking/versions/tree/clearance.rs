@@ -1,0 +1,257 @@
+//! Decides whether a version may return to its path, and with which rights. The plan of a restore and its commit use the same functions.
+//!
+//! A restored file is readable by nobody who could not read it before, and a path that exists gains no rights.
+//! A directory that was never removed counts with its present rights. A user does only what its own system calls could.
+
+use super::access::{Access, READ, SEARCH, SET_GID, SET_ID_BITS, WRITE};
+use super::records::{self, Stay};
+use crate::KvRead;
+use crate::files::dir;
+use crate::state::fail::Done;
+use crate::state::record::BucketRecord;
+use crate::tracking::versions::{History, Version};
+use holdfast_objstore_proto::meta::{Grantee, Kind, MetaError, TimeNs, User, VersionChange};
+use holdfast_objstore_proto::{BucketId, InodeId};
+
+#[derive(Clone, Copy)]
+pub(crate) enum Requester<'a> {
+    /// It replaces a file, but changes no directory.
+    S3,
+    /// `holdfast versions restore`. Without a user, it is an administrator's.
+    Command { overwrites: bool, began: TimeNs, user: Option<&'a User> },
+}
+
+impl<'a> Requester<'a> {
+    pub fn of(change: &'a VersionChange) -> Option<Self> {
+        match change {
+            &VersionChange::Restore { overwrites, began } => Some(Self::Command { overwrites, began, user: None }),
+            VersionChange::RestoreAs { overwrites, began, user } => {
+                Some(Self::Command { overwrites: *overwrites, began: *began, user: Some(&**user) })
+            }
+            _ => None,
+        }
+    }
+
+    pub fn overwrites(self) -> bool {
+        matches!(self, Self::S3 | Self::Command { overwrites: true, .. })
+    }
+
+    pub fn narrows(self) -> bool {
+        matches!(self, Self::Command { overwrites: true, .. })
+    }
+
+    /// Nobody else restores set-ID bits and capabilities.
+    pub fn is_administrator(self) -> bool {
+        matches!(self, Self::Command { user: None, .. })
+    }
+
+    fn user(self) -> Option<&'a User> {
+        if let Self::Command { user, .. } = self { user } else { None }
+    }
+}
+
+pub(crate) struct Clearance {
+    /// The existing directories that lose rights.
+    pub narrowed: Vec<(InodeId, Access)>,
+    /// The missing directories, outermost first, each with its record.
+    pub(super) missing: Vec<(Option<InodeId>, Access)>,
+    pub(super) access: Access,
+    /// The file that the version replaces.
+    pub(super) replaced: Option<InodeId>,
+    /// `access` differs from the version's.
+    pub is_limited: bool,
+}
+
+/// The reason names no path, because a user may not be allowed to see it.
+pub(crate) type Verdict = Result<Clearance, &'static str>;
+
+/// A directory on the way to a version.
+struct Ancestor {
+    /// The length of its path.
+    end: usize,
+    live: Option<InodeId>,
+    /// See [`Stay::directories`].
+    formers: Vec<InodeId>,
+}
+
+/// The root comes first.
+fn ancestors(kv: &dyn KvRead, bucket: BucketId, root: InodeId, history: &History, version: &Version) -> Done<Vec<Ancestor>> {
+    let path = records::path_of(history.key());
+    let stay = Stay::of(kv, history, version)?;
+    let mut way = vec![Ancestor { end: 0, live: Some(root), formers: Vec::new() }];
+    let mut live = Some(root);
+    let mut start = 0;
+    for end in (0..path.len()).filter(|end| path[*end] == b'/') {
+        if let Some(parent) = live {
+            live = dir::find(kv, parent, &path[start..end])?.filter(|entry| entry.kind == Kind::Dir).map(|entry| entry.ino);
+        }
+        way.push(Ancestor { end, live, formers: stay.directories(kv, bucket, &path[..end])? });
+        start = end + 1;
+    }
+    Ok(way)
+}
+
+/// The user has named the first `named` bytes of the path, and needs the right to read the other names.
+fn is_reachable(kv: &dyn KvRead, way: &[Ancestor], user: &User, named: usize) -> Done<bool> {
+    let Some(top) = way.iter().position(|ancestor| ancestor.live == Some(user.top)) else { return Ok(false) };
+    for (depth, ancestor) in way.iter().enumerate() {
+        let rights = if ancestor.end >= named { READ | SEARCH } else { SEARCH };
+        // The kernel has checked the way to the top.
+        for &directory in ancestor.live.iter().filter(|_| depth >= top).chain(&ancestor.formers) {
+            if !Access::of(kv, directory)?.allows(user, rights) {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
+}
+
+fn owns(user: &User, uid: u32) -> bool {
+    user.is_root || user.uid == uid
+}
+
+/// Whether the user may know of a version that is no delete marker.
+pub(crate) fn is_visible(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    record: &BucketRecord,
+    history: &History,
+    version: &Version,
+    user: &User,
+    named: usize,
+) -> Done<bool> {
+    let Some(ino) = version.ino else { return Ok(false) };
+    Ok(owns(user, dir::inode(kv, ino)?.uid) && is_reachable(kv, &ancestors(kv, bucket, record.root, history, version)?, user, named)?)
+}
+
+/// The rights with which a user's `mkdir`, `chgrp` and `chmod` could make the directory again.
+fn remade_by(user: &User, parent: &Access, mut directory: Access) -> Option<Access> {
+    let inherits_group = parent.mode & SET_GID != 0 && parent.gid == directory.gid;
+    directory.mode &= !SET_ID_BITS | if inherits_group { SET_GID } else { 0 };
+    let may_have_group = user.is_root || inherits_group || user.groups.contains(&directory.gid);
+    if owns(user, directory.uid) && may_have_group { Some(directory) } else { None }
+}
+
+/// The rights of a file that replaces another. `None` if the present owner could not read the version.
+fn replacing(former: &Access, present: &Access) -> Option<Access> {
+    let mut access = if former.uid == present.uid {
+        former.limited_by(present)
+    } else if former.least(Grantee::User(present.uid)) & READ != 0 {
+        let mut access = present.limited_by(former);
+        access.mode &= !SET_ID_BITS;
+        access
+    } else {
+        return None;
+    };
+    access.mode &= present.mode | 0o077;
+    if former.gid != present.gid {
+        access.mode &= !SET_GID;
+    }
+    Some(access)
+}
+
+pub(crate) fn check(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    record: &BucketRecord,
+    history: &History,
+    version: &Version,
+    requester: Requester,
+) -> Done<Verdict> {
+    const FOREIGN_DIRECTORY: &str = "a directory that would have to return belongs to another user or group";
+    let ino = version.ino.ok_or(MetaError::NoSuchVersion)?;
+    let kind = dir::inode(kv, ino)?.kind();
+    let former = Access::of(kv, ino)?;
+    let way = ancestors(kv, bucket, record.root, history, version)?;
+    let user = requester.user();
+    let deepest = way.iter().rev().find_map(|ancestor| ancestor.live).unwrap_or(record.root);
+    let mut parent = Access::of(kv, deepest)?;
+    if let Some(user) = user {
+        if !owns(user, former.uid) || !is_reachable(kv, &way, user, usize::MAX)? || !parent.allows(user, WRITE | SEARCH) {
+            return Ok(Err("you may not create it in its directory"));
+        }
+        if matches!(kind, Kind::CharDev | Kind::BlockDev) {
+            return Ok(Err("only an administrator restores a device"));
+        }
+    }
+    let mut narrowed = Vec::new();
+    let mut missing = Vec::new();
+    for ancestor in &way {
+        if let Some(live) = ancestor.live {
+            match narrow(kv, live, &ancestor.formers, requester)? {
+                Ok(access) => narrowed.extend(access.map(|access| (live, access))),
+                Err(why) => return Ok(Err(why)),
+            }
+            continue;
+        }
+        let mut access = match (ancestor.formers.first(), user) {
+            (Some(first), _) => Access::of(kv, *first)?,
+            (None, Some(user)) => Access::private(user.uid, user.groups.first().copied().unwrap_or(parent.gid)),
+            (None, None) => Access::private(0, 0),
+        };
+        for later in ancestor.formers.iter().skip(1) {
+            access = access.limited_by(&Access::of(kv, *later)?);
+        }
+        if let Some(user) = user {
+            let Some(remade) = remade_by(user, &parent, access) else { return Ok(Err(FOREIGN_DIRECTORY)) };
+            access = remade;
+        }
+        parent = access.clone();
+        missing.push((ancestor.formers.first().copied(), access));
+    }
+    let mut access = former.clone();
+    let mut replaced = None;
+    let path = records::path_of(history.key());
+    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    if missing.is_empty()
+        && requester.overwrites()
+        && let Some(entry) = dir::find(kv, deepest, name)?.filter(|entry| entry.kind == kind && kind != Kind::Dir)
+    {
+        let present = Access::of(kv, entry.ino)?;
+        // This also keeps the rule of a sticky directory.
+        if user.is_some_and(|user| !owns(user, present.uid)) {
+            return Ok(Err("the present file belongs to another user"));
+        }
+        if kind == Kind::File {
+            let Some(limited) = replacing(&former, &present) else {
+                return Ok(Err("the owner of the present file could not read this version; move that file away"));
+            };
+            access = limited;
+            replaced = Some(entry.ino);
+        }
+    }
+    match user {
+        Some(user) if kind == Kind::Dir => match remade_by(user, &parent, access) {
+            Some(remade) => access = remade,
+            None => return Ok(Err(FOREIGN_DIRECTORY)),
+        },
+        _ if !requester.is_administrator() => access.mode &= !SET_ID_BITS,
+        _ => {}
+    }
+    let is_limited = access.mode != former.mode || access.uid != former.uid || former.exceeds(&access, READ | WRITE | SEARCH);
+    Ok(Ok(Clearance { narrowed, missing, access, replaced, is_limited }))
+}
+
+/// The new rights of a directory that has replaced the version's own, if it shows more.
+fn narrow(kv: &dyn KvRead, live: InodeId, formers: &[InodeId], requester: Requester) -> Done<Result<Option<Access>, &'static str>> {
+    let mut narrowed = None;
+    for &record in formers {
+        let former = Access::of(kv, record)?;
+        let present = narrowed.clone().map_or_else(|| Access::of(kv, live), Ok)?;
+        if former.least(Grantee::User(present.uid)) & (READ | SEARCH) != READ | SEARCH {
+            return Ok(Err("a directory above it was made again by a user who could not read the former one; move that directory away"));
+        }
+        if !present.exceeds(&former, READ | SEARCH) {
+            continue;
+        }
+        if requester.user().is_some_and(|user| !owns(user, present.uid)) {
+            return Ok(Err("another user has made a directory above it again, and more users can read that"));
+        }
+        if !requester.narrows() {
+            return Ok(Err("a directory above it was made again, and more users can read that; \
+                `holdfast versions restore --overwrite` narrows its rights"));
+        }
+        narrowed = Some(present.limited_by(&former));
+    }
+    Ok(Ok(narrowed))
+}
