@@ -48,6 +48,8 @@ fn names_work(text: &str) -> bool {
 fn no_worker_names_core() {
     for (path, text) in sides().0 {
         assert!(!names_core(&text), "{path} names Core; a worker uses the types of handles.rs");
+        let holds_service = |item: &Vec<&str>| item.contains(&"struct") && item.contains(&"Service") && !has(item, &["mod", "tests"]);
+        assert!(!items(&text).iter().any(holds_service), "{path} keeps a Service, which reaches all of Core");
     }
 }
 

@@ -1,13 +1,16 @@
-//! Inodes, their contents and their names. Only this folder can write those rows, so no command can forget what follows from a change.
+//! Inodes, their contents and their names. Only this folder can write those rows, so every change of contents or names passes it.
 //!
 //! | A command changes | Through | Which serves |
 //! |---|---|---|
 //! | Data or size | [`contents`] | Versions, events, quotas, and the chunk maps of snapshots |
 //! | A name | [`dir`] | Versions, events, and hard links under quotas |
+//! | A new inode | [`dir::put_unfinished`] or [`dir::put_finished`] | Versions, events and quotas |
 //! | Any inode | [`dir::put`] | Quotas |
 //!
 //! `apply::attempt` settles what they have noted, and `Tx::commit` saves the other rows for snapshots.
 //! [`orphan`] and [`relocate`] write chunk maps directly, because they change nothing that a reader sees.
+//! A change of a mode or an owner must call `finished::before_access_change` itself.
+//! A command that changes a flat bucket's keys must be listed in `tracking/events/objects.rs`.
 
 pub(crate) mod chunk;
 pub(crate) mod contents;

@@ -145,7 +145,7 @@ fn insert(tx: &mut Tx, ctx: Ctx, name: &Name, shape: Shape, code: Code, owner: O
         stored: None,
         body: Body::dir(root, true, shape == Shape::Flat),
     };
-    dir::put_new(tx, root, &inode);
+    dir::put_finished(tx, root, &inode);
     crate::tracking::quota::bucket_created(tx, id, root)?;
     Ok(show(id, &record))
 }

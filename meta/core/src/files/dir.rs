@@ -9,7 +9,7 @@ use crate::state::fail::{Done, broken};
 use crate::state::keys;
 use crate::state::record::{Body, CookieRecord, Dentry, Inode, encode, load};
 use crate::state::schema::FileKey;
-use crate::state::tx::Tx;
+use crate::state::tx::{Ctx, Tx};
 use crate::tracking::finished;
 use crate::tracking::quota::links;
 use crate::tracking::usage::Charge;
@@ -163,8 +163,24 @@ pub(crate) fn put(tx: &mut Tx, ino: InodeId, inode: &Inode) {
     tx.put_file_row(PERMIT, keys::inode(ino), encode(inode));
 }
 
-/// Stores a new inode.
-pub(crate) fn put_new(tx: &mut Tx, ino: InodeId, inode: &Inode) {
+/// Stores a new inode of a mount, which may still write to it. A file gets no version and no event before it is finished.
+pub(crate) fn put_unfinished(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &Inode) -> Done<()> {
+    put_finished(tx, ino, inode);
+    if inode.nlink == 0 {
+        orphan::add_inode(tx, ino);
+        return Ok(());
+    }
+    finished::note_creation(tx, ctx, ino, inode)
+}
+
+/// Prepares a file of [`put_unfinished`] for its first name.
+pub(crate) fn adopt_unnamed(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &Inode) -> Done<()> {
+    tx.delete(keys::orphan(ino));
+    finished::note_creation(tx, ctx, ino, inode)
+}
+
+/// Stores a new inode whose contents are complete.
+pub(crate) fn put_finished(tx: &mut Tx, ino: InodeId, inode: &Inode) {
     tx.delta.inodes += 1;
     put(tx, ino, inode);
 }

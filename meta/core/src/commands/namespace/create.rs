@@ -1,7 +1,7 @@
 //! Create: a new inode under a new name.
 
 use crate::files::rules::{self, New};
-use crate::files::{dir, orphan, xattr};
+use crate::files::{dir, xattr};
 use crate::sessions::ids;
 use crate::state::fail::Done;
 use crate::state::record::{Body, Inode};
@@ -16,8 +16,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, new: N
         return Err(MetaError::Exists.into());
     }
     let inode = new_inode(tx, ctx, parent, &dir, &new)?;
-    dir::put_new(tx, new.ino, &inode);
-    crate::tracking::finished::note_creation(tx, ctx, new.ino, &inode)?;
+    dir::put_unfinished(tx, ctx, new.ino, &inode)?;
     dir::add(tx, parent, &mut dir, name, new.ino, new.kind, ctx.now)?;
     dir::put(tx, parent, &dir);
     Ok(Reply::Attr(inode.attr(new.ino)))
@@ -28,8 +27,7 @@ pub(crate) fn create_unnamed(tx: &mut Tx, ctx: Ctx, parent: InodeId, ino: InodeI
     let mut inode = new_inode(tx, ctx, parent, &dir, &New { ino, kind: Kind::File, mode, owner, rdev: 0, target: &[] })?;
     inode.nlink = 0;
     inode.flags = inode.flags.with(InodeFlags::UNNAMED);
-    dir::put_new(tx, ino, &inode);
-    orphan::add_inode(tx, ino);
+    dir::put_unfinished(tx, ctx, ino, &inode)?;
     Ok(Reply::Attr(inode.attr(ino)))
 }
 

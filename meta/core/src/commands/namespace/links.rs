@@ -2,7 +2,6 @@
 
 use crate::files::{dir, rules};
 use crate::state::fail::Done;
-use crate::state::keys;
 use crate::state::tx::{Ctx, Tx};
 use crate::tracking::quota;
 use holdfast_objstore_proto::InodeId;
@@ -13,8 +12,7 @@ pub(crate) fn link(tx: &mut Tx, ctx: Ctx, parent: InodeId, name: &Name, ino: Ino
     rules::check_name(name)?;
     let mut inode = dir::inode(tx, ino)?;
     if inode.flags.intersects(InodeFlags::UNNAMED) {
-        tx.delete(keys::orphan(ino));
-        crate::tracking::finished::note_creation(tx, ctx, ino, &inode)?;
+        dir::adopt_unnamed(tx, ctx, ino, &inode)?;
     }
     inode.change_by(tx, ino, ctx.now, |inode| rules::add_link(&dir.attr(parent), inode))?;
     if dir::find(tx, parent, name)?.is_some() {

@@ -163,7 +163,7 @@ pub(crate) fn place(tx: &mut Tx, ctx: Ctx, bucket: BucketId, spot: Spot, conditi
         let reply = Reply::Put { attr: inode.attr(new.ino), etag, replaced };
         return versions::with_expiry(tx, &settings, &spot.name, new.info, Some(version), reply);
     }
-    dir::put_new(tx, new.ino, &inode);
+    dir::put_finished(tx, new.ino, &inode);
     tx.put(keys::info(new.ino), encode(new.info));
 
     match spot.found {
@@ -200,7 +200,7 @@ fn make_dir(tx: &mut Tx, ctx: Ctx, parent: InodeId, dir: &mut Inode, name: &Name
     let mut inode = Inode::new(rules::new_attr(&dir.attr(parent), &new, ctx.now)?, Body::dir(parent, false, false));
     inode.project = dir.project;
     xattr::inherit_for_object(tx, parent, dir, ino, &mut inode)?;
-    dir::put_new(tx, ino, &inode);
+    dir::put_finished(tx, ino, &inode);
     dir::add(tx, parent, dir, name, ino, Kind::Dir, ctx.now)?;
     Ok(inode)
 }

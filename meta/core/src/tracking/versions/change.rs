@@ -29,7 +29,7 @@ pub(crate) fn put(
     let mut info = info.clone();
     info.headers.retain(|(name, _)| name != LOCK_HEADER);
     inode.flags = inode.flags.with(InodeFlags::VERSION);
-    dir::put_new(tx, ino, inode);
+    dir::put_finished(tx, ino, inode);
     tx.put(keys::info(ino), encode(&info));
     history.push(tx, &mut settings, Some(ino), lock, ctx.now)
 }

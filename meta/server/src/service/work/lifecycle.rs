@@ -1,7 +1,7 @@
 //! Runs the lifecycle rules of all buckets, and reports the passing of time that locks, rules, snapshots and holds expire against.
 //!
 //! A pass goes in bounded steps with pauses, and the buckets take turns. Each commit stores the cursor, so the next leader continues
-//! there. The steps are ordinary commands of a session, because deleting a key must recall delegations. `meta/ctx` decides what is due.
+//! there. The steps are ordinary commands of a session, because deleting a key must recall delegations. `meta/core` decides what is due.
 
 use super::runner::{Fault, Next, Report, Task, Worker};
 use crate::service::effects::Effect;

@@ -4,7 +4,7 @@
 //! the data. A pass begins with a choice: the stripes of the deadest segments, so that OSDs get whole segments back and copy nothing, or where
 //! none is dead enough the deadest stripes; and no more of them than there is room to copy; only users' writes on the way keep one of them from ending with the pass. A copy is durable before it is committed, and the
 //! commit moves only runs that are still where they were copied from. Stripes that a snapshot's root may name stay what they are.
-//! What it leaves out: which maps to look at (`meta/ctx`'s passes); slowing writers meanwhile (the object cluster's pace); keeping users
+//! What it leaves out: which maps to look at (`meta/core`'s passes); slowing writers meanwhile (the object cluster's pace); keeping users
 //! out of the room that copies need (the OSDs').
 
 use super::dead_bytes::worth_min;

@@ -69,7 +69,7 @@ fn copy_of(tx: &mut Tx, directory: InodeId, time: TimeNs) -> Done<InodeId> {
     let info = object::info(tx, directory)?.unwrap_or_default();
     let ino = ids::own_inode(tx)?;
     let new = rules::New { ino, kind: Kind::File, mode: 0, owner: Owner { uid: attr.uid, gid: attr.gid }, rdev: 0, target: &[] };
-    dir::put_new(tx, ino, &Inode { nlink: 0, ..Inode::new(rules::new_attr(&attr, &new, time)?, Body::file()) });
+    dir::put_finished(tx, ino, &Inode { nlink: 0, ..Inode::new(rules::new_attr(&attr, &new, time)?, Body::file()) });
     tx.put(keys::info(ino), encode(&info));
     Ok(ino)
 }
