@@ -154,7 +154,8 @@ impl Queue {
             }
             let number = waiting.last;
             waiting.unsettled.add(number, &entry);
-            let only = (entry.inodes.len() == 1).then(|| entry.inodes[0].ino);
+            let changes_only_contents = matches!(entry.step, None | Some(Step { change: Change::Empty { .. }, .. }));
+            let only = changes_only_contents.then(|| entry.inodes[0].ino);
             waiting.rewrites.add(number, entry.written_file().map(|file| file.ino), only);
             waiting.entries.push_back(entry);
         }

@@ -19,12 +19,12 @@ pub(super) struct Rewrites {
     /// No batch may end with one of these waiting entries.
     tied: Range<u64>,
     last: u64,
-    /// The newest entries concern only this inode, and follow this entry.
+    /// The newest entries concern only this file's contents, and follow this entry.
     tail: Option<(InodeId, u64)>,
 }
 
 impl Rewrites {
-    /// `only` is the entry's inode, if it has just one.
+    /// `only` is the entry's file, if nothing but its contents changes.
     pub fn add(&mut self, number: u64, published: Option<InodeId>, only: Option<InodeId>) {
         self.publishing.extend(published.map(|file| (file, number)));
         if self.tail.map(|(inode, _)| inode) != only {
