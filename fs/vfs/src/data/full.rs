@@ -75,7 +75,9 @@ impl Writer {
     pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Option<WriteSpace> {
         let (admission, session, code) = (self.tables.objects.admission(), self.tables.current_session().id, self.tables.code());
         if write.args.from_cache {
-            return Some(WriteSpace { reservation: admission.overdraw(session, code, write.len), is_tight: false });
+            let s = self.tables.current_session();
+            let reservation = Box::pin(s.telling(write.inode.ino, admission.overdraw(session, code, write.len))).await;
+            return Some(WriteSpace { reservation, is_tight: false });
         }
         if is_delegated {
             match admission.promise(session, code, write.len) {

@@ -20,8 +20,11 @@ const POLL: Duration = Duration::from_millis(200);
 pub async fn uncommitted_refusal(service: &Service, objects: &dyn Upkeep, osd: OsdId, absent: &[OsdId]) -> MetaResult<Option<String>> {
     let mut after = None;
     loop {
-        // An OSD that cannot list its shards has failed, and must stay replaceable.
-        let page = objects.holdings(osd, after, KEYS_PAGE).await.unwrap_or_default();
+        let Ok(page) = objects.holdings(osd, after, KEYS_PAGE).await else {
+            // A failed OSD must stay replaceable.
+            let is_up = objects.standing().iter().any(|standing| standing.osd == osd && standing.up);
+            return Ok(is_up.then(|| format!("{osd} did not list its shards; try again; nothing was changed")));
+        };
         let Some(last) = page.last() else { return Ok(None) };
         after = Some(*last);
         for id in page.iter().map(|key| key.stripe) {

@@ -41,8 +41,9 @@ impl Progress {
         let start = &mut self.start;
         (start.pending, start.worn) = (start.pending.min(counts.pending), start.worn.min(counts.worn));
         // Each snapshot of the metadata adds a few dead bytes, which are no reason for another wait.
-        let has_new_work = counts.worn > start.worn + u64::from(STRIPE_BYTES_MAX) || self.is_blocked && counts.pending > start.pending;
-        if has_new_work || (counts.deleted, counts.copied) != (start.deleted, start.copied) {
+        let has_new_work = counts.worn > start.worn + u64::from(STRIPE_BYTES_MAX);
+        let has_deletions = counts.deleted != start.deleted || self.is_blocked && counts.pending > start.pending;
+        if has_new_work || counts.copied != start.copied || has_deletions && shortage != Shortage::Headroom {
             *self = Progress { start: counts, waited: None, is_blocked: false };
         }
         let is_deleting = shortage != Shortage::Headroom && counts.pending > 0;
@@ -97,7 +98,7 @@ mod tests {
             progress.is_freeing(shortage, Counts { worn: 9 << 20, failed_rounds, deleted, ..Counts::default() }, now)
         };
         assert!(ask(Shortage::Write, 20, 0) && ask(Shortage::Headroom, 26, 0) && !ask(Shortage::Copy, 26, 0));
-        assert!(!ask(Shortage::Write, 27, 0) && ask(Shortage::Write, 27, 1));
+        assert!(!ask(Shortage::Write, 27, 0) && !ask(Shortage::Headroom, 27, 1) && ask(Shortage::Write, 27, 1));
     }
 
     #[test]

@@ -106,13 +106,16 @@ impl Admission {
         self.take(Need { session, code, cost: write_cost(code, len) }, Account::Promised(session), Ledger::may_promise)
     }
 
-    /// The same for the pages of a mapping, which cannot be refused.
-    pub fn overdraw(self: &Arc<Self>, session: SessionId, code: Code, len: u64) -> Reservation {
-        self.promise(session, code, len).unwrap_or_else(|| {
-            let mut forced = self.force(Account::Promised(session), write_cost(code, len));
-            forced.is_overdrawn = true;
-            forced
-        })
+    /// The same for the pages of a mapping, which cannot be refused. They still wait for rewriting.
+    pub async fn overdraw(self: &Arc<Self>, session: SessionId, code: Code, len: u64) -> Reservation {
+        if let Some(promised) = self.promise(session, code, len) {
+            return promised;
+        }
+        let cost = write_cost(code, len);
+        self.await_headroom(Need { session, code, cost }).await;
+        let mut forced = self.force(Account::Promised(session), cost);
+        forced.is_overdrawn = true;
+        forced
     }
 
     /// Whether even the smallest write would get no promise.
@@ -129,6 +132,14 @@ impl Admission {
     /// `Unavailable`: promises still need its space after `limit`. `TooLong`: only smaller stripes can be admitted now.
     pub async fn admit(self: &Arc<Self>, session: SessionId, code: Code, len: u64, limit: Duration) -> Result<Reservation> {
         let need = Need { session, code, cost: stripe_cost(code, len) };
+        self.await_headroom(need).await;
+        if len > STRIPE_BYTES_MAX.into() {
+            return self.take(need, Account::Writing, Ledger::may_write).ok_or(Error::TooLong);
+        }
+        self.yield_to_promises(need, limit).await.ok_or(Error::Unavailable { up: 0, need: 1 })
+    }
+
+    async fn await_headroom(&self, need: Need) {
         if let Some(reclaimer) = self.reclaimer.get() {
             let _turn = self.turn.lock().await;
             let has_headroom =
@@ -138,10 +149,6 @@ impl Admission {
                 let _ = timeout(POLL, self.deleted.notified()).await;
             }
         }
-        if len > STRIPE_BYTES_MAX.into() {
-            return self.take(need, Account::Writing, Ledger::may_write).ok_or(Error::TooLong);
-        }
-        self.yield_to_promises(need, limit).await.ok_or(Error::Unavailable { up: 0, need: 1 })
     }
 
     /// Admits a stripe of the leader's background work. `Full`: promises need its space.

@@ -143,6 +143,8 @@ impl Ledger {
         *largest = (renewal, if largest.0 == renewal { pool.max(largest.1) } else { pool });
         // A process that starts during an outage knows fewer OSDs than the leader does.
         let announced = (u128::from(credit.others_bytes) * u128::from(supply.known_percent) / 100) as u64;
+        // Unequal hosts can leave it far less than that share, and then no heartbeat would end its wait.
+        let announced = if supply.known_percent < 100 { announced.min(pool) } else { announced };
         announced.max(largest.1.saturating_sub(credit.own_bytes))
     }
 
@@ -172,7 +174,9 @@ impl Ledger {
             self.credits.insert(session, Some(own_bytes.max(in_use)));
             self.lent_bytes += own_bytes.max(in_use);
         }
-        SpaceCredit { own_bytes, others_bytes: others.max(pool.unwrap_or(0).saturating_sub(own_bytes)) }
+        // Released clients compare this figure with the OSDs that they know, however few.
+        let lendable = pool.unwrap_or(0).saturating_sub(own_bytes).min((self.credits.len() as u64 + 1) * CREDIT_BYTES_MAX);
+        SpaceCredit { own_bytes, others_bytes: others.max(lendable) }
     }
 
     pub fn release(&mut self, session: SessionId) {

@@ -142,3 +142,13 @@ fn a_mount_cannot_claim_credit_that_it_never_had() {
         assert_eq!(leader.lent_bytes, 30 * MIB);
     }
 }
+
+#[test]
+fn a_mount_that_starts_while_a_large_host_is_down_can_write() {
+    for disk in [100 * MIB, 1 << 40] {
+        let credit = renew(&mut Ledger::default(), 1, 0, 9 * disk);
+        assert!(credit.others_bytes <= 2 * CREDIT_BYTES_MAX);
+        let request = Request { session: SessionId(1), terms: Some(SpaceTerms { credit, sessions: 1, renewal: 1 }), code: CODE, cost: MIB };
+        assert!(Ledger::default().may_promise(request, Supply { known_percent: 55, ..supply(disk) }));
+    }
+}
