@@ -150,9 +150,9 @@ impl Vfs {
         let end = if args.from_cache { Some(0) } else { write.offset.map(|at| at + len) };
         let _reserved = self.reserve_growth(inode, &mode, end, len).await?;
         self.delegations.await_write_lease(write.handle).await?;
+        let Some(WriteSpace { mut reservation, is_tight }) = self.writer.reserve_space(write, is_delegated).await else { return Ok(false) };
         self.check_session(write)?;
 
-        let Some(WriteSpace { mut reservation, is_tight }) = self.writer.reserve_space(write, is_delegated).await else { return Ok(false) };
         let may_write_behind = self.tables.config.write_behind && !inode.state.lock().lease.is_recalled();
         let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.writer.gathers(write);
         let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
