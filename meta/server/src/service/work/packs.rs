@@ -28,6 +28,9 @@ use tokio::time::Instant;
 /// One pack: a stripe's worth of bytes, and no more members than one command moves without keeping others waiting.
 pub(super) const BOUNDS: PackBounds = PackBounds { bytes_max: STRIPE_BYTES_MAX as u64, members_max: 512 };
 
+/// The shortest time between a failed round and the next.
+const HURRIED_PAUSE: Duration = Duration::from_millis(50);
+
 pub(super) struct Packer {
     pub(super) ctx: Context,
     pub(super) space: Arc<Space>,
@@ -97,8 +100,11 @@ impl Worker for Packing {
     }
 
     async fn wait_to_retry(&mut self, task: &Task, backoff: Duration) {
-        tokio::time::sleep(backoff).await;
-        self.packer.due(task).await;
+        // A writer that lacks space ends the pause, because it waits until several rounds have failed.
+        match tokio::time::timeout(backoff, task.effects.next()).await {
+            Ok(()) => tokio::time::sleep(HURRIED_PAUSE).await,
+            Err(_) => self.packer.due(task).await,
+        }
     }
 
     async fn close(&mut self) {
