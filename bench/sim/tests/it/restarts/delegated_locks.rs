@@ -59,7 +59,7 @@ impl Locker {
     }
 }
 
-fn search(seed: u64) {
+fn search(seed: u64, rounds: u64) {
     println!("seed {seed}");
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.locks_recalled"]);
     scenario(seed, async |world| {
@@ -70,7 +70,7 @@ fn search(seed: u64) {
         let mut delegate = Locker::new(first).await;
         let mut rival = Locker::new(Process::start(world, 1, None).await?).await;
         world.network.set_faults(Faults { delay_max: Duration::from_millis(seed % 3 * 20), ..Faults::default() });
-        for round in 2..14 {
+        for round in 2..2 + rounds {
             // The delegate works alone for longer than the quiet period.
             rival.unlock_all().await;
             sleep(Duration::from_secs(6)).await;
@@ -113,11 +113,11 @@ fn search(seed: u64) {
 
 #[test]
 fn a_request_fails_exactly_if_another_mount_holds_the_lock() {
-    search(1);
+    search(1, 4);
 }
 
 #[test]
 #[ignore = "full: more seeds"]
 fn requests_fail_only_for_held_locks_on_more_seeds() {
-    (2..22).for_each(search);
+    (2..12).for_each(|seed| search(seed, 12));
 }

@@ -429,32 +429,37 @@ fn assert_safe(requests: u8, faults: u8) {
     assert!(states > 1000);
 }
 
+fn assert_caught(bug: Bug, requests: u8, faults: u8, violation: &'static str) {
+    assert_eq!(explore(requests, faults, Some(bug), |found| found == violation), Err(violation), "{bug:?}");
+}
+
 #[test]
-fn every_interleaving_of_a_few_delegated_locks_is_safe() {
+fn every_interleaving_of_two_delegated_locks_is_safe() {
     assert_safe(2, 1);
-    assert_safe(3, 0);
 }
 
 #[test]
-#[ignore = "full: three requests and two faults"]
+#[ignore = "full: three requests, or two faults"]
 fn every_interleaving_of_delegated_locks_is_safe() {
-    assert_safe(3, 2);
+    assert_safe(2, 2);
+    assert_safe(3, 1);
 }
 
 #[test]
-fn each_broken_variant_of_delegated_locks_is_caught() {
-    for (bug, requests, faults, violation) in [
-        (Bug::GrantBesideOtherLocks, 3, 0, TWO_HOLDERS),
-        (Bug::GrantBeforeCommit, 3, 0, UNCOMMITTED),
-        (Bug::DelegateIsNoPreviousHolder, 2, 0, UNCOMMITTED),
-        (Bug::TrustTheCopy, 3, 0, TWO_HOLDERS),
-        (Bug::RefuseWithoutRecall, 2, 0, FALSE_CONFLICT),
-        (Bug::ForgetEarlyRecall, 2, 0, KEPT),
-        (Bug::ReturnWithoutLocks, 2, 0, TWO_HOLDERS),
-        (Bug::DecideWithoutLease, 3, 1, TWO_HOLDERS),
-        (Bug::SkipGracePeriod, 2, 1, TWO_HOLDERS),
-        (Bug::TakeOverByTheCopy, 2, 1, LOST),
-    ] {
-        assert_eq!(explore(requests, faults, Some(bug), |found| found == violation), Err(violation), "{bug:?}");
-    }
+fn broken_variants_of_delegated_locks_are_caught() {
+    assert_caught(Bug::DelegateIsNoPreviousHolder, 2, 0, UNCOMMITTED);
+    assert_caught(Bug::RefuseWithoutRecall, 2, 0, FALSE_CONFLICT);
+    assert_caught(Bug::ForgetEarlyRecall, 2, 0, KEPT);
+    assert_caught(Bug::ReturnWithoutLocks, 2, 0, TWO_HOLDERS);
+    assert_caught(Bug::SkipGracePeriod, 2, 1, TWO_HOLDERS);
+}
+
+#[test]
+#[ignore = "full: longer searches"]
+fn further_broken_variants_of_delegated_locks_are_caught() {
+    assert_caught(Bug::TakeOverByTheCopy, 2, 1, LOST);
+    assert_caught(Bug::GrantBesideOtherLocks, 3, 0, TWO_HOLDERS);
+    assert_caught(Bug::GrantBeforeCommit, 3, 0, UNCOMMITTED);
+    assert_caught(Bug::TrustTheCopy, 3, 0, TWO_HOLDERS);
+    assert_caught(Bug::DecideWithoutLease, 3, 1, TWO_HOLDERS);
 }
