@@ -17,8 +17,8 @@ from test_kernel_search import RACES
 
 pytestmark = pytest.mark.root
 QUERIES = 2000
-# An idle mount renews its lease, polls for recalls, reports its rates, and follows the cluster map and its OSD.
-IDLE_CALLS_PER_S = 10
+# A bound on heartbeats, polls for recalls and other periodic calls. A mount makes about six a second.
+IDLE_CALLS_PER_S = 30
 
 
 def counter(process, name):

@@ -52,9 +52,12 @@ def test_a_file_with_lost_writes_can_be_emptied_and_otherwise_replaces_nothing(s
 
 def test_a_signal_ends_the_wait_for_the_previous_holder_of_a_lock(site):
     x, y = mounts(site, "xy", "--lease", "10m")
-    # A close would release the lock only after it has returned.
-    program(site, x).do("fd = os.open('lock', os.O_CREAT); fcntl.flock(fd, fcntl.LOCK_EX); fcntl.flock(fd, fcntl.LOCK_UN); os.close(fd)")
+    holder = program(site, x).do("fd = os.open('lock', os.O_CREAT)")
     waiter = program(site, y).do("fd = os.open('lock', os.O_RDONLY); import signal; signal.signal(signal.SIGALRM, lambda *_: os.close(-1))")
-    with paused(x.process.pid):
-        assert waiter("signal.setitimer(signal.ITIMER_REAL, 0.3); fcntl.flock(fd, fcntl.LOCK_EX)") == "EBADF"
+    # The first wait is for the recall of the delegated locks, and the second for the commit.
+    for _ in range(2):
+        holder.do("fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB); fcntl.flock(fd, fcntl.LOCK_UN)")
+        with paused(x.process.pid):
+            assert waiter("signal.setitimer(signal.ITIMER_REAL, 0.3); fcntl.flock(fd, fcntl.LOCK_EX)") == "EBADF"
+        waiter.do("fcntl.fcntl(fd, fcntl.F_GETLK, bytes(32))")
     run("flock", "--nonblock", x.path("lock"), "true")
