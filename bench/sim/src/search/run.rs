@@ -52,7 +52,7 @@ const REQUIRED_EVENTS: [&str; 21] = [
     "harmless rounds",
     "incomplete versions judged",
     "quotas reached",
-    "refusals timed",
+    "prompt refusals",
     "restores by users judged",
     "overlapping syncs judged",
     "points read back",

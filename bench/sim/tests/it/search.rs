@@ -51,7 +51,7 @@ fn an_exhausted_cluster_keeps_its_reservations_and_refuses_promptly() {
         let steps =
             "stream kib=300 gap=300 overlap=1\nfill mount=1 percent=100\nidle seconds=15\nfill mount=2 percent=100\nfill percent=100";
         let report = pass(&format!("{settings}\n{steps}").parse().unwrap());
-        assert!(report.coverage.count(Kind::Event, "refusals timed") > 0, "{layout}");
+        assert_eq!(report.coverage.count(Kind::Event, "prompt refusals"), 3, "{layout}");
     }
 }
 

@@ -255,6 +255,8 @@ async fn a_late_lookup_reply_is_not_cached_under_a_newer_grant() {
 async fn mounts_together_acknowledge_no_more_than_fits() {
     let c = Cluster::new(1).await;
     c.fake.set_bytes_max(36 << 20);
+    // The leader's last look at the disks expires.
+    sleep(SECOND).await;
     let mounts = [c.mount("a").await, c.mount("b").await];
     let (files, data) = ([mounts[0].file("a").await, mounts[1].file("b").await], Bytes::from(vec![1; 1 << 20]));
     let fill = async |n: usize| {

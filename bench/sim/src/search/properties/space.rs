@@ -133,21 +133,18 @@ impl Attempt {
         let is_sound =
             !run.has_faults || run.is_calm() && site.is_whole.get() && site.hurt.borrow().is_empty() && !run.excuses.has_causes();
         let cleaned =
-            site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().cleaned_bytes.get())).sum::<u64>();
+            site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().segments_cleaned.get())).sum::<u64>();
         let freed = |service: &Service| service.metrics().stripes_deleted.get() + service.rewritten_bytes();
         Attempt { at: Instant::now(), progress: site.background().filter(|_| is_sound).map(|leader| cleaned + freed(&leader.service)) }
     }
 
     /// The write has got ENOSPC. The site was exhausted all along if it has deleted, rewritten and cleaned nothing meanwhile.
     pub fn check_refusal(self, run: &Run, mount: &Mount) -> Result<(), Broken> {
-        if self.progress.is_some() && self.progress == Attempt::begin(run, mount).progress {
-            run.count("refusals timed");
-            if self.at.elapsed() > REFUSAL_TIME_MAX {
-                return Err((
-                    "Told",
-                    format!("an exhausted site took {:?} to refuse a write; {}", self.at.elapsed(), describe(run, mount)),
-                ));
-            }
+        let took = self.at.elapsed();
+        if took <= REFUSAL_TIME_MAX {
+            run.count("prompt refusals");
+        } else if self.progress.is_some() && self.progress == Attempt::begin(run, mount).progress {
+            return Err(("Told", format!("an exhausted site took {took:?} to refuse a write; {}", describe(run, mount))));
         }
         check_reservations(run)
     }
