@@ -80,7 +80,8 @@ fn the_list_names_each_worker_once() {
     let mut workers = 0;
     for (path, text) in sides().0 {
         for head in tokens(&text).windows(4).filter(|head| head.starts_with(&["impl", "Worker", "for"])) {
-            assert_eq!(list.iter().filter(|token| **token == head[3]).count(), 1, "{} of {path}", head[3]);
+            let is_start = |call: &&[&str]| matches!(call, ["spawn", "(", _, ":", ":", name] if *name == head[3]);
+            assert_eq!(list.windows(6).filter(is_start).count(), 1, "{} of {path}", head[3]);
             workers += 1;
         }
     }
