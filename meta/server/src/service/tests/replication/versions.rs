@@ -4,7 +4,7 @@ use super::super::rig::n;
 use super::site::{MIB, Site, assert_same, pair, pair_at};
 use crate::replication_wire::Reply as Answer;
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{DefaultRetention, ProtectionChange, Reply, RetentionMode, RetentionPeriod, Shape};
+use holdfast_objstore_proto::meta::{Command, DefaultRetention, ProtectionChange, Reply, RetentionMode, RetentionPeriod, Shape};
 use holdfast_objstore_proto::replication::Record;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -29,7 +29,7 @@ async fn a_replica_receives_the_locked_versions_of_a_directory_key() {
         target.sync().await;
         assert_same(&target.image(), &source.image());
     }
-    source.rename((source.bucket.root, n("folder")), (source.bucket.root, n("moved"))).await.unwrap();
+    source.run(Command::Rmdir { dir: source.bucket.root, name: n("folder") }).await.unwrap();
     target.sync().await;
     assert_same(&target.image(), &source.image());
     assert_eq!(target.verify(true).await, Vec::<String>::new());
