@@ -13,13 +13,14 @@
 #   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha, mdBook and more S3 clients
 #   minio              MinIO
 #   mpi                MPICH
+#   qemu-img           QEMU's tools for disk images
 #   kernel             QEMU and cryptsetup
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
 #   full               all of them
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|kernel|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|qemu-img|kernel|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -181,6 +182,9 @@ fi
 if wants mpi; then
   need mpiexec.mpich mpich
   [ -e "/usr/include/$(uname -m)-linux-gnu/mpich/mpi.h" ] || missing+=(libmpich-dev)
+fi
+if wants qemu-img; then
+  need qemu-img qemu-utils
 fi
 if wants kernel; then
   need qemu-system-x86_64 qemu-system-x86
