@@ -103,12 +103,18 @@ async fn batches_are_written_while_an_earlier_one_commits_and_their_files_can_st
             tokio::task::yield_now().await;
         }
         soon(c.fake.parked(Point::Flush, 3)).await;
-        mount.put(super::open(&mount, "20").await, 0, "new").await;
-        mount.resize(mount.find(ROOT, "40").await.unwrap().attr.node, 100).await;
+        let rewritten = super::open(&mount, "20").await;
+        let cut = mount.find(ROOT, "40").await.unwrap().attr.node;
+        // Their batches lack the later files, so the changes wait for the commits.
+        let mut changes = Box::pin(futures::future::join(mount.put(rewritten, 0, "new"), mount.resize(cut, 100)));
+        assert!(tokio::time::timeout(SECOND / 10, &mut changes).await.is_err());
         if is_lost {
             c.net.isolate("a");
         }
         drop(flushes);
+        if !is_lost {
+            changes.await;
+        }
         let other = c.mount("b").await;
         for number in 0..55 {
             let found = other.find(ROOT, &number.to_string()).await;
