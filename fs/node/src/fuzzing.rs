@@ -35,7 +35,7 @@ fn samples() -> Vec<Vec<u8>> {
 }
 
 fn body(bytes: &[u8]) {
-    let message = Message { head: Bytes::copy_from_slice(bytes), body: Bytes::new() };
+    let message = Message::from_parts(Bytes::copy_from_slice(bytes), Bytes::new());
     if let Some(level) = crate::wire::decode_level(bytes) {
         assert!(bytes.starts_with(&crate::wire::encode_level(level)));
     }

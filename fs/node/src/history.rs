@@ -98,7 +98,7 @@ impl History {
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<History> {
         let (content, _) = bytes.split_last_chunk().filter(|(content, sum)| crc32c(content) == u32::from_le_bytes(**sum))?;
-        Message { head: Bytes::copy_from_slice(content.strip_prefix(MAGIC)?), body: Bytes::new() }.value().ok()
+        Message::from_parts(Bytes::copy_from_slice(content.strip_prefix(MAGIC)?), Bytes::new()).value().ok()
     }
 }
 

@@ -135,7 +135,7 @@ fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
-    Message { head: Bytes::copy_from_slice(bytes), body: Bytes::new() }.value().ok()
+    Message::from_parts(Bytes::copy_from_slice(bytes), Bytes::new()).value().ok()
 }
 
 pub(crate) fn decode_level(body: &[u8]) -> Option<FormatLevel> {

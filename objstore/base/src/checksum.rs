@@ -1,6 +1,8 @@
 //! CRC32C, the checksum of everything stored and sent.
 
-use crate::units::BLOCK;
+mod blocks;
+
+pub use blocks::{GROUP_BYTES, block_crcs_in};
 
 /// CRC32C (Castagnoli, as in RFC 3720) of `data`.
 pub fn crc32c(data: &[u8]) -> u32 {
@@ -46,7 +48,7 @@ impl Crc32cSuffix {
 
 /// One CRC32C per block of `data`; a short last block is checksummed as it stands, without padding.
 pub fn block_crcs(data: &[u8]) -> Vec<u32> {
-    data.chunks(BLOCK).map(crc32c).collect()
+    block_crcs_in(data, 0..data.len()).collect()
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use crate::Release;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::checksum::block_crcs_in;
 use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_proto::cluster::{NodeId, TokenId};
 use serde::de::DeserializeOwned;
@@ -79,18 +80,39 @@ pub struct Target {
 }
 
 /// A request or a reply.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, Eq)]
 pub struct Message {
     /// A postcard value that the protocol defines.
     pub head: Bytes,
     /// Bulk bytes. A received body is block-aligned in memory.
     pub body: Bytes,
+    /// A large body as it arrived, with the block checksums that were computed while its bytes were in the processor's cache.
+    pub(crate) received: Option<Arc<(Bytes, Vec<u32>)>>,
+}
+
+impl PartialEq for Message {
+    fn eq(&self, other: &Self) -> bool {
+        self.head == other.head && self.body == other.body
+    }
 }
 
 impl Message {
+    /// A message whose head is already encoded.
+    pub fn from_parts(head: Bytes, body: Bytes) -> Self {
+        Self { head, body, received: None }
+    }
+
+    /// Whether `crcs` are the checksums of the body's blocks.
+    pub fn body_matches(&self, crcs: &[u32]) -> bool {
+        match self.received.as_deref() {
+            Some((body, computed)) if std::ptr::eq(&body[..], &self.body[..]) => computed == crcs,
+            _ => block_crcs_in(&self.body, 0..self.body.len()).eq(crcs.iter().copied()),
+        }
+    }
+
     pub fn new(head: &impl Serialize, body: Bytes) -> Result<Self, Error> {
         let head = postcard::to_stdvec(head).map_err(|e| Error::Refused(format!("cannot encode a message: {e}")))?;
-        Ok(Self { head: head.into(), body })
+        Ok(Self::from_parts(head.into(), body))
     }
 
     /// The value in the head. A malformed reply says nothing about its request, so the error is `OutcomeUnknown`.

@@ -7,7 +7,7 @@
 use crate::Metrics;
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::checksum::block_crcs_in;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec as ec;
 use holdfast_objstore_proto::gather::slice;
@@ -56,7 +56,7 @@ pub(crate) async fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metri
     let shards: SmallVec<[(Bytes, Arc<[u32]>); 6]> = match codec {
         Codec::Replica => {
             let copy = data.into_iter().next().expect("k is 1");
-            let crcs: Arc<[u32]> = copy.chunks(BLOCK).map(crc32c).collect();
+            let crcs: Arc<[u32]> = block_crcs_in(&copy, 0..copy.len()).collect();
             (0..code.n()).map(|_| (copy.clone(), crcs.clone())).collect()
         }
         _ => code_shards(codec, code, data, bytes, metrics, &mut turns).await,
@@ -113,16 +113,17 @@ async fn code_shards(
         turns.spend(k * step).await;
         let column = start..(start + step).min(bytes);
         let from: SmallVec<[&[u8]; 16]> = data.iter().map(|d| &d[column.clone()]).collect();
-        for (table, shard) in tables.iter_mut().zip(&from) {
-            table.extend(shard.chunks(BLOCK).map(crc32c));
+        for (table, shard) in tables.iter_mut().zip(&data) {
+            table.extend(block_crcs_in(shard, column.clone()));
         }
         if m == 0 {
             continue;
         }
         let mut to: SmallVec<[&mut [u8]; 8]> = parity.iter_mut().map(|p| &mut p[column.clone()]).collect();
         ec::encode(codec, code, &from, &mut to);
-        for (table, shard) in tables[k..].iter_mut().zip(&to) {
-            table.extend(shard.chunks(BLOCK).map(crc32c));
+        drop(to);
+        for (table, shard) in tables[k..].iter_mut().zip(&parity) {
+            table.extend(block_crcs_in(shard, column.clone()));
         }
     }
     metrics.parity_bytes.inc_by((m * bytes) as u64);

@@ -14,9 +14,8 @@ use crate::upkeep::{Rebuild, repair_reserve};
 use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec::layout::Piece;
 use holdfast_objstore_ec::placement::{self, Candidate, Site};
 use holdfast_objstore_proto::shard::{self, FlushToken, Hint, OsdSpace, ShardHead, ShardKey, ShardPut, ShardRead, TASK_SESSION};
@@ -345,7 +344,7 @@ pub(super) fn head_of(stripe: &StripeMeta, shard: usize, (session, epoch, hint):
 }
 
 pub(super) fn put_of(ShardRead { head, data }: ShardRead, background: bool) -> ShardPut {
-    ShardPut { head, crcs: data.chunks(BLOCK).map(crc32c).collect(), data, background }
+    ShardPut { head, crcs: block_crcs(&data).into(), data, background }
 }
 
 /// Makes one shard durable. `NotFound` means that its OSD lost it before the flush.

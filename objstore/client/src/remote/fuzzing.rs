@@ -36,7 +36,7 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 fn message(head: &[u8]) -> Message {
-    Message { head: Bytes::copy_from_slice(head), body: Bytes::from_static(BODY) }
+    Message::from_parts(Bytes::copy_from_slice(head), Bytes::from_static(BODY))
 }
 
 fn requests() -> Vec<Vec<u8>> {
@@ -75,7 +75,7 @@ fn request(bytes: &[u8]) {
     match request {
         Request::Probe { reports, .. } => Reports::default().add(reports),
         Request::Call { op, .. } => {
-            if let (Ok(()), Op::Put { crcs, .. }) = (op.validate(BODY), &op) {
+            if let (Ok(()), Op::Put { crcs, .. }) = (op.validate(&message(bytes)), &op) {
                 assert_eq!(crcs[..], [crc32c(BODY)]);
             }
         }

@@ -141,7 +141,7 @@ impl ShardServer {
         if matches!(op, Op::Decode(_)) && !matches!(peer, Peer::Node(_)) {
             return Err(Error::Refused("only a node may have shards decoded".into()));
         }
-        op.validate(&message.body).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
+        op.validate(&message).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
         // A paced writer waits for cleaning, and does not use the device meanwhile.
         let is_demand = term.is_none() && !is_maintenance && !matches!(op, Op::Pace { .. } | Op::Fetch { .. } | Op::Decode(_));
         let (begun, received) = (Instant::now(), message.body.len());

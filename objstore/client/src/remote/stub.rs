@@ -6,7 +6,7 @@
 use super::OsdLocation;
 use super::channels::{BULK_BYTES_MIN, Lane};
 use super::link::Link;
-use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, is_intact, is_whole_blocks};
+use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, is_whole_blocks};
 use crate::demand::is_maintenance;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -51,7 +51,7 @@ impl RemoteOsd {
         (self.host, self.device, &self.link.target) == (at.host, at.device, &at.target)
     }
 
-    async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
+    async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Message)> {
         let timed = match op {
             Op::Put { .. } => Some(Timed::Put),
             Op::Get { .. } | Op::GetBlocks { .. } | Op::Fetch { .. } => Some(Timed::Get),
@@ -65,7 +65,7 @@ impl RemoteOsd {
         result
     }
 
-    async fn exchange(&self, op: Op, body: Bytes) -> Result<(Answer, Bytes)> {
+    async fn exchange(&self, op: Op, body: Bytes) -> Result<(Answer, Message)> {
         let bytes = match &op {
             Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } => *len as usize,
             Op::Decode(decode) => decode.stripe.shard_bytes() as usize,
@@ -83,16 +83,16 @@ impl RemoteOsd {
         // Releases before 0.5.0 ignore the flag, and count the call as client demand.
         let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, is_maintenance());
         let request = Message::new(&request, body).map_err(|e| self.down(e))?;
-        let (reply, body) = tokio::select! {
+        let (reply, message) = tokio::select! {
             biased;
             why = self.link.lost() => return Err(self.down(why)),
             reply = self.send(request, lane, first_attempt) => reply.map_err(|e| self.down(e))?,
         };
         self.link.heard(self.osd, reply.status);
-        Ok((reply.result?, body))
+        Ok((reply.result?, message))
     }
 
-    async fn send(&self, request: Message, lane: Lane, mut attempt: usize) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
+    async fn send(&self, request: Message, lane: Lane, mut attempt: usize) -> std::result::Result<(CallReply, Message), rpc::Error> {
         loop {
             let bulk_begun = (lane == Lane::Bulk).then(Instant::now);
             let usual_s = if lane == Lane::Bulk { self.bulk_took_s.load(Relaxed) } else { 0 };
@@ -143,14 +143,14 @@ impl RemoteOsd {
     }
 }
 
-pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Bytes), rpc::Error> {
+pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Message), rpc::Error> {
     let mut reply: CallReply = message.value()?;
     reply.status.space.sure = reply.sure.0;
     match reply.result {
         Ok(Answer::Data { crc, .. }) if crc != crc32c(&message.body) => {
             Err(rpc::Error::OutcomeUnknown("checksum mismatch in a reply".into()))
         }
-        _ => Ok((reply, message.body)),
+        _ => Ok((reply, message)),
     }
 }
 
@@ -178,8 +178,8 @@ impl ShardService for RemoteOsd {
 
     fn decode(&self, decode: ShardDecode) -> BoxFuture<'_, Option<ShardRead>> {
         Box::pin(async move {
-            let (Answer::Data { head, .. }, data) = self.call(Op::Decode(decode), Bytes::new()).await.ok()? else { return None };
-            Some(ShardRead { head, data })
+            let (Answer::Data { head, .. }, reply) = self.call(Op::Decode(decode), Bytes::new()).await.ok()? else { return None };
+            Some(ShardRead { head, data: reply.body })
         })
     }
 
@@ -218,8 +218,8 @@ impl ShardService for RemoteOsd {
             loop {
                 let wants_blocks = matches!(op, Op::GetBlocks { .. });
                 let (head, data) = match self.call(op, Bytes::new()).await? {
-                    (Answer::Data { head, .. }, data) => (head, data),
-                    (Answer::Blocks { head, crcs }, data) if is_intact(&data, &crcs) => (head, data),
+                    (Answer::Data { head, .. }, reply) => (head, reply.body),
+                    (Answer::Blocks { head, crcs }, reply) if reply.body_matches(&crcs) => (head, reply.body),
                     // The node verifies a `Get` itself, and so learns whether its copy is damaged.
                     (Answer::Blocks { .. }, _) if wants_blocks => {
                         op = Op::Get { key, offset, len };

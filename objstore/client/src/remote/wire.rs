@@ -1,7 +1,6 @@
 //! The messages of the shard protocol. Postcard is positional, so variants may only be appended.
 
 use crate::ShardFault;
-use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::HeldSpan;
@@ -12,7 +11,7 @@ use holdfast_objstore_proto::shard::{
 };
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
-use holdfast_objstore_rpc::Appended;
+use holdfast_objstore_rpc::{Appended, Message};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -187,10 +186,10 @@ impl Op {
         self.needs_leader() || matches!(self, Op::Put { .. } | Op::Delete(_))
     }
 
-    pub(super) fn validate(&self, body: &[u8]) -> Result<(), &'static str> {
+    pub(super) fn validate(&self, message: &Message) -> Result<(), &'static str> {
         let is_range = |range: &StripeRange| range.first.counter.checked_add(range.count).is_some();
         let items = match self {
-            Op::Put { head, crcs, .. } => return validate_put(head, crcs, body),
+            Op::Put { head, crcs, .. } => return validate_put(head, crcs, message),
             Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
             Op::Pull(ShardPull { decode, .. }) | Op::Decode(decode) => return validate_decode(decode),
             Op::Build(build) => return validate_build(build),
@@ -215,15 +214,11 @@ pub(super) fn is_whole_blocks(offset: u32, len: u32) -> bool {
     len > 0 && (offset | len).is_multiple_of(BLOCK as u32)
 }
 
-pub(super) fn is_intact(blocks: &[u8], crcs: &[u32]) -> bool {
-    blocks.chunks(BLOCK).map(crc32c).eq(crcs.iter().copied())
-}
-
-fn validate_put(head: &ShardHead, crcs: &[u32], body: &[u8]) -> Result<(), &'static str> {
-    if !is_shard(head.code, head.stripe_len, head.key.shard) || body.len() != shard_bytes(head.code, head.stripe_len) as usize {
+fn validate_put(head: &ShardHead, crcs: &[u32], message: &Message) -> Result<(), &'static str> {
+    if !is_shard(head.code, head.stripe_len, head.key.shard) || message.body.len() != shard_bytes(head.code, head.stripe_len) as usize {
         return Err("the shard does not match its header");
     }
-    if is_intact(body, crcs) { Ok(()) } else { Err("block checksum mismatch") }
+    if message.body_matches(crcs) { Ok(()) } else { Err("block checksum mismatch") }
 }
 
 fn validate_rebuild(ShardRebuild { stripe, head, .. }: &ShardRebuild) -> Result<(), &'static str> {

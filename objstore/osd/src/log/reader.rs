@@ -12,7 +12,7 @@ use super::{Error, Location, Result};
 use crate::scheduler::{Direction, Turn};
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::checksum::block_crcs_in;
 use holdfast_objstore_base::units::BLOCK;
 use std::sync::Arc;
 
@@ -114,7 +114,7 @@ impl Log {
     pub fn intact_record(&self, bytes: &[u8], at: &Location) -> Option<Head> {
         let head = Head::decode(bytes, self.0.id, at.position).ok().filter(|head| head.location == *at)?;
         let payload = bytes.get(at.head_blocks as usize * BLOCK..)?.get(..at.payload_bytes as usize)?;
-        payload.chunks(BLOCK).map(crc32c).eq(head.crcs.iter().copied()).then_some(head)
+        block_crcs_in(payload, 0..payload.len()).eq(head.crcs.iter().copied()).then_some(head)
     }
 
     /// Returns the bytes that the cache holds afterwards.
@@ -181,11 +181,9 @@ impl Log {
     }
 
     fn verify_blocks(&self, head: &Head, first: u32, blocks: &[u8]) -> Result<()> {
-        let mismatch = (first as usize..).zip(blocks.chunks(BLOCK)).find_map(|(n, block)| {
-            // A short last block is checksummed without its padding.
-            let len = (head.location.payload_bytes as usize - n * BLOCK).min(BLOCK);
-            (crc32c(&block[..len]) != head.crcs[n]).then_some(n as u32)
-        });
+        // A short last block is checksummed without its padding.
+        let len = (head.location.payload_bytes as usize).saturating_sub(first as usize * BLOCK).min(blocks.len());
+        let mismatch = (first..).zip(block_crcs_in(blocks, 0..len)).find_map(|(n, crc)| (crc != head.crcs[n as usize]).then_some(n));
         mismatch.map_or(Ok(()), |n| Err(self.corrupt(head.location.position, Some(n), "the checksum differs".into())))
     }
 

@@ -11,9 +11,12 @@ use crate::dispatch::{self, Outcome};
 use crate::{Error, MESSAGE_BYTES_MAX, Message, Protocol, Release, Service};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_objstore_base::buf::AlignedBuf;
+use holdfast_objstore_base::checksum::{GROUP_BYTES, block_crcs_in};
 use holdfast_objstore_base::request::RequestId;
+use holdfast_objstore_base::units::BLOCK;
 use prometheus_client::metrics::counter::Counter;
 use std::io::{self, IoSlice};
+use std::sync::Arc;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const MAGIC: &[u8; 4] = b"HFRP";
@@ -122,7 +125,7 @@ impl Frame {
             Err(Error::OutcomeUnknown(text)) => (Kind::OutcomeUnknown, text),
             Err(Error::Refused(text)) => (Kind::Refused, text),
         };
-        Self::new(kind, id, Message { head: text.into(), body: Bytes::new() })
+        Self::new(kind, id, Message::from_parts(text.into(), Bytes::new()))
     }
 }
 
@@ -167,7 +170,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
         let mut head = Vec::with_capacity(header.head_bytes as usize);
         self.fill(&mut head, header.head_bytes as usize).await?;
-        Ok(Message { head: head.into(), body: self.body(header.body_bytes as usize).await? })
+        Ok(Message { head: head.into(), ..self.body(header.body_bytes as usize).await? })
     }
 
     /// Discards a payload without storing it.
@@ -194,13 +197,25 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    async fn body(&mut self, len: usize) -> io::Result<Bytes> {
+    /// A message that has only its body.
+    async fn body(&mut self, len: usize) -> io::Result<Message> {
         if len == 0 {
-            return Ok(Bytes::new());
+            return Ok(Message::default());
         }
         let mut body = AlignedBuf::for_overwrite(len);
-        self.fill(&mut body[..], len).await?;
-        Ok(body.freeze())
+        if len < BULK_BYTES_MIN {
+            self.fill(&mut body[..], len).await?;
+            return Ok(Message::from_parts(Bytes::new(), body.freeze()));
+        }
+        // The checksums of one piece prefetch the place of a later one. Copy and checksum together take less time than the copy alone.
+        let mut crcs = Vec::with_capacity(len.div_ceil(BLOCK));
+        for start in (0..len).step_by(GROUP_BYTES) {
+            let piece = start..len.min(start + GROUP_BYTES);
+            self.fill(&mut body[piece.clone()], piece.len()).await?;
+            crcs.extend(block_crcs_in(&body, piece));
+        }
+        let body = body.freeze();
+        Ok(Message { head: Bytes::new(), body: body.clone(), received: Some(Arc::new((body, crcs))) })
     }
 
     async fn fill(&mut self, buffer: impl BufMut, len: usize) -> io::Result<()> {
@@ -226,6 +241,25 @@ pub async fn yield_after(bytes: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use holdfast_objstore_base::checksum::block_crcs;
+
+    #[tokio::test]
+    async fn a_large_body_is_checksummed_as_it_arrives() {
+        for len in [0, 5000, BULK_BYTES_MIN, BULK_BYTES_MIN + GROUP_BYTES + 5000] {
+            let sent = Message::from_parts("head".into(), (0..len).map(|at| (at % 251) as u8).collect());
+            let mut wire = Vec::new();
+            write(&mut wire, &mut vec![Frame::reply(1, Ok(sent.clone()))]).await.unwrap();
+            let read = async |wire: &[u8]| Reader::new(wire, Counter::default()).reply().await.unwrap().1.unwrap();
+            let (mut intact, crcs) = (read(&wire).await, block_crcs(&sent.body));
+            assert!(intact == sent && intact.body_matches(&crcs));
+            assert_eq!(intact.received.is_some(), len >= BULK_BYTES_MIN);
+
+            *wire.last_mut().unwrap() ^= 1;
+            let damaged = read(&wire).await;
+            intact.body = damaged.body.clone();
+            assert_eq!([damaged.body_matches(&crcs), intact.body_matches(&crcs)], [len == 0; 2]);
+        }
+    }
 
     #[test]
     fn only_the_call_ids_of_later_releases_name_a_request() {

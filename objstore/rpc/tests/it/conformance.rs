@@ -19,12 +19,12 @@ async fn check_calls(server: &dyn Network, caller: &dyn Network, address: &str, 
     Rng::new(1).fill(&mut pattern);
     let bytes = Bytes::from(pattern.repeat(257));
     let sizes = [(0, 0), (1, 0), (0, 1), (3, 4096), (70_000, 131_071), (5, 131_072), (1, MESSAGE_BYTES_MAX - 1)];
-    let requests = sizes.map(|(head, body)| Message { head: bytes.slice(..head), body: bytes.slice(1..body + 1) });
+    let requests = sizes.map(|(head, body)| Message::from_parts(bytes.slice(..head), bytes.slice(1..body + 1)));
     for (call, request) in requests.map(|request| (spawn_call(&channel, request.clone()), request)) {
         let reply = call.await.unwrap().unwrap();
         assert!(reply == request && is_aligned(&reply.body));
     }
-    let oversized = Message { body: bytes.slice(..MESSAGE_BYTES_MAX), ..message("x") };
+    let oversized = Message::from_parts("x".into(), bytes.slice(..MESSAGE_BYTES_MAX));
     assert_error!(channel.call(oversized, LONG).await, Refused, "exceeds the limit");
     assert_error!(channel.call(message("huge"), LONG).await, OutcomeUnknown, "exceeds the limit");
     assert_eq!(channel.call(message("refused"), LONG).await, Err(Error::Refused("né".into())));
@@ -48,7 +48,7 @@ async fn check_access(server: &dyn Network, client: &dyn Network, address: &str,
     server.serve(Service::Meta, echo.clone());
     server.serve(Service::Raft, echo.clone());
     let open = |node, service| client.channel(Target { address: address.into(), node: Some(NodeId(node)) }, service);
-    let request = || Message { body: vec![1; 50_000].into(), ..message("x") };
+    let request = || Message::from_parts("x".into(), vec![1; 50_000].into());
     assert_error!(open(1, Service::Raft).call(request(), LONG).await, Refused, "only nodes");
     assert_error!(open(2, Service::Meta).call(request(), LONG).await, Unreachable, "is node 1, not node 2");
 

@@ -31,7 +31,7 @@ macro_rules! assert_error {
 pub(crate) use assert_error;
 
 pub fn message(head: &str) -> Message {
-    Message { head: Bytes::copy_from_slice(head.as_bytes()), body: Bytes::new() }
+    Message::from_parts(Bytes::copy_from_slice(head.as_bytes()), Bytes::new())
 }
 
 pub fn any_node(address: &str) -> Target {
@@ -82,7 +82,7 @@ impl Handler for Echo {
                 b"peer" => Message::new(&peer, Bytes::new()),
                 b"request" => Message::new(&RequestId::number(request::current()), Bytes::new()),
                 b"thread" => Ok(message(std::thread::current().name().unwrap())),
-                b"huge" => Ok(Message { body: vec![0; MESSAGE_BYTES_MAX].into(), ..request }),
+                b"huge" => Ok(Message::from_parts(request.head, vec![0; MESSAGE_BYTES_MAX].into())),
                 b"refused" => Err(Error::Refused("né".into())),
                 b"unreachable" => Err(Error::Unreachable("later".into())),
                 b"panic" => panic!("requested by the test"),

@@ -68,7 +68,7 @@ async fn a_handler_works_for_the_request_of_its_caller() {
 async fn a_small_request_overtakes_large_ones_that_wait_for_it() {
     let server = Server::start();
     let channel = server.channel();
-    let large = Message { body: vec![0; 13 << 20].into(), ..message("wait") };
+    let large = Message::from_parts("wait".into(), vec![0; 13 << 20].into());
     let calls: Vec<_> = (0..5).map(|_| spawn_call(&channel, large.clone())).collect();
     until(|| server.echo.started.get() == 4).await;
     assert_error!(channel.call(large, Duration::from_millis(20)).await, Unreachable, "could not send");
@@ -199,7 +199,7 @@ async fn shard_connections_are_spread_over_the_threads_and_other_services_stay()
         for _ in 0..6 {
             let channel = client.channel(any_node(&server.address), service);
             threads.push(channel.call(message("thread"), LONG).await.unwrap());
-            let bulk = Message { body: vec![7; 3 << 20].into(), ..message("echo") };
+            let bulk = Message::from_parts("echo".into(), vec![7; 3 << 20].into());
             assert!(channel.call(bulk.clone(), LONG).await == Ok(bulk));
         }
         assert_eq!(threads.iter().filter(|name| **name == message("shards")).count(), on_threads, "{service:?}");

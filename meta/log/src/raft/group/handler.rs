@@ -30,7 +30,7 @@ impl Handler for RaftHandler {
             };
             let envelope = Envelope::decode(&request.head, sender).map_err(Error::Refused)?;
             let reply = local.serve(sender, envelope, request.body).await?;
-            Ok(Message { head: record::encode(&reply).into(), body: Bytes::new() })
+            Ok(Message::from_parts(record::encode(&reply).into(), Bytes::new()))
         })
     }
 }

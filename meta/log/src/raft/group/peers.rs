@@ -116,7 +116,7 @@ impl Peers {
         };
         let head = Bytes::from(record::encode(&Envelope { term, address: self.address.clone(), request }));
         let timeout = timeout + Duration::from_micros(MICROS_PER_BYTE * (head.len() + body.len()) as u64);
-        let reply = self.channel(to, lane)?.call(Message { head, body }, timeout).await?;
+        let reply = self.channel(to, lane)?.call(Message::from_parts(head, body), timeout).await?;
         match record::decode(&reply.head, "Raft reply").map_err(Error::OutcomeUnknown)? {
             Reply::Higher(higher) if higher <= term => Err(Error::OutcomeUnknown("the reply names no later term".into())),
             reply => Ok(reply),

@@ -75,7 +75,7 @@ impl Handler for Relay {
             let appended = head.origin.and_then(|_| request.value::<(Relayed, Caller)>().ok());
             let caller = appended.map_or_else(Caller::current, |(_, caller)| Arc::new(caller));
             let server = Server { role: self.role.clone(), service };
-            caller.scope(server.handle(client, Message { head: request.body, body: Bytes::new() })).await
+            caller.scope(server.handle(client, Message::from_parts(request.body, Bytes::new()))).await
         })
     }
 }
