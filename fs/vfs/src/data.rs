@@ -34,6 +34,7 @@ mod through;
 mod waits;
 pub(crate) mod write;
 mod writeback;
+mod written;
 
 use crate::data::blocks::Blocks;
 use crate::data::map::MapCache;
@@ -50,7 +51,7 @@ use holdfast_objstore_proto::meta::TimeNs;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use map::eviction::CachedMaps;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Weak};
@@ -65,7 +66,7 @@ pub(crate) struct Reader {
     blocks: Arc<Blocks>,
     /// Bytes kept with maps.
     inlined: inline::Keeper,
-    files_with_inline: Mutex<BTreeSet<InodeId>>,
+    files_with_inline: Mutex<inline::Files>,
     neighbours: Mutex<neighbours::Neighbours>,
 }
 
@@ -157,6 +158,7 @@ pub(crate) struct FileData {
     pages: Pages,
     unpublished: Unpublished,
     map: MapCache,
+    keep: written::Keep,
     /// Size that metadata has.
     committed_size: u64,
     /// Counts own changes of size and times; those up to `attr_published` are published.

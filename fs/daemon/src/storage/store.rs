@@ -211,6 +211,7 @@ pub(crate) fn vfs_config(store: Option<&Arc<S3Store>>, shares: Shares, limits: L
         unavailable_wait: limits.for_requests(),
         outage_timeout: limits.timeout,
         map_cache_bytes: shares.map_bytes() as usize,
+        inline_cache_bytes_max: shares.map_bytes() as usize / 2,
         keeps_data_in_outage: !limits.store_drops_data,
         ..Default::default()
     };

@@ -188,13 +188,20 @@ impl Commits {
                 Outcome::Done if empties => {
                     let mut st = inodes[&ino].state.lock();
                     st.note_emptied();
+                    self.writer.note_empty_map(s, ino, &mut st);
                     // The old contents are gone. If the file has been closed meanwhile, the new ones are due.
                     s.queue.hurry(st.namespace.queued());
                 }
-                Outcome::Done | Outcome::Orphaned(_) => created.iter().for_each(|ino| inodes[ino].state.lock().namespace.end_creation()),
+                Outcome::Done | Outcome::Orphaned(_) => {
+                    if let Some(ino) = created {
+                        let mut st = inodes[&ino].state.lock();
+                        st.namespace.end_creation();
+                        self.writer.note_empty_map(s, ino, &mut st);
+                    }
+                }
                 Outcome::Published { mapped, change } => {
                     let own = inodes[&ino].state.lock().attr.clone();
-                    if let (Some(snapshot), Some(own)) = (snapshots.remove(&ino).or_else(|| shared.published(ino)), own) {
+                    if let (Some(snapshot), Some(own)) = (snapshots.remove(&ino).or_else(|| shared.published(s, ino)), own) {
                         self.writer.published_in_batch(s, &inodes[&ino], snapshot, Attr { mapped, change, ..own });
                     }
                 }

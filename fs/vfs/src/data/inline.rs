@@ -9,8 +9,9 @@ use crate::inode::State;
 use crate::tables::session::Session;
 use crate::types::Result;
 use bytes::{Bytes, BytesMut};
-use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
+use holdfast_objstore_proto::{InodeId, StripeMeta};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -59,6 +60,27 @@ impl Keeper {
 
     pub fn bytes(&self) -> usize {
         self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// The files whose maps may have inline bytes, in the order in which they got the first.
+#[derive(Default)]
+pub(super) struct Files {
+    order: VecDeque<InodeId>,
+    listed: BTreeSet<InodeId>,
+}
+
+impl Files {
+    pub fn insert(&mut self, ino: InodeId) {
+        if self.listed.insert(ino) {
+            self.order.push_back(ino);
+        }
+    }
+
+    /// The oldest file, if there are more than `count`.
+    pub fn pop_beyond(&mut self, count: usize) -> Option<InodeId> {
+        let oldest = self.order.pop_front_if(|_| self.listed.len() > count)?;
+        self.listed.take(&oldest)
     }
 }
 

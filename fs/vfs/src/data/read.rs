@@ -139,14 +139,19 @@ impl Reader {
             if !(fills_cache && handle.is_detached() && !handle.is_paged()) {
                 handle.check_lock()?;
             }
-            self.tables.count_read(&handle, data.iter().map(|d| d.len() as u64).sum());
+            let bytes = data.iter().map(|d| d.len() as u64).sum();
+            self.tables.count_read(&handle, bytes);
+            if keeps_blocks {
+                self.blocks.note_read(bytes);
+            }
             return Ok(data);
         }
     }
 
-    /// Empties the cache of small reads, which the mounts of a process share.
+    /// Empties the cache of small reads, which the mounts of a process share, and drops the inline bytes of this mount's maps.
     pub fn drop_blocks(&self) {
         self.blocks.clear();
+        self.shrink_inline(0);
     }
 
     fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, Fetch) {

@@ -4,6 +4,8 @@
 //! names a shared stripe, and an overwrite cannot delete it. After any failure, the flight is written as a stripe of its own.
 
 use crate::data::Writer;
+use crate::data::extent::Place;
+use crate::data::inline::Keeper;
 use crate::data::publish::Snapshot;
 use crate::data::writeback::Departed;
 use crate::inode::{Inode, State};
@@ -35,7 +37,7 @@ struct Member {
     /// In the shared stripe.
     at: u32,
     /// Once they are written: the shared stripe, and the member's own id.
-    ids: Option<(StripeId, StripeId)>,
+    ids: Option<(Arc<StripeMeta>, StripeId)>,
 }
 
 /// The files of a batch that share stripes.
@@ -75,10 +77,12 @@ impl Shared {
             let st = member.flight.inode.state.lock();
             let is_unchanged =
                 st.data.attr_changes == member.changes && st.data.unpublished.mark() == 1 && st.data.unpublished.in_flight() == 1;
-            let stripe = member.ids.map(|(stripe, _)| stripe).filter(|stripe| is_unchanged && self.unused.contains_key(stripe));
+            let stripe = member.ids.as_ref().map(|(stripe, _)| stripe.id).filter(|stripe| is_unchanged && self.unused.contains_key(stripe));
             let extent = |stripe| Extent { offset: member.offset, len: member.flight.bytes() as u32, stripe, stripe_offset: member.at };
             let Some(snapshot) = stripe.and_then(|stripe| Snapshot::of_member(&st, extent(stripe))) else { return true };
             self.snapshots.insert(*ino, snapshot);
+            // The flush may have changed the record.
+            member.ids.iter_mut().for_each(|(stripe, _)| *stripe = self.unused[&stripe.id].clone());
             false
         });
         excluded.map(|(_, member)| member.flight).collect()
@@ -86,9 +90,8 @@ impl Shared {
 
     pub fn publishes(&self) -> impl Iterator<Item = Publish> {
         self.members.iter().map(|(ino, member)| {
-            let (stripe, id) = member.ids.expect("prepared members are written");
-            self.snapshots[ino]
-                .to_publish(*ino, vec![self.unused[&stripe].clone(), StripeMeta::bare(id, member.flight.bytes() as u32).into()])
+            let (stripe, id) = member.ids.as_ref().expect("prepared members are written");
+            self.snapshots[ino].to_publish(*ino, vec![stripe.clone(), StripeMeta::bare(*id, member.flight.bytes() as u32).into()])
         })
     }
 
@@ -99,11 +102,19 @@ impl Shared {
     }
 
     /// Ends the flight of a file that the batch has published, and returns what was published.
-    pub fn published(&mut self, ino: InodeId) -> Option<Snapshot> {
+    pub fn published(&mut self, s: &Session, ino: InodeId) -> Option<Snapshot> {
         let mut member = self.members.remove(&ino)?;
         let inode = member.flight.inode.clone();
-        member.flight.end_as_committed(&mut inode.state.lock());
-        self.unused.remove(&member.ids?.0);
+        let (stripe, _) = member.ids.take().expect("prepared members are written");
+        self.unused.remove(&stripe.id);
+        let mut st = inode.state.lock();
+        member.flight.end_as_committed(&mut st);
+        if s.is_over() {
+            st.data.map.forget();
+        } else {
+            let place = Place { len: member.flight.bytes() as u32, stripe, stripe_offset: member.at, inline: None, born: 0 };
+            st.data.map.lay(member.offset, place, &Keeper::default());
+        }
         self.snapshots.remove(&ino)
     }
 }
@@ -188,7 +199,7 @@ impl Writer {
         let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, 0, Claim::New).await else { return (None, members) };
         for member in &mut members {
             member.flight.leave_backlog();
-            member.ids = s.ids.stripe().await.ok().map(|id| (stripe.id, id));
+            member.ids = s.ids.stripe().await.ok().map(|id| (stripe.clone(), id));
         }
         (Some(stripe), members)
     }

@@ -90,6 +90,7 @@ impl Writer {
         if let Some(range) = write.range() {
             st.data.will_change(range);
         }
+        st.data.keep = self.keep_for(write);
         st.data.has_mapped_stores |= write.args.from_cache;
         if !write.may_use_share() {
             st.kernel.note_paged_write();

@@ -141,11 +141,10 @@ impl Departed {
         self._departing = None;
     }
 
-    /// Ends a flight whose bytes the committed map has.
+    /// Ends a flight whose bytes are committed. The caller updates the cached map.
     pub(super) fn end_as_committed(&mut self, st: &mut State) {
         self.landed = true;
         st.data.unpublished.fail(self.seq);
-        st.data.map.forget();
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -245,6 +244,9 @@ impl Writer {
                 Ok(meta) => {
                     attempt.id.take();
                     self.tables.metrics().vfs_stripes_written.inc();
+                    if self.reader.blocks.wants_written() && inode.keeps_written_stripes() {
+                        self.reader.blocks.keep_written(&meta, data);
+                    }
                     return Ok(Some(meta));
                 }
                 Err(objects::Error::TooLong) => return Ok(None),

@@ -11,6 +11,7 @@ use crate::types::Result;
 use holdfast_meta_client::MapPart;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
+use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -22,8 +23,8 @@ use std::sync::{Arc, Weak};
 const WARMING_BYTES: u64 = 256 << 10;
 /// A reader that has missed in this many chunks will visit the others too, so it loads each of them whole.
 const BULK_AFTER_CHUNKS: usize = 4;
-/// Files that may have inline bytes in their maps.
-const INLINE_FILES_MAX: usize = 4096;
+/// The limit on inline bytes also limits their files, each of which needs a map.
+const INLINE_BYTES_PER_FILE: usize = 1024;
 /// Bounds the time that one call spends on chunks that stay.
 const SPARED_MAX: usize = 64;
 
@@ -152,6 +153,11 @@ impl Reader {
         self.note_inline(ino, &st.data.map);
     }
 
+    /// For a file without committed extents. One request brings much of a longer file's map, so the first chunk is enough.
+    pub(in crate::data) fn keep_empty_map(&self, ino: InodeId, st: &mut State) {
+        self.keep_map(ino, st, MapPart { file_size: 0, range: 0..CHUNK_BYTES, extents: Vec::new() }, &ExtentTree::default());
+    }
+
     /// Call it when extents were added to a map.
     pub(in crate::data) fn note_inline(&self, ino: InodeId, map: &MapCache) {
         if map.has_inline() {
@@ -161,15 +167,23 @@ impl Reader {
 
     /// Call it without an inode's lock.
     pub(in crate::data) fn bound_maps(&self) {
-        let files = {
-            let mut files = self.files_with_inline.lock();
-            let is_full = self.inlined.bytes() > self.tables.config.inline_cache_bytes_max || files.len() > INLINE_FILES_MAX;
-            is_full.then(|| std::mem::take(&mut *files))
-        };
-        for inode in files.into_iter().flatten().filter_map(|ino| self.tables.cached_inode(ino)) {
-            inode.state.lock().data.map.forget_inline();
-        }
+        self.shrink_inline(self.tables.config.inline_cache_bytes_max);
         self.maps.evict_to(self.tables.config.map_cache_bytes);
+    }
+
+    /// Call it without an inode's lock.
+    pub(in crate::data) fn shrink_inline(&self, bytes_max: usize) {
+        loop {
+            let files_max = if self.inlined.bytes() > bytes_max { 0 } else { bytes_max / INLINE_BYTES_PER_FILE };
+            let Some(oldest) = self.files_with_inline.lock().pop_beyond(files_max) else { return };
+            let Some(inode) = self.tables.cached_inode(oldest) else { continue };
+            let mut st = inode.state.lock();
+            if st.size() <= INLINE_BYTES_MAX as u64 {
+                // The rest of this map would save no request.
+                st.data.map.forget_chunk(0);
+            }
+            st.data.map.forget_inline();
+        }
     }
 
     /// The memory of the cached extent maps of all mounts of the process.

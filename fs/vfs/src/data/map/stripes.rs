@@ -2,6 +2,7 @@
 
 use crate::data::extent::Place;
 use crate::data::inline::{Inlined, Keeper};
+use bytes::Bytes;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ pub(in crate::data) struct Stripes {
     slots: Vec<Option<Stored>>,
     free: Vec<Slot>,
     by_id: HashMap<StripeId, Slot>,
+    inline_bytes: usize,
 }
 
 impl Stripes {
@@ -37,8 +39,10 @@ impl Stripes {
         });
         let stored = self.slots[slot as usize].get_or_insert_with(|| Stored { record: place.stripe.clone(), inline: None, spans: 0 });
         stored.record = place.stripe.clone();
-        if stored.inline.is_none() {
-            stored.inline = place.inline.as_ref().map(|inline| Box::new(keeper.keep(inline.data.clone())));
+        if let (None, Some(inline)) = (&stored.inline, &place.inline) {
+            // A copy, because the bytes may be part of a much larger buffer.
+            stored.inline = Some(Box::new(keeper.keep(Bytes::copy_from_slice(&inline.data))));
+            self.inline_bytes += inline.data.len();
         }
         slot
     }
@@ -53,6 +57,7 @@ impl Stripes {
         let Some(Some(stored)) = self.slots.get_mut(slot as usize) else { return };
         stored.spans -= 1;
         if stored.spans == 0 {
+            self.inline_bytes -= stored.inline.as_ref().map_or(0, |inline| inline.data.len());
             self.by_id.remove(&stored.record.id);
             self.slots[slot as usize] = None;
             self.free.push(slot);
@@ -86,6 +91,6 @@ impl Stripes {
 
     pub fn memory_bytes(&self) -> usize {
         let tables = self.slots.len() * size_of::<Option<Stored>>() + self.by_id.capacity() * size_of::<(StripeId, Slot)>();
-        tables + self.by_id.len() * RECORD_BYTES
+        tables + self.by_id.len() * RECORD_BYTES + self.inline_bytes
     }
 }

@@ -333,6 +333,61 @@ async fn a_writer_rereads_from_memory_and_sees_every_change() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn small_files_are_read_back_without_a_request_until_another_mount_changes_them() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let mut nodes = Vec::new();
+    for n in 0..50 {
+        nodes.push(a.save(ROOT, &n.to_string(), &noise(n, 3000)).await);
+    }
+    a.sync_all().await.unwrap();
+    for (flags, offset) in [(0, 3000), (libc::O_TRUNC, 0)] {
+        for node in &nodes {
+            let file = (*node, a.open_as(*node, libc::O_WRONLY | flags).await);
+            a.put(file, offset as u64, "more").await;
+            a.close(file).await;
+        }
+        a.sync_all().await.unwrap();
+        let before = c.counts();
+        for (n, node) in (0..).zip(&nodes) {
+            assert_eq!(a.all(*node).await, [&noise(n, 3000)[..offset], &b"more"[..]].concat());
+        }
+        assert_eq!(c.since(before)[1], 0);
+    }
+    let other = (b.node(ROOT, "0").await, b.open_as(nodes[0], libc::O_WRONLY).await);
+    b.put(other, 0, "c").await;
+    assert_eq!(a.all(nodes[0]).await, b"core");
+
+    a.drop_blocks();
+    let before = c.counts();
+    assert_eq!(a.all(nodes[40]).await, b"more");
+    assert!(c.since(before)[1] > 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn written_stripes_are_kept_once_the_mount_has_read_some_back() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    for round in 0..2 {
+        let mut nodes = Vec::new();
+        for n in 0..5 {
+            let file = a.make(ROOT, &format!("{round}.{n}"), libc::O_RDWR).await;
+            a.put(file, 0, noise(n, STORED)).await;
+            a.close(file).await;
+            nodes.push(file.0);
+        }
+        a.sync_all().await.unwrap();
+        let (before, reads) = (c.counts(), c.fake.counts().reads);
+        for (n, node) in (0..).zip(nodes) {
+            let file = (node, a.open_as(node, libc::O_RDWR).await);
+            assert_eq!(a.get(file, 0, 128 << 10).await, noise(n, STORED));
+            a.close(file).await;
+        }
+        assert_eq!([c.since(before)[1] == 0, c.fake.counts().reads == reads], [round == 1; 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_walk_asks_about_once_per_directory_however_many_files_it_has() {
     for count in [20, 200] {
         let c = Cluster::new(1).await;
