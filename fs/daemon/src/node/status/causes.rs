@@ -47,6 +47,7 @@ enum Fault {
     Lost,
     LostAndUnused,
     Offline,
+    Locked,
     Rebuilding,
     Damaged,
     Unreachable,
@@ -145,6 +146,7 @@ fn take_disks<'a>(rest: &mut Vec<&'a Finding>, status: &'a Status) -> Vec<Disk<'
             "OsdLost" | "OsdOutOfService" => Fault::Lost,
             "UnusedOsdLost" => Fault::LostAndUnused,
             "OsdOffline" => Fault::Offline,
+            "OsdLocked" => Fault::Locked,
             "OsdRebuilding" => Fault::Rebuilding,
             "OsdDamaged" => Fault::Damaged,
             "OsdUnreachable" => Fault::Unreachable,
@@ -176,7 +178,7 @@ impl Disk<'_> {
     }
 
     fn explains(&self, found: &Finding) -> bool {
-        if !METADATA_COPIES.contains(&found.code.as_str()) || !matches!(self.fault, Fault::Lost | Fault::LostAndUnused) {
+        if !METADATA_COPIES.contains(&found.code.as_str()) || !matches!(self.fault, Fault::Lost | Fault::LostAndUnused | Fault::Locked) {
             return false;
         }
         // Hosts often have the same paths.
@@ -198,6 +200,7 @@ impl Disk<'_> {
         let state = match self.fault {
             Fault::Lost | Fault::LostAndUnused => "lost",
             Fault::Offline => "offline",
+            Fault::Locked => "encrypted and locked",
             Fault::Rebuilding => "rebuilding",
             Fault::Damaged => "damaged",
             Fault::Unreachable => "unreachable",
@@ -223,6 +226,7 @@ impl Disk<'_> {
                 format!("no data needs the disk, so run `holdfast disk replace {id} NEW_DISK` or `holdfast disk remove {id}`{each}")
             }
             Fault::Offline => format!("run `holdfast disk online {id}`{each}, or replace the disk"),
+            Fault::Locked => "restart its node with the right `--disk-key-file`, and do not erase the disk".into(),
             Fault::Rebuilding => "wait for the repair".into(),
             Fault::Damaged => "wait for the repair, and replace the disk if this recurs".into(),
             Fault::Unreachable => "check its node, and the network to the leader".into(),

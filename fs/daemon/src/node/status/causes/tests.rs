@@ -37,6 +37,15 @@ fn a_dead_disk_is_one_line_and_hides_no_other_disk() {
 }
 
 #[test]
+fn a_locked_disk_is_one_line_that_asks_for_its_key() {
+    let osds = json!([{ "id": "osd.1", "path": "/d1/osd.1" }]);
+    let status = status(osds, vec![Condition::OsdLocked(OsdId(1)), Condition::StripesWithoutTarget(5)]);
+    let line = "osd.1 is encrypted and locked (/d1): the cluster survives 1 more disk failure; \
+        restart its node with the right `--disk-key-file`, and do not erase the disk";
+    assert_eq!(lines(&status), [(line.into(), 2)]);
+}
+
+#[test]
 fn unreadable_data_comes_first_and_no_line_then_advises_a_replacement() {
     let paths = ["/d/osd.0", "/d/osd.1", "/dev/sda", "/dev/sdb"].into_iter().enumerate();
     let osds = Value::from_iter(paths.map(|(id, path)| json!({ "id": format!("osd.{id}"), "path": path })));
