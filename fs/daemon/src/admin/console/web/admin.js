@@ -14,12 +14,12 @@ export class UnknownResult extends Error {
   }
 }
 
-/** @type {(method: string, request: object, bearer: string, isChange?: boolean) => Promise<any>} */
-export async function post(method, request, bearer, isChange = false) {
+/** @type {(method: string, request: object, bearer: string, isChange?: boolean, stop?: AbortSignal) => Promise<any>} */
+export async function post(method, request, bearer, isChange = false, stop = undefined) {
   const headers = new Headers({ authorization: `Bearer ${bearer}`, "content-type": "application/json" });
   // The browser may send a request twice, and the server runs each id once.
   if (isChange) headers.set("holdfast-call", crypto.randomUUID());
-  const signal = SLOW_METHODS.includes(method) ? null : AbortSignal.timeout(TIMEOUT_MS);
+  const signal = SLOW_METHODS.includes(method) ? stop : AbortSignal.timeout(TIMEOUT_MS);
   const options = { method: "POST", headers, body: JSON.stringify(request), signal };
   const response = await fetch(`api/${method}`, options).catch(() => null);
   const reply = await response?.json().catch(() => null);
@@ -34,7 +34,7 @@ export async function post(method, request, bearer, isChange = false) {
   throw new Error(message);
 }
 
-/** @type {(method: string, request?: object) => Promise<any>} */
-export const read = (method, request = {}) => post(method, request, session.admin?.bearer ?? "");
+/** `stop` ends a slow call, which would keep one of the browser's six connections. @type {(method: string, request?: object, stop?: AbortSignal) => Promise<any>} */
+export const read = (method, request = {}, stop = undefined) => post(method, request, session.admin?.bearer ?? "", false, stop);
 /** @type {(method: string, request: object) => Promise<any>} */
 export const change = (method, request) => post(method, request, session.admin?.bearer ?? "", true);

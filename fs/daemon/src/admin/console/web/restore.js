@@ -31,8 +31,12 @@ function row({ path, kind, outcome, reason, nearest, incomplete, created_ns }) {
   ];
 }
 
-/** Goes through all pages, unless `goesOn` says no. @param {Choice} choice @param {boolean} dry_run @param {(paths: number) => boolean} goesOn */
-async function pass({ last, ...choice }, dry_run, goesOn) {
+/**
+ * Goes through all pages, unless `stop` ends it. Only a dry run is ended within a page.
+ * @param {Choice} choice @param {boolean} dry_run @param {AbortSignal} stop @param {(paths: number) => void} [onPage]
+ */
+async function pass({ last, ...choice }, dry_run, stop, onPage) {
+  /** @type {(method: string, request: object, stop: AbortSignal) => Promise<any>} */
   const send = dry_run ? read : change;
   const sums = { paths: 0, files: 0, bytes: 0, folders: 0, left: 0, older: 0 };
   /** @type {Record<"plain" | "notable", Version[]>} */
@@ -43,7 +47,7 @@ async function pass({ last, ...choice }, dry_run, goesOn) {
     /** @type {object} */
     const request = { ...choice, dry_run, after, all_outcomes: true };
     /** @type {{versions: Version[], next: ?number[], older: number}} */
-    const page = await (last ? send("RestoreSelectedVersions", { request, last }) : send("RestoreVersions", request));
+    const page = await (last ? send("RestoreSelectedVersions", { request, last }, stop) : send("RestoreVersions", request, stop));
     for (const version of page.versions) {
       const returns = version.outcome === "restored" || version.outcome === "overwritten";
       const kind = !returns ? "left" : version.kind === "directory" ? "folders" : "files";
@@ -55,7 +59,8 @@ async function pass({ last, ...choice }, dry_run, goesOn) {
     sums.paths += page.versions.length;
     sums.older += page.older;
     after = page.next;
-  } while (after && goesOn(sums.paths));
+    onPage?.(sums.paths);
+  } while (after && !stop.aborted);
   const amount = `${counted(sums.files, "file")} (${bytes(sums.bytes)}) and ${counted(sums.folders, "folder")}`;
   return { ...sums, ...listed, amount, isComplete: !after };
 }
@@ -88,10 +93,12 @@ export async function restoreFolder(bucket, prefix) {
   const timeMs = () => (target.value === "at" && time.value ? new Date(time.value).getTime() : undefined);
   /** Only a choice whose preview is in sight can be submitted. @type {?Choice} */
   let previewed = null;
-  let generation = 0;
+  let planning = new AbortController();
 
   const preview = async () => {
-    const own = ++generation;
+    planning.abort();
+    planning = new AbortController();
+    const { signal } = planning;
     const ms = timeMs();
     const lacksTime = target.value === "at" && ms === undefined;
     previewed = null;
@@ -101,21 +108,18 @@ export async function restoreFolder(bucket, prefix) {
     const choice = { bucket, path, at_ns: ms && ms * 1e6, overwrite: overwrite.checked, last: target.value === "last" };
     try {
       if (ms !== undefined && !(ms > 0 && ms * 1e6 < 2 ** 63)) throw new Error("Choose a year from 1970 to 2261");
-      const plan = await pass(choice, true, () => own === generation && area.isConnected);
-      if (own !== generation) return;
+      const plan = await pass(choice, true, signal);
+      if (signal.aborted) return;
       area.replaceChildren(describe(plan));
       if (plan.files + plan.folders > 0) previewed = choice;
     } catch (error) {
-      if (own === generation) area.replaceChildren(problem(error));
+      if (!signal.aborted) area.replaceChildren(problem(error));
     }
   };
   /** @param {AbortSignal} closed */
   const submit = async (closed) => {
     if (!previewed) throw new Error("The preview shows nothing to restore");
-    return pass(previewed, false, (paths) => {
-      area.replaceChildren(h("p", "", `Restoring: ${counted(paths, "path")} so far…`));
-      return !closed.aborted;
-    });
+    return pass(previewed, false, closed, (paths) => area.replaceChildren(h("p", "", `Restoring: ${counted(paths, "path")} so far…`)));
   };
   const command = () => {
     const ms = timeMs();
@@ -127,6 +131,7 @@ export async function restoreFolder(bucket, prefix) {
   const undoesEdits = h("label", "check", overwrite, "Replace present files. They stay as versions");
   const body = [field("Bring back", target), timeField, undoesEdits, area];
   const result = await ask({ title: `Restore ${nameOf(prefix || bucket)}`, body, action: "Restore", command, submit });
+  planning.abort();
   if (!result) return;
   refresh();
   const report = `Restored ${result.amount}${result.isComplete ? "" : " before you cancelled"}.`;

@@ -40,7 +40,8 @@ async function restore({ bucket, name }, key) {
   const request = { bucket, name, path: restorePath(key) };
   const area = h("div", { className: "plan", role: "status" }, "Comparing with the bucket…");
   let isPreviewed = false;
-  read("PlanRestore", request).then(
+  const planning = new AbortController();
+  read("PlanRestore", request, planning.signal).then(
     (plan) => {
       area.replaceChildren(describe(plan));
       isPreviewed = true;
@@ -60,6 +61,7 @@ async function restore({ bucket, name }, key) {
       return change("RestoreSnapshot", request);
     },
   });
+  planning.abort();
   if (!result) return;
   const before = h("a", { href: snapshotLink(bucket, result.before) }, result.before);
   const until = result.before_expires_ns ? ` until ${dateOf(result.before_expires_ns / 1e6)}` : "";
