@@ -34,6 +34,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "container_text", samples: container_texts, body: container_text },
     Target { name: "event_text", samples: event_texts, body: event_text },
     Target { name: "sign_in_text", samples: sign_in_texts, body: sign_in_text },
+    Target { name: "console_credential", samples: console_credentials, body: console_credential },
     Target { name: "directory_key", samples: || vec![vec![1; 109]], body: directory_key },
 ];
 
@@ -153,7 +154,8 @@ fn member_file(bytes: &[u8]) {
 }
 
 fn admin_requests() -> Vec<Vec<u8>> {
-    [r#"{"Meta":{"action":"more","id":7}}"#, r#"{"set_voters":3}"#, "{\"rows\":1}\nbytes", "\n\x04home\x12\x032+1\x18\x01"]
+    let listing = r#"{"bucket":"home","name":"monday","prefix":"a/","after":[97,47,98]}"#;
+    [listing, r#"{"Meta":{"action":"more","id":7}}"#, r#"{"set_voters":3}"#, "{\"rows\":1}\nbytes", "\n\x04home\x12\x032+1\x18\x01"]
         .map(Vec::from)
         .into()
 }
@@ -171,6 +173,20 @@ fn admin_request(bytes: &[u8]) {
     for route in std::collections::BTreeSet::from_iter(released::routes()) {
         drop([bytes, &document].map(|message| released::read_on_socket(route, message)));
     }
+}
+
+fn console_credentials() -> Vec<Vec<u8>> {
+    let [tab, user] = ["holdfast-tab-1\n5000\ntoken", "holdfast-admin-1\n5\nann\nrole\n0a"].map(Vec::from);
+    assert_eq!([4999, 5000].map(|now_ms| console::tokens::parse(&tab, now_ms).is_some()), [true, false]);
+    assert_eq!([4999, 5000].map(|now_ms| console::sign_in::parse(&user, now_ms).is_some()), [true, false]);
+    vec![tab, user]
+}
+
+/// The text inside the seal. It never counts as both kinds of credential.
+fn console_credential(bytes: &[u8]) {
+    let token = console::tokens::parse(bytes, 0);
+    assert!(console::sign_in::parse(bytes, 0).is_none() || token.is_none());
+    assert!(token.is_none_or(|token| bytes.ends_with(token.as_bytes())));
 }
 
 fn container_texts() -> Vec<Vec<u8>> {

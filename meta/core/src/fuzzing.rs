@@ -19,6 +19,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "state_record", samples: records, body: record },
     Target { name: "state_row", samples: rows, body: row },
     Target { name: "state_damaged", samples: rows, body: damaged },
+    Target { name: "list_query", samples: queries, body: query },
     Target { name: "meta_apply", samples: commands, body: run },
     Target { name: "replica_records", samples: replication::samples, body: replication::run },
 ];
@@ -235,6 +236,37 @@ fn damaged(bytes: &[u8]) {
     let _ = read::resolve(&kv, bucket, &Bytes::from_static(b"d/h"));
     let _ = read::list(&kv, bucket, &ListQuery { keys_max: 100, ..Default::default() });
     let _ = read::uploads(&kv, BucketId(2), b"", None, 10);
+}
+
+fn with_snapshots() -> World {
+    let mut w = World { session: crate::SERVICE_SESSION, epoch: crate::SERVICE_EPOCH, ..filled().clone() };
+    for bucket in [BucketId(1), BucketId(2)] {
+        assert_eq!(w.request(Command::Snapshot(SnapshotChange::Create { bucket, name: "s".into(), scheduled: None })), Reply::Done);
+    }
+    w
+}
+
+fn queries() -> Vec<Vec<u8>> {
+    ["\0", "\x01d", "\x02d/", "\x02d/d/a", "\x05d/../f"].map(Vec::from).to_vec()
+}
+
+/// A prefix and a position, as S3 and `ListSnapshotFiles` pass them on. No result lies outside the prefix.
+fn query(bytes: &[u8]) {
+    let Some((prefix, after)) = split(bytes) else { return };
+    let after = (!after.is_empty()).then(|| Bytes::copy_from_slice(after));
+    let query = ListQuery { prefix: Bytes::copy_from_slice(prefix), delimiter: Some(Bytes::from_static(b"/")), after, keys_max: 100 };
+    static WORLD: OnceLock<World> = OnceLock::new();
+    let kv = &WORLD.get_or_init(with_snapshots).kv;
+    for bucket in [BucketId(1), BucketId(2)] {
+        let snapshots = crate::tracking::snapshot::list(kv, bucket, u64::MAX, 2).expect("a sound state");
+        for listed in snapshots.iter().map(|snapshot| snapshot.tag().bucket()).chain([bucket]) {
+            let Ok(page) = read::list(kv, listed, &query).expect("a sound state") else { continue };
+            for item in page.items {
+                let (ListItem::CommonPrefix(key) | ListItem::Object { key, .. }) = item;
+                assert!(key.starts_with(prefix));
+            }
+        }
+    }
 }
 
 /// Commands one after the other: two bytes of length, then postcard.

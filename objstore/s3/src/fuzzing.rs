@@ -35,6 +35,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_versions", samples: version_inputs, body: version_input },
     Target { name: "s3_settings", samples: settings, body: setting },
     Target { name: "s3_bucket_policy", samples: bucket_policies, body: bucket_policy },
+    Target { name: "s3_folder_rights", samples: folders, body: folder_rights },
     Target { name: "s3_identity", samples: identities, body: identity },
     Target { name: "s3_events", samples: subscriptions, body: subscription },
 ];
@@ -323,6 +324,29 @@ fn bucket_policy(bytes: &[u8]) {
     for action in [Action::GetObject, Action::ListBucket, Action::DeleteObjectVersion] {
         let verdict = policy.evaluate(Sender::default(), action, "b/ü/a.jpg", &facts);
         assert!(matches!(verdict, Verdict::Silent | Verdict::Denies) || policy.is_public() && verdict == Verdict::AllowsEveryone);
+    }
+}
+
+fn folders() -> Vec<Vec<u8>> {
+    samples(&["home/*\nhome/ü/\na", "?/*.jpg\nü/\na.jpg", "a/b\na/\nb", "*/x/?\na/x/\ny"])
+}
+
+/// A resource, the folder of `?console-rights=` and a name in it. The console never hides what the policy allows for that name.
+fn folder_rights(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let [resource, folder, name] = Vec::from_iter(text.splitn(3, '\n'))[..] else { return };
+    let folder = format!("b/{folder}");
+    let is_inside = folder.ends_with('/') && !name.is_empty() && !name.contains('/');
+    let facts = context::Context::default();
+    for (effect, field) in [("Allow", "Resource"), ("Allow", "NotResource"), ("Deny", "Resource"), ("Deny", "NotResource")] {
+        let mut statement = serde_json::json!({ "Effect": effect, "Principal": "*", "Action": "s3:GetObject" });
+        statement[field] = format!("arn:aws:s3:::b/{resource}").into();
+        let Ok(policy) = Policy::parse(&serde_json::json!({ "Statement": [statement] }).to_string(), "b") else { continue };
+        let shown = policy.evaluate_folder(Sender::default(), Action::GetObject, &folder, &facts);
+        let real = policy.evaluate(Sender::default(), Action::GetObject, &format!("{folder}{name}"), &facts);
+        if is_inside && (shown == Verdict::Denies || real == Verdict::AllowsEveryone) {
+            assert_eq!(shown, real);
+        }
     }
 }
 

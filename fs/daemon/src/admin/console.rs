@@ -6,8 +6,8 @@
 mod files;
 pub mod json;
 mod links;
-mod sign_in;
-mod tokens;
+pub mod sign_in;
+pub mod tokens;
 
 use super::access::Caller;
 use super::control::Cluster;

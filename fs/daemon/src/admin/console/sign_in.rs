@@ -106,13 +106,16 @@ async fn in_time<T>(issue: impl Future<Output = Result<T, String>>) -> Result<T,
 /// `None` if the credential is forged or has ended.
 pub(super) fn holder(control: &Cluster, credential: &str, address: IpAddr) -> Option<Caller> {
     let sealed = URL_SAFE_NO_PAD.decode(credential.strip_prefix(PREFIX)?).ok()?;
-    let lines = String::from_utf8(control.keyring.open(&sealed)?).ok()?;
-    let lines = Vec::from_iter(lines.split('\n'));
-    let [FIRST_LINE, expires_s, name, role, role_hash] = lines[..] else { return None };
-    if expires_s.parse::<i64>().ok()? <= now_ms() / 1000 {
-        return None;
-    }
-    let user = SignedIn { user: name.into(), role: role.into(), role_hash: role_hash.into() };
+    let user = parse(&control.keyring.open(&sealed)?, now_ms())?;
     let admin = control.node.roles()?.loaded().role_of(&user)?.admin?;
     Some(Caller::User(User { name: user.user, role: user.role, read_only: admin != Admin::Full, address }))
+}
+
+pub fn parse(plaintext: &[u8], now_ms: i64) -> Option<SignedIn> {
+    let lines = Vec::from_iter(std::str::from_utf8(plaintext).ok()?.split('\n'));
+    let [FIRST_LINE, expires_s, name, role, role_hash] = lines[..] else { return None };
+    if expires_s.parse::<i64>().ok()? <= now_ms / 1000 {
+        return None;
+    }
+    Some(SignedIn { user: name.into(), role: role.into(), role_hash: role_hash.into() })
 }

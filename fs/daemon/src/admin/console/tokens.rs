@@ -26,7 +26,12 @@ pub(super) async fn seal(control: &Cluster, token: &str) -> Option<String> {
 /// The token, or `None` if the credential is forged or has ended.
 pub(super) fn open(control: &Cluster, credential: &str) -> Option<String> {
     let sealed = URL_SAFE_NO_PAD.decode(credential.strip_prefix(PREFIX)?).ok()?;
-    let lines = String::from_utf8(control.keyring.open(&sealed)?).ok()?;
+    parse(&control.keyring.open(&sealed)?, now_ms())
+}
+
+/// The same key seals other things, which the first line tells apart.
+pub fn parse(plaintext: &[u8], now_ms: i64) -> Option<String> {
+    let lines = std::str::from_utf8(plaintext).ok()?;
     let [FIRST_LINE, expires_ms, token] = Vec::from_iter(lines.split('\n'))[..] else { return None };
-    (now_ms() < expires_ms.parse::<i64>().ok()?).then(|| token.into())
+    (now_ms < expires_ms.parse::<i64>().ok()?).then(|| token.into())
 }
