@@ -77,7 +77,8 @@ JOBS = {
 # The jobs of the mount part that the manual shows.
 SHORT_MOUNT_JOBS = (
     "first-write,seq-read,buffered-read-4k,randread-qd1,randread-qd32,randread-128k,randread-2m,seq-read-x4,seq-write,seq-write-x4,"
-    "randwrite-qd1,randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read"
+    "randwrite-qd1,randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read,"
+    "loaded-randread,loaded-randwrite-sync"
 )
 HARD_DISK_COLUMNS = {"plain": "ext4", "one": "Holdfast", "juicefs": "JuiceFS"}
 HARD_DISK_JOBS = {
