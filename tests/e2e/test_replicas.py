@@ -228,7 +228,7 @@ def test_tokens_refusals_and_monitoring(site, a, b):
         ("second", "other", [], "permission denied"),
         ("home", "home", [], "is not empty"),
         ("copy", "home", [], "is a replica already"),
-        ("second", "home", ["--every", "1s"], "at most 10000 points"),
+        ("second", "home", ["--every", "1s"], "at most 10000 snapshots"),
         ("second", "home", ["--keep", "30"], "needs a unit"),
         ("second", "home", [], "another replica uses this token"),
     ]:

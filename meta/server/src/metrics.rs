@@ -163,7 +163,7 @@ impl Metrics {
         r.register("purge_steps", "commands that freed deleted snapshots and released backup holds", self.purge_steps.clone());
         r.register(
             "replica_received_bytes",
-            "bytes that the rounds of replicas exchanged with their sources",
+            "bytes that the syncs of replicas exchanged with their sources",
             self.replica_received_bytes.clone(),
         );
         r.register("bucket_job_steps", "commands that advanced clones and recursive deletions of buckets", self.bucket_job_steps.clone());

@@ -61,7 +61,7 @@ impl Plan {
         let plan = store::Plan::open(&options.store, None, options.memory, options.limits)?.context("--recover needs --store")?;
         let objects = Objects { store: plan.store.clone(), local: None };
         let Some(id) = newest(&objects)? else {
-            bail!("{objects:?} has no recovery root, which a replica writes after each round; check --store; nothing was changed");
+            bail!("{objects:?} has no recovery root, which a replica writes after each sync; check --store; nothing was changed");
         };
         let root = block_on(RecoveryRoot::read(&objects, id)).map_err(Error::msg).with_context(|| advice(id))?;
         layout.cluster = u128::from_be_bytes(root.cluster);

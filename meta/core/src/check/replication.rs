@@ -19,7 +19,7 @@ pub(super) fn check(r: &mut Report) {
     r.each(keys::POINT, |r, _, Point { snapshot, .. }| {
         points.insert((snapshot.bucket, snapshot.number));
         let exists = r.get::<Snapshot>(&keys_of(&snapshot)[0]).as_ref() == Some(&snapshot);
-        r.expect(exists, || format!("snapshot {} is a point and does not exist", snapshot.number));
+        r.expect(exists, || format!("snapshot {} belongs to a replication and does not exist", snapshot.number));
     });
     let (mut shown, mut needed) = (BTreeMap::new(), Vec::new());
     r.each(keys::SITE, |r, key, site: Site| {
@@ -31,19 +31,19 @@ pub(super) fn check(r: &mut Report) {
     r.each(keys::ROUND, |r, key, round: Round| {
         let bucket = bucket_of(key);
         let has_holding = round.holding.is_none_or(|ino| r.inode(ino).is_some_and(|inode| inode.is_dir() && inode.nlink > 0));
-        r.expect(has_holding && shown.contains_key(&bucket), || format!("the round of {bucket} lacks its replica or its directory"));
+        r.expect(has_holding && shown.contains_key(&bucket), || format!("the sync of {bucket} lacks its replica or its directory"));
         if let Goal::RollBack { from, to } = round.goal {
             needed.extend([(bucket, from), (bucket, to)]);
         }
     });
     r.each(keys::REPLICA, |r, _, Replica { bucket, is_promoted, base, held, .. }| {
         let newest = shown.remove(&bucket);
-        r.expect(newest.is_none() == is_promoted, || format!("the replica {bucket} and its newest point disagree"));
+        r.expect(newest.is_none() == is_promoted, || format!("the replica {bucket} and its newest snapshot disagree"));
         needed.extend(held.into_iter().chain(newest).chain(newest.map(|_| base)).map(|number| (bucket, number)));
     });
     r.expect(shown.is_empty(), || "a bucket is read-only and is no replica".into());
     for (bucket, number) in needed.into_iter().filter(|point| !points.contains(point)) {
-        r.say(format!("the replication of {bucket} needs snapshot {number}, which is no point"));
+        r.say(format!("the replication of {bucket} needs snapshot {number}, which does not belong to it"));
     }
     r.each(keys::COPIED_KEYS, |r, key, _: CopiedKeys| {
         let exists = r.has(&keys::bucket(bucket_of(key)));

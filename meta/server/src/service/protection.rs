@@ -290,7 +290,7 @@ impl Core {
         let mut holds = pins.iter().filter(|pins| replication::held_by(pins.token).is_some());
         if holds.any(|pins| pins.points.iter().any(|(_, number)| *number == snapshot.number)) {
             return Err(MetaError::Invalid(
-                "this point is held, or is the newest beside a held one; run `holdfast replica release` first".into(),
+                "this snapshot is pinned, or is the newest beside a pinned one; run `holdfast replica release` first".into(),
             ));
         }
         self.protect(Command::Snapshot(SnapshotChange::Delete { bucket: snapshot.bucket, name: snapshot.name.clone() })).await?;

@@ -76,7 +76,7 @@ pub(super) fn begin(
         CloneFrom::Now { snapshot } => (snapshot::create_for_clone(tx, ctx, source, snapshot)?, true),
     };
     if replication::point(tx, source, snapshot.number)?.is_some_and(|point| matches!(point.role, Role::Empty | Role::Scratch)) {
-        return invalid("this snapshot is not a complete point of the replica");
+        return invalid("this snapshot is not from a complete sync of the replica");
     }
     let Source { inode: old, xattrs, .. } = private(restore::source(tx, snapshot.tag().inode(record.root))?)?;
     let (hidden, owner) = ([CLONING, name].concat().into(), Owner { uid: old.uid, gid: old.gid });

@@ -18,6 +18,7 @@ pub(crate) fn check_writable(kv: &dyn KvRead, bucket: BucketId) -> Done<()> {
     if readable(kv, bucket)? == bucket {
         return Ok(());
     }
+    // A client's reply is stored in a row, so every release must produce this exact text.
     Err(MetaError::BucketState("the bucket is a read-only replica; use one of its points, or promote it".into()).into())
 }
 

@@ -154,7 +154,7 @@ pub(super) fn pin(tx: &mut Tx, ctx: Ctx, bucket: BucketId, token: u64, base: Opt
         (None, _) => take(tx, ctx, bucket, id, Role::Offered, ctx.now)?,
     };
     if offered.role == Role::Empty {
-        return invalid("the bucket is itself a replica, and has no point yet");
+        return invalid("the bucket is itself a replica, and has no complete sync yet");
     }
     let mut points = Vec::from_iter(base.iter().chain([&offered]).map(|point| (point.id, point.snapshot.number)));
     points.dedup();
@@ -217,9 +217,9 @@ pub(crate) fn why_kept(kv: &dyn KvRead, snapshot: &Snapshot) -> Result<Option<St
     let Some(replica) = super::replica(kv, bucket)? else { return Ok(None) };
     let is_compared = matches!(super::round(kv, bucket)?.map(|round| round.goal), Some(Goal::RollBack { from, .. }) if from == number);
     let why = match site.shown {
-        _ if replica.held.contains(&number) => "this point precedes a destructive round; run `holdfast replica release` first",
-        Some(shown) if shown == number => "this is the newest point of a replica",
-        Some(_) if is_compared || replica.base == number => "a round of the replica is using this point",
+        _ if replica.held.contains(&number) => "this snapshot precedes a destructive sync; run `holdfast replica release` first",
+        Some(shown) if shown == number => "this is the newest snapshot of a replica",
+        Some(_) if is_compared || replica.base == number => "a sync of the replica is using this snapshot",
         _ => return Ok(None),
     };
     Ok(Some(why.into()))

@@ -148,7 +148,7 @@ pub fn check_config(config: &ReplicaConfig) -> MetaResult<()> {
         return Err(MetaError::Invalid("the interval and the retention must be at least one second".into()));
     }
     if points_kept(config) > POINTS_MAX {
-        return Err(MetaError::Invalid(format!("a replica keeps at most {POINTS_MAX} points; shorten --keep, and use --keep-daily")));
+        return Err(MetaError::Invalid(format!("a replica keeps at most {POINTS_MAX} snapshots; shorten --keep, and use --keep-daily")));
     }
     Ok(())
 }
@@ -168,7 +168,7 @@ pub(super) fn check_capacity(kv: &dyn KvRead, bucket: BucketId, config: &Replica
     let others = replicas(kv)?.into_iter().filter(|other| other.bucket != bucket && !other.is_promoted);
     let total = others.map(|other| points_kept(&other.config)).sum::<u64>() + points_kept(config);
     if total > CLUSTER_POINTS_MAX {
-        return invalid(format!("all replicas would keep {total} points, and a cluster allows {CLUSTER_POINTS_MAX}; shorten --keep"));
+        return invalid(format!("all replicas would keep {total} snapshots, and a cluster allows {CLUSTER_POINTS_MAX}; shorten --keep"));
     }
     Ok(())
 }
@@ -220,7 +220,7 @@ fn become_replica(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaConfi
 pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings: Option<&BucketSettings>) -> Done<()> {
     let mut replica = active(tx, bucket)?;
     if replica.base != at || super::round(tx, bucket)?.is_some() {
-        return Err(MetaError::Retry("a round of the replica has begun meanwhile".into()).into());
+        return Err(MetaError::Retry("a sync of the replica has begun meanwhile".into()).into());
     }
     Site { shown: None, ..Site::or_default(tx, bucket)? }.store(tx, bucket);
     let mut kept = vec![points::existing(tx, bucket, at)?];

@@ -90,6 +90,7 @@ pub fn round(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Round>, StateEr
 }
 
 pub(super) fn outdated<T>() -> Done<T> {
+    // The reply to `Receive` is stored in a row, so every release must produce this exact text.
     Err(MetaError::Retry("the round has moved on".into()).into())
 }
 
@@ -135,7 +136,7 @@ fn follow_versioning(tx: &mut Tx, ctx: Ctx, bucket: BucketId, source: &BucketSet
 pub(super) fn roll_back(tx: &mut Tx, ctx: Ctx, bucket: BucketId, to: u64) -> Done<()> {
     let (replica, target) = (replica::active(tx, bucket)?, points::existing(tx, bucket, to)?);
     if target.role == Role::Scratch {
-        return invalid("this snapshot is not a complete point");
+        return invalid("this snapshot is not from a complete sync");
     }
     if let Some(Goal::RollBack { from, .. }) = round(tx, bucket)?.map(|round| round.goal) {
         remove_point(tx, bucket, from)?;

@@ -190,7 +190,7 @@ fn the_points_of_replicas_have_a_limit_of_their_own() {
         let config = ReplicaConfig { every_ns: 300 * SECOND, keep_ns: 30 * DAY_NS, ..Default::default() };
         let attach = ReplicationChange::Attach { config, point: PointId(number, 1), attributes: Xattrs::default() };
         match w.serve(Command::Replication(bucket, Box::new(attach))) {
-            Reply::Error(MetaError::Invalid(why)) => assert!(number == 18 && why.contains("155520 points"), "{why}"),
+            Reply::Error(MetaError::Invalid(why)) => assert!(number == 18 && why.contains("155520 snapshots"), "{why}"),
             reply => assert!(number < 18 && reply == Reply::Done, "{reply:?}"),
         }
     }

@@ -198,7 +198,7 @@ impl Roots {
         };
         let kept = [root, previous.as_ref().unwrap_or(root)];
         if let Err(error) = delete_others(store, names, kept).await {
-            tracing::warn!("old copies of the metadata stay in the store until the next round: {error}");
+            tracing::warn!("old copies of the metadata stay in the store until the next copy: {error}");
         }
         let holds = kept.map(|root| root.hold);
         self.release_recovery_holds(move |hold| !holds.contains(&hold.id)).await?;

@@ -241,7 +241,7 @@ async fn upkeep(site: Arc<Site>) {
         loop {
             tokio::time::sleep(UPKEEP).await;
             if let Err(error) = free_points(&site).await {
-                tracing::debug!(%error, "the expiry of points is postponed");
+                tracing::debug!(%error, "the expiry of a replica's snapshots is postponed");
             }
         }
     };

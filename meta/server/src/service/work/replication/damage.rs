@@ -54,7 +54,9 @@ impl Turn {
         }
         if self.lock_change(previous, newest, self.site.ctx.wall_time()).await? == LockChange::Vanished {
             if held.len() >= LOCKED_HELD_MAX {
-                return stopped("the source has removed a locked version, and too many points are held; run `holdfast replica release`");
+                return stopped(
+                    "the source has removed a locked version, and too many snapshots are pinned; run `holdfast replica release`",
+                );
             }
             return self.hold(previous.snapshot.number).await;
         }

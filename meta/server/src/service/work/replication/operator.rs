@@ -168,7 +168,7 @@ impl Service {
         promotion.warnings.extend(warnings);
         promotion.warnings.push(format!(
             "newer versions are locked, so they stay as noncurrent versions, and the objects of {point} have new version ids; \
-             that point is held until `holdfast replica release`"
+             that snapshot is pinned until `holdfast replica release`"
         ));
         Ok(())
     }
@@ -234,12 +234,12 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     let point = match at {
         Some(name) => {
             let snapshot = site.ctx.view(|kv| Ok(snapshot::by_name(kv, turn.bucket, name)?.ok_or(MetaError::NotFound)))?;
-            turn.point(snapshot.number).or_else(|_| stopped("that snapshot is not a point"))?
+            turn.point(snapshot.number).or_else(|_| stopped("that snapshot is not from a sync of the replica"))?
         }
         None => shown.clone(),
     };
     if point.role == Role::Empty {
-        return stopped("the replica has no complete point yet");
+        return stopped("the replica has no complete sync yet");
     }
     let mut settings = rewrite.map(|_| site.ctx.view(|kv| replication::received_settings(kv, &point.snapshot))).transpose()?;
     if let Some((settings, rewrite)) = settings.as_mut().zip(rewrite)
@@ -251,7 +251,7 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     if replica.unconfirmed.is_some()
         && let Err(error) = turn.hold_before_damage(&replica).await
     {
-        warnings.push(format!("the point before the last round is not held: {}", super::sentence(error)));
+        warnings.push(format!("the snapshot before the last sync is not pinned: {}", super::sentence(error)));
     }
     let as_of = match &replica.unconfirmed {
         _ if point != shown => point.as_of,
@@ -276,7 +276,7 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
         warnings.push("this is the bucket's own state at its demotion; it has received nothing since".into());
     }
     if replica.config.is_paused {
-        warnings.push("the replica was paused, so its points stay until `holdfast snapshot delete` removes them".into());
+        warnings.push("the replica was paused, so its snapshots stay until `holdfast snapshot delete` removes them".into());
     }
     Ok(Promoted { promotion: Promotion { point: point.snapshot.name, as_of, warnings }, settings, needs_restore })
 }

@@ -74,7 +74,7 @@ impl Service {
             SiteRole::Primary if !replica.is_demoted => {
                 Ok(vec!["the source still takes writes, and has changes that this bucket lacks; a planned switch loses none".into()])
             }
-            SiteRole::Replica if !replica.is_demoted => Ok(vec!["the source is a replica too, and has another point".into()]),
+            SiteRole::Replica if !replica.is_demoted => Ok(vec!["the source is a replica too, and is at another snapshot".into()]),
             _ => refuse(),
         }
     }

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 /// After this time a turn starts no further page, and other replicas get theirs.
 pub(super) const TURN: Duration = Duration::from_secs(60);
-const NO_COMMON_POINT: &str = "the source has no point in common with this replica: its bucket was recreated or restored, or the token \
+const NO_COMMON_POINT: &str = "the source has no snapshot in common with this replica: its bucket was recreated or restored, or the token \
                                was revoked; if the source is right, run `holdfast replica sync --resync`";
 const OLDER_PRIMARY: &str = "the source is an older primary, and lacks the writes since this bucket's promotion; promote this bucket \
                              again and demote the source. If the source is right, run `holdfast replica sync --resync`";
@@ -142,7 +142,7 @@ impl Turn {
         match self.restarted.set(Instant::now()) {
             Ok(()) => Ok(()),
             Err(_) if error == MetaError::Stale => {
-                stopped("the source has lost the point that was being copied, so the round starts again")
+                stopped("the source has lost the snapshot that was being copied, so the sync starts again")
             }
             Err(_) => Err(error),
         }

@@ -35,7 +35,7 @@ pub(super) fn describe(position: Option<&Position>, cause: MetaError) -> MetaErr
     let path = position.map(|position| format!("/{:.200}", position.text()));
     let name = path.unwrap_or_else(|| "a file that `holdfast admin unreadable` lists".into());
     let remedy = "bring its disks back, or restore or delete it at the source, with its damaged versions";
-    MetaError::Invalid(format!("cannot copy {name}; {remedy}. The rounds then go on ({})", super::sentence(cause)))
+    MetaError::Invalid(format!("cannot copy {name}; {remedy}. The syncs then go on ({})", super::sentence(cause)))
 }
 
 /// The result is kept, because the target repeats its request until the file is repaired.

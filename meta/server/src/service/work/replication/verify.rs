@@ -62,7 +62,7 @@ impl Turn {
             let request = Request::Survey { point: shown.id, after: progress.after.clone(), is_deep: progress.is_deep };
             let own = digests(&self.site, &shown.snapshot, progress.after.as_ref(), progress.is_deep);
             let (theirs, own) = match futures::future::try_join(ask(&*source, &request), own).await {
-                Err(MetaError::Stale) => return stopped("the source no longer has the replica's point, so it cannot be verified"),
+                Err(MetaError::Stale) => return stopped("the source no longer has the replica's snapshot, so it cannot be verified"),
                 both => both?,
             };
             let Reply::Survey(theirs) = theirs.reply else { return malformed() };
