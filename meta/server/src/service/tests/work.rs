@@ -88,6 +88,25 @@ enum Before {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writers_do_not_wait_for_an_open_orphan_that_a_sweep_finds() {
+    let grace = Duration::from_secs(2);
+    let service = Service::in_memory_with(crate::Config { orphan_grace: grace, ..config() }, Arc::new(clock()));
+    let (a, s3) = (Client::mount(&service, "a").await, Client::gateway(&service).await);
+    let root = home(&a).await;
+    let file = a.file(root, "f").await;
+    a.meta.opened(file).await.expect("opens");
+    s3.unlink(root, "f").await.expect("unlinks");
+    tokio::time::sleep(2 * grace).await;
+    // This starts a sweep.
+    service.keep_orphans(false);
+    tokio::time::sleep(grace / 10).await;
+    assert_eq!(service.returning(), 0);
+    a.meta.closed(file);
+    tokio::time::sleep(2 * grace).await;
+    assert!(is_stale(&a.meta.opened(file).await));
+}
+
+#[tokio::test(start_paused = true)]
 async fn who_found_a_name_just_before_it_went_can_open_the_file_whatever_else_happens() {
     let grace = Duration::from_secs(2);
     for before in [Before::Truncate, Before::Close] {

@@ -63,7 +63,7 @@ impl Worker for OrphanReaper {
         let ctx = &task.ctx;
         let queue = &ctx.effects().orphans;
         // What was taken from the queue is among all.
-        let due = due(ctx, &mut self.sweep).await.inspect_err(|_| queue.look_at_all());
+        let due = due(ctx, &self.clients, &mut self.sweep).await.inspect_err(|_| queue.look_at_all());
         queue.in_hand.store(due.as_ref().map_or(0, Vec::len), Ordering::Relaxed);
         let batches = Vec::from_iter(due?.chunks(REAP_ORPHANS_MAX).map(<[InodeId]>::to_vec));
         // Who found a name just before it went may still be on the way to open it. What is queued meanwhile waits for its own turn.
@@ -95,7 +95,7 @@ impl Worker for OrphanReaper {
 
 /// What is an orphan at this moment, of what was queued and, during a look at all, of the next part of all.
 /// What was queued with a name (its last handle was closed) is queued again when it loses it.
-async fn due(ctx: &Context, sweep: &mut Sweep) -> Result<Vec<InodeId>, MetaError> {
+async fn due(ctx: &Context, clients: &Clients, sweep: &mut Sweep) -> Result<Vec<InodeId>, MetaError> {
     let queued = ctx.effects().orphans.take();
     if sweep.is_none() && ctx.effects().orphans.take_all() {
         *sweep = Some(None);
@@ -113,7 +113,8 @@ async fn due(ctx: &Context, sweep: &mut Sweep) -> Result<Vec<InodeId>, MetaError
         let page = ctx.view(|kv| read::orphans(kv, after, PAGE))?;
         let Some(last) = page.last() else { return Ok(due) };
         after = Some(*last);
-        due.extend(page);
+        // Writers wait for what is due. A kept orphan is queued again by its last close, or by the end of the restart.
+        due.extend(page.into_iter().filter(|ino| !clients.are_restarting() && !clients.is_open(*ino)));
         tokio::task::yield_now().await;
     }
     *sweep = Some(after);
