@@ -50,6 +50,8 @@ pub enum Bug {
     ErrorAfterHealing,
     /// Writes fail with ENOSPC once half of the space is used.
     FullAtHalf,
+    /// OSDs report space that they lack, so mounts reserve it.
+    OverstatedSpace,
     /// A close syncs its file for the mount's own purposes, ahead of the queue.
     OvertakingSync,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
@@ -57,7 +59,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [(&'static str, Bug); 17] = [
+    pub const ALL: [(&'static str, Bug); 18] = [
         ("ack-before-flush", Bug::AckBeforeFlush),
         ("shard-ack-before-flush", Bug::ShardAckBeforeFlush),
         ("purge-before-checkpoint", Bug::PurgeBeforeCheckpoint),
@@ -74,6 +76,7 @@ impl Bug {
         ("bystander-error", Bug::BystanderError),
         ("error-after-healing", Bug::ErrorAfterHealing),
         ("full-at-half", Bug::FullAtHalf),
+        ("overstated-space", Bug::OverstatedSpace),
         ("overtaking-sync", Bug::OvertakingSync),
     ];
 
@@ -110,9 +113,14 @@ pub fn may_hold(truth: bool, bug: Option<Bug>) -> bool {
 /// An OSD, with a bug in it.
 pub fn shards(service: Arc<dyn ShardService>, bug: Option<Bug>) -> Arc<dyn ShardService> {
     match bug {
-        Some(bug @ (Bug::ShardAckBeforeFlush | Bug::QuorumOffByOne | Bug::StaleRecord | Bug::LostDelete | Bug::MissingFence)) => {
-            Arc::new(shards::Shards::new(service, bug))
-        }
+        Some(
+            bug @ (Bug::ShardAckBeforeFlush
+            | Bug::QuorumOffByOne
+            | Bug::StaleRecord
+            | Bug::LostDelete
+            | Bug::MissingFence
+            | Bug::OverstatedSpace),
+        ) => Arc::new(shards::Shards::new(service, bug)),
         _ => service,
     }
 }

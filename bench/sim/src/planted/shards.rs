@@ -122,7 +122,9 @@ impl ShardService for Shards {
         self.inner.list(after, limit)
     }
     fn space(&self) -> OsdSpace {
-        self.inner.space()
+        let space = self.inner.space();
+        let least = if self.bug == Bug::OverstatedSpace { space.total / 2 } else { 0 };
+        OsdSpace { free: space.free.max(least), sure: space.sure.max(least), ..space }
     }
     fn probe(&self) -> BoxFuture<'_, Result<Option<DiskError>>> {
         self.inner.probe()

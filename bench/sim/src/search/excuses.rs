@@ -37,6 +37,9 @@ pub struct Excuses {
     unreported: RefCell<BTreeSet<(Place, InodeId)>>,
     /// The files whose loss a descriptor has received since that audit.
     reported: RefCell<BTreeSet<(Place, InodeId)>>,
+    /// The files in which a running mount may have dropped writes before that audit, by its process. Only its own report ends one.
+    own_losses: RefCell<BTreeSet<(usize, InodeId)>>,
+    own_reports: RefCell<BTreeSet<(usize, InodeId)>>,
 }
 
 impl Excuses {
@@ -73,8 +76,14 @@ impl Excuses {
         self.writers.borrow().get(&mount.number).map_or(0, |writer| mount.vfs.sessions_ended() - writer.ended)
     }
 
-    pub fn note_report(&self, place: Place, ino: InodeId) {
-        self.reported.borrow_mut().insert((place, ino));
+    pub fn note_report(&self, mount: &Mount, ino: InodeId) {
+        self.reported.borrow_mut().insert((mount.place, ino));
+        self.own_reports.borrow_mut().insert((mount.number, ino));
+    }
+
+    /// `None` stands for any file.
+    pub fn has_own_loss(&self, process: usize, ino: Option<InodeId>) -> bool {
+        self.own_losses.borrow().iter().any(|(owner, file)| *owner == process && ino.is_none_or(|ino| ino == *file))
     }
 }
 
@@ -113,8 +122,14 @@ impl Run {
         let reported = self.excuses.reported.take();
         let mut unreported = self.excuses.unreported.borrow_mut();
         unreported.retain(|file| !reported.contains(file));
+        let own_reports = self.excuses.own_reports.take();
+        let mut own_losses = self.excuses.own_losses.borrow_mut();
+        own_losses.retain(|file| !own_reports.contains(file));
         for (number, writer) in self.excuses.writers.take() {
             let own = mounts.iter().find(|mount| mount.number == number);
+            if own.is_some_and(|own| own.vfs.dropped_writes() > writer.dropped) {
+                own_losses.extend(writer.tap.writable.lock().iter().map(|ino| (number, *ino)));
+            }
             if own.is_none_or(|own| own.vfs.sessions_ended() > writer.ended || own.vfs.dropped_writes() > writer.dropped) {
                 unreported.extend(writer.tap.writable.lock().iter().map(|ino| (writer.place, *ino)));
                 self.model.borrow_mut().has_cut_off_writer = true;

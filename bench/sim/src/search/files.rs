@@ -3,6 +3,7 @@
 use super::feature::Feature;
 use super::model::{ANY, Author, Cells, Change, Edit, FileId, Lost, Outcome, Place, Targets, Ticket, site_of};
 use super::mounts::{Claim, Claimed, Mount};
+use super::properties::space;
 use super::properties::told::{self, Failed, Refusal, Reports};
 use super::run::Run;
 use crate::Broken;
@@ -17,6 +18,7 @@ use holdfast_objstore_proto::meta::Kind;
 use std::cell::Cell;
 use std::rc::Rc;
 use tokio::sync::RwLockReadGuard;
+use tokio::time::Instant;
 
 pub const CALLER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
 /// The largest request of the kernel.
@@ -170,7 +172,7 @@ impl<'a> User<'a> {
         let stop = self.fail_on(open, what, error);
         if error == Error::Io {
             open.received.update(|count| count + 1);
-            self.run.excuses.note_report(self.place, ino_of(open.node));
+            self.run.excuses.note_report(&self.mount, ino_of(open.node));
         }
         stop
     }
@@ -252,7 +254,7 @@ impl<'a> User<'a> {
             // The next read shows whether a loss or a rule explains it.
             Err(Error::NotFound | Error::Exists | Error::Stale) => Err(Stop::Skipped),
             // A file with a loss replaces no other.
-            Err(error) if bindings.len() > 1 => Err(self.fail_reporting(Reports::Bucket, what, error)),
+            Err(error) if bindings.len() > 1 => Err(self.fail_reporting(Reports::Moved, what, error)),
             result => result.map_err(|error| self.fail(what, error)),
         }
     }
@@ -401,7 +403,11 @@ impl<'a> User<'a> {
     pub async fn write_request(&self, args: WriteArgs) -> Result<u32, Error> {
         self.run.planted.check_write(self.vfs())?;
         let node = args.node;
+        let began = Instant::now();
         let written = self.vfs().write(args).await;
+        if written == Err(Error::NoSpace) {
+            space::judge_wait(self.run, &self.mount, began);
+        }
         if matches!(written, Err(Error::NoSpace | Error::QuotaExceeded)) {
             self.run.model.borrow_mut().has_cut_off_writer = true;
             Box::pin(self.vfs().note_refused_write(node)).await;

@@ -81,7 +81,7 @@ fn feature_of(bug: Bug) -> Option<Feature> {
         Bug::UncheckedReplace => Some(Feature::Operating),
         Bug::BlindFlush | Bug::UnfencedDrop => Some(Feature::Outages),
         Bug::MissingFence => Some(Feature::LostMounts),
-        Bug::FullAtHalf => Some(Feature::Full),
+        Bug::FullAtHalf | Bug::OverstatedSpace => Some(Feature::Full),
         _ => None,
     }
 }

@@ -344,7 +344,9 @@ impl Run {
                 site.background().inspect(|leader| leader.service.deliver_events_to(self.consumers.receivers[number].clone()));
                 site.background().inspect(|leader| leader.service.replicate_from(self.sources.link()));
             }
-            let checked = properties::space::check_reservations(self).and(listings.check(self.site(0)).await);
+            let checked = properties::space::check_reservations(self)
+                .and(properties::space::check_waits(self))
+                .and(listings.check(self.site(0)).await);
             if let Err(broken) = checked.and(properties::harmless::check_placements(self)) {
                 return broken;
             }

@@ -118,6 +118,12 @@ fn an_error_without_a_cause_of_its_own_is_not_excused() {
 }
 
 #[test]
+fn a_refused_reservation_is_not_excused() {
+    let failure = on_deep_stack(|| run(&on_one_disk("fill percent=100"), Some(Bug::OverstatedSpace), false)).unwrap_err();
+    assert!(failure.why.contains("sound disks refused a reserved write"), "{failure}");
+}
+
+#[test]
 fn a_user_reaches_a_quota_and_undoes_deletions() {
     let report = pass(&on_one_disk("versioning tree=1; exceed-quota pieces=3; undo; undo remake=1; undo remake=1 overwrite=1"));
     assert_eq!(report.coverage.count(Kind::Event, "incomplete versions judged"), 1);

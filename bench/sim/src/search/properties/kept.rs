@@ -65,7 +65,11 @@ pub async fn mount(run: &Run, access: &Access, bucket: Bytes, snapshot: Option<&
 
 /// Every file below `m`, with its node.
 pub async fn list(vfs: &Vfs) -> Result<Vec<(String, NodeId)>, Error> {
-    let (mut files, mut directories) = (Vec::new(), Vec::from_iter(find(vfs, ROOT, "m").await?.map(|node| ("m".to_string(), node))));
+    list_below(vfs, "m").await
+}
+
+pub async fn list_below(vfs: &Vfs, top: &str) -> Result<Vec<(String, NodeId)>, Error> {
+    let (mut files, mut directories) = (Vec::new(), Vec::from_iter(find(vfs, ROOT, top).await?.map(|node| (top.to_string(), node))));
     while let Some((path, node)) = directories.pop() {
         let mut entries = Vec::new();
         let mut fill = |item: &DirItem| {

@@ -8,6 +8,7 @@ use super::{kept, live};
 use crate::cluster::name;
 use crate::content::{self, CELL};
 use crate::multinode::CLUSTER;
+use crate::search::OWN_DIRECTORIES;
 use crate::search::actions::{buckets, disks::admit};
 use crate::search::files::find;
 use crate::search::model::{FIRST_CLONE, Place, site_of};
@@ -108,10 +109,16 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
     for place in trees {
         let bucket = run.bucket_name(place).expect("it is listed");
         let vfs = kept::mount(run, &access, bucket.clone(), None).await?;
-        for (path, node) in kept::list(&vfs).await.map_err(stuck)? {
+        let mut files = Vec::new();
+        for top in OWN_DIRECTORIES {
+            files.extend(kept::list_below(&vfs, top).await.map_err(stuck)?);
+        }
+        for (path, node) in files {
             match kept::read(&vfs, node).await {
                 Err(Error::Io) => drop(damaged.insert((bucket.clone(), path), (place, node))),
                 Err(_) => {}
+                // The reference state has only the files below `m`.
+                Ok(_) if !path.starts_with("m/") => {}
                 Ok(seen) => drop(run.with(|model, doubts| model.tree(place).check(&path, Some(&seen?), doubts))?),
             }
         }
@@ -137,7 +144,7 @@ pub async fn exceed_the_code(run: &Run) -> Result<(), Broken> {
     };
     eventually(Duration::from_secs(60), check).await.map_err(|why| ("Truthful", format!("admin unreadable: {why}")))?;
     for ((_, path), (place, _)) in &damaged {
-        let (vfs, (directories, last), mut parent) = (&mounts[place], path.rsplit_once('/').expect("it is below m"), ROOT);
+        let (vfs, (directories, last), mut parent) = (&mounts[place], path.rsplit_once('/').expect("it is in a directory"), ROOT);
         for entry in directories.split('/') {
             parent = find(vfs, parent, entry).await.map_err(stuck)?.unwrap_or(parent);
         }

@@ -4,14 +4,16 @@
 use super::bounded::{FACTOR, SLACK_BYTES, distinct_bytes};
 use super::facts;
 use crate::cluster::name;
-use crate::search::model::site_of;
+use crate::search::model::{HOME, site_of};
 use crate::search::mounts::Mount;
 use crate::search::run::Run;
 use crate::{Broken, stuck};
 use holdfast_meta_core::read;
 use holdfast_meta_server::Service;
 use holdfast_objstore_client::Objects;
-use std::cell::Cell;
+use holdfast_objstore_proto::Code;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -19,6 +21,8 @@ use tokio::time::Instant;
 const FULL_PERCENT: u64 = 66;
 
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(2);
+/// A deleted file waits for the grace of earlier ones, and then for its own.
+const WORK_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// The counts of one site, in bytes of data.
 #[derive(Default)]
@@ -33,6 +37,13 @@ pub struct Space {
     narrowed: Cell<u64>,
     /// An OSD has been out of service or was added, so the OSDs may be unevenly full.
     is_uneven: Cell<bool>,
+    /// The codes that the cluster has chosen for its first bucket.
+    automatic_codes: RefCell<BTreeSet<Code>>,
+    /// The count of reclamation's work at the last look.
+    work: Cell<Option<u64>>,
+    /// The looks at which that count had changed, or a fault could delay an answer.
+    busy_at: RefCell<Vec<Instant>>,
+    late_refusal: RefCell<Option<String>>,
 }
 
 /// Call it once the site is built, and then at short intervals.
@@ -53,6 +64,25 @@ pub fn watch(run: &Run, number: usize) {
     if disks.len() != site.setup.osds * if number == 0 { run.settings.index("hosts") } else { 1 } {
         space.is_uneven.set(true);
     }
+    let leader = site.background();
+    if run.is_small(number) && site.world().is_some_and(|world| world.automatic_code.get()) {
+        let home = leader.as_ref().and_then(|leader| leader.service.bucket(&run.bucket_name(HOME)?).ok());
+        space.automatic_codes.borrow_mut().extend(home.map(|bucket| bucket.code));
+    }
+    let work = progress(run, number).zip(leader).map(|(freed, leader)| freed + leader.service.metrics().orphans_reaped.get());
+    if space.work.replace(work) != work || work.is_none() {
+        space.busy_at.borrow_mut().push(Instant::now());
+    }
+}
+
+/// Grows when the site deletes, rewrites or cleans. `None` during a fault, which can delay an answer or leave credit with a silent mount.
+fn progress(run: &Run, number: usize) -> Option<u64> {
+    let site = run.site(number);
+    let is_sound = !run.has_faults || run.is_calm() && site.is_whole.get() && site.hurt.borrow().is_empty() && !run.excuses.has_causes();
+    let service = site.background().filter(|_| is_sound)?.service.clone();
+    let cleaned: u64 =
+        site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().segments_cleaned.get())).sum();
+    Some(cleaned + service.metrics().stripes_deleted.get() + service.rewritten_bytes())
 }
 
 /// An upper bound for the share of the fullest OSD that the data needs.
@@ -72,7 +102,8 @@ pub fn percent_needed(run: &Run, number: usize) -> u64 {
     }
     bytes += 3 * facts::own_bytes(site);
     let narrowed = space.narrowed.get().min(bytes);
-    let on_one_osd = codes.iter().map(|code| {
+    let automatic_codes = space.automatic_codes.borrow();
+    let on_one_osd = codes.iter().chain(automatic_codes.iter()).map(|code| {
         let sharers = if space.is_uneven.get() { code.n() } else { site.disks().len().max(code.n()) };
         narrowed + (bytes - narrowed) / u64::from(code.k) * code.n() as u64 / sharers as u64
     });
@@ -120,6 +151,24 @@ pub fn check_reservations(run: &Run) -> Result<(), Broken> {
     Ok(())
 }
 
+/// A write has got ENOSPC. It may have waited only while the site was freeing something. [`check_waits`] returns the verdict.
+pub fn judge_wait(run: &Run, mount: &Mount, began: Instant) {
+    let space = &run.space[site_of(mount.place)];
+    watch(run, site_of(mount.place));
+    let (mut last, mut gap) = (began, Duration::ZERO);
+    for &at in space.busy_at.borrow().iter().filter(|at| **at > began) {
+        (last, gap) = (at, gap.max(at - last));
+    }
+    if last.elapsed() > REFUSAL_TIME_MAX || gap > WORK_GAP_MAX {
+        let idle = gap.max(last.elapsed());
+        space.late_refusal.replace(Some(format!("a refused write waited {idle:?} while nothing was freed; {}", describe(run, mount))));
+    }
+}
+
+pub fn check_waits(run: &Run) -> Result<(), Broken> {
+    run.space.iter().find_map(|space| space.late_refusal.take()).map_or(Ok(()), |why| Err(("Told", why)))
+}
+
 /// The start of a write.
 pub struct Attempt {
     at: Instant,
@@ -128,14 +177,7 @@ pub struct Attempt {
 
 impl Attempt {
     pub fn begin(run: &Run, mount: &Mount) -> Attempt {
-        let site = run.site(site_of(mount.place));
-        // Only a fault delays an answer, or leaves credit with a silent mount.
-        let is_sound =
-            !run.has_faults || run.is_calm() && site.is_whole.get() && site.hurt.borrow().is_empty() && !run.excuses.has_causes();
-        let cleaned =
-            site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().segments_cleaned.get())).sum::<u64>();
-        let freed = |service: &Service| service.metrics().stripes_deleted.get() + service.rewritten_bytes();
-        Attempt { at: Instant::now(), progress: site.background().filter(|_| is_sound).map(|leader| cleaned + freed(&leader.service)) }
+        Attempt { at: Instant::now(), progress: progress(run, site_of(mount.place)) }
     }
 
     /// The write has got ENOSPC. The site was exhausted all along if it has deleted, rewritten and cleaned nothing meanwhile.

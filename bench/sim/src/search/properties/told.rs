@@ -46,6 +46,8 @@ pub enum Reports {
     File(InodeId, u64),
     /// Those of any file in the bucket.
     Bucket,
+    /// Those of the file that a rename moves, whose inode the caller does not know.
+    Moved,
 }
 
 /// A call that has failed.
@@ -60,8 +62,11 @@ pub struct Failed {
 fn cause_of_failure(run: &Run, call: Failed) -> Option<&'static str> {
     let has_loss = match call.reports {
         Reports::Nothing => false,
-        Reports::File(ino, received) => run.possible_losses(call.place, Some(ino)) > received,
+        Reports::File(ino, received) => {
+            run.possible_losses(call.place, Some(ino)) > received || received == 0 && run.excuses.has_own_loss(call.process, Some(ino))
+        }
         Reports::Bucket => run.possible_losses(call.place, None) > 0,
+        Reports::Moved => run.possible_losses(call.place, None) > 0 || run.excuses.has_own_loss(call.process, None),
     };
     run.excuses.cause_for(site_of(call.place), call.process).or(has_loss.then_some("a writer was lost"))
 }

@@ -130,6 +130,21 @@ async fn only_the_files_that_a_lost_mount_was_writing_report_an_error() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_evicted_mount_reports_its_own_loss_once_whatever_the_others_have_reported() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    create(&a, "f").await;
+    let file = open(&a, "f").await;
+    a.put(file, 0, "lost").await;
+    c.lose("a").await;
+    a.release(file.1);
+    assert_eq!([write_once(&b, "f", 0).await, write_once(&b, "f", libc::O_TRUNC).await], [Err(Error::Io), Ok(1)]);
+    c.net.heal();
+    sleep(2 * LEASE).await;
+    assert_eq!([write_once(&a, "f", 0).await, write_once(&a, "f", 0).await], [Err(Error::Io), Ok(1)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mount_that_stops_with_unsynced_data_is_reported_and_one_that_syncs_is_not() {
     for is_stalled in [false, true] {
         let c = Cluster::new(1).await;
