@@ -194,6 +194,8 @@ pub(crate) struct FileData {
     pressable: bool,
     /// The clockwork is at it.
     syncing: bool,
+    /// The syncs that have taken the dirty pages and have not ended.
+    syncs: u32,
     /// A publish for want of room is under way.
     publishing: bool,
     /// The last Publish could not name all that had landed: writers wait until one does, so that those who sync come to an end.

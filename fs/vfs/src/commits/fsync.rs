@@ -85,7 +85,7 @@ impl Commits {
             Box::pin(s.telling(inode.ino, s.queue.commit_through(queued))).await?;
         }
         let outcome = |st: &State| if st.errors.seq > errors { Err(st.errors.last()) } else { Ok(()) };
-        let (departed, mark) = {
+        let ((departed, mark), _syncing) = {
             let mut st = inode.state.lock();
             if !st.has_dirty_data() {
                 st.note_if_synced();
@@ -94,7 +94,7 @@ impl Commits {
             if s.is_over() {
                 return Err(Error::Io);
             }
-            self.writer.depart_all(s, inode, &mut st)
+            (self.writer.depart_all(s, inode, &mut st), st.data.begin_sync(inode))
         };
         let written = async {
             self.writer.fly_all(s, departed).await;
@@ -114,7 +114,10 @@ impl Commits {
         if !inode.state.lock().data.begin_background_sync() {
             return;
         }
+        // An entry in the queue would make a running `fsync` wait for the whole backlog.
+        let is_being_synced = inode.state.lock().data.is_being_synced();
         if !self.writer.publish_full_stripes(inode).await
+            && !is_being_synced
             && let Ok(s) = self.delegations.session().await
         {
             let _ = self.sync_in_order(&s, inode).await;

@@ -10,6 +10,15 @@ use std::sync::Arc;
 /// The first tick this long after a close makes the file durable. The delay spares short-lived temporary files.
 const CLOSE_DELAY_NS: u64 = 250_000_000;
 
+/// Counts a sync from the departure of its pages. Not to be dropped under the inode's lock.
+pub(crate) struct Syncing<'a>(&'a Inode);
+
+impl Drop for Syncing<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().data.syncs -= 1;
+    }
+}
+
 impl State {
     pub(crate) fn note_close(&mut self, now: u64) {
         if self.has_dirty_data() {
@@ -37,6 +46,16 @@ impl State {
 }
 
 impl FileData {
+    pub fn begin_sync<'a>(&mut self, inode: &'a Inode) -> Syncing<'a> {
+        self.syncs += 1;
+        Syncing(inode)
+    }
+
+    /// Whether a running sync has taken every change so far.
+    pub fn is_being_synced(&self) -> bool {
+        self.syncs > 0 && self.unpublished_since.is_none()
+    }
+
     /// False if a background sync is under way already.
     pub fn begin_background_sync(&mut self) -> bool {
         !std::mem::replace(&mut self.syncing, true)

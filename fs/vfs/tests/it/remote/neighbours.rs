@@ -142,3 +142,26 @@ async fn a_small_sync_passes_the_stripes_of_a_stream() {
         () = soon(c.fake.parked(Point::Write, 2)) => {}
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn periodic_write_back_does_not_put_a_running_sync_behind_the_queue() {
+    for is_cancelled in [false, true] {
+        let c = Cluster::new(1).await;
+        let mount = c.mount("a").await;
+        let log = mount.file("log").await;
+        mount.put(log, 0, noise(1, 64 << 10)).await;
+        let flushes = c.fake.hold(Point::Flush);
+        let mut syncing = Box::pin(mount.fsync(log.1, false));
+        assert!(timeout(SECOND / 10, &mut syncing).await.is_err());
+        let _devices = c.fake.hold(Point::Write);
+        copy(&mount, ROOT, "closed", 100_000).await;
+        let syncing = (!is_cancelled).then_some(syncing);
+        let queued = mount.metrics().vfs_queued.get();
+        tokio::time::sleep(3 * SECOND).await;
+        assert_eq!(mount.metrics().vfs_queued.get() - queued, u64::from(is_cancelled));
+        drop(flushes);
+        if let Some(syncing) = syncing {
+            soon(syncing).await.unwrap();
+        }
+    }
+}
