@@ -93,7 +93,7 @@ impl Commits {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                (entries, last) = s.queue.take_full() => {
+                (entries, last) = s.queue.take_ahead() => {
                     let files = entries.iter().filter_map(Entry::written_file).cloned().collect();
                     let writing = self.writer.clone().write_ahead(s.clone(), files, last - entries.len() as u64);
                     ahead.push_back(Ahead { entries, last, shared: tokio::spawn(writing) });

@@ -137,7 +137,8 @@ impl Writer {
             let st = file.state.lock();
             st.may_share_stripe() && st.namespace.is_created_after(earlier)
         });
-        for file in &others {
+        let lone_member = members.first().filter(|_| members.len() == 1);
+        for file in others.iter().chain(lone_member) {
             self.write_back_if(file, |st| st.is_data_queued() && st.data.pages.data_bytes() > INLINE_BYTES_MAX as u64);
         }
         self.write_shared(&s, members).await

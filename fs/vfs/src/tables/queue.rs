@@ -55,6 +55,8 @@ struct Waiting {
     full: u64,
     /// The data for shared stripes in the entries after those.
     shared_bytes: u64,
+    /// The last batch was full, and left the queue before its turn.
+    follows_full: bool,
     last_directory_rename: u64,
     has_task: bool,
 }
@@ -114,10 +116,16 @@ impl Waiting {
         if !is_old && count < BATCH_STEPS_MAX && self.wanted <= self.taken() {
             return None;
         }
-        // A caller does not wait for large files that were closed after its call.
+        Some(self.take_awaited())
+    }
+
+    /// A caller does not wait for large files that were closed after its call.
+    fn take_awaited(&mut self) -> (Vec<Entry>, u64) {
+        self.follows_full = false;
+        let count = self.entries.len().min(BATCH_STEPS_MAX);
         let needed = self.awaited.first().map_or(count, |number| (number - self.taken()) as usize);
         let large = (needed..count).find(|index| self.entries[*index].is_large);
-        Some(self.take(large.unwrap_or(count)))
+        self.take(large.unwrap_or(count))
     }
 
     fn take(&mut self, count: usize) -> (Vec<Entry>, u64) {
@@ -186,14 +194,20 @@ impl Queue {
         }
     }
 
-    /// Waits for a full batch. Only the committing task calls this. Cancel-safe.
-    pub(crate) async fn take_full(&self) -> (Vec<Entry>, u64) {
+    /// Waits for a batch that can be written before its turn. Only the committing task calls this. Cancel-safe.
+    ///
+    /// Each full batch may be followed by one that a caller awaits. Further callers share a batch, and so its stripes and its flush.
+    pub(crate) async fn take_ahead(&self) -> (Vec<Entry>, u64) {
         loop {
             {
                 let mut waiting = self.waiting.lock();
                 let count = waiting.full.saturating_sub(waiting.taken()) as usize;
                 if count > 0 {
+                    waiting.follows_full = true;
                     return waiting.take(count.min(BATCH_STEPS_MAX));
+                }
+                if waiting.follows_full && !waiting.awaited.is_empty() {
+                    return waiting.take_awaited();
                 }
             }
             self.woken().await;
@@ -256,6 +270,9 @@ impl Queue {
             let mut waiting = self.waiting.lock();
             if number > waiting.taken() {
                 waiting.awaited.insert(number);
+                if waiting.follows_full {
+                    self.wake.notify_one();
+                }
             }
         }
         self.hurry(number);

@@ -165,3 +165,25 @@ async fn periodic_write_back_does_not_put_a_running_sync_behind_the_queue() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sync_behind_full_batches_does_not_wait_for_its_own_to_fill() {
+    let c = Cluster::new(1).await;
+    c.fake.set_stripe_bytes(1 << 20);
+    let mount = c.mount_with("a", 256 * MIB, Config::default()).await;
+    let flushes = c.fake.hold(Point::Flush);
+    for number in 0..50 {
+        copy(&mount, ROOT, &number.to_string(), MIB / 4).await;
+        tokio::task::yield_now().await;
+    }
+    soon(c.fake.parked(Point::Flush, 3)).await;
+    let writes = c.fake.counts().writes;
+    for name in ["starts at once", "shares the next batch"] {
+        let file = mount.make(ROOT, name, libc::O_WRONLY).await;
+        mount.put(file, 0, noise(1, 30_000)).await;
+        assert!(timeout(SECOND / 10, mount.fsync(file.1, false)).await.is_err());
+        assert_eq!(c.fake.counts().writes, writes + 1, "{name}");
+    }
+    drop(flushes);
+    mount.syncfs().await.unwrap();
+}
