@@ -3,6 +3,7 @@
 //! [`FileData`] is their state in an inode.
 
 mod announce;
+mod appends;
 mod attrs;
 pub(crate) mod batch;
 pub(crate) mod behind;

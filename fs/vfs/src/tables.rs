@@ -6,7 +6,7 @@ pub(crate) mod numbers;
 pub(crate) mod peers;
 pub(crate) mod queue;
 pub(crate) mod resident;
-mod rewrites;
+pub(crate) mod rewrites;
 pub(crate) mod session;
 pub(crate) mod traffic;
 mod unsettled;

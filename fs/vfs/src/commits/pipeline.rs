@@ -63,6 +63,7 @@ impl Commits {
         last: u64,
         shared: Shared,
     ) -> MetaResult<()> {
+        s.queue.begin_commit(last);
         self.write_ahead_during(s, ahead, Box::pin(self.commit_entries(s, entries, last, shared))).await?;
         s.queue.committed(last);
         Ok(())

@@ -87,7 +87,7 @@ impl Writer {
         };
         let mut result = Ok(());
         let ended = loop {
-            match self.snapshot(s, inode, &mut landed, changes) {
+            match self.snapshot(s, inode, &mut landed, changes, false) {
                 Ok(Some(snapshot)) => result = result.and(self.publish_one(s, inode, snapshot).await),
                 Ok(None) => break result,
                 Err(e) => break Err(e),
@@ -105,7 +105,7 @@ impl Writer {
             let st = inode.state.lock();
             (st.data.unpublished.landed, st.data.attr_changes)
         };
-        self.snapshot(s, inode, &mut landed, changes).ok()?
+        self.snapshot(s, inode, &mut landed, changes, true).ok()?
     }
 
     pub(crate) fn published_in_batch(&self, s: &Session, inode: &Inode, snap: Snapshot, attr: Attr) {
@@ -117,7 +117,7 @@ impl Writer {
 
     /// `None` when everything up to `landed` and `changes` has been said. Where not all that has landed fits, `landed` grows to that: what an extent
     /// left out lies over may have been named by nobody.
-    fn snapshot(&self, s: &Session, inode: &Inode, landed: &mut u64, changes: u64) -> Result<Option<Snapshot>> {
+    fn snapshot(&self, s: &Session, inode: &Inode, landed: &mut u64, mut changes: u64, is_batch: bool) -> Result<Option<Snapshot>> {
         let mut guard = inode.state.lock();
         let st = &mut *guard;
         if s.is_over() {
@@ -135,9 +135,13 @@ impl Writer {
             self.losses.record_error(s, inode, Error::Io);
             return Err(Error::Io);
         };
+        let seal = if is_batch { st.seal(s, inode.ino) } else { None };
+        if let Some(seal) = seal {
+            (*landed, changes) = (seal.landed, seal.attr_changes);
+        }
         // Also when all of it was overwritten since: until that is said the file has what was there before both.
         let data_left = st.data.unpublished.ended < *landed && !st.data.unpublished.pending.is_empty();
-        let unwritten = !st.data.pages.is_empty() || st.data.unpublished.in_flight() > 0;
+        let unwritten = seal.is_none() && (!st.data.pages.is_empty() || st.data.unpublished.in_flight() > 0);
         let attr_left = st.data.attr_published < changes || st.data.clear_suid;
         if !data_left && !attr_left {
             return Ok(None);
@@ -148,8 +152,11 @@ impl Writer {
         }
         let unpublished = &st.data.unpublished;
         let max = self.tables.config.publish_extents_max;
-        let born = cut(max, unpublished.pending.len(), unpublished.pending.iter().map(|(_, p)| p.born), unpublished.landed);
-        st.data.cut = born < unpublished.landed;
+        let born = match seal {
+            Some(seal) => seal.landed,
+            None => cut(max, unpublished.pending.len(), unpublished.pending.iter().map(|(_, p)| p.born), unpublished.landed),
+        };
+        st.data.cut = seal.is_none() && born < unpublished.landed;
         if st.data.cut {
             *landed = unpublished.landed;
         }
@@ -173,10 +180,15 @@ impl Writer {
         }
         let complete = !unwritten && extents.len() == st.data.unpublished.pending.len();
         let end = extents.last().map_or(0, |e| e.offset + e.len as u64);
+        let (size, attr_changes) = match seal {
+            Some(seal) => (seal.size.max(st.data.resized_to), Some(seal.attr_changes)),
+            None if complete => (attr.size, Some(st.data.attr_changes)),
+            None => (end.max(st.data.resized_to), None),
+        };
         Ok(Some(Snapshot {
-            size: if complete { attr.size.max(st.data.committed_size) } else { st.data.committed_size.max(end).max(st.data.resized_to) },
+            size: size.max(st.data.committed_size),
             number: attr.number + 1,
-            attr_changes: complete.then_some(st.data.attr_changes),
+            attr_changes,
             mtime: attr.mtime,
             ctime: attr.ctime,
             clear_suid: st.data.clear_suid,

@@ -393,6 +393,9 @@ impl Writer {
             if s.is_over() {
                 break;
             }
+            if st.seal(s, file.ino).is_some() {
+                continue;
+            }
             let runs = st.data.pages.take_all();
             let bytes = runs.iter().map(|run| run.data.len()).sum();
             let inline = inline_bytes + bytes <= BATCH_INLINE_BYTES_MAX

@@ -3,7 +3,7 @@
 //! The queue's lock is taken after the locks of inodes.
 
 use crate::inode::Inode;
-use crate::tables::rewrites::Rewrites;
+use crate::tables::rewrites::{Rewrites, Seal};
 use crate::tables::unsettled::Unsettled;
 use crate::types::{Error, Result};
 use holdfast_objstore_base::told::Told;
@@ -218,11 +218,31 @@ impl Queue {
     pub(super) async fn admit_rewrite(&self, file: InodeId) {
         let position = self.last();
         loop {
-            let Some(number) = self.waiting.lock().rewrites.admit(file, position, BATCH_STEPS_MAX as u64) else { return };
+            let Some(number) = self.waiting.lock().rewrites.admit(file, position, false, BATCH_STEPS_MAX as u64) else { return };
             if self.commit_through(number).await.is_err() {
                 return;
             }
         }
+    }
+
+    /// The entry that an append after the entries up to `position` must await, and whether a seal would do instead.
+    pub(crate) fn admit_append(&self, file: InodeId, position: u64) -> Option<(u64, bool)> {
+        let mut waiting = self.waiting.lock();
+        let number = waiting.rewrites.admit(file, position, true, BATCH_STEPS_MAX as u64)?;
+        Some((number, number <= waiting.taken()))
+    }
+
+    /// The caller holds the file's lock, here and for [`Self::seal_of`].
+    pub(crate) fn seal(&self, file: InodeId, seal: Seal) {
+        self.waiting.lock().rewrites.seal(file, seal);
+    }
+
+    pub(crate) fn seal_of(&self, file: InodeId) -> Option<Seal> {
+        self.waiting.lock().rewrites.seal_of(file)
+    }
+
+    pub(crate) fn begin_commit(&self, last: u64) {
+        self.waiting.lock().rewrites.begin_commit(last);
     }
 
     /// Completes when a batch may have become due.

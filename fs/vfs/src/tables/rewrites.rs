@@ -1,17 +1,28 @@
 //! Keeps the queue's order when a file is written again before its entry is committed.
 //!
 //! An entry publishes whatever data its file has when the batch is built. A new write would thus overtake the entries between that entry
-//! and itself. It either ties those entries to the same batch, or waits for the commit.
+//! and itself. It either ties those entries to the same batch, or waits for the commit. An append need not wait once the entry has a [`Seal`].
 
 use holdfast_objstore_proto::InodeId;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
+
+/// The state of a file at a moment when all of its data had landed. A sealed entry publishes nothing newer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Seal {
+    /// The count of the file's landings.
+    pub landed: u64,
+    pub attr_changes: u64,
+    pub size: u64,
+}
 
 /// Entries are named by their numbers. The queue's bound also bounds these lists.
 #[derive(Default)]
 pub(super) struct Rewrites {
-    /// The uncommitted entries that publish a file's data.
-    publishing: BTreeSet<(InodeId, u64)>,
+    /// The uncommitted entries that publish a file's data. A file's sealed entries precede its others.
+    publishing: BTreeMap<(InodeId, u64), Option<Seal>>,
+    /// The last entry of the batches that are being committed.
+    committing: u64,
     /// The last entry of each uncommitted batch.
     batch_ends: VecDeque<u64>,
     /// The entries up to here are in batches.
@@ -26,7 +37,7 @@ pub(super) struct Rewrites {
 impl Rewrites {
     /// `only` is the entry's file, if nothing but its contents changes.
     pub fn add(&mut self, number: u64, published: Option<InodeId>, only: Option<InodeId>) {
-        self.publishing.extend(published.map(|file| (file, number)));
+        self.publishing.extend(published.map(|file| ((file, number), None)));
         if self.tail.map(|(inode, _)| inode) != only {
             self.tail = only.map(|inode| (inode, self.last));
         }
@@ -34,12 +45,19 @@ impl Rewrites {
     }
 
     /// Returns the entry whose commit a write to `file` must await. The write comes after the entries up to `position`.
-    pub fn admit(&mut self, file: InodeId, position: u64, batch_entries_max: u64) -> Option<u64> {
+    pub fn admit(&mut self, file: InodeId, position: u64, is_append: bool, batch_entries_max: u64) -> Option<u64> {
+        let mut entries = self.publishing.range((file, 0)..=(file, u64::MAX));
+        let (&(_, first), seal) = entries.find(|(_, seal)| !is_append || seal.is_none())?;
+        if seal.is_some() {
+            return Some(first);
+        }
         let overtaken = match self.tail {
             Some((inode, before)) if inode == file => before.min(position),
             _ => position,
         };
-        let &(_, first) = self.publishing.range((file, 0)..(file, overtaken)).next()?;
+        if first >= overtaken {
+            return None;
+        }
         if let Some(end) = self.batch_ends.iter().find(|end| **end >= first) {
             return (*end < overtaken).then_some(first);
         }
@@ -57,8 +75,24 @@ impl Rewrites {
         self.taken
     }
 
+    /// Seals the file's entries that are in batches.
+    pub fn seal(&mut self, file: InodeId, seal: Seal) {
+        for (_, sealed) in self.publishing.range_mut((file, 0)..=(file, self.taken)) {
+            sealed.get_or_insert(seal);
+        }
+    }
+
+    pub fn begin_commit(&mut self, last: u64) {
+        self.committing = last;
+    }
+
+    /// The seal of the file's last entry in the running commit.
+    pub fn seal_of(&self, file: InodeId) -> Option<Seal> {
+        *self.publishing.range((file, 0)..=(file, self.committing)).next_back()?.1
+    }
+
     pub fn committed(&mut self, last: u64) {
-        self.publishing.retain(|(_, number)| *number > last);
+        self.publishing.retain(|(_, number), _| *number > last);
         self.batch_ends.retain(|end| *end > last);
     }
 }
@@ -83,7 +117,8 @@ mod tests {
         for _ in 0..20_000 {
             let file = rng.below(8);
             let last = entries.len() as u64;
-            match rng.below(10) {
+            let is_append = rng.coin();
+            match rng.below(11) {
                 0..3 => {
                     entries.push(file);
                     rewrites.add(last + 1, Some(InodeId(file)), Some(InodeId(file)));
@@ -93,12 +128,19 @@ mod tests {
                     assert!(rewrites.take(last.min(before + 1 + rng.below(BATCH))) <= last.min(before + BATCH));
                 }
                 4..6 => {
-                    let Some(&end) = rewrites.batch_ends.front() else { continue };
-                    assert!(entries[committed..end as usize].iter().all(|file| needed[*file as usize] <= end));
+                    let Some(&end) = rewrites.batch_ends.get(rng.below(2) as usize) else { continue };
+                    rewrites.begin_commit(end);
+                    for (index, file) in entries.iter().enumerate().take(end as usize).skip(committed) {
+                        let seal = rewrites.seal_of(InodeId(*file));
+                        assert!(seal.map_or(needed[*file as usize], |seal| seal.landed) <= end);
+                        assert!(seal.is_none_or(|seal| seal.size > index as u64), "the seal is older than the entry");
+                    }
                     rewrites.committed(end);
                     committed = end as usize;
                 }
-                _ => match rewrites.admit(InodeId(file), last, BATCH) {
+                // The seal's fields record what its data needs, and when it was made.
+                6 => rewrites.seal(InodeId(file), Seal { landed: needed[file as usize], attr_changes: 0, size: last }),
+                _ => match rewrites.admit(InodeId(file), last, is_append, BATCH) {
                     None => needed[file as usize] = entries.iter().rposition(|other| *other != file).map_or(0, |index| index as u64 + 1),
                     Some(awaited) => {
                         assert!(awaited > committed as u64 && entries[awaited as usize - 1] == file);
@@ -116,7 +158,7 @@ mod tests {
         for number in 1..100 {
             rewrites.add(number, Some(InodeId(1)), Some(InodeId(1)));
             rewrites.take(number);
-            assert_eq!(rewrites.admit(InodeId(1), number, BATCH), None);
+            assert_eq!(rewrites.admit(InodeId(1), number, false, BATCH), None);
         }
     }
 }

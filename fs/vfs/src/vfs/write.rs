@@ -81,7 +81,13 @@ impl Vfs {
         // A page of a mapping belongs to the session in which it arrived.
         let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
         if is_queued {
-            self.tables.current_session().admit_rewrite(inode).await;
+            let s = self.tables.current_session();
+            let is_append = !args.from_cache && (args.append || args.offset >= inode.state.lock().append_offset());
+            if is_append {
+                self.writer.admit_append(&s, inode).await;
+            } else {
+                s.admit_rewrite(inode).await;
+            }
         }
         if let Some(h) = handle {
             if !h.writable() {

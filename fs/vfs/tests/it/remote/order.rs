@@ -121,3 +121,50 @@ async fn an_early_entry_does_not_publish_a_write_that_follows_a_longer_queue() {
         assert!(!b.all(index.0).await.starts_with(b"done"), "{call}");
     }
 }
+
+/// The first batch waits for its flush. The second has the directory and the appends, and waits for a write.
+#[tokio::test(start_paused = true)]
+async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
+    for is_lost in [false, true] {
+        let c = Cluster::new(1).await;
+        c.fake.set_stripe_bytes(1 << 20);
+        let a = c.mount("a").await;
+        let log = a.file("log").await;
+        let later = a.file("later").await;
+        let mut expected = b"first".to_vec();
+        let flushes = c.fake.hold(Point::Flush);
+        a.put(log, 0, expected.clone()).await;
+        a.flush(log.1).await.unwrap();
+        // Their shared stripe is flushed before the batch looks at the log.
+        for name in ["one", "two"] {
+            let file = a.make(ROOT, name, libc::O_WRONLY).await;
+            a.put(file, 0, noise(1, 100_000)).await;
+            a.flush(file.1).await.unwrap();
+        }
+        soon(c.fake.parked(Point::Flush, 1)).await;
+        a.mkdir(ROOT, "between").await;
+        for number in 0..20 {
+            let line = noise(number, 1000);
+            let args = holdfast_fs_vfs::WriteArgs { direct: number == 10, ..a.args(log, expected.len() as u64, line.clone()) };
+            timeout(SECOND, a.write(args)).await.expect("the append waits for the batch").unwrap();
+            a.flush(log.1).await.unwrap();
+            expected.extend(line);
+        }
+        assert!(timeout(SECOND / 10, a.put(log, 0, "overwrite")).await.is_err());
+        let devices = c.fake.hold(Point::Write);
+        a.put(later, 0, noise(2, 100_000)).await;
+        a.flush(later.1).await.unwrap();
+        drop(flushes);
+        tokio::time::sleep(SECOND).await;
+        assert!(a.all(log.0).await == expected);
+        if is_lost {
+            c.net.isolate("a");
+            expected.truncate(5);
+        }
+        drop(devices);
+        let b = c.mount("b").await;
+        b.find(ROOT, "log").await.unwrap();
+        assert_eq!(b.find(ROOT, "between").await.is_none(), is_lost);
+        assert!(b.all(log.0).await == expected, "lost: {is_lost}");
+    }
+}
