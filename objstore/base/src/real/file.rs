@@ -456,20 +456,19 @@ impl File for RealFile {
 
     fn writes_through(&self) -> bool {
         let h = &self.0;
-        // For a lone request, polling for the write and then sleeping for the flush is faster than sleeping for both.
-        let would_poll = exec::policy() == Policy::Alone && ring::current().is_some();
-        h.honours_dsync && !would_poll && !skip_flush() && h.grown.load(Ordering::Acquire) <= h.grown_stable.load(Ordering::Acquire)
+        h.honours_dsync && !skip_flush() && h.grown.load(Ordering::Acquire) <= h.grown_stable.load(Ordering::Acquire)
     }
 
     fn write_through_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let (h, bytes) = (&self.0, parts.iter().map(Bytes::len).sum());
+            let h = &self.0;
             if !self.writes_through() {
                 self.write_at(offset, parts).await?;
                 return self.flush_own().await;
             }
             h.metrics.flushes.inc();
-            let written = polled(bytes, move || self.write(offset, parts, libc::RWF_DSYNC)).await;
+            // It includes a flush, so the thread sleeps instead of polling.
+            let written = self.write(offset, parts, libc::RWF_DSYNC).await;
             // A device without forced unit access has flushed its whole cache, and may have lost the writes of other files.
             if let Some(error) = written.as_ref().err().filter(|error| !error.is_no_space()) {
                 h.group.poison(error.to_string());
