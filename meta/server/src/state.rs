@@ -62,7 +62,7 @@ use holdfast_objstore_proto::StripeId;
 use holdfast_objstore_proto::meta::Inline;
 use parking_lot::RwLock;
 use staging::STRIPE_BYTES;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -153,6 +153,8 @@ pub(crate) struct State {
     packable: Notify,
     /// A command has left work for the finisher.
     pub(crate) tree_work: Notify,
+    /// A command has retired a stripe since `take_retired` was called.
+    has_retired: AtomicBool,
     /// What a snapshot in the pool covers.
     cover: Cover,
     /// The rows that changed since the last recovery root. It keeps no log.
@@ -216,6 +218,7 @@ impl State {
             heavy: Notify::new(),
             packable: Notify::new(),
             tree_work: Notify::new(),
+            has_retired: AtomicBool::new(false),
             cover: Cover::default(),
             recovery_cover: Cover::default(),
             folded: Notify::new(),
@@ -490,6 +493,11 @@ impl State {
         if first || sparse || self.config.is_much(&now) {
             self.packable.notify_one();
         }
+    }
+
+    /// Whether a command has retired a stripe since the last call. The caller must then tell the reaper.
+    pub(crate) fn take_retired(&self) -> bool {
+        self.has_retired.swap(false, Ordering::AcqRel)
     }
 
     /// What is staged now.

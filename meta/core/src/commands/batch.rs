@@ -84,6 +84,7 @@ fn commit_into(tx: Tx, all: &mut Effects) -> Result<(), StateError> {
     all.freed.extend(effects.freed);
     all.sparse |= effects.sparse;
     all.has_tree_work |= effects.has_tree_work;
+    all.has_retired |= effects.has_retired;
     all.published.extend(effects.published);
     Ok(())
 }

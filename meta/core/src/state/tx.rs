@@ -68,6 +68,8 @@ pub struct Effects {
     pub sparse: bool,
     /// There is a new unfinished file or walk, or a version has left an orphan.
     pub has_tree_work: bool,
+    /// The shards of a stripe are to be deleted.
+    pub has_retired: bool,
     /// The stripes with shards that came into use.
     pub published: Vec<Arc<StripeMeta>>,
 }

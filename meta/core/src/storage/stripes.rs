@@ -194,6 +194,7 @@ fn begin(tx: &mut Tx, ctx: Ctx, new: &Claim, live: u64) -> Done<()> {
 /// Puts a stripe on the list of those whose shards are to be deleted.
 pub(crate) fn retire(tx: &mut Tx, ctx: Ctx, meta: Arc<StripeMeta>) {
     tx.delta.retired += 1;
+    tx.effects.has_retired = true;
     tx.put(keys::retired(meta.id), encode(&Retired { meta, index: ctx.index }));
 }
 

@@ -11,7 +11,7 @@ use super::class::Class;
 use super::cold::Rows;
 use super::core::Core;
 use super::effects::backlog::PartialWrites;
-use super::effects::{Effect, is_bulk_write};
+use super::effects::{Effect, Leaves, is_bulk_write};
 use super::errors::state_error;
 use super::grace::Subject;
 use super::grants::{Blocked, Marked, Plan};
@@ -186,7 +186,9 @@ impl Core {
             let offset = attr.size.saturating_sub(append.size);
             partial_writes = vec![PartialWrites::of(&append.shifted(offset), self.config.compaction.fragments_min)];
         }
-        self.effects.publish_reply(&reply, class.leaves);
+        // Most writes retire nothing, and the reaper would search the rows after each.
+        let leaves = if class.leaves == Leaves::Stripes && !self.state.take_retired() { Leaves::Nothing } else { class.leaves };
+        self.effects.publish_reply(&reply, leaves);
         if unmounted.is_some() {
             // A deleted clone leaves a job behind.
             self.effects.publish(Effect::BucketJobStarted);

@@ -16,6 +16,7 @@ use holdfast_meta_log::{Entry, Error, Fill, ImageSink, ImageSource, Result, Stat
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{Command, Reply, Request};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Version of both encodings.
 const VERSION: u8 = 1;
@@ -103,6 +104,9 @@ impl StateMachine for State {
                 sparse |= effects.sparse;
                 if effects.has_tree_work {
                     self.tree_work.notify_one();
+                }
+                if effects.has_retired {
+                    self.has_retired.store(true, Ordering::Release);
                 }
                 self.published.add(&mut effects.published);
                 self.event_logs.changed(&effects.event_logs);

@@ -1,6 +1,7 @@
 //! Open orphans live, others are freed; retired stripes are deleted, then forgotten.
 
 use super::rig::*;
+use crate::service::effects::Effect;
 use crate::{Service, StripeReaper};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::StripeMeta;
@@ -31,6 +32,20 @@ impl StripeReaper for To {
         };
         Box::pin(std::future::ready(result))
     }
+}
+
+#[tokio::test]
+async fn only_a_write_that_retires_a_stripe_wakes_the_reaper() {
+    let service = Service::in_memory();
+    let a = Client::mount(&service, "a").await;
+    let root = home(&a).await;
+    let (f, g) = (a.file(root, "f").await, a.file(root, "g").await);
+    let (retired, mut woken) = (service.core.effects.subscribe(&[Effect::StripesRetired]), Vec::new());
+    for ino in [f, f, g] {
+        a.write(ino, 5000).await;
+        woken.push(retired.take());
+    }
+    assert_eq!(woken, [false, true, false]);
 }
 
 #[tokio::test]
