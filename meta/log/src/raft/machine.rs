@@ -55,6 +55,8 @@ pub struct Machine {
     shared: Arc<Shared>,
     applied: Option<Id>,
     members: Members,
+    /// `members` as the last tail has stored them.
+    stored_members: Option<StoredMembers>,
     now_ns: i64,
 }
 
@@ -76,7 +78,7 @@ impl Machine {
             books,
             replacing: Default::default(),
         };
-        Ok(Self { shared: Arc::new(shared), applied, members, now_ns: tail.map_or(0, |t| t.now_ns) })
+        Ok(Self { shared: Arc::new(shared), applied, members, stored_members: None, now_ns: tail.map_or(0, |t| t.now_ns) })
     }
 
     pub fn shared(&self) -> Arc<Shared> {
@@ -98,7 +100,7 @@ impl Machine {
         let tail = Tail {
             applied: self.applied.expect("just set").into(),
             members_id: self.members.log_id().map(Into::into),
-            members: StoredMembers::from(self.members.membership()),
+            members: self.stored_members.take().unwrap_or_else(|| self.members.membership().into()),
             now_ns: self.now_ns,
         };
         let shared = &self.shared;
@@ -108,6 +110,7 @@ impl Machine {
             Err(Error::Failed(why)) => return Err(self.fail(why)),
             Err(e) => return Err(self.fail(e)),
         };
+        self.stored_members = Some(tail.members);
         shared.wal.metrics.apply_batches.inc();
         shared.wal.metrics.applied.inc_by(commands.len() as u64);
         if let Some(last) = commands.last() {
@@ -135,6 +138,7 @@ impl Machine {
             }
             Payload::Membership(m) => {
                 self.members = StoredMembership::new(Some(entry.log_id), m.clone());
+                self.stored_members = None;
                 self.shared.books.lock().members.push(self.members.clone());
             }
         }
@@ -193,6 +197,7 @@ impl RaftStateMachine<Types> for Machine {
         sink.install().await.map_err(|e| self.fail(e))?;
         let (index, _) = shared.sm.restore().map_err(|e| self.fail(e))?;
         (self.applied, self.members, self.now_ns) = (meta.last_log_id, meta.last_membership.clone(), now_ns);
+        self.stored_members = None;
         *shared.books.lock() = Books { members: vec![self.members.clone()], checkpoint: Some(meta.clone()) };
         shared.applied.store(index, Ordering::Release);
         shared.wal.hold(&*shared.sm);

@@ -1,91 +1,160 @@
 //! A watch channel for openraft that wakes its receivers in the order in which they began to wait.
 //!
 //! tokio's channel wakes them in random order. With several followers, two runs of one simulation would diverge.
+//! It also locks eight lists of waiters for each value, and openraft sends many values for each command.
 
 use openraft::async_runtime::watch::{RecvError, SendError, Watch, WatchReceiver, WatchSender};
 use openraft::{OptionalSend, OptionalSync};
+use parking_lot::{RwLock, RwLockReadGuard};
 use std::sync::Arc;
-use tokio::sync::{Notify, watch};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use tokio::sync::Notify;
 
 pub struct OrderedWatch;
 
-/// Fields drop in order, so the receivers wake after the channel has closed.
-pub struct Sender<T>(watch::Sender<T>, WakeOnDrop);
+pub struct Sender<T>(Arc<Channel<T>>);
 
-pub struct Receiver<T>(watch::Receiver<T>, Arc<Notify>);
+pub struct Receiver<T> {
+    channel: Arc<Channel<T>>,
+    seen: u64,
+}
 
-#[derive(Clone)]
-struct WakeOnDrop(Arc<Notify>);
+struct Channel<T> {
+    value: RwLock<T>,
+    /// It rises under the write lock of `value`.
+    version: AtomicU64,
+    senders: AtomicUsize,
+    receivers: AtomicUsize,
+    changed: Notify,
+}
 
-impl Drop for WakeOnDrop {
-    fn drop(&mut self) {
-        self.0.notify_waiters();
+impl<T> Receiver<T> {
+    fn new(channel: &Arc<Channel<T>>, seen: u64) -> Self {
+        channel.receivers.fetch_add(1, SeqCst);
+        Self { channel: channel.clone(), seen }
     }
 }
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        Self(self.0.clone(), self.1.clone())
+        self.0.senders.fetch_add(1, SeqCst);
+        Self(self.0.clone())
+    }
+}
+
+impl<T> Drop for Sender<T> {
+    fn drop(&mut self) {
+        if self.0.senders.fetch_sub(1, SeqCst) == 1 {
+            self.0.changed.notify_waiters();
+        }
     }
 }
 
 impl<T> Clone for Receiver<T> {
     fn clone(&self) -> Self {
-        Self(self.0.clone(), self.1.clone())
+        Self::new(&self.channel, self.seen)
+    }
+}
+
+impl<T> Drop for Receiver<T> {
+    fn drop(&mut self) {
+        self.channel.receivers.fetch_sub(1, SeqCst);
     }
 }
 
 impl Watch for OrderedWatch {
     type Sender<T: OptionalSend + OptionalSync> = Sender<T>;
     type Receiver<T: OptionalSend + OptionalSync> = Receiver<T>;
-    type Ref<'a, T: OptionalSend + 'a> = watch::Ref<'a, T>;
+    type Ref<'a, T: OptionalSend + 'a> = RwLockReadGuard<'a, T>;
 
     fn channel<T: OptionalSend + OptionalSync>(init: T) -> (Sender<T>, Receiver<T>) {
-        let ((sender, receiver), notify) = (watch::channel(init), Arc::new(Notify::new()));
-        (Sender(sender, WakeOnDrop(notify.clone())), Receiver(receiver, notify))
+        let (version, senders, receivers) = (AtomicU64::new(0), AtomicUsize::new(1), AtomicUsize::new(0));
+        let channel = Arc::new(Channel { value: RwLock::new(init), version, senders, receivers, changed: Notify::new() });
+        let receiver = Receiver::new(&channel, 0);
+        (Sender(channel), receiver)
     }
 }
 
 impl<T: OptionalSend + OptionalSync> WatchSender<OrderedWatch, T> for Sender<T> {
-    fn send(&self, value: T) -> Result<(), SendError<T>> {
-        self.0.send(value).map_err(|e| SendError(e.0))?;
-        self.1.0.notify_waiters();
+    fn send(&self, mut value: T) -> Result<(), SendError<T>> {
+        if self.0.receivers.load(SeqCst) == 0 {
+            return Err(SendError(value));
+        }
+        self.send_if_modified(|current| {
+            std::mem::swap(current, &mut value);
+            true
+        });
         Ok(())
     }
 
     fn send_if_modified<F: FnOnce(&mut T) -> bool>(&self, modify: F) -> bool {
-        let modified = self.0.send_if_modified(modify);
-        if modified {
-            self.1.0.notify_waiters();
+        let mut value = self.0.value.write();
+        if !modify(&mut value) {
+            return false;
         }
-        modified
+        self.0.version.fetch_add(1, SeqCst);
+        drop(value);
+        self.0.changed.notify_waiters();
+        true
     }
 
-    fn borrow_watched(&self) -> watch::Ref<'_, T> {
-        self.0.borrow()
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.0.value.read()
     }
 
     fn subscribe(&self) -> Receiver<T> {
-        Receiver(self.0.subscribe(), self.1.0.clone())
+        Receiver::new(&self.0, self.0.version.load(SeqCst))
     }
 }
 
 impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for Receiver<T> {
     async fn changed(&mut self) -> Result<(), RecvError> {
         loop {
-            let notified = self.1.notified();
-            if !matches!(self.0.has_changed(), Ok(false)) {
-                return self.0.changed().await.map_err(|_| RecvError(()));
+            let notified = self.channel.changed.notified();
+            // Read first, so that the last sender's last value is not missed.
+            let is_closed = self.channel.senders.load(SeqCst) == 0;
+            let version = self.channel.version.load(SeqCst);
+            if std::mem::replace(&mut self.seen, version) != version {
+                return Ok(());
+            }
+            if is_closed {
+                // A caller that ignores the error in a loop must not keep the thread.
+                tokio::task::coop::consume_budget().await;
+                return Err(RecvError(()));
             }
             notified.await;
         }
     }
 
-    fn borrow_watched(&self) -> watch::Ref<'_, T> {
-        self.0.borrow()
+    fn borrow_watched(&self) -> RwLockReadGuard<'_, T> {
+        self.channel.value.read()
     }
 
-    fn borrow_and_update(&mut self) -> watch::Ref<'_, T> {
-        self.0.borrow_and_update()
+    fn borrow_and_update(&mut self) -> RwLockReadGuard<'_, T> {
+        let value = self.channel.value.read();
+        self.seen = self.channel.version.load(SeqCst);
+        value
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    type Suite = openraft::testing::runtime::Suite<crate::raft::runtime::Runtime>;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_channel_passes_the_suite_of_openraft() {
+        Suite::test_watch_init_value().await;
+        Suite::test_watch_overwrite_init_value().await;
+        Suite::test_watch_send_error_no_receiver().await;
+        Suite::test_watch_send_if_modified().await;
+        Suite::test_watch_wait_until().await;
+        Suite::test_watch_changed_marks_as_seen().await;
+        Suite::test_watch_borrow_and_update_marks_seen().await;
+        Suite::test_watch_changed_returns_immediately_when_unseen().await;
+        Suite::test_watch_multiple_borrow_then_changed().await;
+        Suite::test_watch_wait_loop_pattern().await;
+        Suite::test_watch_multiple_receivers().await;
+        Suite::test_watch_subscribe().await;
     }
 }
