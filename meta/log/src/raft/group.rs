@@ -10,12 +10,14 @@
 //! | `wire` | messages and their validation |
 //! | `handler` | serving requests |
 //! | `proposals` | passing commands to openraft in rounds |
+//! | `batching` | fewer appends and applies on the followers of a busy leader |
 //! | `heartbeat`, `election` | the leader's and the follower's timers |
 //! | `transfer` | sending and receiving images |
 //! | `membership` | changing the members |
 //! | `rejoin` | returning after the loss of the log |
 //! | `upkeep` | following openraft, trimming the log, watching the local disk |
 
+pub(super) mod batching;
 mod election;
 mod handler;
 mod heartbeat;

@@ -1,5 +1,6 @@
 //! openraft's calls to other members. A log that was opened without a group reaches nobody.
 
+use super::group::batching::batched;
 use super::group::peers::Peers;
 use super::group::transfer;
 use super::group::wire::{Reply, Request};
@@ -98,7 +99,9 @@ impl RaftNetworkV2<Types> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
-        stream_append_sequential(self, Box::pin(piggyback(input, |request| request.entries.is_empty())), option)
+        let Some(peers) = self.links.peers.clone() else { return stream_append_sequential(self, input, option) };
+        let requests = batched(Box::pin(piggyback(input, |request| request.entries.is_empty())), peers, self.target);
+        stream_append_sequential(self, requests, option)
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {

@@ -55,6 +55,70 @@ async fn commands_that_arrive_during_a_round_share_the_next_and_keep_their_order
     assert!(g.converge().await.ends_with(&commands));
 }
 
+fn without_delay() -> Faults {
+    Faults { delay_min: Duration::ZERO, delay_max: Duration::ZERO, ..Faults::default() }
+}
+
+/// The WAL records and the applied batches of each follower, in ascending order, while 160 commands commit with a `pause` after each.
+async fn work_of_followers(g: &mut Members, pause: Duration) -> Vec<(u64, u64)> {
+    let counts =
+        |g: &Members| Vec::from_iter(g.hosts[1..].iter().map(|host| &host.config.metrics).map(|m| (m.wal_records(), m.apply_batches())));
+    let before = counts(g);
+    for _ in 0..160 {
+        g.write(1).await;
+        sleep(pause).await;
+    }
+    let mut work = Vec::from_iter(counts(g).into_iter().zip(before).map(|(now, then)| (now.0 - then.0, now.1 - then.1)));
+    work.sort_unstable();
+    work
+}
+
+#[tokio::test(start_paused = true)]
+async fn followers_batch_their_work_only_while_commits_follow_closely() {
+    for voters in [3, 5] {
+        let mut g = Members::new(13, voters).await;
+        g.net.set_faults(without_delay());
+        let slow = work_of_followers(&mut g, SECOND / 20).await;
+        assert!(slow.iter().all(|(records, batches)| *records >= 160 && *batches >= 160), "{slow:?}");
+        g.write(40).await;
+        let fast = work_of_followers(&mut g, SECOND / 1000).await;
+        let (records, needed) = (fast.iter().map(|(records, _)| records).sum::<u64>(), voters as u64 / 2);
+        assert!((160 * needed..220 * needed).contains(&records) && fast.iter().all(|(_, batches)| *batches <= 40), "{fast:?}");
+        g.converge().await;
+        assert!(g.hosts.iter().all(|host| host.config.metrics.snapshots_installed() == 0));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resting_follower_replaces_a_stalled_one_and_no_commit_is_lost() {
+    for stalled in [1, 2] {
+        let mut g = Members::new(14, 3).await;
+        g.net.set_faults(without_delay());
+        g.write(50).await;
+        g.hosts[stalled].disk.hold_flushes(true);
+        let began = Instant::now();
+        g.write(50).await;
+        assert!(began.elapsed() < SECOND / 20, "{:?}", began.elapsed());
+        g.cut_power(0);
+        g.reboot(1).await;
+        g.reboot(2).await;
+        assert_eq!(g.converge().await, g.acknowledged);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_random_fault_during_batching_loses_no_acknowledged_command() {
+    for seed in 0..8 {
+        let (mut g, mut rng) = (Members::new(seed, 3 + 2 * (seed as usize % 2)).await, Rng::new(seed));
+        g.net.set_faults(Faults { delay_max: SECOND / 1000, ..without_delay() });
+        g.write(40 + rng.below(32) as usize).await;
+        inject_fault(&mut g, &mut rng).await;
+        sleep(3 * SECOND).await;
+        g.net.heal();
+        assert_eq!(g.converge().await, g.acknowledged, "seed {seed}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_suspended_leader_reads_only_after_a_new_confirmation() {
     let g = Members::new(2, 3).await;

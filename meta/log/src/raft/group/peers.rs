@@ -1,6 +1,7 @@
 //! The view that a member's tasks share, and its channels to the other members. No lock here is held across I/O.
 
 use super::Group;
+use super::batching::Batching;
 use super::rejoin::Rejoin;
 use super::view::View;
 use super::wire::{Envelope, Reply, Request};
@@ -48,6 +49,7 @@ pub struct Peers {
     pub next_transfer: AtomicU64,
     /// Members that get or got an image and have not caught up yet, with the last index that each should have.
     pub catching_up: Mutex<BTreeMap<u64, u64>>,
+    pub batching: Batching,
     channels: Mutex<BTreeMap<(u64, Lane), (String, Arc<dyn Channel>)>>,
 }
 
@@ -66,6 +68,7 @@ impl Peers {
             retained_from: AtomicU64::new(0),
             next_transfer: AtomicU64::new(0),
             catching_up: Mutex::default(),
+            batching: Batching::default(),
             channels: Mutex::default(),
         })
     }

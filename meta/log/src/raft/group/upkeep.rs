@@ -28,21 +28,25 @@ impl Local {
 
     pub(super) async fn track_raft(self: Arc<Self>) {
         let mut metrics = self.log.raft.metrics();
+        let (mut server, mut checkpoints) = (self.log.raft.server_metrics(), self.log.raft.watch_snapshot_progress());
         let (mut seen, mut was_shared) = (None, false);
         loop {
-            let now = {
+            let (now, vote) = {
                 let m = metrics.borrow_and_update();
                 if let Err(e) = &m.running_state {
                     return self.log.health.fail(e);
                 }
-                Observed {
+                let now = Observed {
                     newest: m.membership_config.clone(),
                     committed: m.committed_membership_config.clone(),
                     members_applied: m.last_applied >= *m.membership_config.log_id(),
                     applied_term: m.last_applied.map(|id| term_of(id.leader_id)),
                     checkpoint: m.snapshot.map(|id| id.index),
-                }
+                };
+                (now, term_of(m.vote.leader_id))
             };
+            // From then on, commands change nothing that is observed. They would wake this task several times each.
+            let is_settled = now.members_applied && now.applied_term == Some(vote);
             if seen.as_ref() != Some(&now) && now.newest.log_id().is_some() {
                 self.update_view(&now);
                 if now.members_applied {
@@ -56,6 +60,13 @@ impl Local {
                 }
                 self.trim().await;
                 seen = Some(now);
+            }
+            if is_settled {
+                tokio::select! {
+                    biased;
+                    _ = server.changed() => {}
+                    _ = checkpoints.changed() => {}
+                }
             }
             if metrics.changed().await.is_err() {
                 return self.log.health.fail("raft stopped");
@@ -90,6 +101,7 @@ impl Local {
             }
             from = entry.log_id.index;
         }
+        let from = from.min(self.peers.batching.first_withheld().unwrap_or(u64::MAX));
         if self.peers.retained_from.fetch_max(from, Ordering::AcqRel) < from {
             let _ = self.log.raft.trigger().purge_log(from - 1).await;
         }
