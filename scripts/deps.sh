@@ -15,12 +15,13 @@
 #   mpi                MPICH
 #   qemu-img           QEMU's tools for disk images
 #   kernel             QEMU and cryptsetup
+#   arm64              QEMU, a cross compiler, and the kernel and programs of an arm64 guest
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
 #   full               all of them
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|qemu-img|kernel|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|qemu-img|kernel|arm64|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -105,6 +106,28 @@ unpack_tree() {
   extract "$venv/$1" $packages
 }
 
+# Unpacks Debian 12's Rust, a kernel with 16 KiB pages and a guest's programs. Private lists keep arm64 out of this machine's apt.
+unpack_arm64() (
+  [ ! -d "$venv/arm64/guest" ] || exit 0
+  state=$(mktemp -d) && trap 'rm -rf "$state"' EXIT
+  # The compiler and the library must be of one version, so an interrupted run starts again.
+  rm -rf "$venv/arm64" && mkdir -p "$venv/arm64" "$state/lists/partial" && chmod 755 "$state"
+  export APT_CONFIG=$state/apt.conf
+  echo "Dir::State::lists \"$state/lists\"; Dir::Cache \"$state\";" > "$APT_CONFIG"
+  apt-get update -qq
+  if ! apt-cache show rustc-web >/dev/null 2>&1; then
+    echo "the arm64 tests need Debian 12, and will be skipped" >&2
+    exit 0
+  fi
+  unpack_tree arm64/rust rustc-web libstd-rust-web-dev
+  echo 'APT::Architecture "arm64"; APT::Architectures { "arm64"; }; Dir::State::status "/dev/null";' >> "$APT_CONFIG"
+  apt-get update -qq
+  extract "$state/std" libstd-rust-web-dev
+  mv "$state/std/usr/lib/rustlib/aarch64-unknown-linux-gnu" "$venv/arm64/rust/usr/lib/rustlib"
+  extract "$venv/arm64/kernel" "$(apt-cache depends linux-image-6.12-arm64-16k | awk '$1 == "Depends:" { print $2 }')"
+  unpack_tree arm64/guest busybox-static fio python3
+)
+
 if wants book clients; then
   conda_install mdbook mdbook mdbook=0.5.2
   [ "$set" != book ] || exit 0
@@ -131,7 +154,7 @@ if [ "$set" = sanitizers ]; then
   exit
 fi
 ! wants dist clients || need dpkg-shlibdeps dpkg-dev
-if wants image dist kubernetes kubernetes-tests clients kernel; then
+if wants image dist kubernetes kubernetes-tests clients kernel arm64; then
   need busybox busybox-static
   need strip binutils
   need update-ca-certificates ca-certificates
@@ -193,6 +216,11 @@ if wants kernel; then
   # The kernel tests download a package, which needs current lists even when nothing is missing.
   [ ${#missing[@]} -gt 0 ] || as_root apt-get update -qq || echo "could not update apt's lists" >&2
 fi
+if wants arm64; then
+  need qemu-system-aarch64 qemu-system-arm
+  need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
+  [ -e /usr/aarch64-linux-gnu/include/stdio.h ] || missing+=(libc6-dev-arm64-cross)
+fi
 if ! apt_install; then
   [[ $set != quickstart && $(id -u) != 0 ]] || exit 1
   echo "continuing without root: tests that run these programs will be skipped" >&2
@@ -219,6 +247,9 @@ if wants clients; then
   ! command -v npm >/dev/null || npm_install oidc oidc-provider@8.8.1
   conda_install compose docker-compose docker-compose=5.5.1
   conda_install terraform tofu opentofu=1.11.5 terraform-provider-aws=6.46.0
+fi
+if wants arm64; then
+  unpack_arm64
 fi
 if wants minio; then
   conda_install minio minio minio-server=2025.01.20.14.49.07

@@ -17,6 +17,8 @@ from s3_access import Authority
 from test_manual import Reader
 from transcripts import blocks
 
+QUICK_START = "start/quick-start.md"
+
 
 def test_man_pages_and_completions(work):
     run(HOLDFAST, "generate", "man", f"{work}/man1")
@@ -149,19 +151,33 @@ def test_a_release_has_four_files_and_their_checksums(dist: pathlib.Path) -> Non
     assert refused.returncode == 1 and "is not empty" in refused.stderr
 
 
-@pytest.mark.full
-@pytest.mark.root
-def test_the_tarball_runs_the_quick_start(dist: pathlib.Path, work: str) -> None:
-    page = "start/quick-start.md"
-    [tarball] = dist.glob("*.tar.gz")
-    shutil.copy(tarball, work)
+def follow_the_quick_start(work: str, installation: str) -> None:
+    """The shell commands of `installation` put `holdfast/bin` on the PATH."""
     reader = Reader(work, "data", "mnt", PATH=f"{os.path.dirname(AWS)}:/usr/bin:/bin")
     try:
-        reader.env["PATH"] = reader.shell(blocks(page, "Or unpack the tarball", "sh") + 'printf %s "$PATH"')
-        reader.follow(page, "Start a cluster")
+        reader.env["PATH"] = reader.shell(installation + 'printf %s "$PATH"')
+        reader.follow(QUICK_START, "Start a cluster")
         assert os.path.samefile(f"/proc/{reader.process.pid}/exe", f"{work}/holdfast/bin/holdfast")
-        output = reader.follow(page, "Use the mount and S3").splitlines()
+        output = reader.follow(QUICK_START, "Use the mount and S3").splitlines()
         assert "hello" in output and "health     ok" in output
         reader.stop()
     finally:
         reader.destroy()
+
+
+@pytest.mark.full
+@pytest.mark.root
+def test_the_tarball_runs_the_quick_start(dist: pathlib.Path, work: str) -> None:
+    [tarball] = dist.glob("*.tar.gz")
+    shutil.copy(tarball, work)
+    follow_the_quick_start(work, blocks(QUICK_START, "Or unpack the tarball", "sh"))
+
+
+@pytest.mark.full
+@pytest.mark.root
+@pytest.mark.timeout(7200)
+def test_cargo_install_from_git_runs_the_quick_start(work: str) -> None:
+    """It builds the last commit. The `ci` profile keeps that build short."""
+    flags = ["--root", f"{work}/holdfast", "--profile", "ci", "--target-dir", REPO / "target/installed"]
+    run(os.environ.get("CARGO", "cargo"), "install", "--locked", "--git", REPO.as_uri(), "holdfast", *flags, cwd=work, timeout=6000)
+    follow_the_quick_start(work, 'PATH="$PWD/holdfast/bin:$PATH"\n')
