@@ -48,7 +48,8 @@ async function restore({ bucket, name }, key) {
     },
     (error) => area.replaceChildren(problem(error)),
   );
-  const note = "Files that were added since the snapshot are removed. A new snapshot keeps the present state, so you can undo the restore.";
+  const removal = !key || isFolder({ key }) ? "Files that were added since the snapshot are removed. " : "";
+  const note = `${removal}A new snapshot keeps the present state, so you can undo the restore.`;
   /** @type {Effects & {before: string, before_expires_ns: ?number} | undefined} */
   const result = await ask({
     title: `Restore ${nameOf(key || bucket)} from ${printable(name)}?`,
