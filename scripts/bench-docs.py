@@ -200,6 +200,19 @@ class Part:
         # A latency among rates would contradict the caption.
         return chart(title, caption, series, [panel(job, row) for job, row in self.rows.items() if not row.get("under_load")])
 
+    def under_load(self) -> str:
+        """The jobs that the chart leaves out. A slower stream leaves the disk more time, so its rate stands beside the latency."""
+
+        def figures(cell: Json) -> str:
+            if not cell["stats"]:
+                return "failed"
+            p99 = max((us["p99"] for us in cell["latency_us"].values()), default=None)
+            return f"{number(cell['stats']['median'])}<br><sub>p99 {number(p99)}; {number(cell.get('stream_mib_per_second'))} MiB/s</sub>"
+
+        jobs = [job for job, row in self.rows.items() if row.get("under_load")]
+        rows = [[self.rows[job]["title"], *(figures(self.cell(job, name)) for name in self.public)] for job in jobs]
+        return table(["Latency under load in µs, and the writer's rate", *map(self.full_label, self.public)], rows) if rows else ""
+
     def costs(self) -> str:
         def figures(cell: Json) -> list[str]:
             latency = "; ".join(f"{call} {number(us['p99'])}" for call, us in cell["latency_us"].items()) or "–"
@@ -451,7 +464,8 @@ def generate(root: Path) -> dict[Path, str]:
     workloads = [part for part in parts if part.name in WORKLOADS]
     public = [part for part in parts if part.name not in ("ram", *WORKLOADS)]
     method = methods(workloads + public)
-    manual = [block for part in public for block in (f"## {PARTS[part.name]}", images.get(part.name) or part.rates(), method[part.name])]
+    figures = {part.name: [images[part.name], part.under_load()] if part.name in images else [part.rates()] for part in public}
+    manual = [block for part in public for block in (f"## {PARTS[part.name]}", *figures[part.name], method[part.name])]
     readme = {"": [leading_table(public), worst_share(workloads + public)]}
     runs = [(PARTS[part.name], part) for part in workloads + public]
     if harddisks := next((part for part in parts if part.name == "harddisks"), None):

@@ -361,11 +361,12 @@ def test_the_headlines_show_targets_misses_and_losses(work):
 def test_the_measuring_script_feeds_the_generator(work):
     generate = copy_docs(work)
     flags = ["--preset", "tiny", "--settle", "0", "--without", "JuiceFS", "--without", "SeaweedFS", "--out", f"{work}/bench/results"]
-    for parts in (["mount", "hosts", "--jobs", "seq-write", "--baseline", f"same={HOLDFAST}"], ["meta"]):
+    for parts in (["mount", "hosts", "--jobs", "seq-write,loaded-randread", "--baseline", f"same={HOLDFAST}"], ["meta"]):
         run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
     assert "| Disk | FUSE only | Holdfast 4+2 |" in page and "## Three hosts" in page and "baseline" not in page
+    assert re.search(r"beside a streaming writer( \| [\d,.]+<br><sub>p99 [\d,.]+; [\d,.]+ MiB/s</sub>){4}", page)
     for chart, column in {"mount": "Holdfast 1+0", "metadata": "Holdfast remote"}.items():
         assert column in Path(work, f"docs/charts/{chart}.svg").read_text()
     assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", Path(work, "README.md").read_text())
