@@ -114,6 +114,19 @@ def test_a_closed_file_is_never_locked_on_another_remote_mount(work):
             holder.close()
 
 
+def test_a_query_that_waits_for_a_dead_delegate_can_be_killed(work, start):
+    with Site(work) as site:
+        node = site.node("a", "--init", "--osds", 1, "--lease", "120s").start()
+        token = site.token(node, "--client")
+        x, y = (site.mount(name, "a", "home", token).start() for name in "xy")
+        holder, asker = (start(Path(mount.mnt, "file")) for mount in (x, y))
+        assert holder("lock('posix')") == "ok"
+        x.kill()
+        asker.block_in("record(F_GETLK, F_WRLCK)")
+        asker.end()
+        assert asker.result() == ""
+
+
 def test_lock_ranges_split_convert_and_name_their_holder(mounts, start):
     a, near, far = (start(mounts[n] / "ranges") for n in (0, 0, 1))
     for change in ["F_WRLCK, 0, 30", "F_RDLCK, 10, 10", "F_UNLCK, 25, 1"]:
