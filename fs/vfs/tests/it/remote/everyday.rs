@@ -366,7 +366,17 @@ async fn small_files_are_read_back_without_a_request_until_another_mount_changes
 
 #[tokio::test(start_paused = true)]
 async fn written_stripes_are_kept_once_the_mount_has_read_some_back() {
+    read_back_twice(Cluster::new(1).await).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn shared_stripes_are_kept_once_the_mount_has_read_some_back() {
     let c = Cluster::new(1).await;
+    c.fake.set_stripe_bytes(16 << 20);
+    read_back_twice(c).await;
+}
+
+async fn read_back_twice(c: Cluster) {
     let a = c.mount("a").await;
     for round in 0..2 {
         let mut nodes = Vec::new();
