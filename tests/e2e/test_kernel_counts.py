@@ -115,6 +115,12 @@ def test_a_4_kib_write_with_fdatasync_is_two_requests_and_one_flush(counted):
     assert counts["fuse"] < 2.05 and 0.99 <= counts["flushes"] < 1.5 and 0.99 <= counts["log_records"] < 1.5, counts
 
 
+def test_a_4_kib_write_with_fdatasync_is_one_disk_call(counted):
+    calls = ["calls.pwritev2", "calls.fdatasync", "calls.io_uring_enter"]
+    counts = counted.fio("write-4k-sync", 500, *calls)
+    assert counts["flushes"] >= 0.99 and 0.99 <= sum(counts[call] for call in calls) < 1.7, counts
+
+
 @pytest.mark.parametrize(("setup", "kib_max"), [("1+0", 30), full("member", 30), full("4+2", 90)])
 def test_scattered_synced_writes_cause_little_later_traffic(work, setup, kib_max):
     with new_cluster(work, setup) as cluster, cluster.probe() as probe:
