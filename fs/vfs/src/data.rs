@@ -226,6 +226,11 @@ impl FileData {
         self.attr_changes
     }
 
+    /// Whether some changes are unpublished, but none of the first `changes`.
+    pub fn has_only_changes_after(&self, changes: u64) -> bool {
+        (changes..self.attr_changes).contains(&self.attr_published)
+    }
+
     pub fn has_dropped_data(&self) -> bool {
         self.dropped_data
     }

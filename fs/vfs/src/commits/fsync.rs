@@ -120,7 +120,7 @@ impl Commits {
             && !is_being_synced
             && let Ok(s) = self.delegations.session().await
         {
-            let _ = self.sync_in_order(&s, inode).await;
+            let _ = self.sync_earlier_writes(&s, inode).await;
         }
         let forgotten = {
             let mut st = inode.state.lock();

@@ -31,6 +31,26 @@ impl Commits {
         self.sync_inode_in(s, inode).await
     }
 
+    /// [`Self::sync_in_order`] beside the file's writers. Appends that pass the entry's batch wait for an entry of their own.
+    pub(crate) async fn sync_earlier_writes(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+        let entry = {
+            let mut st = inode.state.lock();
+            let is_queued = !s.queue.is_drained() && self.queue_data(s, inode, &mut st);
+            is_queued.then(|| (st.namespace.queued(), st.data.attr_changes(), st.errors.seq))
+        };
+        if let Some((number, changes, errors)) = entry {
+            Box::pin(s.telling(inode.ino, s.queue.commit_through(number))).await?;
+            let st = inode.state.lock();
+            if st.errors.seq > errors {
+                return Err(st.errors.last());
+            }
+            if st.data.has_only_changes_after(changes) {
+                return Ok(());
+            }
+        }
+        self.sync_in_order(s, inode).await
+    }
+
     /// Commits a file whose write delegation is about to end. A mapping's pages may refer to writes in other files.
     pub(crate) async fn sync_for_successor(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
         if inode.state.lock().data.has_mapped_stores() {

@@ -387,7 +387,8 @@ impl Writer {
 
     /// Writes the dirty data of the files of one batch. Small files travel inside the batch.
     pub(crate) async fn write_files(&self, s: &Arc<Session>, files: &BTreeMap<InodeId, Arc<Inode>>) {
-        let (mut departed, mut marks, mut inline_bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut departed, mut marks) = (Vec::new(), Vec::new());
+        let mut inline_bytes: usize = files.values().filter_map(|file| file.state.lock().data.unpublished.inline_bytes()).sum();
         for file in files.values() {
             let mut st = file.state.lock();
             if s.is_over() {

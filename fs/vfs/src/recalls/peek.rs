@@ -121,7 +121,7 @@ impl Recalls {
                 (size, bytes.clone(), st.has_unpublished(&bytes))
             };
             if is_dirty || *wanted == Wanted::AllData {
-                self.commits.sync_in_order(s, inode).await.ok()?;
+                self.commits.sync_earlier_writes(s, inode).await.ok()?;
             }
             let mut st = inode.state.lock();
             self.may_keep(s, &st, stamp).then_some(())?;

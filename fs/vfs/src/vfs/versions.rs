@@ -62,7 +62,7 @@ impl Vfs {
             && let Ok(inode) = self.tables.inode(node)
         {
             // The mark must follow the writes that have succeeded.
-            let _ = self.commits.sync_in_order(&s, &inode).await;
+            let _ = self.commits.sync_earlier_writes(&s, &inode).await;
             let _ = s.meta.submit(Command::History(HistoryChange::WriteRefused(inode.ino))).await;
         }
     }

@@ -168,3 +168,32 @@ async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
         assert!(b.all(log.0).await == expected, "lost: {is_lost}");
     }
 }
+
+/// Periodic write-back queues the open log behind a batch that waits for its flush.
+#[tokio::test(start_paused = true)]
+async fn periodic_write_back_leaves_later_appends_behind_the_queue() {
+    let c = Cluster::new(1).await;
+    c.fake.set_stripe_bytes(1 << 20);
+    let a = c.mount("a").await;
+    let log = a.file("log").await;
+    let later = a.file("later").await;
+    let flushes = c.fake.hold(Point::Flush);
+    a.put(log, 0, "first").await;
+    for name in ["one", "two"] {
+        let file = a.make(ROOT, name, libc::O_WRONLY).await;
+        a.put(file, 0, noise(1, 100_000)).await;
+        a.flush(file.1).await.unwrap();
+    }
+    tokio::time::sleep(7 * SECOND).await;
+    let devices = c.fake.hold(Point::Write);
+    a.put(later, 0, noise(2, 100_000)).await;
+    a.flush(later.1).await.unwrap();
+    timeout(SECOND, a.put(log, 5, "later is done")).await.expect("the append waits for the batch");
+    drop(flushes);
+    tokio::time::sleep(SECOND).await;
+    c.net.isolate("a");
+    drop(devices);
+    let b = c.mount("b").await;
+    b.find(ROOT, "log").await.unwrap();
+    assert!(b.all(log.0).await == b"first"[..]);
+}
