@@ -107,7 +107,7 @@ def test_the_first_screen_of_the_readme(work: str) -> None:
     assert quickstart.startswith("make quickstart ") and test.startswith("make test ")
     reader = Reader(work, "data", "mnt", PATH="/usr/bin:/bin")
     try:
-        reader.enter(start)
+        reader.enter(start.replace("\\\n", ""))
         assert "/_console/#link=" in replay("../README.md", "Try it", Terminal(reader))
     finally:
         reader.destroy()
