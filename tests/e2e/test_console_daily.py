@@ -218,6 +218,27 @@ def test_a_path_prefix_is_refused_in_words(c, page):
         assert "A path prefix is not supported" in page.text("main")
 
 
+def test_cancelled_previews_free_the_connections_of_the_browser(c, page):
+    bucket, waiting = Bucket(c), []
+    bucket.put("file", b"data")
+    command(c, "snapshot", "create", bucket.name, "slow")
+    with Relay(console_url(c)) as relay:
+        def delay_previews(line, body):
+            if line.endswith("/PlanRestore"):
+                waiting.append(line)
+                relay.released.wait()
+            return body
+
+        relay.before = delay_previews
+        page.visit(link(c, "--url", relay.url))
+        page.go("buckets", bucket.name, "slow")
+        # A browser opens six connections to one server.
+        for count in range(1, 8):
+            page.click("Restore file")
+            wait_for(f"preview {count}", lambda count=count: len(waiting) == count)
+            assert not page.submit("Cancel")
+
+
 def test_every_page_shows_a_dead_disk_as_one_line_and_the_status_has_full_rows(page, work):
     dirs = [f"{work}/disk{n}" for n in range(3)]
     with gateway(work, "--console", "0", "--code", "2+1", dirs=dirs, env={"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}) as c:
