@@ -68,7 +68,7 @@ impl Commits {
     /// Errors are recorded for the inode's handles as well, so a caller with a handle reports the handle's.
     pub(crate) async fn sync_inode(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_in_order(&s, inode).await?;
+        self.sync_earlier_writes(&s, inode).await?;
         dequeue(&s, inode).await
     }
 

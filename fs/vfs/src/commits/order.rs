@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 impl Commits {
     /// Like `sync_inode_in`, but the data never becomes durable before the entries that are queued now.
-    pub(crate) async fn sync_in_order(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+    async fn sync_in_order(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
         if !s.queue.is_drained() {
             let must_wait = {
                 let mut st = inode.state.lock();
@@ -31,7 +31,7 @@ impl Commits {
         self.sync_inode_in(s, inode).await
     }
 
-    /// [`Self::sync_in_order`] beside the file's writers. Appends that pass the entry's batch wait for an entry of their own.
+    /// `sync_in_order` beside the file's writers. Appends that pass the entry's batch wait for an entry of their own.
     pub(crate) async fn sync_earlier_writes(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
         let entry = {
             let mut st = inode.state.lock();

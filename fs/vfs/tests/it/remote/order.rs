@@ -169,31 +169,51 @@ async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
     }
 }
 
-/// Periodic write-back queues the open log behind a batch that waits for its flush.
+/// The sync queues the open log. Its batch then waits for the flush of a shared stripe.
 #[tokio::test(start_paused = true)]
-async fn periodic_write_back_leaves_later_appends_behind_the_queue() {
-    let c = Cluster::new(1).await;
-    c.fake.set_stripe_bytes(1 << 20);
-    let a = c.mount("a").await;
-    let log = a.file("log").await;
-    let later = a.file("later").await;
-    let flushes = c.fake.hold(Point::Flush);
-    a.put(log, 0, "first").await;
-    for name in ["one", "two"] {
-        let file = a.make(ROOT, name, libc::O_WRONLY).await;
-        a.put(file, 0, noise(1, 100_000)).await;
-        a.flush(file.1).await.unwrap();
+async fn a_mounts_own_sync_leaves_later_appends_behind_the_queue() {
+    for is_periodic in [false, true] {
+        let c = Cluster::new(1).await;
+        c.fake.set_stripe_bytes(1 << 20);
+        let a = c.mount("a").await;
+        let log = a.file("log").await;
+        let later = a.file("later").await;
+        let copy = a.file("copy").await;
+        let close_new = async |name: &str| {
+            let file = a.make(ROOT, name, libc::O_WRONLY).await;
+            a.put(file, 0, noise(1, 100_000)).await;
+            a.flush(file.1).await.unwrap();
+        };
+        let flushes = c.fake.hold(Point::Flush);
+        a.put(log, 0, "first").await;
+        close_new("earlier batch").await;
+        tokio::time::sleep(SECOND).await;
+        let mut syncing = Box::pin(async {
+            if !is_periodic {
+                let _ = a.copy_file_range(CopyArgs { from: log.1, from_offset: 0, to: copy.1, to_offset: 0, len: 1 << 20 }).await;
+            }
+            std::future::pending::<()>().await
+        });
+        let _ = timeout(7 * SECOND, &mut syncing).await;
+        let devices = c.fake.hold(Point::Write);
+        close_new("one").await;
+        close_new("two").await;
+        drop(flushes);
+        soon(c.fake.parked(Point::Write, 1)).await;
+        let flushes = c.fake.hold(Point::Flush);
+        drop(devices);
+        soon(c.fake.parked(Point::Flush, 1)).await;
+
+        let devices = c.fake.hold(Point::Write);
+        a.put(later, 0, noise(2, 100_000)).await;
+        a.flush(later.1).await.unwrap();
+        timeout(SECOND, a.put(log, 5, "later is done")).await.expect("the append waits for the batch");
+        drop(flushes);
+        let _ = timeout(SECOND, &mut syncing).await;
+        c.net.isolate("a");
+        drop(devices);
+        let b = c.mount("b").await;
+        b.find(ROOT, "log").await.unwrap();
+        assert_eq!(b.all(log.0).await, b"first", "periodic: {is_periodic}");
     }
-    tokio::time::sleep(7 * SECOND).await;
-    let devices = c.fake.hold(Point::Write);
-    a.put(later, 0, noise(2, 100_000)).await;
-    a.flush(later.1).await.unwrap();
-    timeout(SECOND, a.put(log, 5, "later is done")).await.expect("the append waits for the batch");
-    drop(flushes);
-    tokio::time::sleep(SECOND).await;
-    c.net.isolate("a");
-    drop(devices);
-    let b = c.mount("b").await;
-    b.find(ROOT, "log").await.unwrap();
-    assert!(b.all(log.0).await == b"first"[..]);
 }
