@@ -98,7 +98,8 @@ async fn a_resting_follower_replaces_a_stalled_one_and_no_commit_is_lost() {
         g.hosts[stalled].disk.hold_flushes(true);
         let began = Instant::now();
         g.write(50).await;
-        assert!(began.elapsed() < SECOND / 20, "{:?}", began.elapsed());
+        // A commit takes 1 ms of simulated time, and one of them may wait for a rest of 10 ms.
+        assert!(began.elapsed() <= Duration::from_millis(61), "{:?}", began.elapsed());
         g.cut_power(0);
         g.reboot(1).await;
         g.reboot(2).await;
