@@ -134,6 +134,7 @@ async fn an_evicted_mount_reports_its_own_loss_once_whatever_the_others_have_rep
     let c = Cluster::new(1).await;
     let (a, b) = (c.mount("a").await, c.mount("b").await);
     create(&a, "f").await;
+    a.syncfs().await.unwrap();
     let file = open(&a, "f").await;
     a.put(file, 0, "lost").await;
     c.lose("a").await;
