@@ -37,7 +37,7 @@ pub struct Excuses {
     unreported: RefCell<BTreeSet<(Place, InodeId)>>,
     /// The files whose loss a descriptor has received since that audit.
     reported: RefCell<BTreeSet<(Place, InodeId)>>,
-    /// The files in which a running mount may have dropped writes before that audit, by its process. Only its own report ends one.
+    /// The files in which a running mount may have dropped writes before that audit, by its process.
     own_losses: RefCell<BTreeSet<(usize, InodeId)>>,
     own_reports: RefCell<BTreeSet<(usize, InodeId)>>,
 }
@@ -78,6 +78,11 @@ impl Excuses {
 
     pub fn note_report(&self, mount: &Mount, ino: InodeId) {
         self.reported.borrow_mut().insert((mount.place, ino));
+        self.end_own_loss(mount, ino);
+    }
+
+    /// The mount has reported the file's loss, or has synced the file without an error. The next audit ends the excuse.
+    pub fn end_own_loss(&self, mount: &Mount, ino: InodeId) {
         self.own_reports.borrow_mut().insert((mount.number, ino));
     }
 

@@ -492,6 +492,7 @@ impl<'a> User<'a> {
         self.call(self.vfs().fsync(open.handle, sync.called.is_multiple_of(2)))
             .await
             .map_err(|error| self.receive(open, "fsync", error))?;
+        self.run.excuses.end_own_loss(&self.mount, ino_of(open.node));
         self.run.note(format_args!("{}: fsync of file {} at ticket {}", self.mount.address, open.file, sync.called));
         let own = Some(self.run.author(&self.mount)).filter(|author| Some(*author) == sync.author);
         self.run.with(|model, doubts| {
