@@ -52,8 +52,8 @@ def test_a_device_that_is_truncated_under_an_idle_cluster_is_rebuilt(work, mib, 
         if is_resized:
             run("losetup", "-c", loops.devices[1])
         else:
-            # The device still answers, so a scrub finds the losses one by one. Repair may be idle between two of them.
-            wait_for("the scrub", lambda: c.status()["scrub"].get("deep"), 60)
+            # If the device still answers, a scrub finds the losses one by one. Repair may be idle between two of them.
+            wait_for("a scrub or a failure", lambda: (now := c.status())["scrub"].get("deep") or now["osds"][1]["state"] == "failed", 60)
         wait_for("the rebuild", lambda: (repair := c.status()["repair"])["repaired_stripes"] and repair["state"] == "idle", 60)
         os.truncate(loops.images[2], 0)
         c.drop_caches()
