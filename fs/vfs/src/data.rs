@@ -5,6 +5,7 @@
 mod announce;
 mod appends;
 mod attrs;
+mod background;
 pub(crate) mod batch;
 pub(crate) mod behind;
 pub(crate) mod blocks;
@@ -201,6 +202,8 @@ pub(crate) struct FileData {
     publishing: bool,
     /// The last Publish could not name all that had landed: writers wait until one does, so that those who sync come to an end.
     cut: bool,
+    /// Writers wait until a background publish has caught up with the queue.
+    holds_writers: bool,
     /// Write-through commands in flight. Attributes that come with a grant meanwhile may lack them.
     publishing_through: u32,
     /// The time of the latest write. It outlasts the delegation.

@@ -6,8 +6,12 @@ use crate::data::Writer;
 use crate::inode::{Inode, State};
 use crate::tables::rewrites::Seal;
 use crate::tables::session::Session;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::InodeId;
 use std::sync::Arc;
+
+/// Further sealed files write stripes. Their data could otherwise split a batch whose entries are tied together.
+const INLINE_SEALS_MAX: usize = 32;
 
 impl State {
     /// What the running commit may publish of the file. `None` stands for everything.
@@ -34,13 +38,16 @@ impl Writer {
     }
 
     async fn try_seal(&self, s: &Arc<Session>, inode: &Arc<Inode>) {
-        let (departed, mark) = {
+        let (mut departed, mark) = {
             let mut st = inode.state.lock();
             if s.is_over() {
                 return;
             }
             self.depart_all(s, inode, &mut st)
         };
+        if s.queue.sealed_entries() >= INLINE_SEALS_MAX {
+            departed.iter_mut().for_each(|flight| flight.inline = false);
+        }
         self.fly_all(s, departed).await;
         inode.until(|st| st.data.has_landed_before(mark).then_some(())).await;
         let st = inode.state.lock();
@@ -48,6 +55,7 @@ impl Writer {
         // A file without any flight could still join a shared stripe, with all of its pages.
         let has_landed = mark > 0 && st.data.pages.is_empty() && unpublished.in_flight() == 0;
         if has_landed && unpublished.pending.len() <= self.tables.config.publish_extents_max {
+            failpoint::reached("vfs.append_sealed");
             s.queue.seal(inode.ino, Seal { landed: unpublished.landed, attr_changes: st.data.attr_changes, size: st.size() });
         }
     }

@@ -10,7 +10,6 @@ use crate::inode::Inode;
 use crate::tables::session::Session;
 use holdfast_objstore_client::space::{Buffers, Reservation};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use prometheus_client::metrics::counter::Counter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,6 +36,8 @@ const ADMISSION_WAIT: Duration = Duration::from_secs(1);
 pub(super) struct EarlyPublishes {
     /// What has landed is being published.
     making_room: AtomicBool,
+    /// The same in the queue's order. The queue may wait for room, so it must not hold up the other kind.
+    publishing_overwrites: AtomicBool,
     /// Bytes that have landed since what had landed was published for want of room.
     hidden: AtomicU64,
     /// Bytes that have landed within committed files since overwrites last started a publish.
@@ -130,7 +131,7 @@ impl Writer {
         if wait.published != published {
             return true;
         }
-        if !self.make_room(&self.tables.metrics().vfs_room_publishes) {
+        if !self.make_room() {
             return false;
         }
         s.meta.progress(inode.ino);
@@ -146,6 +147,7 @@ impl Writer {
             let overwritten = self.early.overwritten.fetch_add(len.into(), Ordering::Relaxed) + u64::from(len);
             let is_rested = || {
                 !self.early.making_room.load(Ordering::Acquire)
+                    && !self.early.publishing_overwrites.load(Ordering::Acquire)
                     && self.tables.clock.boot_ns() >= self.early.rested_at.load(Ordering::Relaxed)
             };
             if overwritten >= OVERWRITTEN_BYTES_MAX && is_rested() {
@@ -158,53 +160,62 @@ impl Writer {
             return;
         }
         self.early.hidden.store(0, Ordering::Relaxed);
-        self.make_room(&self.tables.metrics().vfs_room_publishes);
+        self.make_room();
     }
 
     /// Nothing waits for this space, so the queued changes go first.
     fn publish_overwrites(&self) {
-        let s = self.tables.current_session();
-        if s.queue.is_drained() {
-            self.make_room(&self.tables.metrics().vfs_overwrite_publishes);
-        } else if let Some(me) = self.me.upgrade() {
-            self.tables.runtime.spawn(async move {
-                if s.queue.drain().await.is_ok() {
-                    me.make_room(&me.tables.metrics().vfs_overwrite_publishes);
-                }
-            });
+        let Some(me) = self.me.upgrade() else { return };
+        if self.early.publishing_overwrites.swap(true, Ordering::AcqRel) {
+            return;
         }
+        self.tables.metrics().vfs_overwrite_publishes.inc();
+        self.tables.runtime.spawn(async move {
+            let started = me.tables.clock.boot_ns();
+            for inode in me.with_landed_data() {
+                me.publish_pending(&inode).await;
+            }
+            me.rest_after_publish(started);
+            me.early.publishing_overwrites.store(false, Ordering::Release);
+        });
     }
 
     /// Has what has landed published, in the background; whether there is any, or is being published already.
-    fn make_room(&self, rounds: &Counter) -> bool {
+    fn make_room(&self) -> bool {
         let Some(me) = self.me.upgrade() else { return false };
         if self.early.making_room.swap(true, Ordering::AcqRel) {
             return true;
         }
-        let active: Vec<Arc<Inode>> = self.active.lock().values().cloned().collect();
-        let landed: Vec<Arc<Inode>> = active
-            .into_iter()
-            .filter(|i| {
-                // The batch that creates or empties a file may be the one that waits for space.
-                let st = i.state.lock();
-                !st.data.unpublished.pending.is_empty() && st.namespace.origin() == 0
-            })
-            .collect();
+        let landed = self.with_landed_data();
         if landed.is_empty() {
             self.early.making_room.store(false, Ordering::Release);
             return false;
         }
-        rounds.inc();
+        self.tables.metrics().vfs_room_publishes.inc();
         // Not here: whoever waits for a stripe may hold what a Publish of its inode needs.
         self.tables.runtime.spawn(async move {
             let started = me.tables.clock.boot_ns();
             for inode in landed {
                 me.publish_ahead_of_queue(&inode).await;
             }
-            let now = me.tables.clock.boot_ns();
-            me.early.rested_at.store(now + (now.saturating_sub(started) * REST_FACTOR).min(REST_NS_MAX), Ordering::Relaxed);
+            me.rest_after_publish(started);
             me.early.making_room.store(false, Ordering::Release);
         });
         true
+    }
+
+    fn with_landed_data(&self) -> Vec<Arc<Inode>> {
+        let mut inodes = self.active_inodes();
+        inodes.retain(|inode| {
+            // The batch that creates or empties a file may be the one that waits for space.
+            let st = inode.state.lock();
+            !st.data.unpublished.pending.is_empty() && st.namespace.origin() == 0
+        });
+        inodes
+    }
+
+    fn rest_after_publish(&self, started: u64) {
+        let now = self.tables.clock.boot_ns();
+        self.early.rested_at.store(now + (now.saturating_sub(started) * REST_FACTOR).min(REST_NS_MAX), Ordering::Relaxed);
     }
 }

@@ -53,6 +53,8 @@ pub struct Unpublished {
     pub pending: ExtentTree,
     /// Counts landings; a pending extent's `born` is its landing.
     pub landed: u64,
+    /// The last landing that displaced a pending extent.
+    pub displacing: u64,
     /// Extents born at or before this are in a Publish under way.
     publishing: u64,
     /// Publishes that have ended named all extents born until this, or what had landed over them by then, if the last of them could name all there was.
@@ -200,6 +202,9 @@ impl Unpublished {
             *self.refs.entry(stripe.id).or_default() += place.len;
             let (pending, mut gone) = (&mut self.pending, SmallVec::<[Place; 2]>::new());
             pending.insert(at, place, |p| gone.push(p));
+            if !gone.is_empty() {
+                self.displacing = self.landed;
+            }
             self.recount(gone);
             at = stop;
         }

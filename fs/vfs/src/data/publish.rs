@@ -20,6 +20,16 @@ use std::sync::Arc;
 /// Tries when the number turns out to be another's.
 const NUMBER_TRIES: usize = 3;
 
+/// Which of a file's pending extents a publish may name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// All, or those under the seal of the running batch.
+    Batch,
+    /// Those up to this landing. Later ones may have been written after a change that is still queued.
+    LandedBy(u64),
+}
+
 /// What one Publish will say.
 pub(crate) struct Snapshot {
     extents: Vec<Extent>,
@@ -66,12 +76,17 @@ impl Writer {
     /// Publishes what was pending when called, and what joined it meanwhile. Carried to its end when the caller goes away: what metadata has
     /// applied must not be said again.
     pub(crate) async fn publish(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
-        let Some(me) = self.me.upgrade() else { return Err(Error::Io) };
-        let (s, inode) = (s.clone(), inode.clone());
-        Detach::new(&self.tables.runtime, async move { me.publish_pending_now(&s, &inode).await }).await
+        self.publish_scope(s, inode, Scope::All).await.map(drop)
     }
 
-    async fn publish_pending_now(&self, s: &Session, inode: &Inode) -> Result<()> {
+    /// Returns false, and publishes nothing, if data outside `scope` has overwritten pending data.
+    pub(super) async fn publish_scope(&self, s: &Arc<Session>, inode: &Arc<Inode>, scope: Scope) -> Result<bool> {
+        let Some(me) = self.me.upgrade() else { return Err(Error::Io) };
+        let (s, inode) = (s.clone(), inode.clone());
+        Detach::new(&self.tables.runtime, async move { me.publish_pending_now(&s, &inode, scope).await }).await
+    }
+
+    async fn publish_pending_now(&self, s: &Session, inode: &Inode, scope: Scope) -> Result<bool> {
         s.settle(inode).await?;
         let (mut landed, changes) = {
             let st = inode.state.lock();
@@ -85,10 +100,17 @@ impl Writer {
             drop(order);
             s.settle(inode).await?;
         };
-        let mut result = Ok(());
+        if let Scope::LandedBy(limit) = scope {
+            let st = inode.state.lock();
+            if st.data.unpublished.displacing > limit && !s.queue.is_drained() {
+                return Ok(false);
+            }
+            landed = limit;
+        }
+        let mut result = Ok(true);
         let ended = loop {
-            match self.snapshot(s, inode, &mut landed, changes, false) {
-                Ok(Some(snapshot)) => result = result.and(self.publish_one(s, inode, snapshot).await),
+            match self.snapshot(s, inode, &mut landed, changes, scope) {
+                Ok(Some(snapshot)) => result = result.and(self.publish_one(s, inode, snapshot).await.map(|()| true)),
                 Ok(None) => break result,
                 Err(e) => break Err(e),
             }
@@ -105,7 +127,7 @@ impl Writer {
             let st = inode.state.lock();
             (st.data.unpublished.landed, st.data.attr_changes)
         };
-        self.snapshot(s, inode, &mut landed, changes, true).ok()?
+        self.snapshot(s, inode, &mut landed, changes, Scope::Batch).ok()?
     }
 
     pub(crate) fn published_in_batch(&self, s: &Session, inode: &Inode, snap: Snapshot, attr: Attr) {
@@ -117,7 +139,7 @@ impl Writer {
 
     /// `None` when everything up to `landed` and `changes` has been said. Where not all that has landed fits, `landed` grows to that: what an extent
     /// left out lies over may have been named by nobody.
-    fn snapshot(&self, s: &Session, inode: &Inode, landed: &mut u64, mut changes: u64, is_batch: bool) -> Result<Option<Snapshot>> {
+    fn snapshot(&self, s: &Session, inode: &Inode, landed: &mut u64, mut changes: u64, scope: Scope) -> Result<Option<Snapshot>> {
         let mut guard = inode.state.lock();
         let st = &mut *guard;
         if s.is_over() {
@@ -135,13 +157,19 @@ impl Writer {
             self.losses.record_error(s, inode, Error::Io);
             return Err(Error::Io);
         };
-        let seal = if is_batch { st.seal(s, inode.ino) } else { None };
+        let seal = if scope == Scope::Batch { st.seal(s, inode.ino) } else { None };
         if let Some(seal) = seal {
             (*landed, changes) = (seal.landed, seal.attr_changes);
         }
+        let newest = match scope {
+            // A waiting sync takes the ended landings for durable, so whatever has overwritten them must be published with them.
+            Scope::LandedBy(limit) if !s.queue.is_drained() => limit.max(st.data.unpublished.displacing).max(*landed),
+            _ => st.data.unpublished.landed,
+        };
         // Also when all of it was overwritten since: until that is said the file has what was there before both.
         let data_left = st.data.unpublished.ended < *landed && !st.data.unpublished.pending.is_empty();
-        let unwritten = seal.is_none() && (!st.data.pages.is_empty() || st.data.unpublished.in_flight() > 0);
+        let leaves_out = newest < st.data.unpublished.landed;
+        let unwritten = seal.is_none() && (!st.data.pages.is_empty() || st.data.unpublished.in_flight() > 0 || leaves_out);
         let attr_left = st.data.attr_published < changes || st.data.clear_suid;
         if !data_left && !attr_left {
             return Ok(None);
@@ -154,11 +182,11 @@ impl Writer {
         let max = self.tables.config.publish_extents_max;
         let born = match seal {
             Some(seal) => seal.landed,
-            None => cut(max, unpublished.pending.len(), unpublished.pending.iter().map(|(_, p)| p.born), unpublished.landed),
+            None => cut(max, unpublished.pending.len(), unpublished.pending.iter().map(|(_, p)| p.born), unpublished.landed).min(newest),
         };
-        st.data.cut = seal.is_none() && born < unpublished.landed;
+        st.data.cut = seal.is_none() && born < newest;
         if st.data.cut {
-            *landed = unpublished.landed;
+            *landed = newest;
         }
         st.data.shortened = None;
         st.data.last_number = attr.number + 1;

@@ -277,10 +277,10 @@ impl Writer {
         let start = {
             let mut st = inode.state.lock();
             let n = st.data.unpublished.pending.len().max(st.data.unpublished.dead_len());
-            if n <= max && !st.data.cut {
+            if n <= max && !st.data.cut && !st.data.holds_writers {
                 return;
             }
-            !std::mem::replace(&mut st.data.publishing, true)
+            !st.data.holds_writers && !std::mem::replace(&mut st.data.publishing, true)
         };
         if start && let Some(me) = self.me.upgrade() {
             let inode = inode.clone();
@@ -290,7 +290,8 @@ impl Writer {
                 inode.changed.notify_waiters();
             });
         }
-        inode.until(|st| (st.data.unpublished.pending.len() <= 8 * max && !st.data.cut || !st.data.publishing).then_some(())).await;
+        let is_bounded = |st: &State| st.data.unpublished.pending.len() <= 8 * max && !st.data.cut || !st.data.publishing;
+        inode.until(|st| (is_bounded(st) && !st.data.holds_writers).then_some(())).await;
     }
 }
 

@@ -458,40 +458,9 @@ impl Writer {
         is_done
     }
 
-    /// Publishes what has landed, so that what is pending stays bounded; the handles hear of failures.
-    pub(super) async fn publish_pending(&self, inode: &Arc<Inode>) {
-        // The queued changes go first. If they are lost, so is the session.
-        let _ = self.tables.current_session().queue.drain().await;
-        self.publish_ahead_of_queue(inode).await;
-    }
-
-    /// Only to free space, for which the queue itself may be waiting.
-    pub(super) async fn publish_ahead_of_queue(&self, inode: &Arc<Inode>) {
-        let Ok(s) = self.delegations.session().await else { return };
-        let _ = self.publish(&s, inode).await;
-        self.bury_dead(inode);
-    }
-
     /// Has superseded stripes deleted.
     pub(crate) fn bury_dead(&self, inode: &Inode) {
         self.garbage.bury(inode.state.lock().data.unpublished.take_dead());
-    }
-
-    /// Publishes a stream without the stripe that it has just begun, which is not due yet. Returns false for any other file.
-    pub(crate) async fn publish_full_stripes(&self, inode: &Arc<Inode>) -> bool {
-        let mark = {
-            let mut st = inode.state.lock();
-            let is_young =
-                self.tables.clock.boot_ns().saturating_sub(st.data.dirty_since) < self.tables.config.dirty_age.as_nanos() as u64 / 2;
-            if std::mem::take(&mut st.data.is_due_for_close) || !is_young || st.writers == 0 || !st.data.pages.is_filling_stripe() {
-                return false;
-            }
-            st.data.unpublished_since = Some(st.data.dirty_since);
-            st.data.unpublished.mark()
-        };
-        inode.until(|st| st.data.unpublished.landed_before(mark).then_some(())).await;
-        self.publish_pending(inode).await;
-        true
     }
 
     pub(crate) fn has_active_inodes(&self) -> bool {

@@ -241,6 +241,10 @@ impl Queue {
         self.waiting.lock().rewrites.seal_of(file)
     }
 
+    pub(crate) fn sealed_entries(&self) -> usize {
+        self.waiting.lock().rewrites.sealed_entries()
+    }
+
     pub(crate) fn begin_commit(&self, last: u64) {
         self.waiting.lock().rewrites.begin_commit(last);
     }

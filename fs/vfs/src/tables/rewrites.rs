@@ -82,6 +82,10 @@ impl Rewrites {
         }
     }
 
+    pub fn sealed_entries(&self) -> usize {
+        self.publishing.values().flatten().count()
+    }
+
     pub fn begin_commit(&mut self, last: u64) {
         self.committing = last;
     }

@@ -3,6 +3,7 @@
 use super::{Cluster, SECOND};
 use crate::rig::*;
 use holdfast_fs_vfs::{CopyArgs, ROOT, RenameArgs, SetXattrArgs};
+use holdfast_objstore_base::failpoint::must_reach;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::XattrCondition;
 use tokio::time::timeout;
@@ -125,6 +126,7 @@ async fn an_early_entry_does_not_publish_a_write_that_follows_a_longer_queue() {
 /// The first batch waits for its flush. The second has the directory and the appends, and waits for a write.
 #[tokio::test(start_paused = true)]
 async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
+    let _reached = must_reach(&["vfs.append_sealed"]);
     for is_lost in [false, true] {
         let c = Cluster::new(1).await;
         c.fake.set_stripe_bytes(1 << 20);
@@ -215,5 +217,45 @@ async fn a_mounts_own_sync_leaves_later_appends_behind_the_queue() {
         let b = c.mount("b").await;
         b.find(ROOT, "log").await.unwrap();
         assert_eq!(b.all(log.0).await, b"first", "periodic: {is_periodic}");
+    }
+}
+
+/// The publish of the image waits for the first batch. The second batch waits for a write.
+#[tokio::test(start_paused = true)]
+async fn a_background_publish_leaves_later_writes_behind_the_queue() {
+    const LEN: usize = 100_000;
+    for (is_overwrite, is_lost) in [(false, true), (true, true), (true, false)] {
+        let c = Cluster::new(1).await;
+        let a = c.mount_with("a", 256 << 20, holdfast_fs_vfs::Config { pending_extents_max: 1, ..Default::default() }).await;
+        let (image, first, second) = (a.file("image").await, a.file("first").await, a.file("second").await);
+        let write = async |index: usize, byte: u8| {
+            a.write(holdfast_fs_vfs::WriteArgs { direct: true, ..a.args(image, (index * LEN) as u64, vec![byte; LEN]) }).await.unwrap();
+            tokio::time::sleep(SECOND / 100).await;
+        };
+        let flushes = c.fake.hold(Point::Flush);
+        a.put(first, 0, noise(1, LEN)).await;
+        a.flush(first.1).await.unwrap();
+        soon(c.fake.parked(Point::Flush, 1)).await;
+        for index in 0..3 {
+            write(index, 1).await;
+        }
+        a.put(second, 0, noise(2, LEN)).await;
+        a.flush(second.1).await.unwrap();
+        write(if is_overwrite { 0 } else { 3 }, 2).await;
+        let devices = is_lost.then(|| c.fake.hold(Point::Write));
+        drop(flushes);
+        tokio::time::sleep(SECOND).await;
+        if !is_lost {
+            soon(write(3, 1)).await;
+        }
+        c.net.isolate("a");
+        drop(devices);
+
+        let b = c.mount("b").await;
+        b.find(ROOT, "image").await.unwrap();
+        let stored = b.all(image.0).await;
+        assert_eq!(b.find(ROOT, "second").await.unwrap().attr.size == 0, is_lost);
+        assert_eq!(stored.contains(&2), !is_lost, "overwrite: {is_overwrite}");
+        assert!(is_overwrite || stored.len() >= 2 * LEN, "a stream waits for the later entries");
     }
 }
