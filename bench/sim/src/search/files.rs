@@ -254,7 +254,12 @@ impl<'a> User<'a> {
             // The next read shows whether a loss or a rule explains it.
             Err(Error::NotFound | Error::Exists | Error::Stale) => Err(Stop::Skipped),
             // A file with a loss replaces no other.
-            Err(error) if bindings.len() > 1 => Err(self.fail_reporting(Reports::Moved, what, error)),
+            Err(Error::Io) if bindings.len() > 1 => {
+                let (parent, last) = self.parent(bindings[0].0).await?;
+                let moved = self.call(find(self.vfs(), parent, last)).await.ok().flatten();
+                moved.inspect(|node| self.vfs().forget(&[(*node, 1)]));
+                Err(self.fail_reporting(Reports::Moved(moved.map(ino_of)), what, Error::Io))
+            }
             result => result.map_err(|error| self.fail(what, error)),
         }
     }

@@ -96,7 +96,7 @@ pub async fn judge(run: &Run, auditor: &Vfs, is_synced: bool) -> Result<(), Brok
     for event in events.iter().filter(|event| event.answer() == Some(&io_error)) {
         let reports = match event.op {
             Op::Write { ino, .. } | Op::Truncate { ino, .. } | Op::Fsync { ino, .. } | Op::Close { ino } => Reports::File(ino, 0),
-            Op::Rename { .. } => Reports::Moved,
+            Op::Rename { .. } => Reports::Moved(None),
             _ => Reports::Nothing,
         };
         told::explain(

@@ -46,8 +46,8 @@ pub enum Reports {
     File(InodeId, u64),
     /// Those of any file in the bucket.
     Bucket,
-    /// Those of the file that a rename moves, whose inode the caller does not know.
-    Moved,
+    /// Those of the file that a rename moves. Racing clients do not know its inode.
+    Moved(Option<InodeId>),
 }
 
 /// A call that has failed.
@@ -66,7 +66,7 @@ fn cause_of_failure(run: &Run, call: Failed) -> Option<&'static str> {
             run.possible_losses(call.place, Some(ino)) > received || received == 0 && run.excuses.has_own_loss(call.process, Some(ino))
         }
         Reports::Bucket => run.possible_losses(call.place, None) > 0,
-        Reports::Moved => run.possible_losses(call.place, None) > 0 || run.excuses.has_own_loss(call.process, None),
+        Reports::Moved(ino) => run.possible_losses(call.place, None) > 0 || run.excuses.has_own_loss(call.process, ino),
     };
     run.excuses.cause_for(site_of(call.place), call.process).or(has_loss.then_some("a writer was lost"))
 }
