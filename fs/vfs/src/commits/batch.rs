@@ -130,7 +130,7 @@ impl Commits {
         let mut steps = BTreeMap::new();
         for (ino, snapshot) in snapshots {
             let stable: Vec<_> = snapshot.stripes.iter().filter_map(|stripe| flushed.get(&stripe.id).cloned()).collect();
-            if stable.len() == snapshot.stripes.len() && !files[ino].state.lock().data.has_dropped_data() {
+            if stable.len() == snapshot.stripes.len() && !snapshot.covers_dropped_data(&files[ino].state.lock()) {
                 steps.insert(*ino, Step { at: self.tables.now(), change: Change::Publish(snapshot.to_publish(*ino, stable.clone())) });
             }
             snapshot.stable = Some(stable);

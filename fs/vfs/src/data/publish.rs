@@ -66,6 +66,12 @@ impl Snapshot {
         })
     }
 
+    /// Whether a loss requires a shorter Publish. Writes that follow an old loss do not.
+    pub fn covers_dropped_data(&self, st: &State) -> bool {
+        let end = self.extents.last().map_or(0, |last| range_of(last).end);
+        st.data.dropped_data && (st.data.shortened.is_some() || self.size > end.max(st.data.committed_size))
+    }
+
     pub fn to_publish(&self, ino: InodeId, stripes: Vec<Arc<StripeMeta>>) -> Publish {
         let Self { number, size, mtime, ctime, clear_suid, .. } = *self;
         Publish { ino, number, extents: self.extents.clone(), stripes, inline: self.inline.clone(), size, mtime, ctime, clear_suid }
