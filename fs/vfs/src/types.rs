@@ -431,6 +431,8 @@ pub struct Config {
     pub pending_extents_max: usize,
     /// Extents that one Publish names at most, unless one stripe alone brings more.
     pub publish_extents_max: usize,
+    /// The same in a batch, which should publish a closed file whole. So many extents still fit in one command.
+    pub batch_extents_max: usize,
     /// How long a write waits for the replacement of failed local devices before EIO.
     pub unavailable_wait: Duration,
     /// How long a program waits in an outage before EIO. `None`: without limit. Dirty data stays in either case.
@@ -485,6 +487,7 @@ impl Default for Config {
             // Each Publish rewrites the chunks that it touches, so large ones are cheaper. Writers wait if it has to be cut.
             pending_extents_max: 7680,
             publish_extents_max: 8192,
+            batch_extents_max: 16_384,
             unavailable_wait: Duration::from_secs(30),
             outage_timeout: None,
             keeps_data_in_outage: true,

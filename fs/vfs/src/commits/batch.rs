@@ -82,8 +82,16 @@ impl Commits {
             }
             let is_ready =
                 |ino, is_carried| is_whole(&inodes[&ino]) && (is_carried || !snapshots.contains_key(&ino) && !shared.contains(ino));
-            let rest = steps.split_off(command_len(&steps, is_ready));
+            let len = command_len(&steps, is_ready);
+            let cut = first_cut(&steps[..len], &inodes);
+            let rest = steps.split_off(cut.map_or(len, |(index, _)| index + 1));
             steps = self.submit_batch(s, steps, &inodes, &mut snapshots, &mut shared).await?;
+            if let Some((_, file)) = cut.filter(|_| steps.is_empty()) {
+                let is_published = Box::pin(self.publish_rest(s, file, snapshots.remove(&file.ino))).await;
+                if !is_published {
+                    file.state.lock().data.note_dropped_data();
+                }
+            }
             steps.extend(rest);
         }
         let refused = Box::pin(self.writer.finish_shared(s, shared)).await;
@@ -145,6 +153,14 @@ impl Commits {
             self.writer.fly_all(s, vec![flight]).await;
             snapshot = self.writer.snapshot_now(s, file);
         }
+        if !self.publish_rest(s, file, snapshot).await || s.is_over() || file.state.lock().data.has_dropped_data() {
+            return Err(MetaError::Failed(format!("{} has lost data, so it replaces no other file", file.ino)));
+        }
+        Ok(())
+    }
+
+    /// Publishes `snapshot`, and whatever one Publish could not hold. Returns false after a failure, which the file's handles report.
+    async fn publish_rest(&self, s: &Session, file: &Inode, mut snapshot: Option<Snapshot>) -> bool {
         let rest = || {
             let is_cut = file.state.lock().data.is_cut();
             if is_cut { self.writer.snapshot_now(s, file) } else { None }
@@ -153,10 +169,7 @@ impl Commits {
         while let Some(snapshot) = snapshot.take().or_else(rest) {
             is_published &= self.writer.publish_one(s, file, snapshot).await.is_ok();
         }
-        if !is_published || s.is_over() || file.state.lock().data.has_dropped_data() {
-            return Err(MetaError::Failed(format!("{} has lost data, so it replaces no other file", file.ino)));
-        }
-        Ok(())
+        is_published
     }
 
     /// Removes the snapshots that it has published. Returns the steps from a replacement on whose Publish was refused.
@@ -220,7 +233,7 @@ impl Commits {
                     self.delegations.unpin(inode, &mut st);
                 }
                 if was_written && st.writers == 0 {
-                    // One Publish may not have held all extents.
+                    // A seal may have left out later appends.
                     st.note_close(self.tables.clock.boot_ns());
                 }
                 self.writer.deactivate(inode, &mut st);
@@ -263,6 +276,12 @@ fn encoded_bytes(step: &Step) -> usize {
 fn is_whole(file: &Inode) -> bool {
     let st = file.state.lock();
     !st.data.is_cut() && !st.data.has_dropped_data()
+}
+
+/// The first Publish that has only a part of its file. The rest must be committed before the next step.
+fn first_cut<'a>(steps: &[Step], inodes: &'a Inodes) -> Option<(usize, &'a Inode)> {
+    let publishes = steps.iter().enumerate().filter(|(_, step)| matches!(step.change, Change::Publish(_)));
+    publishes.map(|(index, step)| (index, &*inodes[&step.change.subject()])).find(|(_, file)| file.state.lock().data.is_cut())
 }
 
 /// The number of steps that go into the next command. It ends before a replacement whose data may be incomplete at that point.

@@ -185,7 +185,8 @@ impl Writer {
             return Ok(None);
         }
         let unpublished = &st.data.unpublished;
-        let max = self.tables.config.publish_extents_max;
+        let config = &self.tables.config;
+        let max = if scope == Scope::Batch { config.batch_extents_max } else { config.publish_extents_max };
         let born = match seal {
             Some(seal) => seal.landed,
             None => cut(max, unpublished.pending.len(), unpublished.pending.iter().map(|(_, p)| p.born), unpublished.landed).min(newest),

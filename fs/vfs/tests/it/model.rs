@@ -498,6 +498,7 @@ fn config() -> Config {
         inode_dirty_bytes_max: 64 << 10,
         pending_extents_max: 16,
         publish_extents_max: 5,
+        batch_extents_max: 5,
         map_cache_bytes: 6000,
         inline_cache_bytes_max: 40_000,
         ..Config::default()

@@ -68,6 +68,7 @@ async fn writers_on_two_mounts_read_what_they_wrote_while_others_look() {
         inode_dirty_bytes_max: 32 << 10,
         pending_extents_max: 8,
         publish_extents_max: 4,
+        batch_extents_max: 4,
         map_cache_bytes: 3000,
         ..Config::default()
     };

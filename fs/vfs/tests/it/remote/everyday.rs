@@ -139,7 +139,7 @@ async fn a_replacement_whose_data_is_lost_leaves_the_old_file() {
 #[tokio::test(start_paused = true)]
 async fn a_replacement_with_more_extents_than_one_publish_is_whole() {
     let c = Cluster::new(1).await;
-    let a = c.mount_with("a", 256 << 20, holdfast_fs_vfs::Config { publish_extents_max: 2, ..Default::default() }).await;
+    let a = c.mount_with("a", 256 << 20, holdfast_fs_vfs::Config { batch_extents_max: 2, ..Default::default() }).await;
     a.save(ROOT, "doc", b"old").await;
     let file = a.make(ROOT, "t", libc::O_WRONLY).await;
     for n in 0..8 {

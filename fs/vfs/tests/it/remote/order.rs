@@ -259,3 +259,23 @@ async fn a_background_publish_leaves_later_writes_behind_the_queue() {
         assert!(is_overwrite || stored.len() >= 2 * LEN, "a stream waits for the later entries");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_file_with_more_extents_than_one_publish_precedes_later_changes() {
+    for batch_extents_max in [2, 100] {
+        let c = Cluster::new(1).await;
+        let config = holdfast_fs_vfs::Config { publish_extents_max: 2, batch_extents_max, ..Default::default() };
+        let a = c.mount_with("a", 256 << 20, config).await;
+        let file = a.make(ROOT, "scattered", libc::O_WRONLY).await;
+        for index in 0..8 {
+            a.put_direct(file, index * 200_000, vec![7; 100_000]).await;
+        }
+        a.flush(file.1).await.unwrap();
+        a.mkdir(ROOT, "done").await;
+        a.fsyncdir(ROOT).await.unwrap();
+        c.net.isolate("a");
+        let b = c.mount("b").await;
+        b.find(ROOT, "scattered").await.unwrap();
+        assert_eq!(b.all(file.0).await.iter().filter(|byte| **byte == 7).count(), 800_000);
+    }
+}
