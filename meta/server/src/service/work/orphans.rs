@@ -6,7 +6,7 @@
 //! What it leaves out: the stripes that become free (`stripes`).
 
 use super::runner::{Fault, Next, Report, Task, Worker};
-use crate::service::effects::Effect;
+use crate::service::effects::{Effect, Subscription};
 use crate::service::handles::{Clients, Context};
 use futures::{StreamExt, stream};
 use holdfast_meta_core::limits::REAP_ORPHANS_MAX;
@@ -35,13 +35,21 @@ type Sweep = Option<Option<InodeId>>;
 pub(super) struct OrphanReaper {
     clients: Clients,
     sweep: Sweep,
+    space_wanted: Subscription,
 }
 
 impl OrphanReaper {
     /// It begins with the orphans that earlier terms have left.
     pub fn new(ctx: &Context, clients: Clients) -> Self {
         ctx.effects().orphans.look_at_all();
-        Self { clients, sweep: None }
+        Self { clients, sweep: None, space_wanted: ctx.effects().subscribe(&[Effect::SpaceWanted]) }
+    }
+
+    /// A writer that lacks space waits for every orphan, even one that frees nothing. It therefore shortens the grace to a quarter.
+    async fn pass_grace(&self, grace: Duration) {
+        self.space_wanted.take();
+        tokio::time::sleep(grace / 4).await;
+        let _ = tokio::time::timeout(grace - grace / 4, self.space_wanted.next()).await;
     }
 }
 
@@ -69,7 +77,7 @@ impl Worker for OrphanReaper {
         // Who found a name just before it went may still be on the way to open it. What is queued meanwhile waits for its own turn.
         let grace = ctx.config().orphan_grace;
         if !batches.is_empty() && !grace.is_zero() {
-            ctx.or_stop(tokio::time::sleep(grace)).await.ok_or(Fault::Over)?;
+            ctx.or_stop(self.pass_grace(grace)).await.ok_or(Fault::Over)?;
         }
         // Those that are freed at once share their flushes. What has begun is ended.
         let clients = &self.clients;
