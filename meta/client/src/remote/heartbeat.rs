@@ -139,6 +139,9 @@ impl Session {
         };
         self.notify(|holdings| holdings.confirm(&update.notices, &renewal.stale));
         self.state.lock().limits = renewal.limits;
+        if renewal.has_lost_mount.0 {
+            self.state.lock().heard_of_lost_mount = Some(Instant::now());
+        }
         self.space.tell(|space| space.renewed(asked, &renewal, Instant::now()));
         if self.reserved_bytes() < update.reserved_bytes / 4 * 3 {
             // Other writers may be waiting for the credit that this session has just lost.

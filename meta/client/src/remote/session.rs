@@ -33,6 +33,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(32);
 pub(super) const RESEND_PAUSE: Duration = Duration::from_millis(50);
 /// A session that cannot be closed within this time is left to expire.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
+/// A few heartbeats, and time for a call to end once a lost mount's delegations are free.
+const LOST_MOUNT_NEWS_AGE: Duration = Duration::from_secs(4);
 const THROTTLED_FILES_MAX: usize = 4096;
 
 pub(super) enum Link {
@@ -49,6 +51,7 @@ pub(super) struct State {
     pub limits: WriteLimits,
     pub throttled: BTreeSet<InodeId>,
     pub has_peers: bool,
+    pub heard_of_lost_mount: Option<Instant>,
     /// For the next update.
     pub received_losses: Vec<InodeId>,
 }
@@ -159,11 +162,25 @@ impl Session {
     /// Completes when a call has to give up: with `Evicted` at the session's end, or with `late()` at the deadline.
     pub async fn give_up(&self, late: fn() -> MetaError) -> MetaError {
         match self.deadline {
-            Some(deadline) => tokio::time::timeout(deadline, self.ended()).await.map_or_else(|_| late(), |()| MetaError::Evicted),
+            Some(deadline) => tokio::select! {
+                biased;
+                () = self.ended() => MetaError::Evicted,
+                () = self.pass_deadline(deadline) => late(),
+            },
             None => {
                 self.ended().await;
                 MetaError::Evicted
             }
+        }
+    }
+
+    /// A wait for lost mounts is no outage, and may double the deadline. The end of one session can wait for the lease of another.
+    async fn pass_deadline(&self, deadline: Duration) {
+        let mut until = Instant::now() + deadline;
+        let last = until + deadline;
+        while Instant::now() < until {
+            tokio::time::sleep_until(until).await;
+            until = self.state.lock().heard_of_lost_mount.map_or(until, |heard| last.min(heard + LOST_MOUNT_NEWS_AGE));
         }
     }
 

@@ -220,6 +220,8 @@ pub struct Renewal {
     pub delegated_locks: Appended<Vec<InodeId>>,
     /// Releases before 0.6.0 lack it.
     pub space: Appended<Option<SpaceNews>>,
+    /// For a gateway: a mount is silent or being evicted, and still has its delegations.
+    pub has_lost_mount: Appended<bool>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

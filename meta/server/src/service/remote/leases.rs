@@ -295,7 +295,13 @@ impl Core {
             peers,
             delegated_locks,
             space,
+            has_lost_mount: Appended(!session.caching && self.has_lost_mount()),
         })
+    }
+
+    fn has_lost_mount(&self) -> bool {
+        let is_silent = |session: &Session| session.lease.as_ref().is_some_and(|lease| lease.silence.get() > lease.length() / 5);
+        self.sessions.lock().values().any(|session| session.caching && (session.is_over() || is_silent(session)))
     }
 
     /// False if the session claims something that it cannot have.
