@@ -249,6 +249,10 @@ impl Plan {
         // Most steps on versions do nothing until the bucket has them.
         if has(Feature::Versions) && generator.rng.below(4) > 0 {
             steps.push(generator.named("versioning"));
+            // Later, most plans have suspended versioning or set another quota.
+            if has(Feature::Quotas) && generator.rng.coin() {
+                steps.push(generator.named("exceed-quota"));
+            }
         }
         // In production, rounds run all the time.
         let has_rounds = has(Feature::Replicas) && generator.rng.coin();

@@ -131,6 +131,27 @@ pub async fn update(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
+/// A job appends to its log after each result, while the batch with the previous line is being committed.
+pub async fn log(run: &Run, step: &Values) -> Result<(), Broken> {
+    let log = path(step.get("path"));
+    on_mount(run, step, async |user| {
+        for number in 0..step.get("count") {
+            let job = async {
+                tokio::task::yield_now().await;
+                write_file(user, &format!("{log}.result{number}"), 20, 0, false).await?;
+                let (open, _claimed) = user.open(&log, true).await?;
+                user.write(&open, user.sizes(&open).1, 1, 0).await?;
+                user.close(&open).await
+            };
+            let (synced, logged) = futures::future::join(user.sync_names(), job).await;
+            tolerate(synced)?;
+            logged?;
+        }
+        Ok(())
+    })
+    .await
+}
+
 pub async fn read(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| user.read(&path(step.get("path"))).await).await
 }
