@@ -5,7 +5,7 @@
 mod announce;
 mod appends;
 mod attrs;
-mod background;
+pub(crate) mod background;
 pub(crate) mod batch;
 pub(crate) mod behind;
 pub(crate) mod blocks;

@@ -1,6 +1,7 @@
 //! Makes one file or directory durable: for `fsync`, for a recall, and in the background.
 
 use crate::commits::Commits;
+use crate::data::background::Departure;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
@@ -57,7 +58,7 @@ impl Commits {
     /// For a program's own sync, which may overtake the queued changes of other files.
     async fn sync_with_path(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_inode_in(&s, inode).await?;
+        self.sync_data(&s, inode, true).await?;
         dequeue(&s, inode).await?;
         s.queue.commit_directory_renames().await
     }
@@ -72,8 +73,12 @@ impl Commits {
         dequeue(&s, inode).await
     }
 
-    /// Publishes the inode without regard to other queued changes. When the session is over, what is there is the next one's and stays.
+    /// Publishes each write after the entries that precede it. When the session is over, what is there is the next one's and stays.
     pub(crate) async fn sync_inode_in(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
+        self.sync_data(s, inode, false).await
+    }
+
+    async fn sync_data(&self, s: &Arc<Session>, inode: &Arc<Inode>, may_overtake: bool) -> Result<()> {
         let (queued, errors) = {
             let mut st = inode.state.lock();
             if st.namespace.queued() > 0 {
@@ -96,10 +101,15 @@ impl Commits {
             }
             (self.writer.depart_all(s, inode, &mut st), st.data.begin_sync(inode))
         };
+        let departure = (!may_overtake).then(|| Departure { mark, position: s.queue.last() });
         let written = async {
             self.writer.fly_all(s, departed).await;
             inode.until(|st| st.data.has_landed_before(mark).then_some(())).await;
-            self.writer.publish(s, inode).await
+            if may_overtake {
+                self.writer.publish(s, inode).await
+            } else {
+                Box::pin(self.writer.publish_in_order(s, inode, departure)).await
+            }
         };
         // The commit waits for the metadata log, which can have an outage of its own.
         s.telling(inode.ino, written).await?;

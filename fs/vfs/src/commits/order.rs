@@ -17,16 +17,10 @@ use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 
 impl Commits {
-    /// Like `sync_inode_in`, but the data never becomes durable before the entries that are queued now.
+    /// Like `sync_inode_in`, but the data shares the commit of the entries that are queued now, if it can.
     async fn sync_in_order(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
         if !s.queue.is_drained() {
-            let must_wait = {
-                let mut st = inode.state.lock();
-                st.has_dirty_data() && !self.queue_data(s, inode, &mut st)
-            };
-            if must_wait {
-                s.telling(inode.ino, s.queue.drain()).await?;
-            }
+            self.queue_data(s, inode, &mut inode.state.lock());
         }
         self.sync_inode_in(s, inode).await
     }

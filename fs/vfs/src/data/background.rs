@@ -1,11 +1,20 @@
-//! Publishes the landed data of an open file that no program has synced.
+//! Publishes the landed data of a file that no program has synced.
 //!
 //! These publishes do not join the queue, because the later entries would wait for the file's whole backlog. They still keep its order.
 
 use crate::data::Writer;
 use crate::data::publish::Scope;
 use crate::inode::Inode;
+use crate::tables::session::Session;
+use crate::types::Result;
 use std::sync::Arc;
+
+/// The flights below `mark` have only data that was written before the queue grew beyond `position`.
+#[derive(Clone, Copy)]
+pub(crate) struct Departure {
+    pub mark: u64,
+    pub position: u64,
+}
 
 /// The file's writers wait after each write while this exists.
 struct HeldWriters<'a>(&'a Inode);
@@ -28,20 +37,29 @@ impl Writer {
     /// Publishes what has landed by now, after the changes that are queued now. The handles report failures.
     pub(super) async fn publish_pending(&self, inode: &Arc<Inode>) {
         let Ok(s) = self.delegations.session().await else { return };
-        let mut is_repeated = false;
-        loop {
-            let _held = is_repeated.then(|| HeldWriters::new(inode));
-            if is_repeated {
-                let mark = inode.state.lock().data.unpublished.mark();
-                inode.until(|st| st.data.unpublished.landed_before(mark).then_some(())).await;
-            }
-            let landed = inode.state.lock().data.unpublished.landed;
-            if s.queue.drain().await.is_err() || self.publish_scope(&s, inode, Scope::LandedBy(landed)).await != Ok(false) {
-                break;
-            }
-            is_repeated = true;
-        }
+        let _ = self.publish_in_order(&s, inode, None).await;
         self.bury_dead(inode);
+    }
+
+    /// The same with its result. If no flight has departed after `known`, later entries need not be committed first.
+    pub(crate) async fn publish_in_order(&self, s: &Arc<Session>, inode: &Arc<Inode>, known: Option<Departure>) -> Result<()> {
+        let mut held = None;
+        loop {
+            let (landed, position) = {
+                let unpublished = &inode.state.lock().data.unpublished;
+                let position = known.filter(|known| known.mark == unpublished.mark()).map(|known| known.position);
+                (unpublished.landed, position.unwrap_or_else(|| s.queue.last()))
+            };
+            s.queue.commit_through(position).await?;
+            if self.publish_scope(s, inode, Scope::LandedBy(landed)).await? {
+                return Ok(());
+            }
+            // Another publish may have released the writers.
+            drop(held.take());
+            held = Some(HeldWriters::new(inode));
+            let mark = inode.state.lock().data.unpublished.mark();
+            inode.until(|st| st.data.unpublished.landed_before(mark).then_some(())).await;
+        }
     }
 
     /// Only to free space, for which the queue itself may be waiting.
