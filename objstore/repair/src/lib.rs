@@ -15,6 +15,7 @@ mod codes;
 mod config;
 mod cursor;
 mod damage;
+mod doubled;
 mod graves;
 mod harm;
 pub mod locate;

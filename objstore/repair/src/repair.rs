@@ -6,6 +6,7 @@
 use crate::census::Census;
 use crate::codes::{Fitted, Obstacle};
 use crate::config::Config;
+use crate::doubled::Doubled;
 use crate::graves::Graves;
 use crate::harm::{Harm, Harms};
 use crate::membership::{Membership, Survey};
@@ -72,6 +73,7 @@ pub(crate) struct Shared {
     pub moved: AtomicU64,
     pub harms: Harms,
     pub graves: Graves,
+    pub doubled: Mutex<Doubled>,
     /// Stripes with a swap that may still commit. None of their shards may be dropped.
     pub in_doubt: Mutex<BTreeSet<StripeId>>,
     pub membership: Membership,
@@ -128,6 +130,7 @@ impl Repair {
             moved: AtomicU64::default(),
             harms: Harms::default(),
             graves: Graves::default(),
+            doubled: Mutex::default(),
             in_doubt: Mutex::default(),
             membership: Membership::default(),
             expected_back: Mutex::default(),
@@ -558,6 +561,7 @@ impl Shared {
     }
 
     async fn one(&self, mut job: Job, held: Held) {
+        let _doubling = self.await_doubling(&job).await;
         let turn = loop {
             let reranked = self.reranked.notified();
             tokio::select! {
