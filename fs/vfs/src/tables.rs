@@ -61,6 +61,8 @@ pub(crate) struct Tables {
     stripe_size: Mutex<(u64, Option<u32>)>,
     next_handle: AtomicU64,
     pub stopping: AtomicBool,
+    /// The shutdown needs no further session.
+    pub is_shut_down: AtomicBool,
     /// The leader has said so with a write delegation. The data of a removed file is then still needed.
     pub keeps_versions: AtomicBool,
     /// The number of handles for writing that have been released.
@@ -107,6 +109,7 @@ impl Tables {
             stripe_size: Mutex::default(),
             next_handle: AtomicU64::new(1 + start.earlier_processes * HANDLES_PER_PROCESS),
             stopping: AtomicBool::new(false),
+            is_shut_down: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
             released_writers: AtomicU64::new(0),
             is_mounted: AtomicBool::new(true),

@@ -178,6 +178,7 @@ impl Vfs {
         self.tables.stopping.store(true, Ordering::Release);
         let synced = self.commits.sync_all().await;
         self.commits.delete_all_garbage().await;
+        self.tables.is_shut_down.store(true, Ordering::SeqCst);
         let session = self.tables.current_session();
         let has_lost_writes = self.commits.has_unsynced();
         if session.end() {

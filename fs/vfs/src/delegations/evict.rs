@@ -87,8 +87,12 @@ impl Delegations {
     pub(crate) async fn resume(&self, session: Arc<Session>) {
         self.report_handles(&session).await;
         self.note.set(session.id.0);
-        self.tables.replace_session(session);
+        self.tables.replace_session(session.clone());
+        let is_too_late = self.tables.is_shut_down.load(Ordering::SeqCst) && session.end();
         self.session_changed.notify_waiters();
+        if is_too_late {
+            session.meta.close_session().await;
+        }
     }
 
     /// Inodes without a name lived only by the old session's handles.
