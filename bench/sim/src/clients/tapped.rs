@@ -69,6 +69,13 @@ impl Meta for Tapped<dyn Meta> {
         self.tap.around(Point::Delegation, self.inner.acquire(ino, using))
     }
 
+    fn prefetch(&self, inos: Vec<InodeId>, using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
+        if using.held() != Use::Read {
+            self.tap.writable.lock().extend(&inos);
+        }
+        self.tap.around(Point::Delegation, self.inner.prefetch(inos, using))
+    }
+
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
         self.tap.writable.lock().insert(ino);
         self.tap.around(Point::Delegation, self.inner.claim(ino, claim))
@@ -92,7 +99,6 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn protection(bucket: BucketId) -> Protection;
         Lookup: fn version(bucket: BucketId, key: Name, id: Option<VersionId>) -> StoredObject;
         Lookup: fn quota(bucket: BucketId, target: QuotaTarget) -> QuotaView;
-        Delegation: fn prefetch(inos: Vec<InodeId>, using: Use) -> Vec<Prefetched>;
         Lookup: fn lookup_with_map(dir: InodeId, name: Name) -> (Looked, Option<Prefetched>);
         Delegation: fn flush(ino: InodeId) -> ();
         Delegation: fn opened(ino: InodeId) -> ();

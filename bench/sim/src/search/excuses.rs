@@ -10,6 +10,10 @@ use holdfast_objstore_proto::InodeId;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
+
+/// A reported loss is withdrawn with the reporter's next list of files, and then with each other mount's next heartbeat.
+const WITHDRAWAL_TIME: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Victim {
@@ -119,6 +123,13 @@ impl Run {
             }
         }
         losses
+    }
+
+    /// No program runs meanwhile.
+    pub async fn await_withdrawals(&self) {
+        if !self.excuses.reported.borrow().is_empty() {
+            tokio::time::sleep(WITHDRAWAL_TIME).await;
+        }
     }
 
     /// The faults are over, every file is closed and every mount is synced. A site with a hurt disk has not healed yet.

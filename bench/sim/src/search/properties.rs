@@ -61,6 +61,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
     replayed::check(run).await?;
     // A remedy may have cost a mount its session.
     sync_mounts(run).await?;
+    run.await_withdrawals().await;
     run.end_excuses();
     versions::check_complete(run).await?;
     told::forget_removed_quotas(run).await?;
@@ -84,6 +85,7 @@ pub async fn check(run: &Run, _: &Values) -> Result<(), Broken> {
         live::check_write_back(run).await?;
     }
     kept::audit_one(run, run.settings.index("place")).await?;
+    run.await_withdrawals().await;
     run.end_excuses();
     Ok(())
 }

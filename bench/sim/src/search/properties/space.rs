@@ -12,6 +12,7 @@ use holdfast_meta_core::read;
 use holdfast_meta_server::Service;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::shard::OsdSpace;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -200,6 +201,10 @@ fn describe(run: &Run, mount: &Mount) -> String {
         let failures = service.metrics().pack_failures.get();
         format!("{} deletions due, {} worn bytes, {failures} failed rounds, {ledger}", service.returning(), service.worn_bytes())
     });
-    let osds = Vec::from_iter(site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.space())));
+    let osds = reports(run, site_of(mount.place));
     format!("{}: {}; the leader: {leader:?}; the OSDs: {osds:?}", mount.address, ledger(&*mount.access.objects))
+}
+
+pub fn reports(run: &Run, site: usize) -> Vec<OsdSpace> {
+    run.site(site).disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.space())).collect()
 }

@@ -1,6 +1,6 @@
 //! Told: every error and every eviction has a cause in the plan.
 
-use super::space::{may_be_full, percent_needed};
+use super::space::{may_be_full, percent_needed, reports};
 use crate::Broken;
 use crate::search::model::{Place, site_of, twin_of};
 use crate::search::mounts::Mount;
@@ -76,7 +76,12 @@ pub fn explain(run: &Run, call: Failed, refusal: Refusal, what: &str) -> Result<
     let cause = match refusal {
         Refusal::Failure => cause_of_failure(run, call),
         Refusal::Space if may_be_full(run, site) => Some("the site may be full"),
-        Refusal::Space => return Err(("Told", format!("at most {} % of the space is needed, but: {what}", percent_needed(run, site)))),
+        Refusal::Space => {
+            return Err((
+                "Told",
+                format!("at most {} % of the space is needed, but: {what}; the OSDs: {:?}", percent_needed(run, site), reports(run, site)),
+            ));
+        }
         Refusal::Quota if run.model.borrow().buckets.get(&call.place).is_some_and(|bucket| bucket.has_quota) => {
             Some("the bucket has a quota")
         }
