@@ -76,13 +76,14 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
 }
 
-fn feature_of(bug: Bug) -> Option<Feature> {
+fn features_of(bug: Bug) -> &'static [Feature] {
     match bug {
-        Bug::UncheckedReplace => Some(Feature::Operating),
-        Bug::BlindFlush | Bug::UnfencedDrop => Some(Feature::Outages),
-        Bug::MissingFence => Some(Feature::LostMounts),
-        Bug::FullAtHalf | Bug::OverstatedSpace => Some(Feature::Full),
-        _ => None,
+        Bug::UncheckedReplace => &[Feature::Operating],
+        Bug::BlindFlush | Bug::UnfencedDrop | Bug::RenumberedRetry => &[Feature::Outages],
+        Bug::StaleMirror => &[Feature::Degraded, Feature::Outages],
+        Bug::MissingFence => &[Feature::LostMounts],
+        Bug::FullAtHalf | Bug::OverstatedSpace => &[Feature::Full],
+        _ => &[],
     }
 }
 
@@ -163,6 +164,15 @@ impl Generator {
         steps
     }
 
+    /// A disk misses a synced write, and returns with the next start.
+    fn stale_disk(&mut self) -> [Step; 3] {
+        let mut steps = ["hurt-disk", "write", "power-cut"].map(|name| self.named(name));
+        steps[0].values.set("how", 3);
+        steps[1].values.set("sync", 1);
+        steps[1].values.set("overlap", 0);
+        steps
+    }
+
     /// Steps that leave a bucket with many files, and with dead bytes between them.
     fn ageing(&mut self) -> Vec<Step> {
         let mut steps = vec![self.named("make-many"), self.named("make-many"), self.named("idle"), self.named("thin")];
@@ -183,9 +193,10 @@ impl Plan {
         let mut rng = Rng::new(seed ^ 0x5ea2c4);
         let has_faults = rng.below(4) > 0;
         let is_about_space = rng.below(4) == 0;
+        let needed = bug.map_or(&[][..], features_of);
         let is_on = |feature: &&Feature| match feature {
             Feature::Files => true,
-            _ if bug.and_then(feature_of) == Some(**feature) => true,
+            _ if needed.contains(feature) => true,
             _ if is_about_space && SPACE.contains(feature) => rng.below(5) > 0,
             _ if is_about_space => (has_faults || !feature.is_fault()) && rng.below(4) == 0,
             Feature::Full => rng.below(6) == 0,
@@ -241,7 +252,7 @@ impl Plan {
         ];
         let settings = Values(SETTINGS.iter().copied().zip(values).collect());
 
-        let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) { 2 } else { 0 };
+        let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << (least(feature) + rng.below(3))).collect();
         let weights: Vec<u64> = ACTIONS.iter().map(|action| action.weight * factors[action.feature as usize]).collect();
         let count = if is_about_space { 4 + rng.below(30) } else { 30 + rng.below(70) };
@@ -261,6 +272,9 @@ impl Plan {
         }
         if is_about_space && has(Feature::Bulk) {
             steps.extend(generator.ageing());
+        }
+        if hosts == 1 && has(Feature::Degraded) && has(Feature::Outages) && generator.rng.below(3) == 0 {
+            steps.extend(generator.stale_disk());
         }
         for _ in 0..count {
             let mut step = generator.weighted(&weights);
