@@ -173,6 +173,11 @@ impl Unheard {
         self.files.values().filter(|errors| errors.reads == Reads::Refused).count()
     }
 
+    /// See [`ErrorLog::dismiss_foreign`].
+    pub fn dismiss_foreign(&mut self, ino: InodeId) -> bool {
+        self.files.get(&ino).is_some_and(ErrorLog::is_foreign) && self.files.remove(&ino).is_some()
+    }
+
     pub fn contains(&self, ino: InodeId) -> bool {
         self.files.contains_key(&ino)
     }

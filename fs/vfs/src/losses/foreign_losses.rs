@@ -79,9 +79,18 @@ impl Losses {
         }
     }
 
+    /// Another mount has reported these losses. Handles that are open here still report them, and later ones do not.
     pub(crate) fn forget_foreign_losses(&self, files: &[InodeId]) {
-        let mut pending = self.foreign_losses.pending.lock();
-        files.iter().for_each(|ino| _ = pending.remove(ino));
+        for &ino in files {
+            self.foreign_losses.pending.lock().remove(&ino);
+            let is_dismissed = match self.tables.cached_inode(ino) {
+                Some(inode) => inode.state.lock().errors.dismiss_foreign(),
+                None => self.tables.unheard.lock().dismiss_foreign(ino),
+            };
+            if is_dismissed {
+                self.foreign_losses.logged.lock().remove(&ino);
+            }
+        }
     }
 
     /// Moves the file's loss from the table to its error log, where the open handles find it.
