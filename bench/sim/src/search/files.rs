@@ -523,6 +523,17 @@ impl<'a> User<'a> {
         Ok(())
     }
 
+    fn mark_renamed(&self, file: FileId, to: &str) {
+        let model = &mut *self.run.model.borrow_mut();
+        let tree = model.tree(self.place);
+        let rename = tree.names[to].changes.last().expect("the rename has begun");
+        for change in &mut tree.files.get_mut(&file).expect("it is claimed").changes {
+            if change.author == rename.author && change.answered < rename.called && change.closed.is_none() {
+                change.renamed = Some(rename.called);
+            }
+        }
+    }
+
     fn mark_closed(&self, file: FileId) {
         let (author, model) = (Some(self.run.author(&self.mount)), &mut *self.run.model.borrow_mut());
         let now = model.tick();
@@ -577,10 +588,13 @@ impl<'a> User<'a> {
             };
             self.rebind("link", &[(to, Some(file))], link).await
         } else {
-            // A file that replaces another is durable before it takes the name.
-            replaced.inspect(|_| self.mark_closed(file));
             let args = RenameArgs { parent, name: name(last), new_parent, new_name: name(new_last), flags: 0 };
-            self.rebind("rename", &[(from, None), (to, Some(file))], self.vfs().rename(args)).await
+            // A file that replaces another is durable before it takes the name. Calls that overlap the rename may precede both.
+            let rename = async {
+                replaced.inspect(|_| self.mark_renamed(file, to));
+                self.vfs().rename(args).await.inspect(|()| _ = replaced.inspect(|_| self.mark_closed(file)))
+            };
+            self.rebind("rename", &[(from, None), (to, Some(file))], rename).await
         };
         // A session may have ended while the call waited, and left another file under the old name.
         self.run.with(|model, doubts| {

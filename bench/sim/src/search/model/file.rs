@@ -36,6 +36,8 @@ pub struct Change<T> {
     pub cover: Option<&'static str>,
     /// From then on, no later change of its author survives without it.
     pub closed: Option<Ticket>,
+    /// The call of a rename that made its file replace another. That rename does not survive without it.
+    pub renamed: Option<Ticket>,
     /// Its author has synced it, which may pass earlier changes of other files.
     pub has_passed: bool,
     /// Its running session has recorded a loss that may include it. A descriptor that was open then must report that.
@@ -52,6 +54,7 @@ impl<T> Change<T> {
             outcome: Outcome::Pending,
             cover: None,
             closed: None,
+            renamed: None,
             has_passed: false,
             may_be_dropped: false,
         }

@@ -3,7 +3,7 @@
 use super::file::{Author, Cells, Change, File, FileId, Lost, Name, Outcome, Targets, Ticket};
 use crate::Broken;
 use crate::content::WriteId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The prefix that lifecycle rules cover.
 pub const EXPIRING: &str = "m/t/";
@@ -150,7 +150,7 @@ impl Tree {
         *ids += copies.len();
         self.files.extend(copies.iter().map(|(old, new)| (*new, from.files[old].clone())));
         let paths = Vec::from_iter(self.names.keys().chain(from.names.keys()).filter(|path| path.starts_with(prefix)).cloned());
-        for path in std::collections::BTreeSet::from_iter(paths) {
+        for path in BTreeSet::from_iter(paths) {
             let targets = from.targets(&path, doubts).into_iter().map(|file| file.map(|file| copies[&file])).collect();
             let outcome = if is_sure { Outcome::Done } else { Outcome::Unsure };
             let name = self.names.entry(path.clone()).or_default();
@@ -202,7 +202,7 @@ impl Tree {
 
     /// The contents of each file that a name may lead to, and of each version.
     pub fn contents(&self, doubts: &Doubts) -> Vec<Cells> {
-        let files = std::collections::BTreeSet::from_iter(self.names.keys().flat_map(|path| self.targets(path, doubts)).flatten());
+        let files = BTreeSet::from_iter(self.names.keys().flat_map(|path| self.targets(path, doubts)).flatten());
         files.iter().map(|file| self.files[file].newest()).chain(self.versions.values().map(|version| version.cells.clone())).collect()
     }
 }
@@ -213,11 +213,19 @@ struct Order<'a> {
     /// By author, the latest call that has survived and the earliest close that has not.
     survived: BTreeMap<Author, (Ticket, &'a str)>,
     vanished: BTreeMap<Author, (Ticket, &'a str)>,
+    /// Every call that has survived, and the renames whose data has not.
+    kept_calls: BTreeSet<Ticket>,
+    hollow_renames: BTreeMap<Ticket, &'a str>,
 }
 
 impl<'a> Order<'a> {
     fn note<T>(&mut self, change: &Change<T>, has_survived: bool, path: &'a str) {
         let Some(author) = change.author else { return };
+        if has_survived {
+            self.kept_calls.insert(change.called);
+        } else {
+            self.hollow_renames.extend(change.renamed.map(|called| (called, path)));
+        }
         if has_survived && !change.has_passed {
             let latest = self.survived.entry(author).or_default();
             *latest = (change.called, path).max(*latest);
@@ -228,6 +236,9 @@ impl<'a> Order<'a> {
     }
 
     fn check(&self) -> Result<(), Broken> {
+        if let Some((called, path)) = self.hollow_renames.iter().find(|(called, _)| self.kept_calls.contains(called)) {
+            return Err(("Ordered", format!("the rename at ticket {called} was kept without the data of {path}")));
+        }
         for (author, (closed, earlier)) in &self.vanished {
             if let Some((called, later)) = self.survived.get(author).filter(|(called, _)| called > closed) {
                 let why =
