@@ -105,6 +105,8 @@ async fn sync_mounts(run: &Run) -> Result<bool, Broken> {
         let user = User::without_gate(run, mount.clone());
         user.perform(user.close_kept()).await?;
         user.perform(user.sync_mount(false)).await?;
+        // Only a directory's own sync collects the error for its lost changes.
+        user.perform(user.sync_names()).await?;
         is_synced &= mount.access.power.during(mount.vfs.sync_all()).await == Some(Ok(()));
         told::check_evictions(run, &mount)?;
     }
