@@ -55,6 +55,10 @@ impl Excuses {
         !self.causes.borrow().is_empty()
     }
 
+    pub fn has_struck_mount(&self) -> bool {
+        self.causes.borrow().keys().any(|victim| matches!(victim, Victim::Mount(_)))
+    }
+
     /// The cause for which any call of a client may fail.
     pub fn cause_for(&self, site: usize, process: usize) -> Option<&'static str> {
         self.cause(Victim::Mount(process)).or(self.cause(Victim::Site(site)))

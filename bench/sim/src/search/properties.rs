@@ -46,6 +46,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
         run.stop_gateway(number).await;
     }
     let is_synced = sync_mounts(run).await?;
+    told::collect_guessed_losses(run).await;
     run.note(format_args!("the clients are at rest"));
     for (number, site) in run.sites() {
         live::heal(run, site, is_thorough).await?;

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 /// Longer files and the bulk sets are left to the audits, because reading them after every program would dominate a run.
 const FILE_BYTES_MAX: u64 = 512 << 10;
-const BULK_PREFIX: &str = "m/k";
+pub const BULK_PREFIX: &str = "m/k";
 /// A fault that begins during the reads can block them.
 const READ_TIME_MAX: Duration = Duration::from_secs(2);
 

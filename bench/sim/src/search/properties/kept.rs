@@ -68,8 +68,10 @@ pub async fn list(vfs: &Vfs) -> Result<Vec<(String, NodeId)>, Error> {
     list_below(vfs, "m").await
 }
 
+/// An empty `top` is the root.
 pub async fn list_below(vfs: &Vfs, top: &str) -> Result<Vec<(String, NodeId)>, Error> {
-    let (mut files, mut directories) = (Vec::new(), Vec::from_iter(find(vfs, ROOT, top).await?.map(|node| (top.to_string(), node))));
+    let start = if top.is_empty() { Some(ROOT) } else { find(vfs, ROOT, top).await? };
+    let (mut files, mut directories) = (Vec::new(), Vec::from_iter(start.map(|node| (top.to_string(), node))));
     while let Some((path, node)) = directories.pop() {
         let mut entries = Vec::new();
         let mut fill = |item: &DirItem| {

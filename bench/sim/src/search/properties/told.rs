@@ -1,11 +1,13 @@
 //! Told: every error and every eviction has a cause in the plan.
 
+use super::committed::BULK_PREFIX;
+use super::kept;
 use super::space::{may_be_full, percent_needed, reports};
 use crate::Broken;
 use crate::search::model::{Place, site_of, twin_of};
 use crate::search::mounts::Mount;
 use crate::search::run::Run;
-use holdfast_fs_vfs::Error;
+use holdfast_fs_vfs::{Error, OpenFlags};
 use holdfast_objstore_proto::InodeId;
 use s3s::S3Error;
 
@@ -98,6 +100,28 @@ pub fn check_evictions(run: &Run, mount: &Mount) -> Result<(), Broken> {
     }
     let call = Failed { place: mount.place, process: mount.number, reports: Reports::Nothing };
     explain(run, call, Refusal::Failure, &format!("{} was evicted", mount.address))
+}
+
+/// If a mount dies with the leader, the others assume a loss in each contended file. This collects those errors while their cause lasts.
+pub async fn collect_guessed_losses(run: &Run) {
+    for mount in run.clients.all() {
+        let (site, vfs) = (run.site(site_of(mount.place)), &mount.vfs);
+        if site.world().is_none() || site.is_whole.get() || !run.excuses.has_struck_mount() || vfs.has_unsynced() {
+            continue;
+        }
+        let sync_each = async {
+            for (path, node) in kept::list_below(vfs, "").await.unwrap_or_default() {
+                if !path[1..].starts_with(BULK_PREFIX)
+                    && let Ok(opened) = vfs.open(node, OpenFlags { flags: libc::O_WRONLY, kill_suidgid: false }).await
+                {
+                    let _ = vfs.fsync(opened.handle, false).await;
+                    vfs.release(opened.handle);
+                }
+                vfs.forget(&[(node, 1)]);
+            }
+        };
+        mount.access.power.during(sync_each).await;
+    }
 }
 
 /// A quota that was removed excuses nothing once the mounts are at rest. A replica may still have it, and bring it back.
