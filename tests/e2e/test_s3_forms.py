@@ -35,7 +35,7 @@ def presign(s3, key, fields=None, conditions=(), bucket="home", **options):
 def test_a_form_stores_its_file_with_its_fields(shared, s3, version, bucket, size):
     tags = "<Tagging><TagSet><Tag><Key>a b</Key><Value>&amp;</Value></Tag></TagSet></Tagging>"
     fields = {"acl": "public-read", "Content-Type": "a/b", "x-amz-meta-a": "1", "tagging": tags, "success_action_status": "201"}
-    data = (b"\r\n--boundar" + os.urandom(size))[:size]
+    data = (b"\r\n--boundar!" + os.urandom(size))[:size]
     form = presign(shared.s3(signature_version=version), "in/${filename}", fields, [["content-length-range", size, size]], bucket)
     response = post_form(shared, bucket, form, data, "C:\\files\\<ü>; 100%+.txt")
     target = {"Bucket": bucket, "Key": "in/<ü>; 100%+.txt"}
