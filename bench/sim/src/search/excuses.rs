@@ -55,6 +55,10 @@ impl Excuses {
         !self.causes.borrow().is_empty()
     }
 
+    pub fn has_reports(&self) -> bool {
+        !self.reported.borrow().is_empty()
+    }
+
     pub fn has_struck_mount(&self) -> bool {
         self.causes.borrow().keys().any(|victim| matches!(victim, Victim::Mount(_)))
     }
@@ -131,7 +135,7 @@ impl Run {
 
     /// No program runs meanwhile.
     pub async fn await_withdrawals(&self) {
-        if !self.excuses.reported.borrow().is_empty() {
+        if self.excuses.has_reports() {
             tokio::time::sleep(WITHDRAWAL_TIME).await;
         }
     }

@@ -102,11 +102,14 @@ pub fn check_evictions(run: &Run, mount: &Mount) -> Result<(), Broken> {
     explain(run, call, Refusal::Failure, &format!("{} was evicted", mount.address))
 }
 
-/// If a mount dies with the leader, the others assume a loss in each contended file. This collects those errors while their cause lasts.
-pub async fn collect_guessed_losses(run: &Run) {
+/// Collects the errors that only a mount still knows, while their cause lasts.
+pub async fn collect_local_losses(run: &Run) {
     for mount in run.clients.all() {
         let (site, vfs) = (run.site(site_of(mount.place)), &mount.vfs);
-        if site.world().is_none() || site.is_whole.get() || !run.excuses.has_struck_mount() || vfs.has_unsynced() {
+        // If a mount dies with the leader, the others assume a loss in each contended file.
+        let may_have_guessed = site.world().is_some() && !site.is_whole.get() && run.excuses.has_struck_mount();
+        let may_have_missed_withdrawal = run.excuses.has_reports() && run.excuses.ended_sessions(&mount) > 0;
+        if !(may_have_guessed || may_have_missed_withdrawal) || vfs.has_unsynced() {
             continue;
         }
         let sync_each = async {
