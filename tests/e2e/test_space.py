@@ -83,6 +83,27 @@ def settled(c):
     return s["debt"] == {**s["debt"], "cleaning_bytes": 0, "deleting": 0}
 
 
+@pytest.mark.full
+def test_msync_reports_a_full_cluster_and_succeeds_after_a_delete(small):
+    data = os.urandom(24 * MIB)
+    with open(small.path("mapped"), "w+b") as file:
+        file.truncate(len(data))
+        fill(small.path("ballast"))
+        with mmap.mmap(file.fileno(), 0) as pages:
+            pages[:] = data
+            with pytest.raises(OSError, match="No space"):
+                pages.flush()
+        # The kernel and the mount each report the error once.
+        with contextlib.suppress(OSError):
+            os.fsync(file.fileno())
+        os.unlink(small.path("ballast"))
+        with mmap.mmap(file.fileno(), 0) as pages:
+            pages[:] = data
+            pages.flush()
+    small.drop_caches()
+    assert pathlib.Path(small.path("mapped")).read_bytes() == data
+
+
 def test_a_device_overwritten_many_times_at_four_fifths_is_never_full_and_is_empty_again_after_a_delete(small):
     at_start = space(small)["usable_free"]
     stripe = 4 * MIB

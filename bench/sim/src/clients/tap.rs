@@ -45,11 +45,18 @@ pub struct Tap {
     armed: Mutex<Vec<Armed>>,
     /// The inodes that the client has created, or has asked to write.
     pub writable: Mutex<BTreeSet<InodeId>>,
+    /// The files of unanswered prefetches for writing.
+    pub prefetching: Mutex<BTreeSet<InodeId>>,
     /// Hears of the reply to each command.
     pub committed: Arc<Notify>,
 }
 
 impl Tap {
+    /// The files that the leader may count as written by this client.
+    pub fn possibly_held(&self) -> BTreeSet<InodeId> {
+        &*self.writable.lock() | &*self.prefetching.lock()
+    }
+
     pub fn new(committed: Arc<Notify>) -> Arc<Tap> {
         Arc::new(Tap { committed, ..Tap::default() })
     }

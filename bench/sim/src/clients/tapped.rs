@@ -70,10 +70,15 @@ impl Meta for Tapped<dyn Meta> {
     }
 
     fn prefetch(&self, inos: Vec<InodeId>, using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
-        if using.held() != Use::Read {
-            self.tap.writable.lock().extend(&inos);
-        }
-        self.tap.around(Point::Delegation, self.inner.prefetch(inos, using))
+        // The leader may grant any of them, so only a reply rules one out.
+        let asked = if using.held() == Use::Read { Vec::new() } else { inos.clone() };
+        self.tap.prefetching.lock().extend(&asked);
+        let call = self.inner.prefetch(inos, using).inspect(move |reply| {
+            let Ok(granted) = reply else { return };
+            self.tap.writable.lock().extend(granted.iter().map(|file| file.attr.ino).filter(|ino| asked.contains(ino)));
+            self.tap.prefetching.lock().retain(|ino| !asked.contains(ino));
+        });
+        self.tap.around(Point::Delegation, Box::pin(call))
     }
 
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {

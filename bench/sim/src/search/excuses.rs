@@ -71,6 +71,7 @@ impl Excuses {
     /// From now on, the mount can lose only what it writes next.
     pub fn watch(&self, mount: &Mount) {
         mount.tap.writable.lock().clear();
+        mount.tap.prefetching.lock().clear();
         let writer =
             Writer { place: mount.place, tap: mount.tap.clone(), ended: mount.vfs.sessions_ended(), dropped: mount.vfs.dropped_writes() };
         self.writers.borrow_mut().insert(mount.number, writer);
@@ -125,7 +126,7 @@ impl Run {
         let mut losses = u64::from(is_waiting);
         for (number, writer) in self.excuses.writers.borrow().iter().filter(|(_, writer)| writer.place == place) {
             let is_lost = self.excuses.cause(Victim::Mount(*number)).is_some() || mounts.iter().all(|mount| mount.number != *number);
-            if is_lost && known.is_none_or(|ino| writer.tap.writable.lock().contains(&ino)) {
+            if is_lost && known.is_none_or(|ino| writer.tap.possibly_held().contains(&ino)) {
                 let used = self.model.borrow().sessions.iter().filter(|s| s.process == *number && s.predecessors >= writer.ended).count();
                 losses += used.max(1) as u64;
             }
@@ -155,7 +156,7 @@ impl Run {
                 own_losses.extend(writer.tap.writable.lock().iter().map(|ino| (number, *ino)));
             }
             if own.is_none_or(|own| own.vfs.sessions_ended() > writer.ended || own.vfs.dropped_writes() > writer.dropped) {
-                unreported.extend(writer.tap.writable.lock().iter().map(|ino| (writer.place, *ino)));
+                unreported.extend(writer.tap.possibly_held().iter().map(|ino| (writer.place, *ino)));
                 self.model.borrow_mut().has_cut_off_writer = true;
             }
         }

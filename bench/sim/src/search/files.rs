@@ -144,27 +144,9 @@ impl<'a> User<'a> {
     pub fn fail_reporting(&self, reports: Reports, what: &str, error: Error) -> Stop {
         self.run.note(format_args!("{}: {what}: {error}", self.mount.address));
         self.run.doubts();
-        if error == Error::NoSpace {
-            self.doubt_stores();
-        }
         let reports = if error == Error::Io { reports } else { Reports::Nothing };
         let call = Failed { place: self.place, process: self.mount.number, reports };
         told::explain(self.run, call, Refusal::of(error), &format!("{what}: {error}")).map_or_else(Stop::Broken, |()| Stop::Skipped)
-    }
-
-    /// No call can refuse a store to a mapped page. A full cluster may lose it, and then reports ENOSPC to a later call.
-    fn doubt_stores(&self) {
-        let author = Some(self.run.author(&self.mount));
-        let model = &mut *self.run.model.borrow_mut();
-        for change in model.tree(self.place).files.values_mut().flat_map(|file| &mut file.changes) {
-            if matches!(change.what, Edit::Store { .. })
-                && change.author == author
-                && change.cover.is_none()
-                && change.outcome == Outcome::Done
-            {
-                change.may_be_dropped = true;
-            }
-        }
     }
 
     /// A write or an `fsync` has failed. Unlike `close`, it takes the error away from its descriptor.

@@ -46,7 +46,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
         run.stop_gateway(number).await;
     }
     let is_synced = sync_mounts(run).await?;
-    told::collect_local_losses(run).await;
+    told::collect_local_losses(run).await?;
     run.note(format_args!("the clients are at rest"));
     for (number, site) in run.sites() {
         live::heal(run, site, is_thorough).await?;
@@ -85,7 +85,7 @@ pub async fn check(run: &Run, _: &Values) -> Result<(), Broken> {
     if !sync_mounts(run).await? {
         live::check_write_back(run).await?;
     }
-    told::collect_local_losses(run).await;
+    told::collect_local_losses(run).await?;
     kept::audit_one(run, run.settings.index("place")).await?;
     run.await_withdrawals().await;
     run.end_excuses();

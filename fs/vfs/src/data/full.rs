@@ -75,19 +75,22 @@ impl Writer {
     /// `None`: accepted writes still need the space, begin again.
     pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Option<WriteSpace> {
         let (admission, session, code) = (self.tables.objects.admission(), self.tables.current_session().id, self.tables.code());
-        if write.args.from_cache {
-            let s = self.tables.current_session();
-            let reservation = Box::pin(s.telling(write.inode.ino, admission.overdraw(session, code, write.len))).await;
+        if is_delegated && let Some(reservation) = admission.promise(session, code, write.len) {
             return Some(WriteSpace { reservation, is_tight: false });
         }
-        if is_delegated {
-            match admission.promise(session, code, write.len) {
-                Some(reservation) => return Some(WriteSpace { reservation, is_tight: false }),
-                None => Box::pin(self.write_back_buffered()).await,
+        let admit = async {
+            if is_delegated {
+                self.write_back_buffered().await;
             }
-        }
-        // A longer write has one stripe in flight at a time.
-        let admitted = Box::pin(admission.admit(session, code, write.len.min(STRIPE_BYTES_MAX.into()), ADMISSION_WAIT)).await;
+            // A longer write has one stripe in flight at a time.
+            admission.admit(session, code, write.len.min(STRIPE_BYTES_MAX.into()), ADMISSION_WAIT).await
+        };
+        let admitted = if write.args.from_cache {
+            // A recall may be waiting for this page.
+            Box::pin(self.tables.current_session().telling(write.inode.ino, admit)).await
+        } else {
+            Box::pin(admit).await
+        };
         admitted.ok().map(|reservation| WriteSpace { reservation, is_tight: true })
     }
 

@@ -39,10 +39,8 @@ pub(crate) fn choose(write: &WriteArgs, durability: Durability, now: Conditions)
     let is_large = write.data.len() > BATCHED_WRITE_BYTES_MAX;
     match () {
         () if !now.is_delegated => Route::Through,
-        // The kernel's write-back has nobody who could be told of a refusal.
-        () if write.from_cache => Route::Buffered,
         () if now.is_tight => Route::Direct,
-        () if !write.direct => Route::Buffered,
+        () if !write.direct || write.from_cache => Route::Buffered,
         () if is_large && durability == Durability::Later && now.may_write_behind => {
             if now.gathers {
                 Route::Buffered

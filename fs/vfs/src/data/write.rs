@@ -211,7 +211,7 @@ impl Writer {
             let (departed, below) = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                if !write.may_buffer(st) || st.errors.seq != errors {
+                if !write.may_buffer(st) || st.errors.seq != errors || write.sent_in.is_some_and(|sent_in| sent_in != s.generation) {
                     return if from == 0 { Ok(false) } else { Err(Error::Io) };
                 }
                 let start = *at.get_or_insert_with(|| offset.unwrap_or_else(|| st.append_offset()));
@@ -241,6 +241,12 @@ impl Writer {
             from += len as usize;
         }
         Ok(true)
+    }
+
+    /// The same for the pages of a mapping. Their stores have already succeeded, so a failure is also a loss.
+    pub(crate) async fn write_pages_direct(&self, write: &Admitted<'_>) -> Result<bool> {
+        let session = self.tables.current_session();
+        self.write_direct(write).await.inspect_err(|error| self.losses.record_error(&session, write.inode, *error))
     }
 
     /// Waits while one inode has too much unwritten, so that its recall stays short.

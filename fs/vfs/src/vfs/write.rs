@@ -170,6 +170,7 @@ impl Vfs {
                 return Ok(is_written);
             }
             Route::Buffered => self.writer.write_buffered(write, &mut reservation).await?,
+            Route::Direct if args.from_cache => Box::pin(self.writer.write_pages_direct(write)).await?,
             Route::Direct => self.writer.write_direct(write).await?,
             Route::Behind => Box::pin(self.writer.write_behind(write, &mut reservation)).await?,
         };

@@ -106,18 +106,6 @@ impl Admission {
         self.take(Need { session, code, cost: write_cost(code, len) }, Account::Promised(session), Ledger::may_promise)
     }
 
-    /// The same for the pages of a mapping, which cannot be refused. They still wait for rewriting.
-    pub async fn overdraw(self: &Arc<Self>, session: SessionId, code: Code, len: u64) -> Reservation {
-        if let Some(promised) = self.promise(session, code, len) {
-            return promised;
-        }
-        let cost = write_cost(code, len);
-        self.await_headroom(Need { session, code, cost }).await;
-        let mut forced = self.force(Account::Promised(session), cost);
-        forced.is_overdrawn = true;
-        forced
-    }
-
     /// Whether even the smallest write would get no promise.
     pub fn is_tight(&self, session: SessionId, code: Code) -> bool {
         !self.allows(&mut self.state.lock(), Need { session, code, cost: write_cost(code, 0) }, Ledger::may_promise)

@@ -10,19 +10,17 @@ use std::sync::Arc;
 pub struct Reservation {
     entry: Option<(Arc<Admission>, Account)>,
     bytes: u64,
-    /// The ledger had no space for a part of it.
-    pub(super) is_overdrawn: bool,
 }
 
 impl Reservation {
     /// The caller has added the bytes to the account.
     pub(super) fn new(admission: Arc<Admission>, account: Account, bytes: u64) -> Self {
-        Self { entry: Some((admission, account)), bytes, is_overdrawn: false }
+        Self { entry: Some((admission, account)), bytes }
     }
 
     /// The rank of the buffered data that it covers.
     pub fn claim(&self) -> Claim {
-        if self.bytes == 0 || self.is_overdrawn { Claim::New } else { Claim::Accepted }
+        if self.bytes == 0 { Claim::New } else { Claim::Accepted }
     }
 
     /// Takes bytes from `source` until it has `target`, or `source` is empty.
@@ -35,7 +33,6 @@ impl Reservation {
         }
         source.bytes -= bytes;
         self.bytes += bytes;
-        self.is_overdrawn |= source.is_overdrawn;
     }
 
     pub fn merge(&mut self, mut other: Reservation) {

@@ -4,6 +4,7 @@ use super::committed::BULK_PREFIX;
 use super::kept;
 use super::space::{may_be_full, percent_needed, reports};
 use crate::Broken;
+use crate::clients::ino_of;
 use crate::search::model::{Place, site_of, twin_of};
 use crate::search::mounts::Mount;
 use crate::search::run::Run;
@@ -103,7 +104,7 @@ pub fn check_evictions(run: &Run, mount: &Mount) -> Result<(), Broken> {
 }
 
 /// Collects the errors that only a mount still knows, while their cause lasts.
-pub async fn collect_local_losses(run: &Run) {
+pub async fn collect_local_losses(run: &Run) -> Result<(), Broken> {
     for mount in run.clients.all() {
         let (site, vfs) = (run.site(site_of(mount.place)), &mount.vfs);
         // If a mount dies with the leader, the others assume a loss in each contended file.
@@ -117,14 +118,20 @@ pub async fn collect_local_losses(run: &Run) {
                 if !path[1..].starts_with(BULK_PREFIX)
                     && let Ok(opened) = vfs.open(node, OpenFlags { flags: libc::O_WRONLY, kill_suidgid: false }).await
                 {
-                    let _ = vfs.fsync(opened.handle, false).await;
+                    let synced = vfs.fsync(opened.handle, false).await;
                     vfs.release(opened.handle);
+                    if let Err(error) = synced {
+                        let call = Failed { place: mount.place, process: mount.number, reports: Reports::File(ino_of(node), 0) };
+                        explain(run, call, Refusal::of(error), &format!("{}: the audit's fsync of {path}: {error}", mount.address))?;
+                    }
                 }
                 vfs.forget(&[(node, 1)]);
             }
+            Ok::<(), Broken>(())
         };
-        mount.access.power.during(sync_each).await;
+        mount.access.power.during(sync_each).await.transpose()?;
     }
+    Ok(())
 }
 
 /// A quota that was removed excuses nothing once the mounts are at rest. A replica may still have it, and bring it back.
