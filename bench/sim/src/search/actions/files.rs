@@ -96,12 +96,21 @@ pub async fn open_removed(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
         write_file(user, &path, step.index("kib"), 0, false).await?;
         let found = user.look_up(&path).await?;
-        if other.place == user.place {
-            other.perform(other.unlink(&path)).await?;
-        }
-        tokio::time::sleep(Duration::from_millis(step.rng().below(300))).await;
-        let (open, _claimed) = user.open_found(found).await?;
-        user.reread(&open).await
+        let (unlinking, unlinked) = tokio::sync::oneshot::channel::<()>();
+        let unlink = async {
+            let _unlinking = unlinking;
+            if other.place == user.place { other.perform(other.unlink(&path)).await } else { Ok(()) }
+        };
+        let open = async {
+            // The orphan's grace period starts at the commit. A stalled kernel can delay the reply beyond its end.
+            let _ = tokio::time::timeout(Duration::from_millis(200), unlinked).await;
+            tokio::time::sleep(Duration::from_millis(step.rng().below(300))).await;
+            let (open, _claimed) = user.open_found(found).await?;
+            user.reread(&open).await
+        };
+        let (unlinked, opened) = futures::join!(unlink, open);
+        unlinked?;
+        opened
     })
     .await
 }
