@@ -1,7 +1,7 @@
 //! Live: after the faults, the data regains its redundancy and replicas catch up, with the remedies that the manual names.
 
 use super::facts;
-use super::space::may_be_full;
+use super::space::{may_be_full, reports};
 use crate::history::End;
 use crate::search::actions::{bulk, faults::Busy};
 use crate::search::model::{site_of, twin_of};
@@ -120,7 +120,10 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             let _ = site.change_map(holdfast_fs_node::Change::RemoveNode(node.id)).await;
         }
     }
-    if reasons.contains("accept writes") {
+    // Nothing can be deleted from a bucket that is a replica on both sites, so a full site must grow.
+    let lacks_primary = |place| site_of(place) == number && run.primary_name(place).is_none() && run.primary_name(twin_of(place)).is_none();
+    let must_grow = reasons.contains("no room") && may_be_full(run, number) && run.places().into_iter().any(lacks_primary);
+    if reasons.contains("accept writes") || must_grow {
         let emptiest = (0..site.hosts())
             .filter_map(|host| Some((working.iter().filter(|disk| disk.host == host).count().checked_sub(1)?, host)))
             .min();
@@ -175,7 +178,9 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
         let reasons = format!("{:?}; {repair:?}", shown.reasons);
         if begun.elapsed() > HEAL_TIME_MAX {
             let lacking = facts::Facts::gather(site).await.and_then(|facts| facts.lacking());
-            return Err(("Live", format!("site {} does not heal: {reasons}; up: {:?}; {lacking:?}", run.number_of(site), shown.up)));
+            let number = run.number_of(site);
+            let osds = reports(run, number);
+            return Err(("Live", format!("site {number} does not heal: {reasons}; up: {:?}; {lacking:?}; the OSDs: {osds:?}", shown.up)));
         }
         if remedied.elapsed() > REMEDY_WAIT {
             try_remedies(run, site, &reasons).await?;
@@ -219,7 +224,7 @@ pub async fn check_rounds(run: &Run) -> Result<(), Broken> {
             }
         }
         let has_cause = |why: &String| {
-            why.contains("space") && may_be_full(run, site)
+            (why.contains("space") || why == "this cluster is full") && may_be_full(run, site)
                 || why.contains("retention")
                 || why.contains("quota") && run.model.borrow().buckets[&place].has_quota
         };
