@@ -88,12 +88,13 @@ class Machine:
         (root / "init").chmod(0o755)
         output("sh", "-c", "find . | busybox cpio -o -H newc -R 0:0 > ../initramfs", cwd=root)
 
-    def boot(self, phase: str, variables: str = "") -> dict[str, str]:
+    def boot(self, phase: str, variables: str = "", cpu: str = "qemu64") -> dict[str, str]:
         """Runs one phase of guest.py, which ends with a power cut. Returns "ok" or a traceback for each check."""
         # The guest's clock runs on while other tests take its CPU. Without root, nice only warns.
         command: list[str | Path] = [
             "nice", "-n", "-10",
-            "qemu-system-x86_64", "-accel", "tcg", "-m", "1024", "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot",
+            "qemu-system-x86_64", "-accel", "tcg", "-cpu", cpu, "-m", "1024",
+            "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot",
             "-kernel", next(self.work.glob("kernel/boot/vmlinuz-*")), "-initrd", "initramfs",
             "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests phase={phase} {variables}",
             "-drive", "file=disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=disk",

@@ -78,7 +78,8 @@ def test_planned_restarts_on_linux_6_1(mounts):
 
 
 def test_fresh_seeds_of_the_search_on_linux_6_1(machine):
-    require(machine.boot("search", f"seed={first_seed()} seconds=300"), "search")
+    # QEMU's default processor lacks AES instructions. TLS is then so slow that an append of 24 MiB looks like a hang.
+    require(machine.boot("search", f"seed={first_seed()} seconds=300", cpu="Westmere"), "search")
 
 
 def test_a_disk_key_and_luks_on_linux_6_1(machine):
