@@ -30,6 +30,7 @@ SAVED_PLANS = {
         "log w-append r-read-only four-appenders all-mounts-write",
         "log w-append r-sendfile r-map n-list one-appender",
         "parts w-aio r-next-mount n-follow 24-mib",
+        "locks w-try r-lock-again n-read-ahead flock",
         "moves w-move w-move-and-recreate r-read n-rename",
     ]),
 }

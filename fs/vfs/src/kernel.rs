@@ -176,8 +176,8 @@ impl KernelCache {
         self.pages.may_exist()
     }
 
-    pub fn has_filled_pages(&self) -> bool {
-        self.pages.has_fills()
+    pub fn has_ever_filled_pages(&self) -> bool {
+        self.pages.has_had_fills
     }
 
     /// Whether the mount is serving a read into the page cache, or a write-back.

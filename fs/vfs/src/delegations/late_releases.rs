@@ -15,6 +15,8 @@ use tokio::time::{Instant, sleep};
 const RELEASE_WAIT: Duration = Duration::from_millis(500);
 /// The wait is rare, so it polls instead of adding a signal to every release.
 const POLL: Duration = Duration::from_millis(1);
+/// A stall of the process can use up the time while the release is in the kernel's queue. It cannot use up these polls.
+const LAST_POLLS: u32 = 50;
 /// The kernel reads a smaller file with one request, for which the program waits.
 const READ_AHEAD_BYTES_MIN: u64 = 4096;
 
@@ -24,10 +26,12 @@ pub(super) struct LateReleases(Mutex<BTreeMap<(InodeId, HandleId), Instant>>);
 
 impl LateReleases {
     pub fn note_close(&self, id: HandleId, tables: &Tables) {
-        let Some(handle) = tables.handle(id).ok().filter(|handle| handle.is_paged()) else { return };
+        let Ok(handle) = tables.handle(id) else { return };
         let may_read_ahead = {
             let st = handle.inode.state.lock();
-            st.kernel.has_filled_pages() && st.attr.as_ref().is_none_or(|attr| attr.size > READ_AHEAD_BYTES_MIN)
+            // Read-ahead can outlast an invalidation of its pages. A handle that bypasses the page cache reads ahead for its mappings.
+            let may_fill = if handle.is_paged() { st.kernel.has_ever_filled_pages() } else { st.kernel.has_pages_in_transfer() };
+            may_fill && st.attr.as_ref().is_none_or(|attr| attr.size > READ_AHEAD_BYTES_MIN)
         };
         if may_read_ahead {
             self.0.lock().insert((handle.inode.ino, id), Instant::now() + RELEASE_WAIT);
@@ -48,11 +52,13 @@ impl LateReleases {
         let Some(inode) = tables.cached_inode(ino) else { return };
         // Reads of other programs can go on for ever.
         let latest = until + 10 * RELEASE_WAIT;
+        let mut polls_left = LAST_POLLS;
         while self.0.lock().contains_key(&(ino, id)) {
             if inode.state.lock().kernel.has_pages_in_transfer() {
                 until = latest.min(Instant::now() + RELEASE_WAIT);
             }
-            if Instant::now() >= until {
+            polls_left = if Instant::now() < until { LAST_POLLS } else { polls_left - 1 };
+            if polls_left == 0 {
                 return self.released(ino, id);
             }
             sleep(POLL).await;

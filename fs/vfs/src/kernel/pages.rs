@@ -55,6 +55,8 @@ struct Invalidation {
 pub(super) struct Pages {
     /// A read or write has gone through the page cache.
     pub has_had_any: bool,
+    /// Unlike `filled`, this outlasts an invalidation.
+    pub has_had_fills: bool,
     /// The kernel may have pages or names from the mount's previous process.
     pub is_inherited: bool,
     /// The kernel may drop pages without a request, because of the way in which the file was opened.
@@ -132,6 +134,7 @@ impl Pages {
     /// On a shared mount, any reply with attributes can make the kernel drop pages.
     pub fn begin_fill(&mut self, range: Range<u64>, is_shared: bool) -> u64 {
         self.has_had_any = true;
+        self.has_had_fills = true;
         self.filled.insert(range.clone());
         if is_shared || self.drops_by_itself || self.was_invalidated {
             self.refilled.insert(range.clone());

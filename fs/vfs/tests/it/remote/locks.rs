@@ -6,7 +6,7 @@ use futures::future::join;
 use holdfast_fs_vfs::locks::LockMode::{Exclusive, Shared, Unlocked};
 use holdfast_fs_vfs::locks::LockReply::{Deadlock, Done, Interrupted, WouldBlock};
 use holdfast_fs_vfs::locks::{LockArgs, LockClass, LockMode, LockReply};
-use holdfast_fs_vfs::{Error, HandleId, NodeId, Result};
+use holdfast_fs_vfs::{Error, HandleId, NodeId, ReadArgs, ReadKind, Result};
 use std::future::pending;
 use std::pin::pin;
 use tokio::time::{sleep, timeout};
@@ -122,6 +122,34 @@ async fn a_closed_file_is_not_locked_although_its_release_comes_later() {
         };
         assert_eq!(join(lock(&b, attempt(g)), release).await.0, Ok(Done));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_release_behind_read_ahead_is_awaited_after_a_recall_or_a_stall() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let mut replies = Vec::new();
+    for case in ["recall", "stall", "still open"] {
+        let writer = a.file(case).await;
+        a.put(writer, 0, vec![1; 65536]).await;
+        let (node, handle) = (writer.0, a.open_as(writer.0, libc::O_RDONLY).await);
+        let attempt = |file| LockArgs { class: LockClass::Flock, wait: false, ..byte(file, 1, 0, Exclusive) };
+        assert_eq!(lock(&a, attempt((node, handle))).await, Ok(Done));
+        a.read_for(ReadArgs { node, handle, offset: 0, len: 16384 }, ReadKind::Fill).await.unwrap();
+        if case == "recall" {
+            b.put(open(&b, case).await, 0, "new").await;
+        }
+        a.announce_close(node, handle).await;
+        if case == "stall" {
+            sleep(SECOND).await;
+        }
+        let release = async {
+            sleep(if case == "still open" { SECOND } else { SECOND / 25 }).await;
+            a.release(handle);
+        };
+        replies.push(join(lock(&a, attempt(writer)), release).await.0);
+    }
+    assert_eq!(replies, [Ok(Done), Ok(Done), Ok(WouldBlock)]);
 }
 
 #[tokio::test(start_paused = true)]
