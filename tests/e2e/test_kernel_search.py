@@ -33,6 +33,9 @@ SAVED_PLANS = {
         "locks w-try r-lock-again n-read-ahead flock",
         "moves w-move w-move-and-recreate r-read n-rename",
     ]),
+    "two-cached": (Setup(is_remote=True, mounts=2, has_cache_rw=True), [
+        "slots w-plain w-aio w-map r-sendfile one-page all-mounts-write",
+    ]),
 }
 
 

@@ -5,10 +5,10 @@
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::Kernel;
-use crate::kernel::pages::Route;
+use crate::kernel::pages::{Parts, Route};
 use crate::kernel::range_set::overlap;
 use crate::types::WriteArgs;
-use smallvec::SmallVec;
+use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,8 +40,8 @@ impl Inode {
     }
 
     /// Also returns the parts to store.
-    pub(crate) fn begin_write_back(&self, range: Range<u64>) -> (Transfer<'_>, SmallVec<[Range<u64>; 1]>) {
-        let (id, parts) = self.state.lock().kernel.pages.begin_write_back(range);
+    pub(crate) fn begin_write_back(&self, offset: u64, data: &Bytes) -> (Transfer<'_>, Parts) {
+        let (id, parts) = self.state.lock().kernel.pages.begin_write_back(offset, data);
         (Transfer { inode: self, id, is_write_back: true }, parts)
     }
 }
@@ -105,6 +105,9 @@ impl Kernel {
             st.kernel.growth.begin(thread, route == Route::Cached);
         }
         let id = st.kernel.pages.begin_change(route, if write.append { 0..0 } else { expected.clone() }, may_extend);
+        if route == Route::Cached && !write.append {
+            st.kernel.pages.change(id).pending = Some(write.data.clone());
+        }
         Change { inode: &handle.inode, id, route, expected }
     }
 
@@ -126,6 +129,7 @@ impl Kernel {
             // Before a cached write, the kernel zeroes the cached bytes between its own size and the write.
             let has_wrong_zeros = is_cached && has_old_size && pages.has_fills();
             let own = pages.change(change.id);
+            own.pending = None;
             let is_misplaced = !own.range.is_empty() && own.range != change.expected;
             if is_cached && has_failed && !is_misplaced {
                 own.range = change.expected.clone();

@@ -10,6 +10,7 @@
 //! | `Unknown` | The file has had any page |
 
 use crate::kernel::range_set::{RangeSet, hull, overlap};
+use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 use std::ops::Range;
 
@@ -33,8 +34,18 @@ pub(super) struct Change {
     pub may_extend: bool,
     /// The file's size without this change, if the change extends it under the present delegation.
     pub size_before: Option<u64>,
+    /// The bytes of a cached write, until it has taken effect or failed.
+    pub pending: Option<Bytes>,
     /// A write-back has left out bytes of this change.
     has_masked: bool,
+}
+
+/// What a write-back stores, as offsets and bytes.
+pub(crate) type Parts = SmallVec<[(u64, Bytes); 1]>;
+
+/// The bytes at `range`, of `data` that starts at `offset`.
+fn part_of(data: &Bytes, offset: u64, range: &Range<u64>) -> (u64, Bytes) {
+    (range.start, data.slice((range.start - offset) as usize..(range.end - offset) as usize))
 }
 
 /// A fill or a write-back that the mount has not answered yet.
@@ -101,7 +112,7 @@ impl Pages {
 
     pub fn begin_change(&mut self, route: Route, range: Range<u64>, may_extend: bool) -> u64 {
         let id = self.next_id();
-        self.changes.push(Change { id, route, range, may_extend, size_before: None, has_masked: false });
+        self.changes.push(Change { id, route, range, may_extend, size_before: None, pending: None, has_masked: false });
         id
     }
 
@@ -145,18 +156,25 @@ impl Pages {
     }
 
     /// Also returns the parts to store. The kernel sends whole pages, and the old bytes of a stale one would undo a change.
-    pub fn begin_write_back(&mut self, range: Range<u64>) -> (u64, SmallVec<[Range<u64>; 1]>) {
+    ///
+    /// A pending cached write supplies its own bytes instead. It may have overwritten a store in a dirty page, and without them a reader
+    /// would see what preceded that store. Before any other change, the kernel writes dirty pages back.
+    pub fn begin_write_back(&mut self, offset: u64, data: &Bytes) -> (u64, Parts) {
+        let range = offset..offset.saturating_add(data.len() as u64);
+        let mut stored = Parts::new();
         let mut parts: SmallVec<[Range<u64>; 1]> = smallvec![range.clone()];
         for at in 0..self.changes.len() {
             let change = &self.changes[at];
             let Some(stale) = overlap(&change.range, &range).and_then(|both| self.stale(change.route, &both)) else { continue };
+            stored.extend(change.pending.iter().map(|pending| part_of(pending, change.range.start, &stale)));
             self.changes[at].has_masked = true;
             let around = |part: Range<u64>| [part.start..part.end.min(stale.start), part.start.max(stale.end)..part.end];
             parts = parts.into_iter().flat_map(around).filter(|part| !part.is_empty()).collect();
         }
         let id = self.next_id();
         self.transfers.push(Transfer { id, range, is_write_back: true });
-        (id, parts)
+        stored.extend(parts.iter().map(|part| part_of(data, offset, part)));
+        (id, stored)
     }
 
     pub fn end_transfer(&mut self, id: u64) {
@@ -202,6 +220,10 @@ mod tests {
         pages
     }
 
+    fn old(len: usize) -> Bytes {
+        vec![1; len].into()
+    }
+
     fn fill(pages: &mut Pages) {
         let fill = pages.begin_fill(PAGE, false);
         pages.end_transfer(fill);
@@ -236,14 +258,23 @@ mod tests {
     #[test]
     fn a_write_back_precedes_a_change_or_leaves_out_its_bytes() {
         let mut pages = filled();
-        let (earlier, parts) = pages.begin_write_back(PAGE);
-        assert_eq!(parts.into_inner(), Ok([PAGE]));
+        let (earlier, parts) = pages.begin_write_back(4096, &old(4096));
+        assert_eq!(parts[..], [(4096, old(4096))]);
         let write = pages.begin_change(Route::Bypassing, WRITE, false);
-        assert_eq!(pages.begin_write_back(PAGE).1[..], [4096..5000, 6000..8192]);
+        assert_eq!(pages.begin_write_back(4096, &old(4096)).1[..], [(4096, old(904)), (6000, old(2192))]);
         assert!(pages.has_write_back_before(write, &WRITE));
         pages.end_transfer(earlier);
         assert!(!pages.has_write_back_before(write, &WRITE));
         assert!(pages.unmask(write));
-        assert_eq!(pages.begin_write_back(PAGE).1.into_inner(), Ok([PAGE]));
+        assert_eq!(pages.begin_write_back(4096, &old(4096)).1[..], [(4096, old(4096))]);
+    }
+
+    #[test]
+    fn a_write_back_takes_the_bytes_of_a_pending_cached_write() {
+        let mut pages = Pages { drops_by_itself: true, ..Pages::default() };
+        fill(&mut pages);
+        let write = pages.begin_change(Route::Cached, 4094..4099, false);
+        pages.change(write).pending = Some("abcde".into());
+        assert_eq!(pages.begin_write_back(4096, &old(4096)).1[..], [(4096, Bytes::from("cde")), (4099, old(4093))]);
     }
 }

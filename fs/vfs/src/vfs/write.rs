@@ -46,10 +46,9 @@ impl Vfs {
     async fn write_back_pages(&self, a: WriteArgs) -> Result<u32> {
         let inode = self.tables.inode(a.node)?;
         let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
-        let (_transfer, parts) = inode.begin_write_back(a.offset..a.offset.saturating_add(len.into()));
-        for part in parts {
-            let data = a.data.slice((part.start - a.offset) as usize..(part.end - a.offset) as usize);
-            self.store(&WriteArgs { offset: part.start, data, ..a }, None, &inode).await?;
+        let (_transfer, parts) = inode.begin_write_back(a.offset, &a.data);
+        for (offset, data) in parts {
+            self.store(&WriteArgs { offset, data, ..a }, None, &inode).await?;
         }
         Ok(len)
     }
