@@ -21,12 +21,19 @@ meta    metadata on the filesystem of DIR, a passthrough, 4+2, JuiceFS, SeaweedF
 everyday  the everyday jobs of `bench meta` on the filesystem of DIR, a remote mount of three nodes and JuiceFS
 serial    the CPU time of the busiest thread for each kind of request
 
+disks     streams and latency under load on six emulated disks of each kind, on one host and on three; it writes the directory disks
+layouts   Holdfast and its peers with redundancy, on six emulated volumes; it needs 9 GiB of memory
+failover  the pause in writes when the leader is killed or partitioned
+store     a mount on an S3 store, beside an S3 client
+cache     reads through the disk cache, beside a local mount and JuiceFS
+
 --baseline adds the columns baseline-1+0 and baseline-4+2 to mount and ram, and the column baseline to hosts, s3 and meta.
 """
 
 import argparse
 import contextlib
 import hashlib
+import itertools
 import json
 import os
 import signal
@@ -40,10 +47,10 @@ from types import ModuleType
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from jobs import harddisks, serial, sharing, updated
-from jobs.common import Holdfast, Report
+from jobs import cache, harddisks, hosts, layouts, published, serial, sharing, store, updated
+from jobs.common import MIB, Holdfast, Report
 from jobs.peers import CodedMinio, find_program, measured_round_trip, program
-from jobs.results import Rounds, read_results, results, run_bench
+from jobs.results import read_results, run_bench
 from jobs.setups import COLUMNS, Build, filesystem, on_loopback, serving
 
 # Importing `jobs` has put tests/e2e on the path.
@@ -51,44 +58,44 @@ from cluster import HOLDFAST, REPO, run
 from s3_servers import BUCKET
 
 PRESETS = ["full", "short", "tiny"]
-# The flags of `holdfast bench` for each part, with a value for each preset.
-# The wait for background work ends on a condition. Its bound is far above what any preset that measures needs.
-SETTLE = {"settle": "600s 600s 100ms"}
-FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 600ms 100ms", "sustain": "60s 6s 300ms"} | SETTLE
+# The flags of `holdfast bench` or of the job for each part, with a value for each preset. The manual's figures use `short`.
+# The wait for background work ends on a condition. A result has a note if that wait reached its bound.
+SETTLE = {"settle": "600s 15s 100ms"}
+FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 1s 100ms", "sustain": "60s 6s 300ms"} | SETTLE
 FLAGS = {
     "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
     "updated": {"rounds": "3 2 1", "mib": "10240 10240 8", "runtime": "5s 3s 100ms", "sustain": "30s 30s 300ms"},
     "sharing": {"rounds": "3 3 1", "size": "4G 2G 2M", "runtime": "5s 2s 100ms", "settle": "60s 10s 100ms"},
     "mount": FIO,
     "ram": FIO | {"size": "512M 384M 4M"},
-    "volume": FIO | {"size": "1G 768M 4M", "runtime": "5s 1s 100ms"},
+    "volume": FIO | {"size": "1G 768M 4M"},
     "hosts": FIO,
     "s3": {"rounds": "5 3 1", "runtime": "5s 1s 100ms", "objects": "2500 500 8"} | SETTLE,
-    "meta": {"rounds": "3 3 1", "files": "10000 1500 10", "entries": "8820 1323 24"} | SETTLE,
+    "meta": {"rounds": "3 3 1", "files": "10000 2000 10", "entries": "8820 4410 24"} | SETTLE,
     "everyday": {"rounds": "3 3 1", "files": "10000 2000 40", "entries": "8820 1323 42"} | SETTLE,
     "serial": {"rounds": "5 3 1", "mib": "64 64 1", "calls": "125 125 2"},
+    "disks": {"rounds": "3 3 1", "size": "768M 768M 4M", "runtime": "10s 3s 300ms"} | SETTLE,
+    "layouts": {"rounds": "3 2 1", "mib": "512 512 16", "seconds": "2 2 1"},
+    "failover": {"rounds": "5 3 1"},
+    "store": {"rounds": "5 3 1", "mib": "1024 1024 8", "files": "10000 10000 20", "memory": "1G 1G 1G"},
+    "cache": {"rounds": "5 3 1", "mib": "512 512 8", "files": "1500 1500 20"},
 }
+LOADED_JOBS = "loaded-randread,loaded-randwrite-sync"
 JOBS = {
     "everyday": "everyday",
     "ram": "seq-read,seq-read-x4,seq-write,seq-write-x4",
     "volume": "first-write,randwrite-qd1,randwrite-qd32",
-    "hosts": "first-write,seq-read,randread-qd1,seq-write,randwrite-qd1-fdatasync,randwrite-qd32",
+    "hosts": f"first-write,seq-read,randread-qd1,seq-write,randwrite-qd1-fdatasync,randwrite-qd32,{LOADED_JOBS}",
+    "disks": f"seq-read,seq-write,{LOADED_JOBS}",
 }
 # The jobs of the mount part that the manual shows.
 SHORT_MOUNT_JOBS = (
     "first-write,seq-read,buffered-read-4k,randread-qd1,randread-qd32,randread-128k,randread-2m,seq-read-x4,seq-write,seq-write-x4,"
     "randwrite-qd1,randwrite-qd1-fdatasync,randwrite-qd32,randwrite-qd32-fdatasync,sustained-randwrite,aged-read,"
-    "loaded-randread,loaded-randwrite-sync"
+    + LOADED_JOBS
 )
-HARD_DISK_COLUMNS = {"plain": "ext4", "one": "Holdfast", "juicefs": "JuiceFS"}
-HARD_DISK_JOBS = {
-    "write-many": "twelve writers",
-    "direct-write-many": "twelve direct writers",
-    "read-many": "twelve readers",
-    "read-in-turn": "one reader of those files",
-    "mixed": "six readers and six writers",
-    "read-photos": "whole files of 300 kB, read at random",
-}
+DISKS = ["hdd", "cloud", "nvme"]
+HOSTS = {"one": [], "hosts": ["--hosts=3", "--round-trip=1ms", "--degraded"]}
 FILESYSTEMS = {"JuiceFS": "juicefs", "SeaweedFS": "seaweedfs"}
 
 
@@ -134,19 +141,23 @@ class Part:
         return module.measure(self.work, parser.parse_args([f"--systems={systems}", *flags] if columns else flags))
 
     def harddisks(self) -> None:
-        settings = self.settings() | {"jobs": f"^({'|'.join(HARD_DISK_JOBS)})$"}
-        reports = [self.job(harddisks, HARD_DISK_COLUMNS, settings) for _ in range(int(settings.pop("rounds")))]
-        rounds: Rounds = {
-            HARD_DISK_COLUMNS[system]: {job: [report[system][job]["percent"] for report in reports] for job in HARD_DISK_JOBS}
-            for system in reports[0]
-        }
-        notes = [
-            "Six emulated disks move 180 MB/s each, seek in 8 ms and reorder 32 requests. Metadata is on a faster disk.",
-            "raw is their streaming rate, less the parity and one seek per file. ext4 is plain files on them, without redundancy.",
-            f"Holdfast is one process at 4+2. The twelve buffered streams move {int(settings['mib']):,} MiB.",
-            *(["JuiceFS uses Redis with a synced log, and MinIO at 4+2, with no disk cache."] if "JuiceFS" in rounds else []),
-        ]
-        self.save(results({job: (title, "% of raw") for job, title in HARD_DISK_JOBS.items()}, rounds, notes))
+        settings = self.settings() | {"jobs": f"^({'|'.join(published.HARD_DISK_JOBS)})$"}
+        reports = [self.job(harddisks, published.HARD_DISK_COLUMNS, settings) for _ in range(int(settings.pop("rounds")))]
+        self.save(published.harddisks(reports, int(settings["mib"])))
+
+    def layouts(self) -> None:
+        settings = self.settings()
+        report = self.job(layouts, published.LAYOUT_COLUMNS, settings)
+        self.save(published.layouts(report, int(settings["mib"]) * MIB, int(settings["seconds"])))
+
+    def failover(self) -> None:
+        self.save(published.failover(self.job(hosts, {}, self.settings() | {"only": "failover"})["failover"]))
+
+    def store(self) -> None:
+        self.save(published.store(self.job(store, {}, self.settings())))
+
+    def cache(self) -> None:
+        self.save(published.cache(self.job(cache, {}, self.settings())))
 
     def updated(self) -> None:
         self.save(self.job(updated, COLUMNS, self.settings()))
@@ -192,6 +203,14 @@ class Part:
 
     def volume(self) -> None:
         self.bench("ceiling", self.work, "--code=1+0", "--volume=iops=1014,bps=254M")
+
+    def disks(self) -> None:
+        for disk, (name, flags) in itertools.product(DISKS, HOSTS.items()):
+            run_bench(self.work, "ceiling", self.work, f"--volume={disk}", "--volumes=6", *flags, *self.flags(), tables=sys.stdout)
+            out = self.args.out / f"disks/{disk}-{name}"
+            out.mkdir(parents=True, exist_ok=True)
+            for file in ("results.json", "report.md"):
+                (out / file).write_text((self.work / "report" / file).read_text().replace(str(self.work), "DIR"))
 
     def hosts(self) -> None:
         flags = []
@@ -250,7 +269,7 @@ def arguments() -> argparse.Namespace:
     for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
         parser.add_argument(f"--{flag}", help="replaces the preset's value")
     parser.add_argument("--resume", action="store_true", help="keep the parts that were completed with the same binaries and options")
-    parser.add_argument("--jobs", help="the jobs to run, separated by commas; serial and the first three parts always run all")
+    parser.add_argument("--jobs", help="the jobs to run, separated by commas; only for the parts from mount to everyday, and disks")
     optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "remote"]
     parser.add_argument("--without", choices=optional, action="append", default=[], help="leave out a column")
     parser.add_argument("--baseline", metavar="[NAME=]BINARY", help="an earlier holdfast binary, and its description in the results")

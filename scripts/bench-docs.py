@@ -1,10 +1,9 @@
 #!/usr/bin/env python3
-"""Generates the figures of the README, docs/reference/performance.md and docs/dev/TARGETS.md, and docs/charts, from bench/results."""
+"""Generates the tables and charts of the README, performance.md, TARGETS.md and MEASUREMENTS.md from bench/results."""
 
 import argparse
 import json
 import re
-import statistics
 import sys
 import tomllib
 from collections import Counter
@@ -16,7 +15,11 @@ from typing import Any
 from bench_charts import Bar, Panel, chart, number
 
 # These parts have markers of their own on the performance page.
-WORKLOADS = ("harddisks", "updated", "sharing", "everyday", "serial")
+WORKLOADS = ("harddisks", "updated", "sharing", "everyday")
+# These parts have targets, and costs per operation.
+TARGETED = ("mount", "ram", "volume", "hosts", "s3", "meta")
+# These parts appear only on the developer pages.
+DEVELOPER_PARTS = ("ram", "volume", "serial")
 PARTS = {
     "harddisks": "Hard disks",
     "updated": "A large file",
@@ -30,6 +33,9 @@ PARTS = {
     "hosts": "Three hosts",
     "s3": "S3",
     "meta": "Metadata",
+    "failover": "Failover",
+    "store": "Data on an S3 store",
+    "cache": "The disk cache",
 }
 # The runs on emulated disks are in bench/results/disks/DISK-HOSTS.
 DISKS = {"cloud": "Cloud volumes", "hdd": "Hard disks", "nvme": "NVMe drives"}
@@ -41,24 +47,14 @@ README_JOBS = {
     "seq-write": "Streaming writes",
     "randread-qd1": "Random 4 KiB reads",
     "randwrite-qd1-fdatasync": "Durable 4 KiB writes",
+    "loaded-randread": "A 4 KiB read beside a streaming writer",
 }
-LAYOUT_COLUMNS = {"one": "one host", "hosts": "three hosts", "juicefs": "JuiceFS", "seaweedfs": "SeaweedFS"}
-LAYOUT_JOBS = {
-    "write-1m": ("sequential 1 MiB direct writes", "MiB/s"),
-    "write-buffered": ("sequential 1 MiB buffered writes", "MiB/s"),
-    "read-1m": ("sequential 1 MiB direct reads", "MiB/s"),
-    "read-buffered": ("sequential 1 MiB buffered reads", "MiB/s"),
-    "read-128k": ("random 128 KiB reads, one at a time", "IOPS"),
-    "read-4k": ("random 4 KiB reads, one at a time", "IOPS"),
-    "read-4k-qd32": ("random 4 KiB reads, 32 in flight", "IOPS"),
-    "write-4k-sync": ("random 4 KiB writes, each made durable", "IOPS"),
-    "write-4k-qd32": ("random 4 KiB writes, 32 in flight", "IOPS"),
-}
+LOADED_JOBS = {"loaded-randread": "Read", "loaded-randwrite-sync": "Durable write"}
 # A single round has no range, so it counts as this much to either side.
 SINGLE_ROUND_MARGIN = 0.1
 PEERS = ["JuiceFS", "SeaweedFS", "MinIO"]
-CHARTS = {"mount": "mount.svg", "s3": "s3.svg", "meta": "metadata.svg"}
-# The part `ram`, the targets that an earlier build defines, and the notes that contain these words, appear only on the page of targets.
+CHARTS = {name: f"{name}.svg" for name in ("sharing", "everyday", "layouts", "mount", "s3")} | {"meta": "metadata.svg"}
+# The targets that an earlier build defines, and the notes that contain these words, appear only on the page of targets.
 BASELINE = "baseline"
 DEVELOPER_NOTES = (
     *(BASELINE, "background work", "by over 20 %", "Limited by", "Other processes used", "may have caches", "first-write wrote"),
@@ -115,8 +111,10 @@ class Part:
     def __init__(self, name: str, results: Json) -> None:
         self.name, self.environment = name, results["environment"]
         self.rows: dict[str, Json] = {row["job"]: row for row in results["rows"]}
+        # The jobs under load have a table of their own.
+        self.unloaded = {job: row for job, row in self.rows.items() if not row.get("under_load")}
         self.columns: list[str] = [column["name"] for column in results["rows"][0]["columns"]]
-        self.own = [name for name in self.columns if name in ("mount", "4+2", "Holdfast")]
+        self.own = [name for name in self.columns if name in ("mount", "4+2") or name.startswith("Holdfast")]
         self.public = [name for name in self.columns if not name.startswith(BASELINE)]
 
     def label(self, column: str) -> str:
@@ -126,7 +124,7 @@ class Part:
         return f"Holdfast {self.label(column)}" if column in ("mount", "4+2", "remote") else self.label(column)
 
     def subject(self, column: str) -> str:
-        return PARTS[self.name] + ("" if column == "Holdfast" else f", {self.label(column)}")
+        return PARTS[self.name] + ("" if column == "Holdfast" else f", {self.label(column).removeprefix('Holdfast, ')}")
 
     def cell(self, job: str, column: str) -> Json:
         return next((cell for cell in self.rows.get(job, {}).get("columns", []) if cell["name"] == column), {})
@@ -179,7 +177,7 @@ class Part:
 
     def rates(self) -> str:
         figures = {job: [figure(self.cell(job, name)["stats"]) for name in self.public] for job in self.rows}
-        rows = [[row["title"], shown(row["unit"]), *figures[job]] for job, row in self.rows.items()]
+        rows = [[row["title"], shown(row["unit"]), *figures[job]] for job, row in self.unloaded.items()]
         return table(["Job", "Unit", *map(self.full_label, self.public)], rows)
 
     def chart(self, title: str) -> str:
@@ -193,25 +191,24 @@ class Part:
         better = "Shorter" if all(row["unit"] == "ms" for row in self.rows.values()) else "Longer"
         caption = f"{better} bars are better. Bars are medians, and lines span the rounds."
         if not limit:
-            caption += f" Each job has its own scale. {self.machine()}."
+            caption += " Each job has its own scale."
         series = {
             self.full_label(name): "peer" if name in PEERS else "own" if name in (*self.own, "remote") else "disk" for name in columns
         }
-        # A latency among rates would contradict the caption.
-        return chart(title, caption, series, [panel(job, row) for job, row in self.rows.items() if not row.get("under_load")])
+        return chart(title, caption, series, [panel(job, row) for job, row in self.unloaded.items()])
 
-    def under_load(self) -> str:
-        """The jobs that the chart leaves out. A slower stream leaves the disk more time, so its rate stands beside the latency."""
+    def figures(self) -> str:
+        if self.name in CHARTS:
+            return f"![{PARTS[self.name]}: the results of each job as bars](../charts/{CHARTS[self.name]})"
+        return self.rates()
 
-        def figures(cell: Json) -> str:
-            if not cell["stats"]:
-                return "failed"
-            p99 = max((us["p99"] for us in cell["latency_us"].values()), default=None)
-            return f"{number(cell['stats']['median'])}<br><sub>p99 {number(p99)}; {number(cell.get('stream_mib_per_second'))} MiB/s</sub>"
-
-        jobs = [job for job, row in self.rows.items() if row.get("under_load")]
-        rows = [[self.rows[job]["title"], *(figures(self.cell(job, name)) for name in self.public)] for job in jobs]
-        return table(["Latency under load in µs, and the writer's rate", *map(self.full_label, self.public)], rows) if rows else ""
+    def latency(self, job: str, column: str) -> str:
+        """A slower stream leaves the disk more time, so its rate stands beside the latency."""
+        cell = self.cell(job, column)
+        if not cell.get("stats"):
+            return "failed" if cell else "–"
+        p99 = max((us["p99"] / 1000 for us in cell["latency_us"].values()), default=None)
+        return f"{number(cell['stats']['median'] / 1000)}<br><sub>{number(p99)}; {number(cell.get('stream_mib_per_second'))}</sub>"
 
     def costs(self) -> str:
         def figures(cell: Json) -> list[str]:
@@ -220,7 +217,7 @@ class Part:
 
         names = self.public if self.name == "s3" else self.own
         head = ["Job", *(f"{self.label(name)}: {title}" for name in names for title in ("p99 µs", "server CPU µs/op", "disk traffic"))]
-        rows = [[job, *(text for name in names for text in figures(self.cell(job, name)))] for job in self.rows]
+        rows = [[job, *(text for name in names for text in figures(self.cell(job, name)))] for job in self.unloaded]
         used = [index for index in range(len(head)) if any(row[index] != "–" for row in rows)]
         return table([head[index] for index in used], [[row[index] for index in used] for row in rows])
 
@@ -240,48 +237,6 @@ class Part:
     def headline(self, rival: str) -> list[Contest]:
         """The contests of the widest code on one host."""
         return self.contests(self.own[-1], rival)
-
-
-class Layouts(Part):
-    """The report of the job `layouts`, which has a format of its own."""
-
-    def __init__(self, report: Json) -> None:
-        def stats(job: str, system: str) -> Json:
-            rates = [turn[job] for turn in report["by_round"][system]]
-            return {"median": statistics.median(rates), "min": min(rates), "max": max(rates)}
-
-        def row(job: str, title: str, unit: str) -> Json:
-            columns = [{"name": name, "stats": stats(job, system)} for system, name in LAYOUT_COLUMNS.items() if system in report["notes"]]
-            return {"job": job, "title": title, "unit": unit, "columns": columns}
-
-        environment = {"rounds": len(report["by_round"]["one"]), "file_bytes": 0, "settings": {}}
-        super().__init__("layouts", {"environment": environment, "rows": [row(job, *naming) for job, naming in LAYOUT_JOBS.items()]})
-        self.report, self.own = report, [HOSTS["hosts"], HOSTS["one"]]
-
-    def label(self, column: str) -> str:
-        return column
-
-    def full_label(self, column: str) -> str:
-        return f"Holdfast, {column}" if column in self.own else column
-
-    def shares(self) -> str:
-        """The range of the large jobs, against what six volumes can do together at 4+2."""
-        if not (limit := re.search(r"bps=(\d+)M", self.report["volume"])):
-            return ""
-        shards = {job: 4 if job.startswith("write") else 6 for job, row in self.rows.items() if row["unit"] == "MiB/s"}
-        shares = [100 * self.cell(job, name)["stats"]["median"] / (n * int(limit[1])) for job, n in shards.items() for name in self.own]
-        return f"Holdfast's large reads and writes reach {min(shares):.0f} to {max(shares):.0f} % of what these slow volumes allow."
-
-    def method(self) -> str:
-        return "\n".join(
-            [
-                f"Each system ran alone on six emulated volumes with the limits `{self.report['volume']}`.",
-                "Holdfast uses 4+2. Its column for three hosts is a remote mount of three nodes.",
-                *(note for system, note in self.report["notes"].items() if system not in HOSTS),
-                self.shares(),
-                "The peers keep their metadata on a faster disk. The time of a write job includes a sync of all devices.",
-            ]
-        )
 
 
 class Disks:
@@ -326,6 +281,20 @@ class Disks:
         )
 
 
+def latency_table(parts: list[Part], disks: Disks) -> str:
+    setups = []
+    for part in parts:
+        if part.name == "mount":
+            setups += [(f"Virtual disk, {HOSTS['one']}", part, part.own[-1])]
+            setups += [(f"Virtual disk, {peer}", part, peer) for peer in PEERS if peer in part.columns]
+        elif part.name == "hosts":
+            setups.insert(1, (f"Virtual disk, {HOSTS['hosts']}", part, "mount"))
+    setups[:0] = [(f"{DISKS[disk]}, {HOSTS[hosts]}", run, "mount") for (disk, hosts), run in disks.runs.items()]
+    measured = [setup for setup in setups if LOADED_JOBS.keys() & setup[1].rows.keys()]
+    rows = [[title, *(part.latency(job, name) for job in LOADED_JOBS for name in (column, "raw"))] for title, part, column in measured]
+    return table(["Setup", *(title for job in LOADED_JOBS.values() for title in (job, "On Disk"))], rows) if rows else ""
+
+
 def peer_contests(parts: list[Part]) -> list[Contest]:
     return [contest for part in parts for column in part.own for peer in PEERS for contest in part.contests(column, peer)]
 
@@ -362,6 +331,9 @@ def leading_table(parts: list[Part]) -> str:
     def cell(part: Part, job: str) -> str:
         if not (speed := part.speed(job, part.own[-1], "raw")):
             return "–"
+        if job in LOADED_JOBS:
+            own, raw = (number(part.cell(job, name)["stats"]["median"] / 1000) for name in (part.own[-1], "raw"))
+            return f"{own} ms (disk: {raw} ms)"
         return f"{number(part.cell(job, part.own[-1])['stats']['median'])} {part.rows[job]['unit']} ({100 * speed:.0f} %)"
 
     titles = {"mount": "One host", "hosts": "Three hosts"}
@@ -455,19 +427,16 @@ def targets_page(parts: list[Part], wanted: Json) -> list[str]:
 def generate(root: Path) -> dict[Path, str]:
     """The new text of each file. Without results, nothing changes."""
     results = root / "bench/results"
-    reports = {name: json.loads(path.read_text()) for name in PARTS if (path := results / f"{name}.json").exists()}
-    parts = [Layouts(report) if name == "layouts" else Part(name, report) for name, report in reports.items()]
+    parts = [Part(name, json.loads(path.read_text())) for name in PARTS if (path := results / f"{name}.json").exists()]
     if not parts:
         return {}
-    images = {name: f"![{PARTS[name]}: the results of each job as bars](../charts/{file})" for name, file in CHARTS.items()}
     charts = {root / "docs/charts" / CHARTS[part.name]: part.chart(PARTS[part.name]) for part in parts if part.name in CHARTS}
-    workloads = [part for part in parts if part.name in WORKLOADS]
-    public = [part for part in parts if part.name not in ("ram", *WORKLOADS)]
-    method = methods(workloads + public)
-    figures = {part.name: [images[part.name], part.under_load()] if part.name in images else [part.rates()] for part in public}
-    manual = [block for part in public for block in (f"## {PARTS[part.name]}", *figures[part.name], method[part.name])]
-    readme = {"": [leading_table(public), worst_share(workloads + public)]}
-    runs = [(PARTS[part.name], part) for part in workloads + public]
+    public = [part for part in parts if part.name not in DEVELOPER_PARTS]
+    method = methods(public)
+    sections = {part.name: [part.figures(), method[part.name]] for part in public}
+    manual = [block for name, blocks in sections.items() if name not in WORKLOADS for block in (f"## {PARTS[name]}", *blocks)]
+    readme = {"": [leading_table(public), worst_share(public)]}
+    runs = [(PARTS[part.name], part) for part in parts]
     if harddisks := next((part for part in parts if part.name == "harddisks"), None):
         title = "Share of the speed of six emulated hard disks"
         charts[root / "docs/charts/harddisks.svg"] = harddisks.chart(title)
@@ -477,12 +446,13 @@ def generate(root: Path) -> dict[Path, str]:
         charts[root / "docs/charts/disks.svg"] = disks.chart()
         manual = ["## By kind of disk", image, disks.method(), *manual]
         runs += [("By kind of disk", run) for run in disks.runs.values()]
-    manual += ["## Losses and ties", losses_and_ties(workloads + public)]
+    manual += ["## Losses and ties", losses_and_ties(public)]
     wanted = tomllib.loads((results / "targets.toml").read_text())
     pages = {
-        root / "docs/reference/performance.md": {"": manual, "runs": provenance(runs)}
-        | {part.name: [part.rates(), method[part.name]] for part in workloads},
-        root / "docs/dev/TARGETS.md": {"": targets_page([part for part in parts if part.name not in ("layouts", *WORKLOADS)], wanted)},
+        root / "docs/reference/performance.md": {"": manual, "latency": [latency_table(public, disks)], "runs": provenance(runs)}
+        | {name: blocks for name, blocks in sections.items() if name in WORKLOADS},
+        root / "docs/dev/TARGETS.md": {"": targets_page([part for part in parts if part.name in TARGETED], wanted)},
+        root / "docs/dev/MEASUREMENTS.md": {part.name: [part.rates(), part.method()] for part in parts if part.name == "serial"},
         root / "README.md": readme,
     }
     return {page: splice(page, sections) for page, sections in pages.items()} | charts

@@ -68,7 +68,7 @@ LONG = [
     Suite("clients-manual", e2e("book services"), workers=1, tools=("clients",)),
     Suite("clients-mpi", e2e("mpi"), workers=1, tools=("mpi",)),
     Suite("clients-qemu", e2e("disk_images"), workers=1, tools=("qemu-img",)),
-    Suite("benchmarks", e2e("bench cluster_scripts protection_costs"), workers=2),
+    Suite("benchmarks", e2e("bench cluster_scripts protection_costs"), workers=2, tools=("minio",)),
     Suite("kubernetes-driver", e2e("csi helm"), workers=2, tools=("kubernetes-tests",)),
     Suite("kubernetes-demo", e2e("kubernetes.py::test_the_demo"), workers=1, tools=("kubernetes-tests",)),
     Suite("kubernetes-cluster", e2e("kubernetes"), workers=1, tools=("kubernetes-tests",)),

@@ -15,12 +15,14 @@ from xml.etree import ElementTree
 import pytest
 
 from cluster import HOLDFAST, REPO, Cluster, filesystem, run, wait_for
+from s3_servers import Minio
 from test_devices import Loops
 from tiers import full, serial_devices
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
 TINY = "--size 4M --rounds 1 --runtime 300ms --sustain 500ms --settle 0".split()
+LATENCY = r"[\d,.]+<br><sub>[\d,.]+; [\d,.]+</sub>"
 
 
 @pytest.fixture
@@ -324,7 +326,8 @@ def test_the_published_tables_match_the_committed_results():
 
 
 def copy_docs(work):
-    for name in ("README.md", "docs/reference/performance.md", "docs/dev/TARGETS.md", "bench/results/targets.toml"):
+    pages = ["README.md", "docs/reference/performance.md", "docs/dev/TARGETS.md", "docs/dev/MEASUREMENTS.md"]
+    for name in [*pages, "bench/results/targets.toml"]:
         Path(work, name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(REPO / name, Path(work, name))
     return [sys.executable, REPO / "scripts/bench-docs.py", "--root", work]
@@ -366,10 +369,12 @@ def test_the_measuring_script_feeds_the_generator(work):
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
     assert "| Disk | FUSE only | Holdfast 4+2 |" in page and "## Three hosts" in page and "baseline" not in page
-    assert re.search(r"beside a streaming writer( \| [\d,.]+<br><sub>p99 [\d,.]+; [\d,.]+ MiB/s</sub>){4}", page)
+    assert len(re.findall(rf"Virtual disk, (?:one host|three hosts)(?: \| {LATENCY}){{2}} \| – \| – \|", page)) == 2
     for chart, column in {"mount": "Holdfast 1+0", "metadata": "Holdfast remote"}.items():
         assert column in Path(work, f"docs/charts/{chart}.svg").read_text()
-    assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", Path(work, "README.md").read_text())
+    readme = Path(work, "README.md").read_text()
+    assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", readme)
+    assert re.search(r"beside a streaming writer( \| [\d,.]+ ms \(disk: [\d,.]+ ms\)){2}", readme)
     targets = Path(work, "docs/dev/TARGETS.md").read_text()
     assert "baseline is same." in targets and "× the median" in targets
 
@@ -381,7 +386,8 @@ def test_one_run_fills_the_leading_workloads(work):
     run(sys.executable, REPO / "scripts/bench-all.py", work, "harddisks", "updated", "sharing", *flags, timeout=550)
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
-    assert page.count("| Unit | Disk | Holdfast |\n") == 2 and "| Unit | ext4 | Holdfast |\n" in page and "| 8 MiB |" in page
+    assert page.count("| Unit | Disk | Holdfast |\n") == 1 and "| Unit | ext4 | Holdfast |\n" in page and "| 8 MiB |" in page
+    assert "charts/sharing.svg" in page and "in one directory" in Path(work, "docs/charts/sharing.svg").read_text()
     assert "twelve writers" in Path(work, "docs/charts/harddisks.svg").read_text()
 
 
@@ -391,10 +397,35 @@ def test_one_run_fills_the_everyday_programs_and_the_serial_times(work):
     flags = ["--preset", "tiny", "--without", "JuiceFS", "--out", f"{work}/bench/results"]
     run(sys.executable, REPO / "scripts/bench-all.py", work, "everyday", "serial", *flags, timeout=550)
     run(*generate)
-    page = Path(work, "docs/reference/performance.md").read_text()
-    assert page.count("\n| cold: ") == 8 and page.count(" | µs | ") == 9
+    assert Path(work, "docs/charts/everyday.svg").read_text().count(">cold: ") == 8
+    assert Path(work, "docs/dev/MEASUREMENTS.md").read_text().count(" | µs | ") == 9
     rows = json.loads(Path(work, "bench/results/serial.json").read_text())["rows"]
     assert all(column["stats"]["median"] > 0 for row in rows for column in row["columns"])
+
+
+@pytest.mark.full
+def test_one_run_fills_the_emulated_disks(work):
+    generate = copy_docs(work)
+    flags = ["--preset", "tiny", "--without", "JuiceFS", "--without", "SeaweedFS", "--out", f"{work}/bench/results"]
+    run(sys.executable, REPO / "scripts/bench-all.py", work, "disks", "layouts", *flags, timeout=550)
+    run(*generate)
+    page = Path(work, "docs/reference/performance.md").read_text()
+    assert len(re.findall(rf", (?:one host|three hosts)(?: \| {LATENCY}){{4}}", page)) == 6 and "what these volumes allow" in page
+    assert "Holdfast, 3 hosts" in Path(work, "docs/charts/layouts.svg").read_text()
+    assert work not in Path(work, "bench/results/disks/hdd-one/report.md").read_text()
+
+
+@pytest.mark.full
+@pytest.mark.skipif(not Minio.program, reason="MinIO is not installed")
+def test_one_run_fills_the_failover_the_store_and_the_cache(work):
+    generate = copy_docs(work)
+    flags = ["--preset", "tiny", "--out", f"{work}/bench/results"]
+    run(sys.executable, REPO / "scripts/bench-all.py", work, "failover", "store", "cache", *flags, timeout=550)
+    run(*generate)
+    page = Path(work, "docs/reference/performance.md").read_text()
+    assert page.count("\n| the leader is ") == 2 and "Failed writes: 0." in page
+    assert page.count(", 20 ms away | MiB/s | ") == 3 and "Unpacking 20 files" in page
+    assert "| Unit | Holdfast | Local mount |" in page and "A first read also fills the cache" in page
 
 
 def test_the_readme_charts_the_results_and_the_page_lists_the_losses_that_are_no_tie(work: str) -> None:
