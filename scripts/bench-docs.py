@@ -53,7 +53,7 @@ LOADED_JOBS = {"loaded-randread": "Read", "loaded-randwrite-sync": "Durable writ
 # A single round has no range, so it counts as this much to either side.
 SINGLE_ROUND_MARGIN = 0.1
 PEERS = ["JuiceFS", "SeaweedFS", "MinIO"]
-CHARTS = {name: f"{name}.svg" for name in ("sharing", "everyday", "layouts", "mount", "s3")} | {"meta": "metadata.svg"}
+CHARTS = {name: f"{name}.svg" for name in ("sharing", "everyday", "layouts", "mount", "hosts", "s3", "store")} | {"meta": "metadata.svg"}
 # The targets that an earlier build defines, and the notes that contain these words, appear only on the page of targets.
 BASELINE = "baseline"
 DEVELOPER_NOTES = (

@@ -368,9 +368,9 @@ def test_the_measuring_script_feeds_the_generator(work):
         run(sys.executable, REPO / "scripts/bench-all.py", work, *parts, *flags, timeout=250)
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
-    assert "| Disk | FUSE only | Holdfast 4+2 |" in page and "## Three hosts" in page and "baseline" not in page
+    assert "charts/hosts.svg" in page and "## Three hosts" in page and "baseline" not in page
     assert len(re.findall(rf"Virtual disk, (?:one host|three hosts)(?: \| {LATENCY}){{2}} \| – \| – \|", page)) == 2
-    for chart, column in {"mount": "Holdfast 1+0", "metadata": "Holdfast remote"}.items():
+    for chart, column in {"mount": "Holdfast 1+0", "hosts": "Holdfast 4+2", "metadata": "Holdfast remote"}.items():
         assert column in Path(work, f"docs/charts/{chart}.svg").read_text()
     readme = Path(work, "README.md").read_text()
     assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", readme)
@@ -424,7 +424,7 @@ def test_one_run_fills_the_failover_the_store_and_the_cache(work):
     run(*generate)
     page = Path(work, "docs/reference/performance.md").read_text()
     assert page.count("\n| the leader is ") == 2 and "Failed writes: 0." in page
-    assert page.count(", 20 ms away | MiB/s | ") == 3 and "Unpacking 20 files" in page
+    assert Path(work, "docs/charts/store.svg").read_text().count(", 20 ms away (MiB/s)") == 3 and "Unpacking 20 files" in page
     assert "| Unit | Holdfast | Local mount |" in page and "A first read also fills the cache" in page
 
 
