@@ -55,7 +55,7 @@ from jobs.setups import COLUMNS, Build, filesystem, on_loopback, serving
 
 # Importing `jobs` has put tests/e2e on the path.
 from cluster import HOLDFAST, REPO, run
-from s3_servers import BUCKET
+from support.servers.s3_servers import BUCKET
 
 PRESETS = ["full", "short", "tiny"]
 # The flags of `holdfast bench` or of the job for each part, with a value for each preset. The manual's figures use `short`.

@@ -13,7 +13,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/e2e"))
 
 from cluster import HOLDFAST, run, wait_for
-from multihost import PATIENCE, Lab, Mount, Node
+from support.multihost import PATIENCE, Lab, Mount, Node
 
 WRITE_SECONDS = 8
 

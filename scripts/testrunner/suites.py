@@ -1,4 +1,5 @@
 """Assigns tests to suites. A long test belongs to the first suite that matches its name, and the last suite matches every name."""
+import re
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
 
@@ -90,8 +91,14 @@ def named(word: str) -> list[Suite]:
     return {"full": ALL, "long": LONG}.get(word) or [suite for suite in ALL if f"{suite.name}-".startswith(f"{word}-")]
 
 
+def matches(name: str, patterns: tuple[str, ...]) -> bool:
+    """Patterns leave out the folder of an end-to-end test, because a suite can span several subjects."""
+    without_folder = re.sub(r"^tests/e2e/\w+/", "tests/e2e/", name)
+    return any(fnmatchcase(without_folder, pattern) for pattern in patterns)
+
+
 def matching(name: str) -> Suite:
-    return next(suite for suite in LONG if any(fnmatchcase(name, pattern) for pattern in suite.patterns))
+    return next(suite for suite in LONG if matches(name, suite.patterns))
 
 
 def of_target(name: str) -> list[Suite]:
@@ -102,7 +109,7 @@ def of_target(name: str) -> list[Suite]:
 
 def files_in_order(names: list[str]) -> list[str]:
     files = {name.partition("::")[0] for name in names}
-    return sorted(files, key=lambda file: (not any(fnmatchcase(file, pattern) for pattern in START_FIRST), file))
+    return sorted(files, key=lambda file: (not matches(file, START_FIRST), file.rpartition("/")[2]))
 
 
 def repeats(source: str) -> bool:

@@ -14,8 +14,8 @@ import time
 import boto3
 from botocore.config import Config
 
-from process_output import Output
-from tiers import require_root
+from support.process_output import Output
+from support.tiers import require_root
 
 REPO = pathlib.Path(__file__).resolve().parents[2]
 HOLDFAST = os.environ.get("HOLDFAST", str(REPO / "target/release/holdfast"))

@@ -14,9 +14,11 @@ import threading
 
 import pytest
 
+pytest.register_assert_rewrite("support")
+
 from cluster import Cluster, abort_mounts
-from multihost import Lab
-from tiers import IS_ROOT
+from support.multihost import Lab
+from support.tiers import IS_ROOT
 
 WHERE = os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")
 ROOM = 8 << 30

@@ -1,57 +1,17 @@
 """A code for each bucket: chosen when it is made, kept by everything written into it, as strong as it says."""
-import hashlib
 import json
 import os
 
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import HOLDFAST, Cluster, delete_folder, run
-from test_refusals import refused
-
-# Whole copies, a coded stripe, several chunks.
-SIZES = [1, 5000, 65536, 200_000, (4 << 20) + 17]
-
-
-def content(name, size):
-    return (hashlib.sha256(f"{name}/{size}".encode()).digest() * (size // 32 + 1))[:size]
-
-
-def fill(c, bucket):
-    for size in SIZES:
-        c.s3().put_object(Bucket=bucket, Key=f"s3-{size}", Body=content(bucket, size))
-
-
-def check(c, bucket, prefix="s3-"):
-    for size in SIZES:
-        got = c.s3().get_object(Bucket=bucket, Key=f"{prefix}{size}")["Body"].read()
-        assert got == content(bucket, size), f"{bucket}/{prefix}{size}"
-
-
-def fill_mount(c):
-    for size in SIZES:
-        with open(c.path(f"mnt-{size}"), "wb") as f:
-            f.write(content("mnt", size))
-            f.flush()
-            os.fsync(f.fileno())
-
-
-def check_mount(c):
-    for size in SIZES:
-        with open(c.path(f"mnt-{size}"), "rb") as f:
-            assert f.read() == content("mnt", size), f"mnt-{size}"
+from cluster import HOLDFAST, Cluster, run
+from support.commands import refused
+from support.workloads.coded_files import SIZES, buckets, check, check_mount, content, fill, fill_mount, lose
 
 
 def fs(c, *args):
     return run(HOLDFAST, "fs", *args, "--data", c.data)
-
-
-def buckets(c):
-    return {b["name"]: b for b in c.status()["buckets"]}
-
-
-def lose(c, osd):
-    delete_folder(os.path.join(c.data, f"osd.{osd}"))
 
 
 @pytest.mark.full

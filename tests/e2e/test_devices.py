@@ -9,40 +9,12 @@ import threading
 import pytest
 
 from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
-from test_codes import check, check_mount, fill, fill_mount
-from test_refusals import refused
-from tiers import serial_devices
+from support.commands import refused
+from support.disks.loop_devices import Loops, cluster
+from support.tiers import serial_devices
+from support.workloads.coded_files import check, check_mount, fill, fill_mount
 
 MIB = 1 << 20
-
-
-class Loops:
-    def __init__(self, work):
-        self.work, self.devices, self.images = work, [], []
-
-    def add(self, mib=256):
-        image = os.path.join(self.work, f"image.{len(self.images)}")
-        with open(image, "wb") as f:
-            f.truncate(mib * MIB)
-        self.images.append(image)
-        self.devices.append(None)
-        return self.attach(len(self.images) - 1)
-
-    def attach(self, i, *options):
-        self.devices[i] = run("losetup", "-f", "--show", *options, self.images[i]).stdout.strip()
-        return self.devices[i]
-
-    def detach(self, i):
-        if self.devices[i]:
-            run("losetup", "-d", self.devices[i])
-            # Its number may be another's already.
-            gone = lambda: not run("losetup", "-j", self.images[i]).stdout.strip()
-            wait_for("the loop device to go", gone, 20)
-            self.devices[i] = None
-
-    def close(self):
-        for d in filter(None, self.devices):
-            subprocess.run(["losetup", "-d", d], capture_output=True)
 
 
 @pytest.fixture
@@ -50,12 +22,6 @@ def loops(work):
     l = Loops(work)
     yield l
     l.close()
-
-
-def cluster(work, devices, *options):
-    c = Cluster(work, osds=None, dirs=devices, options=["--meta", os.path.join(work, "meta"), "--format-devices", *options])
-    c.data = os.path.join(work, "meta")
-    return c
 
 
 def assert_complete(c):

@@ -13,7 +13,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from cluster import HOLDFAST, Cluster, delete_folder, run, wait_for, write_directly
-from tiers import full
+from support.tiers import full
 
 
 def content(n, size):

@@ -10,7 +10,7 @@ import random
 import pytest
 
 from cluster import Cluster
-from tiers import full
+from support.tiers import full
 
 OPS = int(os.environ.get("HOLDFAST_MODEL_OPS", "600"))
 SIZES = (0, 1, 100, 4095, 4096, 5000, 65536, 70_000, 300_000, 1 << 20)

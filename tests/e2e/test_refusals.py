@@ -2,34 +2,12 @@
 import json
 import os
 import socket
-import subprocess
 import threading
 
 import pytest
 
 from cluster import HOLDFAST, Cluster, copy_sparse, delete_folder, run
-
-
-def tree(root):
-    out = {}
-    for base, dirs, files in os.walk(root):
-        for n in dirs + files:
-            p = os.path.join(base, n)
-            st = os.lstat(p)
-            out[os.path.relpath(p, root)] = (st.st_mode, st.st_size if os.path.isfile(p) else 0, st.st_mtime_ns if os.path.isfile(p) else 0)
-    return out
-
-
-def refused(*args, says, cwd=None, env=None, unchanged=None):
-    before = tree(unchanged) if unchanged else None
-    r = subprocess.run([HOLDFAST, *map(str, args)], capture_output=True, text=True, timeout=60, cwd=cwd, env=env)
-    said = r.stderr.strip()
-    assert r.returncode != 0, f"accepted: {r.stdout}"
-    assert says.lower() in said.lower(), said
-    assert "panicked" not in said and "\n\n\n" not in said
-    if unchanged:
-        assert tree(unchanged) == before, "it changed something"
-    return said
+from support.commands import refused
 
 
 @pytest.fixture(scope="module")

@@ -1,6 +1,5 @@
 """OSDs come, go, rot and are replaced while the cluster serves; redundancy comes back, and everything reads right."""
 import glob
-import hashlib
 import http.client
 import json
 import mmap
@@ -13,52 +12,7 @@ import urllib.parse
 import pytest
 
 from cluster import HOLDFAST, Cluster, copy_sparse, delete_folder, filesystem, run, wait_for, write_directly
-
-SECONDS = 90
-
-
-def content(n, size):
-    return (hashlib.sha256(str(n).encode()).digest() * (size // 32 + 1))[:size]
-
-
-SIZES = [1, 5000, 65536, 65537, 300_000, 1 << 20, (4 << 20) + 17]
-
-
-def fill(c, tag):
-    for i, size in enumerate(SIZES):
-        with open(c.path(f"{tag}{i}"), "wb") as f:
-            f.write(content(f"{tag}{i}", size))
-            f.flush()
-            os.fsync(f.fileno())
-
-
-def check(c, *tags):
-    c.drop_caches()
-    for tag in tags:
-        for i, size in enumerate(SIZES):
-            assert open(c.path(f"{tag}{i}"), "rb").read() == content(f"{tag}{i}", size), f"{tag}{i}"
-
-
-def osd(c, *args):
-    return run(HOLDFAST, "admin", "osd", *args, "--data", c.data).stdout
-
-
-def refused(c, *args, says):
-    r = run(HOLDFAST, "admin", "osd", *args, "--data", c.data, check=False)
-    assert r.returncode != 0 and says in r.stderr, (r.stdout, r.stderr)
-
-
-def healthy(c):
-    s = c.status()
-    return s if s["health"] == "ok" and s["repair"]["state"] == "idle" else None
-
-
-def until_healthy(c):
-    return wait_for("health ok", lambda: healthy(c), SECONDS)
-
-
-def states(c):
-    return {o["id"]: o["state"] for o in c.responsive_status()["osds"]}
+from support.disks.repair import SECONDS, SIZES, check, content, fill, osd, refused, states, until_healthy
 
 
 def destroy_osd(c, n):

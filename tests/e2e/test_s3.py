@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 
 from cluster import Cluster, run, wait_for
 from signer import Signer, raw, sha
+from support.s3.calls import code
 
 
 @pytest.fixture(scope="module")
@@ -25,13 +26,6 @@ def bucket(request, s3):
     if request.param == "flat":
         s3.create_bucket(Bucket="flat")
     return request.param
-
-
-def code(call, *a, **k):
-    with pytest.raises(ClientError) as e:
-        call(*a, **k)
-    r = e.value.response
-    return r["Error"]["Code"], r["ResponseMetadata"]["HTTPStatusCode"]
 
 
 def test_put_get_head_delete(s3, bucket):

@@ -9,7 +9,7 @@ import zlib
 import pytest
 
 from signer import Signer, raw, sha
-from test_s3 import code
+from support.s3.calls import code
 
 
 @pytest.fixture(scope="module")

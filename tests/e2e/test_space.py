@@ -13,7 +13,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cluster import HOLDFAST, Cluster, delete_folder, filesystem, run, wait_for
-from tiers import full
+from support.tiers import full
+from support.workloads.writers import fill, write
 
 MIB = 1 << 20
 
@@ -44,38 +45,6 @@ def small(work, device):
 
 def space(c):
     return c.status()["space"]
-
-
-def write(path, size, seed, step=MIB):
-    """Overwrites the whole file in place, and makes it durable."""
-    fd = os.open(path, os.O_CREAT | os.O_WRONLY, 0o644)
-    try:
-        for at in range(0, size, step):
-            n = min(step, size - at)
-            assert os.pwrite(fd, bytes([(seed + at // step) % 251]) * n, at) == n
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-
-
-def fill(path, step=MIB):
-    """Writes until there is no room; answers the bytes that are durable."""
-    fd = os.open(path, os.O_CREAT | os.O_WRONLY, 0o644)
-    done = 0
-    try:
-        while True:
-            os.pwrite(fd, os.urandom(step), done)
-            os.fsync(fd)
-            done += step
-            assert done < 1 << 30
-    except OSError as e:
-        assert e.errno == errno.ENOSPC, e
-        return done
-    finally:
-        try:
-            os.close(fd)
-        except OSError as e:
-            assert e.errno == errno.ENOSPC, e
 
 
 def settled(c):

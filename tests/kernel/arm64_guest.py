@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from guest import OBJECTS, Server, holdfast
-from kernel_cases import request
+from support.workloads.kernel_cases import request
 from signer import sha
 
 # Most blocks are smaller than a page, or cross its end.

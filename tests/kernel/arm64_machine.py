@@ -55,6 +55,7 @@ class Machine:
             (self.root / name).mkdir(exist_ok=True)
         for source in (*HERE.glob("*.py"), *HERE.parent.glob("e2e/*.py")):
             shutil.copy(source, self.root / "tests")
+        shutil.copytree(HERE.parent / "e2e/support", self.root / "tests/support")
 
     def build_initramfs(self, command: str) -> None:
         root = self.work / "early"

@@ -12,10 +12,8 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-import kernel_search
-import restart_load
-import several_mounts
-from kernel_cases import CASES, Directory, opened, request
+from support.workloads import kernel_search, restart_load, several_mounts
+from support.workloads.kernel_cases import CASES, Directory, opened, request
 
 FS_IOC_ADD_ENCRYPTION_KEY = 0xC0506617
 FS_IOC_SET_ENCRYPTION_POLICY = 0x800C6613

@@ -10,7 +10,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from kernel_search import Programs
+from support.workloads.kernel_search import Programs
 
 HERE = Path(__file__).resolve().parent
 PYTHON = "/usr/bin/python3"

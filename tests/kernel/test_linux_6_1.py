@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from guest import WRITEBACK_CHECKS, WRITEBACK_OPTIONS
-from kernel_cases import CASES
-from kernel_search import first_seed
+from support.workloads.kernel_cases import CASES
+from support.workloads.kernel_search import first_seed
 from machine import TOOLS, Machine, kernel_package
-from several_mounts import CHECKS
-from test_kernel_search import build_programs
+from support.workloads.several_mounts import CHECKS
+from support.search_programs import build_programs
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3000)]
 

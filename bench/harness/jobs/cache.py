@@ -27,7 +27,7 @@ from multiprocessing.pool import Pool
 from pathlib import Path
 
 from cluster import HOLDFAST, Cluster, drop_kernel_caches, run, wait_for
-from s3_servers import Minio
+from support.servers.s3_servers import Minio
 
 from .common import MIB, Holdfast, Report, in_turns, percent, positive
 from .files import Files

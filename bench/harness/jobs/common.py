@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from cluster import HOLDFAST, Cluster, run, wait_for
-from multihost import Node
+from support.multihost import Node
 
 MIB = 1 << 20
 # The longest wait for a start, for background work and for fio. Millions of files need many minutes.

@@ -26,7 +26,7 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from pathlib import Path
 
 from cluster import drop_kernel_caches, wait_for
-from multihost import Lab, Node
+from support.multihost import Lab, Node
 
 from .background import Background
 from .common import LIMIT_SECONDS, MIB, Holdfast, Report, counter, cpu_seconds, listed, memory_mib, positive, seconds, wait_until_idle

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from cluster import HOLDFAST, run, wait_for
-from multihost import PATIENCE, Host, Lab, Mount
+from support.multihost import PATIENCE, Host, Lab, Mount
 
 from .common import LIMIT_SECONDS, MIB, Report, positive
 from .files import Files

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from cluster import HOLDFAST, drop_kernel_caches, run, wait_for
-from s3_servers import BUCKET, Minio, reserve_port
+from support.servers.s3_servers import BUCKET, Minio, reserve_port
 
 from .common import LIMIT_SECONDS, seconds
 

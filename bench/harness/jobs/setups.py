@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import HOLDFAST, drop_kernel_caches, run, wait_for
-from multihost import PATIENCE
+from support.multihost import PATIENCE
 
 from . import peers
 from .background import Background

@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 
 from cluster import run, wait_for
-from s3_servers import BUCKET, Minio
+from support.servers.s3_servers import BUCKET, Minio
 
 from .common import MIB, Holdfast, Report, in_turns, memory_mib, percent, positive
 from .workloads import read_noise, transfer, write_archive, write_noise

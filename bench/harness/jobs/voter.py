@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cluster import run
-from multihost import S3_PORT, Lab, Node
+from support.multihost import S3_PORT, Lab, Node
 from signer import Signer, sha
 
 from .common import Holdfast, Report, beside, memory_mib, positive, seconds

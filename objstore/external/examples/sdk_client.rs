@@ -1,4 +1,4 @@
-//! `sdk_client ENDPOINT BUCKET`: the round trip of `tests/e2e/test_s3_clients.py` with the default settings of aws-sdk-s3.
+//! `sdk_client ENDPOINT BUCKET`: the round trip of `tests/e2e/s3/test_s3_clients.py` with the default settings of aws-sdk-s3.
 
 use aws_sdk_s3::primitives::ByteStream;
 use aws_sdk_s3::types::{CompletedMultipartUpload, CompletedPart};

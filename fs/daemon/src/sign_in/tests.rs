@@ -1,4 +1,4 @@
-//! The rules and the claims. `tests/e2e/test_sign_in.py` covers signatures and providers.
+//! The rules and the claims. `tests/e2e/security/test_sign_in.py` covers signatures and providers.
 
 use super::*;
 use serde_json::{Value, json};

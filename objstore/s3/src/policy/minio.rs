@@ -1,6 +1,6 @@
 //! Where MinIO decides a request differently from AWS. A policy of this dialect never allows what MinIO refuses.
 //!
-//! `tests/e2e/test_s3_minio_rights.py` compares these rules with a real MinIO.
+//! `tests/e2e/s3/test_s3_minio_rights.py` compares these rules with a real MinIO.
 
 #[cfg(test)]
 mod tests;

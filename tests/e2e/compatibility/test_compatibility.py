@@ -1,0 +1,329 @@
+"""Data and programs from the releases keep working."""
+import base64
+import contextlib
+import copy
+import errno
+import hmac
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from cluster import HOLDFAST, REPO, wait_for
+from support.netns import CLONE_NEWNET, LIBC, in_new_thread
+from support.releases import definitions, interface
+from support.releases.backend_fixtures import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture
+from support.releases.dataset import digest
+from support.releases.fixtures import (
+    FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of, unpacked,
+)
+from support.releases.protections import LIFECYCLE, VERSIONED, ask
+from support.releases.versioned import WEBHOOK, WEBHOOK_PORT, events
+from support.s3.event_consumers import Receiver, summary
+from support.tiers import full
+
+pytestmark = pytest.mark.root
+
+
+@pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
+                                  "nodes", full("protected"), full("cloned"), "repacked", "versions",
+                                  *map(full, ["nodes3", "nodes4", "nodes5", "nodes6", "external", "reencoding", *ENCRYPTED])])
+def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
+    level = level_of(name)
+    with fixture(work, name) as c:
+        c.start()
+        c.dataset.verify(c)
+        c.dataset.modify(c)
+        c.restart()
+        c.assert_level(level)
+        c.dataset.verify(c)
+        assert f"from {level} to {NEWEST_LEVEL}" in c.admin("upgrade").stdout
+        c.assert_level(NEWEST_LEVEL)
+        c.dataset.modify(c)
+        c.kill()
+        c.start()
+        c.assert_level(NEWEST_LEVEL)
+        c.dataset.verify(c)
+        c.admin("meta", "check")
+        c.admin("scrub", "--deep")
+        assert c.status()["scrub"]["deep"]["faults"] == 0
+
+
+@pytest.mark.parametrize("name", ["killed", "queued",
+                                  *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked", "versions"])])
+def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
+    with unpacked(work, name) as c:
+        c.admin("upgrade")
+        c.start()
+        c.dataset.verify(c)
+        c.dataset.modify(c)
+        c.stop()
+        assert c.metadata_level() == NEWEST_LEVEL
+        c.start()
+        c.dataset.verify(c)
+
+
+@pytest.mark.parametrize("upgraded", [full(False), True])
+@pytest.mark.parametrize("name, released", [("backup", 1), ("backup2", 2)])
+def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, released, upgraded):
+    level = NEWEST_LEVEL if upgraded else released
+    with unpacked(work, name) as c:
+        if upgraded:
+            c.admin("upgrade")
+        shutil.rmtree(Path(c.data, "meta"))
+        c.admin("meta", "restore", c.backup, "--yes")
+        assert c.metadata_level() == released
+        c.start()
+        c.assert_level(level)
+        c.dataset.modify(c)
+        c.dataset.verify(c)
+        c.stop()
+        assert c.metadata_level() == level
+
+
+@pytest.mark.parametrize("upgraded", [full(False), True])
+@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions"])])
+def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
+    with unpacked(work, name) as c:
+        backed_up = copy.deepcopy(c.dataset)
+        backed_up.hold = None
+        if upgraded:
+            c.admin("upgrade")
+        c.start()
+        # No snapshot has the objects, so only the hold keeps them.
+        c.cli("snapshot", "schedule", "objects", "--every", "1000d", "--remove")
+        for snapshot in json.loads(c.cli("snapshot", "list", "objects", "--json").stdout):
+            c.cli("snapshot", "delete", "objects", snapshot["name"])
+        for key in c.dataset.objects:
+            c.s3().delete_object(Bucket="objects", Key=key)
+        wait_for("the objects to be freed", lambda: c.status()["debt"]["deleting"] == 0 and c.status()["backups"]["held_bytes"] > 1 << 20)
+        c.stop()
+        c.admin("meta", "restore", c.backup, "--yes")
+        c.start()
+        backed_up.verify(c)
+
+
+@pytest.mark.parametrize("upgraded", [full(False), True])
+def test_a_code_change_that_a_crash_of_the_release_interrupted_is_finished(work, upgraded):
+    with unpacked(work, "reencoding") as c:
+        if upgraded:
+            c.admin("upgrade")
+        c.start()
+        c.cli("cluster", "set", "--repair-share", "90%")
+        wait_for("the re-encoding", lambda: not any(bucket.get("reencoding") for bucket in c.status()["buckets"]), 120)
+        assert c.status()["repair"]["reencoded_stripes"] > 0 or c.status()["repack"]["copied_bytes"] > 0
+        c.stop()
+        # The former code, 2+1, would not survive this.
+        for osd in (1, 2):
+            shutil.rmtree(Path(c.data, f"osd.{osd}"))
+        c.start()
+        c.dataset.verify(c)
+
+
+@pytest.mark.full
+def test_a_released_scoped_token_keeps_its_limits(work):
+    with fixture(work, "nodes3") as c:
+        c.start()
+        reader, other = (c.lab.mount(bucket, bucket, token=str(c.scoped_token), start=False) for bucket in ("home", "objects"))
+        for level in (3, NEWEST_LEVEL):
+            c.assert_level(level)
+            reader.start()
+            assert Path(reader.path("symlink")).read_bytes() == Path(c.path("symlink")).read_bytes()
+            with pytest.raises(OSError) as refused:
+                Path(reader.path("new")).touch()
+            assert refused.value.errno == errno.EROFS
+            reader.stop()
+            assert "does not allow the bucket objects" in other.run(*other.command(), check=False).stderr
+            c.admin("upgrade")
+
+
+@pytest.mark.full
+def test_released_admin_tokens_keep_their_rights(work):
+    def allowed(*command):
+        remote = [HOLDFAST, *command, "--cluster", c.nodes[1].address, "--token-file"]
+        results = {name: c.mount.run(*remote, c.root / f"{name}.token", check=False) for name in ADMIN_TOKENS}
+        assert "revoked" in results["revoked"].stderr.replace("revoked.token", "")
+        return {name for name, result in results.items() if result.returncode == 0}
+
+    with fixture(work, "nodes4") as c:
+        c.start()
+        c.cli("bucket", "create", "k8s-data")
+        for level in (4, NEWEST_LEVEL):
+            c.assert_level(level)
+            assert allowed("snapshot", "list", "home") == {"admin", "reader"}
+            assert allowed("quota", "set", "k8s-data", "--files", level) == {"admin", "prefix"}
+            c.admin("upgrade")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["nodes4", "cached"])
+def test_a_released_disk_cache_serves_its_data(work, name):
+    with fixture(work, name) as c:
+        for level in (4, NEWEST_LEVEL):
+            c.start()
+            c.assert_level(level)
+            data = Path(c.path(CACHED_FILE)).read_bytes()
+            cache = cache_status(c)
+            assert digest(data) == c.dataset.files[CACHED_FILE]
+            assert cache["hit_bytes"] >= len(data) and cache["miss_bytes"] == cache["errors"] == 0, cache
+            c.admin("upgrade")
+            c.stop()
+
+
+def contents(s3, bucket):
+    keys = [entry["Key"] for entry in s3.list_objects_v2(Bucket=bucket)["Contents"] if not entry["Key"].endswith("/")]
+    return {key: digest(s3.get_object(Bucket=bucket, Key=key)["Body"].read()) for key in keys}
+
+
+def regular(files):
+    return {name: value for name, value in files.items() if name != "symlink"}
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["nodes5", "nodes6"])
+def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
+    with fixture(work, name) as c:
+        c.start()
+        target = c.second_site().start()
+        assert sorted(node["zone"] for node in c.status()["nodes"]) == ZONES
+        assert contents(target.s3(), REPLICA) == regular(c.dataset.points[-1])
+        points = [point["name"] for point in ask(target, "snapshot", "list", REPLICA)]
+        for upgraded in (None, target, c):
+            if upgraded:
+                upgraded.cli("admin", "upgrade")
+            c.dataset.modify(c)
+            for bucket in (REPLICA, VERSIONED):
+                target.cli("replica", "sync", bucket)
+                target.cli("replica", "verify", bucket, "--deep")
+            assert contents(target.s3(), REPLICA) == regular(c.dataset.files)
+        for number, (point, files) in enumerate(zip(points[-2:], c.dataset.points, strict=True)):
+            target.cli("bucket", "clone", REPLICA, f"point-{number}", "--snapshot", point)
+            assert contents(target.s3(), f"point-{number}") == regular(files)
+        target.cli("replica", "promote", VERSIONED, "--with-settings")
+        c.dataset.verify_versions(target.s3())
+
+
+@pytest.mark.full
+def test_a_released_replica_is_promoted_with_its_versions_and_keys(work):
+    with fixture(work, "nodes6") as c:
+        target = c.second_site().start()
+        target.cli("replica", "promote", REPLICA, VERSIONED, "--with-keys")
+        assert c.dataset.read_versions(target.s3(), REPLICA) == c.dataset.kept
+        c.dataset.verify_changed_key(target)
+
+
+class FixtureReceiver(Receiver):
+    """Listens at the address that the fixtures' webhook has. Create it only in a namespace of the lab."""
+
+    def server_bind(self):
+        self.server_address = ("127.0.0.1", WEBHOOK_PORT)
+        super().server_bind()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["versions", "nodes6", "vault6"])
+def test_a_released_webhook_and_cursor_continue(work, name):
+    def delivered():
+        return {key for receiver in receivers for _, key in summary(receiver.records())}
+
+    with fixture(work, name) as c, contextlib.ExitStack() as stack:
+        c.start()
+        if name == "nodes6":
+            receivers = [stack.enter_context(in_new_thread(LIBC.setns, [n.namespace.fd, CLONE_NEWNET], FixtureReceiver)) for n in c.nodes]
+            wait_for("the event that has waited", lambda: "hook/waiting" in delivered(), 120)
+            wait_for("a health message", lambda: any(m.get("type") == "health" for r in receivers for m in list(r.messages)), 120)
+        else:
+            receivers = [stack.enter_context(Receiver())]
+            c.cli("webhook", "set", WEBHOOK, "--url", receivers[0].url)
+        for key in ("hook/before", "hook/after"):
+            c.s3().put_object(Bucket="home", Key=key)
+            wait_for(key, lambda key=key: key in delivered())
+            feed = events(c, "--after", c.dataset.cursor)
+            assert feed[:len(c.dataset.events)] == c.dataset.events and ["created", "file", key, None, 0] in feed
+            c.admin("upgrade")
+        for _, headers, body in (attempt for receiver in receivers for attempt in list(receiver.attempts)):
+            signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+            signature = base64.b64encode(hmac.digest(c.dataset.webhook_secret.encode(), signed, "sha256")).decode()
+            assert f"v1,{signature}" in headers["webhook-signature"].split()
+        c.stop()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["vault", "vault6"])
+def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
+    with fixture(work, name) as c:
+        shutil.rmtree(c.data)
+        c.options = [*c.options[2:], "--recover"]
+        c.start()
+        c.admin("meta", "confirm")
+        for level in (level_of(name), NEWEST_LEVEL):
+            c.assert_level(level)
+            assert [contents(c.s3(), REPLICA)] == c.dataset.points
+            c.dataset.verify(c)
+            c.admin("upgrade")
+        c.stop()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["repacked", "versions"])
+def test_a_released_export_is_imported(work, name):
+    root, dataset = extract(work, name)
+    with attached(Path(work), name) as c:
+        c.start()
+        c.cli("cluster", "set", "--disks-encrypted")
+        c.cli("cluster", "import", root / "settings.json")
+        dataset.temporary_key = []
+        for key in ("large", "copy"):
+            dataset.put(c.s3(), key, 100)
+        dataset.write(c, "fragmented-small", 100)
+        dataset.verify_keys(c)
+        dataset.verify_policy(c.s3())
+        assert c.s3().get_bucket_lifecycle_configuration(Bucket=VERSIONED)["Rules"] == LIFECYCLE
+
+
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6], ids=lambda directory: directory.name)
+def test_released_grpc_definitions_and_chart_values_remain(directory):
+    released = set((directory / "definitions.txt").read_text().splitlines())
+    assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
+
+
+def test_released_metadata_is_rebuilt_from_its_mirrors_at_level_1(work):
+    with unpacked(work, "mirrored") as c:
+        shutil.rmtree(c.dirs[0])
+        c.data = c.dirs[1]
+        c.start()
+        assert "is missing or empty, and it kept the cluster's metadata: its state is rebuilt in" in c.status()["metadata"]["rebuilt"]
+        assert "held the metadata database and is missing or empty" in c.output and "it kept" not in c.output
+        c.assert_level(1)
+        c.dataset.verify(c)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["external", *ENCRYPTED])
+def test_a_directory_that_is_recovered_from_etcd_takes_the_level_of_the_cluster(work, name):
+    with fixture(work, name) as c:
+        for level in (level_of(name), NEWEST_LEVEL):
+            shutil.rmtree(c.data)
+            c.start()
+            c.assert_level(level)
+            c.dataset.verify(c)
+            c.admin("upgrade")
+            c.stop()
+
+
+@pytest.mark.full
+def test_released_flags_json_fields_and_metric_names_remain(work):
+    released = set((FIXTURES / "interface.txt").read_text().splitlines())
+    with attached(Path(work), "mirrored") as c:
+        assert sorted(released - interface.observe(c)) == []
+
+
+@pytest.mark.parametrize("part", interface.PARTS)
+def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
+    files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
+    assert len(files) == 1 + sum(part in parts for parts in (interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5))
+    if part == "single":
+        files.append(FIXTURES / "interface.txt")
+    released = {line for file in files for line in file.read_text().splitlines()}
+    assert sorted(released - interface.observe_part(part, Path(work))) == []

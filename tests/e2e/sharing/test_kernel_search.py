@@ -1,0 +1,84 @@
+"""Threads that share files through the real kernel read what has been written. docs/dev/KERNEL-COHERENCE.md describes the search."""
+import os
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from support.search_programs import build_programs
+from support.workloads.kernel_search import PLANS_PER_SETUP, Mounts, Setup, first_seed, race, search
+
+pytestmark = pytest.mark.root
+
+# Each plan has shown a fault on its set-up, or covers a rule that the fixed seeds miss.
+SAVED_PLANS = {
+    "local": (Setup(), [
+        "slots w-plain w-direct-aio r-read-write r-reopen whole-pages",
+        "slots w-plain r-read-only n-map-direct across-pages",
+        "log w-append r-map four-appenders",
+        "links w-unlink w-rename-over r-list r-fstat",
+        "locks w-try r-lock-again n-read-ahead flock",
+        "slots w-map r-s3 whole-pages",
+    ]),
+    "remote": (Setup(is_remote=True), [
+        "slots w-plain w-map r-read-write one-page",
+        "log w-append r-read-only r-reopen four-appenders",
+        "locks w-wait r-query ofd",
+    ]),
+    "two-remote": (Setup(is_remote=True, mounts=2), [
+        "log w-append r-read-only four-appenders all-mounts-write",
+        "log w-append r-sendfile r-map n-list one-appender",
+        "parts w-aio r-next-mount n-follow 24-mib",
+        "locks w-try r-lock-again n-read-ahead flock",
+        "moves w-move w-move-and-recreate r-read n-rename",
+    ]),
+    "two-cached": (Setup(is_remote=True, mounts=2, has_cache_rw=True), [
+        "slots w-plain w-aio w-map r-sendfile one-page all-mounts-write",
+    ]),
+}
+
+
+@pytest.fixture
+def programs(work):
+    return build_programs(work)
+
+
+@pytest.fixture
+def memory(work):
+    """A directory for the OSDs. In memory, a plan makes many times as many calls."""
+    parent = "/dev/shm" if os.statvfs("/dev/shm").f_bavail > 1 << 18 else work
+    with tempfile.TemporaryDirectory(prefix=f"{Path(work).name}.", dir=parent) as directory:
+        yield Path(directory)
+
+
+@pytest.mark.parametrize("millis", [1000, pytest.param(10_000, marks=pytest.mark.full)])
+@pytest.mark.parametrize("name", SAVED_PLANS)
+def test_saved_plans_pass(programs, memory, name, millis):
+    setup, plans = SAVED_PLANS[name]
+    with Mounts(programs, setup, memory / name) as mounts:
+        faults = [mounts.race(seed, millis, "--plan", plan) for seed, plan in enumerate(plans)]
+    assert not any(faults), "\n\n".join(filter(None, faults))
+
+
+@pytest.mark.parametrize("seed", [0, 20, 30, 90])
+def test_fixed_seeds_pass(programs, memory, seed):
+    with Mounts(programs, Setup.draw(seed), memory / "mounts") as mounts:
+        for plan_seed in range(seed, seed + PLANS_PER_SETUP):
+            fault = mounts.race(plan_seed, 400)
+            assert not fault, fault
+
+
+@pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.full)])
+def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
+    for seed in range(seeds):
+        fault = race(programs, [Path(work, str(seed))], seed, 200)
+        assert not fault, fault
+
+
+@pytest.mark.full
+@pytest.mark.timeout(4 * 3600)
+def test_fresh_seeds_pass(programs, memory):
+    first = first_seed()
+    plans = search(programs, memory, first, int(os.environ.get("HOLDFAST_KERNEL_SECONDS", 1200)), 1500)
+    print(f"{plans} plans from seed {first}")
+    assert plans > 0

@@ -1,0 +1,63 @@
+"""What programs on other mounts meet after a remote mount has died."""
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from cluster import run
+from support.loopback import Site
+from support.losses import Program, paused
+from support.multihost import unmount_below
+
+pytestmark = pytest.mark.root
+
+
+@pytest.fixture
+def site(work):
+    with Site(work) as site:
+        site.callback(unmount_below, work)
+        yield site
+
+
+def mounts(site, names, *flags):
+    node = site.node("a", "--init", "--osds", 1, *flags).start()
+    token = site.token(node, "--client")
+    return [site.mount(name, "a", "home", token).start() for name in names]
+
+
+def program(site, mount):
+    started = Program(mount.mnt)
+    site.callback(started.kill)
+    return started
+
+
+def test_a_file_with_lost_writes_can_be_emptied_and_otherwise_replaces_nothing(site):
+    x, y, z = mounts(site, "xyz", "--lease", "3s")
+    Path(y.path("doc")).write_text("good")
+    writer = program(site, x).do("files = [os.open(name, os.O_CREAT | os.O_WRONLY) for name in ('written', 'emptied', 'updated')]")
+    writer.do("for fd in files: os.write(fd, b'head'); os.fsync(fd)")
+    writer.do(f"[os.write(fd, b'tail') for fd in files]; os.kill({x.process.pid}, {signal.SIGKILL:d})")
+    # This open waits for the end of the lease, so the loss arrives before its truncation.
+    Path(y.path("written")).write_text("new")
+
+    # A program that started after the loss skips the error, so the loss stays unreported.
+    program(site, y).do("fd = os.open('updated', os.O_RDWR); os.pwrite(fd, b'more', 8); os.fsync(fd); os.close(fd)")
+    os.truncate(y.path("emptied"), 0)
+    os.rename(y.path("emptied"), y.path("written"))
+    y.stop()
+    assert program(site, z)("os.rename('updated', 'doc')") == "EIO"
+    assert Path(z.path("doc")).read_text() == "good"
+
+
+def test_a_signal_ends_the_wait_for_the_previous_holder_of_a_lock(site):
+    x, y = mounts(site, "xy", "--lease", "10m")
+    holder = program(site, x).do("fd = os.open('lock', os.O_CREAT)")
+    waiter = program(site, y).do("fd = os.open('lock', os.O_RDONLY); import signal; signal.signal(signal.SIGALRM, lambda *_: os.close(-1))")
+    # The first wait is for the recall of the delegated locks, and the second for the commit.
+    for _ in range(2):
+        holder.do("fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB); fcntl.flock(fd, fcntl.LOCK_UN)")
+        with paused(x.process.pid):
+            assert waiter("signal.setitimer(signal.ITIMER_REAL, 0.3); fcntl.flock(fd, fcntl.LOCK_EX)") == "EBADF"
+        waiter.do("fcntl.fcntl(fd, fcntl.F_GETLK, bytes(32))")
+    run("flock", "--nonblock", x.path("lock"), "true")

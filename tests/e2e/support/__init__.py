@@ -1,0 +1,1 @@
+"""Code that several test modules share. docs/dev/TESTING.md describes the layout."""

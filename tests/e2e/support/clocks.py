@@ -1,0 +1,21 @@
+"""Shifts the wall clock of a process."""
+from pathlib import Path
+
+from cluster import run
+
+YEAR = 365 * 86400
+
+
+class Clock:
+    """The wall clock of the processes that run with `env`."""
+
+    def __init__(self, work):
+        self.file, library = Path(work, "clock-shift"), f"{work}/shifted_clock.so"
+        run("gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("shifted_clock.c"))
+        self.env = {"LD_PRELOAD": library, "SHIFTED_CLOCK": str(self.file)}
+
+    def shift(self, seconds):
+        # A process that read an empty file would see the true time.
+        staged = self.file.with_suffix(".new")
+        staged.write_text(str(seconds))
+        staged.replace(self.file)

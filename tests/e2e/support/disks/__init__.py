@@ -1,0 +1,1 @@
+"""Disks that tests attach, encrypt, break and replace."""

@@ -1,0 +1,98 @@
+"""Operates a cluster with the commands of the manual."""
+import contextlib
+import os
+import pathlib
+import re
+import shutil
+import socket
+
+from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
+from support.transcripts import TIME, blocks, missing
+
+CONTENT = bytes(range(256)) * 4096
+
+
+@contextlib.contextmanager
+def confirming_terminal():
+    """A terminal at which the user answers yes."""
+    keyboard, terminal = os.openpty()
+    try:
+        os.write(keyboard, b"yes\n")
+        yield terminal
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+
+
+class Reader(Cluster):
+    """A cluster operated by following the manual."""
+
+    def __init__(self, work, data, mount, **env):
+        path = os.pathsep.join([os.path.dirname(HOLDFAST), os.path.dirname(AWS), os.environ["PATH"]])
+        super().__init__(work, dirs=[f"{work}/{data}"], env={"PATH": path, **env})
+        self.env = {name: value for name, value in self.env.items() if not name.startswith("AWS_")} | {"AWS_EC2_METADATA_DISABLED": "true"}
+        self.mnt = f"{work}/{mount}"
+        self.up = None
+
+    def command(self):
+        return ["env", "-C", self.work, "bash", "-c", f"exec {self.up}"]
+
+    def localize(self, text):
+        text = re.sub(r" /(mnt/|srv/|backup\b|dev/sd)", rf" {self.work}/\1", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        text = text.replace("--console 127.0.0.1:9001", "--console 127.0.0.1:0")
+        assert "/dev/sd" not in text.replace(f"{self.work}/dev/", ""), "an example would format a real disk"
+        return text.replace("http://127.0.0.1:9000", str(self.endpoint))
+
+    def shell(self, script):
+        with confirming_terminal() as terminal:
+            return run("bash", "-ec", script, cwd=self.work, env=self.env, stdin=terminal).stdout
+
+    def enter(self, script):
+        """Runs commands in order. `holdfast up` keeps running."""
+        output = ""
+        for part in re.split(r"^((?:target/release/)?holdfast up .*)$", self.localize(script), flags=re.M):
+            if part.removeprefix("target/release/").startswith("holdfast up "):
+                with confirming_terminal() as terminal:
+                    self.up = f"{part} < {os.ttyname(terminal)}"
+                    output += self.start().output + "\n"
+                self.up = part
+            else:
+                output += self.shell(part)
+        return output
+
+    def follow(self, page, heading, figures_vary=False):
+        script = blocks(page, heading, "sh")
+        assert script, f"{page} has no commands under {heading}"
+        with self.selecting_as_on(page):
+            output = self.enter(script)
+        self.expect(page, heading, output, figures_vary)
+        return output
+
+    @contextlib.contextmanager
+    def selecting_as_on(self, page):
+        """Sets HOLDFAST_DATA if the page says to."""
+        if "HOLDFAST_DATA" in (REPO / "docs" / page).read_text():
+            self.env["HOLDFAST_DATA"] = self.data
+        try:
+            yield
+        finally:
+            self.env.pop("HOLDFAST_DATA", None)
+
+    def expect(self, page, heading, output, figures_vary=False):
+        if figures_vary:
+            seen = output.replace(self.work, "").replace(f" {socket.gethostname()}:", " a:").replace("Type yes: ", "Type yes: yes\n")
+            lines = missing(blocks(page, heading, "text").splitlines(), seen)
+            assert not lines, f"{page} shows {lines}, but the output is:\n{output}"
+            return
+        for line in self.localize(blocks(page, heading, "text")).splitlines():
+            pattern = ".*".join(map(re.escape, re.split(rf"\.\.\.|{TIME}", line)))
+            assert re.search(rf"\b{pattern}$", output, re.M), f"{page} shows {line!r}, but the output is:\n{output}"
+
+    def wait_until_healthy(self):
+        wait_for("repair", lambda: (status := self.status())["health"] == "ok" and status["repair"]["state"] == "idle")
+
+    def lose_disk(self, number):
+        shutil.rmtree(f"{self.work}/mnt/disk{number}/holdfast")
+
+    def kept_file(self):
+        return pathlib.Path(self.path("kept"))

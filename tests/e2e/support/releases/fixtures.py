@@ -1,0 +1,150 @@
+"""Single-process clusters made by the releases (tests/fixtures), and the binaries of those releases."""
+import contextlib
+import fcntl
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cluster import HOLDFAST, REPO, Cluster, run
+from support.releases.clones import ClonedDataset
+from support.releases.dataset import Dataset
+from support.releases.protections import ProtectedDataset
+from support.releases.repacked import RepackedDataset
+from support.releases.versioned import VersionedDataset
+
+sys.path.append(str(REPO / "scripts"))
+
+from testrunner import releases  # noqa: E402
+
+RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6 = releases.COMMITS
+NEWEST_LEVEL = 7
+FIXTURES = REPO / "tests/fixtures/level1"
+SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
+# Arguments of Cluster. Directories are relative to the fixture.
+SHAPES: dict[str, dict[str, Any]] = {
+    "clean": {"dirs": ["data"], "osds": 6, "code": "4+2"},
+    "killed": {"dirs": ["data"], "osds": 3, "code": "2+1"},
+    "mirrored": {"dirs": ["disk0", "disk1", "disk2"], "code": "2+1", "env": SEPARATE},
+    "devices": {"dirs": ["dev0", "dev1", "dev2"], "code": "2+1"},
+    "multipart": {"dirs": ["data"], "osds": 2, "code": "1+1"},
+    "backup": {"dirs": ["data"], "osds": 1, "code": "1+0"},
+}
+# The second release made these. backend_fixtures.py has its other two.
+SHAPES_2: dict[str, dict[str, Any]] = {
+    "queued": {"dirs": ["data"], "osds": 3, "code": "2+1"},
+    "backup2": {"dirs": ["data"], "osds": 1, "code": "1+0"},
+}
+FIXTURES_2 = REPO / "tests/fixtures/level2"
+# The third release made these, and two more in backend_fixtures.py.
+SHAPES_3: dict[str, dict[str, Any]] = {
+    "protected": {"dirs": ["data"], "osds": 3, "code": "2+1"},
+    "reencoding": {"dirs": ["data"], "osds": 6, "code": "4+2"},
+}
+FIXTURES_3 = REPO / "tests/fixtures/level3"
+# The fourth release made this one, and two more in backend_fixtures.py.
+SHAPES_4: dict[str, dict[str, Any]] = {"cloned": {"dirs": ["data"], "osds": 3, "code": "2+1"}}
+FIXTURES_4 = REPO / "tests/fixtures/level4"
+# The same for the fifth release.
+SHAPES_5: dict[str, dict[str, Any]] = {"repacked": {"dirs": ["data"], "osds": 6, "code": "4+2"}}
+FIXTURES_5 = REPO / "tests/fixtures/level5"
+# And for the sixth.
+SHAPES_6: dict[str, dict[str, Any]] = {"versions": SHAPES_5["repacked"]}
+FIXTURES_6 = REPO / "tests/fixtures/level6"
+DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset}
+EXTERNAL = {"dirs": ["data"], "osds": None}
+
+
+def archive_of(name: str) -> Path:
+    [archive] = FIXTURES.parent.glob(f"level*/{name}.tar.xz")
+    return archive
+
+
+def level_of(name: str) -> int:
+    return int(archive_of(name).parent.name.removeprefix("level"))
+
+
+class FixtureCluster(Cluster):
+    """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
+
+    def __init__(self, root: Path, name: str) -> None:
+        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | {"external": EXTERNAL})[name]
+        super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
+        self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
+        self.backup = root / "metadata.backup"
+        if name == "devices":
+            self.data = str(root / "meta")
+            self.options += ["--meta", self.data]
+
+    def command(self) -> list[str]:
+        return [self.binary, *super().command()[1:]]
+
+    def cli(self, *args: object, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return run(self.binary, *args, "--data", self.data, env=self.env, check=check)
+
+    def admin(self, *args: object, check: bool = True) -> subprocess.CompletedProcess[str]:
+        return self.cli("admin", *args, check=check)
+
+    def cluster_files(self) -> list[dict[str, Any]]:
+        return [json.loads(path.read_text()) for path in sorted(self.root.glob("*/holdfast.json"))]
+
+    def assert_level(self, level: int) -> None:
+        assert self.status()["format_level"] == level
+        assert {file["format"] for file in self.cluster_files()} <= ({1, 2} if level == 1 else {level + 1})
+
+    def metadata_level(self) -> int:
+        """The level in the metadata database of the stopped cluster."""
+        lines = run(HOLDFAST, "dump", os.path.join(self.data, "meta"), "--key", "01", "--json").stdout.splitlines()
+        return next(row["version"] for row in map(json.loads, lines) if row.get("key") == "01")
+
+
+@contextlib.contextmanager
+def attached(root: Path, name: str) -> Iterator[FixtureCluster]:
+    """The stopped cluster in `root`. Each devN.image gets a loop device behind the link devN."""
+    with contextlib.ExitStack() as cleanup:
+        if name == "devices":
+            # Copies of this fixture have the same volume ids, so a search for a missing device would find another test's copy.
+            fcntl.flock(cleanup.enter_context(open(__file__)), fcntl.LOCK_EX)
+        for image in root.glob("dev?.image"):
+            device = run("losetup", "-f", "--show", image).stdout.strip()
+            cleanup.callback(run, "losetup", "-d", device)
+            image.with_suffix("").symlink_to(device)
+            cleanup.callback(image.with_suffix("").unlink)
+        cluster = FixtureCluster(root, name)
+        cleanup.callback(cluster.destroy)
+        yield cluster
+
+
+def extract(work: str, name: str) -> tuple[Path, Dataset]:
+    root = Path(work, name)
+    root.mkdir()
+    run("tar", "-xf", archive_of(name), "-C", root)
+    return root, DATASETS[level_of(name)](**json.loads((root / "dataset.json").read_text()))
+
+
+@contextlib.contextmanager
+def unpacked(work: str, name: str) -> Iterator[FixtureCluster]:
+    """A stopped copy of a fixture."""
+    root, dataset = extract(work, name)
+    with attached(root, name) as cluster:
+        cluster.dataset = dataset
+        yield cluster
+    shutil.rmtree(root)
+
+
+def fingerprint(root: Path) -> dict[Path, str]:
+    """The digest of every regular file below `root`."""
+    return {path: hashlib.sha1(path.read_bytes()).hexdigest() for path in root.rglob("*") if path.is_file()}
+
+
+def require_release(commit: str) -> str:
+    """The binary of a release. scripts/run_tests.py builds it before a test that calls this function."""
+    advice = f"run `make test-compatibility` in a clone with that commit, or set {releases.variable(commit)}"
+    return releases.binary(commit) or pytest.skip(f"needs a binary of {commit}: {advice}")

@@ -1,0 +1,256 @@
+"""Lists the names that programs depend on: commands, flags, mount options, JSON fields, metrics and exit codes."""
+import fcntl
+import functools
+import json
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from cluster import HOLDFAST, run, wait_for
+from support.loopback import Site, address, cli
+from support.releases.backend_fixtures import ThreeNodes, cache_flags, external, three_nodes
+from support.releases.fixtures import FixtureCluster, attached
+from support.releases.protections import TEN_YEARS, ProtectedDataset
+from support.s3.event_consumers import Receiver, put_rules, rule
+
+MOUNT_OPTIONS = (
+    "ro,rw,dev,nodev,suid,nosuid,noexec,exec,noatime,atime,relatime,allow_other,default_permissions,defaults,_netdev,auto,noauto,user,"
+    "nouser,users,owner,group,nofail,x-systemd.automount,binding=fuser,binding=dev,max_write=1M,read_ahead=1M,max_background=128,threads=4"
+)
+MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,async,acl,user_xattr,comment=x"
+MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
+MOUNT_OPTIONS_4 = "nowrite_behind,write_behind,nocolocate,colocate"
+MOUNT_OPTIONS_5 = "on_loss=continue,on-loss=stop,x-holdfast.containers"
+PARTS_2 = ("single", "nodes", "external")
+PARTS_3 = (*PARTS_2, "protection")
+PARTS_4 = (*PARTS_3, "administration")
+PARTS_5 = (*PARTS_4, "replication")
+PARTS = (*PARTS_5, "history")
+# Released commands that the help of their parent does not list.
+UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
+JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
+
+
+@functools.cache
+def top_help() -> str:
+    return run(HOLDFAST, "--help").stdout
+
+
+def command_line(*command: str) -> Iterator[str]:
+    text, name = run(HOLDFAST, *command, "--help").stdout, " ".join(["holdfast", *command])
+    yield f"command {name}"
+    for short, long, value in re.findall(r"^  (?:(-\w), |    )(--[\w-]+)( <)?", text, re.M):
+        yield from (f"flag {name} {flag}{' VALUE' if value else ''}" for flag in (short, long) if flag)
+    for aliases in re.findall(r"\[alias(?:es)?:\s+([^]]*)]", text):
+        yield from (f"flag {name} {alias}" for alias in aliases.split(", "))
+    children = re.findall(r"^  ([a-z][\w-]*)", "".join(re.findall(r"[Cc]ommands:\n((?:.+\n)+)", text)), re.M)
+    if "bucket" in children:
+        # Earlier releases list it as an alias of `fs`.
+        yield f"flag {name} bucket"
+    for child in {*children, *(UNLISTED.get(" ".join(command), []) if "\n  disk " in top_help() else [])}:
+        if child != "help":
+            yield from command_line(*command, child)
+
+
+def json_fields(path: str, value: object) -> Iterator[str]:
+    """One line for each field, and one for its type unless it is null."""
+    yield f"json {path}"
+    if value is not None:
+        yield f"json {path} {JSON_TYPES[type(value)]}"
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from json_fields(f"{path}.{key}", item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from json_fields(f"{path}[]", item)
+
+
+def metrics(text: str) -> Iterator[str]:
+    yield from (f"metric {family}" for family in re.findall(r"^# TYPE (.*)", text, re.M))
+    for name, labels in re.findall(r"^(\w+)\{(.*)}", text, re.M):
+        yield from (f"label {name} {label}" for label in re.findall(r'(\w+)="', labels))
+
+
+def observe(c: FixtureCluster, mount_options: str = MOUNT_OPTIONS) -> set[str]:
+    """Starts a new cluster with every released mount option, uses it and returns its interface."""
+    c.options += ["-o", mount_options]
+    c.start()
+    c.dataset.populate(c)
+    c.dataset.verify(c)
+    c.admin("meta", "snapshot")
+    c.admin("scrub")
+    c.admin("scrub", "--deep")
+    wait_for("repair to be idle", lambda: c.status()["repair"]["state"] == "idle")
+    wait_for("a copy of the metadata database", lambda: c.status()["metadata"]["copies"])
+    names = {*command_line(), *metrics(c.admin("metrics").stdout)}
+    names.update(f"output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", c.output, re.M))
+    for command in ("status", "fs list", "admin osd list", "admin unreadable", "admin meta check"):
+        names.update(json_fields(f"{command} $", json.loads(run(HOLDFAST, *command.split(), "--data", c.data, "--json").stdout)))
+    for command in ("status", "status --no-such-flag", "fs delete missing", "fs create home", "admin osd remove 99"):
+        names.add(f"exit {command}: {run(HOLDFAST, *command.split(), '--data', c.data, check=False).returncode}")
+    c.stop()
+    return names
+
+
+def observe_process(kind: str, run: Callable[..., Any], data: str, *commands: str) -> set[str]:
+    """The metrics of a running process and the JSON of its `commands`."""
+    names = {f"{kind}: {name}" for name in metrics(run(HOLDFAST, "admin", "metrics", "--data", data).stdout)}
+    for command in commands:
+        names.update(json_fields(f"{kind}: {command} $", json.loads(run(HOLDFAST, *command.split(), "--data", data, "--json").stdout)))
+    return names
+
+
+def observe_nodes(c: ThreeNodes) -> set[str]:
+    """Founds a cluster, uses it and returns the interface of its leader and of a remote mount."""
+    c.found()
+    c.dataset.populate(c)
+    wait_for("full health", lambda: c.status()["health"] == "ok")
+    leader = c.lab.leader()
+    names = observe_process("node", run, leader.data, "status", "cluster token --list", "key create reports --bucket home", "key list")
+    if c.status()["format_level"] >= 3:
+        leader.token("--client", "--bucket", "home", "--read-only", "--expires", TEN_YEARS)
+        names |= observe_process("node", run, leader.data, "cluster token --list", "admin clients")
+        verdict = json.loads(leader.cli("cluster", "ok-to-stop", "b", "--json", check=False).stdout)
+        names.update(json_fields("node: cluster ok-to-stop $", {**verdict, "reasons": verdict["reasons"][:0]}))
+    names |= observe_process("mount", c.mount.run, c.mount.mnt, "status")
+    for kind, host in (("node", leader), ("mount", c.mount)):
+        names.update(f"{kind}: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", host.output, re.M))
+    for command in ("cluster remove missing", "cluster voters 2", "cluster voters 3", "key delete missing", "admin upgrade"):
+        names.add(f"node: exit {command}: {leader.cli(*command.split(), check=False).returncode}")
+    return names
+
+
+def observe_external(c: FixtureCluster) -> set[str]:
+    """Starts a new cluster on etcd and an S3 store, uses it and returns its interface."""
+    c.start()
+    c.dataset.populate(c)
+    return observe_process("external", run, c.data, "status")
+
+
+def observe_protection(c: FixtureCluster) -> set[str]:
+    """Starts a new cluster, uses the features of format level 3 and returns their interface."""
+    c.options += ["-o", MOUNT_OPTIONS_3]
+    c.start()
+    dataset = ProtectedDataset()
+    dataset.populate(c)
+    dataset.populate_level_3(c)
+    dataset.back_up(c, c.backup)
+    c.cli("snapshot", "create", "home", "third")
+    with open(c.path("sparse"), "rb") as locked:
+        fcntl.flock(locked, fcntl.LOCK_EX)
+        names = observe_process(
+            "protection", run, c.data, "status", "fs list", "key list", "admin clients", "admin locks", "admin meta holds",
+            "snapshot list home", "snapshot list objects", "snapshot schedule home --every 1h --keep 24h",
+            "snapshot restore home first --path history", "quota set home --files 9000", "quota list")
+    for command in ("snapshot create home first", "snapshot delete home missing", "snapshot delete home third",
+                    "quota set missing --files 1", "quota remove home", "admin meta release 99", f"admin meta release {dataset.hold}",
+                    "admin evict 99 --yes"):
+        names.add(f"protection: exit {command}: {c.cli(*command.split(), check=False).returncode}")
+    return names
+
+
+def observe_administration(c: ThreeNodes) -> set[str]:
+    """The interface that release 0.3.0 added: remote commands, clones, the disk cache and supervision. One node is enough."""
+    node, mount = c.nodes[0].init(), c.mount
+    Path(node.token("--client")).rename(c.token)
+    (c.root / "cache").mkdir()
+    mount.seeds = [node]
+    mount.start("--supervise", "-o", MOUNT_OPTIONS_4, *cache_flags(c.root))
+    token = node.token("create", "operator", "--admin")
+    remote = f"--cluster {node.address} --token-file {token}"
+    node.cli("snapshot", "create", "home", "empty")
+    c.dataset.write(c, "file", 300_000)
+    names = {f"supervised: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", mount.output, re.M)}
+
+    def ask(command: str, *flags: str, check: bool = True) -> Any:
+        return mount.run(HOLDFAST, *command.format(mount=mount.mnt, token=token, remote=remote).split(), *flags, check=check)
+
+    for command in ("cache warm {mount}", "admin restart {mount}", "bucket clone home copy {remote}", "bucket clone home copy {remote}",
+                    "bucket rename copy moved {remote}", "bucket rename missing other {remote}", "bucket delete moved {remote}",
+                    "bucket delete moved --recursive --yes {remote}", "cluster token create more --admin {remote}", "generate proto"):
+        names.add(f"exit {command}: {ask(command, check=False).returncode}")
+    for command in ("cache status {mount}", "cluster token inspect {token}", "cluster token list {remote}", "bucket list {remote}",
+                    "bucket jobs {remote}", "info file --bucket home {remote}", "info / --bucket home {remote}",
+                    "snapshot diff home empty {remote}", "snapshot restore home empty --dry-run {remote}", "admin osd list {remote}"):
+        names.update(json_fields(f"{command} $", json.loads(ask(command, "--json").stdout)))
+    names |= observe_process("supervised", mount.run, mount.mnt, "status")
+    mount.stop()
+    return names
+
+
+def observe_replication(site: Site) -> set[str]:
+    """The interface that release 0.4.0 added: replicas, exports, imported keys, zones and the commands at the top level."""
+    source = site.node("a", "--init", "--osds", 1, "--zone", "east").start()
+    target = site.process("b", "up", "data", "--osds", 1, "--s3", "0", "--mount", "mnt", "-o", MOUNT_OPTIONS_5, mount=True)
+    site.callback(target.destroy)
+    target.start()
+    source.s3().put_object(Bucket="home", Key="file", Body=bytes(100_000))
+    token = site.token(source, "create", "site-b", "--replica", "--bucket", "home")
+    cli(source, "key", "create", "reports", "--bucket", "home", "--read-only")
+    cli(source, "quota", "set", "home", "--bytes", "1G")
+    export = site.work / "settings.json"
+    export.write_text(cli(source, "cluster", "export", "--with-secrets").stdout)
+    cli(target, "replica", "create", "copy", "--from", f"{address('a')}/home", "--token-file", token)
+    names = set(json_fields("cluster export $", json.loads(export.read_text())))
+    names |= observe_process("replica", run, target.data, "replica sync copy", "replica verify copy --deep", "replica status", "status")
+    names |= observe_process("source", run, source.data, "replica status", "status", "token list", "node list", "disk list", "client list",
+                             "bucket info home", "info home:/file")
+    for command in ("replica pause copy", "replica resume copy", "replica set copy --every 1h", "replica sync missing", "admin repack",
+                    "scrub --quick", "disk set 0 --class ssd", "cluster import {export} --dry-run", "cluster import {export}"):
+        names.add(f"replica: exit {command}: {cli(target, *command.format(export=export).split(), check=False).returncode}")
+    return names | observe_process("promoted", run, target.data, "replica promote copy", "snapshot list", "key list")
+
+
+def observe_history(c: FixtureCluster, receiver: Receiver) -> set[str]:
+    """The interface that release 0.5.0 added: versions in trees, events, webhooks and changes of keys."""
+    c.options += ["--console", "127.0.0.1:0"]
+    s3 = c.start().s3()
+    c.cli("bucket", "set", "home", "--keep-versions", "7d", "--keep-events", "1d")
+    c.cli("webhook", "create", "hook", "--url", receiver.url, "--bucket", "home", "--health")
+    c.cli("key", "create", "reports", "--read-only")
+    put_rules(s3, "home", [rule("hook")])
+    for key in ("kept", "kept", "deleted"):
+        s3.put_object(Bucket="home", Key=key, Body=b"data")
+    s3.delete_object(Bucket="home", Key="deleted")
+    receiver.wait(4)
+    c.cli("webhook", "test", "hook")
+    wait_for("a health message", lambda: any(message.get("type") == "health" for message in list(receiver.messages)))
+
+    names = {f"history: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", c.output, re.M)}
+    for _, headers, body in list(receiver.attempts):
+        names.update(f"webhook header {header.lower()}" for header in headers if header.lower().startswith("webhook-"))
+        # The conditions depend on the machine.
+        message = {name: [] if name in ("conditions", "raised", "cleared") else value for name, value in json.loads(body).items()}
+        names.update(json_fields(f"webhook {message.get('type', 'event')} $", message))
+    for line in c.cli("events", "home", "--all", "--json").stdout.splitlines():
+        names.update(json_fields("events $", json.loads(line)))
+    names |= observe_process("history", run, c.data, "versions list home:/", "versions restore home:/deleted", "webhook list",
+                             "versions purge home:/kept --yes", "key set reports --new-secret", "bucket info home", "disk list")
+    for command in ("versions restore home:/ --dry-run", "versions list missing:/", "events missing", "events home --after 17",
+                    "webhook test missing", "webhook delete hook", "key set missing --read-only", "disk clear 0", "console"):
+        names.add(f"history: exit {command}: {c.cli(*command.split(), check=False).returncode}")
+    return names
+
+
+def observe_part(part: str, root: Path) -> set[str]:
+    if part == "history":
+        with Receiver() as receiver, attached(root, "backup") as c:
+            return observe_history(c, receiver)
+    if part == "replication":
+        with Site(root) as site:
+            return observe_replication(site)
+    if part == "administration":
+        with three_nodes(root) as nodes:
+            return observe_administration(nodes)
+    if part == "protection":
+        with attached(root, "protected") as c:
+            return observe_protection(c)
+    if part == "single":
+        with attached(root, "mirrored") as c:
+            return observe(c, f"{MOUNT_OPTIONS},{MOUNT_OPTIONS_2}")
+    if part == "nodes":
+        with three_nodes(root) as nodes:
+            return observe_nodes(nodes)
+    with external(root) as c:
+        return observe_external(c)

@@ -1,0 +1,1 @@
+"""The servers that Holdfast connects to, on loopback."""
