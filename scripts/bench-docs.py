@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Generates the tables and charts of the README, performance.md, TARGETS.md and MEASUREMENTS.md from bench/results."""
+"""Generates the tables and charts of the README, performance.md, targets.md and BENCHMARKS.md from bench/results."""
 
 import argparse
 import json
@@ -451,8 +451,8 @@ def generate(root: Path) -> dict[Path, str]:
     pages = {
         root / "docs/reference/performance.md": {"": manual, "latency": [latency_table(public, disks)], "runs": provenance(runs)}
         | {name: blocks for name, blocks in sections.items() if name in WORKLOADS},
-        root / "docs/dev/TARGETS.md": {"": targets_page([part for part in parts if part.name in TARGETED], wanted)},
-        root / "docs/dev/MEASUREMENTS.md": {part.name: [part.rates(), part.method()] for part in parts if part.name == "serial"},
+        root / "bench/results/targets.md": {"": targets_page([part for part in parts if part.name in TARGETED], wanted)},
+        root / "docs/dev/BENCHMARKS.md": {part.name: [part.rates(), part.method()] for part in parts if part.name == "serial"},
         root / "README.md": readme,
     }
     return {page: splice(page, sections) for page, sections in pages.items()} | charts

@@ -1,6 +1,6 @@
 """Rates at about half of a cache's limit and at ten times the limit. It prints a table on standard error.
 
-A small --memory or --meta-cache scales each limit of docs/dev/LIMITS.md down. Every size gets a new cluster.
+A small --memory or --meta-cache scales each limit of docs/design/architecture.md down. Every size gets a new cluster.
 
 inodes       files in directories of 1,000. Below the limit, the kernel answers a repeated stat by itself
 names        files in one directory. They also exceed the limit on inodes

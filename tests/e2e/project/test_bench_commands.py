@@ -326,7 +326,7 @@ def test_the_published_tables_match_the_committed_results():
 
 
 def copy_docs(work):
-    pages = ["README.md", "docs/reference/performance.md", "docs/dev/TARGETS.md", "docs/dev/MEASUREMENTS.md"]
+    pages = ["README.md", "docs/reference/performance.md", "bench/results/targets.md", "docs/dev/BENCHMARKS.md"]
     for name in [*pages, "bench/results/targets.toml"]:
         Path(work, name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(REPO / name, Path(work, name))
@@ -350,7 +350,7 @@ def test_the_headlines_show_targets_misses_and_losses(work):
     run(*generate)
     run(*generate, "--check")
     readme = Path(work, "README.md").read_text()
-    targets = Path(work, "docs/dev/TARGETS.md").read_text()
+    targets = Path(work, "bench/results/targets.md").read_text()
     assert "| untar | 1.2× the time of FUSE only | ≤ 1.5× | yes |" in targets
     assert "| find | 4× the time of ext4 | ≤ 1.2× | **no** |" in targets
     assert "meets 1 of 2" in targets and 'reaches 8.3 % of the speed without Holdfast: "untar"' in readme
@@ -375,7 +375,7 @@ def test_the_measuring_script_feeds_the_generator(work):
     readme = Path(work, "README.md").read_text()
     assert re.search(r"\| Streaming writes( \| [\d,.]+ MiB/s \(\d+ %\)){2}", readme)
     assert re.search(r"beside a streaming writer( \| [\d,.]+ ms \(disk: [\d,.]+ ms\)){2}", readme)
-    targets = Path(work, "docs/dev/TARGETS.md").read_text()
+    targets = Path(work, "bench/results/targets.md").read_text()
     assert "baseline is same." in targets and "× the median" in targets
 
 
@@ -398,7 +398,7 @@ def test_one_run_fills_the_everyday_programs_and_the_serial_times(work):
     run(sys.executable, REPO / "scripts/bench-all.py", work, "everyday", "serial", *flags, timeout=550)
     run(*generate)
     assert Path(work, "docs/charts/everyday.svg").read_text().count(">cold: ") == 8
-    assert Path(work, "docs/dev/MEASUREMENTS.md").read_text().count(" | µs | ") == 9
+    assert Path(work, "docs/dev/BENCHMARKS.md").read_text().count(" | µs | ") == 9
     rows = json.loads(Path(work, "bench/results/serial.json").read_text())["rows"]
     assert all(column["stats"]["median"] > 0 for row in rows for column in row["columns"])
 

@@ -1,4 +1,4 @@
-"""Threads that share files through the real kernel read what has been written. docs/dev/KERNEL-COHERENCE.md describes the search."""
+"""Threads that share files through the real kernel read what has been written. docs/design/kernel.md describes the search."""
 import os
 import tempfile
 from pathlib import Path
