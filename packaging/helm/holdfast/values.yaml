@@ -26,7 +26,7 @@ storage:
     storageClassName: ""
     # The group that owns block devices on the machines, usually "disk".
     group: 6
-  # The flag --memory. Empty for 1G, or half of the memory limit if that is less.
+  # The flag --memory. Empty for 1G to 4G, by the number of cores, and at most half of the memory limit.
   memory: ""
   # Buckets to create once all nodes have joined. A deleted one returns empty when a node starts, unless it is removed here.
   buckets: []
