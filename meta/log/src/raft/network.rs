@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl RaftNetworkV2<Types> for Link {
         &mut self,
         rpc: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let peers = self.peers()?;
         if let Some(first) = rpc.entries.first() {
             self.check_space()?;
@@ -83,10 +83,12 @@ impl RaftNetworkV2<Types> for Link {
         }
         let (previous, committed) = (rpc.prev_log_id.map(Into::into), rpc.leader_commit.map(Into::into));
         let request = Request::Append { previous, committed, entries: rpc.entries.iter().map(stored).collect() };
-        match peers.call(self.target, term_of(rpc.vote.leader_id), request, Bytes::new(), APPEND_TIMEOUT).await.map_err(unreachable)? {
-            Reply::Yes => Ok(AppendEntriesResponse::Success),
-            Reply::No if previous.is_some() => Ok(AppendEntriesResponse::Conflict),
-            Reply::Higher(term) => Ok(AppendEntriesResponse::HigherVote(candidate_vote(term))),
+        let reply = peers.call(self.target, term_of(rpc.vote.leader_id), request, Bytes::new(), APPEND_TIMEOUT).await;
+
+        match (reply.map_err(unreachable)?, rpc.prev_log_id) {
+            (Reply::Yes, previous) => Ok(Ok(rpc.entries.last().map(|entry| entry.log_id).or(previous))),
+            (Reply::No, Some(log_id)) => Ok(Err(AppendError::Conflict { log_id, hint: None })),
+            (Reply::Higher(term), _) => Ok(Err(AppendError::HigherVote(candidate_vote(term)))),
             _ => Err(unreachable("unexpected reply to an append").into()),
         }
     }
@@ -95,7 +97,7 @@ impl RaftNetworkV2<Types> for Link {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {

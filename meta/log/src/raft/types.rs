@@ -27,9 +27,9 @@ pub type NodeId = u64;
 pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 pub type Vote = openraft::impls::Vote<LeaderId>;
 pub type Id = LogId<LeaderId>;
-pub type Payload = EntryPayload<Command, NodeId, BasicNode>;
+pub type Payload = EntryPayload<Command, Membership>;
 pub type RaftEntry = openraft::Entry<LeaderId, Payload>;
-pub type Members = StoredMembership<LeaderId, NodeId, BasicNode>;
+pub type Members = StoredMembership<LeaderId, Membership>;
 pub type Membership = openraft::Membership<NodeId, BasicNode>;
 
 impl RaftTypeConfig for Types {
@@ -40,6 +40,8 @@ impl RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = LeaderId;
     type Vote = Vote;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, BasicNode>;
     type Payload = Payload;
     type Entry = RaftEntry;
     type AsyncRuntime = super::runtime::Runtime;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteRequest, VoteResponse};
 use std::sync::{Arc, Weak};
 
 const DIVERGED: &str = "the leader lacks changes that this node has committed, as after a voter was restored from an old copy. \
@@ -85,10 +85,10 @@ impl Local {
         if !self.peers.update(|view, now| view.begin_vote(now)) {
             return Ok(Reply::No);
         }
-        let response = self.log.raft.vote(vote_request(term, last.map(Id::from))).await;
+        let response = self.submit_vote(term, last.map(Id::from)).await;
         let granted = response.as_ref().is_ok_and(|r| r.vote_granted);
         self.peers.update(|view, now| view.end_vote(granted.then_some(term), now));
-        Ok(match term_of(response.map_err(|_| stopped())?.vote.leader_id) {
+        Ok(match term_of(response?.vote.leader_id) {
             _ if granted => Reply::Yes,
             known if known > term => Reply::Higher(known),
             _ => Reply::No,
@@ -116,16 +116,24 @@ impl Local {
             leader_commit: committed.map(Id::from),
             entries: entries.into_iter().map(StoredEntry::into_raft).collect::<Result<_, _>>().map_err(Error::Refused)?,
         };
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+
         match self.log.raft.append_entries(request).await.map_err(|_| stopped())? {
-            AppendEntriesResponse::Success => Ok(Reply::Yes),
-            AppendEntriesResponse::Conflict => Ok(Reply::No),
-            AppendEntriesResponse::HigherVote(vote) => Ok(Reply::Higher(term_of(vote.leader_id))),
-            AppendEntriesResponse::PartialSuccess(_) => Err(Error::OutcomeUnknown("only some entries were stored".into())),
+            Ok(stored) if stored == last => Ok(Reply::Yes),
+            Ok(_) => Err(Error::OutcomeUnknown("only some entries were stored".into())),
+            Err(AppendError::Conflict { .. }) => Ok(Reply::No),
+            Err(AppendError::HigherVote(vote)) => Ok(Reply::Higher(term_of(vote.leader_id))),
         }
     }
-}
 
-/// A request that bypasses openraft's lease. The view has already checked this member's promises.
-pub(super) fn vote_request(term: Term, last_log_id: Option<Id>) -> VoteRequest<Types> {
-    VoteRequest { vote: candidate_vote(term), last_log_id, leadership_transfer: true }
+    /// Asks openraft for a vote, and bypasses its lease. The view has already checked this member's promises.
+    ///
+    /// openraft lifts the lease only for a transfer from the leader that it follows. If it accepts another leader between the two
+    /// calls, it denies the vote, which is always safe.
+    pub(super) async fn submit_vote(&self, term: Term, last_log_id: Option<Id>) -> Result<VoteResponse<Types>, Error> {
+        let followed = self.log.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(|_| stopped())?;
+        let request = VoteRequest { vote: candidate_vote(term), last_log_id, leadership_transfer_from: Some(followed) };
+
+        self.log.raft.vote(request).await.map_err(|_| stopped())
+    }
 }

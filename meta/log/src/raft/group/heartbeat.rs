@@ -3,7 +3,6 @@
 //! Failure limits count ticks, not time. A process that was paused therefore hears from its peers before it draws conclusions.
 
 use super::Local;
-use super::handler::vote_request;
 use super::wire::{NUMBER_MAX, Reply, Request};
 use crate::raft::types::{id, term_of};
 use bytes::Bytes;
@@ -83,7 +82,7 @@ impl Local {
         // No node has id 0, so this term sorts below that of any successor and cannot depose it.
         let later = if highest > ended { highest } else { Term { number: ended.number + 1, leader: 0 } };
         if later.leader != self.peers.node {
-            let _ = self.log.raft.vote(vote_request(later, Some(id(NUMBER_MAX, 0, NUMBER_MAX)))).await;
+            let _ = self.submit_vote(later, Some(id(NUMBER_MAX, 0, NUMBER_MAX))).await;
         }
     }
 
