@@ -26,6 +26,7 @@ mod pressure;
 pub(crate) mod publish;
 mod read;
 pub(crate) mod readahead;
+mod refused;
 pub(crate) mod route;
 mod seek;
 pub(crate) mod shared;
@@ -113,6 +114,7 @@ pub(crate) struct Writer {
     urgent_flights: Semaphore,
     pacing: pacing::Pacing,
     early: full::EarlyPublishes,
+    retries: refused::Retries,
     throttle: throttle::Throttle,
     /// Counts the lists of the files being written, from 1.
     lists: AtomicU64,
@@ -141,6 +143,7 @@ impl Writer {
             urgent_flights: Semaphore::new(2 * tables.config.stripes_in_flight_max),
             pacing: Default::default(),
             early: Default::default(),
+            retries: Default::default(),
             throttle: Default::default(),
             lists: AtomicU64::new(1),
         })
@@ -216,6 +219,8 @@ pub(crate) struct FileData {
     has_mapped_stores: bool,
     /// While `MountData::lists` has this value, the leader counts the file as being written.
     announced_in: u64,
+    /// The mark of a refused write waits for the earlier writes.
+    is_marking_refusal: bool,
     /// Reads being served.
     reading: u32,
 }
@@ -327,6 +332,15 @@ impl FileData {
             Some(_) if is_committed => self.map.truncate(size),
             _ => self.map.forget(),
         }
+    }
+
+    /// False if another mark is waiting already.
+    pub fn begin_refusal_mark(&mut self) -> bool {
+        !std::mem::replace(&mut self.is_marking_refusal, true)
+    }
+
+    pub fn end_refusal_mark(&mut self) {
+        self.is_marking_refusal = false;
     }
 
     pub fn note_dropped_data(&mut self) {

@@ -31,6 +31,8 @@ impl Garbage {
 pub(crate) struct Buried {
     queue: VecDeque<(Instant, Vec<Arc<StripeMeta>>)>,
     stripes: usize,
+    /// The stripes with shards that are queued or being deleted.
+    stored: usize,
 }
 
 /// Stripes that are written and not named yet: dropped, they are garbage.
@@ -75,6 +77,11 @@ impl Garbage {
         }
     }
 
+    /// Whether a deletion is about to free space.
+    pub(crate) fn has_shards(&self) -> bool {
+        self.buried.lock().stored > 0
+    }
+
     /// Deletes stripes after the grace. Never blocks.
     pub(crate) fn bury(&self, mut stripes: Vec<Arc<StripeMeta>>) {
         // What never had shards leaves none.
@@ -95,6 +102,7 @@ impl Garbage {
                 return;
             }
             garbage.stripes += stripes.len();
+            garbage.stored += stripes.iter().filter(|stripe| !stripe.is_bare()).count();
             garbage.queue.push_back((due, stripes));
         }
         let me = self.me.clone();
@@ -132,7 +140,10 @@ impl Garbage {
             }
         }
         let given_up: Vec<_> = batch.extract_if(.., |stripe| stripe.is_bare()).collect();
+        let count = batch.len();
         self.delete_now(batch).await;
+        self.tables.metrics().vfs_stripes_deleted.inc_by(count as u64);
+        self.buried.lock().stored -= count;
         if !self.tables.is_stopping() {
             self.discard(given_up).await;
         }

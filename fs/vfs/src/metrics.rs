@@ -78,6 +78,8 @@ vfs_guesses_used,
     vfs_overwrite_publishes,
     /// Stripes superseded before they were published, and deleted.
     vfs_stripes_superseded,
+    /// Those of them whose grace period and deletion have ended.
+    vfs_stripes_deleted,
     /// Evictions of the session.
     vfs_evictions,
     /// Changes and closed files queued under write delegations.

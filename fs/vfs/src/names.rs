@@ -12,9 +12,11 @@ mod link;
 mod lookup;
 pub(crate) mod make;
 mod moves;
+mod overtaking;
 pub(crate) mod quota;
 mod rename;
 mod snapshots;
+mod stalled_listings;
 mod statfs;
 mod unlink;
 mod unnamed;
@@ -49,6 +51,7 @@ pub(crate) struct Names {
     commits: Arc<Commits>,
     recalls: Arc<Recalls>,
     xattr_capacity: Arc<Semaphore>,
+    stalled_listings: parking_lot::Mutex<stalled_listings::Copies>,
     pub quotas: quota::Quotas,
 }
 
@@ -76,6 +79,7 @@ impl Names {
             commits: commits.clone(),
             recalls: recalls.clone(),
             xattr_capacity: xattr_cache::capacity(memory_bytes),
+            stalled_listings: Default::default(),
             quotas: Default::default(),
         })
     }

@@ -8,6 +8,7 @@ pub(crate) mod queue;
 pub(crate) mod resident;
 pub(crate) mod rewrites;
 pub(crate) mod session;
+pub(crate) mod stall;
 pub(crate) mod traffic;
 mod unsettled;
 

@@ -146,6 +146,10 @@ pub trait SessionEvents: Send + Sync + 'static {
     fn traffic(&self) -> crate::Traffic {
         crate::Traffic::default()
     }
+    /// Whether writes that the client has accepted wait for space.
+    fn awaits_space(&self) -> bool {
+        false
+    }
     /// The device bytes that the session's buffered writes will need.
     fn buffered_bytes(&self) -> u64 {
         0

@@ -92,6 +92,8 @@ conditions! {
         "the metadata may be stale (restored from a backup or an older log): unreferenced data is kept until `holdfast meta confirm`"
         or "the metadata is from before (a backup, or a log that may not be the newest): nothing is deleted that it does not know until `holdfast admin meta confirm`";
     Degraded BackendUnavailable(text: String) "{text}";
+    Degraded WritesAwaitSpace(session: String)
+        "accepted writes wait for space in {session}; next step: keep that mount running, and free space or add disks";
     Degraded MountStopped(text: String) "{text}";
     Failed BackendOverdue(text: String) "{text}";
 

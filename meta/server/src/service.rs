@@ -44,6 +44,7 @@ mod restore;
 mod scope;
 mod session;
 mod shares;
+mod stalls;
 mod status;
 mod storage;
 mod store;

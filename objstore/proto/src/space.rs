@@ -31,6 +31,8 @@ pub trait SpaceLease: Send + Sync {
     fn renew(&self);
     /// Reports a refused write, and returns the leader's answer for [`Shortage::Write`].
     fn is_freeing(&self) -> BoxFuture<'_, bool>;
+    /// Whether some mount's accepted data waited for space at the last heartbeat.
+    fn has_stalled_mount(&self) -> bool;
 }
 
 /// The leader's ledger, as its sessions use it.

@@ -30,7 +30,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     // A remote mount may not know the health.
     let mut lines = vec![("health", text(&json["health"]))];
     lines.extend(cause_lines(&status, all));
-    lines.extend(dropped_writes(s).map(|warning| ("warning", warning)));
+    lines.extend(dropped_writes(s).chain(awaiting_space(s)).map(|warning| ("warning", warning)));
     lines.extend(if is_remote_mount { mount_lines(&status) } else { cluster_lines(&status) });
     lines.push(("release", release(s)));
     lines.extend(restarts(&s["supervisor"]).map(|line| ("restarts", line)));
@@ -243,6 +243,11 @@ fn dropped_writes(status: &Value) -> impl Iterator<Item = String> {
             advice.unwrap_or_default()
         )
     })
+}
+
+fn awaiting_space(status: &Value) -> impl Iterator<Item = String> {
+    items(&status["awaiting_space"])
+        .map(|entry| format!("{} keeps {} of accepted writes until there is space for them", text(&entry["mount"]), size(&entry["bytes"])))
 }
 
 fn store_line(store: &Value) -> Option<String> {

@@ -100,6 +100,7 @@ pub fn process_status(cluster: u128, memory: u64, mounts: &[Mount]) -> Value {
         "mount_views": mounts.iter().map(|mount| json!(mount.view)).collect::<Value>(),
         "mount": mounts.first().map(Mount::status),
         "dropped_writes": mounts.iter().filter_map(Mount::dropped_writes).collect::<Value>(),
+        "awaiting_space": mounts.iter().filter_map(Mount::awaiting_space).collect::<Value>(),
         "unsynced_bytes": mounts.iter().map(|mount| mount.vfs.unsynced_bytes()).sum::<u64>(),
         "codec_kernel": holdfast_objstore_ec::kernel_name(),
     })

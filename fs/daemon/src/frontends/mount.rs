@@ -162,6 +162,11 @@ impl Mount {
         )
     }
 
+    /// `None` unless accepted writes wait for space.
+    pub fn awaiting_space(&self) -> Option<Value> {
+        self.vfs.awaits_space().then(|| json!({ "mount": self.point.display().to_string(), "bytes": self.vfs.unsynced_bytes() }))
+    }
+
     /// After a failure the mount keeps writing its former code, and repair re-encodes those stripes.
     pub(crate) async fn reload_code(self) {
         if let Ok(Err(e)) = self.runtime.spawn(async move { self.vfs.reload_code().await }).await {

@@ -214,6 +214,8 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
         own.extend((osd.mended() > 0).then(|| Condition::IdentityRestored(name, osd.mended())));
     }
     own.extend(meta.notes.iter().cloned().map(Condition::MetadataNotice).chain(limits::memory_warning(r).map(Condition::LimitOutgrown)));
+    let stalled = meta.sessions.iter().filter(|session| session.awaits_space);
+    own.extend(stalled.map(|session| Condition::WritesAwaitSpace(format!("{} ({})", session.id, session.client))));
     own.extend(holdfast_objstore_host::open_files::warning().map(Condition::LimitOutgrown));
     let is_set = |(variable, _): &(&str, &str)| std::env::var_os(variable).is_some();
     own.extend(DANGEROUS_SWITCHES.into_iter().filter(is_set).map(|(variable, effect)| Condition::TestSwitch(variable, effect)));

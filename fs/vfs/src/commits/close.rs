@@ -2,8 +2,15 @@
 
 use crate::commits::Commits;
 use crate::inode::Inode;
-use crate::types::{HandleId, Result};
+use crate::types::{Error, HandleId, Result};
+use std::pin::pin;
 use std::sync::Arc;
+
+/// The data stays, but a program such as `mv` must not take it for stored. Waiting would also block every child of the program,
+/// which closes its copy of the descriptor.
+fn close_in_stall(inode: &Inode) -> Result<()> {
+    if inode.state.lock().has_dirty_data() { Err(Error::NoSpace) } else { Ok(()) }
+}
 
 impl Commits {
     /// Each close(2): reports a write error the handle has not reported; one that could not write has none to report, and whoever asks after it
@@ -17,18 +24,21 @@ impl Commits {
         self.delegations.await_lease().await?;
         if !handle.inode.state.lock().is_clean() && self.writer.is_tight() {
             self.writer.write_back_buffered().await;
-            let synced = self.sync_inode(&handle.inode).await;
+            let synced = self.sync_at_close(&handle.inode).await;
             return handle.check_at_close().and(synced);
         }
         if handle.inode.state.lock().share().is_some() {
             // The queue cannot carry a share's data, and no later change may survive a crash without it.
-            let synced = self.sync_inode(&handle.inode).await;
+            let synced = self.sync_at_close(&handle.inode).await;
             handle.check_at_close().and(synced)?;
         }
         let s = self.tables.current_session();
-        // If the session ends, the handle reports its own loss below.
-        let _ = s.queue.wait_for_room().await;
-        self.writer.pace_close(&handle.inode, || self.closed(&handle.inode)).await;
+        let queued = async {
+            // If the session ends, the handle reports its own loss below.
+            let _ = s.queue.wait_for_room().await;
+            self.writer.pace_close(&handle.inode, || self.closed(&handle.inode)).await;
+        };
+        s.stall.cancels(pin!(queued)).await.or_else(|_| close_in_stall(&handle.inode))?;
         self.delegations.await_recorded_losses(&s);
         // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
         let replaced = handle.inode.state.lock().take_replacement();
@@ -40,6 +50,19 @@ impl Commits {
             });
         }
         handle.check_at_close()
+    }
+
+    async fn sync_at_close(&self, inode: &Arc<Inode>) -> Result<()> {
+        self.sync_unless_space_is_awaited(inode).await.unwrap_or_else(|_| close_in_stall(inode))
+    }
+
+    /// [`Self::closed`] at the release of a handle. During a stall, an entry would keep the file's unlink from freeing space.
+    pub(crate) fn released(&self, inode: &Arc<Inode>) {
+        if self.tables.awaits_space() {
+            inode.state.lock().note_close(self.tables.clock.boot_ns());
+        } else {
+            self.closed(inode);
+        }
     }
 
     /// Schedules the write-back of a closed file: in order with the queued changes, or else on its own.

@@ -6,6 +6,8 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use crate::types::{Caller, Error, HandleId, NodeId, Result};
+use holdfast_objstore_base::detach::Detach;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// Background write-back may queue the file during a sync. The ledger lists it as unsynced until that entry is committed.
@@ -71,6 +73,18 @@ impl Commits {
         let s = self.delegations.session().await?;
         self.sync_earlier_writes(&s, inode).await?;
         dequeue(&s, inode).await
+    }
+
+    /// [`Self::sync_inode`] for a call that is no sync itself. The inner result is the sync's.
+    /// The outer one is `NoSpace` during a stall, which keeps the data.
+    pub(crate) async fn sync_unless_space_is_awaited(&self, inode: &Arc<Inode>) -> Result<Result<()>> {
+        let s = self.tables.current_session();
+        s.stall.check()?;
+
+        // The stall would seem to end if its own flight were cancelled.
+        let commits = self.me.upgrade().ok_or(Error::Io)?;
+        let inode = inode.clone();
+        s.stall.cancels(pin!(Detach::new(&self.tables.runtime, async move { commits.sync_inode(&inode).await }))).await
     }
 
     /// Publishes each write after the entries that precede it. When the session is over, what is there is the next one's and stays.

@@ -6,7 +6,8 @@
 //! | Another mount takes a lock that this one has released, or a page that a mapping here has changed | Every change of this mount |
 //!
 //! Only an `fsync` of a delegated file passes the queue, as it passes other files on a local filesystem.
-//! So do stored overwrites while the devices are nearly full: the queue may need the space that their commit frees.
+//! So do stored overwrites after the devices have refused a write, and [some unlinks](crate::names) during a stall.
+//! The queue may need the space that their commit frees.
 
 use crate::commits::Commits;
 use crate::inode::Inode;

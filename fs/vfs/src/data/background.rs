@@ -69,6 +69,16 @@ impl Writer {
         self.bury_dead(inode);
     }
 
+    /// Neither passes the queue nor waits for it.
+    pub(super) async fn publish_if_queue_is_empty(&self, inode: &Arc<Inode>) {
+        let Ok(s) = self.delegations.session().await else { return };
+        let landed = inode.state.lock().data.unpublished.landed;
+
+        if s.queue.is_drained() {
+            let _ = self.publish_scope(&s, inode, Scope::LandedBy(landed)).await;
+        }
+    }
+
     /// Publishes a stream without the stripe that it has just begun, which is not due yet. Returns false for any other file.
     pub(crate) async fn publish_full_stripes(&self, inode: &Arc<Inode>) -> bool {
         let mark = {

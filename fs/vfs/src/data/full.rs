@@ -6,10 +6,14 @@
 
 use crate::data::Writer;
 use crate::data::write::Admitted;
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::tables::session::Session;
+use crate::types::{Error, Result};
+use holdfast_objstore_client as objects;
 use holdfast_objstore_client::space::{Buffers, Reservation};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use prometheus_client::metrics::counter::Counter;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -57,27 +61,44 @@ impl Buffers for Writer {
     fn write_back(self: Arc<Self>) {
         self.tables.runtime.clone().spawn(async move { drop(self.launch_dirty()) });
     }
+
+    fn awaits_space(&self) -> bool {
+        self.tables.awaits_space()
+    }
 }
 
 /// What a stripe that was refused remembers.
 pub(crate) struct RoomWait {
     until: Option<u64>,
-    /// Publishes when the refused try began.
-    published: u64,
+    /// [`Writer::freeing_steps`] when the refused try began.
+    steps: u64,
+}
+
+impl State {
+    /// Whether a Publish would free committed data, without waiting for the queue as that of a share does.
+    fn has_landed_overwrites(&self) -> bool {
+        let first = self.data.unpublished.pending.iter().next();
+        self.lease.share().is_none() && first.is_some_and(|(offset, _)| offset < self.data.committed_size)
+    }
 }
 
 impl Writer {
     /// Whether the ledger promises nothing more. A close must then wait for its data, because most programs check no later call.
     pub fn is_tight(&self) -> bool {
-        self.tables.objects.admission().is_tight(self.tables.current_session().id, self.tables.code())
+        let s = self.tables.current_session();
+        s.stall.is_active() || self.tables.objects.admission().is_tight(s.id, self.tables.code())
     }
 
-    /// `None`: accepted writes still need the space, begin again.
-    pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Option<WriteSpace> {
-        let (admission, session, code) = (self.tables.objects.admission(), self.tables.current_session().id, self.tables.code());
+    /// `None`: accepted writes still need the space, begin again. `NoSpace`: they wait for space themselves.
+    pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Result<Option<WriteSpace>> {
+        let s = self.tables.current_session();
+        s.stall.check()?;
+
+        let (admission, session, code) = (self.tables.objects.admission(), s.id, self.tables.code());
         if is_delegated && let Some(reservation) = admission.promise(session, code, write.len) {
-            return Some(WriteSpace { reservation, is_tight: false });
+            return Ok(Some(WriteSpace { reservation, is_tight: false }));
         }
+
         let admit = async {
             if is_delegated {
                 self.write_back_buffered().await;
@@ -87,17 +108,24 @@ impl Writer {
         };
         let admitted = if write.args.from_cache {
             // A recall may be waiting for this page.
-            Box::pin(self.tables.current_session().telling(write.inode.ino, admit)).await
+            Box::pin(s.telling(write.inode.ino, admit)).await
         } else {
             Box::pin(admit).await
         };
-        admitted.ok().map(|reservation| WriteSpace { reservation, is_tight: true })
+
+        s.stall.check()?;
+        match admitted {
+            Ok(reservation) => Ok(Some(WriteSpace { reservation, is_tight: true })),
+            Err(objects::Error::Full) => Err(Error::NoSpace),
+            Err(_) => Ok(None),
+        }
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.
     pub(super) async fn write_back_own(&self) {
+        let s = self.tables.current_session();
         for inode in self.launch_dirty() {
-            inode.until(|st| (st.data.unpublished.buffered_bytes == 0).then_some(())).await;
+            let _ = s.stall.cancels(pin!(inode.until(|st| (st.data.unpublished.buffered_bytes == 0).then_some(())))).await;
         }
     }
 
@@ -119,23 +147,32 @@ impl Writer {
     }
 
     pub(super) fn room_wait(&self) -> RoomWait {
-        RoomWait { until: None, published: self.tables.metrics().vfs_publishes.get() }
+        RoomWait { until: None, steps: self.freeing_steps() }
+    }
+
+    /// Grows when this mount has done something that may free space.
+    fn freeing_steps(&self) -> u64 {
+        self.tables.metrics().vfs_publishes.get() + self.tables.metrics().vfs_stripes_deleted.get()
     }
 
     /// After a refusal for want of room: has what has landed published, and answers whether another try is worth it.
     pub(super) async fn room_may_come(&self, s: &Session, inode: &Inode, wait: &mut RoomWait) -> bool {
         let now = self.tables.clock.boot_ns();
         let until = *wait.until.get_or_insert(now.saturating_add(WAIT_MAX.as_nanos() as u64));
-        let published = std::mem::replace(&mut wait.published, self.tables.metrics().vfs_publishes.get());
+        let steps = std::mem::replace(&mut wait.steps, self.freeing_steps());
         if s.is_over() || now >= until {
             return false;
         }
-        // What was published since the refused try began may have given room.
-        if wait.published != published {
+        // What was published or deleted since the refused try began may have given room.
+        if wait.steps != steps {
             return true;
         }
-        if !self.make_room() {
-            return false;
+
+        // The leader knows nothing of stripes that were overwritten before their Publish.
+        self.active_inodes().iter().for_each(|inode| self.bury_dead(inode));
+        let is_publishing = self.make_room(s);
+        if !is_publishing && !self.garbage.has_shards() {
+            return self.freeing_steps() != wait.steps;
         }
         s.meta.progress(inode.ino);
         tokio::time::sleep(RETRY).await;
@@ -155,7 +192,7 @@ impl Writer {
             };
             if overwritten >= OVERWRITTEN_BYTES_MAX && is_rested() {
                 self.early.overwritten.store(0, Ordering::Relaxed);
-                self.publish_overwrites();
+                self.publish_after_queue(&self.tables.metrics().vfs_overwrite_publishes);
             }
         }
         let hidden = self.early.hidden.fetch_add(len as u64, Ordering::Relaxed) + len as u64;
@@ -163,16 +200,16 @@ impl Writer {
             return;
         }
         self.early.hidden.store(0, Ordering::Relaxed);
-        self.make_room();
+        self.publish_after_queue(&self.tables.metrics().vfs_room_publishes);
     }
 
     /// Nothing waits for this space, so the queued changes go first.
-    fn publish_overwrites(&self) {
+    fn publish_after_queue(&self, rounds: &Counter) {
         let Some(me) = self.me.upgrade() else { return };
         if self.early.publishing_overwrites.swap(true, Ordering::AcqRel) {
             return;
         }
-        self.tables.metrics().vfs_overwrite_publishes.inc();
+        rounds.inc();
         self.tables.runtime.spawn(async move {
             let started = me.tables.clock.boot_ns();
             for inode in me.with_landed_data() {
@@ -184,12 +221,15 @@ impl Writer {
     }
 
     /// Has what has landed published, in the background; whether there is any, or is being published already.
-    fn make_room(&self) -> bool {
+    /// Call it only after a refusal, because overwrites pass the queue here.
+    fn make_room(&self, s: &Session) -> bool {
         let Some(me) = self.me.upgrade() else { return false };
         if self.early.making_room.swap(true, Ordering::AcqRel) {
             return true;
         }
-        let landed = self.with_landed_data();
+        let is_drained = s.queue.is_drained();
+        let mut landed = self.with_landed_data();
+        landed.retain(|inode| is_drained || inode.state.lock().has_landed_overwrites());
         if landed.is_empty() {
             self.early.making_room.store(false, Ordering::Release);
             return false;
@@ -199,7 +239,8 @@ impl Writer {
         self.tables.runtime.spawn(async move {
             let started = me.tables.clock.boot_ns();
             for inode in landed {
-                me.publish_ahead_of_queue(&inode).await;
+                let may_overtake = inode.state.lock().has_landed_overwrites();
+                if may_overtake { me.publish_ahead_of_queue(&inode).await } else { me.publish_if_queue_is_empty(&inode).await }
             }
             me.rest_after_publish(started);
             me.early.making_room.store(false, Ordering::Release);

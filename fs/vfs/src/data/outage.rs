@@ -44,6 +44,7 @@ impl Writer {
             biased;
             flushed = flush => flushed,
             () = s.queue.closed() => Err(objects::Error::Fenced { stripe: stripes[0].id }),
+            never = self.stall_while_flush_lacks_space(s, stripes[0].id) => match never {},
         }
     }
 }

@@ -44,7 +44,7 @@ impl Writer {
         if lost {
             return Err(Error::Io);
         }
-        s.queue.drain().await?;
+        s.drain_unless_stalled().await?;
         let (len, is_one_command) = (data.len() as u64, s.meta.has(Feature::Shares));
         let _order = if is_one_command { None } else { Some(inode.order.lock().await) };
         let publish = |number, at: u64| {

@@ -15,6 +15,7 @@ use holdfast_objstore_client::space::{Reservation, buffered_cost};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// The highest offset a file can have data at: chunk numbers are 32 bits, and `off_t` is signed.
@@ -127,7 +128,8 @@ impl Writer {
             write.handle.map_or(1, |handle| handle.behind.lock().window(self.tables.config.stripes_in_flight_max)),
             self.tables.clock.boot_ns(),
         );
-        inode.until(|st| (st.data.unpublished.flights_before(mark) <= window).then_some(())).await;
+        // The write is accepted. In a stall, the next one is refused.
+        let _ = s.stall.cancels(pin!(inode.until(|st| (st.data.unpublished.flights_before(mark) <= window).then_some(())))).await;
         write.handle.iter().for_each(|handle| handle.behind.lock().waited(write.len, self.tables.clock.boot_ns().saturating_sub(began)));
         Ok(true)
     }
@@ -246,7 +248,13 @@ impl Writer {
     /// The same for the pages of a mapping. Their stores have already succeeded, so a failure is also a loss.
     pub(crate) async fn write_pages_direct(&self, write: &Admitted<'_>) -> Result<bool> {
         let session = self.tables.current_session();
-        self.write_direct(write).await.inspect_err(|error| self.losses.record_error(&session, write.inode, *error))
+        let written = self.write_direct(write).await;
+
+        // The caller records a refusal, which can come from any step.
+        if let Some(error) = written.err().filter(|error| *error != Error::NoSpace) {
+            self.losses.record_error(&session, write.inode, error);
+        }
+        written
     }
 
     /// Waits while one inode has too much unwritten, so that its recall stays short.
@@ -297,7 +305,8 @@ impl Writer {
             });
         }
         let is_bounded = |st: &State| st.data.unpublished.pending.len() <= 8 * max && !st.data.cut || !st.data.publishing;
-        inode.until(|st| (is_bounded(st) && !st.data.holds_writers).then_some(())).await;
+        let bounded = pin!(inode.until(|st| (is_bounded(st) && !st.data.holds_writers).then_some(())));
+        let _ = self.tables.current_session().stall.cancels(bounded).await;
     }
 }
 

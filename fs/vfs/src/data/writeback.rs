@@ -8,6 +8,7 @@ use crate::budget::DirtyCharge;
 use crate::data::outage::RETRY;
 use crate::data::pages::Frozen;
 use crate::data::pending::Piece;
+use crate::data::refused::Refused;
 use crate::data::{Writer, gather};
 use crate::error;
 use crate::garbage::{Attempt, Unnamed};
@@ -218,6 +219,7 @@ impl Writer {
     }
 
     /// Writes one stripe; waits while too few OSDs are in service. `None`: it is too long for them.
+    /// Accepted data also waits for space, until the session ends.
     pub(super) async fn put_stripe(
         &self,
         s: &Session,
@@ -230,6 +232,7 @@ impl Writer {
         let mut deadline = next_deadline();
         let hint = Hint { bucket: self.tables.bucket.id.0, inode: inode.ino, chunk };
         let mut full = self.room_wait();
+        let mut refused = Refused::default();
         loop {
             let id = match s.ids.stripe().await {
                 Err(MetaError::Retry(_)) if !s.is_over() => {
@@ -262,6 +265,15 @@ impl Writer {
                 }
                 Err(e) if self.delegations.outlasted_outage(&e).await => {}
                 Err(objects::Error::Full) if self.room_may_come(s, inode, &mut full).await => {}
+                Err(objects::Error::Full) if claim == Claim::Accepted => {
+                    drop(attempt);
+                    Box::pin(self.await_space(s, inode.ino, &mut refused)).await;
+                    if s.is_over() {
+                        return Err(Error::Io);
+                    }
+                    deadline = next_deadline();
+                    full = self.room_wait();
+                }
                 Err(e) => return Err(error::from_objects(e)),
             }
         }
@@ -272,7 +284,7 @@ impl Writer {
     pub(super) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
         let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].inline);
         let data: Vec<Bytes> = flights.iter().flat_map(|d| d.data.iter().cloned()).collect();
-        let claim = flights[0].space.claim();
+        let claim = if flights[0].buffered { Claim::Accepted } else { Claim::New };
         let (stripes, inline) = match is_inline {
             true => self.inline_stripe(s, &data).await.map(|(stripe, data)| (SmallVec::from([stripe]), Some(data)))?,
             false => (self.put_stripes(s, &inode, data, chunk, claim).await?, None),

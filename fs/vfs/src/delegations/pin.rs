@@ -102,12 +102,22 @@ impl Delegations {
     }
 
     pub(crate) async fn begin_removal(&self, s: &Arc<Session>) -> Removing<'_> {
-        let deferred: Vec<_> = {
+        self.begin_removal_among(s, |_| true).await
+    }
+
+    /// The victim of such a removal has no queued entry. The pin of a file that has one could wait for the queue.
+    pub(crate) async fn begin_removal_ahead_of_queue(&self, s: &Arc<Session>) -> Removing<'_> {
+        self.begin_removal_among(s, |st| st.namespace.queued() == 0).await
+    }
+
+    async fn begin_removal_among(&self, s: &Arc<Session>, may_be_victim: fn(&State) -> bool) -> Removing<'_> {
+        let mut deferred: Vec<_> = {
             let mut pins = self.pins.lock();
             pins.removals += 1;
             pins.deferred.values().cloned().collect()
         };
         let removing = Removing(&self.pins);
+        deferred.retain(|inode| may_be_victim(&inode.state.lock()));
         // A pin fails if the file is already gone, or together with the session.
         join_all(deferred.iter().map(|inode| self.pin(s, inode))).await;
         removing

@@ -19,6 +19,7 @@ use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, Step, TimeNs};
 use smallvec::SmallVec;
+use std::pin::pin;
 use std::sync::Arc;
 
 /// Deleting or emptying a file of this size starts a commit, so that its space is freed without delay.
@@ -86,11 +87,15 @@ impl Drop for Changing<'_> {
 }
 
 impl Names {
+    pub(super) fn mark_changing<'a>(&'a self, inodes: &[&'a Inode]) -> Changing<'a> {
+        inodes.iter().for_each(|inode| inode.state.lock().namespace.changing += 1);
+        Changing { delegations: &self.delegations, inodes: inodes.into() }
+    }
+
     /// Orders a synchronous command after all queued changes. Call it before taking [`Inode::order`], which the queue needs.
     pub(crate) async fn begin_change<'a>(&'a self, s: &Arc<Session>, inodes: &[&'a Inode]) -> Result<Changing<'a>> {
-        inodes.iter().for_each(|inode| inode.state.lock().namespace.changing += 1);
-        let changing = Changing { delegations: &self.delegations, inodes: inodes.into() };
-        s.queue.drain().await?;
+        let changing = self.mark_changing(inodes);
+        s.drain_unless_stalled().await?;
         for file in inodes.iter().filter(|inode| inode.kind == Kind::File) {
             let share = {
                 let mut st = file.state.lock();
@@ -114,12 +119,13 @@ impl Names {
         if !self.commits.is_queueing(s) {
             return Ok(false);
         }
-        s.queue.wait_for_room().await?;
+        s.stall.cancels(pin!(s.queue.wait_for_room())).await??;
         let must_ask = |st: &mut State| {
             self.delegations.note_use(st, Want::Write);
             !st.may_queue(s) && !st.lease.is_recalled() && st.lease.share().is_none()
         };
-        if inode.until(|st| (!st.lease.is_glimpsed()).then(|| must_ask(st))).await {
+        // A glimpse waits for the queue.
+        if s.stall.cancels(pin!(inode.until(|st| (!st.lease.is_glimpsed()).then(|| must_ask(st))))).await? {
             self.delegations.request_write(s, inode).await?;
         }
         self.delegations.await_lease().await?;
@@ -253,7 +259,7 @@ impl Names {
 
     /// Sets a size that cuts no committed data, so that a Publish can carry it, or empties a small file. Returns the file's mode.
     pub(crate) async fn queue_resize(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<Option<u32>> {
-        s.admit_rewrite(inode).await;
+        s.admit_rewrite(inode).await?;
         if !self.delegate(s, inode).await? {
             return Ok(None);
         }
@@ -284,7 +290,7 @@ impl Names {
 
     /// Makes the file at least `size` bytes long.
     pub(crate) async fn queue_growth(&self, s: &Arc<Session>, inode: &Arc<Inode>, size: u64) -> Result<bool> {
-        s.admit_rewrite(inode).await;
+        s.admit_rewrite(inode).await?;
         if !self.delegate(s, inode).await? {
             return Ok(false);
         }

@@ -9,6 +9,7 @@ use crate::inode::Inode;
 use crate::kernel::names::UNKNOWN_THREAD;
 use crate::names::Names;
 use crate::names::dircache::FIRST_COOKIE;
+use crate::names::stalled_listings::is_of_copy;
 use crate::tables::session::Session;
 use crate::types::{DirItem, EntryReply, Error, NodeId, ROOT, Result};
 use bytes::Bytes;
@@ -33,7 +34,7 @@ impl Names {
         loop {
             // libc takes ENOENT for the end of a removed directory.
             let page = self
-                .page(&s, &op.dir, after.max(FIRST_COOKIE), plus)
+                .page_or_copy(&s, &op.dir, after.max(FIRST_COOKIE), plus)
                 .await
                 .map_err(|e| if e == Error::Stale { Error::NotFound } else { e })?;
             let is_end = page.entries.is_empty() && after == start && after >= FIRST_COOKIE;
@@ -54,7 +55,7 @@ impl Names {
             }
             for e in page.entries {
                 after = e.cookie;
-                let entry = if plus { self.listed_entry(&s, &op.dir, &e, page.grant) } else { None };
+                let entry = if plus && !is_of_copy(e.cookie) { self.listed_entry(&s, &op.dir, &e, page.grant) } else { None };
                 let item = DirItem { node: self.tables.node_of(e.ino), name: e.name, kind: e.kind, next: e.cookie, entry };
                 if !fill(&item) {
                     if let Some(inode) = item.entry.and_then(|_| self.tables.inode(item.node).ok()) {

@@ -9,7 +9,7 @@ use crate::inode::{Inode, State};
 use crate::names::Names;
 use crate::tables::resident::Charge;
 use crate::tables::session::Session;
-use crate::types::Result;
+use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::{DirPage, DirQuery, Grant, Use};
 use holdfast_objstore_proto::InodeId;
@@ -152,6 +152,10 @@ impl State {
         self.namespace.entries.as_ref().map_or(Slot::Unknown, |cache| cache.names.get(name).copied().unwrap_or(cache.others))
     }
 
+    pub(super) fn has_whole_listing(&self) -> bool {
+        self.namespace.entries.as_ref().and_then(|cache| cache.listing.as_ref()).is_some_and(|listing| listing.is_whole)
+    }
+
     fn cached_page(&self, after: u64) -> Option<DirPage> {
         let listing = self.namespace.entries.as_ref()?.listing.as_ref()?;
         let rest = &listing.entries[listing.entries.partition_point(|entry| entry.cookie <= after)..];
@@ -207,7 +211,11 @@ impl Names {
     /// Empties the cache of a directory that has outgrown its share of memory.
     pub(super) async fn bound_entries(&self, s: &Session, dir: &Inode) -> Result<()> {
         if dir.state.lock().namespace.entries.as_ref().is_some_and(|cache| cache.charge.bytes() > self.directory_bytes_max()) {
-            s.queue.drain().await?;
+            match s.drain_unless_stalled().await {
+                // Lookups must go on, or nothing could be deleted.
+                Err(Error::NoSpace) => {}
+                drained => drained?,
+            }
             let mut st = dir.state.lock();
             if st.namespace.queued == 0 {
                 st.namespace.entries = None;

@@ -60,6 +60,7 @@ impl Names {
         let dir = self.in_dir(parent)?;
         self.recalls.bound_cache().await;
         let s = self.delegations.session().await?;
+        s.stall.check()?;
         let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(&s, e))?;
         let create = Change::Create {
             dir: dir.dir.ino,

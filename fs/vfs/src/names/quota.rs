@@ -255,7 +255,7 @@ impl Names {
     /// Commits the queue, and the data that the mount has acknowledged under the quotas of `project`.
     async fn commit_acknowledged(&self, s: &Arc<Session>, project: ProjectId) -> Result<()> {
         let (acknowledged, is_whole_bucket) = self.quotas.uncommitted(project);
-        s.queue.drain().await?;
+        s.drain_unless_stalled().await?;
         let mut inodes = if acknowledged.is_empty() { Vec::new() } else { self.writer.active_inodes() };
         inodes.retain(|inode| is_whole_bucket || !matches!(inode.state.lock().namespace.quota, Scope::Known(other) if other != project));
         self.writer.write_together(&inodes).await;

@@ -143,7 +143,7 @@ impl Names {
     }
 
     async fn settle_replacement(&self, moved: &Arc<Inode>) -> Result<()> {
-        self.commits.sync_inode(moved).await?;
+        self.commits.sync_unless_space_is_awaited(moved).await??;
         self.delegations.flush_other_writers(moved).await?;
         if self.losses.has_foreign_loss(moved) {
             tracing::warn!(inode = %moved.ino, "a file that may have lost writes replaces no other until it is synced");

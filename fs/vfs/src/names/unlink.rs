@@ -6,7 +6,7 @@
 use crate::inode::Inode;
 use crate::names::{Names, check_name};
 use crate::tables::session::{Session, unexpected};
-use crate::types::{NodeId, Result};
+use crate::types::{Error, NodeId, Result};
 use bytes::Bytes;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::InodeId;
@@ -26,22 +26,41 @@ impl Names {
         self.tables.metrics().vfs_ops.inc();
         check_name(name)?;
         let (op, s) = (self.in_dir(parent)?, self.delegations.session().await?);
-        self.keep_contents(&s, &op.dir, name).await?;
-        if !self.queue_removal(&s, &op.dir, name, &change).await? {
-            let (_changing, _removing) = (self.begin_change(&s, &[&op.dir]).await?, self.delegations.begin_removal(&s).await);
-            let _unlinking = self.kernel.begin_removal();
-            op.dir.forget_name(name);
-            match self.delegations.submit(&s, change.into()).await? {
-                Reply::Unlinked { ino, nlink } => {
-                    self.link_removed(ino, &op.dir, name, nlink);
-                    self.fetch_ctime(&s, ino).await;
-                }
-                other => return Err(unexpected(other)),
-            }
+
+        let stalls = s.stall.count();
+        let mut removed = self.remove_once(&s, &op.dir, name, &change, s.stall.is_active()).await;
+        if removed == Err(Error::NoSpace) && s.stall.count() > stalls {
+            // A stall has begun during the call.
+            removed = Box::pin(self.remove_once(&s, &op.dir, name, &change, true)).await;
         }
+        removed?;
+
         op.dir.name_removed(name);
         self.listing_changed(&op.dir).await;
         Ok(())
+    }
+
+    async fn remove_once(&self, s: &Arc<Session>, dir: &Arc<Inode>, name: &Bytes, change: &Change, is_stalled: bool) -> Result<()> {
+        if is_stalled && matches!(change, Change::Unlink { .. }) && Box::pin(self.unlink_ahead_of_queue(s, dir, name)).await? {
+            return Ok(());
+        }
+
+        self.keep_contents(s, dir, name).await?;
+        if self.queue_removal(s, dir, name, change).await? {
+            return Ok(());
+        }
+
+        let (_changing, _removing) = (self.begin_change(s, &[dir]).await?, self.delegations.begin_removal(s).await);
+        let _unlinking = self.kernel.begin_removal();
+        dir.forget_name(name);
+        match self.delegations.submit(s, change.clone().into()).await? {
+            Reply::Unlinked { ino, nlink } => {
+                self.link_removed(ino, dir, name, nlink);
+                self.fetch_ctime(s, ino).await;
+                Ok(())
+            }
+            other => Err(unexpected(other)),
+        }
     }
 
     /// In a bucket with versions, a file's dirty data is committed before the loss of its name, which makes the version.
@@ -57,7 +76,7 @@ impl Names {
         };
         if !is_ordered {
             // A failure is recorded on the file, and must not prevent its removal.
-            let _ = Box::pin(self.commits.sync_inode(&victim.inode)).await;
+            let _ = self.commits.sync_unless_space_is_awaited(&victim.inode).await?;
         }
         Ok(())
     }

@@ -267,6 +267,11 @@ impl Queue {
         self.waiting.lock().unsettled.contains(dir, name)
     }
 
+    /// The names in `dir` that uncommitted entries change.
+    pub fn changed_names(&self, dir: InodeId) -> Vec<Name> {
+        self.waiting.lock().unsettled.names_in(dir)
+    }
+
     /// The number of the newest entry.
     pub fn last(&self) -> u64 {
         self.waiting.lock().last

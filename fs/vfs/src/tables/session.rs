@@ -5,11 +5,13 @@
 use crate::inode::Inode;
 use crate::tables::Tables;
 use crate::tables::queue::Queue;
+use crate::tables::stall::Stall;
 use crate::types::{Error, Result};
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError};
 use holdfast_objstore_proto::meta::{Command, Reply};
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,6 +26,7 @@ pub struct Session {
     pub meta: Arc<dyn Meta>,
     pub ids: IdPool,
     pub queue: Queue,
+    pub stall: Stall,
     pub id: SessionId,
     pub epoch: SessionEpoch,
     /// Counts this mount's sessions.
@@ -34,7 +37,16 @@ pub struct Session {
 impl Session {
     pub fn new(meta: Arc<dyn Meta>, generation: u64) -> Self {
         let (id, epoch) = meta.session();
-        Self { ids: IdPool::new(meta.clone()), queue: Queue::default(), meta, id, epoch, generation, over: AtomicBool::new(false) }
+        Self {
+            ids: IdPool::new(meta.clone()),
+            queue: Queue::default(),
+            stall: Stall::default(),
+            meta,
+            id,
+            epoch,
+            generation,
+            over: AtomicBool::new(false),
+        }
     }
 
     /// To order an operation against an eviction, ask under the inode's lock.
@@ -61,7 +73,7 @@ impl Session {
             tokio::select! {
                 biased;
                 done = &mut work => return done,
-                () = tokio::time::sleep(TELL_EVERY) => if waits() {
+                () = tokio::time::sleep(TELL_EVERY) => if waits() || self.stall.is_active() {
                     self.meta.progress(ino);
                 },
             }
@@ -85,11 +97,17 @@ impl Session {
         self.queue.commit_through(origin).await
     }
 
-    /// Call it before a file's data or size changes, without its `order`.
-    pub async fn admit_rewrite(&self, file: &Inode) {
+    /// Call it before a file's data or size changes, without its `order`. `NoSpace` if it would wait during a stall.
+    pub async fn admit_rewrite(&self, file: &Inode) -> Result<()> {
         if file.state.lock().namespace.queued() > 0 {
-            Box::pin(self.telling(file.ino, self.queue.admit_rewrite(file.ino))).await;
+            self.stall.cancels(Box::pin(self.telling(file.ino, self.queue.admit_rewrite(file.ino))).as_mut()).await?;
         }
+        Ok(())
+    }
+
+    /// Commits the queue before a new change. `NoSpace` if that would wait during a stall.
+    pub async fn drain_unless_stalled(&self) -> Result<()> {
+        self.stall.cancels(pin!(self.queue.drain())).await?
     }
 }
 
@@ -101,6 +119,16 @@ pub(crate) fn unexpected(reply: Reply) -> Error {
 impl Tables {
     pub fn session_id(&self) -> SessionId {
         self.current_session().id
+    }
+
+    /// Whether accepted data waits for space.
+    pub fn awaits_space(&self) -> bool {
+        self.current_session().stall.is_active()
+    }
+
+    /// How often accepted data has begun to wait for space in the current session.
+    pub fn stalls(&self) -> u64 {
+        self.current_session().stall.count()
     }
 
     /// `None` without a lease.

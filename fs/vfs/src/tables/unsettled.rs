@@ -43,6 +43,10 @@ impl Unsettled {
         while self.0.pop_front_if(|(number, ..)| *number <= last).is_some() {}
     }
 
+    pub fn names_in(&self, dir: InodeId) -> Vec<Name> {
+        self.0.iter().filter(|(_, changed, _)| *changed == dir).filter_map(|(.., name)| name.clone()).collect()
+    }
+
     pub fn contains(&self, dir: InodeId, name: Option<&Name>) -> bool {
         self.0.iter().any(|(_, changed, changed_name)| *changed == dir && changed_name.as_ref() == name)
     }

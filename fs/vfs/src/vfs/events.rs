@@ -117,6 +117,10 @@ impl SessionEvents for Events {
         self.vfs().map(|(vfs, _)| vfs.tables.traffic.get()).unwrap_or_default()
     }
 
+    fn awaits_space(&self) -> bool {
+        self.session.get().and_then(Weak::upgrade).is_some_and(|session| session.stall.is_active())
+    }
+
     fn buffered_bytes(&self) -> u64 {
         self.live().map_or(0, |(vfs, session)| vfs.tables.objects.admission().promised_by(session.id))
     }

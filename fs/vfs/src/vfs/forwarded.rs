@@ -98,6 +98,8 @@ impl Vfs {
 
         to self.tables {
             pub async fn reload_code(&self) -> Result<()>;
+            pub fn awaits_space(&self) -> bool;
+            pub fn stalls(&self) -> u64;
             pub fn dirty_bytes(&self) -> u64;
             pub fn outage_timeout(&self) -> Option<Duration>;
             pub fn is_mounted(&self) -> bool;

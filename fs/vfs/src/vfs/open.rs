@@ -114,7 +114,7 @@ impl Vfs {
         self.delegations.release_locks(inode.ino, id);
         if handle.writable() {
             // A mapping may have written since close(2).
-            self.commits.closed(inode);
+            self.commits.released(inode);
             self.losses.confirm_if_reported(inode.ino);
             self.tables.released_writers.fetch_add(1, Ordering::Relaxed);
         }

@@ -30,7 +30,7 @@ impl Vfs {
                 let _provisional = Provisional(self, &inode);
                 (inode.clone(), attr, self.open_inode(&inode, flags, false).await)
             } else {
-                s.queue.drain().await?;
+                s.drain_unless_stalled().await?;
                 let attr = self.delegations.submit_attr(&s, Command::CreateUnnamed { dir: dir.dir.ino, ino, mode, owner }).await?;
                 let inode = self.tables.looked_up(ino, attr.kind);
                 (inode.clone(), attr, self.open_inode(&inode, flags, false).await)

@@ -4,11 +4,13 @@ use crate::inode::Inode;
 use crate::types::{NodeId, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::QUIET_NS;
+use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
     Command, HistoryChange, HistoryCursor, HistoryPage, MetaError, MetaResult, User, UserQuery, UserRequest, Versioning,
 };
+use std::pin::pin;
 use std::sync::Arc;
 
 impl Vfs {
@@ -44,7 +46,7 @@ impl Vfs {
         }
         if !inode.state.lock().is_clean() {
             // A failure is recorded for the file's handles.
-            let _ = self.commits.sync_inode(inode).await;
+            let _ = self.commits.sync_unless_space_is_awaited(inode).await?;
             attr = self.delegations.current_attr(inode).await?;
         }
         // A parallel open may have done all this, and written since.
@@ -61,9 +63,21 @@ impl Vfs {
             && s.meta.protection(self.tables.bucket.id).await.is_ok_and(|protection| protection.versioning != Versioning::Off)
             && let Ok(inode) = self.tables.inode(node)
         {
+            // A writer can be refused any number of times during a stall. One waiting mark covers them all.
+            let is_first = inode.state.lock().data.begin_refusal_mark();
+            if !is_first && s.stall.is_active() {
+                return;
+            }
+
             // The mark must follow the writes that have succeeded.
-            let _ = self.commits.sync_earlier_writes(&s, &inode).await;
-            let _ = s.meta.submit(Command::History(HistoryChange::WriteRefused(inode.ino))).await;
+            let commits = self.commits.clone();
+            let session = s.clone();
+            let mark = async move {
+                let _ = commits.sync_earlier_writes(&session, &inode).await;
+                inode.state.lock().data.end_refusal_mark();
+                let _ = session.meta.submit(Command::History(HistoryChange::WriteRefused(inode.ino))).await;
+            };
+            let _ = s.stall.cancels(pin!(Detach::new(&self.tables.runtime, mark))).await;
         }
     }
 }

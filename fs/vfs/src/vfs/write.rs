@@ -14,6 +14,7 @@ use crate::types::{Error, Result, WriteArgs};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
+use std::pin::pin;
 use std::sync::Arc;
 
 impl Vfs {
@@ -48,7 +49,11 @@ impl Vfs {
         let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
         let (_transfer, parts) = inode.begin_write_back(a.offset, &a.data);
         for (offset, data) in parts {
-            self.store(&WriteArgs { offset, data, ..a }, None, &inode).await?;
+            let stored = self.store(&WriteArgs { offset, data, ..a }, None, &inode).await;
+            if stored == Err(Error::NoSpace) {
+                self.losses.record_refused_page(&inode);
+            }
+            stored?;
         }
         Ok(len)
     }
@@ -79,13 +84,16 @@ impl Vfs {
         let len = u32::try_from(args.data.len()).map_err(|_| Error::Invalid)?;
         // A page of a mapping belongs to the session in which it arrived.
         let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
+        let s = self.tables.current_session();
+        if len > 0 {
+            s.stall.check()?;
+        }
         if is_queued {
-            let s = self.tables.current_session();
             let is_append = !args.from_cache && (args.append || args.offset >= inode.state.lock().append_offset());
             if is_append {
-                self.writer.admit_append(&s, inode).await;
+                s.stall.cancels(pin!(self.writer.admit_append(&s, inode))).await?;
             } else {
-                s.admit_rewrite(inode).await;
+                s.admit_rewrite(inode).await?;
             }
         }
         if let Some(h) = handle {
@@ -96,7 +104,7 @@ impl Vfs {
             h.check()?;
             self.writer.throttle_write(inode.ino, len).await;
             inode.yield_to_refresh().await;
-            inode.until(|st| st.session.admits_writers().then_some(())).await;
+            s.stall.cancels(pin!(inode.until(|st| st.session.admits_writers().then_some(())))).await?;
         }
         if len == 0 {
             return Ok(None);
@@ -155,7 +163,9 @@ impl Vfs {
         let end = if args.from_cache { Some(0) } else { write.offset.map(|at| at + len) };
         let _reserved = self.reserve_growth(inode, &mode, end, len).await?;
         self.delegations.await_write_lease(write.handle).await?;
-        let Some(WriteSpace { mut reservation, is_tight }) = self.writer.reserve_space(write, is_delegated).await else { return Ok(false) };
+        let Some(WriteSpace { mut reservation, is_tight }) = self.writer.reserve_space(write, is_delegated).await? else {
+            return Ok(false);
+        };
         self.check_session(write)?;
 
         let may_write_behind = self.tables.config.write_behind && !inode.state.lock().lease.is_recalled();
@@ -168,7 +178,10 @@ impl Vfs {
                 }
                 return Ok(is_written);
             }
-            Route::Buffered => self.writer.write_buffered(write, &mut reservation).await?,
+            Route::Buffered => {
+                let s = self.tables.current_session();
+                s.stall.cancels(pin!(self.writer.write_buffered(write, &mut reservation))).await??
+            }
             Route::Direct if args.from_cache => Box::pin(self.writer.write_pages_direct(write)).await?,
             Route::Direct => self.writer.write_direct(write).await?,
             Route::Behind => Box::pin(self.writer.write_behind(write, &mut reservation)).await?,

@@ -88,6 +88,7 @@ impl Session {
             number += 1;
             let space = self.space.get();
             let reserved_bytes = self.reserved_bytes();
+            let awaits_space = self.events.awaits_space();
             let mut files = None;
             if Instant::now() >= files_due {
                 files = self.events.files_being_written();
@@ -106,6 +107,7 @@ impl Session {
                     writes,
                     delegated_locks: Appended(delegated),
                     is_refused: Appended(space.asked > space.answered),
+                    awaits_space: Appended(awaits_space),
                 }
             };
             let successor = async {

@@ -19,6 +19,7 @@ pub(super) struct SessionSpace {
     pub asked: u64,
     pub answered: u64,
     is_freeing: bool,
+    has_stalled_mount: bool,
     /// The first and the latest of the consecutive refusals that such a leader has left unanswered.
     unanswered: Option<(Instant, Instant)>,
 }
@@ -28,6 +29,7 @@ impl SessionSpace {
     pub fn renewed(&mut self, asked: u64, renewal: &Renewal, now: Instant) {
         let news = renewal.space.0;
         self.terms = SpaceTerms { credit: renewal.credit, sessions: news.map_or(0, |news| news.sessions), renewal: self.terms.renewal + 1 };
+        self.has_stalled_mount = renewal.has_stalled_mount.0;
         if asked > self.answered {
             self.answered = asked;
             self.is_freeing = news.map_or_else(|| self.may_be_reaping(now), |news| news.is_freeing);
@@ -44,6 +46,10 @@ impl SessionSpace {
 impl SpaceLease for Session {
     fn terms(&self) -> Option<SpaceTerms> {
         Some(self.space.get()).filter(|space| !space.has_ended).map(|space| space.terms)
+    }
+
+    fn has_stalled_mount(&self) -> bool {
+        self.space.get().has_stalled_mount
     }
 
     fn renew(&self) {

@@ -149,6 +149,8 @@ pub struct Update {
     pub delegated_locks: Appended<DelegatedLocks>,
     /// The OSDs have refused a write, which waits for [`SpaceNews::is_freeing`].
     pub is_refused: Appended<bool>,
+    /// See [`SessionEvents::awaits_space`](crate::SessionEvents::awaits_space).
+    pub awaits_space: Appended<bool>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -222,6 +224,8 @@ pub struct Renewal {
     pub space: Appended<Option<SpaceNews>>,
     /// For a gateway: a mount is silent or being evicted, and still has its delegations.
     pub has_lost_mount: Appended<bool>,
+    /// Some mount has sent [`Update::awaits_space`], so its credit does not return by itself.
+    pub has_stalled_mount: Appended<bool>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -68,11 +68,7 @@ pub fn stored(entry: &RaftEntry) -> StoredEntry {
 impl RaftNetworkV2<Types> for Link {
     type SnapshotData = Checkpoint;
 
-    async fn append_entries(
-        &mut self,
-        rpc: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<Types>, _: RPCOption) -> Result<AppendResult<Types>, RPCError<Types>> {
         let peers = self.peers()?;
         if let Some(first) = rpc.entries.first() {
             self.check_space()?;

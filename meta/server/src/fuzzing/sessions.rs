@@ -43,7 +43,16 @@ pub fn requests() -> Vec<Vec<u8>> {
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
         encode(&LeaseRequest::Update(
             key,
-            Update { number: 1, notices, reserved_bytes: 1 << 20, locks, writes, delegated_locks, is_refused: Appended(true) },
+            Update {
+                number: 1,
+                notices,
+                reserved_bytes: 1 << 20,
+                locks,
+                writes,
+                delegated_locks,
+                is_refused: Appended(true),
+                awaits_space: Appended(true),
+            },
         )),
         encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),

@@ -64,6 +64,8 @@ pub(crate) struct Core {
     pub refusing: AtomicBool,
     /// What the start could not make sure of, a sentence each.
     pub notes: Arc<Mutex<Vec<String>>>,
+    /// The accepted data of some remote mount waited for space at the last tick of the leases.
+    pub has_stalled_mount: AtomicBool,
     /// The only term in which this service commits. `None` in a single process.
     pub term: Option<Term>,
     pub tenure: OnceLock<Tenure>,
@@ -138,6 +140,7 @@ impl Core {
             paged_diff: PagedDiff::default(),
             refusing: AtomicBool::new(false),
             notes: Arc::default(),
+            has_stalled_mount: AtomicBool::new(false),
             term: None,
             first_command: OnceLock::new(),
             tenure: OnceLock::new(),

@@ -63,7 +63,7 @@ impl Core {
     }
 
     /// The inodes that are delegated for writing, except those of other buckets. `elsewhere` remembers those.
-    async fn writers(&self, bucket: BucketId, elsewhere: &mut HashSet<InodeId>) -> MetaResult<Vec<InodeId>> {
+    pub(super) async fn writers(&self, bucket: BucketId, elsewhere: &mut HashSet<InodeId>) -> MetaResult<Vec<InodeId>> {
         self.check_term()?;
         self.state.check().map_err(super::errors::state_error)?;
         let mut writers =

@@ -86,7 +86,7 @@ impl Core {
     /// The first page waits for what the mounts have acknowledged, such as the `rm` of a moment ago.
     async fn catch_up(self: &Arc<Self>, bucket: BucketId, cursor: &HistoryCursor) -> MetaResult<()> {
         if cursor.key.is_empty() && self.is_tree_with_versions(bucket)? {
-            drop(self.freeze(bucket).await?);
+            Box::pin(self.commit_unless_stalled(bucket, async { self.freeze(bucket).await.map(drop) })).await?;
         }
         Ok(())
     }

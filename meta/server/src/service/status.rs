@@ -24,6 +24,8 @@ pub struct SessionStatus {
     pub grants: usize,
     /// Inodes it has open.
     pub open: usize,
+    /// Its accepted writes wait for space.
+    pub awaits_space: bool,
     /// `None` for a session within this process.
     pub owner: Option<Peer>,
     /// `None` until the session has reached this leader.
@@ -91,6 +93,7 @@ impl Service {
                 caching: s.caching,
                 grants: rows.held_by(s.id),
                 open: core.opens.open_by(s.id),
+                awaits_space: s.awaits_space(),
                 owner: s.lease.as_ref().map(|lease| lease.peer()),
                 caller: s.lease.as_ref().map_or_else(|| Some(Caller::local()), |lease| lease.caller.lock().clone()),
             })

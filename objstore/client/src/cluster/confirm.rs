@@ -34,6 +34,7 @@ impl Cluster {
         self.metrics.flushes.inc_by(!stripes.is_empty() as u64);
         let deadline = limit.map(|limit| Instant::now() + limit);
         let (mut pending, mut pause): (Vec<usize>, _) = ((0..stripes.len()).collect(), RETRY_AFTER);
+        let mut watch = self.admission.watch_flush(stripes.first().map(|stripe| stripe.id));
         loop {
             let is_last = deadline.map_or_else(|| self.is_closed(), |deadline| self.has_waited(deadline));
             let slots = self.slots();
@@ -56,6 +57,7 @@ impl Cluster {
             if is_last {
                 return Err(failure);
             }
+            watch.set_blocked(pending.iter().any(|at| matches!(self.write_code(stripes[*at].code), Err(Error::Full))));
             sleep(pause).await;
             pause = (pause * 2).min(RETRY_AFTER_MAX);
         }

@@ -88,12 +88,16 @@ impl Cluster {
     pub(super) async fn flush_local_without_limit(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
         // Space may be freed during an attempt, so only one that also began with space is final.
         let mut began_with_space = false;
+        let mut watch = self.admission.watch_flush(stripes.first().map(|stripe| stripe.id));
         loop {
             let was_expected = self.expects_return();
             match self.flush_in_place(&mut stripes).await {
-                Err(Error::Unavailable { .. }) if was_expected || self.expects_return() => {}
+                Err(Error::Unavailable { .. }) if was_expected || self.expects_return() => watch.set_blocked(false),
                 Err(Error::Unavailable { up, .. })
-                    if self.are_restorable(&stripes, up) && !(began_with_space && self.has_space_for(&stripes)) => {}
+                    if self.are_restorable(&stripes, up) && !(began_with_space && self.has_space_for(&stripes)) =>
+                {
+                    watch.set_blocked(!self.has_space_for(&stripes));
+                }
                 flushed => return flushed.map(|()| stripes),
             }
             tokio::time::sleep(RETURN_CHECK).await;

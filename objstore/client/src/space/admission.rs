@@ -9,9 +9,9 @@ use super::{Claim, Reservation, Supply};
 use crate::{Error, Metrics, Result};
 use holdfast_objstore_proto::space::{Lender, Reclaimer, Shortage, SpaceCredit, SpaceLease};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use holdfast_objstore_proto::{Code, SessionId};
+use holdfast_objstore_proto::{Code, SessionId, StripeId};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -30,6 +30,8 @@ const LEADER_WAIT: Duration = Duration::from_secs(30);
 pub trait Buffers: Send + Sync {
     /// Starts to write all of it. Any thread may call this.
     fn write_back(self: Arc<Self>);
+    /// Whether the OSDs have refused some of it, so that its promises do not end until space is freed.
+    fn awaits_space(&self) -> bool;
 }
 
 pub struct Admission {
@@ -49,6 +51,35 @@ struct State {
     looks: BTreeMap<Code, Look>,
     leases: BTreeMap<SessionId, Weak<dyn SpaceLease>>,
     buffers: Vec<Weak<dyn Buffers>>,
+    /// The first stripe of each flush that waits for space.
+    blocked_flushes: BTreeSet<StripeId>,
+}
+
+/// Shows whether a flush waits for space, until it is dropped.
+pub(crate) struct FlushWatch<'a> {
+    admission: &'a Admission,
+    first: Option<StripeId>,
+    is_blocked: bool,
+}
+
+impl FlushWatch<'_> {
+    pub fn set_blocked(&mut self, is_blocked: bool) {
+        let Some(first) = self.first.filter(|_| is_blocked != self.is_blocked) else { return };
+        self.is_blocked = is_blocked;
+
+        let blocked = &mut self.admission.state.lock().blocked_flushes;
+        if is_blocked {
+            blocked.insert(first);
+        } else {
+            blocked.remove(&first);
+        }
+    }
+}
+
+impl Drop for FlushWatch<'_> {
+    fn drop(&mut self) {
+        self.set_blocked(false);
+    }
 }
 
 struct Look {
@@ -117,14 +148,15 @@ impl Admission {
 
     /// Admits a stripe of [`Claim::New`].
     ///
-    /// `Unavailable`: promises still need its space after `limit`. `TooLong`: only smaller stripes can be admitted now.
+    /// `Unavailable`: promises still need its space after `limit`. `Full`: they wait for space themselves.
+    /// `TooLong`: only smaller stripes can be admitted now.
     pub async fn admit(self: &Arc<Self>, session: SessionId, code: Code, len: u64, limit: Duration) -> Result<Reservation> {
         let need = Need { session, code, cost: stripe_cost(code, len) };
         self.await_headroom(need).await;
         if len > STRIPE_BYTES_MAX.into() {
             return self.take(need, Account::Writing, Ledger::may_write).ok_or(Error::TooLong);
         }
-        self.yield_to_promises(need, limit).await.ok_or(Error::Unavailable { up: 0, need: 1 })
+        self.yield_to_promises(need, limit).await
     }
 
     async fn await_headroom(&self, need: Need) {
@@ -144,14 +176,14 @@ impl Admission {
         let need = Need { session: SessionId(0), code, cost: stripe_cost(code, len) };
         match claim {
             Claim::Freeing | Claim::Accepted => Ok(self.force(Account::Writing, need.cost)),
-            Claim::Copy | Claim::New => self.yield_to_promises(need, COPY_WAIT).await.ok_or(Error::Full),
+            Claim::Copy | Claim::New => self.yield_to_promises(need, COPY_WAIT).await.or(Err(Error::Full)),
         }
     }
 
-    async fn yield_to_promises(self: &Arc<Self>, need: Need, limit: Duration) -> Option<Reservation> {
+    async fn yield_to_promises(self: &Arc<Self>, need: Need, limit: Duration) -> Result<Reservation> {
         let try_take = || self.take(need, Account::Writing, Ledger::may_write);
         if let Some(admitted) = try_take() {
-            return Some(admitted);
+            return Ok(admitted);
         }
         let (_waiting, began) = (self.force(Account::Waiting, need.cost), Instant::now());
         while began.elapsed() <= limit {
@@ -167,10 +199,31 @@ impl Admission {
                 }
             };
             if let Some(admitted) = timeout(POLL, admitted).await.ok().or_else(try_take) {
-                return Some(admitted);
+                return Ok(admitted);
+            }
+            if self.has_stalled_mount(need.session) {
+                return Err(Error::Full);
             }
         }
-        None
+        Err(Error::Unavailable { up: 0, need: 1 })
+    }
+
+    fn has_stalled_mount(&self, session: SessionId) -> bool {
+        let state = self.state.lock();
+        let buffers = state.buffers.clone();
+        let lease = state.lease(session);
+        drop(state);
+
+        lease.is_some_and(|lease| lease.has_stalled_mount()) || buffers.iter().filter_map(Weak::upgrade).any(|mount| mount.awaits_space())
+    }
+
+    pub(crate) fn watch_flush(&self, first: Option<StripeId>) -> FlushWatch<'_> {
+        FlushWatch { admission: self, first, is_blocked: false }
+    }
+
+    /// Whether the flush that begins with this stripe waits for space.
+    pub fn is_flush_blocked(&self, first: StripeId) -> bool {
+        self.state.lock().blocked_flushes.contains(&first)
     }
 
     /// Local mounts write back. The credits of remote ones shrink with the free space, which the next heartbeat shows.

@@ -1,7 +1,7 @@
 //! Bytes that the ledger counts until they are dropped.
 
+use super::Admission;
 use super::ledger::Account;
-use super::{Admission, Claim};
 use std::sync::Arc;
 
 /// Drop it when the OSDs have answered the write, because their answers carry their reports. The default value is empty.
@@ -16,11 +16,6 @@ impl Reservation {
     /// The caller has added the bytes to the account.
     pub(super) fn new(admission: Arc<Admission>, account: Account, bytes: u64) -> Self {
         Self { entry: Some((admission, account)), bytes }
-    }
-
-    /// The rank of the buffered data that it covers.
-    pub fn claim(&self) -> Claim {
-        if self.bytes == 0 { Claim::New } else { Claim::Accepted }
     }
 
     /// Takes bytes from `source` until it has `target`, or `source` is empty.

@@ -87,6 +87,7 @@ impl Raw {
             writes: Default::default(),
             delegated_locks: Default::default(),
             is_refused: Default::default(),
+            awaits_space: Default::default(),
         };
         self.lease(LeaseRequest::Update(self.key.get(), update)).await.value().unwrap()
     }
@@ -129,6 +130,7 @@ impl Raw {
             writes: Default::default(),
             delegated_locks: Default::default(),
             is_refused: Default::default(),
+            awaits_space: Default::default(),
         };
         let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
         let requests = [

@@ -24,6 +24,7 @@ use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId};
 use holdfast_objstore_rpc::{Caller, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -276,6 +277,7 @@ impl Core {
         }
         lease.silence.tell(|silence| *silence = Duration::ZERO);
         let may_write = !session.scope().is_some_and(|scope| scope.read_only);
+        lease.recalls.awaits_space.store(may_write && session.caching && update.awaits_space.0, Ordering::Relaxed);
         let (credit, lender) = {
             // The end of a session takes this lock too, so a late heartbeat leaves no credit behind.
             let credits = self.credits.lock();
@@ -296,6 +298,7 @@ impl Core {
             delegated_locks,
             space,
             has_lost_mount: Appended(!session.caching && self.has_lost_mount()),
+            has_stalled_mount: Appended(self.has_stalled_mount.load(Ordering::Relaxed)),
         })
     }
 
@@ -369,7 +372,9 @@ impl Core {
             let started = Instant::now();
             tokio::time::sleep(TICK).await;
             let listening = started.elapsed() < STALL && self.may_read().is_ok();
-            for (session, lease) in self.all_leased() {
+            let leased = self.all_leased();
+            self.has_stalled_mount.store(leased.iter().any(|(session, _)| session.awaits_space()), Ordering::Relaxed);
+            for (session, lease) in leased {
                 if !listening {
                     session.moved_all();
                     continue;

@@ -10,6 +10,7 @@ use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_rpc::{Caller, Protocol};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
 
 #[derive(Default)]
@@ -17,6 +18,8 @@ pub(crate) struct RecallQueue {
     queue: Told<Queue>,
     /// For the next renewal.
     received_losses: Mutex<Vec<InodeId>>,
+    /// As of the last update.
+    pub awaits_space: AtomicBool,
 }
 
 #[derive(Default)]
@@ -93,6 +96,10 @@ impl SessionEvents for RecallQueue {
         let mut received = self.received_losses.lock();
         let room = FILES_MAX - received.len();
         received.extend(files.iter().take(room));
+    }
+
+    fn awaits_space(&self) -> bool {
+        self.awaits_space.load(Ordering::Relaxed)
     }
 
     /// The session learns of its eviction from its next request.
