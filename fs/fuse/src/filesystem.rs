@@ -98,6 +98,11 @@ pub trait Filesystem: Send + Sync + 'static {
     /// A request for `node` failed with EIO or ENOSPC after the kernel was given another reply.
     fn failure_unreported(&self, _node: NodeId) {}
 
+    /// Called before a lock request that does not wait. The result runs if the request succeeds after the kernel was given an error.
+    fn undo_for_lock(&self, _request: &crate::op::Setlk) -> Option<Undo> {
+        None
+    }
+
     /// The kernel repeats an open of `node` that a crashed process had read.
     fn open_repeated(&self, _node: NodeId) {}
 
@@ -119,3 +124,6 @@ pub trait Filesystem: Send + Sync + 'static {
     /// The mount is over. Nothing follows.
     fn destroy(&self) {}
 }
+
+/// Takes back the effect of a request. It must not block.
+pub type Undo = Box<dyn FnOnce() + Send>;

@@ -10,7 +10,10 @@ pub(crate) enum Effect {
     Stat,
     Opendir,
     Change,
+    /// A lock request that waits for other holders.
     Lock,
+    /// Any other lock request. It waits only for the cluster.
+    TryLock,
     /// Must run even if its caller is gone.
     Close,
     /// Pages of a mapping, which may hold the data of other programs.
@@ -48,7 +51,8 @@ impl Footprint {
             Op::Removexattr(o) => on(Effect::Change, o.ino),
             Op::Fallocate(o) => on(Effect::Change, o.ino),
             Op::CopyFileRange(o) => on(Effect::Change, o.to),
-            Op::Setlk(o) => on(Effect::Lock, o.ino),
+            Op::Setlk(o) if o.waits_for_holders() => on(Effect::Lock, o.ino),
+            Op::Setlk(o) => on(Effect::TryLock, o.ino),
             Op::Flush(o) => on(Effect::Close, o.ino),
             Op::Release(o) => on(Effect::Close, o.ino),
             Op::Releasedir(o) => on(Effect::Close, o.ino),
@@ -74,6 +78,6 @@ impl Footprint {
     /// Whether `later` must wait for this request once it is abandoned.
     pub fn blocks(&self, later: &Footprint) -> bool {
         let shares_node = self.targets().any(|(node, _)| later.targets().any(|(other, _)| other == node));
-        shares_node && matches!(self.effect, Effect::Change | Effect::Lock)
+        shares_node && matches!(self.effect, Effect::Change | Effect::Lock | Effect::TryLock)
     }
 }

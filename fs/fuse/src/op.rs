@@ -291,6 +291,13 @@ pub struct Setlk {
     pub flock: bool,
 }
 
+impl Setlk {
+    /// The kernel also sets `wait` for `flock(LOCK_UN)`, and for an unlock through `F_SETLKW`.
+    pub(crate) fn waits_for_holders(&self) -> bool {
+        self.wait && self.lock.kind != libc::F_UNLCK
+    }
+}
+
 /// Only without `default_permissions`.
 #[derive(Debug, Clone)]
 pub struct Access {

@@ -9,8 +9,8 @@ use crate::ledger::record::Record;
 use crate::ledger::{Ledger, Note};
 use crate::types::{Error, Result};
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The state of a handle in the ledger. The bits from [`SEEN_SHIFT`] on count the errors that it has reported.
 const LOST: u64 = 1;
@@ -25,6 +25,13 @@ const HABIT: u32 = 2;
 pub struct Handle {
     pub inode: Arc<Inode>,
     pub flags: i32,
+    /// The boot time at which its open began. 0 for a handle of the previous process.
+    pub opened_ns: u64,
+    /// The thread that has opened it, if it updates the file.
+    pub opener: OnceLock<u32>,
+    /// Set if it is exempt from another mount's loss. The program's exempt handles share the flag.
+    pub program_has_data: OnceLock<Arc<AtomicBool>>,
+    has_locked: AtomicBool,
     seen: Mutex<u64>,
     pub readahead: Mutex<Readahead>,
     pub behind: Mutex<Behind>,
@@ -64,6 +71,10 @@ impl Handle {
         Self {
             inode,
             flags,
+            opened_ns: 0,
+            opener: OnceLock::new(),
+            program_has_data: OnceLock::new(),
+            has_locked: AtomicBool::new(false),
             seen: Mutex::new(seen),
             readahead: Mutex::default(),
             behind: Mutex::default(),
@@ -160,12 +171,30 @@ impl Handle {
     }
 
     /// For fsync. A handle that has moved no data can only ask for the changes of others, so it reports what it has skipped.
+    /// A successor such as a database may have moved the data through another handle.
     pub fn check_skipped(&self) -> Result<()> {
-        if !self.has_skipped.swap(false, Ordering::AcqRel) || self.traffic.get() != Default::default() {
+        let program_has_data = self.program_has_data.get().is_some_and(|flag| flag.load(Ordering::Acquire));
+        if !self.has_skipped.swap(false, Ordering::AcqRel) || self.traffic.get() != Default::default() || program_has_data {
             return Ok(());
         }
         let errors = &mut self.inode.state.lock().errors;
         errors.check(&mut 0)
+    }
+
+    pub fn has_seen(&self, seq: u64) -> bool {
+        *self.seen.lock() >= seq
+    }
+
+    pub fn note_moved_data(&self) {
+        self.program_has_data.get().inspect(|flag| flag.store(true, Ordering::Release));
+    }
+
+    pub fn note_lock(&self) {
+        self.has_locked.store(true, Ordering::Release);
+    }
+
+    pub fn has_had_data_or_locks(&self) -> bool {
+        self.traffic.get() != Default::default() || self.has_locked.load(Ordering::Acquire)
     }
 
     pub fn set_cached(&self) {

@@ -45,6 +45,8 @@ pub struct State {
     updated_ns: u64,
     /// The last thread that closed or created it with unsynced changes.
     pub(crate) author: Option<u32>,
+    /// The latest boot time at which a handle was opened that has had data or locks, and is released.
+    pub(crate) last_user_opened_ns: u64,
     pub opens: u32,
     /// Handles that can write.
     pub writers: u32,

@@ -5,6 +5,7 @@ mod directory_losses;
 mod foreign_losses;
 mod incomplete;
 mod stop;
+mod successors;
 mod unreadable;
 
 use crate::error_log::ErrorLog;
@@ -19,6 +20,8 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
 
 pub(crate) struct Losses {
     tables: Arc<Tables>,
@@ -28,6 +31,7 @@ pub(crate) struct Losses {
     authors: authors::Authors,
     directory_losses: Mutex<directory_losses::DirectoryLosses>,
     foreign_losses: foreign_losses::ForeignLosses,
+    successors: successors::Successors,
 }
 
 impl Losses {
@@ -40,6 +44,7 @@ impl Losses {
             authors: Default::default(),
             directory_losses: Mutex::default(),
             foreign_losses: Default::default(),
+            successors: Default::default(),
         })
     }
 }
@@ -49,15 +54,17 @@ impl Losses {
 pub(crate) struct LossCounter {
     own: Counter,
     metric: Counter,
+    latest: Arc<Mutex<Option<Instant>>>,
     pub ledger: Ledger,
 }
 
 impl LossCounter {
     pub fn new(metric: Counter, ledger: Ledger) -> Self {
-        Self { own: Counter::default(), metric, ledger }
+        Self { own: Counter::default(), metric, latest: Arc::default(), ledger }
     }
 
     pub fn count(&self) {
+        *self.latest.lock() = Some(Instant::now());
         self.own.inc();
         self.metric.inc();
     }
@@ -67,6 +74,11 @@ impl Losses {
     /// How often this mount has lost changes that it had accepted. An eviction counts once per file or directory.
     pub fn dropped_writes(&self) -> u64 {
         self.loss_counter.own.get()
+    }
+
+    /// The time since the latest of those losses.
+    pub fn last_loss_age(&self) -> Option<Duration> {
+        self.loss_counter.latest.lock().map(|at| at.elapsed())
     }
 
     /// The log that the previous process has left with `state`. `lost` is set if it had uncommitted changes, to the time of the last update.

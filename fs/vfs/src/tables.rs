@@ -195,7 +195,8 @@ impl Tables {
         handle.check_lock().map(|()| handle)
     }
 
-    pub(crate) fn add_handle(&self, handle: Handle) -> HandleId {
+    pub(crate) fn add_handle(&self, mut handle: Handle) -> HandleId {
+        handle.opened_ns = self.clock.boot_ns();
         let id = self.new_handle_id();
         self.handles.insert(id.0, Arc::new(handle.noted(&self.config.ledger, id.0)));
         id

@@ -14,4 +14,22 @@ pub struct LostWrites {
     pub files: Option<Vec<InodeId>>,
     /// The time since its end.
     pub age_ms: u64,
+    /// The time since its last heartbeat. It travels at the end of the message, and releases before 0.7.0 do not send it.
+    #[serde(skip)]
+    pub contact_age_ms: Option<u64>,
+}
+
+/// [`LostWrites::contact_age_ms`] for the losses of one message.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct ContactAges(Vec<(SessionId, u64)>);
+
+impl ContactAges {
+    pub fn of<'a>(losses: impl IntoIterator<Item = &'a LostWrites>) -> Self {
+        Self(losses.into_iter().filter_map(|loss| Some((loss.session, loss.contact_age_ms?))).collect())
+    }
+
+    pub fn add_to(&self, loss: LostWrites) -> LostWrites {
+        let contact_age_ms = self.0.iter().find(|(session, _)| *session == loss.session).map(|(_, age_ms)| *age_ms);
+        LostWrites { contact_age_ms, ..loss }
+    }
 }

@@ -197,7 +197,7 @@ pub(crate) struct Server {
     task: Option<JoinHandle<anyhow::Result<()>>>,
     after_loss: AfterLoss,
     /// The sync at unmount has failed. The process goes on, and reports this when the mount is stopped.
-    lost_writes: Option<LoopError>,
+    lost_writes: Option<anyhow::Error>,
 }
 
 /// A session and its vfs, which the kernel does not use yet.
@@ -371,8 +371,9 @@ impl Server {
         self.task = None;
         let Err(error) = outcome.context("the mount's loop panicked")? else { return Ok(()) };
         match error.downcast::<RunError>() {
-            Ok(RunError::Loop(lost @ LoopError::Sync(_))) => {
-                tracing::error!("unmounting {}: {lost}", self.mount.point.display());
+            Ok(RunError::Loop(LoopError::Sync(error))) => {
+                let lost = anyhow::Error::new(error).context(describe_lost_writes(&self.mount.vfs));
+                tracing::error!("unmounting {}: {lost:#}", self.mount.point.display());
                 self.lost_writes = Some(lost);
                 Ok(())
             }
@@ -400,7 +401,7 @@ impl Server {
     async fn drain(&mut self) -> anyhow::Result<()> {
         let unmounted = self.unmount().await.context("unmounting");
         let drained = self.mount.vfs.shutdown().await.context("draining the mount");
-        crate::all_of([unmounted, self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into())), drained])
+        crate::all_of([unmounted, self.lost_writes.take().map_or(Ok(()), Err), drained])
     }
 
     async fn unmount(&mut self) -> anyhow::Result<()> {
@@ -428,7 +429,7 @@ impl Server {
                 self.task = None;
             }
         }
-        drained.context("writes that were not synced are lost")
+        drained.with_context(|| describe_lost_writes(&self.mount.vfs))
     }
 
     /// Stops serving; dropping the server then aborts the mount. It is an error unless nothing was left to write.
@@ -440,9 +441,22 @@ impl Server {
                 return Ok(());
             }
         } else if matches!(timeout(Duration::from_secs(1), self.mount.vfs.sync_all()).await, Ok(Ok(()))) {
-            return self.lost_writes.take().map_or(Ok(()), |lost| Err(lost.into()));
+            return self.lost_writes.take().map_or(Ok(()), Err);
         }
         bail!("the mount could not be drained because {why}; writes that were not synced may be lost")
+    }
+}
+
+/// Explains a failed final sync. That sync also reports earlier losses of which no program has heard.
+fn describe_lost_writes(vfs: &Vfs) -> String {
+    match vfs.last_loss_age().filter(|_| !vfs.has_unsynced()) {
+        Some(age) => format!(
+            "writes that were not synced were lost while the mount was running, most recently {} s ago, and no program received the error; \
+             the log's warnings `written data is lost` list their inodes",
+            age.as_secs()
+        ),
+        None if vfs.awaits_space() => "writes that were not synced are lost, because the disks have no space for them".into(),
+        None => "writes that were not synced are lost".into(),
     }
 }
 

@@ -12,7 +12,7 @@ use super::recv::{Got, Receiver};
 use super::relay::Relay;
 use crate::decode::{Body, Request};
 use crate::encode::Frame;
-use crate::filesystem::{Answer, Context, Filesystem, Forget};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, Undo};
 use crate::footprint::{Effect, Footprint};
 use crate::metrics::{Metrics, Timed, is_failure};
 use crate::op::{Handle, NodeId, Op, Release, Releasedir, Setlk};
@@ -76,6 +76,8 @@ struct Intake {
 struct State {
     open: BTreeMap<u64, Open>,
     abandoned: BTreeMap<u64, Footprint>,
+    /// For the started requests with [`Effect::TryLock`], with their files and owners.
+    undos: BTreeMap<u64, ((NodeId, u64), Undo)>,
     deferred_forgets: Vec<Forget>,
     /// The open requests belong to the next process.
     is_sealed: bool,
@@ -229,7 +231,7 @@ impl InFlight {
         }
         let outage = fs.outage();
         if outage.is_none() && !self.has_abandoned.load(Ordering::Acquire) {
-            return fs.handle(context, op);
+            return self.run(fs, context, op);
         }
         Answer::Later(Box::pin(async move {
             let (unique, footprint) = (context.unique, Footprint::of(&op));
@@ -250,12 +252,25 @@ impl InFlight {
                 () = self.until(is_cancelled) => Err(libc::EINTR),
                 admitted = admitted => admitted,
             };
-            match admitted.map(|()| fs.handle(context, op)) {
+            match admitted.map(|()| self.run(fs, context, op)) {
                 Err(errno) => Reply::Err(errno),
                 Ok(Answer::Ready(reply)) => reply,
                 Ok(Answer::Later(work)) => work.await,
             }
         }))
+    }
+
+    fn run<'a>(&self, fs: &'a dyn Filesystem, context: Context, op: Op) -> Answer<'a> {
+        if let Op::Setlk(request) = &op {
+            let owner = (request.ino, request.owner.0);
+            let undo = if request.wait { None } else { fs.undo_for_lock(request) };
+
+            // Another thread of the owner may be waiting too. Undoing its request could release what this one is granted.
+            let undos = &mut self.state.lock().undos;
+            undos.retain(|_, (earlier, _)| *earlier != owner);
+            undos.extend(undo.map(|undo| (context.unique, (owner, undo))));
+        }
+        fs.handle(context, op)
     }
 
     async fn until(&self, holds: impl Fn(&State) -> bool) {
@@ -283,11 +298,18 @@ impl InFlight {
         if state.is_sealed {
             return None;
         }
+        let undo = state.undos.remove(&unique);
         if let Some(open) = state.open.remove(&unique) {
             drop(state);
             self.metrics.end(open.started, is_failure(&reply));
             return Some(reply);
         }
+
+        // The program's next attempt starts as soon as this request has left the table.
+        if let (Some((_, undo)), Reply::Empty) = (undo, &reply) {
+            parking_lot::MutexGuard::unlocked(&mut state, undo);
+        }
+
         let footprint = state.abandoned.remove(&unique)?;
         self.has_abandoned.store(!state.abandoned.is_empty(), Ordering::Release);
         let forgets = if state.abandoned.is_empty() { std::mem::take(&mut state.deferred_forgets) } else { Vec::new() };

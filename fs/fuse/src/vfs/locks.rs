@@ -1,7 +1,7 @@
 //! Lock requests, and the signals that interrupt them.
 
 use super::{VfsAdapter, handle, later, reply};
-use crate::filesystem::Answer;
+use crate::filesystem::{Answer, Undo};
 use crate::op::{Getlk, Lock, Setlk};
 use crate::reply::Reply;
 use holdfast_fs_vfs::locks::{LockArgs, LockClass, LockMode, LockReply};
@@ -16,7 +16,7 @@ fn args(o: &Setlk) -> Option<LockArgs> {
         _ => return None,
     };
     let class = if o.flock { LockClass::Flock } else { LockClass::Record };
-    Some(LockArgs { handle: handle(o.handle), class, owner: o.owner.0, start, end, mode, pid, wait: o.wait })
+    Some(LockArgs { handle: handle(o.handle), class, owner: o.owner.0, start, end, mode, pid, wait: o.waits_for_holders() })
 }
 
 impl VfsAdapter {
@@ -31,6 +31,12 @@ impl VfsAdapter {
                 }))
             })
         })
+    }
+
+    pub(super) fn undo_for(&self, o: &Setlk) -> Option<Undo> {
+        // Without a timeout, only the request of a killed program is abandoned. Its exit releases the lock.
+        self.vfs.outage_timeout()?;
+        self.vfs.undo_for_lock(args(o)?)
     }
 
     pub(super) fn set_lock(&self, unique: u64, o: &Setlk) -> Answer<'_> {

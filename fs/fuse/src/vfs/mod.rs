@@ -20,7 +20,7 @@ mod xattrs;
 pub use flat::FlatAdapter;
 pub use read_only::WindDown;
 
-use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout};
+use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout, Undo};
 use crate::flags;
 use crate::metrics::Metrics;
 use crate::op::{self, Op};
@@ -149,6 +149,10 @@ impl Filesystem for VfsAdapter {
 
     fn failure_unreported(&self, failed: op::NodeId) {
         self.vfs.failure_unreported(node(failed));
+    }
+
+    fn undo_for_lock(&self, request: &op::Setlk) -> Option<Undo> {
+        self.undo_for(request)
     }
 
     fn is_cut_off(&self) -> bool {

@@ -20,6 +20,7 @@ use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -119,6 +120,26 @@ fn unlock_all(owner: LockOwner) -> Lock {
     Lock::whole_file(owner, LockMode::Unlocked)
 }
 
+/// The range of `lock` in parts, each with the mode that its owner has there.
+fn present_modes(table: &LockTable, session: SessionId, lock: Lock) -> Vec<Lock> {
+    let own = table.held_on(lock.owner.ino..=lock.owner.ino).filter(|(holder, held)| *holder == session && held.owner == lock.owner);
+    let mut parts = Vec::new();
+    let mut next = lock.start;
+
+    for (_, held) in own.filter(|(_, held)| held.start <= lock.end && lock.start <= held.end) {
+        if next < held.start {
+            parts.push(Lock { start: next, end: held.start - 1, mode: LockMode::Unlocked, ..lock });
+        }
+        parts.push(Lock { start: next.max(held.start), end: held.end.min(lock.end), mode: held.mode, ..lock });
+        next = held.end + 1;
+    }
+
+    if next <= lock.end {
+        parts.push(Lock { start: next, mode: LockMode::Unlocked, ..lock });
+    }
+    parts
+}
+
 fn service(s: &Session) -> Result<&dyn Locks> {
     s.meta.locks().ok_or(Error::NotSupported)
 }
@@ -190,6 +211,26 @@ impl Delegations {
         }
     }
 
+    /// Call it before the request. The result takes back what the request has gained, if its caller was told of a failure.
+    pub fn undo_for_lock(self: &Arc<Self>, a: LockArgs) -> Option<Box<dyn FnOnce() + Send>> {
+        let s = self.tables.current_session();
+        let lock = a.lock_on(self.tables.handle(a.handle).ok()?.inode.ino).ok()?;
+        let earlier = present_modes(&s.meta.locks()?.table().lock(), s.id, lock);
+
+        let delegations = self.clone();
+        Some(Box::new(move || {
+            // An eviction has ended the earlier locks, and the request has gone on in the next session.
+            let earlier = if s.is_over() { vec![Lock { mode: LockMode::Unlocked, ..lock }] } else { earlier };
+            let s = delegations.tables.current_session();
+            let Some(locks) = s.meta.locks() else { return };
+
+            for lower in earlier.into_iter().filter(|part| part.mode < lock.mode).map(LockChange::Lower) {
+                delegations.note_lock(&s, lower);
+                drop(locks.change(lower));
+            }
+        }))
+    }
+
     /// `None` when it is time for another attempt.
     async fn attempt_lock(&self, s: &Session, a: &LockArgs, lock: Lock, mut interrupt: Pin<&mut impl Future>) -> Result<Option<LockReply>> {
         let locks = service(s)?;
@@ -236,6 +277,7 @@ impl Delegations {
                 if let Err(error) = handle.check_granted(lock, is_first) {
                     return self.unlock_detached(s, lock).await.and(Err(error));
                 }
+                handle.note_lock();
                 self.note_lock(s, raise);
                 if is_first && handle.updates() {
                     // Without a lock, the program could not rely on the contents.

@@ -18,7 +18,7 @@ const OWN_SESSIONS_MAX: usize = 16;
 
 #[derive(Default)]
 pub(crate) struct ForeignLosses {
-    /// The boot time of each loss that no descriptor has received. Locked after an inode.
+    /// Each loss that no descriptor has received, with the boot time after which an exempt program has started. Locked after an inode.
     pending: Mutex<BTreeMap<InodeId, u64>>,
     /// The losses in error logs that no descriptor has reported.
     logged: Mutex<BTreeSet<InodeId>>,
@@ -54,15 +54,24 @@ impl Losses {
         if !files.is_empty() {
             tracing::warn!(session = %loss.session, files = files.len(), "another mount has ended, and may have lost writes");
         }
-        let lost_ns = self.tables.clock.boot_ns().saturating_sub(loss.age_ms.saturating_mul(1_000_000)).max(1);
-        self.keep_foreign_losses(&files, lost_ns);
+
+        let boot_time_of = |age_ms: u64| self.tables.clock.boot_ns().saturating_sub(age_ms.saturating_mul(1_000_000)).max(1);
+        let lost_ns = boot_time_of(loss.age_ms);
+        self.keep_foreign_losses(match loss.contact_age_ms {
+            Some(age_ms) => self.exemption_times(&files, boot_time_of(age_ms), lost_ns),
+            None => files.iter().map(|ino| (*ino, lost_ns)).collect(),
+        });
+
         let open = files.into_iter().filter_map(|ino| self.tables.cached_inode(ino)).filter(|inode| inode.state.lock().writers > 0);
         open.inspect(|inode| self.adopt_foreign_loss(inode)).map(|inode| inode.ino).collect()
     }
 
-    fn keep_foreign_losses(&self, files: &[InodeId], lost_ns: u64) {
+    fn keep_foreign_losses(&self, files: Vec<(InodeId, u64)>) {
         let mut pending = self.foreign_losses.pending.lock();
-        pending.extend(files.iter().map(|ino| (*ino, lost_ns)));
+        for (ino, at_ns) in files {
+            pending.entry(ino).and_modify(|earlier| *earlier = at_ns.max(*earlier)).or_insert(at_ns);
+        }
+
         if pending.len() > FILES_MAX {
             let mut by_age = Vec::from_iter(pending.iter().map(|(ino, at_ns)| (*at_ns, *ino)));
             by_age.sort_unstable();

@@ -73,6 +73,14 @@ impl State {
 impl Losses {
     /// Lets a program that started after the file's lost changes use the handle that its `thread` has just opened.
     pub(crate) async fn admit_later_program(&self, thread: u32, inode: &Inode, opened: &mut OpenReply) {
+        if let Some(handle) = self.tables.handle(opened.handle).ok().filter(|handle| handle.updates()) {
+            handle.opener.get_or_init(|| thread);
+            let is_foreign = inode.state.lock().errors.is_foreign();
+            if is_foreign {
+                return Box::pin(self.exempt_if_successor(&handle)).await;
+            }
+        }
+
         let (seq, lost_ns) = match &inode.state.lock().errors {
             errors if errors.is_pending() && errors.lost_ns > 0 => (errors.seq, errors.lost_ns),
             _ => return,

@@ -25,6 +25,7 @@ impl Tables {
         self.metrics().vfs_read.inc_by(bytes);
         self.traffic.read.fetch_add(bytes, Relaxed);
         handle.traffic.read.fetch_add(bytes, Relaxed);
+        handle.note_moved_data();
     }
 
     pub(crate) fn count_written(&self, handle: Option<&Handle>, bytes: u64) {
@@ -32,6 +33,7 @@ impl Tables {
         self.traffic.written.fetch_add(bytes, Relaxed);
         if let Some(handle) = handle {
             handle.traffic.written.fetch_add(bytes, Relaxed);
+            handle.note_moved_data();
         }
     }
 

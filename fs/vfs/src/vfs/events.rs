@@ -79,7 +79,10 @@ impl SessionEvents for Events {
         drop(early_losses);
         let Some((vfs, s)) = self.live() else { return Box::pin(ready(())) };
         let open = vfs.losses.note_foreign_loss(loss);
-        Box::pin(async move { vfs.delegations.detach_programs(&s, &open).await })
+        Box::pin(async move {
+            vfs.losses.exempt_open_successors(&open).await;
+            vfs.delegations.detach_programs(&s, &open).await;
+        })
     }
 
     fn losses_received(&self, files: &[InodeId]) {

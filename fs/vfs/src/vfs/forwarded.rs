@@ -71,6 +71,7 @@ impl Vfs {
             pub fn supports_locks(&self) -> bool;
             pub async fn test_lock(&self, a: LockArgs) -> Result<Option<Lock>>;
             pub async fn set_lock(&self, a: LockArgs, interrupt: impl Future<Output = ()>) -> Result<LockReply>;
+            pub fn undo_for_lock(&self, a: LockArgs) -> Option<Box<dyn FnOnce() + Send>>;
             pub async fn close_locks(&self, node: NodeId, owner: u64);
             pub async fn announce_close(&self, node: NodeId, handle: HandleId);
             pub fn may_hold_locks(&self, node: NodeId, handle: HandleId) -> bool;
@@ -90,6 +91,7 @@ impl Vfs {
         to self.losses {
             pub fn author_has_heard(&self, thread: u32, error: Error);
             pub fn dropped_writes(&self) -> u64;
+            pub fn last_loss_age(&self) -> Option<Duration>;
             pub fn unreadable_files(&self) -> usize;
             pub fn is_stopped(&self) -> bool;
             pub fn loss(&self) -> Option<Loss>;

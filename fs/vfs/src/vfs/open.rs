@@ -110,6 +110,10 @@ impl Vfs {
     pub fn release(&self, id: HandleId) {
         let Some((_, handle)) = self.tables.handles.remove(&id.0) else { return };
         let inode = &handle.inode;
+        if handle.has_had_data_or_locks() {
+            let mut st = inode.state.lock();
+            st.last_user_opened_ns = st.last_user_opened_ns.max(handle.opened_ns);
+        }
         handle.allow_reads_if_lock_was_lost();
         self.delegations.release_locks(inode.ino, id);
         if handle.writable() {

@@ -5,7 +5,8 @@
 use super::discovery::Discovery;
 use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
-use super::wire::{Callback, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Recalls, Renewal, Tenure, Update, WriteUpdate};
+use super::wire::{Callback, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate};
+use crate::losses::ContactAges;
 use crate::{Appended, Glimpsed, MetaError, MetaResult, Recall};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -149,7 +150,7 @@ impl Session {
             // Other writers may be waiting for the credit that this session has just lost.
             self.beat.notify_one();
         }
-        self.learn_about_peers(std::mem::take(&mut renewal.peers.0));
+        self.learn_about_peers(std::mem::take(&mut renewal.peers.0), &renewal.contacts.0);
         // The leader counts from its receipt, which is later.
         self.lease_end_ns.tell(|end| *end = sent_ns + self.lease().as_nanos() as u64);
         self.confirm_locks(&renewal);
@@ -159,10 +160,10 @@ impl Session {
         Ok(())
     }
 
-    fn learn_about_peers(&self, news: PeerNews) {
+    fn learn_about_peers(&self, news: PeerNews, contacts: &ContactAges) {
         self.state.lock().has_peers = news.has_peers;
         for loss in news.lost {
-            self.runtime.spawn(self.events.writes_lost(loss));
+            self.runtime.spawn(self.events.writes_lost(contacts.add_to(loss)));
         }
         if !news.received.is_empty() {
             self.events.losses_received(&news.received);
@@ -176,12 +177,12 @@ impl Session {
         }
         let mut after = 0;
         loop {
-            let Ok(recalls) = leader.ask::<Recalls>(&LeaseRequest::Poll { key: self.key(leader), after }, 2 * POLL_WAIT).await else {
+            let Ok(polled) = leader.ask::<Polled>(&LeaseRequest::Poll { key: self.key(leader), after }, 2 * POLL_WAIT).await else {
                 self.beat.notify_one();
                 tokio::time::sleep(2 * RESEND_PAUSE).await;
                 continue;
             };
-            for (number, callback) in recalls {
+            for (number, callback) in polled.recalls {
                 after = number;
                 match callback {
                     Callback::Recall(recall) => self.answer_recall(recall),
@@ -193,7 +194,7 @@ impl Session {
                     Callback::WritesLost { ticket, loss } => {
                         // Only the leader can fence a file, and it needs to see the attached programs for that.
                         self.locks.holder.lock().recall_all();
-                        self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(loss));
+                        self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(polled.contacts.0.add_to(loss)));
                     }
                     Callback::ReportLocks { ticket, recalled } => self.report_locks(ticket, recalled),
                 }

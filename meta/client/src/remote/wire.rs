@@ -3,7 +3,7 @@
 //! Every reply is a `MetaResult`. `NotLeader` means "send it again, here or to the next leader", and says nothing about the outcome.
 
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockOwner, LockTest};
-use crate::losses::LostWrites;
+use crate::losses::{ContactAges, LostWrites};
 use crate::takeover::{Inherited, Takeover};
 use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, Traffic, Use};
@@ -74,7 +74,7 @@ pub enum LeaseRequest {
     Open { client: String, nonce: u64, caching: Caching },
     /// The heartbeat. Replies [`Renewal`].
     Update(SessionKey, Update),
-    /// Replies [`Recalls`]: those with numbers above `after`.
+    /// Replies [`Polled`]: the recalls with numbers above `after`.
     Poll { key: SessionKey, after: u64 },
     /// Replies `()`. The flag says that the session has dropped uncommitted writes.
     Close(SessionKey, Appended<bool>),
@@ -95,6 +95,21 @@ pub struct Report {
 }
 
 pub type Recalls = Vec<(u64, Callback)>;
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Polled {
+    pub recalls: Recalls,
+    pub contacts: Appended<ContactAges>,
+}
+
+impl Polled {
+    pub fn new(recalls: Recalls) -> Self {
+        let losses =
+            recalls.iter().filter_map(|(_, callback)| if let Callback::WritesLost { loss, .. } = callback { Some(loss) } else { None });
+        let contacts = Appended(ContactAges::of(losses));
+        Self { recalls, contacts }
+    }
+}
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Callback {
@@ -226,6 +241,8 @@ pub struct Renewal {
     pub has_lost_mount: Appended<bool>,
     /// Some mount has sent [`Update::awaits_space`], so its credit does not return by itself.
     pub has_stalled_mount: Appended<bool>,
+    /// For [`PeerNews::lost`].
+    pub contacts: Appended<ContactAges>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOwner};
 use holdfast_meta_client::remote::wire::{
     Answer, Caching, Call, Callback, DelegatedLocks, ExtentPage, LeaseRequest, LockReport, LockUpdate, MetaReply, MetaRequest, Notice,
-    Opened, Recalls, Relayed, Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
+    Opened, Polled, Recalls, Relayed, Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
 };
 use holdfast_meta_client::{Appended, MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
@@ -82,7 +82,7 @@ pub fn replies() -> Vec<Vec<u8>> {
 pub fn reply(bytes: &[u8]) {
     round_trip::<MetaResult<Opened>>(bytes);
     round_trip::<MetaResult<Renewal>>(bytes);
-    round_trip::<MetaResult<Recalls>>(bytes);
+    round_trip::<MetaResult<Polled>>(bytes);
     if let Some(Ok((Answer::Extents(page), _))) = round_trip::<MetaReply>(bytes) {
         for extent in page.decode().unwrap_or_default() {
             assert!(extent.inline.is_none_or(|data| (extent.stripe_offset + extent.len) as usize <= data.len()));

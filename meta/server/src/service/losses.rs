@@ -79,10 +79,31 @@ impl RecentWrites {
     }
 }
 
+/// The end of a session that may have lost writes.
+#[derive(Clone, Copy)]
+struct End {
+    session: SessionId,
+    /// A mount that is cut off acknowledges writes until then.
+    at: Instant,
+    /// `None` for a session in this process.
+    contact: Option<Instant>,
+}
+
+impl End {
+    fn of(ended: &Session) -> Self {
+        Self { session: ended.id, at: Instant::now(), contact: ended.lease.as_ref().map(|lease| *lease.contact.lock()) }
+    }
+
+    fn loss(self, files: Option<Vec<InodeId>>) -> LostWrites {
+        let age_ms = |time: Instant| time.elapsed().as_millis() as u64;
+        LostWrites { session: self.session, files, age_ms: age_ms(self.at), contact_age_ms: self.contact.map(age_ms) }
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Losses {
-    /// The losses that no descriptor has received, with the session that ended and the time of its end.
-    pending: Mutex<BTreeMap<(BucketId, InodeId), (SessionId, Instant)>>,
+    /// The losses that no descriptor has received.
+    pending: Mutex<BTreeMap<(BucketId, InodeId), End>>,
     /// The remote mounts.
     mounts: Mutex<BTreeSet<(BucketId, SessionId)>>,
 }
@@ -104,11 +125,11 @@ impl Losses {
         self.mounts.lock().range((bucket, SessionId(0))..=(bucket, SessionId(u64::MAX))).nth(1).is_some()
     }
 
-    fn keep(&self, bucket: BucketId, session: SessionId, files: &[InodeId]) {
+    fn keep(&self, bucket: BucketId, end: End, files: &[InodeId]) {
         let mut pending = self.pending.lock();
-        pending.extend(files.iter().map(|ino| ((bucket, *ino), (session, Instant::now()))));
+        pending.extend(files.iter().map(|ino| ((bucket, *ino), end)));
         if pending.len() > FILES_MAX {
-            let mut by_age = Vec::from_iter(pending.iter().map(|(file, (_, at))| (*at, *file)));
+            let mut by_age = Vec::from_iter(pending.iter().map(|(file, end)| (end.at, *file)));
             by_age.sort_unstable();
             by_age.truncate(pending.len() - FILES_MAX);
             tracing::warn!(files = by_age.len(), "new mounts will not learn of the oldest files that may have lost writes");
@@ -118,9 +139,8 @@ impl Losses {
 
     fn pending_in(&self, bucket: BucketId) -> Vec<LostWrites> {
         let mut losses = BTreeMap::new();
-        for (&(_, ino), &(session, at)) in self.pending.lock().range((bucket, InodeId(0))..=(bucket, InodeId(u64::MAX))) {
-            let loss =
-                losses.entry(session).or_insert_with(|| LostWrites { session, files: None, age_ms: at.elapsed().as_millis() as u64 });
+        for (&(_, ino), end) in self.pending.lock().range((bucket, InodeId(0))..=(bucket, InodeId(u64::MAX))) {
+            let loss = losses.entry(end.session).or_insert_with(|| end.loss(None));
             loss.files.get_or_insert_default().push(ino);
         }
         losses.into_values().collect()
@@ -219,7 +239,7 @@ impl Core {
             tracing::warn!(session = %ended.id, client = %ended.client, files = files.len(), "the session may have lost writes");
             let lost = BTreeSet::from_iter(files.iter().copied());
             self.mark_incomplete(|ino, _| lost.contains(&ino)).await;
-            self.losses.keep(bucket, ended.id, &files);
+            self.losses.keep(bucket, End::of(ended), &files);
             self.tell_mounts(ended, CacheScope::Bucket(bucket), Some(files)).await;
         }
     }
@@ -229,7 +249,7 @@ impl Core {
         // The first renewal tells a session that has not begun yet.
         mounts.retain(|mount| mount.lease.as_ref().is_none_or(|lease| lease.is_adopted || lease.has_reclaimed()));
         let fenced = self.locks.begin_fence(files.as_deref().unwrap_or_default());
-        let loss = LostWrites { session: ended.id, files, age_ms: 0 };
+        let loss = End::of(ended).loss(files);
         let callback = |ticket| Callback::WritesLost { ticket, loss: loss.clone() };
         let answers = join_all(mounts.iter().map(|mount| self.ask_mount(mount.clone(), callback))).await;
         let unanswered = mounts.iter().zip(answers).filter(|(_, has_answered)| !has_answered).map(|(mount, _)| mount.id);

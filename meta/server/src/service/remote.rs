@@ -15,7 +15,7 @@ use super::core::Core;
 use super::replica::Role;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
-use holdfast_meta_client::remote::wire::{Call, LeaseRequest, MetaRequest, POLL_WAIT};
+use holdfast_meta_client::remote::wire::{Call, LeaseRequest, MetaRequest, POLL_WAIT, Polled};
 use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::{BoxFuture, request};
@@ -78,7 +78,7 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
         }
         LeaseRequest::Poll { key, after } => {
             let (_, lease) = core.leased(peer, key)?;
-            success(tokio::time::timeout(POLL_WAIT, lease.recalls.after(after)).await.unwrap_or_default())
+            success(Polled::new(tokio::time::timeout(POLL_WAIT, lease.recalls.after(after)).await.unwrap_or_default()))
         }
         LeaseRequest::Report(key, report) => {
             core.leased(peer, key)?.1.keep_report(report);

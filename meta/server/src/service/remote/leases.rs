@@ -10,6 +10,7 @@ use crate::service::buckets::is_system_name;
 use crate::service::core::Core;
 use crate::service::session::Session;
 use holdfast_meta_client::locks::LockOutcome;
+use holdfast_meta_client::losses::ContactAges;
 use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, SpaceNews, Tenure, Update,
 };
@@ -40,6 +41,8 @@ pub(crate) struct Lease {
     /// An earlier leader opened the session, so it may have grants to reclaim.
     pub is_adopted: bool,
     silence: Told<Duration>,
+    /// The last heartbeat, or the time at which this leader has learnt of the session.
+    pub contact: Mutex<Instant>,
     updates: Mutex<Updates>,
     pub recalls: Arc<RecallQueue>,
     pub(super) commands: Commands,
@@ -173,6 +176,7 @@ impl Core {
                 record,
                 is_adopted,
                 silence: Told::default(),
+                contact: Mutex::new(Instant::now()),
                 updates: Mutex::default(),
                 recalls,
                 commands: Commands::default(),
@@ -276,6 +280,7 @@ impl Core {
             updates.peers = self.exchange_write_news(session, lease, update);
         }
         lease.silence.tell(|silence| *silence = Duration::ZERO);
+        *lease.contact.lock() = Instant::now();
         let may_write = !session.scope().is_some_and(|scope| scope.read_only);
         lease.recalls.awaits_space.store(may_write && session.caching && update.awaits_space.0, Ordering::Relaxed);
         let (credit, lender) = {
@@ -299,6 +304,7 @@ impl Core {
             space,
             has_lost_mount: Appended(!session.caching && self.has_lost_mount()),
             has_stalled_mount: Appended(self.has_stalled_mount.load(Ordering::Relaxed)),
+            contacts: Appended(ContactAges::of(&updates.peers.lost)),
         })
     }
 
