@@ -40,6 +40,8 @@ pub(crate) struct Device {
     manners: Mutex<Manners>,
     hung: Told<bool>,
     lost: AtomicBool,
+    /// Its OSD can reserve no further blocks.
+    full: AtomicBool,
     /// It is away, with what it had; from the moment it goes until it is back.
     away: Mutex<Away>,
     /// What it held when the life began, of one that will go back to it.
@@ -113,6 +115,7 @@ impl Devices {
                 former: Mutex::default(),
                 hung: Told::new(false),
                 lost: AtomicBool::new(is_lost),
+                full: AtomicBool::new(false),
                 away: Mutex::new(away),
             })
         });
@@ -178,6 +181,12 @@ impl Devices {
     pub fn hang(&self, number: usize, on: bool) {
         self.0.trace.note(format_args!("d{number} hangs: {on}"));
         self.0.devices[number].hung.tell(|h| *h = on);
+    }
+
+    /// It lasts until the next start at most. The metadata is on another filesystem.
+    pub fn set_full(&self, number: usize, is_full: bool) {
+        self.0.trace.note(format_args!("d{number} is full: {is_full}"));
+        self.0.devices.get(number).inspect(|device| device.full.store(is_full, Ordering::Relaxed));
     }
 
     pub fn set_pace(&self, number: usize, pace: Pace) {

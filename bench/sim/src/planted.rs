@@ -54,12 +54,14 @@ pub enum Bug {
     OverstatedSpace,
     /// A close syncs its file for the mount's own purposes, ahead of the queue.
     OvertakingSync,
+    /// A mount gives up accepted data that finds no space.
+    DroppedWhenFull,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
     ForgetfulVote,
 }
 
 impl Bug {
-    pub const ALL: [(&'static str, Bug); 18] = [
+    pub const ALL: [(&'static str, Bug); 19] = [
         ("ack-before-flush", Bug::AckBeforeFlush),
         ("shard-ack-before-flush", Bug::ShardAckBeforeFlush),
         ("purge-before-checkpoint", Bug::PurgeBeforeCheckpoint),
@@ -78,11 +80,12 @@ impl Bug {
         ("full-at-half", Bug::FullAtHalf),
         ("overstated-space", Bug::OverstatedSpace),
         ("overtaking-sync", Bug::OvertakingSync),
+        ("dropped-when-full", Bug::DroppedWhenFull),
     ];
 
     /// Whether the search looks for the bug in episodes, which draw either layout.
     pub fn is_in_episodes(self) -> bool {
-        matches!(self, Bug::BystanderError | Bug::ErrorAfterHealing | Bug::OvertakingSync)
+        matches!(self, Bug::BystanderError | Bug::ErrorAfterHealing | Bug::OvertakingSync | Bug::DroppedWhenFull)
     }
 
     /// Whether the bug is planted in a networked cluster. The others are planted in a single process.

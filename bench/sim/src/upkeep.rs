@@ -50,7 +50,10 @@ pub fn watch(devices: &Devices, clock: SimClock, osds: Arc<OsdTable>, single: Op
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
             osds.look(single.is_none());
-            osds.list().iter().filter_map(|state| state.osd.as_ref()).for_each(|osd| osd.tick());
+            for osd in osds.list().iter().filter_map(|state| state.osd.as_ref()) {
+                osd.look_for_room();
+                osd.tick();
+            }
             if let Some(single) = &single {
                 losses.check(&osds, &**single, &settings, clock.wall_ns());
                 single.look_at_stripes();

@@ -5,12 +5,14 @@ use super::tap::{Point, Tap};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_client::space::Admission;
-use holdfast_objstore_client::{Objects, Result, Stream, StripeWrite, UsableSpace};
+use holdfast_objstore_client::space::{Admission, Claim};
+use holdfast_objstore_client::{Error, Objects, Result, Stream, StripeWrite, UsableSpace};
 use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use tokio::time::Instant;
 
 /// The object cluster as a client sees it that can be made to hang.
 pub struct Hung {
@@ -39,7 +41,19 @@ impl Objects for Hung {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
         Box::pin(async move {
             self.awake().await;
-            self.tap.around(Point::Write, self.inner.write(write)).await
+            let stripe = write.id;
+            let is_dropped = write.claim == Claim::Accepted && self.tap.drops_when_full.load(Ordering::Relaxed);
+
+            let has_space = self.tap.shortages.load(Ordering::Relaxed) == 0;
+            let written = if has_space { self.inner.write(write) } else { Box::pin(async { Err(Error::Full) }) };
+            match self.tap.around(Point::Write, written).await {
+                Err(Error::Full) if is_dropped => Err(Error::Lost { stripe, why: "there is no space".into() }),
+                Err(Error::Full) => {
+                    *self.tap.refused_at.lock() = Some(Instant::now());
+                    Err(Error::Full)
+                }
+                other => other,
+            }
         })
     }
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {

@@ -7,7 +7,9 @@ use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 /// The kinds of call at which a task can be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,6 +51,12 @@ pub struct Tap {
     pub prefetching: Mutex<BTreeSet<InodeId>>,
     /// Hears of the reply to each command.
     pub committed: Arc<Notify>,
+    /// While it is above 0, each stripe is refused for lack of space.
+    pub shortages: AtomicUsize,
+    /// When a stripe was last refused for lack of space.
+    pub refused_at: Mutex<Option<Instant>>,
+    /// [`Bug::DroppedWhenFull`](crate::Bug::DroppedWhenFull) is planted.
+    pub drops_when_full: AtomicBool,
 }
 
 impl Tap {

@@ -9,6 +9,7 @@ use holdfast_objstore_base::disk::{DiskError, DomainId, File, Result};
 use holdfast_objstore_base::units::BLOCK;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The metadata state's file: whoever reads it blocks.
 const STATE_FILE: &str = "state.redb";
@@ -128,6 +129,10 @@ impl File for SeenFile {
     }
     fn allocate(&self, offset: u64, len: u64) -> Result<()> {
         self.0.power.step();
+        let is_of_osd = self.path().iter().nth(1).is_some_and(|directory| directory == "osd");
+        if is_of_osd && self.0.device.full.load(Ordering::Relaxed) && self.allocated()? < offset + len {
+            return Err(DiskError::Io { call: "fallocate", path: self.path().to_path_buf(), errno: libc::ENOSPC });
+        }
         self.0.file.allocate(offset, len)
     }
     fn deallocate(&self, offset: u64, len: u64) -> Result<()> {

@@ -17,6 +17,10 @@ impl Calls {
         Calls { bug, struck: RefCell::default(), healed: RefCell::default() }
     }
 
+    pub fn drops_when_full(&self) -> bool {
+        self.bug == Some(Bug::DroppedWhenFull)
+    }
+
     pub fn strike(&self, mount: usize) {
         self.struck.borrow_mut().insert(mount);
     }

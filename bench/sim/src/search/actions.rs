@@ -20,6 +20,7 @@ pub mod races;
 pub mod replicas;
 mod settings;
 mod shared;
+mod shortage;
 pub mod snapshots;
 mod threads;
 pub mod versions;
@@ -199,6 +200,8 @@ actions! {
     Operating 1 Call "restart" faults::restart { site: Site, host: Below(4) }
     Degraded 5 Fault "hurt-disk" disks::hurt { site: Site, disk: Below(12), how: Below(disks::HURTS) }
     Degraded 3 Fault "offline" offline::one { disk: Below(12), seconds: SECONDS, delay: OneOf(&[2, 3600, 3600]) }
+    Degraded 2 Fault "fill-filesystem" shortage::fill_filesystems { disk: Below(12), all: Percent(60), seconds: OneOf(&[1, 4, 20, 40]) }
+    Degraded 2 Fault "refuse-stripes" shortage::refuse_stripes { mount: MOUNT, all: Percent(60), ms: OneOf(&[0, 10, 50, 300]), seconds: OneOf(&[1, 4, 15]) }
     Degraded 1 Alone "offline-all" offline::all { disk: Below(12) }
     Degraded 1 Fault "wipe" disks::wipe { host: Below(4), how: Below(3) }
     Degraded 2 Alone "inspect" properties::truthful::inspect {}

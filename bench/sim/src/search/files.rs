@@ -369,7 +369,8 @@ impl<'a> User<'a> {
             model.fragmented.insert(open.file, (size.max(end) * CELL) as u64);
         }
         let changes = &mut model.tree(self.place).files.get_mut(&open.file).expect("it is open").changes;
-        changes.push(change);
+        let is_overwrite = matches!(change.what, Edit::Write { at, .. } | Edit::Store { at, .. } if at < size);
+        changes.push(Change { is_overwrite, ..change });
         changes.len() - 1
     }
 
@@ -550,7 +551,16 @@ impl<'a> User<'a> {
     pub async fn unlink(&self, path: &str) -> Done {
         let _name = self.claim_name(path)?;
         let (parent, last) = self.parent(path).await?;
-        self.rebind("unlink", &[(path, None)], self.vfs().unlink(parent, name(last))).await
+        let was_stalled = self.vfs().awaits_space();
+        let stalls = self.vfs().stalls();
+        self.rebind("unlink", &[(path, None)], self.vfs().unlink(parent, name(last))).await?;
+
+        // Only an unlink that overlaps a stall may pass the queue.
+        let model = &mut *self.run.model.borrow_mut();
+        if let Some(change) = model.tree(self.place).names.get_mut(path).and_then(|name| name.changes.last_mut()) {
+            change.has_passed = was_stalled || self.vfs().stalls() != stalls;
+        }
+        Ok(())
     }
 
     /// `rename`, or with `links` a hard link.

@@ -123,6 +123,7 @@ impl Run {
         let (number, kernel, site) = (self.clients.new_number(), Kernel::new(self.settings.get("jitter")), site_of(place));
         let ((access, clock), name) = (self.connect(site, number).await?, self.primary_name(place)?);
         let tap = Tap::new(if self.settings.get("commits") > 1 { self.state_changed.clone() } else { Arc::default() });
+        tap.drops_when_full.store(self.planted.drops_when_full(), std::sync::atomic::Ordering::Relaxed);
         let objects = Hung::over(access.objects.clone(), tap.clone());
         let config = Config { group: access.group.clone(), ..self.site(site).setup.mount_config() };
         let connect = Vfs::connect(
@@ -230,6 +231,7 @@ impl Run {
         for mount in &mounts {
             self.note_written_pages(mount);
             self.note_dropped_writes(mount);
+            super::properties::space::note_passing_overwrites(self, mount);
         }
         let (mut lost, mut listed) = (Lost::new(), BTreeMap::new());
         for (author, session) in self.model.borrow_mut().sessions.iter_mut().enumerate() {

@@ -69,6 +69,7 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
     harmless::check_holds(run).await?;
     harmless::check_copies(run).await?;
     harmless::check_growth(run).await?;
+    run.space[0].has_shortage.set(false);
     space::recount(run).await
 }
 
@@ -89,6 +90,7 @@ pub async fn check(run: &Run, _: &Values) -> Result<(), Broken> {
     kept::audit_one(run, run.settings.index("place")).await?;
     run.await_withdrawals().await;
     run.end_excuses();
+    run.space[0].has_shortage.set(false);
     Ok(())
 }
 

@@ -42,9 +42,10 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 21] = [
+const REQUIRED_EVENTS: [&str; 22] = [
     "backups restored",
     "committed states judged",
+    "deletions during a stall",
     "destructive rounds",
     "feeds replayed",
     "files lost beyond the code",

@@ -124,6 +124,19 @@ fn a_refused_reservation_is_not_excused() {
 }
 
 #[test]
+fn accepted_data_outlasts_a_shortage_and_its_loss_is_not_excused() {
+    for shortage in ["refuse-stripes seconds=4", "write path=1 kib=20 sync=1; fill-filesystem all=1 seconds=20"] {
+        let plan = on_one_disk(&format!("{shortage}; write kib=12000 pause=500; read pause=2000"));
+        assert!(pass(&plan).coverage.count(Kind::Mark, "vfs.space_awaited") > 0, "{shortage}");
+    }
+
+    let plan = on_one_disk("refuse-stripes seconds=4; write kib=70 pause=500; read pause=2000");
+    assert_eq!(pass(&plan).coverage.count(Kind::Event, "deletions during a stall"), 1);
+    let failure = on_deep_stack(|| run(&plan, Some(Bug::DroppedWhenFull), false)).unwrap_err();
+    assert_eq!(failure.promise, "Kept", "{failure}");
+}
+
+#[test]
 fn a_user_reaches_a_quota_and_undoes_deletions() {
     let report = pass(&on_one_disk("versioning tree=1; exceed-quota pieces=3; undo; undo remake=1; undo remake=1 overwrite=1"));
     assert_eq!(report.coverage.count(Kind::Event, "incomplete versions judged"), 1);

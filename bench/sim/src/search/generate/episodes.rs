@@ -84,8 +84,31 @@ impl Generator {
             steps[place + 1].values.set("pause", pick(&mut self.rng, &[1, 10, 30]));
             steps.insert(place, pause);
         }
+        if self.rng.below(5) == 0 {
+            self.add_shortage(&mut steps, first);
+        }
         steps.push(Step { values: Values(vec![("pause", pick(&mut self.rng, &[30, 200]))]), ..self.named("check") });
         steps
+    }
+
+    /// Space goes away before one of the steps. Small files mostly fit into reserved blocks, so a full filesystem is the rarer kind.
+    fn add_shortage(&mut self, steps: &mut Vec<Step>, mount: u64) {
+        let name = if self.rng.below(4) == 0 { "fill-filesystem" } else { "refuse-stripes" };
+        let mut shortage = self.named(name);
+        shortage.values.set("pause", 0);
+        shortage.values.set("seconds", pick(&mut self.rng, &[1, 2, 5, 15]));
+        if name == "refuse-stripes" {
+            shortage.values.set("mount", mount);
+        }
+
+        // A file of this size needs a stripe. The later steps come while it waits.
+        let mut write = self.named("write");
+        self.confine(&mut write, &[0, BYSTANDER_FILE], &[mount]);
+        write.values.set("kib", 70);
+        write.values.set("pause", 100);
+        let place = self.rng.below(steps.len() as u64) as usize;
+        steps[place].values.set("pause", pick(&mut self.rng, &[0, 300, 1000]));
+        steps.splice(place..place, [shortage, write]);
     }
 
     /// A mount closes a file that nobody recalls, and then updates another in place. The next steps meet its queue with entries.

@@ -38,8 +38,10 @@ pub struct Change<T> {
     pub closed: Option<Ticket>,
     /// The call of a rename that made its file replace another. That rename does not survive without it.
     pub renamed: Option<Ticket>,
-    /// Its author has synced it, which may pass earlier changes of other files.
+    /// Its author has synced it, which may pass earlier changes of other files. So may what frees space after a refusal.
     pub has_passed: bool,
+    /// It is a write that may begin within the file.
+    pub is_overwrite: bool,
     /// Its running session has recorded a loss that may include it. A descriptor that was open then must report that.
     pub may_be_dropped: bool,
 }
@@ -56,6 +58,7 @@ impl<T> Change<T> {
             closed: None,
             renamed: None,
             has_passed: false,
+            is_overwrite: false,
             may_be_dropped: false,
         }
     }

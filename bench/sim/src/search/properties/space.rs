@@ -45,6 +45,33 @@ pub struct Space {
     /// The looks at which that count had changed, or a fault could delay an answer.
     busy_at: RefCell<Vec<Instant>>,
     late_refusal: RefCell<Option<String>>,
+    /// A fault has taken space away since the last audit.
+    pub has_shortage: Cell<bool>,
+}
+
+impl Space {
+    pub fn note_shortage(&self) {
+        self.has_shortage.set(true);
+        self.is_uneven.set(true);
+    }
+}
+
+/// After a refusal, a mount commits the files that it has overwritten ahead of its queue, because that frees space.
+pub fn note_passing_overwrites(run: &Run, mount: &Mount) {
+    let mut refused_at = mount.tap.refused_at.lock();
+    if refused_at.is_none() {
+        return;
+    }
+    refused_at.take_if(|at| at.elapsed() > WORK_GAP_MAX);
+
+    let model = &mut *run.model.borrow_mut();
+    let Some(bucket) = model.buckets.get_mut(&mount.place) else { return };
+    let is_own = |author: Option<usize>| author.is_some_and(|author| model.sessions[author].process == mount.number);
+    for file in bucket.tree.files.values_mut() {
+        if file.changes.iter().any(|change| change.is_overwrite && is_own(change.author)) {
+            file.changes.iter_mut().for_each(|change| change.has_passed |= is_own(change.author));
+        }
+    }
 }
 
 /// Call it once the site is built, and then at short intervals.
@@ -83,7 +110,9 @@ fn progress(run: &Run, number: usize) -> Option<u64> {
     let service = site.background().filter(|_| is_sound)?.service.clone();
     let cleaned: u64 =
         site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().segments_cleaned.get())).sum();
-    Some(cleaned + service.metrics().stripes_deleted.get() + service.rewritten_bytes())
+    let mounts = run.clients.all().into_iter().filter(|mount| site_of(mount.place) == number);
+    let garbage: u64 = mounts.map(|mount| mount.vfs.metrics().vfs_stripes_deleted.get()).sum();
+    Some(cleaned + garbage + service.metrics().stripes_deleted.get() + service.rewritten_bytes())
 }
 
 /// An upper bound for the share of the fullest OSD that the data needs.
@@ -112,7 +141,7 @@ pub fn percent_needed(run: &Run, number: usize) -> u64 {
 }
 
 pub fn may_be_full(run: &Run, site: usize) -> bool {
-    run.is_small(site) && percent_needed(run, site) >= FULL_PERCENT
+    run.space[site].has_shortage.get() || run.is_small(site) && percent_needed(run, site) >= FULL_PERCENT
 }
 
 /// After an audit: without snapshots, holds and versions, the first site needs only what Bounded allows for its live data.
