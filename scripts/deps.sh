@@ -11,6 +11,7 @@
 #   sanitizers   the source of Rust's standard library
 # The long suites use these sets. Each includes `test`.
 #   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha, mdBook and more S3 clients
+#   databases          MariaDB and PostgreSQL
 #   minio              MinIO
 #   mpi                MPICH
 #   qemu-img           QEMU's tools for disk images
@@ -21,7 +22,7 @@
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|minio|mpi|qemu-img|kernel|arm64|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|databases|minio|mpi|qemu-img|kernel|arm64|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -250,6 +251,9 @@ if wants clients; then
 fi
 if wants arm64; then
   unpack_arm64
+fi
+if wants databases; then
+  unpack_tree databases mariadb-server-core mariadb-client-core postgresql-15 postgresql-client-15 || [ "$(id -u)" != 0 ]
 fi
 if wants minio; then
   conda_install minio minio minio-server=2025.01.20.14.49.07

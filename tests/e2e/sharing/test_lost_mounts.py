@@ -1,5 +1,6 @@
 """What programs on other mounts meet after a remote mount has died."""
 import os
+import re
 import signal
 from pathlib import Path
 
@@ -7,7 +8,7 @@ import pytest
 
 from cluster import run
 from support.loopback import Site
-from support.losses import Program, paused
+from support.losses import Program, Rig, paused
 from support.multihost import unmount_below
 
 pytestmark = pytest.mark.root
@@ -61,3 +62,16 @@ def test_a_signal_ends_the_wait_for_the_previous_holder_of_a_lock(site):
             assert waiter("signal.setitimer(signal.ITIMER_REAL, 0.3); fcntl.flock(fd, fcntl.LOCK_EX)") == "EBADF"
         waiter.do("fcntl.fcntl(fd, fcntl.F_GETLK, bytes(32))")
     run("flock", "--nonblock", x.path("lock"), "true")
+
+
+def test_a_stop_says_that_the_writes_were_lost_earlier(work):
+    with Rig(work) as rig:
+        rig.serve("remote", supervise=False)
+        writer = rig.program()
+        rig.evict(writer, "Path('unsynced').write_text('lost')")
+        writer.kill()
+
+        rig.server.process.terminate()
+        assert rig.server.process.wait(60) == 1
+        assert re.search(r"lost while the mount was running, most recently \d+ s ago.*`written data is lost`", rig.server.output)
+        assert re.search("written data is lost.*inode", rig.server.output)

@@ -14,12 +14,12 @@ async fn a_write_error_is_reported_exactly_once_per_handle() {
     let b = (a.0, m.open_as(a.0, libc::O_RDWR).await);
     let other = m.file("g").await;
     m.put(a, 0, vec![1; 100]).await;
-    rig.fake.fail_next(Point::Write, Fault::Full);
-    assert_eq!(m.fsync(a.1, false).await, Err(Error::NoSpace));
+    rig.fake.fail_next(Point::Write, lost());
+    assert_eq!(m.fsync(a.1, false).await, Err(Error::Io));
     assert_eq!(m.fsync(a.1, false).await, Ok(()), "once");
     assert_eq!(m.flush(a.1).await, Ok(()));
-    assert_eq!(m.flush(b.1).await, Err(Error::NoSpace), "each handle hears of it");
-    assert_eq!(m.fsync(b.1, false).await, Err(Error::NoSpace), "the close may have been a child's");
+    assert_eq!(m.flush(b.1).await, Err(Error::Io), "each handle hears of it");
+    assert_eq!(m.fsync(b.1, false).await, Err(Error::Io), "the close may have been a child's");
     assert_eq!(m.flush(b.1).await, Ok(()));
     assert_eq!(m.flush(other.1).await, Ok(()));
     assert_eq!(m.get(a, 0, 200).await, [0; 0], "what could not be written is dropped");
@@ -34,18 +34,18 @@ async fn an_error_of_the_background_comes_at_the_next_write_or_close() {
     let m = rig.mount().await;
     let f = m.file("f").await;
     m.put(f, 0, vec![1; 100]).await;
-    rig.fake.fail_next(Point::Write, Fault::Full);
+    rig.fake.fail_next(Point::Write, lost());
     rig.clock.advance(6_000_000_000);
     soon(m.tick()).await;
-    assert_eq!(m.write(m.args(f, 0, vec![1])).await, Err(Error::NoSpace));
+    assert_eq!(m.write(m.args(f, 0, vec![1])).await, Err(Error::Io));
     assert_eq!(m.write(m.args(f, 0, vec![1])).await, Ok(1));
     m.release(f.1);
     // Nobody has it open: the next to open hears of it.
-    rig.fake.fail_next(Point::Write, Fault::Full);
+    rig.fake.fail_next(Point::Write, lost());
     rig.clock.advance(6_000_000_000);
     soon(m.tick()).await;
     let h = m.open_as(f.0, libc::O_RDWR).await;
-    assert_eq!(m.flush(h).await, Err(Error::NoSpace));
+    assert_eq!(m.flush(h).await, Err(Error::Io));
     let h = m.open_as(f.0, libc::O_RDWR).await;
     assert_eq!(m.flush(h).await, Ok(()));
 }
@@ -57,18 +57,18 @@ async fn a_loss_is_told_though_readers_came_and_the_kernel_forgot_the_file() {
     let f = m.file("f").await;
     m.put(f, 0, vec![1; 100_000]).await;
     m.release(f.1);
-    rig.fake.fail_next(Point::Write, Fault::Full);
+    rig.fake.fail_next(Point::Write, lost());
     rig.clock.advance(6_000_000_000);
     soon(m.tick()).await;
     let reader = m.open_as(f.0, libc::O_RDONLY).await;
     assert_eq!(m.flush(reader).await, Ok(()), "a reader's close ends nothing");
     m.release(reader);
     m.forget(&[(f.0, 1)]);
-    assert_eq!(m.vfs.sync_all().await, Err(Error::NoSpace), "who drains the mount hears of it");
+    assert_eq!(m.vfs.sync_all().await, Err(Error::Io), "who drains the mount hears of it");
     assert_eq!(m.vfs.sync_all().await, Ok(()), "once");
     let node = m.find(ROOT, "f").await.unwrap().attr.node;
     let h = m.open_as(node, libc::O_RDONLY).await;
-    assert_eq!(m.fsync(h, false).await, Err(Error::NoSpace));
+    assert_eq!(m.fsync(h, false).await, Err(Error::Io));
     assert_eq!(m.fsync(h, false).await, Ok(()));
 }
 
@@ -84,6 +84,7 @@ async fn where_room_is_short_a_write_or_a_close_tells_that_there_is_none() {
     assert_eq!(m.getattr(f.0, None).await.unwrap().attr.size, 0, "nothing of it is there");
     assert_eq!(m.flush(early.1).await, Err(Error::NoSpace), "what was buffered before is heard of at close");
     rig.fake.set_bytes_max(1 << 40);
+    assert_eq!(soon(m.fsync(early.1, false)).await, Ok(()), "it was kept");
     soon(m.tick()).await;
     m.put(f, 0, vec![2; 200_000]).await;
     assert_eq!(m.flush(f.1).await, Ok(()));
@@ -136,6 +137,8 @@ async fn a_queued_file_gets_the_space_that_the_commit_of_another_file_frees() {
     let rig = Rig::new().await;
     let m = rig.mount().await;
     let overwritten = m.file("overwritten").await;
+    m.put_direct(overwritten, 0, vec![0; 8192]).await;
+    m.fsync(overwritten.1, false).await.unwrap();
     m.put_direct(overwritten, 0, vec![1; 8192]).await;
     let queued = m.make(ROOT, "queued", libc::O_WRONLY).await;
     m.put(queued, 0, vec![2; 200_000]).await;

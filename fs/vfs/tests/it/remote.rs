@@ -7,6 +7,8 @@ mod losses;
 mod neighbours;
 mod order;
 mod shares;
+mod space;
+mod successors;
 
 use crate::rig::*;
 use bytes::Bytes;

@@ -4,7 +4,7 @@ pub use crate::slow::{At, Slow};
 use bytes::Bytes;
 use holdfast_fs_vfs::{
     Caller, Config, CreateArgs, DirItem, EntryReply, HandleId, KernelNotify, LookupReply, MknodArgs, NodeId, OpenFlags, ROOT, ReadArgs,
-    Refreshed, SetAttrArgs, Vfs, WriteArgs,
+    Refreshed, SetAttrArgs, Task, Vfs, WriteArgs,
 };
 use holdfast_meta_client::{Meta, MetaService, NoEvents};
 use holdfast_meta_server::{PackStore, PackWrite, Room, Service, StripeReaper};
@@ -45,9 +45,13 @@ pub struct Kernel {
     pub notes: Mutex<Vec<Note>>,
     pub hook: Mutex<Option<Hook>>,
     pub discards_attributes: Mutex<bool>,
+    pub programs: Mutex<Vec<Task>>,
 }
 
 impl KernelNotify for Kernel {
+    fn lineage(&self, thread: u32) -> BoxFuture<'static, Vec<Task>> {
+        Box::pin(std::future::ready(self.programs.lock().iter().filter(|task| task.id == thread).copied().collect()))
+    }
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()> {
         self.notes.lock().push(Note::Inode(node, offset, len));
         let hooked = self.hook.lock().as_ref().and_then(|h| h(node, offset));
@@ -209,6 +213,11 @@ impl StripeReaper for Pool {
 /// Garbage is deleted at once.
 fn at_once() -> Config {
     Config { delete_grace: Duration::ZERO, ..Config::default() }
+}
+
+/// A failure of a write that no wait can mend.
+pub fn lost() -> holdfast_objstore_client::Error {
+    holdfast_objstore_client::Error::Lost { stripe: Default::default(), why: "the test has chosen so".into() }
 }
 
 pub fn noise(seed: u64, len: usize) -> Vec<u8> {

@@ -2,7 +2,6 @@
 
 use crate::rig::*;
 use holdfast_fs_vfs::{Config, Error, HandleId, NodeId};
-use holdfast_objstore_client::Error as Fault;
 use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::InodeId;
 
@@ -27,7 +26,7 @@ async fn a_failed_write_ends_the_file_but_keeps_what_was_committed() {
     let hold = rig.fake.hold(Point::Write);
     m.put(f, 0, vec![2; CHUNK]).await;
     soon(rig.fake.parked(Point::Write, 1)).await;
-    rig.fake.fail_next(Point::Write, Fault::Full);
+    rig.fake.fail_next(Point::Write, lost());
     m.put(f, CHUNK as u64, vec![3; 100]).await;
     drop(hold);
     soon(async {
@@ -36,7 +35,7 @@ async fn a_failed_write_ends_the_file_but_keeps_what_was_committed() {
         }
     })
     .await;
-    assert_eq!(m.fsync(f.1, false).await, Err(Error::NoSpace));
+    assert_eq!(m.fsync(f.1, false).await, Err(Error::Io));
     assert_eq!(runs(&rig, &m, f).await, [(1, 100)]);
     m.put(f, 100, vec![4; 100]).await;
     assert_eq!(runs(&rig, &m, f).await, [(1, 100), (4, 100)]);
@@ -62,7 +61,7 @@ async fn a_write_that_waits_during_a_loss_reports_it() {
     let m = rig.mount_with(64 << 20, Config { inode_dirty_bytes_max: 1 << 20, ..Config::default() }).await;
     let f = m.file("f").await;
     let hold = rig.fake.hold(Point::Write);
-    rig.fake.fail_next(Point::Write, Fault::Full);
+    rig.fake.fail_next(Point::Write, lost());
     m.put(f, 0, vec![1; CHUNK]).await;
     let release = async {
         while m.metrics().vfs_inode_waits.get() == 0 {
@@ -71,6 +70,6 @@ async fn a_write_that_waits_during_a_loss_reports_it() {
         drop(hold);
     };
     let (written, ()) = soon(async { tokio::join!(m.write(m.args(f, CHUNK as u64, vec![2; 100])), release) }).await;
-    assert_eq!((written, m.fsync(f.1, false).await), (Err(Error::NoSpace), Err(Error::NoSpace)));
+    assert_eq!((written, m.fsync(f.1, false).await), (Err(Error::Io), Err(Error::Io)));
     assert_eq!(runs(&rig, &m, f).await, []);
 }

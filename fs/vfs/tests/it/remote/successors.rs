@@ -1,0 +1,94 @@
+//! Programs that start between a mount's death and the report of its lost writes.
+
+use super::locks::{byte, lock};
+use super::shares::File;
+use super::{Cluster, LEASE, SECOND};
+use crate::rig::*;
+use holdfast_fs_vfs::locks::LockMode::{Exclusive, Unlocked};
+use holdfast_fs_vfs::{Caller, Error, NodeId, OpenFlags, Task};
+use holdfast_objstore_base::clock::Clock;
+use tokio::time::sleep;
+
+impl Cluster {
+    fn start_program(&self, mount: &Mount) -> Caller {
+        let mut programs = mount.kernel.programs.lock();
+        let id = 100 + programs.len() as u32;
+        programs.push(Task { id, started_ns: self.clock.boot_ns(), begins_program: true });
+        Caller { pid: id, ..WHO }
+    }
+
+    /// The mount `a` dies with unsynced writes. Returns another mount, the file, and a program that started before.
+    async fn after_a_death(&self) -> (Mount, Mount, NodeId, Caller) {
+        let a = self.mount("a").await;
+        let b = self.mount("b").await;
+        let file = a.file("f").await;
+        let node = b.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+        let earlier = self.start_program(&b);
+        sleep(3 * SECOND).await;
+
+        a.put(file, 0, "lost").await;
+        self.net.isolate("a");
+        sleep(SECOND).await;
+        (a, b, node, earlier)
+    }
+}
+
+async fn open(mount: &Mount, program: Caller, node: NodeId, flags: i32) -> File {
+    (node, mount.open_for(program, node, OpenFlags { flags, kill_suidgid: false }).await.unwrap().handle)
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_later_program_that_updates_the_file_is_exempt() {
+    let c = Cluster::new(1).await;
+    let (_a, b, node, earlier) = c.after_a_death().await;
+    let [database, appender, syncer] = [(); 3].map(|()| c.start_program(&b));
+    let (updated, survived, appended, synced) = tokio::join!(
+        open(&b, database, node, libc::O_RDWR),
+        open(&b, earlier, node, libc::O_RDWR),
+        open(&b, appender, node, libc::O_WRONLY),
+        open(&b, syncer, node, libc::O_RDWR),
+    );
+
+    assert_eq!(b.flush(updated.1).await, Ok(()));
+    b.put(updated, 0, "recovered").await;
+    let reopened = open(&b, database, node, libc::O_RDWR).await;
+    assert_eq!(b.fsync(reopened.1, false).await, Ok(()));
+
+    assert_eq!(b.fsync(synced.1, false).await, Err(Error::Io));
+    for file in [survived, appended] {
+        assert_eq!(b.write(b.args(file, 0, "x")).await, Err(Error::Io));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_that_starts_after_the_report_exempts_the_same_programs() {
+    let c = Cluster::new(1).await;
+    let (_a, b, _, earlier) = c.after_a_death().await;
+    let database = c.start_program(&b);
+    sleep(2 * LEASE).await;
+
+    let late = c.mount("c").await;
+    *late.kernel.programs.lock() = std::mem::take(&mut *b.kernel.programs.lock());
+    let node = late.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+    assert_eq!(late.flush(open(&late, database, node, libc::O_RDWR).await.1).await, Ok(()));
+    assert_eq!(late.flush(open(&late, earlier, node, libc::O_RDWR).await.1).await, Err(Error::Io));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_later_program_that_has_had_a_lock_before_the_report_gets_the_error() {
+    for takes_lock in [false, true] {
+        let c = Cluster::new(1).await;
+        let [(a, on_a), (b, on_b)] = c.sharers(100).await;
+        a.put(on_a, 0, "lost").await;
+        let program = c.start_program(&b);
+        let file = open(&b, program, on_b.0, libc::O_RDWR).await;
+        c.net.isolate("0");
+
+        if takes_lock {
+            lock(&b, byte(file, 1, 0, Exclusive)).await.unwrap();
+            lock(&b, byte(file, 1, 0, Unlocked)).await.unwrap();
+        }
+        sleep(2 * LEASE).await;
+        assert_eq!(b.flush(file.1).await, if takes_lock { Err(Error::Io) } else { Ok(()) });
+    }
+}
