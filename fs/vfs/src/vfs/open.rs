@@ -19,6 +19,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+/// Releases the handle of an open that fails or is cancelled. A leaked writer would keep its file from finishing.
+struct UnansweredOpen<'a> {
+    vfs: &'a Vfs,
+    id: HandleId,
+}
+
+impl Drop for UnansweredOpen<'_> {
+    fn drop(&mut self) {
+        self.vfs.release(self.id);
+    }
+}
+
 impl Vfs {
     pub async fn open(&self, node: NodeId, a: OpenFlags) -> Result<OpenReply> {
         self.tables.metrics().vfs_ops.inc();
@@ -49,6 +61,7 @@ impl Vfs {
             st.opens > 1
         };
         let id = self.tables.add_handle(Handle::new(inode.clone(), flags));
+        let unanswered = UnansweredOpen { vfs: self, id };
         let opened = async {
             if writes {
                 self.losses.adopt_foreign_loss(inode);
@@ -100,8 +113,8 @@ impl Vfs {
             Ok(OpenReply { handle: id, direct_io, keep_cache, parallel_direct_writes: uncached })
         };
         let opened = opened.await;
-        if opened.is_err() {
-            self.release(id);
+        if opened.is_ok() {
+            std::mem::forget(unanswered);
         }
         opened
     }

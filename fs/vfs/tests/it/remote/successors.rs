@@ -5,7 +5,7 @@ use super::shares::File;
 use super::{Cluster, LEASE, SECOND};
 use crate::rig::*;
 use holdfast_fs_vfs::locks::LockMode::{Exclusive, Unlocked};
-use holdfast_fs_vfs::{Caller, Error, NodeId, OpenFlags, Task};
+use holdfast_fs_vfs::{Caller, Error, HandleId, NodeId, OpenFlags, Task};
 use holdfast_objstore_base::clock::Clock;
 use tokio::time::sleep;
 
@@ -91,4 +91,24 @@ async fn a_later_program_that_has_had_a_lock_before_the_report_gets_the_error() 
         sleep(2 * LEASE).await;
         assert_eq!(b.flush(file.1).await, if takes_lock { Err(Error::Io) } else { Ok(()) });
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_that_is_cancelled_while_it_waits_leaves_no_handle() {
+    let c = Cluster::new(1).await;
+    let a = c.mount("a").await;
+    let b = c.mount("b").await;
+    let program = c.start_program(&b);
+    let file = a.file("f").await;
+    let node = b.find(holdfast_fs_vfs::ROOT, "f").await.unwrap().attr.node;
+    let next_handle = HandleId(b.file("other").await.1.0 + 1);
+    a.put(file, 0, "unsynced").await;
+    c.net.isolate("a");
+
+    let mut opening = Box::pin(open(&b, program, node, libc::O_RDWR));
+    assert!(tokio::time::timeout(SECOND, &mut opening).await.is_err());
+    assert_eq!(b.flush(next_handle).await, Ok(()));
+
+    drop(opening);
+    assert_eq!(b.flush(next_handle).await, Err(Error::BadHandle));
 }
