@@ -26,8 +26,10 @@ impl FormatLevel {
     pub const V6: FormatLevel = FormatLevel(6);
     /// The formats and messages of release 0.6.0. No process of release 0.5.0 is connected.
     pub const V7: FormatLevel = FormatLevel(7);
+    /// The formats and messages of release 0.7.0. No process of release 0.6.0 is connected.
+    pub const V8: FormatLevel = FormatLevel(8);
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V7;
+    pub const NEWEST: FormatLevel = FormatLevel::V8;
 }
 
 /// What the levels from 5 on allow. Check for a feature, not for a number. `docs/dev/formats/levels.md` describes the formats.
@@ -101,6 +103,8 @@ pub enum Feature {
     SignIn,
     /// Restores check rights and serve ordinary users. A tree's history records how and when each name left.
     Undelete,
+    /// The versions that a rename leaves behind count towards the bucket's quota.
+    CountedRenames,
 }
 
 impl Feature {
@@ -118,6 +122,7 @@ impl Feature {
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
+            CountedRenames => FormatLevel::V8,
         }
     }
 }

@@ -25,7 +25,9 @@ impl Protocol {
     pub const V5: Protocol = Protocol(5);
     /// The messages of release 0.6.0. Format level 7 guarantees this version.
     pub const V6: Protocol = Protocol(6);
-    pub const NEWEST: Protocol = Protocol::V6;
+    /// The messages of release 0.7.0. Format level 8 guarantees this version.
+    pub const V7: Protocol = Protocol(7);
+    pub const NEWEST: Protocol = Protocol::V7;
 }
 
 /// A build of Holdfast, as it introduces itself. A later release may append fields, which this one ignores.
