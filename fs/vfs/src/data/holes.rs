@@ -30,7 +30,7 @@ impl Writer {
         if !inode.state.lock().data.map.knows(part.clone()) {
             self.reader.load_map(inode, part).await?;
         }
-        s.admit_rewrite(inode).await;
+        s.admit_rewrite(inode).await?;
         let _order = inode.order.lock().await;
         let mut st = inode.state.lock();
         let map = &st.data.map;

@@ -110,7 +110,7 @@ impl Local {
         if !entries.is_empty() {
             self.log.room().await.map_err(|_| stopped())?;
         }
-        let request = AppendEntriesRequest {
+        let request = AppendEntriesRequest::<Types> {
             vote: leader_vote(term),
             prev_log_id: previous.map(Id::from),
             leader_commit: committed.map(Id::from),
