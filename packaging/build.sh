@@ -39,6 +39,7 @@ stage() {
   cp --no-preserve=mode -r holdfast.env node.toml mount.toml dashboard.json compose.yaml ../fio-jobs "$share/holdfast"
   install -D -m 644 holdfast.sysusers "$dir/lib/sysusers.d/holdfast.conf"
   cp --no-preserve=mode -r ../README.md ../CHANGELOG.md ../docs "$share/doc/holdfast"
+  ./redirects.sh "$share/doc/holdfast/docs"
   cp --no-preserve=mode ../LICENSE "$share/doc/holdfast/copyright"
   "$binary" generate man "$share/man/man1"
   install -D -m 644 -t "$share/man/man8" mount.holdfast.8

@@ -4,9 +4,9 @@ use crate::tree::{files, read, root};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-/// The README, the changelog and the pages under docs/, except formats and design records.
+/// The README, the changelog and the pages under docs/, except formats.
 fn manual() -> Vec<PathBuf> {
-    let pages = files("docs", ".md").into_iter().filter(|page| !page.starts_with("docs/dev/formats") && !page.starts_with("docs/dev/rfcs"));
+    let pages = files("docs", ".md").into_iter().filter(|page| !page.starts_with("docs/dev/formats"));
     pages.chain(["README.md".into(), "CHANGELOG.md".into()]).collect()
 }
 
@@ -36,9 +36,40 @@ fn links_lead_to_existing_pages_and_headings() {
 #[test]
 fn the_book_lists_every_page() {
     let summary = read("docs/SUMMARY.md");
-    for page in files("docs", ".md").iter().filter(|page| page.parent() != Some(Path::new("docs"))) {
+    for page in files("docs", ".md").iter().filter(|page| !page.ends_with("SUMMARY.md")) {
         let link = format!("]({})", page.strip_prefix("docs").unwrap().display());
         assert!(summary.contains(&link), "docs/SUMMARY.md lacks {page:?}");
+    }
+}
+
+/// Whether a page of the manual exists, and has the heading that follows `#` in the link.
+fn leads_somewhere(link: &str) -> bool {
+    let (page, fragment) = link.split_once('#').unwrap_or((link, ""));
+    let Ok(text) = std::fs::read_to_string(root().join("docs").join(page)) else { return false };
+    let has_heading = text.lines().any(|line| line.starts_with('#') && anchor(line) == fragment);
+    fragment.is_empty() || has_heading || text.contains(&format!("<a id=\"{fragment}\">"))
+}
+
+/// The redirects of the book and the package, as links from `docs`: the old one and the new one.
+fn redirects() -> Vec<(String, String)> {
+    let book = read("book.toml").replace(".html\"", ".md\"").replace(".html#", ".md#");
+    let rows = book.lines().filter_map(|line| line.strip_prefix("\"/")?.strip_suffix('"')?.split_once("\" = \""));
+    let from_docs = |old: &str, new: &str| match (old.split_once('/'), new.strip_prefix("../")) {
+        (Some(_), Some(above)) => above.to_string(),
+        (Some((directory, _)), None) => format!("{directory}/{new}"),
+        (None, _) => new.to_string(),
+    };
+    rows.map(|(old, new)| (old.to_string(), from_docs(old, new))).collect()
+}
+
+#[test]
+fn every_redirect_leads_from_a_removed_page_to_a_present_one() {
+    let mut pages = HashSet::new();
+    for (old, new) in redirects() {
+        let page = old.split('#').next().unwrap().to_string();
+        assert!(!leads_somewhere(&page), "book.toml redirects {old}, which would replace that page");
+        assert!(leads_somewhere(&new), "book.toml redirects {old} to {new}, which is not there");
+        assert_eq!(pages.insert(page), !old.contains('#'), "in book.toml, a page must come once, before its headings: {old}");
     }
 }
 
@@ -46,13 +77,20 @@ fn the_book_lists_every_page() {
 #[test]
 fn the_pages_that_releases_name_lead_somewhere() {
     let named = "BACKUP#back-up-the-metadata CLUSTER CONTAINERS DISKS#a-disk-has-failed INSTALL#running-as-a-service KUBERNETES \
-        MONITORING#health MONITORING#warnings-and-notes MOUNT NODES#voters OPERATIONS QUOTAS#at-the-limit REMOTE-ADMINISTRATION \
-        REPAIR#automatic-repair REPAIR#files-are-unreadable S3-ACCESS#https SNAPSHOTS#an-overdue-schedule SPACE#the-cluster-is-full";
+        MONITORING#health MONITORING#warnings-and-notes MOUNT NODES#voters OPERATIONS QUOTAS#at-the-limit README REMOTE-ADMINISTRATION \
+        REPAIR#automatic-repair REPAIR#files-are-unreadable S3-ACCESS#https SNAPSHOTS#an-overdue-schedule SPACE#the-cluster-is-full \
+        deploy/containers deploy/install#running-as-a-service deploy/kubernetes deploy/three-hosts dev/formats/metadata formats/cluster \
+        formats/metadata operate/back-up#back-up-the-metadata operate/grow-and-shrink#the-cluster-is-full operate/grow-and-shrink#voters \
+        operate/maintain#automatic-repair operate/maintain#scrub operate/maintain#slow-and-failing-disks operate/monitor#health \
+        operate/second-site#a-point-is-held operate/second-site#a-replica-has-stopped operate/second-site#a-snapshot-is-pinned \
+        operate/second-site#verify-it recover/a-disk#replace-the-disk recover/by-symptom#files-are-unreadable reference/admin-api \
+        reference/status#warnings-and-notes secure/sign-in secure/tls-and-proxies#https use/buckets#at-the-limit \
+        use/events#a-webhook-is-failing use/mount use/snapshots#an-overdue-schedule";
+    let redirected: HashSet<String> = redirects().into_iter().map(|(old, _)| old).collect();
+
     for name in named.split_whitespace() {
-        let (page, fragment) = name.split_once('#').unwrap_or((name, ""));
-        let text = read(format!("docs/{page}.md"));
-        let mut section = text.lines().skip_while(|line| !fragment.is_empty() && anchor(line) != fragment);
-        assert!(section.any(|line| line.contains("](")), "{name} leads nowhere");
+        let link = if name.contains('#') { name.replace('#', ".md#") } else { format!("{name}.md") };
+        assert!(leads_somewhere(&link) || redirected.contains(&link), "{link} leads nowhere; add a redirect to book.toml");
     }
 }
 
@@ -74,7 +112,7 @@ fn every_file_that_a_document_names_is_there() {
 
 #[test]
 fn every_promise_names_a_test_that_exists() {
-    let text = read("docs/dev/SEMANTICS.md") + &read("docs/dev/FAULT-TOLERANCE.md");
+    let text = read("docs/reference/guarantees.md");
     let mut tests = String::new();
     for f in files("tests", ".py") {
         tests.push_str(&read(f));
@@ -87,10 +125,15 @@ fn every_promise_names_a_test_that_exists() {
     let heads = tests.lines().filter_map(|line| line.split_once('(')?.0.rsplit_once(' '));
     let defined: HashSet<&str> =
         heads.filter(|(before, _)| before.ends_with("fn") || before.ends_with("def")).map(|(_, name)| name).collect();
+
+    for promise in text.split("\n- ").skip(1).filter_map(|rest| rest.split("\n\n").next()) {
+        assert!(promise.contains("<!-- tests: "), "a promise without a <!-- tests: NAME NAME --> comment: {promise}");
+    }
+
+    let lists = text.split("<!-- tests:").skip(1).map(|rest| rest.split_once("-->").expect("the end of the comment").0);
     let mut named = 0;
-    for promise in text.split("\n- ").skip(1) {
-        let list = promise.split_once("<!-- tests:").and_then(|(_, rest)| rest.split_once("-->")).map_or("", |(list, _)| list.trim());
-        assert!(!list.is_empty(), "a promise without a <!-- tests: NAME NAME --> comment: {promise}");
+    for list in lists {
+        assert!(!list.trim().is_empty(), "a promise names no test");
         for name in list.split_whitespace() {
             named += 1;
             assert!(defined.contains(name), "a promise names a test that does not exist: {name}");
@@ -101,8 +144,12 @@ fn every_promise_names_a_test_that_exists() {
 
 #[test]
 fn formats_are_drawn() {
-    let drawn = files("docs/dev/formats", ".md");
-    for name in ["log", "osd", "wal", "stripe", "metadata", "state", "cluster", "volume"] {
-        assert!(drawn.iter().any(|d| d.file_stem().is_some_and(|s| s == name)), "docs/dev/formats/{name}.md is missing");
+    let osd = ["HfOsd", "HfIndex", "HfLog", "HfSegmnt", "HfRc", "HfCkpt", "HfVolume", "HfDirect", "### Codecs"];
+    let state = ["HFSTMETA", "HFSTMIRR", "HFSTIMAG", "HFSTROOT", "## The write-ahead log"];
+    for (page, layouts) in [("osd", &osd[..]), ("state", &state), ("metadata", &["## Inodes"]), ("cluster", &["holdfast.json"])] {
+        let text = read(format!("docs/dev/formats/{page}.md"));
+        for layout in layouts {
+            assert!(text.contains(layout), "docs/dev/formats/{page}.md lacks {layout}");
+        }
     }
 }

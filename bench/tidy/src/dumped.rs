@@ -1,10 +1,10 @@
-//! Every stored record is drawn in docs/dev/formats and told of by `holdfast dump`: each page ends in the kinds of its lines.
+//! Every stored record is drawn in docs/dev/formats and told of by `holdfast dump`: each format ends in the kinds of its lines.
 
 use crate::tree::{files, read};
 use std::collections::BTreeSet;
 
 /// A page that draws what lies inside of others' records only, or what is never stored locally.
-const INSIDE: &[&str] = &["stripe", "etcd", "store", "network", "sessions"];
+const INSIDE: &[&str] = &["backends", "network", "sessions"];
 
 fn words_in(text: &str, quote: char) -> impl Iterator<Item = &str> {
     text.split(quote).skip(1).step_by(2)
@@ -38,14 +38,13 @@ fn told() -> BTreeSet<String> {
 fn every_format_that_is_drawn_is_told_of_by_a_dump() {
     let told = told();
     let mut drawn = BTreeSet::new();
-    for page in files("docs/dev/formats", ".md").into_iter().filter(|page| !page.ends_with("README.md")) {
+    for page in files("docs/dev/formats", ".md") {
         let name = page.file_stem().map(|s| s.to_string_lossy().into_owned()).unwrap_or_default();
         let text = read(&page);
-        let Some(list) = text.lines().find_map(|l| l.strip_prefix("In a dump: ")) else {
-            assert!(INSIDE.contains(&name.as_str()), "docs/dev/formats/{name}.md does not say by which lines a dump tells of it");
-            continue;
-        };
-        for kind in words_in(list, '`') {
+        let lists: Vec<&str> = text.lines().filter_map(|l| l.strip_prefix("In a dump: ")).collect();
+        let is_told = !lists.is_empty() || INSIDE.contains(&name.as_str());
+        assert!(is_told, "docs/dev/formats/{name}.md does not say by which lines a dump tells of it");
+        for kind in lists.into_iter().flat_map(|list| words_in(list, '`')) {
             assert!(told.contains(kind), "docs/dev/formats/{name}.md names the line {kind}, which no dump prints");
             drawn.insert(kind.to_string());
         }

@@ -1,8 +1,9 @@
-//! Error paths that are counted as reached: the code, the table in docs/dev/FAILPOINTS.md and the tests that look say the same.
+//! Error paths that are counted as reached: the code, the table in failpoints.md and the tests that look say the same.
 
 use crate::tree::{files, read};
 use std::collections::{BTreeMap, BTreeSet};
 
+const TABLE: &str = "objstore/base/failpoints.md";
 const FOLDERS: [&str; 3] = ["objstore", "meta", "fs"];
 
 fn is_test(path: &str) -> bool {
@@ -34,7 +35,7 @@ fn points() -> BTreeSet<String> {
 
 /// The rows of the table: name, what it is, the test that must reach it.
 fn rows() -> Vec<(String, String)> {
-    let text = read("docs/dev/FAILPOINTS.md");
+    let text = read(TABLE);
     let cells = |line: &str| line.split('|').map(|c| c.trim().trim_matches('`').to_string()).collect::<Vec<_>>();
     let rows = text.lines().filter(|l| l.starts_with("| `")).map(cells);
     rows.map(|c| (c[1].clone(), c[3].clone())).collect()
@@ -51,15 +52,15 @@ fn every_failpoint_is_in_the_table_and_a_test_fails_that_does_not_reach_it() {
     let (points, rows) = (points(), rows());
     let listed: BTreeSet<String> = rows.iter().map(|(name, _)| name.clone()).collect();
     let (unlisted, gone): (Vec<_>, Vec<_>) = (points.difference(&listed).collect(), listed.difference(&points).collect());
-    assert!(unlisted.is_empty(), "failpoints without a row in docs/dev/FAILPOINTS.md: {unlisted:?}");
-    assert!(gone.is_empty(), "docs/dev/FAILPOINTS.md lists what is not in the code: {gone:?}");
+    assert!(unlisted.is_empty(), "failpoints without a row in {TABLE}: {unlisted:?}");
+    assert!(gone.is_empty(), "{TABLE} lists what is not in the code: {gone:?}");
     assert_eq!(listed.len(), rows.len(), "a failpoint has two rows");
     let mut tests = String::new();
     for path in ["objstore", "meta", "fs", "bench/sim"].iter().flat_map(|f| files(f, ".rs")) {
         tests.push_str(&read(path));
     }
     for (name, test) in rows {
-        let body = body(&tests, &test).unwrap_or_else(|| panic!("docs/dev/FAILPOINTS.md names the test {test}, which is not there"));
+        let body = body(&tests, &test).unwrap_or_else(|| panic!("{TABLE} names the test {test}, which is not there"));
         let looks = body.contains("must_reach(") && body.contains(&format!("\"{name}\""));
         assert!(looks, "the test {test} does not look whether {name} was reached");
     }

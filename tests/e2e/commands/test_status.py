@@ -51,7 +51,7 @@ def test_status_and_df_keep_the_last_known_space_of_stopped_nodes_and_status_say
     b.kill()
     c.kill()
     wait_for("the note", lambda: "includes the last known space of 4 unreachable OSDs" in cli(a, "status").stdout)
-    shown = blocks("reference/space.md", "Disk usage", "text").splitlines()
+    shown = blocks("operate/space.md", "Disk usage", "text").splitlines()
     assert shown and missing(shown, cli(a, "status").stdout) == []
     space, df = a.status()["space"], os.statvfs(x.mnt)
     assert space["unreachable_osds"] == 4

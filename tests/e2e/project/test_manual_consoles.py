@@ -49,7 +49,7 @@ class Terminal:
 
 
 class Hosts(Site):
-    """The machines of reference/cluster.md, each with a directory and a loopback address."""
+    """The machines of deploy/by-hand.md, each with a directory and a loopback address."""
 
     def __init__(self, work):
         super().__init__(work)
@@ -67,7 +67,7 @@ class Hosts(Site):
         return self.running[host].start(120).output + "\n"
 
     def form_cluster(self):
-        output = replay("reference/cluster.md", "Form the cluster", self)
+        output = replay("deploy/by-hand.md", "Form the cluster", self)
         assert all(f"{SUBNET}{n}:7400" in output for n in (1, 2, 3))
         return status_when(self.running["c"], lambda status: all(kind["hosts"] == 1 for kind in status["tolerance"].values()))
 
@@ -206,9 +206,8 @@ def test_the_examples_of_the_command_line_page(work):
     with getting_started(work) as reader:
         os.mkdir(reader.path("docs"))
         cli(reader, "snapshot", "create", "home", "monday")
-        for heading in ["Durations", "Paths in a bucket"]:
+        for heading in ["Durations", "Paths in a bucket", "Destructive commands"]:
             replay("reference/command-line.md", heading, Terminal(reader))
-        replay("reference/destructive-commands.md", "Commands that remove data", Terminal(reader))
 
 
 def test_a_team_gets_a_limited_bucket(work):

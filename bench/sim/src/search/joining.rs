@@ -8,7 +8,7 @@ use crate::coverage::{Coverage, Kind};
 use std::collections::BTreeSet;
 
 /// `bench/tidy` keeps this table equal to the failpoints in the code.
-const FAILPOINTS: &str = include_str!("../../../../docs/dev/FAILPOINTS.md");
+const FAILPOINTS: &str = include_str!("../../../../objstore/base/failpoints.md");
 const EXCEPTIONS: &str = include_str!("exceptions.txt");
 
 /// Workers and events are known from the runs that have listed them.
