@@ -8,6 +8,7 @@ use crate::trace::Trace;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_base::told::Told;
+use holdfast_objstore_proto::queue::QueueSample;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::OsdProfile;
@@ -162,6 +163,9 @@ impl ShardService for Link {
     }
     fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {
         self.inner.pace(bytes)
+    }
+    fn queue(&self) -> Option<QueueSample> {
+        self.inner.queue()
     }
     fn steps(&self) -> u64 {
         self.inner.steps()

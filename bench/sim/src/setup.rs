@@ -28,6 +28,8 @@ pub struct Setup {
     pub cold_after: Option<Duration>,
     /// Mounts cache almost nothing, and publish few extents at a time.
     pub has_small_mounts: bool,
+    /// No queue and no cache is made smaller than its share of the budget.
+    pub has_shipped_limits: bool,
     /// `None` keeps the shipped lease.
     pub lease: Option<Duration>,
     /// The day of lifecycle rules.
@@ -51,6 +53,7 @@ impl Default for Setup {
             budget_bytes: 32 << 20,
             cold_after: None,
             has_small_mounts: false,
+            has_shipped_limits: false,
             lease: None,
             day: Duration::from_secs(2),
             skew: Duration::ZERO,
@@ -65,10 +68,15 @@ impl Setup {
             checkpoint_bytes: 4 * self.segment_bytes,
             is_hard_disk: self.has_hard_disks,
             cache_bytes: 64 << 10,
-            window_bytes_max: if self.seed % 3 == 2 { self.segment_bytes / 8 } else { u64::MAX },
+            window_bytes_max: if self.seed % 3 == 2 && !self.has_shipped_limits { self.segment_bytes / 8 } else { u64::MAX },
             blocking: Blocking::Here,
             ..OsdConfig::default()
         }
+    }
+
+    /// Some seeds lower it, so that their few small shards are declined and wait for memory too.
+    pub fn put_bytes_max(&self) -> u64 {
+        if self.seed % 4 == 3 && !self.has_shipped_limits { 64 << 10 } else { self.budget_bytes / 2 }
     }
 
     pub fn meta_config(&self, base: MetaConfig) -> MetaConfig {

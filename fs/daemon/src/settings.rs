@@ -149,6 +149,11 @@ impl Shares {
         self.memory / 16
     }
 
+    /// The shards that clients have sent, and that wait for a device.
+    pub fn put_bytes(&self) -> u64 {
+        self.memory / 4
+    }
+
     pub fn of(memory: u64) -> Self {
         Self { memory, files: memory / 2, bodies: memory / 8, metadata: memory / 8, database_cache: None }
     }

@@ -61,6 +61,8 @@ pub struct NodeDeps {
     pub network: Arc<dyn Network>,
     pub clock: Arc<dyn Clock>,
     pub budget: Budget,
+    /// The memory for the clients' puts that wait for this node's OSDs.
+    pub put_bytes_max: u64,
     pub objects: holdfast_objstore_client::Config,
     /// A runtime that never waits for a disk.
     pub control: Handle,
@@ -113,6 +115,7 @@ impl Node {
             network,
             clock,
             budget,
+            put_bytes_max,
             objects,
             control,
             config,
@@ -121,6 +124,7 @@ impl Node {
         let served = Arc::new(Mutex::new(machine.osds().into_iter().map(|osd| osd.service).collect::<Vec<_>>()));
         let osds = served.clone();
         let shards = ShardServer::new(move || osds.lock().clone());
+        shards.limit_puts(put_bytes_max);
         network.serve(Service::Shard, shards.clone());
         if let Some(replica) = &replica {
             replica.serve(&*network);

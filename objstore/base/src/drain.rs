@@ -113,6 +113,10 @@ impl Drain {
         Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64)
     }
 
+    pub fn bytes_per_second(&self) -> u64 {
+        self.bytes_per_second
+    }
+
     pub fn in_flight_bytes(&self) -> u64 {
         self.in_flight_bytes
     }

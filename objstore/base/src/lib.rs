@@ -19,6 +19,7 @@ pub mod drain;
 pub mod dump;
 pub mod exec;
 pub mod failpoint;
+pub mod fair;
 mod flush;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;

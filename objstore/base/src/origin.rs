@@ -2,7 +2,9 @@
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// Tells apart those who take turns: a writer's session, or a reader's connection. Readers in the OSD's own process have 0.
+    /// The bucket that the caller works in, or 0 if it has named none. Buckets take turns first. A stripe does not tell, because clones share it.
+    pub bucket: u32,
+    /// Those who take turns within a bucket: a writer's session, or a reader's process. Readers that bypass the shard protocol have 0.
     pub client: u64,
     /// The cluster's own work, such as repair.
     pub is_maintenance: bool,
@@ -13,7 +15,12 @@ tokio::task_local! {
 }
 
 impl Origin {
-    pub const MAINTENANCE: Origin = Origin { client: 0, is_maintenance: true };
+    pub const MAINTENANCE: Origin = Origin { bucket: 0, client: 0, is_maintenance: true };
+
+    /// A client's work in a bucket.
+    pub fn in_bucket(bucket: u32) -> Origin {
+        Origin { bucket, ..Origin::default() }
+    }
 
     pub fn current() -> Origin {
         ORIGIN.try_with(|origin| *origin).unwrap_or_default()
@@ -21,5 +28,10 @@ impl Origin {
 
     pub fn scope<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
         ORIGIN.scope(self, work)
+    }
+
+    /// The same for a function that starts work without waiting for it.
+    pub fn sync_scope<T>(self, start: impl FnOnce() -> T) -> T {
+        ORIGIN.sync_scope(self, start)
     }
 }

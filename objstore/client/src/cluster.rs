@@ -27,6 +27,7 @@ mod pace;
 mod plan;
 mod prefetch;
 mod put;
+mod queues;
 mod quorum;
 mod read;
 mod readers;

@@ -3,6 +3,7 @@
 //! Any request may be lost, repeated or delayed without losing data. docs/dev/SHARD-PROTOCOL.md gives the reason for each operation.
 //! A node reaches its own OSDs through the same handler, so the same fences apply to them.
 
+mod activity;
 mod channels;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
@@ -10,17 +11,19 @@ mod gate;
 mod link;
 #[cfg(feature = "testing")]
 pub mod planted;
+mod put_memory;
 mod reports;
 mod scope;
 mod server;
 mod stub;
 pub mod wire;
 
+pub(crate) use activity::Activity;
 pub(crate) use channels::BULK_BYTES_MIN;
 pub use scope::ScopeSource;
 pub use server::ShardServer;
 
-use crate::{Cluster, Config, RepairSink};
+use crate::{Cluster, Config, Objects, RepairSink};
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_proto::cluster::{HostId, Term};
@@ -72,6 +75,7 @@ pub struct RemoteCluster {
     runtime: Handle,
     objects: Arc<Cluster>,
     reports: Arc<Reports>,
+    activity: Arc<Activity>,
     members: Mutex<Members>,
     /// The calls to all OSDs, with the network and with resending.
     pub latencies: Latencies<Timed>,
@@ -95,14 +99,17 @@ impl RemoteCluster {
     pub fn new(network: Arc<dyn Network>, role: Role, budget: Budget, config: Config) -> Arc<Self> {
         let reports = Arc::new(Reports::default());
         let config = Config { level: network.level().clone(), ..config };
+        let activity = Activity::new(config.may_idle && role == Role::Client);
         let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
         objects.work_on(network.threads());
+        objects.admission().set_activity(activity.clone());
         Arc::new(Self {
             network,
             role,
             runtime: Handle::current(),
             objects,
             reports,
+            activity,
             members: Mutex::default(),
             latencies: Latencies::default(),
         })
@@ -116,7 +123,9 @@ impl RemoteCluster {
         }
         let mut before = std::mem::take(&mut *members);
         for at in &layout {
-            let start = || Link::start(self.network.clone(), at.target.clone(), self.role, self.reports.clone(), &self.runtime);
+            let start = || {
+                Link::start(self.network.clone(), at.target.clone(), self.role, self.reports.clone(), self.activity.clone(), &self.runtime)
+            };
             let link = members.links.entry(at.target.clone()).or_insert_with(|| before.links.remove(&at.target).unwrap_or_else(start));
             let osd = before
                 .osds
@@ -124,6 +133,9 @@ impl RemoteCluster {
                 .filter(|osd| osd.is_at(at))
                 .unwrap_or_else(|| RemoteOsd::new(at, link.clone(), self.latencies.clone()));
             members.osds.insert(at.osd, osd);
+        }
+        for link in members.links.values() {
+            link.expect(layout.iter().filter(|at| at.target == link.target).map(|at| at.osd).collect());
         }
         self.objects.set_osds(members.services());
         layout.iter().for_each(|at| self.objects.set_leaving(at.osd, at.leaving));

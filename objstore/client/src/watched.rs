@@ -9,6 +9,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::queue::QueueSample;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::OsdProfile;
@@ -304,6 +305,9 @@ impl ShardService for Watched {
             [&calls.begun, &calls.writing].iter().filter_map(|of| of.values().next()).map(Instant::elapsed).max().unwrap_or_default();
         drop(calls);
         if oldest < NOTABLE { oldest } else { oldest.min(self.inner.device_wait_max()) }
+    }
+    fn queue(&self) -> Option<QueueSample> {
+        self.inner.queue()
     }
     fn may_return(&self) -> bool {
         self.hung.load(Ordering::Relaxed)

@@ -3,7 +3,7 @@
 //! The device gets as much work as it completes in a few tens of milliseconds. The rest waits here, where [`policy`] orders it.
 //! A request that finds space in its window starts on its caller's task, without a hand-off. docs/dev/SCHEDULING.md has the design.
 
-mod fair;
+mod history;
 mod pieces;
 mod policy;
 #[cfg(test)]
@@ -13,10 +13,13 @@ pub use policy::Class;
 pub(crate) use policy::Direction;
 
 use crate::DeviceKind;
+use history::History;
+use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::drain::Drain;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::latency::{Latencies, Started};
 use holdfast_objstore_base::origin::Origin;
+use holdfast_objstore_proto::queue::QueueReport;
 use parking_lot::Mutex;
 use policy::{Grant, Limits, Policy, Request};
 use std::collections::BTreeMap;
@@ -31,6 +34,8 @@ const ASSUMED_BYTES_PER_SECOND: u64 = 180_000_000;
 const SMALL_MEMORY: Duration = Duration::from_secs(10);
 /// A transfer that has not ended after this long stops holding up others. It may have met a bad sector, or a caller that does not poll it.
 const OVERDUE: Duration = Duration::from_secs(1);
+/// A quicker transfer has not held up those behind it for long enough to matter, so its end visits none of them.
+const SLOW_TRANSFER: Duration = Duration::from_millis(100);
 
 pub struct Scheduler {
     kind: DeviceKind,
@@ -52,35 +57,69 @@ struct State {
     last_number: u64,
     /// The requests that did not start whole on arrival.
     waiters: BTreeMap<u64, UnboundedSender<u64>>,
+    /// For each class, when the requests arrived that have not started.
+    queued: [BTreeMap<u64, Instant>; 3],
     at_device: BTreeMap<u64, AtDevice>,
+    history: History,
     small_at: Option<Instant>,
-    dequeued_at: Option<Instant>,
+    /// When a request last left this queue, or moved up in that of the device.
+    moved_at: Option<Instant>,
 }
 
 struct AtDevice {
-    /// Its start, or the completion of its latest piece.
+    class: Class,
+    /// Its wait before the start.
+    queued: Duration,
+    started_at: Instant,
+    /// Its start, the completion of its latest piece, or that of a transfer which was ahead of it in the device.
     since: Instant,
     bytes: u64,
 }
 
 impl State {
     fn wake(&mut self, grant: Grant, now: Instant) {
+        for class in [Class::Small, Class::Bulk, Class::Background] {
+            if let Some(arrived_at) = self.queued[class as usize].remove(&grant.number) {
+                self.enter_device(grant.number, class, now - arrived_at, now);
+            }
+        }
+
         self.start(grant, now);
-        self.dequeued_at = Some(now);
+        self.moved_at = Some(now);
         // A turn removes its request before it drops the receiver.
         let _ = self.waiters[&grant.number].send(grant.bytes);
     }
 
+    fn enter_device(&mut self, number: u64, class: Class, queued: Duration, now: Instant) {
+        self.history.note_start(now);
+        self.at_device.insert(number, AtDevice { class, queued, started_at: now, since: now, bytes: 0 });
+    }
+
     fn start(&mut self, grant: Grant, now: Instant) {
         self.drain.begin(now, grant.bytes);
-        self.at_device.entry(grant.number).or_insert(AtDevice { since: now, bytes: 0 }).bytes += grant.bytes;
+        self.at_device.get_mut(&grant.number).expect("the request has entered the device").bytes += grant.bytes;
+    }
+
+    /// The device has completed the transfer `number`, or a piece of it.
+    fn note_completion(&mut self, number: u64, is_last: bool, now: Instant) {
+        let AtDevice { class, queued, started_at, .. } = self.at_device[&number];
+        self.history.note_completion(now, class, queued, now - started_at, !is_last || self.at_device.len() > 1);
+
+        // Transfers that started later may have waited behind this one. Those that it has passed may be stuck.
+        if now - started_at >= SLOW_TRANSFER && self.at_device.len() > 1 {
+            let behind = self.at_device.iter_mut().filter(|(other, transfer)| (transfer.started_at, **other) > (started_at, number));
+            behind.for_each(|(_, transfer)| transfer.since = now);
+            self.moved_at = Some(now);
+        }
     }
 }
 
-/// The right to make one transfer. Hold it until the device has completed that.
+/// The right to make one transfer. Call [`Turn::finish`] when the device has completed it. A turn that is only dropped was abandoned.
 pub(crate) struct Turn {
     scheduler: Arc<Scheduler>,
     number: u64,
+    class: Class,
+    is_finished: bool,
     started: Option<Started>,
     first_bytes: u64,
     /// The lengths of the further pieces. `None` if the transfer is whole.
@@ -94,9 +133,11 @@ impl Scheduler {
             drain: Drain::new(kind.tuning().queue.time, ASSUMED_BYTES_PER_SECOND),
             last_number: 0,
             waiters: BTreeMap::new(),
+            queued: Default::default(),
             at_device: BTreeMap::new(),
+            history: History::default(),
             small_at: None,
-            dequeued_at: None,
+            moved_at: None,
         };
         Arc::new(Self { kind, window_bytes_max, latencies: Latencies::default(), state: Mutex::new(state) })
     }
@@ -106,12 +147,12 @@ impl Scheduler {
         let origin = Origin::current();
         let class = if origin.is_maintenance && bytes > 0 {
             Class::Background
-        } else if bytes <= self.kind.tuning().queue.small_bytes_max.min(self.window_bytes_max / 4) {
+        } else if bytes <= self.small_bytes_max() {
             Class::Small
         } else {
             Class::Bulk
         };
-        let mut turn = self.submit(Request { class, direction, client: origin.client, bytes });
+        let mut turn = self.submit(Request { class, direction, bucket: origin.bucket, client: origin.client, bytes });
         if turn.first_bytes == 0 && bytes > 0 {
             failpoint::reached("osd.transfer_queued");
             turn.first_bytes = Box::pin(turn.next_piece()).await;
@@ -122,6 +163,10 @@ impl Scheduler {
         turn
     }
 
+    fn small_bytes_max(&self) -> u64 {
+        self.kind.tuning().queue.small_bytes_max.min(self.window_bytes_max / 4)
+    }
+
     fn submit(self: &Arc<Self>, request: Request) -> Turn {
         let started = (request.bytes > 0).then(|| self.latencies.begin(request.class));
         let now = Instant::now();
@@ -130,12 +175,18 @@ impl Scheduler {
             state.small_at = Some(now);
         }
         state.last_number += 1;
-        let mut turn = Turn { scheduler: self.clone(), number: state.last_number, started, first_bytes: 0, pieces: None };
+        let (number, class) = (state.last_number, request.class);
+        let mut turn = Turn { scheduler: self.clone(), number, class, is_finished: false, started, first_bytes: 0, pieces: None };
+
         let limits = self.limits(&state, now);
         if let Some(grant) = state.policy.submit(turn.number, request, limits) {
+            state.enter_device(number, class, Duration::ZERO, now);
             state.start(grant, now);
             turn.first_bytes = grant.bytes;
+        } else {
+            state.queued[class as usize].insert(number, now);
         }
+
         if turn.first_bytes < request.bytes {
             let (sender, pieces) = unbounded_channel();
             state.waiters.insert(turn.number, sender);
@@ -175,12 +226,41 @@ impl Scheduler {
     /// See [`holdfast_objstore_proto::shard::ShardService::device_wait_max`].
     pub(crate) fn device_wait_max(&self) -> Duration {
         let state = self.state.lock();
-        let Some(dequeued_at) = state.dequeued_at else { return Duration::MAX };
-        state.at_device.values().map(|transfer| transfer.since).fold(dequeued_at, Instant::min).elapsed()
+        let Some(moved_at) = state.moved_at else { return Duration::MAX };
+        state.at_device.values().map(|transfer| transfer.since).fold(moved_at, Instant::min).elapsed()
+    }
+
+    pub(crate) fn report(&self) -> QueueReport {
+        let now = Instant::now();
+        let state = &mut *self.state.lock();
+
+        let mut queued = state.queued.each_ref().map(|class| class.first_key_value().map_or(Duration::ZERO, |(_, at)| now - *at));
+        for transfer in state.at_device.values() {
+            let longest = &mut queued[transfer.class as usize];
+            *longest = transfer.queued.max(*longest);
+        }
+
+        QueueReport {
+            bytes_per_second: state.drain.bytes_per_second(),
+            small_bytes_max: self.small_bytes_max() as u32,
+            ..state.history.report(now, queued, !state.at_device.is_empty())
+        }
     }
 }
 
 impl Turn {
+    /// The device has completed the transfer, with or without an error.
+    pub fn finish(mut self) {
+        self.is_finished = true;
+    }
+
+    /// Makes a transfer that is not cut.
+    pub async fn make_whole<T>(turn: Option<Turn>, transfer: BoxFuture<'_, T>) -> T {
+        let result = transfer.await;
+        turn.into_iter().for_each(Turn::finish);
+        result
+    }
+
     /// Whether the transfer must be made with [`Turn::read`] or [`Turn::write`].
     pub fn is_cut(&self) -> bool {
         self.pieces.is_some()
@@ -201,7 +281,10 @@ impl Turn {
         let now = Instant::now();
         let mut state = self.scheduler.state.lock();
         let transfer = state.at_device.get_mut(&self.number).expect("the piece was granted");
-        *transfer = AtDevice { since: now, bytes: transfer.bytes - bytes };
+        transfer.since = now;
+        transfer.bytes -= bytes;
+
+        state.note_completion(self.number, false, now);
         state.drain.end(now, bytes);
         state.policy.complete(self.number, bytes);
         self.scheduler.dispatch(&mut state, now);
@@ -215,8 +298,13 @@ impl Drop for Turn {
         }
         let now = Instant::now();
         let mut state = self.scheduler.state.lock();
-        if let Some(transfer) = state.at_device.remove(&self.number) {
-            state.drain.end(now, transfer.bytes);
+        if self.is_finished {
+            state.note_completion(self.number, true, now);
+        }
+
+        match state.at_device.remove(&self.number) {
+            Some(transfer) => state.drain.end(now, transfer.bytes),
+            None => _ = state.queued[self.class as usize].remove(&self.number),
         }
         state.policy.remove(self.number);
         state.waiters.remove(&self.number);

@@ -28,6 +28,7 @@ pub mod record;
 mod replay;
 mod scrub;
 mod shard_map;
+mod shared_reads;
 pub(crate) mod snapshot;
 pub mod superblock;
 mod term;

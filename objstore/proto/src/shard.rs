@@ -1,6 +1,7 @@
 //! The shard protocol: what a client asks of one OSD. An OSD knows no files and no erasure code, and talks to no other.
 
 use crate::cluster::{HostId, Term};
+use crate::queue::QueueSample;
 use crate::scrub::{ScrubStep, Scrubbed};
 use crate::stripe::shard_bytes;
 use crate::{Code, Codec, DeviceId, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
@@ -413,6 +414,14 @@ pub trait ShardService: Send + Sync + 'static {
     /// No call has waited longer than this for the device. An older call has spent the rest of its time in the OSD's queue.
     fn device_wait_max(&self) -> Duration {
         Duration::MAX
+    }
+    /// The latest report of the OSD's queue. `None` if its release sends none.
+    fn queue(&self) -> Option<QueueSample> {
+        None
+    }
+    /// Requests a new report from a remote OSD if the latest is older than `age_max`. Never waits.
+    fn refresh_queue(&self, age_max: Duration) {
+        let _ = age_max;
     }
     /// The OSD left service only because its device did not answer. It is taken back when the device does.
     fn may_return(&self) -> bool {

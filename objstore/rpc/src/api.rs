@@ -135,10 +135,18 @@ pub enum Error {
     Refused(String),
 }
 
+/// Whether the server's queue explains a wait of this length.
+pub type IsQueued<'a> = &'a (dyn Fn(Duration) -> bool + Sync);
+
 /// Calls to one service of one node, from any thread. A channel connects on demand and never resends a request.
 pub trait Channel: Send + Sync + 'static {
     /// Cancel-safe. Concurrent calls run concurrently, in any order.
     fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Result<Message, Error>>;
+    /// Like [`Channel::call`], but it waits beyond the timeout for as long as `is_queued` accepts the time since the start.
+    fn call_while<'a>(&'a self, request: Message, timeout: Duration, is_queued: IsQueued<'a>) -> BoxFuture<'a, Result<Message, Error>> {
+        let _ = is_queued;
+        self.call(request, timeout)
+    }
     /// The release of the node, which this connects to if necessary. The node may restart with an older release before the next call.
     /// That release then refuses a request that it cannot decode.
     fn release(&self, timeout: Duration) -> BoxFuture<'_, Result<Release, Error>>;

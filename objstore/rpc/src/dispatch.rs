@@ -1,14 +1,20 @@
 //! The checks that both networks apply between a caller and a handler.
 
-use crate::{Access, Authorizer, Caller, Error, Handler, MESSAGE_BYTES_MAX, Message, Peer, Release, Service, Target};
+use crate::{Access, Authorizer, Caller, Error, Handler, IsQueued, MESSAGE_BYTES_MAX, Message, Peer, Release, Service, Target};
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::RwLock;
 use std::collections::BTreeMap;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::time::{Instant, timeout_at};
+
+/// How often a call that has passed its timeout asks whether to wait on.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) type Outcome = Result<Message, Error>;
 
@@ -88,6 +94,18 @@ impl Router {
     pub fn check_server(&self, target: &Target, release: &Release) -> Result<(), Error> {
         release.check(self.level.get()).map_err(|why| Error::Unreachable(format!("{}: {why}", target.address)))
     }
+}
+
+/// Waits for a reply as [`Channel::call_while`](crate::Channel::call_while) describes. The error is the time that it has waited.
+pub(crate) async fn within<F: Future>(timeout: Duration, is_queued: IsQueued<'_>, mut reply: Pin<&mut F>) -> Result<F::Output, Duration> {
+    let begun = Instant::now();
+    let mut limit = timeout;
+    let mut waited = tokio::time::timeout(limit, reply.as_mut()).await;
+    while waited.is_err() && is_queued(begun.elapsed()) {
+        limit = begun.elapsed() + RECHECK_INTERVAL;
+        waited = timeout_at(begun + limit, reply.as_mut()).await;
+    }
+    waited.map_err(|_| limit)
 }
 
 pub(crate) fn size(message: &Message) -> usize {

@@ -18,7 +18,9 @@ pub mod tls;
 pub mod token;
 mod version;
 
-pub use api::{Access, Authorizer, Channel, Error, Handler, MESSAGE_BYTES_MAX, Message, Network, Peer, SIBLINGS_MAX, Service, Target};
+pub use api::{
+    Access, Authorizer, Channel, Error, Handler, IsQueued, MESSAGE_BYTES_MAX, Message, Network, Peer, SIBLINGS_MAX, Service, Target,
+};
 pub use appended::Appended;
 pub use release::{Caller, Protocol, Release};
 pub use thread_numbers::ThreadNumbers;

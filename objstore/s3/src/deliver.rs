@@ -93,7 +93,7 @@ pub async fn deliver(
     let charge = if length <= WHOLE_BYTES_MAX { transfer.try_charge_download(length) } else { None };
     let body = if charge.is_some() || length <= BASE_BYTES {
         // No byte has been sent yet, so the object need not be held open unless its data has moved.
-        let pieces = match OptionFuture::from(map.as_ref().map(|map| read_mapped(&*door.objects, map, range.clone()))).await {
+        let pieces = match OptionFuture::from(map.as_ref().map(|map| read_mapped(&*door.objects, attr.bucket, map, range.clone()))).await {
             None | Some(Err(ObjectsError::Gone { .. } | ObjectsError::Lost { .. })) => open().await?.read(range.clone()).await?,
             Some(read) => read.map_err(crate::error::objects)?,
         };

@@ -6,9 +6,10 @@ use crate::error;
 use crate::transfers::{BASE_BYTES, DownloadCharge, Transfer};
 use bytes::Bytes;
 use holdfast_meta_client::Meta;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_client::{Error as ObjectsError, Objects, Stream};
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, MappedExtent};
-use holdfast_objstore_proto::{InodeId, StripeMeta};
+use holdfast_objstore_proto::{BucketId, InodeId, StripeMeta};
 use s3s::{S3Error, S3ErrorCode, S3Result};
 use std::ops::Range;
 use std::sync::Arc;
@@ -38,6 +39,7 @@ pub fn was_overwritten(error: &S3Error) -> bool {
 pub struct Version {
     meta: Arc<dyn Meta>,
     objects: Arc<dyn Objects>,
+    bucket: BucketId,
     ino: InodeId,
     number: u64,
     saved_map: Option<(Vec<MappedExtent>, Option<DownloadCharge>)>,
@@ -58,7 +60,7 @@ fn chunks(range: &Range<u64>) -> Range<u32> {
 impl Version {
     pub async fn open(meta: Arc<dyn Meta>, objects: Arc<dyn Objects>, attr: &Attr) -> S3Result<Self> {
         meta.opened(attr.ino).await.map_err(error::meta)?;
-        Ok(Self { meta, objects, ino: attr.ino, number: attr.number, saved_map: None, recent_map: Default::default() })
+        Ok(Self { meta, objects, bucket: attr.bucket, ino: attr.ino, number: attr.number, saved_map: None, recent_map: Default::default() })
     }
 
     /// Takes the short map of the first chunk, which was read together with the attributes.
@@ -138,7 +140,7 @@ impl Version {
             let len = (range.end - extent.offset).min(extent.len.into()) as u32;
             (extent.offset, &extent.stripe, extent.stripe_offset..extent.stripe_offset + len)
         });
-        stream.fetch(wanted, stored);
+        Origin::in_bucket(self.bucket.0).sync_scope(|| stream.fetch(wanted, stored));
     }
 
     /// The bytes of `range`, in pieces. Holes read as zeroes.
@@ -147,9 +149,9 @@ impl Version {
         loop {
             let Some(map) = self.map(&range).await? else {
                 let (saved, _) = self.saved_map.as_ref().ok_or_else(changed)?;
-                return read_mapped(&*self.objects, saved, range).await.map_err(|_| changed());
+                return read_mapped(&*self.objects, self.bucket, saved, range).await.map_err(|_| changed());
             };
-            match read_mapped(&*self.objects, &map, range.clone()).await {
+            match read_mapped(&*self.objects, self.bucket, &map, range.clone()).await {
                 // The data may have moved, any number of times. It is lost only if the same map fails twice.
                 Err(ObjectsError::Gone { .. } | ObjectsError::Lost { .. }) if failed_map.as_ref() != Some(&map) => {
                     failed_map = Some(map);
@@ -161,7 +163,12 @@ impl Version {
     }
 }
 
-pub async fn read_mapped(objects: &dyn Objects, map: &[MappedExtent], range: Range<u64>) -> Result<Vec<Bytes>, ObjectsError> {
+pub async fn read_mapped(
+    objects: &dyn Objects,
+    bucket: BucketId,
+    map: &[MappedExtent],
+    range: Range<u64>,
+) -> Result<Vec<Bytes>, ObjectsError> {
     let mut out = Vec::new();
     let mut at = range.start;
     for e in map {
@@ -174,7 +181,7 @@ pub async fn read_mapped(objects: &dyn Objects, map: &[MappedExtent], range: Ran
         let range = start..start + (to - from) as u32;
         match &e.inline {
             Some(data) => out.push(data.slice(range.start as usize..range.end as usize)),
-            None => out.extend(objects.read(&e.stripe, range).await?),
+            None => out.extend(Origin::in_bucket(bucket.0).scope(objects.read(&e.stripe, range)).await?),
         }
         at = to;
     }

@@ -203,6 +203,7 @@ impl Host {
             network: network.clone(),
             clock: self.clock(world),
             budget: world.budget(),
+            put_bytes_max: world.setup.put_bytes_max(),
             objects: world.objects_config(),
             control: tokio::runtime::Handle::current(),
             config: holdfast_fs_node::Config::default(),

@@ -101,7 +101,7 @@ impl World {
     }
 
     pub(super) fn objects_config(&self) -> holdfast_objstore_client::Config {
-        let cache_bytes = if self.setup.has_hard_disks { self.setup.budget_bytes / 2 } else { 1 << 20 };
+        let cache_bytes = if self.setup.has_hard_disks || self.setup.has_shipped_limits { self.setup.budget_bytes / 2 } else { 1 << 20 };
         holdfast_objstore_client::Config { cache_bytes, ..holdfast_objstore_client::Config::networked() }
     }
 
@@ -384,7 +384,11 @@ impl World {
             network: self.network.endpoint(address, peer),
             clock: self.clock(),
             budget: self.budget(),
-            objects: holdfast_objstore_client::Config { may_list: !matches!(peer, Peer::Scoped(_)), ..self.objects_config() },
+            objects: holdfast_objstore_client::Config {
+                may_list: !matches!(peer, Peer::Scoped(_)),
+                may_idle: true,
+                ..self.objects_config()
+            },
             seed: self.draw(),
         }
     }

@@ -214,6 +214,7 @@ impl Run {
             budget_bytes: if self.settings.is("tight_memory") { 512 << 10 } else { (32 << 20).max(value("segment_kib") << 12) },
             cold_after: Some(Duration::from_millis(value("cold_ms"))).filter(|age| !age.is_zero()),
             has_small_mounts: self.settings.is("small_mounts"),
+            has_shipped_limits: false,
             lease: Some(Duration::from_secs(value("lease"))).filter(|lease| !lease.is_zero()),
             day: Duration::from_secs(value("day")),
             skew: Duration::from_secs(value("skew").min(1)),

@@ -160,7 +160,9 @@ async fn check_shards(raw: &Raw, target: &Target, home: &Target, rights: Rights)
                 }
                 (Op::Get { .. } | Op::GetBlocks { .. } | Op::Look(_) | Op::Verify(_), _) => false,
                 (Op::Flush(_), Ok(Ok(wire::Answer::Keys(absent)))) => !rights.read_only && absent.is_empty() == rights.reads,
-                (Op::Pace { .. }, Ok(Ok(_))) | (Op::Put { .. }, Ok(Err(shard::Error::Fenced { .. }))) => !rights.read_only,
+                (Op::Pace { .. } | Op::Reserve { .. }, Ok(Ok(_))) | (Op::Put { .. }, Ok(Err(shard::Error::Fenced { .. }))) => {
+                    !rights.read_only
+                }
                 (_, result) => matches!(result, Err(rpc::Error::Refused(why)) if !why.contains("invalid")),
             };
             assert!(is_expected, "{:?}: {op:?}: {result:?}", target.bucket.name);

@@ -144,6 +144,7 @@ impl Member {
             network: network.clone(),
             clock: Arc::new(RealClock),
             budget: storage.budget.clone(),
+            put_bytes_max: storage.shares.put_bytes(),
             objects: storage.objects_config(Config::networked()),
             control: control.handle.clone(),
             config: holdfast_fs_node::Config::default(),

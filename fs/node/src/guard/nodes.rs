@@ -9,7 +9,7 @@ use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_proto::cluster::NodeId;
-use holdfast_objstore_rpc::{Channel, Error, Handler, Message, Network, Release, Service, Target};
+use holdfast_objstore_rpc::{Channel, Error, Handler, IsQueued, Message, Network, Release, Service, Target};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -135,11 +135,15 @@ impl Channel for GuardedChannel {
     }
 
     fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Result<Message, Error>> {
+        self.call_while(request, timeout, &|_| false)
+    }
+
+    fn call_while<'a>(&'a self, request: Message, timeout: Duration, is_queued: IsQueued<'a>) -> BoxFuture<'a, Result<Message, Error>> {
         Box::pin(async move {
             let (peers, node) = self.guard.peers.as_ref().zip(self.target.node).expect("a leader calls the OSDs of a known node");
             Box::pin(self.guard.admit(peers, node, &self.target, timeout)).await?;
             // After a lost connection, either side may have been restored from a snapshot.
-            self.channel.call(request, timeout).await.inspect_err(|_| _ = peers.agreed.lock().remove(&node))
+            self.channel.call_while(request, timeout, is_queued).await.inspect_err(|_| _ = peers.agreed.lock().remove(&node))
         })
     }
 }

@@ -89,12 +89,16 @@ impl Writer {
         s.stall.is_active() || self.tables.objects.admission().is_tight(s.id, self.tables.code())
     }
 
-    /// `None`: accepted writes still need the space, begin again. `NoSpace`: they wait for space themselves.
+    /// `None`: begin again, because the reports were old or accepted writes still need the space. `NoSpace`: those wait for space themselves.
     pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Result<Option<WriteSpace>> {
         let s = self.tables.current_session();
         s.stall.check()?;
 
         let (admission, session, code) = (self.tables.objects.admission(), s.id, self.tables.code());
+        if admission.await_reports().await {
+            return Ok(None);
+        }
+
         if is_delegated && let Some(reservation) = admission.promise(session, code, write.len) {
             return Ok(Some(WriteSpace { reservation, is_tight: false }));
         }

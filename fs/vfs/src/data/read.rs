@@ -17,6 +17,7 @@ use crate::inode::{Inode, State};
 use crate::types::{Error, ReadArgs, ReadKind, Result};
 use bytes::Bytes;
 use holdfast_meta_client::{MapPart, Use};
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::{BoxFuture, exec, failpoint};
 use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::gather::gather;
@@ -175,7 +176,7 @@ impl Reader {
             }
         }
         if let Some(stream) = &mut handle.readahead.lock().stream {
-            self.tables.metrics().vfs_prefetched.inc_by(stream.fetch(range, stored));
+            self.tables.metrics().vfs_prefetched.inc_by(self.origin().sync_scope(|| stream.fetch(range, stored)));
         }
     }
 
@@ -319,8 +320,17 @@ impl Reader {
         range: Range<u32>,
         keeps_blocks: bool,
     ) -> BoxFuture<'a, objects::Result<Vec<Bytes>>> {
-        let objects = &*self.tables.objects;
-        if keeps_blocks { Box::pin(self.blocks.read(objects, stripe, range)) } else { objects.read(stripe, range) }
+        let (objects, origin) = (&*self.tables.objects, self.origin());
+        if keeps_blocks {
+            Box::pin(origin.scope(self.blocks.read(objects, stripe, range)))
+        } else {
+            Box::pin(origin.scope(objects.read(stripe, range)))
+        }
+    }
+
+    /// Reads wait in the turn of the mount's bucket.
+    fn origin(&self) -> Origin {
+        Origin::in_bucket(self.tables.bucket.id.0)
     }
 
     /// Asks for the stripes of `range`.
@@ -334,11 +344,11 @@ impl Reader {
         let ([runs, fragments], objects) = (worth_prefetching(&sources), &self.tables.objects);
         for (stripe, range) in runs {
             self.tables.metrics().vfs_prefetched.inc_by(range.len() as u64);
-            objects.prefetch(stripe, range);
+            self.origin().sync_scope(|| objects.prefetch(stripe, range));
         }
         // On hard disks, a window of fragments is seconds of seeks that other clients would wait behind.
         if !fragments.is_empty() && !objects.has_hard_disks(Some(self.tables.bucket.id)) {
-            objects.prefetch_fragments(&fragments);
+            self.origin().sync_scope(|| objects.prefetch_fragments(&fragments));
         }
     }
 

@@ -44,6 +44,8 @@ impl Names {
             self.quota_view(&s, &inode).await.ok()
         };
         let view = tokio::time::timeout(QUOTA_WAIT, ask).await.ok().flatten().unwrap_or_default();
+
+        self.tables.objects.admission().await_reports().await;
         let whole = self.statfs().limited_by(&view.bucket);
         view.directory.map_or(whole, |(_, usage)| whole.limited_by(&usage))
     }

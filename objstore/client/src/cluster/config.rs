@@ -31,6 +31,8 @@ pub struct Config {
     pub external: Option<Arc<dyn External>>,
     /// False with a scoped token, whose lists the OSDs refuse.
     pub may_list: bool,
+    /// The probes of remote OSDs stop while the process does not use them. Not for a node, whose status and credits need their reports.
+    pub may_idle: bool,
     /// Large stripes need format level 5.
     pub level: CurrentLevel,
 }
@@ -66,6 +68,7 @@ impl Default for Config {
             owed_max: 8,
             external: None,
             may_list: true,
+            may_idle: false,
             level: CurrentLevel::new(FormatLevel::NEWEST),
         }
     }

@@ -5,16 +5,18 @@
 
 use super::Cluster;
 use super::flush::below;
+use super::queues::Asked;
 use super::slot::Slots;
 use crate::{Error, Result};
 use futures::stream::{self, FuturesUnordered, StreamExt};
+use holdfast_objstore_proto::queue::Transfer;
 use holdfast_objstore_proto::shard::{FlushToken, ShardKey};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(1);
@@ -83,13 +85,16 @@ impl Cluster {
             }
         }
         self.metrics.osd_flushes.inc_by(flushes.len() as u64);
-        let begun = Instant::now();
+
         let mut hedge = self.hedge(&self.flush_times, asked.keys().copied());
-        let mut check_at = begun + hedge.delay;
-        loop {
-            match tokio::time::timeout_at(check_at, flushes.next()).await {
-                Ok(None) => break,
-                Ok(Some((osd, reply))) => {
+        let mut late: Asked = asked.keys().map(|osd| (*osd, slots.get(*osd).is_some())).collect();
+        let mut check_at = Instant::now() + hedge.delay;
+        while !flushes.is_empty() {
+            let has_quorum = stripes.iter().zip(&replies).all(|(stripe, shards)| below(stripe, shards.unconfirmed, slots).is_none());
+            tokio::select! {
+                biased;
+                Some((osd, reply)) = flushes.next() => {
+                    late.iter_mut().for_each(|(other, is_late)| *is_late &= *other != osd);
                     let (Some(tokens), Ok(absent)) = (asked.remove(&osd), reply) else { continue };
                     let absent = BTreeSet::from_iter(absent);
                     for (at, FlushToken { key, .. }) in tokens {
@@ -98,22 +103,21 @@ impl Cluster {
                             false => replies[at].unconfirmed &= !(1 << key.shard),
                         }
                     }
-                    if stripes.iter().zip(&replies).all(|(stripe, shards)| below(stripe, shards.unconfirmed, slots).is_none()) {
-                        check_at = hedge.deadline(begun);
-                    }
                 }
-                Err(_) => {
+                () = hedge.due(self, &late, Transfer::default()), if has_quorum => break,
+                () = sleep_until(check_at), if !has_quorum => {
                     let hung = asked.keys().all(|osd| slots.get(*osd).is_none_or(|s| s.hangs()));
-                    let can_go_on = |s: &StripeMeta, lacks| below(s, lacks, slots).is_none() || hung && self.can_make_up(s, lacks);
-                    if stripes.iter().zip(&replies).all(|(stripe, shards)| can_go_on(stripe, shards.unconfirmed)) {
-                        self.metrics.flush_hedges.inc();
+                    let can_go_on = |s: &StripeMeta, lacks| below(s, lacks, slots).is_none() || self.can_make_up(s, lacks);
+                    if hung && stripes.iter().zip(&replies).all(|(stripe, shards)| can_go_on(stripe, shards.unconfirmed)) {
                         break;
                     }
                     check_at = Instant::now() + RETRY_AFTER;
                 }
             }
         }
-        hedge.record(begun.elapsed());
+
+        self.metrics.flush_hedges.inc_by(u64::from(!flushes.is_empty()));
+        hedge.record();
         replies
     }
 

@@ -5,12 +5,14 @@
 //! is made anew. A shard that was missing but arrived before the flush is flushed with the rest and no longer
 //! missing.
 
+use super::queues::Asked;
 use super::slot::{Owed, Slot, Slots};
 use super::{Cluster, quorum};
 use crate::{Error, Objects, Result};
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_proto::queue::Transfer;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{OsdId, StripeMeta, shard};
 use smallvec::{SmallVec, smallvec};
@@ -186,38 +188,28 @@ impl Cluster {
         slots: &Slots,
         stable: &mut SmallVec<[OsdId; 16]>,
     ) {
-        let begun = Instant::now();
         let mut waiting: SmallVec<[u64; 6]> = domains.iter().map(|(d, _)| *d).collect();
         let asked: SmallVec<[Arc<Slot>; 16]> = domains.iter().flat_map(|(_, s)| s.iter().cloned()).collect();
         let mut flushes: FuturesUnordered<_> =
             domains.into_iter().map(|(domain, slots)| async move { (domain, flush_domain(slots).await) }).collect();
-        let mut times = self.hedge(&self.flush_times, asked.iter().map(|slot| slot.osd));
-        let hedge = tokio::time::sleep(times.delay);
-        let look = tokio::time::sleep(Duration::ZERO);
-        tokio::pin!(hedge, look);
-        let mut late = false;
+        let mut hedge = self.hedge(&self.flush_times, asked.iter().map(|slot| slot.osd));
+        let look = tokio::time::sleep(hedge.delay);
+        tokio::pin!(look);
         loop {
             let lacks = |(stripe, missing): (&Arc<StripeMeta>, &u64)| missing | unstable(stripe, *missing, stable);
-            let mut all = stripes.iter().zip(missing);
-            if all.all(|s| below(s.0, lacks(s), slots).is_none()) {
-                if times.deadline(begun) > hedge.deadline() {
-                    hedge.as_mut().reset(times.deadline(begun));
-                    late = false;
-                } else if late {
-                    break;
-                }
-            }
+            let enough = stripes.iter().zip(missing).all(|s| below(s.0, lacks(s), slots).is_none());
+            let late: Asked = asked.iter().map(|slot| (slot.osd, waiting.contains(&slot.domain))).collect();
             tokio::select! {
                 biased;
                 answer = flushes.next() => match answer {
-                    None => return times.record(begun.elapsed()),
+                    None => return hedge.record(),
                     Some((domain, flushed)) => {
                         waiting.retain(|d| *d != domain);
                         stable.extend(flushed);
                     }
                 },
-                () = &mut hedge, if !late => late = true,
-                () = &mut look, if late => {
+                () = hedge.due(self, &late, Transfer::default()), if enough => break,
+                () = &mut look, if !enough => {
                     let hang = asked.iter().filter(|s| waiting.contains(&s.domain)).all(|s| s.hangs());
                     let mut all = stripes.iter().zip(missing);
                     if hang && all.all(|s| below(s.0, lacks(s), slots).is_none() || self.can_make_up(s.0, lacks(s))) {
@@ -235,7 +227,7 @@ impl Cluster {
         let Some(owed) = owed else { return };
         tokio::spawn(async move {
             while flushes.next().await.is_some() {}
-            times.record(begun.elapsed());
+            hedge.record();
             drop(owed);
         });
     }

@@ -14,6 +14,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::exec;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_ec::layout::pieces;
 use holdfast_objstore_proto::gather::StripeSlice;
@@ -130,6 +131,7 @@ impl Cluster {
         // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
         let elsewhere = (bytes >= BULK_BYTES_MIN && self.cache.bytes() >= STREAM_BYTES_MIN).then(|| self.workers.next()).flatten();
         let fetching = self.fetch_rate.begin(bytes as u64);
+        let fetch = Origin::in_bucket(Origin::current().bucket).scope(fetch);
         elsewhere.unwrap_or_else(Handle::current).spawn(exec::background(fetch).map(|()| drop(fetching)));
     }
 

@@ -6,7 +6,7 @@
 
 use super::encoded::Encoded;
 use super::plan::Plan;
-use super::recent::Recent;
+use super::queues::Asked;
 use super::slot::{Owed, Slot};
 use super::{Cluster, quorum};
 use crate::StripeWrite;
@@ -14,8 +14,9 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_ec::placement::without;
+use holdfast_objstore_proto::Code;
+use holdfast_objstore_proto::queue::Transfer;
 use holdfast_objstore_proto::shard::{self, ShardHead, ShardKey, ShardPut};
-use holdfast_objstore_proto::{Code, OsdId};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,9 +24,6 @@ use tokio::time::Instant;
 
 /// Between two looks whether those that a round waits for hang.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// The longest wait for the slowest OSDs after a slow quorum.
-const GRACE_MAX: Duration = Duration::from_secs(1);
 
 /// What became of a round.
 pub(crate) struct Round {
@@ -81,6 +79,12 @@ impl Round {
     fn pending(&self) -> impl Iterator<Item = (usize, &Arc<Slot>)> {
         let refused = |at: usize, home: &Slot| self.refused.iter().any(|(s, shard, _)| *shard as usize == at && s.osd == home.osd);
         self.homes.iter().enumerate().filter(move |(at, home)| self.acked >> at & 1 == 0 && !refused(*at, home))
+    }
+
+    /// Every home, and whether its answer is pending.
+    fn asked(&self) -> Asked {
+        let pending = self.pending().fold(0u64, |bits, (at, _)| bits | 1 << at);
+        self.homes.iter().enumerate().map(|(at, home)| (home.osd, pending >> at & 1 == 1)).collect()
     }
 
     pub fn fenced(&self) -> bool {
@@ -157,29 +161,26 @@ impl Cluster {
         round: &mut Round,
         mut puts: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
     ) {
-        let begun = Instant::now();
-        let mut times = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
-        let hedge = tokio::time::sleep(times.delay);
+        let mut hedge = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
+        let transfer = Transfer { bytes: encoded.shards[0].0.len() as u64, is_put: true, is_background: crate::demand::is_maintenance() };
         let look = tokio::time::sleep(LOOK_EVERY);
-        tokio::pin!(hedge, look);
+        tokio::pin!(look);
         let mut again = FuturesUnordered::new();
         loop {
             let enough = round.acked.count_ones() as usize >= round.needed(encoded.code);
-            if enough && times.deadline(begun) > hedge.deadline() {
-                hedge.as_mut().reset(times.deadline(begun));
-            }
+            let asked = if enough { round.asked() } else { Asked::new() };
             tokio::select! {
                 biased;
                 answer = next_of(&mut puts, &mut again) => match answer {
                     None => {
-                        times.record(begun.elapsed());
+                        hedge.record();
                         return;
                     }
                     Some((shard, result)) => if let Some(spare) = self.answer(round, shard, result) {
                         again.push(put_on(spare, self.shard_put(write, encoded, shard)));
                     },
                 },
-                () = &mut hedge, if enough => break,
+                () = hedge.due(self, &asked, transfer), if enough => break,
                 () = &mut look, if !enough => {
                     let hang = round.pending().all(|(_, home)| home.hangs());
                     if hang && self.can_go_round(write.id, encoded.code, encoded.len) {
@@ -205,7 +206,7 @@ impl Cluster {
                     late.arrived(id, digest, shard as usize);
                 }
             }
-            times.record(begun.elapsed());
+            hedge.record();
             drop(owed);
         });
     }
@@ -251,40 +252,6 @@ impl Cluster {
             hint: write.hint,
         };
         ShardPut { head, data: data.clone(), crcs: crcs.clone(), background: write.claim.is_background() }
-    }
-
-    /// How long to wait for the slowest of `osds` before the quorum is enough.
-    pub(super) fn hedge(&self, times: &Arc<Recent>, osds: impl IntoIterator<Item = OsdId>) -> Hedge {
-        // The queue of a hard disk varies widely, and a repair would cost every disk of the stripe a seek.
-        if self.any_hard_disk(osds) {
-            return Hedge { delay: self.config.hedge_max * 2, times: None, deadline: None };
-        }
-        // Until enough is known, generous: a shard left out costs a repair.
-        let usual = times.p99().unwrap_or(self.config.hedge_max / 4);
-        Hedge { delay: usual.clamp(self.config.hedge_min, self.config.hedge_max), times: Some(times.clone()), deadline: None }
-    }
-}
-
-pub(super) struct Hedge {
-    pub delay: Duration,
-    /// `None` on hard disks, whose times must not delay the hedges of other devices.
-    times: Option<Arc<Recent>>,
-    deadline: Option<Instant>,
-}
-
-impl Hedge {
-    /// When to go on without the slowest OSDs. Call it as soon as the quorum has answered.
-    ///
-    /// They get as long again as the quorum took. When all devices are busy, leaving one out would only add a repair.
-    pub fn deadline(&mut self, begun: Instant) -> Instant {
-        *self.deadline.get_or_insert_with(|| (begun + self.delay).max(Instant::now() + begun.elapsed().min(GRACE_MAX)))
-    }
-
-    /// Records how long the slowest OSD took.
-    pub fn record(&self, took: Duration) {
-        if let Some(times) = &self.times {
-            times.record(took);
-        }
     }
 }
 

@@ -2,16 +2,17 @@
 
 use super::reports::Reports;
 use super::stub::verified;
-use super::wire::{Answer, CallReply, Op, ProbeReply, Report, Request, Status, Versions};
+use super::wire::{Answer, Asking, CallReply, Op, ProbeReply, Probed, Report, Request, Sender, Status, Versions};
 use crate::ShardFault;
 use bytes::Bytes;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::queue::{QueueReport, Transfer};
 use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, Stamp};
-use holdfast_objstore_proto::{Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
-use holdfast_objstore_rpc::Message;
+use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_rpc::{Appended, Message};
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -50,6 +51,7 @@ fn requests() -> Vec<Vec<u8>> {
         Op::List { after: Some(KEY), limit: 10 },
         Op::Drop(Versions { run: OsdRun { log_id: 4, epoch: 2 }, shards: vec![(KEY, 1)] }),
         Op::Fence(vec![range]),
+        Op::Reserve { key: KEY, bytes: BLOCK as u32 },
         Op::Scrub(holdfast_objstore_proto::scrub::ScrubStep::Read(None)),
         Op::Spans { from: KEY.stripe, limit: 10 },
         Op::Fetch { key: KEY, offset: 0, len: 100 },
@@ -65,11 +67,12 @@ fn requests() -> Vec<Vec<u8>> {
         Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
     ];
     let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });
-    calls.chain([Request::Probe { term: None, reports: reports() }]).map(|request| encode(&request)).collect()
+    let sender = Some(Sender { bucket: BucketId(3), process: 7, may_decline: true });
+    calls.map(|call| encode(&(call, false, sender))).chain([encode(&Request::Probe { term: None, reports: reports() })]).collect()
 }
 
 fn request(bytes: &[u8]) {
-    let Ok(request) = message(bytes).value::<Request>() else { return };
+    let Ok((request, ..)) = message(bytes).value::<Asking>() else { return };
     let encoded = encode(&request);
     assert_eq!(message(&encoded).value::<Request>().map(|again| encode(&again)), Ok(encoded));
     match request {
@@ -89,15 +92,21 @@ fn replies() -> Vec<Vec<u8>> {
         Ok(Answer::Keys(vec![KEY])),
         Err(Error::Full { osd: OsdId(1) }),
     ];
-    let calls = results.into_iter().map(|result| encode(&CallReply { status: Status::default(), result, sure: Default::default() }));
-    calls.chain([encode(&ProbeReply { osds: vec![(OsdId(1), Status::default())], reports: reports() })]).collect()
+    let reply = |result| CallReply { status: Status::default(), result, sure: Appended(9), is_crowded: Appended(true) };
+    let probe = ProbeReply { osds: vec![(OsdId(1), Status::default())], reports: reports() };
+    let queues = Appended(vec![(OsdId(1), QueueReport { bulk_ms: 40, ..QueueReport::default() })]);
+    let probed: Probed = (probe, Appended::default(), Appended::default(), Appended::default(), queues);
+    results.into_iter().map(|result| encode(&reply(result))).chain([encode(&probed)]).collect()
 }
 
 fn reply(bytes: &[u8]) {
     if let Ok((CallReply { result: Ok(Answer::Data { crc, .. }), .. }, _)) = verified(message(bytes)) {
         assert_eq!(crc, crc32c(BODY));
     }
-    if let Ok(probe) = message(bytes).value::<ProbeReply>() {
+    if let Ok((probe, .., Appended(queues))) = message(bytes).value::<Probed>() {
         Reports::default().add(probe.reports);
+        for (_, queue) in queues {
+            assert!(queue.time_for(Transfer { bytes: 1 << 20, is_put: true, is_background: false }) >= queue.time_for(Transfer::default()));
+        }
     }
 }

@@ -44,6 +44,10 @@ impl Reports {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.queue.lock().is_empty()
+    }
+
     /// Removes as many reports as fit in one message.
     pub fn take(&self) -> Vec<Report> {
         let mut queue = self.queue.lock();

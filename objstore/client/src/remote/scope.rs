@@ -67,7 +67,9 @@ impl Limits {
 
     async fn check_and_execute(&self, osd: &dyn ShardService, gate: &Gate, op: Op, body: Bytes) -> Result<Executed, Error> {
         match op {
-            Op::Put { .. } | Op::Flush(_) | Op::Pace { .. } if self.scope.read_only => Err(Error::Refused("the token is read-only".into())),
+            Op::Put { .. } | Op::Flush(_) | Op::Pace { .. } | Op::Reserve { .. } if self.scope.read_only => {
+                Err(Error::Refused("the token is read-only".into()))
+            }
             Op::Put { head, .. } => {
                 if !self.covers(BucketId(head.hint.bucket)).await? {
                     return Err(Error::Refused("the shard's bucket is outside the token's scope".into()));
@@ -83,7 +85,7 @@ impl Limits {
                 Ok(execute(osd, gate, None, op, body).await)
             }
             Op::Flush(tokens) => self.flush(osd, gate, tokens).await,
-            Op::Pace { .. } => Ok(execute(osd, gate, None, op, body).await),
+            Op::Pace { .. } | Op::Reserve { .. } => Ok(execute(osd, gate, None, op, body).await),
             Op::Get { key, .. } | Op::Look(key) | Op::Verify(key) => {
                 let executed = execute(osd, gate, None, op, body).await;
                 let is_visible = match &executed {
@@ -150,6 +152,11 @@ impl Limits {
             }
         }
         own
+    }
+
+    /// The bucket in whose turn the token's request waits. A claim outside the scope counts as none.
+    pub async fn checked_claim(&self, bucket: BucketId) -> BucketId {
+        if bucket != BucketId(0) && self.covers(bucket).await == Ok(true) { bucket } else { BucketId(0) }
     }
 
     async fn may_read(&self, head: &ShardHead) -> Result<bool, Error> {

@@ -3,21 +3,23 @@
 use super::gate::Gate;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
-use super::wire::{Answer, CallReply, Op, ProbeReply, Profiles, Report, Request, Runs, Status, SureBytes};
+use super::wire::{Answer, Asking, CallReply, Op, ProbeReply, Profiles, Queues, Report, Request, Runs, Sender, Status, SureBytes};
 use crate::demand::maintenance;
 use crate::{Cluster, DownOsd};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::origin::Origin;
-use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
+use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::shard::{
     self, FlushToken, ShardBlocks, ShardDecode, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
 };
+use holdfast_objstore_proto::{BucketId, OsdId};
 use holdfast_objstore_rpc::{Appended, Caller, Error, Handler, Message, Peer};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Semaphore;
@@ -29,6 +31,8 @@ const PACE_MAX: Duration = Duration::from_secs(3);
 /// Shorter than the caller's timeout, for the same reason.
 const REBUILD_MAX: Duration = Duration::from_secs(7);
 const BUILD_MAX: Duration = Duration::from_secs(30);
+/// A client that has waited this long for memory sends its put anyway.
+const RESERVE_MAX: Duration = Duration::from_secs(600);
 /// Probes of scoped tokens whose reports are being checked. Further reports are dropped.
 const REPORT_CHECKS_MAX: usize = 64;
 
@@ -44,6 +48,7 @@ pub struct ShardServer {
     sources: OnceLock<Weak<Cluster>>,
     scopes: OnceLock<Arc<Scopes>>,
     report_checks: Arc<Semaphore>,
+    put_bytes_max: OnceLock<u64>,
 }
 
 impl ShardServer {
@@ -57,7 +62,13 @@ impl ShardServer {
             sources: OnceLock::new(),
             scopes: OnceLock::new(),
             report_checks: Arc::new(Semaphore::new(REPORT_CHECKS_MAX)),
+            put_bytes_max: OnceLock::new(),
         })
+    }
+
+    /// Bounds the memory for the clients' puts that wait for a device. The OSDs divide it evenly. Only the first call has an effect.
+    pub fn limit_puts(&self, bytes_max: u64) {
+        self.put_bytes_max.get_or_init(|| bytes_max);
     }
 
     /// Lets this node rebuild the shards that it receives, from shards that it reads through `cluster`.
@@ -118,7 +129,7 @@ impl ShardServer {
     }
 
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
-        let (request, Appended(is_maintenance)): (Request, Appended<bool>) = message.value().map_err(|e| Error::Refused(e.to_string()))?;
+        let (request, Appended(is_maintenance), Appended(sender)): Asking = message.value().map_err(|e| Error::Refused(e.to_string()))?;
         let (Request::Probe { term, .. } | Request::Call { term, .. }) = request;
         if term.is_some_and(|term| peer != Peer::Node(NodeId(term.leader))) {
             return Err(Error::Refused("the sender is not the leader of the term that it names".into()));
@@ -131,7 +142,7 @@ impl ShardServer {
                 let runs: Runs = (self.osds)().iter().filter_map(|osd| Some((osd.osd(), osd.run()?))).collect();
                 let reply = self.probe(term);
                 let sure: SureBytes = reply.osds.iter().map(|(_, status)| status.space.sure).collect();
-                return Message::new(&(reply, profiles, runs, sure), Bytes::new());
+                return Message::new(&(reply, profiles, runs, sure, self.queues()), Bytes::new());
             }
             Request::Call { osd, op, .. } => (osd, op),
         };
@@ -143,14 +154,25 @@ impl ShardServer {
         }
         op.validate(&message).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
         // A paced writer waits for cleaning, and does not use the device meanwhile.
-        let is_demand = term.is_none() && !is_maintenance && !matches!(op, Op::Pace { .. } | Op::Fetch { .. } | Op::Decode(_));
+        let is_demand =
+            term.is_none() && !is_maintenance && !matches!(op, Op::Pace { .. } | Op::Reserve { .. } | Op::Fetch { .. } | Op::Decode(_));
         let (begun, received) = (Instant::now(), message.body.len());
-        let (osd, gate): (Arc<dyn ShardService>, Arc<Gate>) = match (self.osds)().into_iter().find(|osd| osd.osd() == id) {
-            Some(osd) => (osd, self.gates.lock().entry(id).or_default().clone()),
-            None => (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default()),
+        let (osd, gate) = self.osd_and_gate(id);
+
+        let may_decline = sender.is_some_and(|sender| sender.may_decline);
+        let memory = if let Op::Put { head, .. } = &op { Some(gate.memory.admit(head.key, received as u64, may_decline)) } else { None };
+
+        let claimed = sender.map_or(BucketId(0), |sender| sender.bucket);
+        let bucket = match &limits {
+            Some(limits) => Box::pin(limits.checked_claim(claimed)).await,
+            None => claimed,
         };
-        let origin = Origin { client: connection_number(), is_maintenance: is_maintenance || matches!(op, Op::Fetch { .. }) };
+        // The leader's own reads take no part in the clients' shared transfers.
+        let client = if term.is_some() { 0 } else { client_number(sender) };
+        let origin = Origin { bucket: bucket.0, client, is_maintenance: is_maintenance || matches!(op, Op::Fetch { .. }) };
+
         let executed = match (op, limits) {
+            _ if matches!(memory, Some(None)) => Ok((Answer::Declined, Bytes::new())),
             (op, Some(limits)) => Box::pin(origin.scope(limits.execute(&*osd, &gate, op, message.body))).await?,
             (Op::Rebuild(rebuild), None) => Box::pin(self.pull(&*osd, &gate, term, as_pull(rebuild), REBUILD_MAX)).await,
             (Op::Pull(pull), None) => Box::pin(self.pull(&*osd, &gate, term, pull, BUILD_MAX)).await,
@@ -158,6 +180,8 @@ impl ShardServer {
             (Op::Build(build), None) => Ok((Box::pin(self.build(*build)).await, Bytes::new())),
             (op, None) => origin.scope(execute(&*osd, &gate, term, op, message.body)).await,
         };
+        drop(memory);
+
         let (result, body) = match executed {
             Ok((answer, body)) => (Ok(answer), body),
             Err(e) => (Err(e), Bytes::new()),
@@ -166,7 +190,20 @@ impl ShardServer {
             gate.demand.record(begun, received + body.len());
         }
         let status = self.status(&*osd);
-        Message::new(&CallReply { sure: Appended(status.space.sure), status, result }, body)
+        let is_crowded = Appended(gate.memory.is_crowded());
+        Message::new(&CallReply { sure: Appended(status.space.sure), is_crowded, status, result }, body)
+    }
+
+    fn osd_and_gate(&self, id: OsdId) -> (Arc<dyn ShardService>, Arc<Gate>) {
+        let osds = (self.osds)();
+        let count = osds.len() as u64;
+        let Some(osd) = osds.into_iter().find(|osd| osd.osd() == id) else {
+            return (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default());
+        };
+
+        let gate = self.gates.lock().entry(id).or_default().clone();
+        gate.memory.set_limit(self.put_bytes_max.get().map_or(u64::MAX, |bytes| bytes / count));
+        (osd, gate)
     }
 
     fn probe(&self, term: Option<Term>) -> ProbeReply {
@@ -174,6 +211,15 @@ impl ShardServer {
         let mut collector = self.collector.lock();
         *collector = term.unwrap_or_default().max(*collector);
         ProbeReply { osds, reports: if term == Some(*collector) { self.reports.take() } else { Vec::new() } }
+    }
+
+    fn queues(&self) -> Queues {
+        let report = |osd: Arc<dyn ShardService>| {
+            let waited = self.gates.lock().get(&osd.osd()).map(|gate| gate.memory.longest_wait()).unwrap_or_default();
+            let admission_ms = waited.as_millis().try_into().unwrap_or(u32::MAX);
+            Some((osd.osd(), QueueReport { admission_ms, ..osd.queue()?.report }))
+        };
+        (self.osds)().into_iter().filter_map(report).collect()
     }
 
     fn status(&self, osd: &dyn ShardService) -> Status {
@@ -190,10 +236,15 @@ impl Handler for ShardServer {
     }
 }
 
-/// A read names no session, and mounts may share a token and an address. Each connection has a `Caller` of its own.
-fn connection_number() -> u64 {
+/// Stands for the calling process. A read names no session, and mounts may share a token and an address.
+fn client_number(sender: Option<Sender>) -> u64 {
     let caller = Caller::current();
-    if caller.address.is_some() { Arc::as_ptr(&caller).addr() as u64 } else { 0 }
+    match sender {
+        Some(sender) => BuildHasherDefault::<DefaultHasher>::default().hash_one((&caller.address, sender.process)).max(1),
+        // An older release counts once for each of its connections, which has a `Caller` of its own.
+        None if caller.address.is_some() => Arc::as_ptr(&caller).addr() as u64,
+        None => 0,
+    }
 }
 
 fn as_pull(ShardRebuild { stripe, head, readable, background }: ShardRebuild) -> ShardPull {
@@ -238,6 +289,10 @@ pub(super) async fn execute(
         Op::Segments(stripes) => Answer::Segments(osd.segments(stripes).await?),
         Op::Pace { bytes } => {
             let _ = tokio::time::timeout(PACE_MAX, osd.pace(bytes.into())).await;
+            Answer::Done
+        }
+        Op::Reserve { key, bytes } => {
+            let _ = tokio::time::timeout(RESERVE_MAX, gate.memory.reserve(key, bytes.into())).await;
             Answer::Done
         }
         // Deletes and drops flush at once, because the OSD could restart before a separate flush.

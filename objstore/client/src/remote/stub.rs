@@ -1,19 +1,23 @@
 //! One remote OSD as a `ShardService`.
 //!
 //! Every request is safe to repeat, so a call resends it until the node replies or counts as unreachable.
+//! A request that waits in a queue that moves is not resent.
 //! `Down` therefore leaves the outcome unknown: the request may have run, or may still run.
 
-use super::OsdLocation;
 use super::channels::{BULK_BYTES_MIN, Lane};
 use super::link::Link;
-use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, is_whole_blocks};
+use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, Sender, is_whole_blocks};
+use super::{OsdLocation, Role};
+use crate::HANGS;
 use crate::demand::is_maintenance;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::latency::Latencies;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::queue::{QueueSample, Transfer};
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{
@@ -21,16 +25,23 @@ use holdfast_objstore_proto::shard::{
     ShardRebuild, ShardService, Stamp, StripeBuild, Timed,
 };
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use holdfast_objstore_proto::{DeviceId, OsdId, StripeId, StripeRange};
+use holdfast_objstore_proto::{BucketId, DeviceId, OsdId, StripeId, StripeRange};
 use holdfast_objstore_rpc::{self as rpc, Message};
-use std::sync::Arc;
+use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The timeout of each attempt, in seconds. They are long because probes detect a dead node, and resending burdens a slow one.
 const TIMEOUTS_S: [u64; 5] = [4, 8, 16, 32, 32];
 const RETRY_AFTER: Duration = Duration::from_millis(20);
+/// After this long, a request is resent whatever its OSD's queue is.
+const QUEUED_MAX: Duration = Duration::from_secs(600);
+/// A reply that shows free memory lets large puts go without a reservation for this long. Mounts that start together thus ask first.
+const ROOM_TRUSTED: Duration = Duration::from_secs(1);
+
+static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
 
 pub(super) struct RemoteOsd {
     osd: OsdId,
@@ -40,11 +51,21 @@ pub(super) struct RemoteOsd {
     latencies: Latencies<Timed>,
     /// The duration of the last answered bulk attempt, in seconds. A request that only waits in a long queue must not be sent again.
     bulk_took_s: AtomicU64,
+    /// When the last reply to a put or a reservation came, if it showed free memory.
+    had_room_at: Mutex<Option<Instant>>,
 }
 
 impl RemoteOsd {
     pub fn new(at: &OsdLocation, link: Arc<Link>, latencies: Latencies<Timed>) -> Arc<Self> {
-        Arc::new(Self { osd: at.osd, host: at.host, device: at.device, link, latencies, bulk_took_s: AtomicU64::new(0) })
+        Arc::new(Self {
+            osd: at.osd,
+            host: at.host,
+            device: at.device,
+            link,
+            latencies,
+            bulk_took_s: AtomicU64::new(0),
+            had_room_at: Mutex::default(),
+        })
     }
 
     pub fn is_at(&self, at: &OsdLocation) -> bool {
@@ -52,6 +73,11 @@ impl RemoteOsd {
     }
 
     async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Message)> {
+        self.call_as(op, body, false).await
+    }
+
+    async fn call_as(&self, op: Op, body: Bytes, may_decline: bool) -> Result<(Answer, Message)> {
+        let _in_use = self.link.activity.begin_call();
         let timed = match op {
             Op::Put { .. } => Some(Timed::Put),
             Op::Get { .. } | Op::GetBlocks { .. } | Op::Fetch { .. } => Some(Timed::Get),
@@ -60,12 +86,12 @@ impl RemoteOsd {
             _ => None,
         };
         let timer = timed.map(|timed| self.latencies.start(timed));
-        let result = self.exchange(op, body).await;
+        let result = self.exchange(op, body, may_decline).await;
         timer.into_iter().for_each(|timer| timer.finish(result.as_ref().is_err_and(Error::is_failure)));
         result
     }
 
-    async fn exchange(&self, op: Op, body: Bytes) -> Result<(Answer, Message)> {
+    async fn exchange(&self, op: Op, body: Bytes, may_decline: bool) -> Result<(Answer, Message)> {
         let bytes = match &op {
             Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } => *len as usize,
             Op::Decode(decode) => decode.stripe.shard_bytes() as usize,
@@ -80,24 +106,68 @@ impl RemoteOsd {
             _ => 0,
         };
         let lane = if bytes >= BULK_BYTES_MIN { Lane::Bulk } else { Lane::Small };
+
+        let origin = Origin::current();
+        let is_put = matches!(op, Op::Put { .. } | Op::Reserve { .. });
+        let transfer = Transfer { bytes: bytes as u64, is_put, is_background: origin.is_maintenance };
+        let sender = Some(Sender { bucket: BucketId(origin.bucket), process: *PROCESS, may_decline });
+
         // Releases before 0.5.0 ignore the flag, and count the call as client demand.
-        let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, is_maintenance());
+        let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, origin.is_maintenance, sender);
         let request = Message::new(&request, body).map_err(|e| self.down(e))?;
         let (reply, message) = tokio::select! {
             biased;
             why = self.link.lost() => return Err(self.down(why)),
-            reply = self.send(request, lane, first_attempt) => reply.map_err(|e| self.down(e))?,
+            reply = self.send(request, transfer, lane, first_attempt) => reply.map_err(|e| self.down(e))?,
         };
+
         self.link.heard(self.osd, reply.status);
+        if is_put {
+            *self.had_room_at.lock() = (!reply.is_crowded.0).then(Instant::now);
+        }
         Ok((reply.result?, message))
     }
 
-    async fn send(&self, request: Message, lane: Lane, mut attempt: usize) -> std::result::Result<(CallReply, Message), rpc::Error> {
+    fn is_queued(&self, transfer: Transfer, waited: Duration) -> bool {
+        let is_moving = |sample: &QueueSample| Duration::from_millis(sample.report.silent_ms.into()) < HANGS;
+        waited < QUEUED_MAX && self.queue().is_some_and(|sample| is_moving(&sample) && sample.explains(transfer, waited))
+    }
+
+    /// Sends a shard once the node has memory for it. The leader's work has bounds of its own.
+    async fn store(&self, put: ShardPut) -> Result<()> {
+        let ShardPut { head, data, crcs, background } = put;
+        let op = Op::Put { head, crcs, background };
+        if self.link.role != Role::Client || self.queue().is_none() {
+            return self.change(op, data).await;
+        }
+
+        let has_room = self.had_room_at.lock().is_some_and(|at| at.elapsed() < ROOM_TRUSTED);
+        if has_room || data.len() < BULK_BYTES_MIN {
+            match self.call_as(op.clone(), data.clone(), true).await?.0 {
+                Answer::Done => return Ok(()),
+                Answer::Declined => {}
+                _ => return self.unexpected(),
+            }
+        }
+
+        let in_bucket = Origin { bucket: head.hint.bucket, ..Origin::current() };
+        Box::pin(in_bucket.scope(self.ask(Op::Reserve { key: head.key, bytes: data.len() as u32 }))).await?;
+        self.change(op, data).await
+    }
+
+    async fn send(
+        &self,
+        request: Message,
+        transfer: Transfer,
+        lane: Lane,
+        mut attempt: usize,
+    ) -> std::result::Result<(CallReply, Message), rpc::Error> {
+        let is_queued = |waited| self.is_queued(transfer, waited);
         loop {
             let bulk_begun = (lane == Lane::Bulk).then(Instant::now);
             let usual_s = if lane == Lane::Bulk { self.bulk_took_s.load(Relaxed) } else { 0 };
             let timeout_s = (4 * usual_s).clamp(TIMEOUTS_S[attempt], TIMEOUTS_S[TIMEOUTS_S.len() - 1]);
-            let reply = self.link.channel(self.osd, lane).call(request.clone(), Duration::from_secs(timeout_s)).await;
+            let reply = self.link.channel(self.osd, lane).call_while(request.clone(), Duration::from_secs(timeout_s), &is_queued).await;
             if let Some(begun) = bulk_begun.filter(|_| reply.is_ok()) {
                 self.bulk_took_s.store(begun.elapsed().as_secs(), Relaxed);
             }
@@ -165,7 +235,7 @@ impl ShardService for RemoteOsd {
     }
 
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change(Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data))
+        Box::pin(self.store(put))
     }
 
     fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
@@ -346,6 +416,14 @@ impl ShardService for RemoteOsd {
 
     fn waits(&self) -> Duration {
         Duration::from_millis(self.link.status(self.osd, |status| status.waits_ms))
+    }
+
+    fn queue(&self) -> Option<QueueSample> {
+        self.link.queue(self.osd)
+    }
+
+    fn refresh_queue(&self, age_max: Duration) {
+        self.link.refresh_queues(age_max);
     }
 
     fn failure(&self) -> Option<String> {

@@ -3,14 +3,15 @@
 use crate::ShardFault;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::{
     self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
     TASK_SESSION,
 };
-use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, is_possible, shard_bytes};
-use holdfast_objstore_proto::{Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
+use holdfast_objstore_proto::stripe::{SHARD_BYTES_MAX, STRIPE_BYTES_MAX, is_possible, shard_bytes};
+use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use holdfast_objstore_rpc::{Appended, Message};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -88,6 +89,22 @@ pub enum Op {
     Decode(ShardDecode),
     /// Needs format level 5.
     Scrub(ScrubStep),
+    /// Waits until the node has memory for a put of this shard. Only a node that sends [`Queues`] knows it.
+    Reserve {
+        key: ShardKey,
+        bytes: u32,
+    },
+}
+
+/// Follows a call and its flag for background work. Releases before 0.7.0 neither send nor read it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sender {
+    /// The bucket in whose turn a read waits, or 0.
+    pub bucket: BucketId,
+    /// Tells apart the processes at one address.
+    pub process: u32,
+    /// The node may answer a put with `Declined` if it lacks the memory.
+    pub may_decline: bool,
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -127,6 +144,8 @@ pub struct CallReply {
     pub result: shard::Result<Answer>,
     /// [`OsdSpace::sure`]. Releases before 0.6.0 lack it.
     pub sure: Appended<u64>,
+    /// A large put should ask for a reservation first. Releases before 0.7.0 lack it.
+    pub is_crowded: Appended<bool>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -144,6 +163,15 @@ pub type Runs = Vec<(OsdId, OsdRun)>;
 
 /// Follows the [`Runs`]: [`OsdSpace::sure`] for each OSD of the reply. Releases before 0.6.0 lack it.
 pub type SureBytes = Vec<u64>;
+
+/// Follows the [`SureBytes`]. Releases before 0.7.0 lack it.
+pub type Queues = Vec<(OsdId, QueueReport)>;
+
+/// The whole reply to a probe.
+pub type Probed = (ProbeReply, Appended<Profiles>, Appended<Runs>, Appended<SureBytes>, Appended<Queues>);
+
+/// A whole request. The flag marks background work, and releases before 0.5.0 lack it.
+pub type Asking = (Request, Appended<bool>, Appended<Option<Sender>>);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Status {
@@ -196,8 +224,9 @@ impl Op {
             Op::Fence(ranges) if !ranges.iter().all(is_range) => return Err("a stripe range overflows"),
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
             Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),
+            Op::Reserve { bytes, .. } if *bytes > SHARD_BYTES_MAX => return Err("the size exceeds a shard"),
             Op::GetBlocks { offset, len, .. } if !is_whole_blocks(*offset, *len) => return Err("the range is not whole blocks"),
-            Op::GetBlocks { .. } | Op::Scrub(_) => 0,
+            Op::GetBlocks { .. } | Op::Scrub(_) | Op::Reserve { .. } => 0,
             Op::Flush(tokens) => tokens.len(),
             Op::List { limit, .. } | Op::Spans { limit, .. } => *limit as usize,
             Op::Segments(stripes) | Op::Delete(stripes) => stripes.len(),

@@ -6,6 +6,7 @@
 use super::claim::{stripe_cost, write_cost};
 use super::ledger::{Account, Ledger, Request};
 use super::{Claim, Reservation, Supply};
+use crate::remote::Activity;
 use crate::{Error, Metrics, Result};
 use holdfast_objstore_proto::space::{Lender, Reclaimer, Shortage, SpaceCredit, SpaceLease};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -38,6 +39,8 @@ pub struct Admission {
     state: Mutex<State>,
     supply: Box<dyn Fn(Code) -> Supply + Send + Sync>,
     reclaimer: OnceLock<Arc<dyn Reclaimer>>,
+    /// Set if the OSDs are remote.
+    activity: OnceLock<Arc<Activity>>,
     /// Writes pass the headroom in the order of their arrival.
     turn: tokio::sync::Mutex<()>,
     ended: Notify,
@@ -110,8 +113,22 @@ struct Need {
 
 impl Admission {
     pub fn new(supply: impl Fn(Code) -> Supply + Send + Sync + 'static, metrics: Metrics) -> Arc<Self> {
-        let (state, reclaimer, turn, ended, deleted) = Default::default();
-        Arc::new(Self { state, supply: Box::new(supply), reclaimer, turn, ended, deleted, metrics })
+        let (state, reclaimer, activity, turn, ended, deleted) = Default::default();
+        Arc::new(Self { state, supply: Box::new(supply), reclaimer, activity, turn, ended, deleted, metrics })
+    }
+
+    pub(crate) fn set_activity(&self, activity: Arc<Activity>) {
+        let _ = self.activity.set(activity);
+    }
+
+    /// An idle mount gets no reports from the OSDs. This waits briefly for new ones, and returns whether it had to.
+    pub async fn await_reports(&self) -> bool {
+        let Some(activity) = self.activity.get() else { return false };
+        let has_waited = activity.resume().await;
+        if has_waited {
+            self.forget_reports();
+        }
+        has_waited
     }
 
     /// For the process of the metadata service. Only the first call has an effect.

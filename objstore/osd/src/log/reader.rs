@@ -155,7 +155,7 @@ impl Log {
         let offset = block as u64 * BLOCK as u64;
         let read = match turn {
             Some(turn) if turn.is_cut() => Box::pin(turn.read(&*segment.file, offset, buf)).await,
-            _turn => segment.file.read_at(offset, buf).await,
+            turn => Turn::make_whole(turn, segment.file.read_at(offset, buf)).await,
         };
         match read {
             Ok(buf) => Ok(buf.freeze()),
@@ -180,7 +180,8 @@ impl Log {
         }
     }
 
-    fn verify_blocks(&self, head: &Head, first: u32, blocks: &[u8]) -> Result<()> {
+    /// Compares what [`Log::read_unverified`] has returned with the header's checksums. `first` is the number of the first block.
+    pub fn verify_blocks(&self, head: &Head, first: u32, blocks: &[u8]) -> Result<()> {
         // A short last block is checksummed without its padding.
         let len = (head.location.payload_bytes as usize).saturating_sub(first as usize * BLOCK).min(blocks.len());
         let mismatch = (first..).zip(block_crcs_in(blocks, 0..len)).find_map(|(n, crc)| (crc != head.crcs[n as usize]).then_some(n));

@@ -391,7 +391,7 @@ impl Place {
         let written = match turn {
             Some(turn) if turn.is_cut() => Box::pin(turn.write(&**file, offset, &parts)).await,
             None if is_through => file.write_through_at(offset, parts.clone()).await,
-            _turn => file.write_at(offset, parts.clone()).await,
+            turn => Turn::make_whole(turn, file.write_at(offset, parts.clone())).await,
         };
         if !lacks_space(&written) {
             return self.finish(written, is_through, head, then);

@@ -51,8 +51,11 @@ impl Turn {
                         Err(_) => {}
                     }
                 }
-                else => return failure.map_or(Ok(()), Err),
+                else => break,
             }
         }
+
+        self.finish();
+        failure.map_or(Ok(()), Err)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Small requests have one window. Bulk and background requests share another, so neither side can starve the other.
 
-use super::fair::{FairQueue, Position};
+use holdfast_objstore_base::fair::{FairQueue, Position};
 use holdfast_objstore_base::units::BLOCK;
 use std::collections::BTreeMap;
 
@@ -28,6 +28,7 @@ pub(crate) enum Direction {
 pub(super) struct Request {
     pub class: Class,
     pub direction: Direction,
+    pub bucket: u32,
     pub client: u64,
     /// Whole blocks. A flush has none.
     pub bytes: u64,
@@ -103,7 +104,8 @@ impl Policy {
             }
         };
         if !may_start {
-            entry.queued = Some((queue, self.queues[queue].push(number, (request.client, request.direction), request.bytes)));
+            entry.queued =
+                Some((queue, self.queues[queue].push(number, request.bucket, (request.client, request.direction), request.bytes)));
         } else if request.class != Class::Small {
             self.enter_run(run);
         }

@@ -87,7 +87,7 @@ impl Model {
 }
 
 fn request(class: Class, direction: Direction, bytes: u64) -> Request {
-    Request { class, direction, client: 0, bytes }
+    Request { class, direction, bucket: 0, client: 0, bytes }
 }
 
 #[test]
@@ -100,7 +100,10 @@ fn any_sequence_keeps_the_windows_cuts_one_request_at_a_time_and_ends() {
             let bytes = 4096 * if class == Class::Small { rng.below(33) } else { 1 + rng.below(1024) };
             match rng.below(8) {
                 0 => model.remove(rng.below(model.requests.len() as u64 + 1)),
-                1..4 => model.submit(Request { class, direction: if rng.coin() { Read } else { Write }, client: rng.below(4), bytes }),
+                1..4 => {
+                    let direction = if rng.coin() { Read } else { Write };
+                    model.submit(Request { class, direction, bucket: rng.below(3) as u32, client: rng.below(4), bytes })
+                }
                 _ => _ = model.step(),
             }
             let partly_granted = model.left.iter().filter(|(number, left)| {
@@ -122,6 +125,20 @@ fn clients_get_equal_bytes_whatever_their_depth_and_size() {
         let loads = [(request(Class::Bulk, Write, SHARD), 8), (request(Class::Bulk, Write, SHARD >> rng.below(3)), 128)];
         let [shallow, deep] = Model::new(rng).shares(loads);
         assert!(shallow.abs_diff(deep) <= 8 * SHARD, "seed {seed}: {shallow} and {deep}");
+    }
+}
+
+#[test]
+fn buckets_get_equal_bytes_whatever_the_number_of_their_clients() {
+    for seed in 0..10 {
+        let rng = &mut Rng::new(seed);
+        let lone = Request { bucket: 1, ..request(Class::Bulk, Read, SHARD >> rng.below(3)) };
+        let mut loads = [(Request { bucket: 2, ..request(Class::Bulk, Read, SHARD) }, 8); 9];
+        loads[0] = (lone, 32);
+
+        let [alone, team @ ..] = Model::new(rng).shares(loads);
+        assert!(alone.abs_diff(team.iter().sum()) <= 8 * SHARD, "seed {seed}: {alone} and {team:?}");
+        assert!(team.iter().all(|bytes| bytes.abs_diff(alone / 8) <= 4 * SHARD), "seed {seed}: {alone} and {team:?}");
     }
 }
 
@@ -179,4 +196,48 @@ async fn a_stuck_request_with_pieces_left_holds_up_others_only_once() {
     let _stuck = scheduler.turn(Write, SHARD).await;
     scheduler.turn(Read, SHARD).await;
     assert_eq!(begun.elapsed(), OVERDUE);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_transfer_that_moves_up_in_the_device_does_not_hang_but_one_that_is_passed_does() {
+    let scheduler = Scheduler::new(DeviceKind::new(false), u64::MAX);
+    let start = || scheduler.turn(Read, 1 << 20).now_or_never().unwrap();
+    let mut device = VecDeque::from_iter((0..20).map(|_| start()));
+    let mut complete = async |at| {
+        tokio::time::advance(OVERDUE / 2).await;
+        device.remove(at).unwrap().finish();
+        scheduler.device_wait_max()
+    };
+
+    for _ in 0..10 {
+        assert_eq!(complete(0).await, Duration::ZERO);
+    }
+    for passed in 1..=4 {
+        assert_eq!(complete(1).await, OVERDUE / 2 * passed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_report_shows_the_queue_and_takes_no_abandoned_transfer_for_progress() {
+    let scheduler = Scheduler::new(DeviceKind::new(true), 2 * SHARD);
+    let times = || {
+        let report = scheduler.report();
+        [report.bulk_ms, report.service_ms, report.interval_ms, report.silent_ms]
+    };
+    let transfer = || async {
+        let turn = scheduler.turn(Read, SHARD).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        turn.finish();
+    };
+
+    futures::future::join_all((0..8).map(|_| transfer())).await;
+    assert_eq!(times(), [300, 100, 100, 0]);
+    tokio::time::advance(Duration::from_secs(2)).await;
+    assert_eq!(times(), [0, 0, 100, 0]);
+
+    let abandoned = scheduler.turn(Read, SHARD).await;
+    tokio::time::advance(Duration::from_millis(700)).await;
+    drop(abandoned);
+    let _next = scheduler.turn(Read, SHARD).await;
+    assert_eq!(times(), [0, 0, 100, 700]);
 }

@@ -370,7 +370,7 @@ impl Inner {
             rest = later;
             // Writers wait for urgent cleaning, so it takes turns like one more client.
             let is_urgent = self.debt() > 0 || self.pressing.load(std::sync::atomic::Ordering::Relaxed) > 0;
-            let origin = Origin { client: u64::MAX, is_maintenance: !is_urgent };
+            let origin = Origin { bucket: 0, client: u64::MAX, is_maintenance: !is_urgent };
             let done = origin.scope(join_all(step.iter().map(|(key, entry)| self.copy(*key, *entry)))).await;
             let mut no_room = false;
             for (copied, (_, entry)) in done.into_iter().zip(step) {

@@ -3,10 +3,12 @@
 use super::index::{Entry, Key};
 use super::osd::{CORRUPT_MAX, Inner};
 use super::record::{KIND_COPY, KIND_SHARD, decode_shard};
-use crate::log;
+use super::shared_reads::{Blocks, Lead, Source, Span};
 use crate::log::format::head::Head;
+use crate::log::{self, Location};
 use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::shard::{Error, Result, ShardBlocks, ShardHead, ShardKey, ShardRead};
 use std::sync::Arc;
@@ -25,8 +27,6 @@ impl Inner {
     }
 
     async fn read(&self, key: ShardKey, offset: u32, len: u32, verifies: bool) -> Result<(ShardHead, Arc<Head>, Bytes)> {
-        // A read of a header alone is not measured, because the cache may answer it.
-        let _busy = (len > 0).then(|| self.health.begin(len.into()));
         loop {
             self.alive()?;
             let entry = self.state.lock().index.shards.get(&Key::from(key)).copied();
@@ -35,11 +35,8 @@ impl Inner {
             if offset.checked_add(len).is_none_or(|end| end > at.payload_bytes) {
                 return Err(self.corrupt(key, format!("it has {} bytes; {len} from {offset} were asked for", at.payload_bytes)));
             }
-            let read =
-                if verifies { self.log.read_with_head(&at, offset, len).await } else { self.log.read_unverified(&at, offset, len).await };
-            match read {
+            match self.read_record(&at, offset, len, verifies).await {
                 Ok((record, data)) => {
-                    self.read_errors.store(0, Relaxed);
                     let head = self.check(key, &record)?;
                     self.metrics.gets.inc();
                     self.metrics.get_bytes.inc_by(len as u64);
@@ -50,6 +47,45 @@ impl Inner {
                 Err(e) => return Err(self.read_failed(key, e).await),
             }
         }
+    }
+
+    /// Only what the device answers counts for its health.
+    async fn read_record(&self, at: &Location, offset: u32, len: u32, verifies: bool) -> log::Result<(Arc<Head>, Bytes)> {
+        if len == 0 {
+            // A read of a header alone is not measured, because the cache may answer it.
+            let head = self.log.read_head(at).await?;
+            self.read_errors.store(0, Relaxed);
+            return Ok((head, Bytes::new()));
+        }
+
+        let span = Span::around(at.position, offset, len);
+        let origin = Origin::current();
+        let may_share = origin.client != 0 && !origin.is_maintenance;
+        let source = if may_share { self.shared_reads.source(span, origin.client) } else { Source::Device(None) };
+        let (shared, lead) = match source {
+            Source::Kept(blocks) => (Some(blocks), None),
+            Source::Flight(blocks) => (blocks.await.ok(), None),
+            Source::Device(lead) => (None, lead),
+        };
+        if let Some(blocks) = shared {
+            self.metrics.shared_bytes.inc_by(len.into());
+            return Ok((blocks.head.clone(), blocks.slice(offset, len)));
+        }
+
+        let _busy = self.health.begin(len.into());
+        let (head, data) = self.log.read_unverified(at, offset, len).await?;
+        let lead = lead.filter(Lead::is_wanted);
+        if verifies || lead.is_some() {
+            self.log.verify_blocks(&head, span.first_block(), &data)?;
+        }
+        self.read_errors.store(0, Relaxed);
+
+        let blocks = Blocks { span, head, data };
+        if let Some(lead) = lead {
+            lead.share(&blocks);
+        }
+        let data = blocks.slice(offset, len);
+        Ok((blocks.head, data))
     }
 
     /// The head of a shard from the device, whatever is cached; `whole`: verified with all its blocks.

@@ -19,6 +19,8 @@ pub struct Metrics {
     pub gets: Counter,
     /// Bytes they answered.
     pub get_bytes: Counter,
+    /// Those of them that needed no transfer of their own.
+    pub shared_bytes: Counter,
     /// Stripes deleted.
     pub deletes: Counter,
     /// Flush calls.
@@ -60,6 +62,7 @@ impl Metrics {
         r.register("put_bytes", "Payload bytes of the shards appended", self.put_bytes.clone());
         r.register("gets", "Reads answered", self.gets.clone());
         r.register("get_bytes", "Bytes answered to reads", self.get_bytes.clone());
+        r.register("shared_read_bytes", "Bytes answered from a transfer that another client had started", self.shared_bytes.clone());
         r.register("deletes", "Stripes deleted", self.deletes.clone());
         r.register("flush_calls", "Flush calls", self.flushes.clone());
         r.register("checkpoints", "Index checkpoints stored", self.checkpoints.clone());

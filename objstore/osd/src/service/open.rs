@@ -134,6 +134,7 @@ impl Osd {
             superblock,
             kind,
             scheduler,
+            shared_reads: super::shared_reads::SharedReads::new(config.cache_bytes / 2),
             config,
             maintenance: holdfast_objstore_base::exec::maintenance_runtime().unwrap_or_else(|| log.runtime().clone()),
             cleaner: holdfast_objstore_base::worker::Worker::new("cleaner", "bytes").enter(),

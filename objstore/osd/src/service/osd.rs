@@ -11,6 +11,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::queue::QueueSample;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::OsdProfile;
@@ -36,6 +37,7 @@ pub(super) struct Inner {
     pub log: Log,
     pub kind: DeviceKind,
     pub scheduler: Arc<Scheduler>,
+    pub shared_reads: super::shared_reads::SharedReads,
     /// Where the housekeeper runs.
     pub maintenance: tokio::runtime::Handle,
     pub cleaner: holdfast_objstore_base::worker::Running,
@@ -141,9 +143,10 @@ impl Osd {
         self.shards() as u64 * BYTES_PER_SHARD
     }
 
-    /// Sets the memory for record headers, and returns how much of it is in use.
+    /// Sets the memory for record headers and for the blocks that several clients read, and returns how much of it is in use.
     pub fn limit_header_cache(&self, bytes: u64) -> u64 {
-        self.0.log.limit_header_cache(bytes)
+        let shared = self.0.shared_reads.limit(bytes / 2);
+        shared + self.0.log.limit_header_cache(bytes - shared)
     }
     /// Shards held.
     pub fn shards(&self) -> usize {
@@ -207,8 +210,10 @@ impl ShardService for Osd {
             self.0.alive()?;
             self.0.metrics.flushes.inc();
             let _busy = self.0.health.begin(0);
-            let _turn = self.0.scheduler.turn(Direction::Write, 0).await;
-            self.0.log.flush().await.map(|_| ()).map_err(|e| self.0.refused(e))
+            let turn = self.0.scheduler.turn(Direction::Write, 0).await;
+            let flushed = self.0.log.flush().await;
+            turn.finish();
+            flushed.map(|_| ()).map_err(|e| self.0.refused(e))
         })
     }
 
@@ -302,6 +307,10 @@ impl ShardService for Osd {
 
     fn device_wait_max(&self) -> std::time::Duration {
         self.0.scheduler.device_wait_max()
+    }
+
+    fn queue(&self) -> Option<QueueSample> {
+        Some(QueueSample { report: self.0.scheduler.report(), age: std::time::Duration::ZERO })
     }
 
     fn steps(&self) -> u64 {

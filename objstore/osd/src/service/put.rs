@@ -92,7 +92,10 @@ impl Inner {
             late.store(!this.indexed(key, session, appended), Relaxed);
             drop(pending);
         });
-        Origin { client: session.0, ..Origin::current() }.scope(appended).await.map_err(|e| self.refused(e))?;
+        Origin { bucket: put.head.hint.bucket, client: session.0, ..Origin::current() }
+            .scope(appended)
+            .await
+            .map_err(|e| self.refused(e))?;
         if fenced.load(Relaxed) {
             return Err(Error::Fenced { osd: self.id(), key });
         }

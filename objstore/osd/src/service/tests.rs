@@ -9,6 +9,7 @@ mod model;
 mod pieces;
 mod protocol;
 mod scrubbing;
+mod shared_reads;
 mod terms;
 
 use super::*;

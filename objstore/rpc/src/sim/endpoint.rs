@@ -2,7 +2,7 @@
 
 use super::{Direction, Envelope, SimNetwork, Trip};
 use crate::dispatch::{self, Outcome, Router};
-use crate::{Access, Authorizer, Caller, Channel, Error, Handler, Message, Network, Peer, Release, Service, Target};
+use crate::{Access, Authorizer, Caller, Channel, Error, Handler, IsQueued, Message, Network, Peer, Release, Service, Target};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use parking_lot::Mutex;
@@ -76,6 +76,10 @@ struct Link {
 
 impl Channel for Link {
     fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Outcome> {
+        self.call_while(request, timeout, &|_| false)
+    }
+
+    fn call_while<'a>(&'a self, request: Message, timeout: Duration, is_queued: IsQueued<'a>) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             dispatch::check_request_size(dispatch::size(&request))?;
             if self.caller.has_crashed() {
@@ -91,10 +95,11 @@ impl Channel for Link {
                     _ => std::future::pending().await,
                 }
             };
-            let outcome = tokio::time::timeout(timeout, reply).await;
+            let outcome = dispatch::within(timeout, is_queued, std::pin::pin!(reply)).await;
             // Otherwise a retry would hide the panic from the test.
             assert!(!self.network.0.lock().handler_panicked, "a handler on the simulated network panicked");
-            outcome.unwrap_or_else(|_| Err(Error::OutcomeUnknown(format!("{} did not reply within {timeout:?}", self.target.address))))
+            outcome
+                .unwrap_or_else(|timeout| Err(Error::OutcomeUnknown(format!("{} did not reply within {timeout:?}", self.target.address))))
         })
     }
 
@@ -163,7 +168,12 @@ impl Link {
         }?;
         let task = route.runtime.clone().spawn(async move { route.handle(peer, caller, request).await });
         let mut running = server.running.lock();
-        running.retain(|task| !task.is_finished());
+        // Thousands of requests may be running, so the list is pruned only before it would grow.
+        if running.len() == running.capacity() {
+            running.retain(|task| !task.is_finished());
+            let unfinished = running.len();
+            running.reserve(unfinished);
+        }
         running.push(task.abort_handle());
         Ok(task)
     }

@@ -5,17 +5,20 @@ use super::threads::Threads;
 use super::window::Window;
 use super::{Shared, run_handler};
 use crate::dispatch::{self, Outcome};
-use crate::{Channel, Error, Message, Peer, Release, Service, Target, ThreadNumbers};
+use crate::{Channel, Error, IsQueued, Message, Peer, Release, Service, Target, ThreadNumbers};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::{BoxFuture, request};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The least time between two connection attempts of a channel. It bounds the handshakes that a retry loop can cause.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
+/// An unused connection is closed after this long, because the server would keep its buffers and ping it every second.
+const IDLE_MAX: Duration = Duration::from_secs(20);
 
 pub struct TlsChannel {
     shared: Arc<Shared>,
@@ -31,17 +34,44 @@ pub struct TlsChannel {
 #[derive(Default)]
 struct Connections {
     threads: ThreadNumbers,
-    open: BTreeMap<usize, Arc<Connection>>,
+    open: BTreeMap<usize, Open>,
+}
+
+struct Open {
+    /// Each call holds a reference, which it takes under the lock.
+    connection: Arc<Connection>,
+    used_at: Instant,
+}
+
+/// Ends when `watched` is no longer the connection of `thread`.
+async fn close_when_idle(connections: Weak<Mutex<Connections>>, thread: usize, watched: Weak<Connection>) -> Option<()> {
+    let mut check_at = Instant::now() + IDLE_MAX;
+    loop {
+        tokio::time::sleep_until(check_at).await;
+        let connections = connections.upgrade()?;
+        let mut connections = connections.lock();
+        let open = connections.open.get(&thread).filter(|open| Arc::as_ptr(&open.connection) == watched.as_ptr())?;
+
+        let has_calls = Arc::strong_count(&open.connection) > 1;
+        check_at = if has_calls { Instant::now() } else { open.used_at } + IDLE_MAX;
+        if check_at <= Instant::now() {
+            return connections.open.remove(&thread).map(drop);
+        }
+    }
 }
 
 impl Channel for TlsChannel {
     fn call(&self, request: Message, timeout: Duration) -> BoxFuture<'_, Outcome> {
+        self.call_while(request, timeout, &|_| false)
+    }
+
+    fn call_while<'a>(&'a self, request: Message, timeout: Duration, is_queued: IsQueued<'a>) -> BoxFuture<'a, Outcome> {
         Box::pin(async move {
             let (metrics, address) = (&self.shared.metrics, &self.target.address);
             metrics.calls.inc();
             let mut sent = false;
-            let result = tokio::time::timeout(timeout, self.exchange(request, &mut sent)).await;
-            let outcome = result.unwrap_or_else(|_| {
+            let result = dispatch::within(timeout, is_queued, pin!(self.exchange(request, &mut sent))).await;
+            let outcome = result.unwrap_or_else(|timeout| {
                 metrics.call_timeouts.inc();
                 Err(if sent {
                     Error::OutcomeUnknown(format!("{address} did not reply within {timeout:?}"))
@@ -115,13 +145,23 @@ impl TlsChannel {
     fn connection(&self) -> Arc<Connection> {
         let mut current = self.connection.lock();
         let thread = if self.service == Service::Meta { current.threads.of_caller() } else { 0 };
-        let start = match current.open.get(&thread) {
-            Some(connection) if !connection.is_closed() => return connection.clone(),
-            Some(closed) => Instant::now().max(closed.start + RECONNECT_INTERVAL),
-            None => Instant::now(),
+        let now = Instant::now();
+        let start = match current.open.get_mut(&thread) {
+            Some(open) if !open.connection.is_closed() => {
+                open.used_at = now;
+                return open.connection.clone();
+            }
+            Some(closed) => now.max(closed.connection.start + RECONNECT_INTERVAL),
+            None => now,
         };
+
         let connection = Arc::new(Connection::open(self.shared.clone(), self.target.clone(), self.service, start));
-        current.open.insert(thread, connection.clone());
+        current.open.insert(thread, Open { connection: connection.clone(), used_at: now });
+
+        // An election must not wait for handshakes.
+        if !matches!(self.service, Service::Raft | Service::Entries) {
+            tokio::spawn(close_when_idle(Arc::downgrade(&self.connection), thread, Arc::downgrade(&connection)));
+        }
         connection
     }
 }

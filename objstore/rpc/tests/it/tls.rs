@@ -233,3 +233,22 @@ async fn a_caller_gives_up_a_connection_whose_server_acknowledges_nothing() {
     };
     assert_eq!(descriptors.filter_map(limit_towards_server).collect::<Vec<_>>(), [Some(Duration::from_secs(5))]);
 }
+
+#[tokio::test]
+async fn an_unused_connection_is_closed_but_one_with_a_call_is_not() {
+    let server = Server::start();
+    let client = server.client();
+    let [unused, waiting] = [(); 2].map(|()| client.channel(any_node(&server.address), Service::Meta));
+    unused.call(message("x"), LONG).await.unwrap();
+    let call = spawn_call(&waiting, message("wait"));
+    until(|| server.echo.started.get() == 2).await;
+
+    tokio::time::pause();
+    tokio::time::advance(Duration::from_secs(21)).await;
+    tokio::time::resume();
+    until(|| server.network.metrics().connections.get() == 1).await;
+
+    unused.call(message("release"), LONG).await.unwrap();
+    call.await.unwrap().unwrap();
+    assert_eq!(client.metrics().connections_lost.get(), 0);
+}

@@ -295,6 +295,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Spans { from: stripe.id, limit: 10 },
         Op::Segments(vec![stripe.id]),
         Op::Pace { bytes: 1 },
+        Op::Reserve { key, bytes: 4096 },
         Op::Delete(vec![stripe.id]),
         Op::Versions(vec![key]),
         Op::Drop(Versions { run: OsdRun { log_id: 1, epoch: 1 }, shards: vec![(key, 1)] }),
