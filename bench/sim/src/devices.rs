@@ -20,6 +20,8 @@ use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
 use xxhash_rust::xxh3::Xxh3;
 
 /// Bytes of a block.
@@ -38,6 +40,7 @@ pub(crate) struct Device {
     pub number: usize,
     disk: Mutex<SimDisk>,
     manners: Mutex<Manners>,
+    rate: Mutex<Option<Rate>>,
     hung: Told<bool>,
     lost: AtomicBool,
     /// Its OSD can reserve no further blocks.
@@ -46,6 +49,13 @@ pub(crate) struct Device {
     away: Mutex<Away>,
     /// What it held when the life began, of one that will go back to it.
     former: Mutex<Option<SimDisk>>,
+}
+
+/// A device with a limited rate serves its requests one after the other.
+struct Rate {
+    bytes_per_second: u64,
+    busy_until: Instant,
+    transferred_bytes: u64,
 }
 
 /// How a device goes about its work.
@@ -112,6 +122,7 @@ impl Devices {
                 number,
                 disk: Mutex::new(disk),
                 manners: Mutex::new(Manners { rng: Rng::new(seed ^ (number as u64 + 1) << 40), pace, mischief: Mischief::default() }),
+                rate: Mutex::default(),
                 former: Mutex::default(),
                 hung: Told::new(false),
                 lost: AtomicBool::new(is_lost),
@@ -192,6 +203,17 @@ impl Devices {
     pub fn set_pace(&self, number: usize, pace: Pace) {
         self.0.trace.note(format_args!("d{number} takes {pace:?}"));
         self.0.devices[number].manners.lock().pace = pace;
+    }
+
+    /// It lasts until the next start.
+    pub fn limit_rate(&self, number: usize, bytes_per_second: u64) {
+        let mut rate = self.0.devices[number].rate.lock();
+        rate.get_or_insert(Rate { bytes_per_second, busy_until: Instant::now(), transferred_bytes: 0 }).bytes_per_second = bytes_per_second;
+    }
+
+    /// The bytes of the reads and writes that a device with a limited rate has been given.
+    pub fn transferred_bytes(&self, number: usize) -> u64 {
+        self.0.devices[number].rate.lock().as_ref().map_or(0, |rate| rate.transferred_bytes)
     }
 
     /// Some writes are answered and not done, and so on.
@@ -362,7 +384,17 @@ impl Device {
     }
 
     /// Takes the time an operation takes; never while it hangs.
-    async fn wait(&self) {
+    async fn wait(&self, bytes: usize) {
+        let served_at = self.rate.lock().as_mut().map(|rate| {
+            let time = Duration::from_secs_f64(bytes as f64 / rate.bytes_per_second as f64);
+            rate.busy_until = rate.busy_until.max(Instant::now()) + time;
+            rate.transferred_bytes += bytes as u64;
+            rate.busy_until
+        });
+        if let Some(served_at) = served_at {
+            tokio::time::sleep_until(served_at).await;
+        }
+
         let ms = {
             let Manners { rng, pace, .. } = &mut *self.manners.lock();
             if rng.below(100) < pace.percent { 1 + rng.below(pace.ms_max) } else { 0 }

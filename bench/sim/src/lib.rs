@@ -10,6 +10,7 @@ mod cluster;
 mod content;
 pub mod coverage;
 mod devices;
+pub mod fleet;
 mod history;
 mod livelock;
 mod logs;

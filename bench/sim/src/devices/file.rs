@@ -46,10 +46,10 @@ fn first(parts: Vec<Bytes>, mut bytes: usize) -> Vec<Bytes> {
 }
 
 impl Inner {
-    async fn begin(&self) {
+    async fn begin(&self, bytes: usize) {
         self.power.step();
         if !self.blocking {
-            self.device.wait().await;
+            self.device.wait(bytes).await;
         }
     }
 
@@ -88,7 +88,7 @@ impl File for SeenFile {
     }
     fn read_at(&self, offset: u64, buf: AlignedBuf) -> BoxFuture<'_, Result<AlignedBuf>> {
         Box::pin(async move {
-            self.0.begin().await;
+            self.0.begin(buf.len()).await;
             let elsewhere = offset + self.0.device.misreads() * BLOCK as u64;
             let there = elsewhere + buf.len() as u64 <= self.0.file.len().unwrap_or(0);
             let got = self.0.file.read_at(if there && !self.0.blocking { elsewhere } else { offset }, buf).await;
@@ -98,7 +98,7 @@ impl File for SeenFile {
     fn write_at(&self, offset: u64, parts: Vec<Bytes>) -> BoxFuture<'_, Result<()>> {
         let this = self.0.clone();
         Box::pin(self.0.clone().carried(async move {
-            this.begin().await;
+            this.begin(parts.iter().map(Bytes::len).sum()).await;
             let fate = if this.blocking { Fate::Done } else { this.device.fate() };
             let done = match fate {
                 Fate::Done => this.file.write_at(offset, parts).await,
@@ -115,14 +115,14 @@ impl File for SeenFile {
     }
     fn flush(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.0.begin().await;
+            self.0.begin(0).await;
             let done = self.0.file.flush().await;
             self.0.end("flush", done)
         })
     }
     fn flush_all(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.0.begin().await;
+            self.0.begin(0).await;
             let done = self.0.file.flush_all().await;
             self.0.end("flush_all", done)
         })

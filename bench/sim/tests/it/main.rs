@@ -1,6 +1,7 @@
 //! The simulator's runs in CI, and the tests of the simulator itself.
 
 mod absences;
+mod fleet;
 mod lost_logs;
 mod membership;
 mod petabyte;
