@@ -10,15 +10,17 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, REPO, wait_for
+from cluster import HOLDFAST, REPO, run, wait_for
 from support.netns import CLONE_NEWNET, LIBC, in_new_thread
 from support.releases import definitions, interface
 from support.releases.backend_fixtures import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture
 from support.releases.dataset import digest
 from support.releases.fixtures import (
-    FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of, unpacked,
+    FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FSCRYPT, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of,
+    unpacked, write_key,
 )
 from support.releases.protections import LIFECYCLE, VERSIONED, ask
+from support.releases.undeleted import BEARER_TOKEN, NOTIFIED, STANDARD_WEBHOOK
 from support.releases.versioned import WEBHOOK, WEBHOOK_PORT, events
 from support.s3.event_consumers import Receiver, summary
 from support.tiers import full
@@ -27,8 +29,8 @@ pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
-                                  "nodes", full("protected"), full("cloned"), "repacked", "versions",
-                                  *map(full, ["nodes3", "nodes4", "nodes5", "nodes6", "external", "reencoding", *ENCRYPTED])])
+                                  "nodes", *map(full, ["protected", "cloned"]), "repacked", full("versions"), "undeleted", full(FSCRYPT),
+                                  *map(full, ["nodes3", "nodes4", "nodes5", "nodes6", "nodes7", "external", "reencoding", *ENCRYPTED])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)
     with fixture(work, name) as c:
@@ -50,8 +52,8 @@ def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
         assert c.status()["scrub"]["deep"]["faults"] == 0
 
 
-@pytest.mark.parametrize("name", ["killed", "queued",
-                                  *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked", "versions"])])
+@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked"]),
+                                  *map(full, ["versions", "undeleted"])])
 def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
     with unpacked(work, name) as c:
         c.admin("upgrade")
@@ -61,6 +63,25 @@ def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
         c.stop()
         assert c.metadata_level() == NEWEST_LEVEL
         c.start()
+        c.dataset.verify(c)
+
+
+def test_released_encrypted_directories_open_only_with_their_key_and_take_a_new_one(work):
+    with unpacked(work, FSCRYPT) as c:
+        key, former, newest = (c.root / f"{name}.key" for name in ("disk", "former", "newest"))
+        unlock = [HOLDFAST, "disk", "unlock", c.data, "--disk-key-file"]
+        assert "another key" in run(*unlock, former, check=False).stderr and c.cluster_files() == []
+        run(*unlock, key)
+        assert f"from 7 to {NEWEST_LEVEL}" in c.admin("upgrade").stdout
+
+        write_key(newest)
+        c.options = ["--disk-key-file", str(newest), "--disk-old-key-file", str(key)]
+        c.start().stop()
+        c.options = ["--disk-key-file", str(newest)]
+        c.start()
+
+        assert [(disk["path"], disk["state"]) for disk in c.status()["encryption"]] == [(path, "verified") for path in c.dirs]
+        c.assert_level(NEWEST_LEVEL)
         c.dataset.verify(c)
 
 
@@ -83,7 +104,7 @@ def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, 
 
 
 @pytest.mark.parametrize("upgraded", [full(False), True])
-@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions"])])
+@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions", "undeleted"])])
 def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
     with unpacked(work, name) as c:
         backed_up = copy.deepcopy(c.dataset)
@@ -181,7 +202,7 @@ def regular(files):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["nodes5", "nodes6"])
+@pytest.mark.parametrize("name", ["nodes5", "nodes6", "nodes7"])
 def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
     with fixture(work, name) as c:
         c.start()
@@ -205,8 +226,9 @@ def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
 
 
 @pytest.mark.full
-def test_a_released_replica_is_promoted_with_its_versions_and_keys(work):
-    with fixture(work, "nodes6") as c:
+@pytest.mark.parametrize("name", ["nodes6", "nodes7"])
+def test_a_released_replica_is_promoted_with_its_versions_and_keys(work, name):
+    with fixture(work, name) as c:
         target = c.second_site().start()
         target.cli("replica", "promote", REPLICA, VERSIONED, "--with-keys")
         assert c.dataset.read_versions(target.s3(), REPLICA) == c.dataset.kept
@@ -221,36 +243,64 @@ class FixtureReceiver(Receiver):
         super().server_bind()
 
 
+def receivers_beside(nodes, stack):
+    return [stack.enter_context(in_new_thread(LIBC.setns, [node.namespace.fd, CLONE_NEWNET], FixtureReceiver)) for node in nodes]
+
+
+def posts(receivers, path):
+    return [(headers, body) for receiver in receivers for target, headers, body in list(receiver.attempts) if target.endswith(path)]
+
+
+def assert_signed(headers, body, key):
+    signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
+    assert f"v1,{base64.b64encode(hmac.digest(key, signed, 'sha256')).decode()}" in headers["webhook-signature"].split()
+
+
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["versions", "nodes6", "vault6"])
+@pytest.mark.parametrize("name", ["versions", "nodes6", "vault6", "undeleted", "nodes7", "vault7"])
 def test_a_released_webhook_and_cursor_continue(work, name):
     def delivered():
         return {key for receiver in receivers for _, key in summary(receiver.records())}
 
     with fixture(work, name) as c, contextlib.ExitStack() as stack:
         c.start()
-        if name == "nodes6":
-            receivers = [stack.enter_context(in_new_thread(LIBC.setns, [n.namespace.fd, CLONE_NEWNET], FixtureReceiver)) for n in c.nodes]
+        if name.startswith("nodes"):
+            receivers = receivers_beside(c.nodes, stack)
             wait_for("the event that has waited", lambda: "hook/waiting" in delivered(), 120)
             wait_for("a health message", lambda: any(m.get("type") == "health" for r in receivers for m in list(r.messages)), 120)
         else:
             receivers = [stack.enter_context(Receiver())]
-            c.cli("webhook", "set", WEBHOOK, "--url", receivers[0].url)
+            c.cli("webhook", "set", WEBHOOK, "--url", f"{receivers[0].url}/fixture")
         for key in ("hook/before", "hook/after"):
             c.s3().put_object(Bucket="home", Key=key)
             wait_for(key, lambda key=key: key in delivered())
             feed = events(c, "--after", c.dataset.cursor)
             assert feed[:len(c.dataset.events)] == c.dataset.events and ["created", "file", key, None, 0] in feed
             c.admin("upgrade")
-        for _, headers, body in (attempt for receiver in receivers for attempt in list(receiver.attempts)):
-            signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
-            signature = base64.b64encode(hmac.digest(c.dataset.webhook_secret.encode(), signed, "sha256")).decode()
-            assert f"v1,{signature}" in headers["webhook-signature"].split()
+        assert len(posts(receivers, "/fixture")) >= 2
+        for headers, body in posts(receivers, "/fixture"):
+            assert_signed(headers, body, c.dataset.webhook_secret.encode())
         c.stop()
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["vault", "vault6"])
+def test_a_released_webhook_keeps_its_standard_secret_its_token_and_the_details_of_a_waiting_event(work):
+    with fixture(work, "nodes7") as c, contextlib.ExitStack() as stack:
+        c.start()
+        c.admin("upgrade")
+        receivers = receivers_beside(c.nodes, stack)
+        headers, body = wait_for("the event that has waited", lambda: posts(receivers, f"/{STANDARD_WEBHOOK}"), 120)[0]
+
+        assert_signed(headers, body, base64.b64decode(c.dataset.standard_secret.removeprefix("whsec_")))
+        assert headers["authorization"] == f"Bearer {BEARER_TOKEN}"
+
+        [record] = json.loads(body)["Records"]
+        assert (record["s3"]["bucket"]["name"], record["s3"]["object"]["key"]) == (NOTIFIED, "waiting.jpg")
+        assert record["s3"]["object"]["userMetadata"]["X-Amz-Meta-Note"] == "fixture" and "Boto3" in record["source"]["userAgent"]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["vault", "vault6", "vault7"])
 def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
     with fixture(work, name) as c:
         shutil.rmtree(c.data)
@@ -266,7 +316,7 @@ def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["repacked", "versions"])
+@pytest.mark.parametrize("name", ["repacked", "versions", "undeleted"])
 def test_a_released_export_is_imported(work, name):
     root, dataset = extract(work, name)
     with attached(Path(work), name) as c:
@@ -282,7 +332,7 @@ def test_a_released_export_is_imported(work, name):
         assert c.s3().get_bucket_lifecycle_configuration(Bucket=VERSIONED)["Rules"] == LIFECYCLE
 
 
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7], ids=lambda directory: directory.name)
 def test_released_grpc_definitions_and_chart_values_remain(directory):
     released = set((directory / "definitions.txt").read_text().splitlines())
     assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
@@ -322,7 +372,8 @@ def test_released_flags_json_fields_and_metric_names_remain(work):
 @pytest.mark.parametrize("part", interface.PARTS)
 def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
     files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
-    assert len(files) == 1 + sum(part in parts for parts in (interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5))
+    earlier = [interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5, interface.PARTS_6]
+    assert len(files) == 1 + sum(part in parts for parts in earlier)
     if part == "single":
         files.append(FIXTURES / "interface.txt")
     released = {line for file in files for line in file.read_text().splitlines()}

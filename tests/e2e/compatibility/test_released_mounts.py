@@ -7,10 +7,11 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from support.lifetimes import Supervised, local
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_4, RELEASE_5, RELEASE_6, require_release
+from support.releases.fixtures import NEWEST_LEVEL, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, require_release
 from support.workloads.restart_load import Load
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
+LEVELS = {RELEASE_4: 4, RELEASE_5: 5, RELEASE_6: 6, RELEASE_7: 7}
 
 
 def install(path, binary):
@@ -43,7 +44,7 @@ def assert_runs(served, binary):
 
 
 @pytest.mark.parametrize("kind", ["local", "remote", "member"])
-@pytest.mark.parametrize(("commit", "level"), [(RELEASE_4, 4), (RELEASE_5, 5), (RELEASE_6, 6)], ids=[RELEASE_4, RELEASE_5, RELEASE_6])
+@pytest.mark.parametrize(("commit", "level"), LEVELS.items(), ids=list(LEVELS))
 def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind, commit, level):
     old, installed = require_release(commit), Path(lab.work, "holdfast")
     install(installed, old)

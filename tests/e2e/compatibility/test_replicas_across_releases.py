@@ -7,7 +7,7 @@ import pytest
 
 from cluster import HOLDFAST, run
 from support.loopback import Site, address
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_5, RELEASE_6, require_release
+from support.releases.fixtures import NEWEST_LEVEL, RELEASE_5, RELEASE_6, RELEASE_7, require_release
 from support.replicas import objects
 
 
@@ -40,7 +40,7 @@ class Peer:
 
 @pytest.mark.full
 @pytest.mark.parametrize("first", ["released", "new"])
-@pytest.mark.parametrize(("commit", "level"), [(RELEASE_5, 5), (RELEASE_6, 6)], ids=[RELEASE_5, RELEASE_6])
+@pytest.mark.parametrize(("commit", "level"), [(RELEASE_5, 5), (RELEASE_6, 6), (RELEASE_7, 7)], ids=[RELEASE_5, RELEASE_6, RELEASE_7])
 def test_sites_of_two_releases_replicate_switch_and_fail_back(work, commit, level, first):
     binaries = [require_release(commit), HOLDFAST]
     with Site(work) as site:

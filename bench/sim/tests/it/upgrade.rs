@@ -56,6 +56,8 @@ fn an_upgrade_waits_for_every_node_and_mount_and_then_reaches_them_all() {
     upgrade_from(&fourth, "0.4.0 (6709e4d5)");
     let fifth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V5, newest_level: 6, name: "0.5.0+9c8a9cfa".into() };
     upgrade_from(&fifth, "0.5.0 (9c8a9cfa)");
+    let sixth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V6, newest_level: 7, name: "0.6.0+6f7944fa".into() };
+    upgrade_from(&sixth, "0.6.0 (6f7944fa)");
 }
 
 fn upgrade_from(release: &Release, name: &str) {

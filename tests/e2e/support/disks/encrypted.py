@@ -14,7 +14,8 @@ from support.workloads.kernel_cases import opened
 
 NOBODY = 65534
 ATTRIBUTE = "user.holdfast.key"
-needs_fscrypt = pytest.mark.skipif(not Path("/sys/fs/ext4/features/encryption").exists(), reason="the kernel has no fscrypt")
+HAS_FSCRYPT = Path("/sys/fs/ext4/features/encryption").exists()
+needs_fscrypt = pytest.mark.skipif(not HAS_FSCRYPT, reason="the kernel has no fscrypt")
 FS_IOC_ADD_ENCRYPTION_KEY, FS_IOC_SET_ENCRYPTION_POLICY = 0xC0506617, 0x800C6613
 
 

@@ -13,7 +13,7 @@ from typing import Any
 from cluster import HOLDFAST, run
 from support.multihost import Lab
 from support.releases.dataset import Dataset
-from support.releases.fixtures import SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, SHAPES_6, FixtureCluster, attached, extract
+from support.releases.fixtures import SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, SHAPES_6, SHAPES_7, FixtureCluster, attached, extract
 from support.servers.etcd_servers import PREFIX, Site
 
 NAMES_2 = [*SHAPES_2, "nodes", "external"]
@@ -21,11 +21,12 @@ NAMES_3 = [*SHAPES_3, "nodes3", "encrypted"]
 NAMES_4 = [*SHAPES_4, "nodes4", "cached"]
 NAMES_5 = [*SHAPES_5, "nodes5", "vault"]
 NAMES_6 = [*SHAPES_6, "nodes6", "vault6"]
+NAMES_7 = [*SHAPES_7, "nodes7", "vault7"]
 # These are on etcd and an encrypted store.
-ENCRYPTED = ("encrypted", "cached", "vault", "vault6")
-# The zones of `nodes5` and `nodes6`.
+ENCRYPTED = ("encrypted", "cached", "vault", "vault6", "vault7")
+# The zones of the nodes from level 5 on.
 ZONES = ["east", "middle", "west"]
-# The replica in `vault` and `vault6`, and that of `home` at the second site of `nodes5` and `nodes6`.
+# The replica in each vault, and that of `home` at the second site of those nodes.
 REPLICA = "follower"
 # The admin tokens of `nodes4`, with their flags.
 ADMIN_TOKENS = {"admin": [], "reader": ["--read-only"], "prefix": ["--prefix", "k8s-"], "revoked": []}

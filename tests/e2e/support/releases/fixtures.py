@@ -4,6 +4,7 @@ import fcntl
 import hashlib
 import json
 import os
+import secrets
 import shutil
 import subprocess
 import sys
@@ -14,17 +15,19 @@ from typing import Any
 import pytest
 
 from cluster import HOLDFAST, REPO, Cluster, run
+from support.disks.encrypted import HAS_FSCRYPT
 from support.releases.clones import ClonedDataset
 from support.releases.dataset import Dataset
 from support.releases.protections import ProtectedDataset
 from support.releases.repacked import RepackedDataset
+from support.releases.undeleted import UndeletedDataset
 from support.releases.versioned import VersionedDataset
 
 sys.path.append(str(REPO / "scripts"))
 
 from testrunner import releases  # noqa: E402
 
-RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6 = releases.COMMITS
+RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7 = releases.COMMITS
 NEWEST_LEVEL = 8
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
@@ -58,7 +61,14 @@ FIXTURES_5 = REPO / "tests/fixtures/level5"
 # And for the sixth.
 SHAPES_6: dict[str, dict[str, Any]] = {"versions": SHAPES_5["repacked"]}
 FIXTURES_6 = REPO / "tests/fixtures/level6"
-DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset}
+# The seventh also made one with encrypted directories. Each is in an image of ext4.
+FSCRYPT = "fscrypt"
+SHAPES_7: dict[str, dict[str, Any]] = {
+    "undeleted": SHAPES_5["repacked"],
+    FSCRYPT: {"dirs": ["disk0/holdfast", "disk1/holdfast"], "code": "1+1", "env": SEPARATE},
+}
+FIXTURES_7 = REPO / "tests/fixtures/level7"
+DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset, 7: UndeletedDataset}
 EXTERNAL = {"dirs": ["data"], "osds": None}
 
 
@@ -75,13 +85,16 @@ class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | {"external": EXTERNAL})[name]
+        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | SHAPES_7 | {"external": EXTERNAL})[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"
         if name == "devices":
             self.data = str(root / "meta")
             self.options += ["--meta", self.data]
+        for flag, file in {"--disk-key-file": root / "disk.key", "--oidc-file": root / "oidc.toml"}.items():
+            if file.exists():
+                self.options += [flag, str(file)]
 
     def command(self) -> list[str]:
         return [self.binary, *super().command()[1:]]
@@ -93,7 +106,8 @@ class FixtureCluster(Cluster):
         return self.cli("admin", *args, check=check)
 
     def cluster_files(self) -> list[dict[str, Any]]:
-        return [json.loads(path.read_text()) for path in sorted(self.root.glob("*/holdfast.json"))]
+        paths = [*self.root.glob("*/holdfast.json"), *self.root.glob("disk?/holdfast/holdfast.json")]
+        return [json.loads(path.read_text()) for path in sorted(paths)]
 
     def assert_level(self, level: int) -> None:
         assert self.status()["format_level"] == level
@@ -103,6 +117,27 @@ class FixtureCluster(Cluster):
         """The level in the metadata database of the stopped cluster."""
         lines = run(HOLDFAST, "dump", os.path.join(self.data, "meta"), "--key", "01", "--json").stdout.splitlines()
         return next(row["version"] for row in map(json.loads, lines) if row.get("key") == "01")
+
+
+def write_key(path: Path) -> None:
+    path.touch(0o600)
+    path.write_text(secrets.token_hex(32))
+
+
+def mount_encrypted_disks(root: Path, cleanup: contextlib.ExitStack) -> None:
+    """Mounts diskN.ext4 on diskN, with its directory locked. An empty `root` first gets empty filesystems and a key."""
+    if not HAS_FSCRYPT:
+        pytest.skip("the kernel has no fscrypt")
+    if not (root / "disk.key").exists():
+        write_key(root / "disk.key")
+
+    for point in (root / "disk0", root / "disk1"):
+        image = point.with_suffix(".ext4")
+        if not image.exists():
+            point.mkdir()
+            run("mkfs.ext4", "-q", "-b", 4096, "-m", 0, "-O", "encrypt", image, "400M")
+        run("mount", "-o", "loop", image, point)
+        cleanup.callback(run, "umount", point)
 
 
 @contextlib.contextmanager
@@ -117,6 +152,8 @@ def attached(root: Path, name: str) -> Iterator[FixtureCluster]:
             cleanup.callback(run, "losetup", "-d", device)
             image.with_suffix("").symlink_to(device)
             cleanup.callback(image.with_suffix("").unlink)
+        if name == FSCRYPT:
+            mount_encrypted_disks(root, cleanup)
         cluster = FixtureCluster(root, name)
         cleanup.callback(cluster.destroy)
         yield cluster
@@ -126,7 +163,8 @@ def extract(work: str, name: str) -> tuple[Path, Dataset]:
     root = Path(work, name)
     root.mkdir()
     run("tar", "-xf", archive_of(name), "-C", root)
-    return root, DATASETS[level_of(name)](**json.loads((root / "dataset.json").read_text()))
+    kind = Dataset if name == FSCRYPT else DATASETS[level_of(name)]
+    return root, kind(**json.loads((root / "dataset.json").read_text()))
 
 
 @contextlib.contextmanager

@@ -10,9 +10,12 @@ from typing import Any
 from cluster import HOLDFAST, run, wait_for
 from support.loopback import Site, address, cli
 from support.releases.backend_fixtures import ThreeNodes, cache_flags, external, three_nodes
-from support.releases.fixtures import FixtureCluster, attached
+from support.releases.fixtures import FSCRYPT, FixtureCluster, attached
 from support.releases.protections import TEN_YEARS, ProtectedDataset
+from support.s3.access import client
 from support.s3.event_consumers import Receiver, put_rules, rule
+from support.servers.identity_providers import Provider, role, temporary_key
+from support.sign_in import load
 
 MOUNT_OPTIONS = (
     "ro,rw,dev,nodev,suid,nosuid,noexec,exec,noatime,atime,relatime,allow_other,default_permissions,defaults,_netdev,auto,noauto,user,"
@@ -22,11 +25,13 @@ MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,asy
 MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
 MOUNT_OPTIONS_4 = "nowrite_behind,write_behind,nocolocate,colocate"
 MOUNT_OPTIONS_5 = "on_loss=continue,on-loss=stop,x-holdfast.containers"
+MOUNT_OPTIONS_7 = "cache_rw,nocache_rw"
 PARTS_2 = ("single", "nodes", "external")
 PARTS_3 = (*PARTS_2, "protection")
 PARTS_4 = (*PARTS_3, "administration")
 PARTS_5 = (*PARTS_4, "replication")
-PARTS = (*PARTS_5, "history")
+PARTS_6 = (*PARTS_5, "history")
+PARTS = (*PARTS_6, "security")
 # Released commands that the help of their parent does not list.
 UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
@@ -233,7 +238,38 @@ def observe_history(c: FixtureCluster, receiver: Receiver) -> set[str]:
     return names
 
 
+def observe_security(c: FixtureCluster, provider: Provider) -> set[str]:
+    """The interface that release 0.6.0 added: encrypted directories, sign-in, buckets at startup and further restores."""
+    c.rules, log, token = c.root / "oidc.toml", c.root / "access.log", c.root / "id.jwt"
+    c.rules.write_text(provider.section())
+    token.write_text(provider.token())
+    c.options += ["--oidc-file", str(c.rules), "--access-log", str(log), "--create-bucket", "photos", "-o", MOUNT_OPTIONS_7]
+    c.start()
+    c.cli("bucket", "set", "home", "--keep-versions", "7d")
+
+    key = json.loads(c.cli("key", "create", "staff", "--json").stdout)["access_key"]
+    load(c, provider.section() + role("staff", key=key, max_session="8h"))
+    s3 = client(c, temporary_key(c, provider.token()))
+    version = s3.put_object(Bucket="home", Key="file", Body=b"data")["VersionId"]
+    s3.delete_object(Bucket="home", Key="file")
+
+    names = observe_process("security", run, c.data, "status", "versions restore home:/file --last", "versions list home:/", "quota list")
+    for command in ("bucket info photos", "versions restore home:/file --all", "versions restore home:/file --version-id {version}"):
+        names.add(f"security: exit {command}: {c.cli(*command.format(version=version).split(), check=False).returncode}")
+    c.stop()
+
+    for line in log.read_text().splitlines():
+        names.update(json_fields("access log $", json.loads(line)))
+    for command in ("oidc check oidc.toml --token-file id.jwt", "oidc check id.jwt", "disk unlock disk0/holdfast --disk-key-file disk.key",
+                    "disk encrypt disk0/new --disk-key-file disk.key", "disk encrypt disk0 --disk-key-file disk.key"):
+        names.add(f"security: exit {command}: {run(HOLDFAST, *command.split(), cwd=c.root, check=False).returncode}")
+    return names
+
+
 def observe_part(part: str, root: Path) -> set[str]:
+    if part == "security":
+        with Provider() as provider, attached(root, FSCRYPT) as c:
+            return observe_security(c, provider)
     if part == "history":
         with Receiver() as receiver, attached(root, "backup") as c:
             return observe_history(c, receiver)

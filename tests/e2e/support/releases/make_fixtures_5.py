@@ -1,7 +1,9 @@
 """Makes tests/fixtures/level5. Run it as root with HOLDFAST set to the binary of release 0.4.0; see tests/fixtures/README.md."""
+import contextlib
 import json
 import sys
 import tempfile
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -18,22 +20,31 @@ from support.releases.repacked import IMPORTED_KEY, RepackedDataset
 
 # Nothing is due, and no point expires, for as long as the fixture is used.
 SCHEDULE = ["--every", "1000d", "--keep", TEN_YEARS, "--keep-daily", "off", "--verify-every", "off"]
+TEN_YEARS_S = 3650 * 86400
 SESSION_POLICY = {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "s3:*", "Resource": f"arn:aws:s3:::{BUCKET}/*"}]}
 
 
-def issue_temporary_key(c: Any) -> list[str]:
-    """A temporary key lasts twelve hours at most. A copy of the stopped cluster therefore issues it ten years ahead."""
+@contextlib.contextmanager
+def ten_years_ahead(c: Any, *options: str) -> Iterator[Callable[..., list[str]]]:
+    """A temporary key lasts twelve hours at most. A copy of the stopped cluster therefore issues it ten years ahead.
+
+    Yields a function that runs a command of `aws sts` for a role, and returns the key.
+    """
+    def sts(command: str, role: str, *flags: str) -> list[str]:
+        env = copy.s3_env | clock.env | {"AWS_ACCESS_KEY_ID": IMPORTED_KEY[0], "AWS_SECRET_ACCESS_KEY": IMPORTED_KEY[1]}
+        session = ["--role-arn", f"arn:aws:iam::0:role/{role}", "--role-session-name", "fixture"]
+        issued = json.loads(run(AWS, "--endpoint-url", copy.endpoint, "sts", command, *session, *flags, env=env).stdout)["Credentials"]
+        return [issued[field] for field in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
+
     with tempfile.TemporaryDirectory(prefix="holdfast-fixture.", dir="/var/tmp") as work:
         run("cp", "-a", "--sparse=always", c.data, work)
         clock = Clock(work)
-        clock.shift(3650 * 86400)
+        clock.shift(TEN_YEARS_S)
         with attached(Path(work), "repacked") as copy:
             copy.env |= clock.env
+            copy.options += options
             copy.start()
-            env = copy.s3_env | clock.env | {"AWS_ACCESS_KEY_ID": IMPORTED_KEY[0], "AWS_SECRET_ACCESS_KEY": IMPORTED_KEY[1]}
-            role = ["--role-arn", "arn:aws:iam::0:role/unused", "--role-session-name", "fixture", "--policy", json.dumps(SESSION_POLICY)]
-            issued = json.loads(run(AWS, "--endpoint-url", copy.endpoint, "sts", "assume-role", *role, env=env).stdout)["Credentials"]
-    return [issued[field] for field in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
+            yield sts
 
 
 def replicate_to_second_site(c: Any, flags: tuple[str, ...]) -> None:
@@ -92,7 +103,8 @@ def finish(c: Any, name: str, replica_flags: tuple[str, ...] = ()) -> None:
         c.dataset.back_up(c, c.backup)
         (c.root / "settings.json").write_text(c.cli("cluster", "export", "--with-secrets").stdout)
         c.kill()
-        c.dataset.temporary_key = issue_temporary_key(c)
+        with ten_years_ahead(c) as sts:
+            c.dataset.temporary_key = sts("assume-role", "unused", "--policy", json.dumps(SESSION_POLICY))
 
 
 def fill(c: Any, name: str) -> None:

@@ -10,25 +10,29 @@ from support.releases.making import make_archive, save_definitions, save_interfa
 from support.releases.versioned import WEBHOOK, VersionedDataset
 
 
-def fill(c: Any, name: str) -> None:
-    start(c)
-    assert c.status()["newest_format_level"] == 6, "HOLDFAST must name the binary of release 0.5.0"
-    c.dataset = VersionedDataset()
-    populate_level_5(c, name)
+def populate_level_6(c: Any) -> None:
     c.dataset.populate_level_6(c)
     if isinstance(c, ThreeNodes):
         # Nothing listens on the loopback interfaces of these nodes, so the event waits.
         c.dataset.write(c, "hook/waiting", 100)
         c.cli("webhook", "set", WEBHOOK, "--health")
+
+
+def fill(c: Any, name: str) -> None:
+    start(c)
+    assert c.status()["newest_format_level"] == 6, "HOLDFAST must name the binary of release 0.5.0"
+    c.dataset = VersionedDataset()
+    populate_level_5(c, name)
+    populate_level_6(c)
     finish(c, name, replica_flags=("--with-keys",))
 
 
 def main(names: list[str]) -> None:
     FIXTURES_6.mkdir(exist_ok=True)
-    for name in names or [*NAMES_6, *interface.PARTS, "definitions"]:
+    for name in names or [*NAMES_6, *interface.PARTS_6, "definitions"]:
         if name == "definitions":
             save_definitions(FIXTURES_6, RELEASE_6)
-        elif name in interface.PARTS:
+        elif name in interface.PARTS_6:
             save_interface(FIXTURES_6, name)
         else:
             make_archive(FIXTURES_6, name, fill, mib=8192)

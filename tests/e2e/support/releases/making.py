@@ -1,6 +1,5 @@
 """What the programs make_fixtures_N.py share."""
 import contextlib
-import secrets
 import shutil
 import tempfile
 from collections.abc import Callable, Iterator
@@ -10,6 +9,7 @@ from typing import Any
 from cluster import REPO, filesystem, run, wait_for
 from support.releases import definitions, interface
 from support.releases.backend_fixtures import ENCRYPTED, shaped
+from support.releases.fixtures import write_key
 from support.releases.make_fixtures import pack
 
 # The drives depend on the machine. A leader has these labels only once it has called another node's OSD.
@@ -29,8 +29,7 @@ def make_archive(directory: Path, name: str, fill: Callable[[Any, str], None], w
         if with_cache:
             (root / "cache").mkdir()
         if name in ENCRYPTED:
-            (root / "store.key").touch(0o600)
-            (root / "store.key").write_text(secrets.token_hex(32))
+            write_key(root / "store.key")
         with shaped(root, name) as c:
             fill(c, name)
         for leftover in [*root.glob("*/run-*.log"), *root.glob("*/*.token")]:

@@ -17,7 +17,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The fixtures that have both their whole log and a late checkpoint, each with its metadata directory.
-const FIXTURES: [(&str, &str); 10] = [
+const FIXTURES: [(&str, &str); 12] = [
     ("level1/clean", "data/meta"),
     ("level1/multipart", "data/meta"),
     ("level2/backup2", "data/meta"),
@@ -28,6 +28,8 @@ const FIXTURES: [(&str, &str); 10] = [
     ("level5/nodes5", "1-a/data/meta"),
     ("level6/versions", "data/meta"),
     ("level6/nodes6", "1-a/data/meta"),
+    ("level7/undeleted", "data/meta"),
+    ("level7/nodes7", "1-a/data/meta"),
 ];
 
 fn unpack(fixture: &str, meta: &str, into: &Path) {
