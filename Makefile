@@ -5,9 +5,10 @@ CARGO ?= cargo
 VENV := $(CURDIR)/.venv
 HOLDFAST := $(CURDIR)/target/release/holdfast
 
-.PHONY: help quickstart cluster-demo k8s-demo soak test fmt test-units test-e2e toolchain build tune package image dist book deps check fix clean
+.PHONY: help demo quickstart cluster-demo k8s-demo soak test fmt test-units test-e2e toolchain build tune package image dist book deps check fix clean
 
 help:
+	@echo "make demo         the quickest start: a test build with a mount, S3, two lost disks and the console (KEEP=1 keeps it running)"
 	@echo "make quickstart   install what it needs, build, run a cluster, fio, S3 and a ceiling report (KEEP=1 keeps it running)"
 	@echo "make cluster-demo three nodes and two mounts; kills the leader under fio and verifies the data (KEEP=1 keeps it running)"
 	@echo "make k8s-demo     a private Kubernetes cluster with the Helm chart and a shared volume (KEEP=1 keeps it running)"
@@ -43,6 +44,10 @@ dist: build
 book:
 	@scripts/deps.sh "$(VENV)" book
 	PATH="$(VENV)/mdbook/bin:$$PATH" mdbook build
+
+demo: deps toolchain
+	@CARGO="$(CARGO)" scripts/test-build.py
+	@HOLDFAST="$(CURDIR)/target/ci/holdfast" VENV="$(VENV)" scripts/demo.sh
 
 quickstart: deps build
 	@HOLDFAST="$(HOLDFAST)" VENV="$(VENV)" scripts/quickstart.sh

@@ -22,7 +22,8 @@ WITH_CLIPPY = {"RUSTC_WORKSPACE_WRAPPER": str(REPO / "scripts/testrunner/rustc.s
 HUGE_PAGES = {"MALLOC_CONF": "thp:always,metadata_thp:always,dirty_decay_ms:-1"}
 EVERYTHING = ["build", "--keep-going", "--workspace", "--bins", "--examples", "--tests"]
 # An example enables the features of dev-dependencies, as a test does.
-PROGRAMS = ["build", "--keep-going", "--workspace", "--bin=holdfast", "--bin=faultdisk", "--bin=races", "--example=sdk_client"]
+ONLY_HOLDFAST = ["build", "--workspace", "--bin=holdfast", "--example=sdk_client"]
+PROGRAMS = [*ONLY_HOLDFAST, "--keep-going", "--bin=faultdisk", "--bin=races"]
 
 
 @dataclass(frozen=True)

@@ -42,6 +42,9 @@ impl Session {
             ..Environment::default()
         };
         let mut session = Session { common, environment, progress: Progress::start(), failures: Vec::new() };
+        if cfg!(debug_assertions) {
+            session.note("This is a test build. It is much slower than a release, so its figures say nothing about Holdfast's speed.");
+        }
         if session.common.quick {
             session.note("This quick run is a smoke test. Its figures are too noisy to publish.");
         }

@@ -15,6 +15,7 @@ mod prompt;
 mod signals;
 mod supervision;
 mod table;
+mod test_build;
 mod umount;
 
 use args::{Cli, Cluster, Command};
@@ -116,6 +117,7 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
         Command::Generate(a) => commands::generate::run(a),
         Command::Version => {
             println!("holdfast {}", env!("BUILD_VERSION"));
+            test_build::announce();
             Ok(())
         }
     }

@@ -200,8 +200,8 @@ def test_below_its_format_level_a_link_opens_only_the_administration(work):
 @pytest.mark.root
 def test_the_link_of_the_quickstart_opens_the_files_that_it_wrote(work):
     # The copy writes its report here. Its `holdfast` leaves out the benchmark, which test_bench.py runs.
-    for name in ["scripts/quickstart.sh", "fio-jobs/seq-write.fio"]:
-        Path(work, name).parent.mkdir()
+    for name in ["scripts/quickstart.sh", "scripts/temporary-cluster.sh", "fio-jobs/seq-write.fio"]:
+        Path(work, name).parent.mkdir(exist_ok=True)
         shutil.copy(REPO / name, Path(work, name))
     wrapper = Path(work, "holdfast")
     wrapper.write_text(f'#!/bin/sh\n[ "$1" = bench ] || exec {HOLDFAST} "$@"\n')

@@ -1,6 +1,7 @@
-"""The cluster demo and the benchmark jobs, with small files."""
+"""The demos and the benchmark jobs, with small files."""
 import json
 import os
+import re
 import sys
 
 import pytest
@@ -8,6 +9,16 @@ import pytest
 from cluster import HOLDFAST, REPO, run
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
+
+
+@pytest.mark.full
+def test_the_first_demo_reads_its_file_without_two_disks_and_prints_no_rate(work):
+    settings = {"HOLDFAST": HOLDFAST, "VENV": sys.prefix, "TMPDIR": work, "KEEP": ""}
+    output = run(REPO / "scripts/demo.sh", env=os.environ | settings, input="", timeout=500).stdout
+
+    assert all(text in output for text in ["health     degraded", "every byte is intact", "/_console/#link="]), output
+    assert not re.search(r"B/s|IOPS", output), output
+    assert os.listdir(work) == []
 
 
 @pytest.mark.full

@@ -99,12 +99,12 @@ def test_a_transcript_may_differ_in_figures_but_not_in_words_codes_or_tolerance(
 
 
 def test_the_first_screen_of_the_readme(work: str) -> None:
-    """scripts/fresh-chroot.sh runs the two `make` commands. Links stand in for what they build."""
+    """scripts/fresh-chroot.sh runs the last two `make` commands. Links stand in for what they build."""
     for name, program in {"target/release/holdfast": HOLDFAST, ".venv/bin/aws": AWS}.items():
         Path(work, name).parent.mkdir(parents=True)
         Path(work, name).symlink_to(program)
-    quickstart, test, start = blocks("../README.md", "Try it", "sh").split("\n", 2)
-    assert quickstart.startswith("make quickstart ") and test.startswith("make test ")
+    demo, quickstart, test, start = blocks("../README.md", "Try it", "sh").split("\n", 3)
+    assert demo.startswith("make demo ") and quickstart.startswith("make quickstart ") and test.startswith("make test ")
     reader = Reader(work, "data", "mnt", PATH="/usr/bin:/bin")
     try:
         reader.enter(start.replace("\\\n", ""))

@@ -92,7 +92,7 @@ class Workspace:
         for name, text in FILES.items():
             self.write(name, text)
         shutil.copytree(REPO / "scripts/testrunner", root / "scripts/testrunner")
-        for name in ("scripts/run_tests.py", "tests/pytest.ini"):
+        for name in ("scripts/run_tests.py", "scripts/test-build.py", "tests/pytest.ini"):
             shutil.copy(REPO / name, root / name)
         run("sh", "-ec", "chmod +x scripts/*.sh; git init; cargo generate-lockfile --offline", **self.options)
 
@@ -210,6 +210,21 @@ def test_clippy_lints_the_code_of_a_library(w):
     w.write("fs/vfs/src/lib.rs", "/// Has no section on safety.\npub unsafe fn exported() {}\n")
     w.run("--only lint", 1, (3, 0, 0))
     assert "missing_safety_doc" in w.output
+
+
+@pytest.mark.full
+def test_the_tests_reuse_the_build_of_the_demo(w):
+    def built():
+        return {path: path.stat().st_mtime_ns for pattern in ("holdfast", "deps/*.rlib") for path in (w.root / "target/ci").glob(pattern)}
+
+    # The runner of this test has set these, and `make demo` starts without them.
+    w.options["env"] = {name: value for name, value in w.options["env"].items() if name not in cargo.WITH_CLIPPY}
+    run(sys.executable, w.root / "scripts/test-build.py", **w.options)
+    before = built()
+    assert len(before) == 2 and not (w.root / "target/ci/faultdisk").exists()
+
+    w.run("", 0, (7, 0, 1))
+    assert built() == before
 
 
 @pytest.mark.full

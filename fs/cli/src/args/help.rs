@@ -48,7 +48,12 @@ pub fn parse(arguments: &[OsString]) -> Cli {
         Some(_) => {}
     }
     let parsed = root.try_get_matches_from_mut(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
-    parsed.unwrap_or_else(|error| with_hint(error, &root, arguments).exit())
+    parsed.unwrap_or_else(|error| {
+        if error.kind() == clap::error::ErrorKind::DisplayVersion {
+            crate::test_build::announce();
+        }
+        with_hint(error, &root, arguments).exit()
+    })
 }
 
 fn grouped(root: Command) -> Command {
