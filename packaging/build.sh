@@ -7,6 +7,7 @@ for tool in dpkg-deb dpkg-shlibdeps strip; do
   command -v "$tool" > /dev/null || { echo "$tool is missing: apt-get install dpkg-dev" >&2; exit 1; }
 done
 binary=$(realpath -e "$1")
+"$(dirname "$0")/refuse-test-build.sh" "$binary"
 mkdir -p "$2"
 out=$(realpath "$2")
 cd "$(dirname "$0")"
@@ -41,6 +42,7 @@ stage() {
   cp --no-preserve=mode -r ../README.md ../CHANGELOG.md ../docs "$share/doc/holdfast"
   ./redirects.sh "$share/doc/holdfast/docs"
   cp --no-preserve=mode ../LICENSE "$share/doc/holdfast/copyright"
+  cp "$work"/notices/* "$share/doc/holdfast"
   "$binary" generate man "$share/man/man1"
   install -D -m 644 -t "$share/man/man8" mount.holdfast.8
   gzip -9n "$share"/man/man?/*
@@ -49,6 +51,8 @@ stage() {
   mkdir -p "$share/zsh/site-functions"
   "$binary" generate completions zsh > "$share/zsh/site-functions/_holdfast"
 }
+
+./notices.py "$work/notices"
 
 # Symbols stay, so that backtraces name functions.
 strip --strip-debug -o "$work/holdfast" "$binary"

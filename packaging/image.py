@@ -20,6 +20,8 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import notices
+
 REPO = Path(__file__).resolve().parents[1]
 UID = 7400
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
@@ -64,7 +66,7 @@ class Archive:
         return packed.getvalue()
 
 
-def root_filesystem(binary: Path, busybox: Path) -> bytes:
+def root_filesystem(binary: Path, busybox: Path, documents: dict[str, bytes]) -> bytes:
     root = Archive()
     with tempfile.TemporaryDirectory() as work:
         # Symbols stay, so that backtraces name functions.
@@ -79,7 +81,8 @@ def root_filesystem(binary: Path, busybox: Path) -> bytes:
     root.add("etc/passwd", f"root:x:0:0::/:/bin/sh\nholdfast:x:{UID}:{UID}::/data:/bin/sh\n".encode())
     root.add("etc/group", f"root:x:0:\nholdfast:x:{UID}:\n".encode())
     root.add("etc/nsswitch.conf", b"hosts: files dns\n")
-    root.add("usr/share/doc/holdfast/copyright", (REPO / "LICENSE").read_bytes())
+    for name, text in (documents | {"copyright": (REPO / "LICENSE").read_bytes()}).items():
+        root.add(f"usr/share/doc/holdfast/{name}", text)
     for licence in filter(Path.exists, (Path("/usr/share/doc", package, "copyright") for package in LICENCES)):
         root.add(licence, licence.read_bytes())
     for name, mode in {"tmp": 0o1777, "mnt": 0o755, "run/mount": 0o755}.items():
@@ -140,15 +143,19 @@ def main() -> None:
     parser.add_argument("binary", type=Path)
     parser.add_argument("out", type=Path, help="the directory for holdfast-image.tar")
     args = parser.parse_args()
-    busybox = shutil.which("busybox")
-    if not (busybox and shutil.which("strip") and AUTHORITIES.exists()):
-        sys.exit("a package is missing: apt-get install busybox-static binutils ca-certificates")
     if not args.binary.is_file():
         sys.exit(f"{args.binary} is not a file")
     binary, archive = args.binary.resolve(), args.out / "holdfast-image.tar"
+    if subprocess.call([REPO / "packaging/refuse-test-build.sh", binary]) != 0:
+        sys.exit(1)
+
+    busybox = shutil.which("busybox")
+    if not (busybox and shutil.which("strip") and AUTHORITIES.exists()):
+        sys.exit("a package is missing: apt-get install busybox-static binutils ca-certificates")
+
     args.out.mkdir(parents=True, exist_ok=True)
     process = holdfast_process(output(binary, "--version").split()[1])
-    archive.write_bytes(image(root_filesystem(binary, Path(busybox)), process))
+    archive.write_bytes(image(root_filesystem(binary, Path(busybox), notices.documents()), process))
     print(archive)
 
 

@@ -140,7 +140,7 @@ class Kubernetes(contextlib.ExitStack):
             "nodeAffinity": {"required": {"nodeSelectorTerms": [here]}}}})
 
     def import_holdfast(self, binary: Path, tag: str) -> None:
-        self.import_image(f"localhost/holdfast:{tag}", image.root_filesystem(binary, which("busybox")), image.holdfast_process(tag))
+        self.import_image(f"localhost/holdfast:{tag}", image.root_filesystem(binary, which("busybox"), {}), image.holdfast_process(tag))
 
     def import_program(self, name: str, program: Path, entrypoint: list[str] | None = None) -> None:
         """An image with one program of this machine, its libraries and BusyBox."""

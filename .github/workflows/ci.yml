@@ -22,6 +22,19 @@ jobs:
       - name: make test
         run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/run
 
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: EmbarkStudios/cargo-deny-action@v2
+        with:
+          rust-version: "1.95"
+          command: check advisories licenses
+          arguments: --locked --workspace
+
   dist:
     strategy:
       fail-fast: false
@@ -54,7 +67,7 @@ jobs:
 
   release:
     if: github.ref_type == 'tag'
-    needs: [test, dist]
+    needs: [test, dependencies, dist]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

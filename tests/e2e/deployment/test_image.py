@@ -12,6 +12,7 @@ import pytest
 
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.multihost import Daemon
+from support.packages import ANY_BUILD, assert_has_notices
 from support.transcripts import blocks
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
@@ -29,7 +30,7 @@ def compose_services():
 @pytest.fixture(scope="module")
 def bundle(module_work):
     """The image, verified and converted by umoci."""
-    archive = run(REPO / "packaging/image.py", HOLDFAST, module_work, timeout=240).stdout.strip()
+    archive = run(REPO / "packaging/image.py", HOLDFAST, module_work, env=ANY_BUILD, timeout=240).stdout.strip()
     run("tar", "-C", module_work, "--one-top-level=layout", "-xf", archive)
     run("umoci", "unpack", "--image", f"{module_work}/layout:localhost/holdfast:latest", f"{module_work}/bundle")
     return Path(module_work, "bundle")
@@ -82,6 +83,10 @@ class Container(Daemon):
 def cleanup(lab):
     with contextlib.ExitStack() as stack:
         yield stack
+
+
+def test_the_image_has_the_notices_of_the_crates(bundle):
+    assert_has_notices(bundle / "rootfs/usr")
 
 
 def test_the_default_command_serves_s3_as_another_user_with_preset_keys(lab, bundle, cleanup):

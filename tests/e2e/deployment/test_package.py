@@ -14,6 +14,7 @@ import pytest
 from cluster import AWS, HOLDFAST, REPO, Cluster, run
 from support.loopback import Site, address, cli
 from support.manual import Reader
+from support.packages import ANY_BUILD, assert_has_notices
 from support.s3.access import Authority
 from support.transcripts import blocks
 
@@ -58,9 +59,31 @@ def test_alerts_use_existing_metrics_and_link_to_existing_sections(work):
         assert f"##-{anchor}" in (REPO / page).read_text().lower().replace(" ", "-").splitlines()
 
 
+def test_a_test_build_says_so_beside_its_usual_version_and_is_not_packaged(work):
+    version = run(HOLDFAST, "--version")
+    assert re.fullmatch(r"holdfast \S+( \(\S+\))?\n", version.stdout) and run(HOLDFAST, "version").stderr == version.stderr
+    if pathlib.Path(HOLDFAST).parent.name != "ci":
+        pytest.skip("needs the runner's own build")
+    assert "test build" in version.stderr
+
+    for script in ("build.sh", "image.py", "dist.sh"):
+        refused = run(REPO / "packaging" / script, HOLDFAST, f"{work}/out", check=False)
+        assert refused.returncode == 1 and "make build" in refused.stderr and os.listdir(work) == [], refused
+
+    release = pathlib.Path(work, "release")
+    release.write_text(f"#!/bin/sh\nprintf '{version.stdout}'\n")
+    release.chmod(0o755)
+    run(REPO / "packaging/refuse-test-build.sh", release)
+
+
+def test_every_linked_crate_has_a_notice(work):
+    run(REPO / "packaging/notices.py", f"{work}/share/doc/holdfast")
+    assert_has_notices(pathlib.Path(work))
+
+
 @pytest.fixture(scope="module")
 def packages(module_work):
-    run(REPO / "packaging/build.sh", HOLDFAST, module_work, timeout=240)
+    run(REPO / "packaging/build.sh", HOLDFAST, module_work, env=ANY_BUILD, timeout=240)
     return pathlib.Path(module_work)
 
 
@@ -92,6 +115,7 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
         run("dpkg-deb", "--extract", package, work)
     else:
         run("tar", "-C", prefix, "--strip-components=1", "--no-overwrite-dir", "-xf", package)
+    assert_has_notices(prefix)
     assert b"holdfast" in gzip.decompress((prefix / "share/man/man1/holdfast-up.1.gz").read_bytes())
     assert b"fstab" in gzip.decompress((prefix / "share/man/man8/mount.holdfast.8.gz").read_bytes())
     assert {"fio-jobs", "dashboard.json", "compose.yaml"} <= set(os.listdir(prefix / "share/holdfast"))
@@ -131,7 +155,7 @@ def dist(module_work: str) -> pathlib.Path:
     if not shutil.which("busybox"):
         pytest.skip("needs BusyBox from `scripts/deps.sh .venv dist`")
     out = pathlib.Path(module_work, "dist")
-    run(REPO / "packaging/dist.sh", HOLDFAST, out, timeout=480)
+    run(REPO / "packaging/dist.sh", HOLDFAST, out, env=ANY_BUILD, timeout=480)
     return out
 
 

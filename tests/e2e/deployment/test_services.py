@@ -8,6 +8,7 @@ import pytest
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.machines import Machines
 from support.multihost import PATIENCE
+from support.packages import ANY_BUILD
 from support.transcripts import blocks, replay
 
 pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(900)]
@@ -45,7 +46,7 @@ def test_the_pages_edit_no_configuration_and_name_no_data_directory(page):
 def test_three_hosts_are_installed_and_outlive_a_disk_and_a_host(lab):
     # Compressing a test build with its symbols would take most of the time.
     run("strip", "-o", binary := f"{lab.work}/holdfast", HOLDFAST)
-    run("env", "GZIP=-1", "DPKG_DEB_COMPRESSOR_LEVEL=0", REPO / "packaging/build.sh", binary, lab.work, timeout=400)
+    run("env", "GZIP=-1", "DPKG_DEB_COMPRESSOR_LEVEL=0", REPO / "packaging/build.sh", binary, lab.work, env=ANY_BUILD, timeout=400)
     machines = Readers(lab, list(Path(lab.work).glob("*.deb")))
     for name in "abcxd":
         machines.add(name)
