@@ -84,7 +84,13 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         let versions = u64::from(inode.flags.intersects(InodeFlags::VERSION));
         r.expect(claimed.versions == versions, || format!("the version flag of {ino} is wrong: {} versions name it", claimed.versions));
         claimed.check_name_rows(r, ino, &mut name_rows, has_all_rows);
-        let listed = std::iter::from_fn(|| version_rows.row_of(r, key)).count() as u64;
+        let mut listed = 0;
+        while let Some((_, value)) = version_rows.row_of(r, key) {
+            listed += 1;
+            if crate::tracking::versions::tree::counting::is_counted(&value) {
+                usage.add_shared_version(inode.bucket);
+            }
+        }
         let is_consistent = listed == claimed.tree_versions && inode.marks.has_versions == (listed > 0);
         r.expect(is_consistent, || format!("{ino} lists {listed} versions, and {} name it", claimed.tree_versions));
         emptying.record_of::<crate::tracking::versions::tree::records::Emptying>(r, key);

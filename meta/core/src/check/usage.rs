@@ -38,6 +38,10 @@ impl Recount {
         }
     }
 
+    pub fn add_shared_version(&mut self, bucket: BucketId) {
+        self.charge(None, Charge::of_shared_version(bucket));
+    }
+
     fn charge(&mut self, ino: Option<InodeId>, charge: Charge) {
         for project in charge.projects() {
             let Some(account) = self.accounts.get(&(charge.bucket, project)) else { continue };

@@ -62,6 +62,11 @@ impl Charge {
         })
     }
 
+    /// An old version whose inode is charged for something else.
+    pub fn of_shared_version(bucket: BucketId) -> Self {
+        Self { bucket, project: ProjectId::NONE, amount: Amount::ONE_FILE, is_unlinked: false, is_old_version: true }
+    }
+
     pub fn projects(&self) -> impl Iterator<Item = ProjectId> + use<> {
         std::iter::once(ProjectId::NONE).chain(Some(self.project).filter(|project| !project.is_none()))
     }
@@ -83,6 +88,7 @@ type Entry = (Option<Charge>, Option<Charge>);
 pub(crate) struct Ledger {
     inodes: BTreeMap<InodeId, Entry>,
     uploads: Vec<Entry>,
+    shared_versions: Vec<Entry>,
     pub links: links::Changes,
 }
 
@@ -94,6 +100,11 @@ impl Ledger {
             None if stored != new => _ = self.inodes.insert(ino, (stored, new)),
             None => {}
         }
+    }
+
+    pub fn note_shared_version(&mut self, bucket: BucketId, is_added: bool) {
+        let charge = Some(Charge::of_shared_version(bucket));
+        self.shared_versions.push(if is_added { (None, charge) } else { (charge, None) });
     }
 }
 
@@ -146,8 +157,9 @@ impl Changed {
 /// Applies the ledger to the accounts. If `may_refuse`, fails when the transaction adds more than a quota has room for.
 pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
     links::settle(tx)?;
-    let Ledger { inodes, uploads, .. } = std::mem::take(&mut tx.ledger);
-    let entries = inodes.into_iter().map(|(ino, entry)| (Some(ino), entry)).chain(uploads.into_iter().map(|entry| (None, entry)));
+    let Ledger { inodes, uploads, shared_versions, .. } = std::mem::take(&mut tx.ledger);
+    let others = uploads.into_iter().chain(shared_versions).map(|entry| (None, entry));
+    let entries = inodes.into_iter().map(|(ino, entry)| (Some(ino), entry)).chain(others);
     let mut accounts = SmallVec::<[Changed; 2]>::new();
     for (ino, (old, new)) in entries {
         let loses_name = old.is_some_and(|old| !old.is_unlinked) && new.is_some_and(|new| new.is_unlinked);

@@ -164,7 +164,9 @@ impl History {
     /// Lets a version in a tree refer to another inode with the same contents.
     pub fn move_to(&mut self, tx: &mut Tx, version: Version, ino: InodeId, now: TimeNs) -> Done<()> {
         tree::attach(tx, ino, &self.key, version.sequence)?;
-        version.ino.map_or(Ok(()), |old| tree::detach(tx, old, &self.key, version.sequence))?;
+        if version.ino.map_or(Ok(false), |old| tree::detach(tx, old, &self.key, version.sequence))? {
+            tree::counting::count(tx, ino, &self.key, version.sequence)?;
+        }
         self.rewrite(tx, Version { ino: Some(ino), ..version }, now)
     }
 
@@ -273,6 +275,9 @@ impl History {
         let mut head = Head { current, ..self.head.unwrap_or(Head::new(sequence, current, None)) };
         if let Some(Head { current: old, .. }) = self.head {
             tx.put(keys::version(self.bucket, head.number, old.sequence), encode(&Version { superseded: Some(stamp), ..old }));
+            if let (None, Some(ino)) = (self.root, old.ino) {
+                tree::counting::count(tx, ino, &self.key, old.sequence)?;
+            }
         }
         if is_null {
             head.null = Some(sequence);
@@ -324,6 +329,9 @@ impl History {
                 tx.delete(keys::version(self.bucket, head.number, older.sequence));
                 Head { current: Version { superseded: None, ..older }, ..head }
             });
+            if let (None, Some(Head { current: Version { ino: Some(ino), sequence, .. }, .. })) = (self.root, self.head) {
+                tree::counting::uncount(tx, self.bucket, ino, &self.key, sequence)?;
+            }
         } else {
             tx.delete(keys::version(self.bucket, head.number, version.sequence));
             self.head = Some(head);

@@ -5,6 +5,7 @@
 
 mod access;
 pub(crate) mod clearance;
+pub(crate) mod counting;
 pub(crate) mod directories;
 mod key;
 pub(crate) mod records;

@@ -1,12 +1,12 @@
 //! Versions that share an inode, and their move to a copy by reference.
 //!
 //! ```text
-//! VERSION_OF  inode u64 · sequence u64 · key  →  empty
+//! VERSION_OF  inode u64 · sequence u64 · key  →  empty, or the mark of `counting`
 //! ```
 //! The service moves the versions of a large file in steps, before it proposes the write. `apply` does whatever is left, so it never
 //! refuses a write that a mount has acknowledged.
 
-use super::Key;
+use super::{Key, counting};
 use crate::KvRead;
 use crate::commands::bucket;
 use crate::files::{contents, dir, orphan, xattr};
@@ -29,20 +29,28 @@ pub(crate) fn version_row(ino: InodeId, key: &[u8], sequence: u64) -> Vec<u8> {
     keys::version_of(ino, sequence, key)
 }
 
+pub(super) fn version_rows(kv: &dyn KvRead, ino: InodeId, max: usize) -> Done<Vec<(Vec<u8>, Name)>> {
+    let prefix = keys::key(keys::VERSION_OF, &[&ino.0.to_be_bytes()]);
+    Ok(rows(kv, &prefix, &keys::end_of(&prefix), max)?)
+}
+
 /// The keys and sequence numbers of up to `max` versions that refer to the inode, oldest first.
 pub(crate) fn versions_of(kv: &dyn KvRead, ino: InodeId, max: usize) -> Done<Vec<(Name, u64)>> {
-    let prefix = keys::key(keys::VERSION_OF, &[&ino.0.to_be_bytes()]);
     let mut found = Vec::new();
-    for (row, _) in rows(kv, &prefix, &keys::end_of(&prefix), max)? {
-        let (sequence, key) = row[prefix.len()..].split_first_chunk().ok_or_else(|| broken("the row of a version is cut short"))?;
+    for (row, _) in version_rows(kv, ino, max)? {
+        let (sequence, key) = row[1 + size_of::<u64>()..].split_first_chunk().ok_or_else(|| broken("the row of a version is cut short"))?;
         found.push((Name::copy_from_slice(key), u64::from_be_bytes(*sequence)));
     }
     Ok(found)
 }
 
 pub(crate) fn attach(tx: &mut Tx, ino: InodeId, key: &[u8], sequence: u64) -> Done<()> {
-    tx.put(version_row(ino, key, sequence), Name::new());
     let mut inode = dir::inode(tx, ino)?;
+    // A replica can receive a version again that it has counted while it was the source.
+    if inode.marks.has_versions {
+        counting::uncount(tx, inode.bucket, ino, key, sequence)?;
+    }
+    tx.put(version_row(ino, key, sequence), Name::new());
     if !inode.marks.has_versions {
         inode.marks.has_versions = true;
         if inode.nlink == 0 {
@@ -54,18 +62,22 @@ pub(crate) fn attach(tx: &mut Tx, ino: InodeId, key: &[u8], sequence: u64) -> Do
     Ok(())
 }
 
-pub(crate) fn detach(tx: &mut Tx, ino: InodeId, key: &[u8], sequence: u64) -> Done<()> {
+/// Returns whether the version was counted apart from the inode.
+pub(crate) fn detach(tx: &mut Tx, ino: InodeId, key: &[u8], sequence: u64) -> Done<bool> {
+    let mut inode = dir::inode(tx, ino)?;
+    let was_counted = counting::uncount(tx, inode.bucket, ino, key, sequence)?;
     tx.delete(version_row(ino, key, sequence));
     if versions_of(tx, ino, 1)?.is_empty() {
-        let mut inode = dir::inode(tx, ino)?;
         inode.marks.has_versions = false;
         dir::put(tx, ino, &inode);
         if inode.nlink == 0 {
             orphan::add_inode(tx, ino);
             tx.effects.has_tree_work = true;
         }
+    } else if !was_counted {
+        counting::exempt_one(tx, ino, &inode)?;
     }
-    Ok(())
+    Ok(was_counted)
 }
 
 /// A copy of an inode's attributes, without a map and without a name. The caller stores it.
