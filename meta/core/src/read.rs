@@ -4,6 +4,7 @@
 
 mod admin;
 mod ages;
+mod births;
 mod changes;
 mod compaction;
 mod deletions;
@@ -35,6 +36,7 @@ pub use admin::{
     stripes_live, stripes_with_buckets,
 };
 pub use ages::{arrivals, correct_change_times};
+pub use births::{Births, survey_births};
 pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use deletions::{Deletions, survey_deletions};

@@ -105,6 +105,9 @@ pub enum Feature {
     Undelete,
     /// The versions that a rename leaves behind count towards the bucket's quota.
     CountedRenames,
+    /// A restore replaces a colleague's file for root, and remakes a directory within its user's groups. A snapshot's restore dates
+    /// the directories and links that it makes.
+    TeamRestores,
 }
 
 impl Feature {
@@ -123,6 +126,7 @@ impl Feature {
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames => FormatLevel::V8,
+            TeamRestores => FormatLevel::V8,
         }
     }
 }

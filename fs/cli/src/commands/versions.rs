@@ -24,7 +24,7 @@ const NOTES_MAX: usize = 100;
 
 pub async fn run(command: Versions) -> anyhow::Result<()> {
     match command {
-        Versions::List(subject) => list(&mut Source::open(&subject).await?, subject.json).await,
+        Versions::List(subject) => list(&mut Source::open_for_listing(&subject).await?, subject.json).await,
         Versions::Restore(args) => restore::run(args).await,
         Versions::Purge { yes, dry_run, subject } => purge(&mut source::connect(&subject).await?, yes, dry_run, subject.json).await,
     }

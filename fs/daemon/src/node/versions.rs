@@ -125,7 +125,9 @@ fn page((entries, next): HistoryPage, has_deletion: bool) -> api::VersionsPage {
 
 call!(api::ListVersionsRequest, Metadata, list, |r| Need::read(&r.bucket).reading());
 async fn list(r: api::ListVersionsRequest, service: &Arc<Service>) -> Result<api::VersionsPage> {
-    Ok(page(service.list_history(&query(service, &r.bucket, &r.path, r.after.as_deref(), false)?).await?, false))
+    let query = query(service, &r.bucket, &r.path, r.after.as_deref(), false)?;
+    let listed = if r.committed_only { service.list_committed_history(&query) } else { service.list_history(&query).await };
+    Ok(page(listed?, false))
 }
 
 fn restore_policy(r: &api::RestoreVersionsRequest) -> Policy {

@@ -25,6 +25,10 @@ impl Vfs {
         if !s.meta.has(Feature::Undelete) {
             return Err(MetaError::NeedsUpgrade);
         }
+        // For a listing, the leader calls back only what this mount holds alone. Changes in a shared directory are queued too.
+        if request.restore.is_none() && cursor.key.is_empty() {
+            let _ = s.drain_unless_stalled().await;
+        }
         s.meta.history(UserQuery { bucket: self.tables.bucket.id, user, request, cursor }).await
     }
 

@@ -7,6 +7,7 @@ use crate::commands::object;
 use crate::files::dir;
 use crate::state::fail::{Done, split};
 use crate::state::record::Dentry;
+use crate::tracking::versions::tree::clearance::Sight;
 use crate::tracking::versions::tree::records;
 use crate::tracking::versions::{History, Leaving, Version, etag};
 use crate::{KvRead, StateError};
@@ -46,31 +47,40 @@ pub(super) struct Companion {
     pub is_repeatable: bool,
 }
 
-/// The deletions so far, by their start. Each has its end, and the greatest sequence number of its markers.
+struct Deletion {
+    end: TimeNs,
+    /// The greatest sequence number of its markers.
+    sequence: u64,
+    /// It has removed something that the requester may restore.
+    has_own: bool,
+}
+
+/// The deletions so far, by their start.
 #[derive(Default)]
-pub struct Deletions(BTreeMap<TimeNs, (TimeNs, u64)>);
+pub struct Deletions(BTreeMap<TimeNs, Deletion>);
 
 impl Deletions {
-    fn add(&mut self, removed: &Removed) {
+    fn add(&mut self, removed: &Removed, is_own: bool) {
         let mut start = removed.at;
         let is_stalled = STALLED_NS.contains(&removed.marker.created.saturating_sub(start));
-        let mut end = if is_stalled { removed.marker.created } else { start }.saturating_add(PAUSE_NS);
-        let mut sequence = removed.marker.sequence;
-        while let Some((&other, &(other_end, other_sequence))) = self.0.range(..=end).next_back().filter(|(_, part)| part.0 >= start) {
-            self.0.remove(&other);
-            start = start.min(other);
-            end = end.max(other_end);
-            sequence = sequence.max(other_sequence);
+        let end = if is_stalled { removed.marker.created } else { start }.saturating_add(PAUSE_NS);
+        let mut joined = Deletion { end, sequence: removed.marker.sequence, has_own: is_own };
+        while let Some((&other_start, other)) = self.0.range(..=joined.end).next_back().filter(|(_, other)| other.end >= start) {
+            start = start.min(other_start);
+            joined.end = joined.end.max(other.end);
+            joined.sequence = joined.sequence.max(other.sequence);
+            joined.has_own |= other.has_own;
+            self.0.remove(&other_start);
         }
-        self.0.insert(start, (end, sequence));
+        self.0.insert(start, joined);
         if self.0.len() > PARTS_MAX {
             self.0.pop_first();
         }
     }
 
-    /// The order of the log decides, because clocks can differ and jump.
+    /// The order of the log decides, because clocks can differ and jump. A colleague's later deletion does not hide a user's own.
     pub fn latest(&self) -> Option<(TimeNs, TimeNs)> {
-        self.0.iter().max_by_key(|(_, (_, sequence))| *sequence).map(|(start, (end, _))| (*start, *end))
+        self.0.iter().max_by_key(|(_, deletion)| (deletion.has_own, deletion.sequence)).map(|(start, deletion)| (*start, deletion.end))
     }
 }
 
@@ -137,8 +147,8 @@ impl Scope<'_> {
     }
 
     /// A removal still counts after it has been undone, so that a second restore does not go on to an earlier deletion.
-    fn counts(&self, history: &History, removed: &Removed) -> Done<bool> {
-        if removed.has_stayed || self.companion(history.key())?.is_some() || !self.is_visible(history, &removed.version)? {
+    pub fn counts(&self, history: &History, removed: &Removed) -> Done<bool> {
+        if removed.has_stayed || self.companion(history.key())?.is_some() {
             return Ok(false);
         }
         match (self.present(&self.path_of(history.key()))?, removed.version.ino) {
@@ -163,7 +173,10 @@ pub fn survey_deletions(
             if let Some(removed) = scope.last_removal(history)?
                 && scope.counts(history, &removed)?
             {
-                deletions.add(&removed);
+                match scope.sight(history, &removed.version)? {
+                    Sight::Nothing => {}
+                    sight => deletions.add(&removed, sight == Sight::Own),
+                }
             }
             Ok(())
         })

@@ -6,7 +6,8 @@ use crate::files::{dir, paths};
 use crate::state::fail::{Done, invalid, split};
 use crate::state::record::BucketRecord;
 use crate::tracking::snapshot::reads::of_bucket;
-use crate::tracking::versions::tree::{self, Key, clearance, directories, records};
+use crate::tracking::versions::tree::clearance::{self, Sight};
+use crate::tracking::versions::tree::{self, Key, directories, records};
 use crate::tracking::versions::{History, Settings, Version, lock, purge};
 use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{
@@ -81,17 +82,22 @@ impl<'a> Scope<'a> {
         self.query.path.is_empty() || path.strip_prefix(self.query.path).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
     }
 
-    /// A user sees a delete marker together with the version that it hides.
+    /// Whether the version is in the requester's listing.
     pub fn is_visible(&self, history: &History, version: &Version) -> Done<bool> {
-        let Some(user) = self.query.user else { return Ok(true) };
+        Ok(self.sight(history, version)? == Sight::Own)
+    }
+
+    /// A user sees a delete marker together with the version that it hides.
+    pub fn sight(&self, history: &History, version: &Version) -> Done<Sight> {
+        let Some(user) = self.query.user else { return Ok(Sight::Own) };
         let shown = match version.ino {
             Some(_) => Some(*version),
             None => history.below(self.kv, version.sequence, 1)?.pop(),
         };
         let Some(shown) = shown.filter(|_| self.record.shape == Shape::Tree && !directories::is_key(history.key())) else {
-            return Ok(false);
+            return Ok(Sight::Nothing);
         };
-        clearance::is_visible(self.kv, self.bucket, &self.record, history, &shown, user, self.query.path.len())
+        clearance::sight(self.kv, self.bucket, &self.record, history, &shown, user, self.query.path.len())
     }
 
     pub fn entry(&self, history: &History, version: &Version) -> Done<HistoryEntry> {

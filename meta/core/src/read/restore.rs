@@ -1,23 +1,30 @@
 //! Plans a restore of versions: which version each key gets, and what becomes of it.
 //!
 //! A choice depends only on the versions from before the first page. Later pages therefore know what earlier ones have restored.
+//! A user's restore makes the same choices as an administrator's, and reports those that it may not carry out.
 
-use super::deletions::{Companion, PAUSE_NS, SQLITE_SUFFIXES};
+mod companions;
+mod report;
+
+use super::births::Births;
+use super::deletions::{Removed, SQLITE_SUFFIXES};
 use super::history::{HistoryQuery, Scope};
 use crate::files::{dir, paths};
 use crate::state::fail::{Done, invalid, split};
-use crate::state::record::{Dentry, Inode, load};
+use crate::state::record::{Inode, load};
 use crate::state::{keys, level};
 use crate::tracking::finished;
 use crate::tracking::versions::tree::clearance::{self, Requester};
 use crate::tracking::versions::tree::{self, Key, records};
-use crate::tracking::versions::{History, Version};
+use crate::tracking::versions::{History, Version, etag};
 use crate::{KvRead, StateError};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{
     Fate, HISTORY_ITEMS_MAX, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, RestoreTarget, Shape, TimeNs, VersionId,
     VersionRestore,
 };
+use std::cell::Cell;
 
 /// A version whose date lies this far after its end is from a clock that was ahead.
 const SKEW_MAX_NS: TimeNs = 60_000_000_000;
@@ -45,6 +52,8 @@ struct Plan<'a> {
     scope: Scope<'a>,
     how: VersionRestore,
     at: Option<TimeNs>,
+    births: Option<&'a Births>,
+    lacks_births: Cell<bool>,
 }
 
 impl<'a> Scope<'a> {
@@ -58,19 +67,28 @@ impl<'a> Scope<'a> {
     }
 }
 
-/// For one page of keys: the versions that the tree lacks, each with its fate.
+/// The time that a restore asks for, if it names one.
+pub(super) fn moment(query: &HistoryQuery, how: VersionRestore) -> Option<TimeNs> {
+    match how.target {
+        RestoreTarget::At(at) => Some(at),
+        RestoreTarget::Ago(span) => Some(query.cursor.began.saturating_sub(span)),
+        _ => None,
+    }
+}
+
+/// For one page of keys: the versions that the tree lacks, each with its fate. `None` if it needs `births`, which few pages do.
 pub fn plan_restore(
     kv: &dyn KvRead,
     query: &HistoryQuery,
     how: VersionRestore,
+    births: Option<&Births>,
     now: TimeNs,
-) -> Result<MetaResult<HistoryPage>, StateError> {
-    let at = match how.target {
-        RestoreTarget::At(at) => Some(at),
-        RestoreTarget::Ago(span) => Some(query.cursor.began.saturating_sub(span)),
-        _ => None,
-    };
-    split(Scope::for_restore(kv, query, now).and_then(|scope| Plan { scope, how, at }.page()))
+) -> Result<MetaResult<Option<HistoryPage>>, StateError> {
+    split(Scope::for_restore(kv, query, now).and_then(|scope| {
+        let plan = Plan { scope, how, at: moment(query, how), births, lacks_births: Cell::new(false) };
+        let page = plan.page()?;
+        Ok((!plan.lacks_births.get()).then_some(page))
+    }))
 }
 
 impl Plan<'_> {
@@ -80,10 +98,10 @@ impl Plan<'_> {
         let mut found = Vec::new();
         let next = match self.how.target {
             RestoreTarget::Version(_) => {
-                found.extend(self.entry(&self.named_history()?)?);
+                self.add(&self.named_history()?, &mut found)?;
                 None
             }
-            _ => scope.each_key(|history| self.entry(history).map(|entry| found.extend(entry)))?,
+            _ => scope.each_key(|history| self.add(history, &mut found))?,
         };
         if next.is_some() {
             return Ok((found, next));
@@ -92,7 +110,7 @@ impl Plan<'_> {
         for suffix in SQLITE_SUFFIXES.iter().filter(|_| !path.is_empty()) {
             let key = Name::from([path, *suffix].concat());
             if scope.companion(&key)?.is_some() {
-                found.extend(self.entry(&scope.history(&key)?)?);
+                self.add(&scope.history(&key)?, &mut found)?;
             }
         }
         self.add_unversioned(&mut found)?;
@@ -104,50 +122,55 @@ impl Plan<'_> {
         let path = self.scope.query.path;
         for key in [Name::copy_from_slice(path), records::key(path, Kind::Dir), records::key(path, Kind::Symlink)] {
             let history = self.scope.history(&key)?;
-            if self.choose(&history)?.is_some() {
+            if let Some(choice) = self.choose(&history)?
+                && self.scope.is_visible(&history, &choice.version)?
+            {
                 return Ok(history);
             }
         }
         Err(MetaError::NoSuchVersion.into())
     }
 
-    fn entry(&self, history: &History) -> Done<Option<HistoryEntry>> {
+    fn add(&self, history: &History, found: &mut Vec<HistoryEntry>) -> Done<()> {
         let own = self.choose(history)?;
         let (choice, outcome) = match (self.scope.companion(history.key())?, own) {
             (None, Some(own)) => (own, self.outcome(history, own)?),
-            (None, None) => return Ok(None),
+            (None, None) => return Ok(()),
             (Some(companion), _) => match (self.choose_with_main(history, &companion, own)?, own) {
                 (Some(choice), _) => (choice, self.outcome(history, choice)?),
                 (None, Some(own)) => {
                     let why = "it returns only with the state of its database or repository that it belongs to, or if you name it";
                     (own, self.outcome(history, own)?.filter(|(fate, _)| *fate != Fate::Kept).map(|_| (Fate::Withheld, Some(why))))
                 }
-                (None, None) => return Ok(None),
+                (None, None) => return Ok(()),
             },
         };
-        let Some((fate, reason)) = outcome else { return Ok(None) };
+        let Some((fate, reason)) = outcome else { return Ok(()) };
         let entry = self.scope.entry(history, &choice.version)?;
-        Ok(Some(HistoryEntry { fate: Some(fate), is_nearest: choice.fit == Fit::Nearest, reason: reason.map(Into::into), ..entry }))
+        let entry = HistoryEntry { fate: Some(fate), is_nearest: choice.fit == Fit::Nearest, reason: reason.map(Into::into), ..entry };
+        self.scope.report(history, &choice.version, entry, found)
     }
 
     fn choose(&self, history: &History) -> Done<Option<Choice>> {
-        let scope = &self.scope;
         let exact = |version| Choice { version, fit: Fit::Exact };
-        let choice = match (self.how.target, self.at) {
+        Ok(match (self.how.target, self.at) {
             (_, Some(at)) => self.choose_at(history, at)?,
             (RestoreTarget::Version(id), _) => self.with_id(history, id)?.map(exact),
-            (RestoreTarget::Last, _) => {
-                let is_within = |at| scope.query.cursor.deletion.is_some_and(|(start, end)| (start..=end).contains(&at));
-                match scope.last_removal(history)? {
-                    Some(removed) if is_within(removed.at) && !removed.has_stayed => Some(exact(removed.version)),
-                    _ => self.last_version(history)?.map(|version| Choice { version, fit: Fit::Older }),
-                }
-            }
+            (RestoreTarget::Last, _) => match self.scope.last_removal(history)? {
+                Some(removed) if self.is_undone(history, &removed)? => Some(exact(removed.version)),
+                _ => self.last_version(history)?.map(|version| Choice { version, fit: Fit::Older }),
+            },
             _ => self.last_version(history)?.map(exact),
-        };
-        match choice {
-            Some(choice) if scope.is_visible(history, &choice.version)? => Ok(Some(choice)),
-            _ => Ok(None),
+        })
+    }
+
+    /// Whether `--last` covers the removal. After a user's own deletion, the user hears of the later ones that it cannot undo.
+    fn is_undone(&self, history: &History, removed: &Removed) -> Done<bool> {
+        let scope = &self.scope;
+        match scope.query.cursor.deletion {
+            Some((start, _)) if removed.has_stayed || removed.at < start => Ok(false),
+            Some((_, end)) => Ok(removed.at <= end || !scope.is_visible(history, &removed.version)? && scope.counts(history, removed)?),
+            None => Ok(false),
         }
     }
 
@@ -191,7 +214,7 @@ impl Plan<'_> {
         let later = later.filter(|later| is_file && later.ino.is_some());
         let Some(version @ Version { ino: Some(ino), .. }) = found else {
             return Ok(match later {
-                Some(later) if is_misdated || self.was_being_written(&later, at)? => nearest(later),
+                Some(later) if is_misdated || self.was_being_written(history, &later, at)? => nearest(later),
                 _ => None,
             });
         };
@@ -208,60 +231,26 @@ impl Plan<'_> {
         })
     }
 
-    /// Whether a file was at the path at the time `at`, although its first version is later. A finished file that is renamed was not.
-    fn was_being_written(&self, version: &Version, at: TimeNs) -> Done<bool> {
+    /// Whether a file was at the path at the time `at`, although its first version there is later. One that had a version then was not.
+    fn was_being_written(&self, history: &History, version: &Version, at: TimeNs) -> Done<bool> {
+        let kv = self.scope.kv;
         let Some(ino) = version.ino else { return Ok(false) };
-        let inode = dir::inode(self.scope.kv, ino)?;
-        let is_first = tree::versions_of(self.scope.kv, ino, 1)?.iter().all(|(_, sequence)| *sequence == version.sequence);
-        Ok(inode.btime <= at && is_first && (inode.mtime > at || version.created.saturating_sub(inode.btime) < finished::QUIET_NS))
-    }
+        let inode = dir::inode(kv, ino)?;
+        let is_first = tree::versions_of(kv, ino, 1)?.iter().all(|(_, sequence)| *sequence == version.sequence);
+        let was_busy = inode.mtime > at || version.created.saturating_sub(inode.btime) < finished::QUIET_NS;
+        if inode.btime > at || !is_first || !was_busy {
+            return Ok(false);
+        }
 
-    /// The version of a journal or a lock that belongs to the version of its main file, if that returns.
-    fn choose_with_main(&self, history: &History, companion: &Companion, own: Option<Choice>) -> Done<Option<Choice>> {
-        let scope = &self.scope;
-        let main_history = scope.history(&companion.main)?;
-        let Some(main) = self.choose(&main_history)?.filter(|_| scope.contains(&companion.main)) else { return Ok(None) };
-        if !self.returns(&main_history, main)? {
-            return Ok(None);
+        // A restored file keeps its birth time, and its mtime can be any.
+        if let [_, older] = history.below(kv, version.sequence, 2)?[..]
+            && etag(kv, older.ino)? == etag(kv, version.ino)?
+        {
+            return Ok(false);
         }
-        self.choose_beside(history, companion, own, &main_history, main)
-    }
 
-    /// The version of a journal or a lock that belongs to `main`.
-    fn choose_beside(
-        &self,
-        history: &History,
-        companion: &Companion,
-        own: Option<Choice>,
-        main_history: &History,
-        main: Choice,
-    ) -> Done<Option<Choice>> {
-        let scope = &self.scope;
-        if self.at.is_some() && main.fit == Fit::Exact && own.is_none_or(|own| own.fit == Fit::Exact) {
-            return Ok(own);
-        }
-        let (Some(of_main), Some(removed)) = (scope.last_removal(main_history)?, scope.last_removal(history)?) else { return Ok(None) };
-        let Some(ino) = main.version.ino.filter(|_| of_main.version.sequence == main.version.sequence) else { return Ok(None) };
-        // A commit removes the journal while the database is there. `rm -r` takes the database first, because that is the older name.
-        let has_outlived = removed.marker.sequence > of_main.marker.sequence;
-        let is_recent = of_main.at.saturating_sub(removed.at) < PAUSE_NS && removed.at >= dir::inode(scope.kv, ino)?.mtime;
-        let belongs = !removed.has_stayed && (has_outlived || companion.is_repeatable && is_recent);
-        if belongs && scope.is_visible(history, &removed.version)? {
-            return Ok(Some(Choice { version: removed.version, fit: main.fit }));
-        }
-        Ok(None)
-    }
-
-    /// Whether this restore brings the version back, or has done so on an earlier page.
-    fn returns(&self, history: &History, choice: Choice) -> Done<bool> {
-        if matches!(self.outcome(history, choice)?, Some((Fate::Restored | Fate::Overwritten, _))) {
-            return Ok(true);
-        }
-        let is_new = history.head.is_some_and(|head| head.current.sequence >= self.scope.query.cursor.below);
-        match self.scope.present(history.key())? {
-            Ok(Some(present)) if is_new && choice.fit != Fit::Older => self.scope.is_same(present, &choice.version),
-            _ => Ok(false),
-        }
+        self.lacks_births.set(self.births.is_none());
+        Ok(self.births.is_some_and(|births| !births.contains(inode.btime)))
     }
 
     /// `None` if there is nothing to do and nothing to say.
@@ -285,20 +274,43 @@ impl Plan<'_> {
             },
             Ok(Some(_)) | Err(_) => return Ok(Some((Fate::Blocked, None))),
         };
+        if !scope.is_visible(history, &version)? {
+            return Ok(Some((Fate::Skipped, Some("it belongs to another user; that user or root can restore it"))));
+        }
         let is_last = self.last_version(history)?.is_some_and(|last| last.sequence == version.sequence);
         if (fate == Fate::Overwritten || !is_last) && self.has_foreign_journal(history, Choice { version, fit })? {
             return Ok(Some((Fate::Skipped, Some("SQLite would apply the present journal or log to it; move that away first"))));
         }
-        let requester = Requester::Command { overwrites: self.how.overwrites, began: scope.query.cursor.began, user: scope.query.user };
-        Ok(Some(match clearance::check(scope.kv, scope.bucket, &scope.record, history, &version, requester)? {
+        let outcome = self.cleared(history, &version, fate)?;
+        if outcome.0 == fate && self.lacks_journal(history, Choice { version, fit })? {
+            return Ok(Some((Fate::Skipped, Some("its journal or log cannot return, so it would lack commits or be damaged"))));
+        }
+        Ok(Some(outcome))
+    }
+
+    /// What the rights make of a version that would otherwise have this fate.
+    fn cleared(&self, history: &History, version: &Version, fate: Fate) -> Done<Outcome> {
+        let Scope { kv, bucket, record, query, .. } = &self.scope;
+        let requester = Requester::Command { overwrites: self.how.overwrites, began: query.cursor.began, user: query.user };
+        let check_at = |level| clearance::check_at(level, *kv, *bucket, record, history, version, requester);
+        let level = level::format_level(*kv)?;
+
+        Ok(match check_at(level)? {
+            Err(_) if level < FormatLevel::NEWEST && check_at(FormatLevel::NEWEST)?.is_ok() => {
+                (Fate::Skipped, Some("its owner or group differs from the present one, which needs `holdfast admin upgrade`"))
+            }
             Err(why) => (Fate::Skipped, Some(why)),
+            Ok(clearance) if clearance.changes_owner => (fate, Some("it returns to its former owner; the present file stays as a version")),
+            Ok(clearance) if clearance.changes_group => {
+                (fate, Some("a directory returns with your group, because you are not in its former one"))
+            }
             Ok(clearance) if clearance.narrowed.is_empty() && !clearance.is_limited => (fate, None),
-            Ok(_) if !level::has_undelete(scope.kv)? => {
+            Ok(_) if !level::has_undelete(*kv)? => {
                 (Fate::Skipped, Some("its rights or those of its directory must be narrowed, which needs `holdfast admin upgrade`"))
             }
             Ok(clearance) if clearance.is_limited => (fate, Some("it returns with fewer rights than it had")),
             Ok(_) => (fate, Some("a directory above it loses the rights that the former one did not give")),
-        }))
+        })
     }
 
     /// Whether something of another kind had the path after this key's last version.
@@ -307,26 +319,6 @@ impl Plan<'_> {
         let last = |history: &History| history.head.map(|head| head.current.sequence);
         for key in [records::key(&path, Kind::Dir), records::key(&path, Kind::Symlink), path] {
             if key != *history.key() && last(&self.scope.history(&key)?) > last(history) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Whether a journal or a log lies beside the file, and this restore would leave it there.
-    fn has_foreign_journal(&self, main_history: &History, main: Choice) -> Done<bool> {
-        let key = main_history.key();
-        let replaces = self.how.overwrites && self.how.target != RestoreTarget::All;
-        for suffix in SQLITE_SUFFIXES.iter().filter(|suffix| **suffix != b"-shm" && !records::is_record(key)) {
-            let key = Name::from([&key[..], *suffix].concat());
-            let Ok(Some(present @ Dentry { kind: Kind::File, .. })) = self.scope.present(&key)? else { continue };
-            let Some(companion) = self.scope.companion(&key)? else { continue };
-            let history = self.scope.history(&key)?;
-            let is_replaced = match self.choose_beside(&history, &companion, self.choose(&history)?, main_history, main)? {
-                Some(Choice { version, fit: Fit::Exact }) => replaces || self.scope.is_same(present, &version)?,
-                _ => false,
-            };
-            if !is_replaced && dir::inode(self.scope.kv, present.ino)?.size > 0 {
                 return Ok(true);
             }
         }
@@ -346,15 +338,10 @@ impl Plan<'_> {
                 && let Some(path) = paths::path(scope.kv, scope.record.root, link.dir, &link.name)?.filter(|path| scope.contains(path))
                 && let Key { history, pending: Some((id, version)), .. } = Key::load(scope.kv, scope.bucket, &scope.record, &path)?
                 && self.choose(&history)?.is_none()
-                && scope.is_visible(&history, &version)?
             {
-                found.push(HistoryEntry {
-                    id,
-                    is_current: true,
-                    fate: Some(Fate::Kept),
-                    is_nearest: true,
-                    ..scope.entry(&history, &version)?
-                });
+                let entry = scope.entry(&history, &version)?;
+                let entry = HistoryEntry { id, is_current: true, fate: Some(Fate::Kept), is_nearest: true, ..entry };
+                scope.report(&history, &version, entry, found)?;
             }
         }
         Ok(())

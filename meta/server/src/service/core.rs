@@ -18,6 +18,7 @@ use crate::metrics::{Metrics, Wait};
 use crate::state::{self, Layers, State};
 use crate::twin::Twin;
 use holdfast_meta_client::remote::wire::Tenure;
+use holdfast_meta_core::read::Births;
 use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, StateError};
 use holdfast_meta_log::{Error as LogError, SharedLog, raft};
 use holdfast_objstore_base::clock::Clock;
@@ -60,6 +61,8 @@ pub(crate) struct Core {
     /// The term has ended, or the service is shutting down.
     pub stopping: Told<bool>,
     pub paged_diff: PagedDiff,
+    /// The survey of one running restore, for its later pages.
+    pub births: Mutex<Option<Births>>,
     /// The last command that would have made metadata grow was refused for want of room.
     pub refusing: AtomicBool,
     /// What the start could not make sure of, a sentence each.
@@ -138,6 +141,7 @@ impl Core {
             unconfirmed: OnceLock::new(),
             stopping: Told::new(false),
             paged_diff: PagedDiff::default(),
+            births: Mutex::default(),
             refusing: AtomicBool::new(false),
             notes: Arc::default(),
             has_stalled_mount: AtomicBool::new(false),

@@ -151,6 +151,11 @@ impl Core {
 impl Service {
     pub async fn list_history(&self, query: &HistoryQuery<'_>) -> MetaResult<HistoryPage> {
         self.core.catch_up(query.bucket, &query.cursor).await?;
+        self.list_committed_history(query)
+    }
+
+    /// The same without the changes that mounts have not committed yet.
+    pub fn list_committed_history(&self, query: &HistoryQuery<'_>) -> MetaResult<HistoryPage> {
         self.core.view(|kv| read::history(kv, query, self.core.wall_time()))
     }
 

@@ -48,6 +48,24 @@ impl Core {
         }
     }
 
+    /// Commits what one mount has acknowledged under its write delegations, unless it is stalled. It waits for no other mount.
+    pub(super) async fn commit_mount(self: &Arc<Self>, bucket: BucketId, mount: SessionId) -> MetaResult<()> {
+        let mut inodes = self.writers(bucket, &mut HashSet::new()).await?;
+        inodes.retain(|ino| self.grants.lock().table().row(*ino).writer() == Some(mount));
+
+        let stall = async {
+            while !self.stalled_mounts(bucket).contains(&mount) {
+                tokio::time::sleep(POLL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = stall => {}
+            () = self.call_holders(inodes, Ask::Glimpse) => {}
+        }
+        Ok(())
+    }
+
     async fn further_stalls(&self, bucket: BucketId, known: &BTreeSet<SessionId>) -> BTreeSet<SessionId> {
         loop {
             let stalled = self.stalled_mounts(bucket);

@@ -7,7 +7,9 @@ use anyhow::{Context, bail, ensure};
 use holdfast_fs_daemon::api;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
-use holdfast_objstore_proto::meta::{RestoreTarget, UserReply, UserRequest, VERSIONS_PIECE_BYTES, VersionRestore, XATTR_VERSIONS_PREFIX};
+use holdfast_objstore_proto::meta::{
+    Fate, HistoryEntry, Kind, Name, RestoreTarget, UserReply, UserRequest, VERSIONS_PIECE_BYTES, VersionRestore, XATTR_VERSIONS_PREFIX,
+};
 use std::ffi::{CString, OsStr};
 use std::io;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -16,7 +18,11 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 const REQUEST_PIECE_BYTES: usize = 96;
 
 pub enum Source {
-    Cluster(Connected),
+    Cluster {
+        place: Connected,
+        /// A listing waits for no mount.
+        committed_only: bool,
+    },
     Mount(Channel),
 }
 
@@ -25,6 +31,8 @@ pub struct Channel {
     place: Nearest,
     directory: CString,
     token: u64,
+    /// The last directory that a restore has left. Each page below an unreadable directory names it again.
+    left: Option<(Name, Option<Fate>)>,
 }
 
 pub async fn connect(subject: &Subject) -> anyhow::Result<Connected> {
@@ -40,38 +48,36 @@ impl Source {
     pub async fn open(subject: &Subject) -> anyhow::Result<Self> {
         let Subject { path, bucket, of, .. } = subject;
         let refusal = match bucket_path::connect(path, bucket.clone(), of, "the versions").await {
-            Ok(place) => return outside_snapshots(place, subject).map(Self::Cluster),
+            Ok(place) => return outside_snapshots(place, subject).map(|place| Self::Cluster { place, committed_only: false }),
             Err(error) => error,
         };
-        if bucket.is_none()
-            && !of.names_cluster()
-            && bucket_path::split_bucket(path).is_none()
-            && let Some(place) = bucket_path::nearest_directory(path)
-        {
-            let channel = Channel { directory: CString::new(place.directory.as_os_str().as_bytes())?, place, token: 0 };
-            // A mount of an earlier release knows no such attribute.
-            if channel.get("next").is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE)) {
-                return Ok(Self::Mount(channel));
-            }
+        if of.names_cluster() { Err(refusal) } else { Channel::open(subject).map(Self::Mount).ok_or(refusal) }
+    }
+
+    /// If the path is on a mount, only that mount commits its changes. Asking it for a page makes it do so.
+    pub async fn open_for_listing(subject: &Subject) -> anyhow::Result<Self> {
+        let mut source = Self::open(subject).await?;
+        if let Self::Cluster { committed_only, .. } = &mut source {
+            *committed_only = Channel::open(subject).is_some_and(|mut channel| channel.page(None, true).is_ok());
         }
-        Err(refusal)
+        Ok(source)
     }
 
     pub fn name(&self) -> String {
         match self {
-            Self::Cluster(place) => format!("{}:/{}", place.bucket, escaped(&place.path)),
+            Self::Cluster { place, .. } => format!("{}:/{}", place.bucket, escaped(&place.path)),
             Self::Mount(Channel { place, .. }) => escaped(place.directory.join(&place.rest).components().as_path().as_os_str().as_bytes()),
         }
     }
 
     /// One page of a restore, or without one of the listing.
     pub async fn page(&mut self, restore: Option<VersionRestore>, after: Option<Vec<u8>>) -> anyhow::Result<api::VersionsPage> {
-        let Connected { client, bucket, path, .. } = match self {
-            Self::Cluster(place) => place,
+        let (Connected { client, bucket, path, .. }, committed_only) = match self {
+            Self::Cluster { place, committed_only } => (place, *committed_only),
             Self::Mount(channel) => return channel.page(restore, after.is_none()),
         };
         let Some(VersionRestore { target, overwrites, is_dry_run }) = restore else {
-            return client.call(api::ListVersionsRequest { bucket: bucket.clone(), path: path.clone(), after }).await;
+            return client.call(api::ListVersionsRequest { bucket: bucket.clone(), path: path.clone(), after, committed_only }).await;
         };
         let mut request = api::RestoreVersionsRequest {
             bucket: bucket.clone(),
@@ -96,6 +102,31 @@ impl Source {
 }
 
 impl Channel {
+    /// `None` unless the path is on a mount that serves versions.
+    fn open(Subject { path, bucket, .. }: &Subject) -> Option<Self> {
+        if bucket.is_some() || bucket_path::split_bucket(path).is_some() {
+            return None;
+        }
+
+        let place = bucket_path::nearest_directory(path)?;
+        let channel = Self { directory: CString::new(place.directory.as_os_str().as_bytes()).ok()?, place, token: 0, left: None };
+        // A mount of an earlier release knows no such attribute.
+        channel.get("next").is_err_and(|error| error.raw_os_error() == Some(libc::ESTALE)).then_some(channel)
+    }
+
+    fn is_repeated(&mut self, entry: &HistoryEntry) -> bool {
+        if entry.kind != Some(Kind::Dir) || !matches!(entry.fate, Some(Fate::Skipped | Fate::Kept)) {
+            return false;
+        }
+
+        let is_covered = |(path, fate): &(Name, Option<Fate>)| *path == entry.path && [entry.fate, Some(Fate::Skipped)].contains(fate);
+        let is_repeated = self.left.as_ref().is_some_and(is_covered);
+        if !is_repeated {
+            self.left = Some((entry.path.clone(), entry.fate));
+        }
+        is_repeated
+    }
+
     fn name(&self, verb: &str) -> io::Result<CString> {
         Ok(CString::new(format!("{XATTR_VERSIONS_PREFIX}{:x}.{verb}", self.token))?)
     }
@@ -141,6 +172,7 @@ impl Channel {
         match UserReply::decode(&bytes).context("the mount's answer is malformed")? {
             UserReply::Failed(why) => bail!("{why}"),
             UserReply::Page { mut entries, is_last } => {
+                entries.retain(|entry| !self.is_repeated(entry));
                 for entry in &mut entries {
                     entry.path = self.place.on_mount.join(OsStr::from_bytes(&entry.path)).into_os_string().into_vec().into();
                 }

@@ -10,6 +10,7 @@ use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
 use crate::tracking::versions::Leaving;
 use crate::tracking::versions::tree::{self, Recording, Removal, records};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Kind, Name};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -139,9 +140,20 @@ fn arrive(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, new: Dentry, re
             return Ok(());
         }
         version = tree::keep_arrived(tx, ctx, watched, path, new.ino)?;
-    } else if watched.has_versions && (departure.is_some() || new.kind != Kind::Dir && dir::inode(tx, new.ino)?.nlink > 1) {
+    } else if watched.has_versions && (departure.is_some() || is_older_than_name(tx, ctx, new)?) {
         records::note_naming(tx, ctx, new.ino)?;
     }
     let what = from.map_or(What::Created, |from| What::MovedHere { from });
     report(tx, ctx, watched.id, &PathChange { path, ino: new.ino, kind: new.kind, what, version })
+}
+
+/// Whether an entry that is no file is a further link, or a copy that has its birth time from a snapshot.
+fn is_older_than_name(tx: &Tx, ctx: Ctx, entry: Dentry) -> Done<bool> {
+    if tx.tree.recording == Recording::Restore
+        && level::format_level(tx)?.has(Feature::TeamRestores)
+        && dir::inode(tx, entry.ino)?.btime != ctx.now
+    {
+        return Ok(true);
+    }
+    Ok(entry.kind != Kind::Dir && dir::inode(tx, entry.ino)?.nlink > 1)
 }

@@ -6,8 +6,9 @@ use crate::service::local::Local;
 use crate::service::session::Session;
 use futures::{StreamExt, stream};
 use holdfast_meta_client::{Meta, NoEvents};
-use holdfast_meta_core::read::{self, Deletions, HistoryQuery};
+use holdfast_meta_core::read::{self, Births, Deletions, HistoryQuery};
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::{
     Command, Fate, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, RestoreTarget, TimeNs, USER_GROUPS_MAX, UserQuery,
     VersionChange, VersionRestore,
@@ -33,11 +34,17 @@ impl Core {
         if query.user.groups.len() > USER_GROUPS_MAX {
             return Err(MetaError::Invalid(format!("a user has at most {USER_GROUPS_MAX} groups")));
         }
-        self.runtime.spawn(self.clone().answer_user(query)).await.unwrap_or(Err(MetaError::NotLeader))
+        self.runtime.spawn(self.clone().answer_user(session.id, query)).await.unwrap_or(Err(MetaError::NotLeader))
     }
 
-    async fn answer_user(self: Arc<Self>, UserQuery { bucket, user, request, cursor }: UserQuery) -> MetaResult<HistoryPage> {
-        self.catch_up(bucket, &cursor).await?;
+    async fn answer_user(self: Arc<Self>, mount: SessionId, query: UserQuery) -> MetaResult<HistoryPage> {
+        let UserQuery { bucket, user, request, cursor } = query;
+        if request.restore.is_some() {
+            self.catch_up(bucket, &cursor).await?;
+        } else if cursor.key.is_empty() && self.is_tree_with_versions(bucket)? {
+            Box::pin(self.commit_mount(bucket, mount)).await?;
+        }
+
         let top = self.view(|kv| read::path_of_directory(kv, bucket, user.top))?;
         let prefix = if top.is_empty() { Vec::new() } else { [&top[..], b"/"].concat() };
         let path = if request.path.is_empty() { top.to_vec() } else { [&prefix[..], &request.path[..]].concat() };
@@ -62,7 +69,7 @@ impl Core {
                 query.cursor.deletion = self.latest_deletion(query.clone()).await?;
             }
         }
-        let (mut page, next) = self.view(|kv| read::plan_restore(kv, &query, how, self.wall_time()))?;
+        let (mut page, next) = self.plan_page(&query, how).await?;
         if how.is_dry_run || !page.iter().any(returns) {
             return Ok((page, next));
         }
@@ -79,6 +86,23 @@ impl Core {
         }
         local.close_session().await;
         result.map(|()| (page, next))
+    }
+
+    async fn plan_page(&self, query: &HistoryQuery<'_>, how: VersionRestore) -> MetaResult<HistoryPage> {
+        let mut births = self.births.lock().take_if(|births| births.is_for(query, how));
+        loop {
+            if let Some(page) = self.view(|kv| read::plan_restore(kv, query, how, births.as_ref(), self.wall_time()))? {
+                if births.is_some() && page.1.is_some() {
+                    *self.births.lock() = births;
+                }
+                return Ok(page);
+            }
+
+            let births = births.insert(Births::new(query, how));
+            while self.view(|kv| read::survey_births(kv, births))? {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 
     async fn latest_deletion(&self, mut query: HistoryQuery<'_>) -> MetaResult<Option<(TimeNs, TimeNs)>> {

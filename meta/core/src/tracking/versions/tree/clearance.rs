@@ -1,15 +1,17 @@
 //! Decides whether a version may return to its path, and with which rights. The plan of a restore and its commit use the same functions.
 //!
-//! A restored file is readable by nobody who could not read it before, and a path that exists gains no rights.
+//! A restored file is readable by nobody who could not read it before. A path that exists gains no rights, unless root gives it back
+//! to its former owner.
 //! A directory that was never removed counts with its present rights. A user does only what its own system calls could.
 
 use super::access::{Access, READ, SEARCH, SET_GID, SET_ID_BITS, WRITE};
 use super::records::{self, Stay};
-use crate::KvRead;
 use crate::files::dir;
 use crate::state::fail::Done;
 use crate::state::record::BucketRecord;
 use crate::tracking::versions::{History, Version};
+use crate::{KvRead, format_level};
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{Grantee, Kind, MetaError, TimeNs, User, VersionChange};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -45,6 +47,10 @@ impl<'a> Requester<'a> {
         matches!(self, Self::Command { user: None, .. })
     }
 
+    fn is_root(self) -> bool {
+        matches!(self, Self::Command { user: None | Some(User { is_root: true, .. }), .. })
+    }
+
     fn user(self) -> Option<&'a User> {
         if let Self::Command { user, .. } = self { user } else { None }
     }
@@ -60,9 +66,13 @@ pub(crate) struct Clearance {
     pub(super) replaced: Option<InodeId>,
     /// `access` differs from the version's.
     pub is_limited: bool,
+    /// The version, or a missing directory above it, gets the user's group.
+    pub changes_group: bool,
+    /// The version keeps its own owner and rights, although it replaces another user's file.
+    pub changes_owner: bool,
 }
 
-/// The reason names no path, because a user may not be allowed to see it.
+/// The reason names no path, because a user may not be allowed to see it. A stored reply has it, so its words need a level to change.
 pub(crate) type Verdict = Result<Clearance, &'static str>;
 
 /// A directory on the way to a version.
@@ -91,16 +101,29 @@ fn ancestors(kv: &dyn KvRead, bucket: BucketId, root: InodeId, history: &History
     Ok(way)
 }
 
-/// The user has named the first `named` bytes of the path, and needs the right to read the other names.
-fn is_reachable(kv: &dyn KvRead, way: &[Ancestor], user: &User, named: usize) -> Done<bool> {
-    let Some(top) = way.iter().position(|ancestor| ancestor.live == Some(user.top)) else { return Ok(false) };
-    for (depth, ancestor) in way.iter().enumerate() {
-        let rights = if ancestor.end >= named { READ | SEARCH } else { SEARCH };
-        // The kernel has checked the way to the top.
-        for &directory in ancestor.live.iter().filter(|_| depth >= top).chain(&ancestor.formers) {
+impl Ancestor {
+    /// The user has named the first `named` bytes of the path, and needs the right to read the other names.
+    /// The kernel has checked the present directories above the user's top.
+    fn admits(&self, kv: &dyn KvRead, user: &User, named: usize, is_above_top: bool) -> Done<bool> {
+        let rights = if self.end >= named { READ | SEARCH } else { SEARCH };
+        for &directory in self.live.iter().filter(|_| !is_above_top).chain(&self.formers) {
             if !Access::of(kv, directory)?.allows(user, rights) {
                 return Ok(false);
             }
+        }
+        Ok(true)
+    }
+}
+
+fn depth_of_top(way: &[Ancestor], user: &User) -> Option<usize> {
+    way.iter().position(|ancestor| ancestor.live == Some(user.top))
+}
+
+fn is_reachable(kv: &dyn KvRead, way: &[Ancestor], user: &User) -> Done<bool> {
+    let Some(top) = depth_of_top(way, user) else { return Ok(false) };
+    for (depth, ancestor) in way.iter().enumerate() {
+        if !ancestor.admits(kv, user, usize::MAX, depth < top)? {
+            return Ok(false);
         }
     }
     Ok(true)
@@ -110,8 +133,20 @@ fn owns(user: &User, uid: u32) -> bool {
     user.is_root || user.uid == uid
 }
 
-/// Whether the user may know of a version that is no delete marker.
-pub(crate) fn is_visible(
+/// What a user may know of a version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sight {
+    Own,
+    /// It is another user's, in a directory that the user could list.
+    Foreign,
+    /// It lies below a directory that the user could not list. The path of the topmost one has this many bytes.
+    Behind(usize),
+    /// The user has named a path that it could not look up. Any answer would confirm a guess.
+    Nothing,
+}
+
+/// The user has named the first `named` bytes of the path.
+pub(crate) fn sight(
     kv: &dyn KvRead,
     bucket: BucketId,
     record: &BucketRecord,
@@ -119,17 +154,38 @@ pub(crate) fn is_visible(
     version: &Version,
     user: &User,
     named: usize,
-) -> Done<bool> {
-    let Some(ino) = version.ino else { return Ok(false) };
-    Ok(owns(user, dir::inode(kv, ino)?.uid) && is_reachable(kv, &ancestors(kv, bucket, record.root, history, version)?, user, named)?)
+) -> Done<Sight> {
+    let Some(ino) = version.ino else { return Ok(Sight::Nothing) };
+    let is_own = owns(user, dir::inode(kv, ino)?.uid);
+    let way = ancestors(kv, bucket, record.root, history, version)?;
+    let Some(top) = depth_of_top(&way, user) else { return Ok(Sight::Nothing) };
+
+    for (depth, ancestor) in way.iter().enumerate() {
+        let has_unknown_rights = ancestor.live.is_none() && ancestor.formers.is_empty();
+        if has_unknown_rights && !is_own || !ancestor.admits(kv, user, named, depth < top)? {
+            return Ok(if ancestor.end >= named { Sight::Behind(ancestor.end) } else { Sight::Nothing });
+        }
+    }
+    Ok(if is_own { Sight::Own } else { Sight::Foreign })
 }
 
 /// The rights with which a user's `mkdir`, `chgrp` and `chmod` could make the directory again.
-fn remade_by(user: &User, parent: &Access, mut directory: Access) -> Option<Access> {
-    let inherits_group = parent.mode & SET_GID != 0 && parent.gid == directory.gid;
-    directory.mode &= !SET_ID_BITS | if inherits_group { SET_GID } else { 0 };
-    let may_have_group = user.is_root || inherits_group || user.groups.contains(&directory.gid);
-    if owns(user, directory.uid) && may_have_group { Some(directory) } else { None }
+fn remade_by(user: &User, parent: &Access, former: &Access, level: FormatLevel) -> Option<Access> {
+    if !owns(user, former.uid) {
+        return None;
+    }
+
+    let inherits = |gid| parent.mode & SET_GID != 0 && parent.gid == gid;
+    let is_member = user.is_root || user.groups.contains(&former.gid);
+    let mut directory = former.clone();
+    if !is_member && !inherits(former.gid) {
+        directory.gid = *user.groups.first().filter(|_| level.has(Feature::TeamRestores))?;
+        directory = directory.limited_by(former);
+    }
+
+    let keeps_set_gid = inherits(directory.gid) || is_member && level.has(Feature::TeamRestores);
+    directory.mode &= !SET_ID_BITS | if keeps_set_gid { SET_GID } else { 0 };
+    Some(directory)
 }
 
 /// The rights of a file that replaces another. `None` if the present owner could not read the version.
@@ -158,6 +214,19 @@ pub(crate) fn check(
     version: &Version,
     requester: Requester,
 ) -> Done<Verdict> {
+    check_at(format_level(kv)?, kv, bucket, record, history, version, requester)
+}
+
+/// The verdict that a cluster at `level` gives.
+pub(crate) fn check_at(
+    level: FormatLevel,
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    record: &BucketRecord,
+    history: &History,
+    version: &Version,
+    requester: Requester,
+) -> Done<Verdict> {
     const FOREIGN_DIRECTORY: &str = "a directory that would have to return belongs to another user or group";
     let ino = version.ino.ok_or(MetaError::NoSuchVersion)?;
     let kind = dir::inode(kv, ino)?.kind();
@@ -167,7 +236,7 @@ pub(crate) fn check(
     let deepest = way.iter().rev().find_map(|ancestor| ancestor.live).unwrap_or(record.root);
     let mut parent = Access::of(kv, deepest)?;
     if let Some(user) = user {
-        if !owns(user, former.uid) || !is_reachable(kv, &way, user, usize::MAX)? || !parent.allows(user, WRITE | SEARCH) {
+        if !owns(user, former.uid) || !is_reachable(kv, &way, user)? || !parent.allows(user, WRITE | SEARCH) {
             return Ok(Err("you may not create it in its directory"));
         }
         if matches!(kind, Kind::CharDev | Kind::BlockDev) {
@@ -176,9 +245,10 @@ pub(crate) fn check(
     }
     let mut narrowed = Vec::new();
     let mut missing = Vec::new();
+    let mut changes_group = false;
     for ancestor in &way {
         if let Some(live) = ancestor.live {
-            match narrow(kv, live, &ancestor.formers, requester)? {
+            match narrow(kv, live, &ancestor.formers, requester, level)? {
                 Ok(access) => narrowed.extend(access.map(|access| (live, access))),
                 Err(why) => return Ok(Err(why)),
             }
@@ -193,7 +263,8 @@ pub(crate) fn check(
             access = access.limited_by(&Access::of(kv, *later)?);
         }
         if let Some(user) = user {
-            let Some(remade) = remade_by(user, &parent, access) else { return Ok(Err(FOREIGN_DIRECTORY)) };
+            let Some(remade) = remade_by(user, &parent, &access, level) else { return Ok(Err(FOREIGN_DIRECTORY)) };
+            changes_group |= remade.gid != access.gid;
             access = remade;
         }
         parent = access.clone();
@@ -201,6 +272,7 @@ pub(crate) fn check(
     }
     let mut access = former.clone();
     let mut replaced = None;
+    let mut changes_owner = false;
     let path = records::path_of(history.key());
     let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     if missing.is_empty()
@@ -213,32 +285,44 @@ pub(crate) fn check(
             return Ok(Err("the present file belongs to another user"));
         }
         if kind == Kind::File {
-            let Some(limited) = replacing(&former, &present) else {
-                return Ok(Err("the owner of the present file could not read this version; move that file away"));
-            };
-            access = limited;
+            match replacing(&former, &present) {
+                Some(limited) => access = limited,
+                None if requester.is_root() && level.has(Feature::TeamRestores) => changes_owner = true,
+                None => return Ok(Err("the owner of the present file could not read this version; move that file away")),
+            }
             replaced = Some(entry.ino);
         }
     }
     match user {
-        Some(user) if kind == Kind::Dir => match remade_by(user, &parent, access) {
-            Some(remade) => access = remade,
-            None => return Ok(Err(FOREIGN_DIRECTORY)),
-        },
+        Some(user) if kind == Kind::Dir => {
+            let Some(remade) = remade_by(user, &parent, &access, level) else { return Ok(Err(FOREIGN_DIRECTORY)) };
+            changes_group |= remade.gid != access.gid;
+            access = remade;
+        }
         _ if !requester.is_administrator() => access.mode &= !SET_ID_BITS,
         _ => {}
     }
     let is_limited = access.mode != former.mode || access.uid != former.uid || former.exceeds(&access, READ | WRITE | SEARCH);
-    Ok(Ok(Clearance { narrowed, missing, access, replaced, is_limited }))
+    Ok(Ok(Clearance { narrowed, missing, access, replaced, is_limited, changes_group, changes_owner }))
 }
 
 /// The new rights of a directory that has replaced the version's own, if it shows more.
-fn narrow(kv: &dyn KvRead, live: InodeId, formers: &[InodeId], requester: Requester) -> Done<Result<Option<Access>, &'static str>> {
+fn narrow(
+    kv: &dyn KvRead,
+    live: InodeId,
+    formers: &[InodeId],
+    requester: Requester,
+    level: FormatLevel,
+) -> Done<Result<Option<Access>, &'static str>> {
     let mut narrowed = None;
     for &record in formers {
         let former = Access::of(kv, record)?;
         let present = narrowed.clone().map_or_else(|| Access::of(kv, live), Ok)?;
-        if former.least(Grantee::User(present.uid)) & (READ | SEARCH) != READ | SEARCH {
+        // Only the groups of the requesting user are known.
+        let owner = requester.user().filter(|user| user.uid == present.uid && level.has(Feature::TeamRestores));
+        let could_read = former.least(Grantee::User(present.uid)) & (READ | SEARCH) == READ | SEARCH
+            || owner.is_some_and(|owner| former.allows(owner, READ | SEARCH));
+        if !could_read {
             return Ok(Err("a directory above it was made again by a user who could not read the former one; move that directory away"));
         }
         if !present.exceeds(&former, READ | SEARCH) {
