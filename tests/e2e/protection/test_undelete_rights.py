@@ -1,7 +1,9 @@
 """A restored file is readable by nobody who could not read it before, and a user restores only its own files."""
+import contextlib
 import json
 import os
 import random
+import sqlite3
 import time
 from pathlib import Path
 
@@ -10,13 +12,15 @@ import pytest
 from cluster import HOLDFAST, run
 from support import version_history
 from support.loopback import Site, cli
+from support.losses import paused
 from support.s3.access import outcome
-from support.version_history import HOME, finish, keep, outcomes, versions
+from support.version_history import HOME, contents, finish, keep, outcomes, versions
 
 pytestmark = pytest.mark.root
 home, top = version_history.home, version_history.top
 ALICE, BOB, CAROL = 7001, 7002, 7003
-GROUPS = {ALICE: [7001, 7100], BOB: [7002, 7100, 7101], CAROL: [7003, 7101]}
+TEAM = 7100
+GROUPS = {ALICE: [7001, TEAM], BOB: [7002, TEAM, 7101], CAROL: [7003, 7101]}
 
 
 @pytest.fixture(autouse=True)
@@ -116,7 +120,8 @@ def check_owner(node, root):
     assert set(relative(listed_for(ALICE, "list", root))) == {"shared/own", "shared/own/tool", "shared/replaced", "fixed/file", "gone/file"}
     assert listed_for(CAROL, "list", root) == listed_for(ALICE, "list", root / "closed") == []
     assert relative(listed_for(ALICE, "restore", root, "--last", "--overwrite")) == {
-        "shared/own": "restored", "shared/own/tool": "restored", **dict.fromkeys(["shared/replaced", "fixed/file", "gone/file"], "skipped")}
+        "shared/own": "restored", "shared/own/tool": "restored",
+        **dict.fromkeys(["shared/own/foreign", "shared/replaced", "closed", "fixed/file", "gone", "gone/file"], "skipped")}
     tool = (root / "shared/own/tool").stat()
     assert (tool.st_uid, tool.st_mode & 0o7777, (root / "shared/replaced").read_text()) == (ALICE, 0o755, "second")
     assert os.listdir(root / "shared/own") == ["tool"]
@@ -150,6 +155,85 @@ def test_a_remote_mount_restores_without_an_admin_token_and_within_its_own_limit
         assert not (root / "shared/own/tool").exists()
         assert outcomes(root / "shared/own") == {"tool": "restored", "foreign": "restored"}
         cli(node, "meta", "check")
+
+
+def test_a_member_of_a_team_hears_what_does_not_return_and_root_restores_the_rest(home, top):
+    top.chmod(0o777)
+    root = top / "team"
+    make(root, ALICE, 0o2770, group=TEAM)
+    make(root / "notes", ALICE, 0o660, "notes", group=TEAM)
+    make(root / "private", BOB, 0o700)
+    # They fill more than one page.
+    for number in range(300):
+        (root / "private" / f"secret{number}").touch()
+    with contextlib.closing(sqlite3.connect(root / "db", isolation_level=None)) as database:
+        database.executescript("pragma journal_mode=wal; create table t(x); insert into t values(1); pragma wal_checkpoint")
+        database.executescript("insert into t values(2); insert into t values(3)")
+        for name, owner in [("db", ALICE), ("db-wal", BOB), ("db-shm", BOB)]:
+            os.chown(root / name, owner, TEAM)
+        finish(home, left=3)
+        run("rm", "-r", root)
+
+    result = versions_as(ALICE, "restore", root, "--last", check=False)
+    skipped = [line.split()[1].partition("/team/")[2] for line in result.stdout.splitlines() if line.startswith("skipped")]
+    assert (result.returncode, skipped) == (1, ["db", "db-shm", "db-wal", "private/"]) and "secret" not in result.stdout
+    assert (os.listdir(root), root.stat().st_mode & 0o7777) == (["notes"], 0o2770)
+
+    versions("restore", root, "--last")
+    assert len(os.listdir(root / "private")) == 300
+    with contextlib.closing(sqlite3.connect(root / "db")) as database:
+        assert database.execute("select count(*) from t").fetchone() == (3,)
+
+
+def test_root_undoes_a_colleague_s_edit_and_an_owner_restores_a_directory_of_another_group(home, top):
+    top.chmod(0o777)
+    make(top / "team", ALICE, 0o2770, group=TEAM)
+    make(top / "team/file", ALICE, 0o660, "before", group=TEAM)
+    make(top / "given", 0, 0o750)
+    make(top / "given/file", 0, 0o644, "given")
+    run("chown", "-R", str(ALICE), top / "given")
+    finish(home)
+    before = rights(top / "team/file")
+    then = time.time()
+
+    run_as(BOB, "sed", "-i", "s/before/after/", top / "team/file")
+    assert outcomes(top / "team", "--at", f"@{then}", "--overwrite") == {"file": "overwritten"}
+    assert rights(top / "team/file") == before and contents(home, top / "team/file") == [b"before", b"after", b"before"]
+
+    run_as(ALICE, "rm", "-r", top / "given")
+    assert "with your group" in versions_as(ALICE, "restore", top / "given", "--last").stdout
+    given = (top / "given").stat()
+    assert (given.st_uid, given.st_gid, given.st_mode & 0o7777, (top / "given/file").read_text()) == (ALICE, ALICE, 0o700, "given")
+    cli(home, "meta", "check")
+
+
+@pytest.mark.full
+def test_a_listing_has_the_changes_of_its_own_mount_and_leaves_a_stopped_one_its_session(work):
+    os.chmod(work, 0o711)
+    with Site(work) as site:
+        node = keep(site.node("a", "--init", "--osds", 1).start())
+        token = site.token(node, "create", "writer", "--client", "--bucket", "home")
+        own, other = (site.mount(name, "a", "home", token).start() for name in ["own", "other"])
+        root = Path(own.path("top"))
+        make(root, ALICE, 0o755)
+        for name in ["of user", "of root"]:
+            make(root / name, ALICE, 0o644, name)
+        os.mkdir(other.path("elsewhere"))
+        finish(node)
+        os.listdir(own.mnt)
+
+        def deleted(entries):
+            return [os.path.basename(entry["path"]) for entry in entries if entry["kind"] == "deleted"]
+
+        with open(other.path("elsewhere/file"), "wb", buffering=0) as file:
+            file.write(b"unsynced")
+            with paused(other.process.pid):
+                (root / "of user").unlink()
+                assert deleted(listed_for(ALICE, "list", root)) == ["of user"]
+                (root / "of root").unlink()
+                assert deleted(json.loads(versions("list", root, "--json", "--data", node.data).stdout)) == ["of root", "of user"]
+            # An eviction would have lost the write.
+            os.fsync(file.fileno())
 
 
 PROBE = """for path in "$@"; do

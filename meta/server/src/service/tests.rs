@@ -31,4 +31,5 @@ mod rig;
 mod snapshots;
 mod stress;
 mod transfer;
+mod undelete;
 mod work;

@@ -1,0 +1,299 @@
+//! Restores in a directory that several users share, and what renames leave behind.
+
+mod model;
+mod team;
+
+use super::rig::{Client, n};
+use holdfast_meta_client::Use;
+use holdfast_meta_core::{quota, read};
+use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::RestoreTarget::{All, At, Last};
+use holdfast_objstore_proto::meta::{Amount, Fate, Kind, MetaError, ProjectId};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use team::{ALICE, BOB, CAROL, ROOT, Rights, TEAM, Team, how};
+
+const LEVELS: [FormatLevel; 2] = [FormatLevel::V7, FormatLevel::NEWEST];
+const SHARED: Rights = (ALICE, TEAM, 0o2770);
+const OF_ALICE: Rights = (ALICE, TEAM, 0o660);
+const OF_BOB: Rights = (BOB, TEAM, 0o660);
+
+async fn shared(level: FormatLevel) -> Team {
+    let team = Team::new(level).await;
+    team.dir("t", SHARED).await;
+    team
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_user_s_restore_skips_the_files_of_a_colleague_and_names_no_private_one() {
+    for level in LEVELS {
+        let team = shared(level).await;
+        team.dir("t/private", (BOB, TEAM, 0o710)).await;
+        team.dir("t/private/deep", (BOB, TEAM, 0o770)).await;
+        for (path, rights) in [("t/own", OF_ALICE), ("t/other", OF_BOB), ("t/private/secret", OF_BOB), ("t/private/deep/own", OF_ALICE)] {
+            team.file(path, rights).await;
+        }
+        team.rest().await;
+        let before = team.names();
+        team.remove("t").await;
+
+        assert_eq!(team.restore(CAROL, "t", how(Last, false)).await, ["Skipped t"]);
+        assert!(team.restore(CAROL, "t/other", how(Last, false)).await.is_empty(), "a guess gets no answer");
+        let expected = ["Restored t", "Skipped t/other", "Restored t/own", "Skipped t/private"];
+        assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, expected);
+        assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/other", "Skipped t/private"]);
+        assert_eq!(team.tree()["t"].rights.2, if level == FormatLevel::V7 { 0o770 } else { 0o2770 });
+
+        team.restore(ROOT, "t", how(Last, false)).await;
+        assert_eq!(team.names(), before);
+        assert!(team.restore(ALICE, "t", how(Last, false)).await.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_files_of_a_colleague_join_a_slow_deletion_and_hide_no_earlier_one() {
+    let team = shared(FormatLevel::V7).await;
+    let files = [("t/a", OF_ALICE), ("t/b", OF_BOB), ("t/c", OF_ALICE), ("t/later", OF_BOB)];
+    for (path, rights) in files {
+        team.file(path, rights).await;
+    }
+    team.rest().await;
+    for (path, _) in &files[..3] {
+        team.remove(path).await;
+        team.wait(2);
+    }
+    team.rest().await;
+    team.remove("t/later").await;
+
+    assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Restored t/a", "Skipped t/b", "Restored t/c", "Skipped t/later"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_database_returns_only_with_its_log() {
+    for log in ["t/db-wal", "t/db-journal"] {
+        for (of_database, of_log, fate) in [(OF_ALICE, OF_BOB, "Skipped"), (OF_BOB, OF_ALICE, "Withheld")] {
+            let team = shared(FormatLevel::V7).await;
+            team.file("t/db", of_database).await;
+            team.file(log, of_log).await;
+            let then = team.rest().await;
+            team.remove("t/db").await;
+            team.remove(log).await;
+
+            for (path, target) in [("t", Last), ("t", All), ("t", At(then)), ("t/db", Last)] {
+                assert_eq!(team.restore(ALICE, path, how(target, false)).await, ["Skipped t/db".into(), format!("{fate} {log}")]);
+            }
+            assert_eq!(team.restore(ROOT, "t", how(Last, false)).await, ["Restored t/db".into(), format!("Restored {log}")]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_log_follows_an_unchanged_database_that_a_quota_has_let_return_alone() {
+    for (target, is_changed) in [(Last, false), (All, false), (Last, true)] {
+        let team = shared(FormatLevel::V7).await;
+        team.file("t/db", OF_ALICE).await;
+        team.file("t/db-wal", OF_ALICE).await;
+        team.rest().await;
+        team.remove("t/db").await;
+        team.remove("t/db-wal").await;
+        team.service.set_quota(&n("home"), n("t"), None, Some(1)).await.unwrap();
+        assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Restored t/db", "Skipped t/db-wal"]);
+
+        if is_changed {
+            team.append("t/db").await;
+        }
+        team.restore(ROOT, "t", how(target, false)).await;
+        assert_eq!(team.tree().contains_key("t/db-wal"), !is_changed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_file_that_was_written_and_renamed_returns_only_under_its_former_name() {
+    let team = shared(FormatLevel::V7).await;
+    team.dir("t/old", SHARED).await;
+    // They make several pages, and lie between the two names.
+    let fillers = (0..300).map(|number| format!("t/e{number}"));
+    let written = ["t/draft", "t/old/file", "t/linked", "outside"];
+    for path in fillers.chain(written.map(String::from)) {
+        team.file(&path, OF_ALICE).await;
+    }
+    team.rest().await;
+    team.file("t/open", OF_ALICE).await;
+    team.wait(1);
+    let then = team.now();
+    let mut before = team.names();
+
+    for path in written.into_iter().chain(["t/open"]) {
+        team.append(path).await;
+    }
+    for (from, to) in [("t/draft", "t/final"), ("t/old", "t/new"), ("outside", "t/inside")] {
+        team.rename(from, to).await;
+    }
+    team.link("t/linked", "t/a link").await;
+    team.rest().await;
+    team.remove("t").await;
+
+    before.retain(|path| path != "outside");
+    for _ in 0..2 {
+        let entries = team.versions(ALICE, "t", Some(how(At(then), false))).await;
+        assert_eq!(team.names(), before);
+        assert_eq!(Vec::from_iter(entries.iter().filter(|entry| entry.is_nearest).map(|entry| &entry.path[..])), [b"t/open"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn what_a_snapshot_has_brought_back_is_absent_from_the_time_in_between() {
+    let team = shared(FormatLevel::NEWEST).await;
+    let entries = [("t/directory", Kind::Dir), ("t/file", Kind::File), ("t/link", Kind::Symlink)];
+    for (path, kind) in entries {
+        team.make(path, kind, OF_ALICE).await;
+    }
+    team.rest().await;
+    team.snapshot("s").await;
+    for (path, _) in entries {
+        team.remove(path).await;
+    }
+    let then = team.rest().await;
+    team.restore_snapshot("s").await;
+    team.rest().await;
+    team.remove("t").await;
+
+    assert_eq!(team.restore(ROOT, "t", how(At(then), false)).await, ["Restored t"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn root_undoes_a_colleague_s_edit_and_keeps_it_as_a_version() {
+    let team = shared(FormatLevel::V7).await;
+    team.file("t/file", OF_ALICE).await;
+    let then = team.rest().await;
+    let original = team.tree()["t/file"].contents;
+    team.replace("t/file", OF_BOB).await;
+    let edited = team.tree()["t/file"].contents;
+
+    let refused = team.versions(ROOT, "t", Some(how(At(then), true))).await;
+    assert!(refused[0].fate == Some(Fate::Skipped) && refused[0].reason.as_ref().unwrap().contains("admin upgrade"));
+    team.service.raise_format_level(FormatLevel::V8).await.unwrap();
+    for uid in [ALICE, BOB] {
+        assert_eq!(team.restore(uid, "t", how(At(then), true)).await, ["Skipped t/file"]);
+    }
+
+    assert_eq!(team.restore(ROOT, "t", how(At(then), true)).await, ["Overwritten t/file"]);
+    let restored = &team.tree()["t/file"];
+    assert_eq!((restored.rights, restored.contents), (OF_ALICE, original));
+    assert_eq!(Vec::from_iter(team.versions(ROOT, "t/file", None).await.iter().map(|entry| entry.size)), [original, edited, original]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_directory_of_a_foreign_group_returns_with_its_user_s_group_and_no_wider() {
+    for (mode, narrowed) in [(0o755, 0o755), (0o2775, 0o755), (0o750, 0o700), (0o705, 0o700)] {
+        let team = Team::new(FormatLevel::NEWEST).await;
+        team.dir("t", (ALICE, ROOT, mode)).await;
+        team.dir("t/sub", (ALICE, ROOT, mode)).await;
+        team.file("t/sub/file", (ALICE, ROOT, 0o640)).await;
+        team.rest().await;
+        team.remove("t").await;
+
+        assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Restored t", "Restored t/sub", "Restored t/sub/file"]);
+        let rights = Vec::from_iter(team.tree().into_values().map(|node| node.rights));
+        assert_eq!(rights, [(ALICE, ALICE, narrowed), (ALICE, ALICE, narrowed), (ALICE, ROOT, 0o640)]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_restores_into_a_team_s_directory_that_it_has_made_again() {
+    let team = shared(FormatLevel::NEWEST).await;
+    team.file("t/file", OF_BOB).await;
+    team.rest().await;
+    team.remove("t").await;
+    team.dir("t", (BOB, TEAM, 0o2770)).await;
+
+    assert_eq!(team.restore(ROOT, "t", how(All, true)).await, ["Skipped t/file"], "nothing says that Bob is a member");
+    assert_eq!(team.restore(BOB, "t", how(All, false)).await, ["Restored t/file"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_listing_waits_only_for_its_own_mount_and_a_restore_for_all() {
+    let team = shared(FormatLevel::V7).await;
+    let mut mounts = Vec::new();
+    for name in ["own", "stopped"] {
+        let mount = Client::mount(&team.service, name).await;
+        let ino = mount.file(team.root, name).await;
+        mount.meta.acquire(ino, Use::Write).await.unwrap();
+        mount.events.recalls.lock().clear();
+        mounts.push((mount, ino));
+    }
+    let [(own, file), (stopped, _)] = &mounts[..] else { unreachable!() };
+    stopped.events.stuck.store(true, Ordering::SeqCst);
+
+    own.meta.history(team.query(ALICE, "t", None)).await.unwrap();
+    assert!(own.recalled().contains(file) && stopped.recalled().is_empty());
+
+    let restore = own.meta.history(team.query(ALICE, "t", Some(how(Last, false))));
+    assert!(tokio::time::timeout(Duration::from_secs(1), restore).await.is_err());
+    assert!(!stopped.recalled().is_empty());
+}
+
+/// The bucket's usage, and the number of its old versions.
+fn usage(team: &Team) -> (Amount, u64) {
+    team.check();
+    let usage = team.service.read(|kv| quota::account(kv, team.bucket, ProjectId::NONE)).unwrap().unwrap().usage;
+    (usage.used.zip(usage.unlinked, u64::wrapping_sub), team.service.read(|kv| read::keeping(kv, team.bucket)).unwrap().amount.files)
+}
+
+async fn listed(team: &Team) -> u64 {
+    team.versions(ROOT, "", None).await.iter().filter(|entry| entry.kind.is_some()).count() as u64
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_versions_of_renames_count_from_level_8_on_and_none_is_dropped() {
+    let team = Team::new(FormatLevel::V7).await;
+    team.dir("0", SHARED).await;
+    for number in 0..10 {
+        team.file(&format!("0/{number}"), OF_ALICE).await;
+    }
+    team.rest().await;
+    let bytes = usage(&team).0.bytes;
+
+    for number in 0..5 {
+        if number == 2 {
+            assert_eq!(usage(&team), (Amount { bytes, files: 11 + 2 }, 2), "each rename leaves a record of the directory");
+            team.service.raise_format_level(FormatLevel::V8).await.unwrap();
+        }
+        team.rename(&number.to_string(), &(number + 1).to_string()).await;
+        team.rest().await;
+    }
+    assert_eq!(usage(&team), (Amount { bytes, files: 11 + 5 + 30 }, 5 + 30));
+    assert_eq!(listed(&team).await, 60 + 5);
+
+    team.service.set_quota(&n("home"), n(""), None, Some(40)).await.unwrap();
+    let refused = Client::gateway(&team.service).await.create(team.root, "more", Kind::File).await;
+    assert_eq!(refused.map(drop), Err(MetaError::QuotaExceeded));
+
+    let query = crate::HistoryQuery { bucket: team.bucket, path: b"", cursor: Default::default(), user: None };
+    for _ in 0..3 {
+        team.service.purge_history(&query, false).await.unwrap();
+    }
+    assert_eq!(usage(&team), (Amount { bytes, files: 11 }, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_version_counts_once_through_links_writes_and_removals() {
+    let team = Team::new(FormatLevel::NEWEST).await;
+    team.file("a", OF_ALICE).await;
+    team.rest().await;
+    team.link("a", "b").await;
+    assert_eq!(usage(&team).0.files, 1, "a further name is no old version");
+
+    team.remove("b").await;
+    for (step, from, to) in [("rename", "a", "c"), ("chmod", "c", "d"), ("write", "d", "e"), ("remove", "e", "f")] {
+        team.rename(from, to).await;
+        match step {
+            "chmod" => team.set_rights(to, OF_BOB).await,
+            "write" => team.append(to).await,
+            "remove" => team.remove(to).await,
+            _ => {}
+        }
+        team.rest().await;
+        assert_eq!(usage(&team).0.files, listed(&team).await, "{step}");
+    }
+}
