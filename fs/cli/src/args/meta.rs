@@ -55,7 +55,7 @@ pub enum AdminMeta {
         after_help = "Example:\n  holdfast meta restore /backup/holdfast.meta --data ./data\n\nThe command refuses while another voter runs. It reports what will be lost, lists the keys, tokens, policies and ACLs that return, and asks for confirmation. Only another backup can undo a restore. The previous database is kept as meta/state.redb.before.N."
     )]
     Restore {
-        /// A file written by `holdfast meta backup`
+        /// A file written by `holdfast meta backup`, a pipe, or - for standard input
         file: PathBuf,
         /// Any data directory or mount point of the cluster [default: found on this host]
         #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]

@@ -16,6 +16,7 @@ use holdfast_objstore_base::real::{self, DeviceError, RealDisk};
 use holdfast_objstore_host::{credentials, layout};
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
+use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
 pub fn run(args: Dump) -> anyhow::Result<()> {
@@ -89,6 +90,10 @@ enum Folder {
 }
 
 fn is_image(path: &Path) -> bool {
+    // A pipe can be read only once, and can hold nothing else.
+    if path.metadata().is_ok_and(|found| found.file_type().is_fifo()) {
+        return true;
+    }
     let mut first = [0; 8];
     path.is_file() && File::open(path).and_then(|mut f| f.read_exact(&mut first)).is_ok() && image::looks_like_one(&first)
 }

@@ -16,7 +16,7 @@ use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::for_terminal;
 use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::settings::DiskKeyOptions;
-use holdfast_fs_daemon::storage::backup::{Backup, open};
+use holdfast_fs_daemon::storage::backup::{Backup, Source};
 use holdfast_fs_daemon::storage::encryption::Encryption;
 use holdfast_fs_daemon::storage::offline::{check_stopped, log_config, refuse_beside_voters, stopped};
 use holdfast_fs_daemon::storage::{files, snapshots};
@@ -41,6 +41,9 @@ pub async fn run(command: AdminMeta) -> anyhow::Result<()> {
         AdminMeta::Confirm { force, removal, data } => confirm(data.connect().await?, force, removal).await,
         AdminMeta::Restore { file, data, yes, dry_run, disk_keys } => {
             let data = crate::args::local(data)?;
+            let is_stdin = file == Path::new("-");
+            ensure!(!is_stdin || !std::io::stdin().is_terminal(), "a backup is binary; redirect the standard input, or pass a file name");
+            ensure!(!is_stdin || yes || dry_run, "the standard input has the backup, so pass --dry-run or --yes; nothing was changed");
             if dry_run && let Ok(client) = Client::by_data(&data).await {
                 return report_losses(file, &data_directory(&data), client).await;
             }
@@ -175,7 +178,8 @@ const NOT_HELD: &str = "files deleted or overwritten since the backup reappear a
 
 /// A dry run against a running cluster, which knows whether the hold still exists.
 async fn report_losses(file: PathBuf, data: &Path, mut client: Client) -> anyhow::Result<()> {
-    let backup = tokio::task::spawn_blocking(move || Backup::read(&file)).await??;
+    let dir = data.to_path_buf();
+    let backup = tokio::task::spawn_blocking(move || Backup::read(&Source::new(&file, &dir)?)).await??;
     let Backup { head, rows, hold, .. } = &backup;
     let status = client.cluster_status().await?;
     ensure!(status["cluster"] == format!("{:032x}", u128::from_be_bytes(head.cluster)), "this is a backup of another cluster");
@@ -249,14 +253,15 @@ fn unlocked_disk(file: &Path, data: &Path, keys: &DiskKeyOptions) -> anyhow::Res
 
 fn restore(file: &Path, data: &Path, keys: &DiskKeyOptions, yes: bool, dry_run: bool) -> anyhow::Result<()> {
     let disk = unlocked_disk(file, data, keys)?;
-    let backup = Backup::read(file)?;
+    let source = Source::new(file, data)?;
+    let backup = Backup::read(&source)?;
     let Backup { head, rows, hold, .. } = &backup;
     if !dry_run {
         bring_back(&cluster_file(file), data, &disk)?;
     }
     let (mut layout, _locks) = stopped(data, &disk)?;
     let cluster = layout.cluster.to_be_bytes();
-    ensure!(head.cluster == cluster, "{} is a backup of another cluster; nothing was changed", file.display());
+    ensure!(head.cluster == cluster, "{} is a backup of another cluster; nothing was changed", source.name());
     if let Some(prefix) = &layout.backends.etcd {
         println!("the backup: {rows} records, up to command {}, {}", head.applied, when(head.wall_ns));
         if dry_run {
@@ -265,7 +270,7 @@ fn restore(file: &Path, data: &Path, keys: &DiskKeyOptions, yes: bool, dry_run: 
             return Ok(());
         }
         crate::prompt::confirm("restore", yes)?;
-        image::restore_cache(&disk, &layout.meta_dir(), open(file)?)?;
+        image::restore_cache(&disk, &layout.meta_dir(), source.open()?)?;
         println!("restored the local metadata; etcd is unchanged, and the next startup applies all later changes from it");
         println!("to discard those changes, stop all nodes, delete the keys below {prefix}/ and start this node with --accept-stale");
         list_rights("discarding them", &backup, files::load_map(&layout, &disk));
@@ -319,7 +324,7 @@ fn restore(file: &Path, data: &Path, keys: &DiskKeyOptions, yes: bool, dry_run: 
         // A voter may have started while the operator read the question.
         refuse_beside_voters(&layout, &disk)?;
     }
-    let image = open(file)?;
+    let image = source.open()?;
     if layout.lost_home().is_some() {
         // First: what the old folder has by the time it is back must not count.
         layout.found_home();

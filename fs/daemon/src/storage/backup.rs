@@ -1,15 +1,16 @@
 //! Reads a backup file completely, and tells what a restore of it would bring back.
 
+mod source;
+
+pub use source::Source;
+
 use anyhow::Context;
 use holdfast_meta_core::hold::{BackupHold, hold_in_row};
 use holdfast_meta_core::rights::Rights;
-use holdfast_meta_server::image::{Head, Reader};
+use holdfast_meta_server::image::Head;
 use holdfast_objstore_proto::access::AccessKey;
 use holdfast_objstore_proto::cluster::{ClusterMap, TokenKind};
 use holdfast_objstore_s3::granted;
-use std::fs::File;
-use std::io::BufReader;
-use std::path::Path;
 
 pub struct Backup {
     pub head: Head,
@@ -19,15 +20,10 @@ pub struct Backup {
     rights: Rights,
 }
 
-pub fn open(file: &Path) -> anyhow::Result<Reader<BufReader<File>>> {
-    let file = File::open(file).with_context(|| format!("cannot open {}", file.display()))?;
-    Ok(Reader::open(BufReader::with_capacity(1 << 20, file))?)
-}
-
 /// Returns the head and the number of rows.
-fn scan(file: &Path, mut visit: impl FnMut(&[u8], &[u8])) -> anyhow::Result<(Head, u64)> {
-    let unusable = || format!("{} cannot be used", file.display());
-    let mut reader = open(file).with_context(unusable)?;
+fn scan(file: &Source, mut visit: impl FnMut(&[u8], &[u8])) -> anyhow::Result<(Head, u64)> {
+    let unusable = || format!("{} cannot be used", file.name());
+    let mut reader = file.open().with_context(unusable)?;
     while reader.block(|row, value| value.iter().for_each(|value| visit(row, value))).with_context(unusable)? {}
     Ok((reader.head().clone(), reader.rows()))
 }
@@ -44,7 +40,7 @@ fn describe_key(key: &AccessKey) -> String {
 
 impl Backup {
     /// Verifies every checksum. Blocks.
-    pub fn read(file: &Path) -> anyhow::Result<Backup> {
+    pub fn read(file: &Source) -> anyhow::Result<Backup> {
         let (mut rights, mut hold) = (Rights::default(), None);
         let (head, rows) = scan(file, |row, value| {
             rights.visit(row, value, granted::is_shared);
