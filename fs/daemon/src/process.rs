@@ -115,6 +115,7 @@ fn run<F: Foreground>(
     to_mount.iter().try_for_each(|mount| mount::check_timeout(mount, options.limits.timeout))?;
     let sign_in = options.gateway.oidc_file.as_deref().map(|file| SignIn::start(file, is_successor)).transpose()?;
     let encryption = Encryption::new(&options.disk_keys, is_successor)?;
+    encryption.watch_store_key(&options.store);
     // `--recover` fills an empty directory, which the remaining steps open like any other.
     let recovery_report = recovery::Plan::examine(&options, &encryption)?.map(recovery::Plan::run).transpose()?;
     let examined = waiting::until::<F, _>(|| {

@@ -167,6 +167,7 @@ conditions! {
     Warning TestSwitch(variable: &'static str, effect: &'static str) "{variable} is set: {effect}";
     Warning NotEncrypted(path: String, remedy: String) "{path} is not encrypted: {remedy}";
     Warning DiskKeyAtRisk(text: String) "{text}";
+    Warning StoreKeyAtRisk(text: String) "{text}";
     Warning SignInImpaired(text: String) "sign-in: {text}";
     Note NodeInMaintenance(node: String, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
     Note NodeExpectedBack(node: String, left: String, id: u64)

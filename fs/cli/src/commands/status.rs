@@ -179,7 +179,8 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
         let host = disk.host.as_ref().map_or(String::new(), |host| format!("{host}:"));
         let state = disk.mechanism.as_ref().map_or("only declared".into(), |mechanism| format!("verified ({mechanism})"));
         let buffered = if disk.buffered { ", buffered" } else { "" };
-        lines.push((if number == 0 { "encryption" } else { "" }, format!("{host}{} is {state}{buffered}", disk.path)));
+        let backups = if disk.backups { "; its backups need the disk key" } else { "" };
+        lines.push((if number == 0 { "encryption" } else { "" }, format!("{host}{} is {state}{buffered}{backups}", disk.path)));
     }
     lines.extend([("repair", repair_line(status)), ("scrub", scrub_line(status) + &unverified(status))]);
     lines.extend(status.repack.as_ref().and_then(super::repack::progress).map(|line| ("repack", line)));

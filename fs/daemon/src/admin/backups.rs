@@ -14,7 +14,7 @@ use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::real::{RealClock, RealDisk};
+use holdfast_objstore_base::real::{RealClock, RealDisk, fscrypt};
 use holdfast_objstore_host::layout;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
@@ -140,7 +140,9 @@ pub fn copy_cluster_file(data: &Path, backup: &Path) -> anyhow::Result<bool> {
 
 /// Refuses a directory that cannot take backups, before the process starts.
 pub(crate) fn check(options: &BackupOptions, mount: Option<&Path>) -> anyhow::Result<()> {
-    let dir = std::fs::canonicalize(&options.dir).ok().filter(|dir| dir.is_dir());
+    // The names in a locked directory are hidden until the startup has unlocked it.
+    let hidden = || std::path::absolute(&options.dir).ok().filter(|dir| fscrypt::is_locked(dir));
+    let dir = std::fs::canonicalize(&options.dir).ok().filter(|dir| dir.is_dir()).or_else(hidden);
     let dir = dir.with_context(|| format!("--meta-backup-dir {} is not an existing directory", options.dir.display()))?;
     let is_inside = mount.and_then(|mount| std::fs::canonicalize(mount).ok()).is_some_and(|mount| dir.starts_with(mount));
     ensure!(!is_inside, "--meta-backup-dir lies in the mount, where a backup would be lost together with the metadata");
@@ -148,11 +150,11 @@ pub(crate) fn check(options: &BackupOptions, mount: Option<&Path>) -> anyhow::Re
     Ok(())
 }
 
-/// Writes backups while this node leads.
+/// Writes backups while this node leads. Every node keeps its directory encrypted and unlocked.
 pub(crate) async fn run_schedule(node: Arc<LocalNode>, options: BackupOptions) -> anyhow::Result<()> {
     let worker = node.storage.osds.workers.enter("backups", "backups");
     loop {
-        if node.mode.leading().is_ok() {
+        if node.mode.leading().is_ok() || node.storage.osds.encryption.is_wanted() {
             let ((done, result), runtime) = (tokio::sync::oneshot::channel(), tokio::runtime::Handle::current());
             let (node, options) = (node.clone(), options.clone());
             // A thread of its own, because the directory's device may hang.
@@ -175,14 +177,25 @@ pub(crate) async fn run_schedule(node: Arc<LocalNode>, options: BackupOptions) -
 
 /// If it makes a backup, it returns the pause that must follow.
 async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Result<Option<Duration>> {
+    // The backup must go to the disk that was checked. An open directory cannot be unmounted, and its path is resolved only once.
+    let _pinned = File::open(&options.dir);
+    let resolved = options.dir.canonicalize().ok();
+    let osds = &node.storage.osds;
+    let checked = osds.encryption.check_backups(&std::path::absolute(&options.dir)?, &osds.layout(), osds.disk());
+    if node.mode.leading().is_err() || options.dir.canonicalize().ok() != resolved {
+        return Ok(None);
+    }
+    checked?;
+    let dir = resolved.as_ref().unwrap_or(&options.dir);
+
     let (prefix, now) = (format!("holdfast-{:08x}-", node.storage.layout.cluster >> 96), RealClock.wall_ns());
     let name_at = |ago: Duration| format!("{prefix}{}{SUFFIX}", date::compact(now.saturating_sub(ago.as_nanos() as u64)));
     let (newest, keep) = (name_at(Duration::ZERO), options.keep.unwrap_or(DEFAULT_KEEP));
-    let mut names = RealDisk::new().list(&options.dir)?;
+    let mut names = RealDisk::new().list(dir)?;
     names.retain(|name| name.starts_with(&prefix));
     // An earlier run was killed while it wrote this one.
     for partial in names.iter().filter(|name| name.contains(".meta.partial-") && **name < name_at(keep)) {
-        std::fs::remove_file(options.dir.join(partial))?;
+        std::fs::remove_file(dir.join(partial))?;
     }
     names.retain(|name| name.len() == newest.len() && name.ends_with(SUFFIX) && *name <= newest);
     names.sort_unstable_by(|a, b| b.cmp(a));
@@ -190,8 +203,8 @@ async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Re
         return Ok(None);
     }
     // A mount of this cluster can appear there at any time.
-    refuse_backup_into(&options.dir, &format!("{:032x}", node.storage.layout.cluster)).await?;
-    let file = options.dir.join(&newest);
+    refuse_backup_into(dir, &format!("{:032x}", node.storage.layout.cluster)).await?;
+    let file = dir.join(&newest);
     let started = Instant::now();
     write(&file, options.keep, &mut &*node, |_| {}).await?;
     let took = started.elapsed();
@@ -199,8 +212,8 @@ async fn back_up_if_due(node: &LocalNode, options: &BackupOptions) -> anyhow::Re
     let trusted = node.with_service(|service| async move { service.confirm().await.and_then(|()| service.expiry_time()) }).await??;
     let untrusted = Duration::from_nanos(now.saturating_sub(trusted));
     for old in schedule::outdated(options, took, &names, |age| name_at(age.saturating_add(untrusted))) {
-        std::fs::remove_file(options.dir.join(old))?;
-        drop(std::fs::remove_file(cluster_file(&options.dir.join(old))));
+        std::fs::remove_file(dir.join(old))?;
+        drop(std::fs::remove_file(cluster_file(&dir.join(old))));
     }
     let rest = schedule::rest(options, took);
     if !rest.is_zero() && took + rest > options.every {

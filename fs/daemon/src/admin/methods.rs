@@ -64,6 +64,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     failover::CheckFollowing, failover::CheckPromotions, failover::FinishPromotion, copies::GetCopiedKeys, copies::DropCopiedKeys,
     table::GetChangeableKeys, table::ReplaceStoredKey, root::FollowRootKey,
     table::GetStoredKey, table::ListStoredKeys, table::StoreKey, table::DeleteStoredKey,
+    status::encryption::ReportEncryption,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
     status::sign_in::GetRulesDigest,
     webhooks::StoreWebhook, webhooks::GetWebhook, webhooks::GetHealthWebhooks,

@@ -79,6 +79,7 @@ pub async fn document(r: &LocalNode) -> Status {
         }
         None => cluster_wide(r).await,
     };
+    encryption::add_own_warnings(&mut status, r).await;
     if let Some(member) = r.mode.member() {
         // The leader may be of a release that does not report the releases.
         let running: Vec<_> = status.nodes.iter().filter(|node| node.entry.state != "down").map(|node| node.entry.id).collect();
@@ -205,7 +206,6 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
 fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, reasons: Vec<Condition>) {
     let mut own = [reasons, r.osds.stale()].concat();
     own.extend(super::topology::unused_zone(r));
-    own.extend(encryption::own_conditions(r));
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {
         let (harm, name) = (r.mode.harm(osd.id), format!("{} in {}", osd.id, osd.path.display()));

@@ -118,6 +118,7 @@ impl Connection {
             cache::check(cache.as_ref(), Some(&point))?;
         }
         let encryption = Encryption::new(&disk_keys, inherited.is_some())?;
+        encryption.watch_store_key(&store);
         let cache = match inherited {
             None => cache::Plan::claim(cache, &encryption)?,
             Some(_) => cache.map(|options| cache::Plan::unclaimed(options, &encryption)),
@@ -380,7 +381,7 @@ impl Control for MountControl {
             verdict.add("", (!self.has_leader()).then(|| Condition::NoLeader(" this mount".into())));
             store::add_status(&mut document, &mut verdict, self.backend.store.as_ref()).await;
             cache::add_status(&mut document, &mut verdict, &objects);
-            verdict.add("", self.encryption.conditions(|_| true));
+            verdict.add("", self.encryption.conditions(None).await);
             status::merge(&mut document, json!(verdict));
             let (space, leader) = (Space::usable(&objects, self.mount.vfs.bucket().code), leader.and_then(|id| map.nodes.get(&id)));
             let fields = json!({

@@ -27,8 +27,8 @@ pub fn homeless<'a>(args: &'a Options, encryption: &Arc<Encryption>) -> Option<(
 
 /// Unlocks the encrypted directories, or refuses a wrong or missing key. Writes nothing.
 pub fn unlock(args: &Options, encryption: &Arc<Encryption>, disk: &RealDisk) -> anyhow::Result<()> {
-    let backups = Vec::from_iter(args.backups.iter().map(|backups| backups.dir.clone()));
-    encryption.unlock_all(disk, &[&args.meta[..], &args.dirs[..], &backups[..]].concat()).map(drop)
+    let backups = args.backups.as_ref().map(|backups| backups.dir.as_path());
+    encryption.unlock_with_backups(disk, &[&args.meta[..], &args.dirs[..]].concat(), backups).map(drop)
 }
 
 /// Checks the directories and the backends against the flags. Writes nothing.

@@ -186,7 +186,10 @@ fn open_and_lock(path: &Path, encryption: &Encryption) -> io::Result<File> {
     if owner != crate::owner().uid {
         return Err(io::Error::new(ErrorKind::PermissionDenied, format!("{} belongs to user {owner}", path.display())));
     }
-    encryption.protect(path).map_err(|why| io::Error::new(ErrorKind::PermissionDenied, why))?;
+    encryption.protect(path).map_err(|refusal| {
+        let text = format!("{}; or else delete {}, which holds only cached data", refusal.reason(), path.display());
+        io::Error::new(ErrorKind::PermissionDenied, text)
+    })?;
     for _ in 0..LOCK_ATTEMPTS {
         match directory.try_lock() {
             Ok(()) => return directory.set_permissions(Permissions::from_mode(0o700)).map(|()| directory),

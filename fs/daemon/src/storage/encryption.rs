@@ -4,32 +4,33 @@
 //! has a copy of all the node's wrapped keys. Only the policy proves encryption, because `cp -a` copies the attribute to a plain directory.
 //! A directory that cannot be unlocked is never taken for an empty one. Every method blocks.
 
+mod backups;
+mod copies;
 mod directory;
 mod key_files;
 mod mechanism;
 mod startup;
+mod warnings;
+mod watch;
 pub mod wrapped;
 
 pub(crate) use mechanism::{is_buffered, mechanism};
 
-use super::files;
 use crate::settings::DiskKeyOptions;
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_node::Condition;
-use holdfast_objstore_base::dump::{hex, unhex};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::fscrypt::{self, DirectoryKeys, Policy};
-use holdfast_objstore_host::layout::{self, Layout};
+use holdfast_objstore_host::layout;
 use key_files::{KeyFiles, Keys};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use watch::Watch;
 use wrapped::{Unusable, WrappedKey};
 
-/// Pairs of a directory and its attribute in hex.
-const COPIES: &str = "disk.keys";
 const CONVERT: &str = "add an encrypted disk, then drain and remove this one";
 // A copy with attributes can destroy the only wrapped key. The directory then works until its filesystem is unmounted.
 const OVERWRITTEN: &str = "has the attribute user.holdfast.key of another directory, so no key file opens it after a reboot; \
@@ -40,14 +41,22 @@ const KEYLESS: &str = "is encrypted without a usable attribute user.holdfast.key
 pub struct Encryption {
     keys: KeyFiles,
     state: Mutex<State>,
+    /// Backups and disk changes both write the copies.
+    storing_copies: Mutex<()>,
+    watch: Watch,
 }
 
 #[derive(Default)]
 struct State {
     /// The directories that this process has opened.
     encrypted: BTreeMap<PathBuf, WrappedKey>,
-    /// From the files [`COPIES`].
+    /// From the files `disk.keys`.
     copies: BTreeSet<(PathBuf, WrappedKey)>,
+    /// From the cluster files beside those.
+    data_dirs: BTreeSet<PathBuf>,
+    /// The directories of the cache and of the backups.
+    auxiliary: BTreeSet<PathBuf>,
+    backups: Option<PathBuf>,
     /// Locked directories that the node does without. Reads there report EIO.
     failed: BTreeSet<PathBuf>,
     /// At most one for each directory or device.
@@ -71,6 +80,16 @@ pub enum Refusal {
     Key(String),
 }
 
+impl Refusal {
+    /// For a caller that adds its own remedy.
+    pub(crate) fn reason(&self) -> String {
+        match self {
+            Refusal::Key(why) => why.clone(),
+            Refusal::Damaged(dir) => format!("{} has a damaged attribute user.holdfast.key; restore the attribute", dir.display()),
+        }
+    }
+}
+
 impl std::error::Error for Refusal {}
 
 impl std::fmt::Display for Refusal {
@@ -89,11 +108,14 @@ impl std::fmt::Display for Refusal {
 
 impl Encryption {
     pub fn new(options: &DiskKeyOptions, is_successor: bool) -> anyhow::Result<Arc<Encryption>> {
-        let encryption = Encryption { keys: KeyFiles::read(options, is_successor)?, state: Mutex::default() };
+        let keys = KeyFiles::read(options, is_successor)?;
+        let encryption = Arc::new(Encryption { keys, state: Mutex::default(), storing_copies: Mutex::default(), watch: Watch::default() });
         if let Some(condition) = encryption.missing_key() {
             tracing::warn!("{condition}");
         }
-        Ok(Arc::new(encryption))
+
+        encryption.watch_files(options);
+        Ok(encryption)
     }
 
     /// A disk that unlocks directories with these keys, and encrypts new ones.
@@ -108,6 +130,10 @@ impl Encryption {
 
     fn present_keys(&self) -> Option<&Keys> {
         if let KeyFiles::Present(keys) = &self.keys { Some(keys) } else { None }
+    }
+
+    fn can_open(&self, wrapped: &WrappedKey) -> bool {
+        self.present_keys().is_some_and(|keys| keys.open(wrapped).is_some())
     }
 
     /// Unlocks a directory, given as an absolute path. It checks the key file even if the directory is unlocked already. Writes nothing.
@@ -140,7 +166,8 @@ impl Encryption {
         let refusal = |why: &str| Refusal::Key(format!("{} {why}", path.display()));
         let is_locked = fscrypt::is_locked(path);
         let wrapped = match directory::attribute(&dir) {
-            Ok(wrapped) if policy == Policy::V2(wrapped.id) => wrapped,
+            Ok(wrapped) if policy == Policy::V2(wrapped.id) && self.can_open(&wrapped) => wrapped,
+            Ok(wrapped) if policy == Policy::V2(wrapped.id) => self.find_renewed_copy(&wrapped).unwrap_or(wrapped),
             Err(Unusable::Newer) => return Err(refusal("was encrypted by a newer Holdfast; upgrade")),
             attribute => match self.find_copy(path, policy) {
                 Some(copy) => copy,
@@ -195,45 +222,6 @@ impl Encryption {
         self.set_warning(path, is_unprotected.then(|| Condition::NotEncrypted(path.display().to_string(), remedy.into())));
     }
 
-    fn set_warning(&self, path: &Path, warning: Option<Condition>) {
-        let mut state = self.state.lock();
-        let former = state.warnings.remove(path);
-        let Some(warning) = warning else { return };
-        state.warnings.insert(path.into(), warning.clone());
-        drop(state);
-        if former.as_ref() != Some(&warning) {
-            tracing::warn!("{warning}");
-        }
-    }
-
-    fn find_copy(&self, path: &Path, policy: Policy) -> Option<WrappedKey> {
-        self.load_copies(path);
-        let state = self.state.lock();
-        let matching = state.copies.iter().map(|(_, copy)| copy).filter(|copy| policy == Policy::V2(copy.id));
-        matching.max_by_key(|copy| self.present_keys().is_some_and(|keys| keys.open(copy).is_some())).cloned()
-    }
-
-    fn load_copies(&self, dir: &Path) {
-        let stored: Vec<(PathBuf, String)> = files::read(&RealDisk::new(), &dir.join(COPIES)).unwrap_or_default();
-        let intact = stored.into_iter().filter_map(|(path, text)| Some((path, WrappedKey::decode(&unhex(&text)?).ok()?)));
-        self.state.lock().copies.extend(intact);
-    }
-
-    /// Writes the wrapped keys to every data directory. Those of absent directories are kept.
-    pub(crate) fn store_copies(&self, layout: &Layout, disk: &RealDisk) {
-        let Some(keys) = self.present_keys() else { return };
-        let state = self.state.lock();
-        let absent = state.copies.iter().filter(|(path, _)| layout.dirs.contains(path) && !state.encrypted.contains_key(path));
-        let all = absent.map(|(path, copy)| (path, copy)).chain(&state.encrypted);
-        let by_id = BTreeMap::from_iter(all.map(|(path, key)| (key.id, (path.clone(), hex(&keys.rewrapped(key).encode())))));
-        drop(state);
-        if !by_id.is_empty()
-            && let Err(why) = files::store(layout, disk, COPIES, &Vec::from_iter(by_id.into_values()))
-        {
-            tracing::warn!("cannot write {COPIES}, which has the copies of the directories' keys: {why:#}");
-        }
-    }
-
     /// Refuses a directory that is about to be formatted, if it cannot be encrypted. A plain one that is in use passes. Writes nothing.
     pub fn check_new(&self, path: &Path) -> anyhow::Result<()> {
         self.key_for_new(path).map(drop)
@@ -274,7 +262,16 @@ impl Encryption {
 
     /// For the directory of the cache or of the backups. If it cannot be encrypted, it is used with a warning.
     pub(crate) fn protect(&self, path: &Path) -> Result<(), Refusal> {
-        if self.open(path)? == Found::Plain && self.is_wanted() {
+        self.state.lock().auxiliary.insert(path.into());
+        let found = self.open(path)?;
+        if found != Found::Unlocked {
+            self.state.lock().encrypted.remove(path);
+        }
+        if found == Found::Nothing || found == Found::Plain && !self.is_wanted() {
+            self.set_warning(path, None);
+        }
+
+        if found == Found::Plain && self.is_wanted() {
             let encrypted = directory::needs_policy(path).and_then(|is_needed| match self.present_keys() {
                 _ if !is_needed => Ok(()),
                 Some(keys) => directory::encrypt(path, &keys.current),
@@ -300,18 +297,6 @@ impl Encryption {
         }
         self.state.lock().encrypted.insert(path.into(), wrapped);
         true
-    }
-
-    fn missing_key(&self) -> Option<Condition> {
-        let KeyFiles::Gone(why) = &self.keys else { return None };
-        Some(Condition::DiskKeyAtRisk(format!("{why}; new disks are refused, and the next startup needs the key")))
-    }
-
-    /// For `status`. It does not block.
-    pub(crate) fn conditions(&self, is_in_use: impl Fn(&Path) -> bool) -> Vec<Condition> {
-        let state = self.state.lock();
-        let warnings = state.warnings.iter().filter(|(path, _)| is_in_use(path)).map(|(_, warning)| warning.clone());
-        warnings.chain(self.missing_key()).collect()
     }
 }
 

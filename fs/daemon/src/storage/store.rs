@@ -113,7 +113,10 @@ impl Plan {
     pub(crate) fn settle_key(&self, layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         let name = name(self.store.config());
         if self.store.change_key().with_context(|| format!("cannot change the key of {name}; keep both key files and start again"))? {
-            tracing::warn!("{name} has the new key; every node and mount needs it at its next startup");
+            tracing::warn!(
+                "{name} has the new key; every node and mount needs it at its next startup; back it up, and save store-marker.json again, \
+                 because a saved one needs the old key"
+            );
         }
         let Some(marker) = self.owner.and_then(|cluster| self.store.encrypted_marker(cluster)) else { return Ok(()) };
         super::marker::save_verified(disk, layout.home(), &marker)
@@ -155,9 +158,14 @@ pub(crate) fn check_files(options: &StoreOptions) -> anyhow::Result<()> {
 
 /// The error never shows the file's content.
 pub(super) fn read_key(path: &Path) -> anyhow::Result<WrappingKey> {
+    credentials::warn_if_shared(path);
+    read_key_quietly(path)
+}
+
+/// Like [`read_key`], without the warning about the file's mode.
+pub(super) fn read_key_quietly(path: &Path) -> anyhow::Result<WrappingKey> {
     let (mut bytes, context) = (Vec::new(), || format!("cannot use the key file {}", path.display()));
     std::fs::File::open(path).and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes)).with_context(context)?;
-    credentials::warn_if_shared(path);
     WrappingKey::parse(&credentials::decode(&bytes))
         .context("it must hold 64 hex digits, as from `openssl rand -hex 32`")
         .with_context(context)

@@ -105,6 +105,9 @@ pub struct DiskEncryption {
     /// The kernel serves direct I/O there from the page cache.
     #[serde(default)]
     pub buffered: bool,
+    /// It is the directory of `--meta-backup-dir`.
+    #[serde(default)]
+    pub backups: bool,
 }
 
 /// What a node or a client runs, as far as that is known. Releases before 0.3.0 report no version and no commit.

@@ -2,11 +2,11 @@
 
 use super::wrapped::WrappedKey;
 use crate::settings::DiskKeyOptions;
-use crate::storage::store::read_key;
+use crate::storage::store::{read_key, read_key_quietly};
 use holdfast_objstore_base::real::fscrypt::KEY_BYTES;
 use holdfast_objstore_external::WrappingKey;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 pub enum KeyFiles {
     None,
@@ -51,5 +51,23 @@ impl Keys {
             Some(key) if wrapped.open(&self.current).is_none() => WrappedKey::new(&self.current, &key, wrapped.id),
             _ => wrapped.clone(),
         }
+    }
+}
+
+/// A pipe or an inherited descriptor delivers its key only once.
+pub fn can_be_read_again(path: &Path) -> bool {
+    path.is_file() && !["/dev/stdin", "/dev/fd", "/proc"].iter().any(|descriptors| path.starts_with(descriptors))
+}
+
+/// Why the next startup would find `key` in neither file. Blocks.
+pub fn loss_of(key: &WrappingKey, path: &Path, old_path: Option<&Path>) -> Option<String> {
+    let sample = WrappedKey::new(key, &[0; KEY_BYTES], Default::default());
+    let is_in = |path: &Path| read_key_quietly(path).map(|found| sample.open(&found).is_some());
+
+    match is_in(path) {
+        Ok(true) => None,
+        Ok(false) if old_path.is_some_and(|old| can_be_read_again(old) && is_in(old).unwrap_or(false)) => None,
+        Ok(false) => Some(format!("{} no longer holds the key that this process started with", path.display())),
+        Err(why) => Some(format!("{why:#}")),
     }
 }

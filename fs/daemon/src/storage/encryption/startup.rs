@@ -18,7 +18,20 @@ struct Examined {
 impl Encryption {
     /// Unlocks the named directories, and those that their cluster files name. Returns the ones that have answered. Writes nothing.
     pub fn unlock_all(self: &Arc<Self>, disk: &RealDisk, named: &[PathBuf]) -> anyhow::Result<Vec<(PathBuf, Found)>> {
-        let named: Vec<PathBuf> = named.iter().map(|dir| layout::absolute(dir)).collect::<anyhow::Result<_>>()?;
+        self.unlock_with_backups(disk, named, None)
+    }
+
+    /// An existing node starts even if the directory of its backups stays locked. `settle` then warns.
+    pub(crate) fn unlock_with_backups(
+        self: &Arc<Self>,
+        disk: &RealDisk,
+        named: &[PathBuf],
+        backups: Option<&Path>,
+    ) -> anyhow::Result<Vec<(PathBuf, Found)>> {
+        let mut named: Vec<PathBuf> = named.iter().map(|dir| layout::absolute(dir)).collect::<anyhow::Result<_>>()?;
+        let backups = backups.map(layout::absolute).transpose()?.filter(|dir| !named.contains(dir));
+        named.extend(backups.clone());
+
         self.state.lock().failed.clear();
         let examined = self.examine_all(disk, &named);
         let known = newest_file(&named, &examined);
@@ -38,6 +51,7 @@ impl Encryption {
             );
             match outcome {
                 Ok(state) => found.push((dir, state)),
+                Err(_) if backups.as_ref() == Some(&dir) && known.as_ref().is_some_and(|known| !known.dirs.contains(&dir)) => {}
                 Err(refusal) if is_needed && (known.is_none() || matches!(refusal, Refusal::Key(_))) => bail!(refusal),
                 Err(refusal) => {
                     if is_needed {
@@ -95,17 +109,24 @@ impl Encryption {
         let renew = move |disk: &RealDisk, dir: &Path| !node.is_foreign(disk, dir) && encryption.renew(dir);
         let renewed = silent::ask(disk, &answering, silent::PATIENCE, renew);
         let encryption = self.clone();
-        let protected = silent::ask(disk, backups.as_slice(), silent::PATIENCE, move |_, dir| encryption.protect(dir));
-        protected.iter().filter_map(|(_, outcome)| outcome.as_ref().err()).for_each(|why| tracing::warn!("{why}"));
+        let protect = move |_: &RealDisk, dir: &Path| encryption.protect_backups(dir).map(|()| encryption.other_files_in_backups());
+        let protected = silent::ask(disk, backups.as_slice(), silent::PATIENCE, protect);
         if layout.is_on_devices() {
             layout.osds.iter().filter(|(_, device)| device.exists()).for_each(|(_, device)| self.accept_plain(device, CONVERT));
         }
         self.store_copies(layout, disk);
+        self.log_plain_disks(layout);
 
         let file = keys.path.display();
         let mut lines = Vec::new();
         if is_first || !had_encrypted {
             lines.push(format!("disk key: {file}; back it up, because losing it loses every disk that it opens"));
+        }
+        if let Some(dir) = self.encrypted_backups() {
+            lines.push(format!("disk key: it encrypts {}, so keep the key's backup and all other files elsewhere", dir.display()));
+        }
+        if let [(_, Ok(Some(other_files)))] = &protected[..] {
+            lines.push(format!("warning: {other_files}"));
         }
         if keys.old.is_some() {
             let state = self.state.lock();
@@ -114,13 +135,14 @@ impl Encryption {
             let dirs = layout.dirs.iter().enumerate().filter(|(index, dir)| is_used(*index) && was_encrypted(dir)).map(|(_, dir)| dir);
             let left = dirs.filter(|dir| !renewed.iter().any(|(path, is_renewed)| path == *dir && *is_renewed));
             let has_new_key = |dir: &PathBuf| state.encrypted.get(dir).is_none_or(|key| key.open(&keys.current).is_some());
-            let backups = backups.iter().filter(|dir| !matches!(protected[..], [(_, Ok(()))]) || !has_new_key(dir));
+            let backups = backups.iter().filter(|dir| !matches!(protected[..], [(_, Ok(_))]) || !has_new_key(dir));
             let left = Vec::from_iter(left.chain(backups).map(|dir| dir.display().to_string()));
             lines.push(if left.is_empty() {
                 format!("disk key: {file} opens every directory; back it up, and remove --disk-old-key-file")
             } else {
                 format!("disk key: keep --disk-old-key-file, because these directories may still need it: {}", left.join(", "))
             });
+            lines.push("disk key: save the attribute user.holdfast.key again, because a saved one needs the old key".into());
         }
         if layout.backends.etcd.is_some() {
             lines.push("disk key: it does not cover etcd, which has names and secrets too; encrypt its disks separately".into());
