@@ -76,7 +76,8 @@ def test_a_wrong_key_is_refused_and_a_change_rewrites_only_the_marker(site):
     assert objects(site.server, site.prefix) == before
 
     c.options = [*flags, "--store-key-file", new, "--store-old-key-file", old]
-    c.start().restart().stop()
+    assert "save store-marker.json again" in c.start().output
+    c.restart().stop()
     after = objects(site.server, site.prefix)
     assert {name for name in before if before[name] != after[name]} - {f"{site.prefix}/history"} == {marker}
     assert "not the key" in refusal(c.data, *flags, "--store-key-file", old)
@@ -85,6 +86,20 @@ def test_a_wrong_key_is_refused_and_a_change_rewrites_only_the_marker(site):
     assert "store-marker.json" in refusal(c.data, *c.options)
     site.server.put(marker, Path(c.data, "store-marker.json").read_bytes())
     assert load(c.start(), "file") == data
+
+
+@pytest.mark.full
+def test_status_warns_while_the_key_file_is_overwritten(site):
+    def warnings():
+        return [found["text"] for found in c.status()["conditions"] if found["code"] == "StoreKeyAtRisk"]
+
+    key = Path(key_file(site.work))
+    c, digits = site.process("--store-key-file", key).start(), key.read_text()
+    assert warnings() == []
+    key.write_text("0" * 64)
+    assert "put the key back" in wait_for("the warning", warnings)[0]
+    key.write_text(digits)
+    wait_for("the end of the warning", lambda: not warnings())
 
 
 def test_other_nodes_and_mounts_need_the_key(site):
