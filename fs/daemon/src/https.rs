@@ -29,6 +29,21 @@ pub fn tcp() -> HttpConnector {
 }
 
 /// The text may quote the names in a server's certificate.
-pub fn root_cause(error: &dyn Error) -> String {
+fn root_cause(error: &dyn Error) -> String {
     error.source().map_or_else(|| error.to_string().chars().filter(|c| !c.is_control()).take(200).collect(), root_cause)
+}
+
+/// The root cause, with the remedy for a certificate that is not trusted. `peer` names the server, and `store` the trusted certificates.
+pub fn connection_failure(error: &dyn Error, peer: &str, store: &str) -> String {
+    let cause = root_cause(error);
+    if cause.contains("CaUsedAsEndEntity") {
+        format!(
+            "{cause}; the {peer}'s certificate is marked as a CA, as a self-signed one is by default; make it with \
+             `-addext basicConstraints=critical,CA:FALSE`, and add it to {store}"
+        )
+    } else if cause.contains("UnknownIssuer") {
+        format!("{cause}; add the {peer}'s CA, or its self-signed certificate, to {store}")
+    } else {
+        cause
+    }
 }

@@ -15,11 +15,11 @@ pub mod token;
 pub use claims::Claims;
 pub use fetch::{Fetcher, read_secret};
 pub use provider::Provider;
-pub use rules::{Admin, InvalidRules, Role, Rules};
+pub use rules::{Admin, InvalidRules, ProviderSettings, Role, Rules};
 
 use crate::settings::pem::read_text;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_s3::{Loan, Roles, SignInRefusal, SignedIn};
+use holdfast_objstore_s3::{Loan, Roles, SignInRefusal, SignedIn, Standing};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -48,6 +48,8 @@ pub(crate) struct Loaded {
     pub rules: Rules,
     /// One for each provider of the rules.
     providers: BTreeMap<String, Arc<Provider>>,
+    /// The providers of the last rules that were not empty. Their keys outlast a file that is being rewritten.
+    last_providers: Vec<Arc<Provider>>,
 }
 
 impl SignIn {
@@ -75,9 +77,15 @@ impl SignIn {
     /// For `status`.
     pub fn problems(&self) -> Vec<String> {
         let loaded = self.loaded();
-        let failing = loaded.providers.iter().filter_map(|(name, provider)| Some(format!("the provider {name}: {}", provider.error()?)));
-        let file_problem = self.file_problem.lock().clone();
-        file_problem.into_iter().chain(failing).collect()
+        let mut problems = Vec::from_iter(self.file_problem.lock().clone());
+        if problems.is_empty() && loaded.rules.is_empty() {
+            problems.push(format!("{} names no provider, so nobody can sign in", self.file.display()));
+        }
+
+        for (name, provider) in &loaded.providers {
+            problems.extend(provider.problems().iter().map(|problem| format!("the provider {name}: {problem}")));
+        }
+        problems
     }
 
     /// Compares contents, because tools replace files, symbolic links and whole directories. Blocks.
@@ -88,16 +96,28 @@ impl SignIn {
             return Ok(());
         }
         let rules = Rules::parse(&text, &self.file)?;
-        let mut providers = BTreeMap::new();
-        for (name, settings) in &rules.providers {
-            // A change of the roles must also work while a provider is down.
-            let kept = former.providers.get(name).filter(|provider| provider.settings == *settings).cloned();
-            providers
-                .insert(name.clone(), kept.unwrap_or_else(|| Provider::new(settings.clone(), self.fetcher.clone(), self.runtime.clone())));
-        }
-        tracing::info!("sign-in: loaded {} roles from {}", rules.roles.len(), self.file.display());
-        *self.loaded.write() = Arc::new(Loaded { text: Some(text), rules, providers });
+
+        let provider = |(name, settings): (&String, &ProviderSettings)| (name.clone(), self.provider(settings, &former.last_providers));
+        let providers: BTreeMap<_, _> = rules.providers.iter().map(provider).collect();
+        let last_providers = if rules.is_empty() { former.last_providers.clone() } else { providers.values().cloned().collect() };
+
+        let role_count = rules.roles.len();
+        *self.loaded.write() = Arc::new(Loaded { text: Some(text), rules, providers, last_providers });
+        tracing::info!("sign-in: loaded {role_count} roles from {}", self.file.display());
         Ok(())
+    }
+
+    /// An edit must also work while the provider is down, so it keeps the signing keys unless it changes their source.
+    fn provider(&self, settings: &ProviderSettings, former: &[Arc<Provider>]) -> Arc<Provider> {
+        if let Some(unchanged) = former.iter().find(|provider| provider.settings == *settings) {
+            return unchanged.clone();
+        }
+
+        let provider = Provider::new(settings.clone(), self.fetcher.clone(), self.runtime.clone());
+        if let Some(source) = former.iter().find(|provider| provider.settings.has_same_keys(settings)) {
+            provider.inherit_keys(source);
+        }
+        provider
     }
 
     async fn lend(&self, name: &str, token: &str) -> Result<Loan, SignInRefusal> {
@@ -129,9 +149,7 @@ impl Loaded {
 
     /// The claims must come from the role's provider.
     pub fn admit(&self, name: &str, role: &Role, claims: &Claims) -> Result<SignedIn, String> {
-        role.admits(claims)?;
-        let user = claims.user(&self.rules.providers[&role.provider].user_claim)?;
-        Ok(SignedIn { user, role: name.into(), role_hash: role.hash.clone() })
+        role.admit(name, &self.rules.providers[&role.provider], claims)
     }
 
     /// `None` for a role without a key.
@@ -147,6 +165,14 @@ impl Loaded {
         })
     }
 
+    pub fn standing(&self, user: &SignedIn) -> Standing {
+        match self.role_of(user) {
+            Some(_) => Standing::Current,
+            None if self.rules.is_empty() => Standing::Suspended,
+            None => Standing::Ended,
+        }
+    }
+
     /// The role of a session, unless it has changed.
     pub fn role_of(&self, user: &SignedIn) -> Option<&Role> {
         self.rules.roles.get(&user.role).filter(|role| role.hash == user.role_hash)
@@ -158,8 +184,8 @@ impl Roles for SignIn {
         Box::pin(self.lend(role, token))
     }
 
-    fn is_current(&self, user: &SignedIn) -> bool {
-        self.loaded.read().role_of(user).is_some()
+    fn standing(&self, user: &SignedIn) -> Standing {
+        self.loaded.read().standing(user)
     }
 }
 
@@ -168,7 +194,11 @@ async fn watch(sign_in: Weak<SignIn>) {
     while let Some(sign_in) = sign_in.upgrade() {
         let problem = sign_in.reload().err().map(|why| format!("the former rules stay in force: {why:#}"));
         *sign_in.file_problem.lock() = problem;
-        sign_in.loaded().providers.values().for_each(Provider::refresh_if_due);
+        for provider in sign_in.loaded().providers.values() {
+            // The provider keeps the result for `problems`.
+            let _ = provider.check_files();
+            provider.refresh_if_due();
+        }
         let problems = sign_in.problems();
         problems.iter().filter(|problem| !reported.contains(*problem)).for_each(|problem| tracing::warn!("sign-in: {problem}"));
         reported = problems;

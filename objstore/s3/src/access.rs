@@ -72,6 +72,10 @@ impl Caller {
         self.0.as_ref()?.signed_in.as_ref()
     }
 
+    pub(crate) fn names_oidc_user(&self) -> bool {
+        self.policies().any(Policy::names_oidc_user)
+    }
+
     /// Marks the uploads that this caller begins. Users who have signed in share a key, and those without a name get no mark.
     pub(crate) fn initiator(&self) -> Option<String> {
         let id = self.access_key()?;

@@ -157,9 +157,12 @@ pub struct Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         self.line["access_key"] = json!(self.notes.access_key.get());
-        if let Some(SignedIn { user, role, .. }) = self.notes.signed_in.get() {
+        if let Some(SignedIn { user, subject, role, .. }) = self.notes.signed_in.get() {
             self.line["user"] = json!(user);
             self.line["role"] = json!(role);
+            if !subject.is_empty() {
+                self.line["subject"] = json!(subject);
+            }
         }
         self.line["operation"] = json!(self.notes.operation.get());
         self.line["response_bytes"] = self.response_bytes.into();

@@ -3,7 +3,7 @@
 use crate::access::Caller;
 use crate::policy::Policy;
 use crate::sts::token::{self, Claims};
-use crate::sts::web_identity::Roles;
+use crate::sts::web_identity::{Roles, SignedIn, Standing};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::access::{AccessKey, Dialect, KeyPolicy};
 use parking_lot::{Mutex, RwLock};
@@ -44,6 +44,10 @@ impl RootKey {
         self.caller().map(|root| root.fingerprint()).unwrap_or_default()
     }
 
+    pub fn has_id(&self, id: &str) -> bool {
+        self.with_id(id).is_some()
+    }
+
     pub(crate) fn caller(&self) -> Option<Caller> {
         self.0.read().clone()
     }
@@ -59,6 +63,7 @@ pub struct Keys {
     pub(crate) roles: Option<Arc<dyn Roles>>,
     store: Arc<dyn KeyStore>,
     parsed: Arc<Mutex<ParsedPolicies>>,
+    serves_console: bool,
 }
 
 #[derive(Default)]
@@ -74,11 +79,16 @@ fn unavailable(why: String) -> S3Error {
 
 impl Keys {
     pub fn new(root: RootKey, store: Arc<dyn KeyStore>) -> Self {
-        Self { root, roles: None, store, parsed: Arc::default() }
+        Self { root, roles: None, store, parsed: Arc::default(), serves_console: false }
     }
 
     pub fn with_roles(self, roles: Arc<dyn Roles>) -> Self {
         Self { roles: Some(roles), ..self }
+    }
+
+    /// The console forgets a key that is reported as invalid, so on its port a suspended session is only unavailable.
+    pub(crate) fn for_console(self) -> Self {
+        Self { serves_console: true, ..self }
     }
 
     /// The holder of a permanent key.
@@ -99,8 +109,8 @@ impl Keys {
         if claims.expires_s <= time::OffsetDateTime::now_utc().unix_timestamp() {
             return Err(s3_error!(ExpiredToken, "The session token has expired."));
         }
-        if claims.signed_in.as_ref().is_some_and(|user| !self.roles.as_ref().is_some_and(|roles| roles.is_current(user))) {
-            return Err(s3_error!(InvalidAccessKeyId, "The role of this temporary key was changed or removed, or this gateway lacks it."));
+        if let Some(user) = &claims.signed_in {
+            self.check_role(user)?;
         }
         match self.find(&claims.parent).await {
             Ok(parent) if parent.fingerprint() == claims.parent_fingerprint => {
@@ -109,6 +119,18 @@ impl Keys {
             }
             Err(e) if *e.code() != S3ErrorCode::InvalidAccessKeyId => Err(e),
             _ => Err(s3_error!(InvalidAccessKeyId, "The key that issued this temporary key was deleted or replaced.")),
+        }
+    }
+
+    fn check_role(&self, user: &SignedIn) -> S3Result<()> {
+        match self.roles.as_ref().map_or(Standing::Ended, |roles| roles.standing(user)) {
+            Standing::Current => Ok(()),
+            Standing::Suspended if self.serves_console => {
+                Err(s3_error!(ServiceUnavailable, "The gateway has no rules for sign-in at the moment; try again."))
+            }
+            Standing::Suspended | Standing::Ended => {
+                Err(s3_error!(InvalidAccessKeyId, "The role of this temporary key was changed or removed, or this gateway lacks it."))
+            }
         }
     }
 

@@ -70,4 +70,4 @@ pub use portable::{BucketSettings, SettingChange, rules_keeping_versions};
 pub use public_access::private_attributes;
 pub use serve::{Server, ServerOptions, bind};
 pub use sts::token::is_temporary_id;
-pub use sts::web_identity::{Loan, Roles, SignInRefusal, SignedIn};
+pub use sts::web_identity::{Loan, Roles, SignInRefusal, SignedIn, Standing};

@@ -2,6 +2,7 @@
 //!
 //! As in MinIO, the role that it names has no effect. Only [`web_identity`] has roles.
 
+pub mod caller_identity;
 pub mod token;
 pub mod web_identity;
 
@@ -12,8 +13,10 @@ use crate::policy::{Policy, without_white_space};
 use s3s::dto::{AssumeRoleOutput, AssumedRoleUser, Credentials};
 use s3s::{S3Error, S3Result, s3_error};
 use std::collections::BTreeSet;
+use std::num::IntErrorKind;
 use token::Claims;
 
+pub const ACTIONS: [&str; 3] = ["AssumeRole", web_identity::ACTION, caller_identity::ACTION];
 const SECONDS_DEFAULT: i64 = 3600;
 const SECONDS_MAX: i64 = 12 * 3600;
 /// Twice AWS's limit. The token then still fits the 8 KiB that proxies allow for a header.
@@ -49,6 +52,25 @@ fn has_action(form: &[u8], action: &str) -> bool {
     form_urlencoded::parse(form).any(|(name, value)| name == "Action" && value == action)
 }
 
+fn element(name: &str, text: &str) -> String {
+    format!("<{name}>{}</{name}>", text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
+}
+
+/// The XML of an action for which s3s has no type.
+fn reply(action: &str, result: &str) -> String {
+    let namespace = "https://sts.amazonaws.com/doc/2011-06-15/";
+    format!("<{action}Response xmlns=\"{namespace}\"><{action}Result>{result}</{action}Result></{action}Response>")
+}
+
+/// A longer duration is shortened, because MinIO's SDKs ask for the lifetime of the provider's token. The reply has the real expiry.
+fn duration_seconds(text: &str) -> S3Result<i64> {
+    match text.parse::<i64>() {
+        Ok(seconds) if seconds > 0 => Ok(seconds.min(SECONDS_MAX)),
+        Err(error) if *error.kind() == IntErrorKind::PosOverflow => Ok(SECONDS_MAX),
+        _ => Err(invalid("DurationSeconds is a positive whole number.".into())),
+    }
+}
+
 impl Parameters {
     /// Refuses every parameter that could narrow the key and is not evaluated. The action reads those in `own`.
     fn parse(form: &[u8], own: &[&str]) -> S3Result<Self> {
@@ -56,12 +78,11 @@ impl Parameters {
         for (name, value) in form_urlencoded::parse(form) {
             match &*name {
                 _ if !seen.insert(name.clone()) => return Err(invalid(format!("The parameter {name:.64} is given twice."))),
-                "DurationSeconds" => {
-                    let seconds = value.parse().ok().filter(|seconds| (1..=SECONDS_MAX).contains(seconds));
-                    request.seconds = seconds.ok_or_else(|| invalid(format!("DurationSeconds is a number from 1 to {SECONDS_MAX}.")))?;
-                }
+                "DurationSeconds" => request.seconds = duration_seconds(&value)?,
                 "Policy" => request.policy = Some(without_white_space(&value)),
                 "Action" | "Version" | "RoleArn" | "RoleSessionName" | "ExternalId" | "SourceIdentity" => {}
+                // MinIO's label for revoking keys. No temporary key can be revoked alone here.
+                "TokenRevokeType" => {}
                 other if own.contains(&other) => {}
                 // No policy can refer to session tags.
                 _ if name.starts_with("Tags") || name.starts_with("TransitiveTagKeys") => {}
@@ -88,7 +109,7 @@ impl Parameters {
 impl AssumeRole {
     pub fn parse(form: &[u8]) -> S3Result<Self> {
         if !has_action(form, "AssumeRole") {
-            return Err(error::custom("InvalidAction", 400, "The STS actions are AssumeRole and AssumeRoleWithWebIdentity.".into()));
+            return Err(error::custom("InvalidAction", 400, format!("The STS actions are {}.", ACTIONS.join(", "))));
         }
         Parameters::parse(form, &[]).map(Self)
     }

@@ -17,8 +17,7 @@ pub async fn run(Oidc::Check { file, token_file }: Oidc) -> anyhow::Result<()> {
     let mut has_match = false;
     for (name, settings) in &rules.providers {
         let provider = Provider::new(settings.clone(), fetcher.clone(), tokio::runtime::Handle::current());
-        let secret = settings.client_secret_file.as_deref().map(|file| read_secret("client-secret-file", file)).transpose();
-        match secret.and(provider.published().await) {
+        match provider.check_files().and(provider.published().await) {
             Ok(published) => println!("provider {name}: {} signing keys", published.keys.len()),
             Err(why) => {
                 println!("provider {name}: {}", printable(&why));
@@ -32,7 +31,10 @@ pub async fn run(Oidc::Check { file, token_file }: Oidc) -> anyhow::Result<()> {
         let Some(token) = &token else { continue };
         match provider.verify(token).await {
             Ok(claims) => has_match |= report_roles(&rules, name, &claims),
-            Err(why) => println!("provider {name}: {why}"),
+            Err(why) => println!("provider {name}: {}", printable(&why.to_string())),
+        }
+        if let Some(warning) = provider.client_warning() {
+            println!("provider {name}: warning: {}", printable(&warning));
         }
     }
     ensure!(failed.is_empty(), "these providers are unusable: {}", failed.join(", "));
@@ -45,12 +47,17 @@ fn report_roles(rules: &Rules, provider: &str, claims: &Claims) -> bool {
     println!("claims: {}", printable(&claims.json().to_string()));
     let mut has_match = false;
     for (name, role) in rules.roles.iter().filter(|(_, role)| role.provider == provider) {
-        match role.admits(claims).and_then(|()| claims.user(&rules.providers[provider].user_claim)) {
-            Ok(user) => {
-                println!("role {name}: matches, as the user {user:?}");
+        match role.admit(name, &rules.providers[provider], claims) {
+            Ok(signed_in) => {
+                println!("role {name}: matches, as the user {:?}", signed_in.user);
+                if let Err(why) = signed_in.variable()
+                    && role.key.is_some()
+                {
+                    println!("role {name}: warning: ${{oidc:user}} allows nothing, because {why}; choose another user-claim");
+                }
                 has_match = true;
             }
-            Err(why) => println!("role {name}: {why}"),
+            Err(why) => println!("role {name}: {}", printable(&why)),
         }
     }
     has_match

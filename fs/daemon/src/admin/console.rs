@@ -184,9 +184,7 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
         return Ok((Caller::Link(address), None));
     }
     if bearer.starts_with(sign_in::PREFIX) {
-        let caller = sign_in::holder(control, bearer, address)
-            .ok_or_else(|| refuse("the session has ended, or its role has changed; sign in again"))?;
-        return Ok((caller, None));
+        return Ok((sign_in::holder(control, bearer, address)?, None));
     }
     let Some(member) = control.node.mode.member() else {
         return Err(refuse("a single process has no admin tokens; run `holdfast console` on its host for a sign-in link"));

@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 /// OpenID Connect limits `sub` to this.
 const USER_BYTES_MAX: usize = 255;
+const SHOWN_CHARS_MAX: usize = 300;
 
 /// A JSON object.
 #[derive(Debug)]
@@ -16,6 +17,12 @@ pub(super) fn text_of(value: &Value) -> Option<String> {
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
         _ => None,
     }
+}
+
+/// A claim's value for a message.
+pub(super) fn shown(value: &Value) -> String {
+    let text = value.to_string();
+    if text.chars().count() > SHOWN_CHARS_MAX { format!("{text:.SHOWN_CHARS_MAX$}...") } else { text }
 }
 
 impl Claims {
@@ -36,9 +43,13 @@ impl Claims {
         let value = if name.starts_with('/') { self.0.pointer(name) } else { self.0.get(name) };
         let is_verified = text_of(&self.0["email_verified"]).is_some_and(|flag| flag == "true");
         if matches!(name, "email" | "/email") && value.is_some() && !is_verified {
-            return Err("the provider has not verified the email address".into());
+            return Err(format!("the provider has not verified the email address; email_verified is {}", shown(&self.0["email_verified"])));
         }
         Ok(value)
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        matches!(self.trusted(name), Ok(Some(_)))
     }
 
     /// Empty if the claim is missing. A session's fields are split at newlines.

@@ -1,8 +1,9 @@
 //! Requests to identity providers. Each has a limited time and size, and follows no redirect. No error quotes a secret.
 
-use crate::https::{self, root_cause};
+use crate::https;
 use crate::settings::pem::{read_pem, read_text};
 use http_body_util::{BodyExt, Limited};
+use hyper::body::Bytes;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Request, Uri};
 use hyper_rustls::HttpsConnector;
@@ -78,23 +79,29 @@ impl Default for Fetcher {
 }
 
 impl Fetcher {
-    /// It reads files, so it may block.
     pub async fn json(&self, fetch: Fetch<'_>) -> Result<Value, String> {
+        let url = fetch.url;
+        serde_json::from_slice(&self.body(fetch).await?).map_err(|_| format!("{url:.200}: its answer is not JSON"))
+    }
+
+    /// It reads files, so it may block.
+    pub async fn body(&self, fetch: Fetch<'_>) -> Result<Bytes, String> {
         let url = fetch.url;
         let answer = tokio::time::timeout(TIMEOUT, self.exchange(fetch)).await;
         answer.unwrap_or_else(|_| Err(format!("no answer within {} s", TIMEOUT.as_secs()))).map_err(|why| format!("{url:.200}: {why}"))
     }
 
-    async fn exchange(&self, fetch: Fetch<'_>) -> Result<Value, String> {
+    async fn exchange(&self, fetch: Fetch<'_>) -> Result<Bytes, String> {
         let _turn = self.turns.acquire().await.map_err(|error| error.to_string())?;
-        let response = self.send(fetch)?.await.map_err(|error| root_cause(&error))?;
+        let response = self.send(fetch)?.await.map_err(|error| https::connection_failure(&error, "provider", "ca-file"))?;
         let status = response.status();
         let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
         let body = body.map_err(|_| format!("its answer is incomplete, or has more than {} MiB", BODY_BYTES_MAX >> 20))?;
-        let json = serde_json::from_slice::<Value>(&body.to_bytes()).ok();
         if status.is_success() {
-            return json.ok_or_else(|| "its answer is not JSON".into());
+            return Ok(body.to_bytes());
         }
+
+        let json = serde_json::from_slice::<Value>(&body.to_bytes()).ok();
         // OAuth's error codes are single words. Their descriptions may quote the request.
         let code = json.as_ref().and_then(|json| json["error"].as_str());
         let detail = match code.filter(|code| code.len() <= 40 && code.chars().all(|c| c.is_ascii_lowercase() || c == '_')) {

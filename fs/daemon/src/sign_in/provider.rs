@@ -5,8 +5,8 @@
 use super::claims::Claims;
 use super::fetch::{Fetch, Fetcher, checked_url, read_secret};
 use super::rules::{KeySource, ProviderSettings};
-use super::token::{SigningKey, Token, signing_keys};
-use crate::settings::pem::read_text;
+use super::token::{ALGORITHMS, SigningKey, Token, signing_keys, unlisted_client};
+use crate::settings::pem::{read_pem, read_text};
 use holdfast_objstore_s3::SignInRefusal;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 const REFRESH_AFTER: Duration = Duration::from_secs(3600);
 /// The least time between two refreshes. Anybody can send a token with an unknown key.
-const REFRESH_PAUSE: Duration = Duration::from_secs(10);
+pub(super) const REFRESH_PAUSE: Duration = Duration::from_secs(10);
 /// In an outage, the keys are trusted for this long.
 const KEEP_FOR: Duration = Duration::from_secs(24 * 3600);
 
@@ -35,6 +35,10 @@ struct State {
     /// The end of the last refresh.
     attempted: Option<Instant>,
     error: Option<String>,
+    /// Why a file of the settings was unusable at the last check.
+    file_error: Option<String>,
+    /// About the first accepted token of a client that the settings do not name.
+    client_warning: Option<String>,
 }
 
 pub struct Published {
@@ -68,27 +72,70 @@ impl Provider {
         Arc::new(Provider { settings, fetcher, runtime, state: Mutex::default(), refreshing: Default::default() })
     }
 
+    /// Takes the keys of `former`, whose settings must have the same source for them.
+    pub(super) fn inherit_keys(&self, former: &Provider) {
+        debug_assert!(self.settings.has_same_keys(&former.settings));
+        let former = former.state.lock();
+        *self.state.lock() = State { published: former.published.clone(), error: former.error.clone(), ..State::default() };
+    }
+
     pub async fn verify(self: &Arc<Self>, token: &str) -> Result<Claims, SignInRefusal> {
-        let token = Token::parse(token)?;
+        self.verify_parsed(&Token::parse(token)?).await
+    }
+
+    pub(super) async fn verify_parsed(self: &Arc<Self>, token: &Token<'_>) -> Result<Claims, SignInRefusal> {
+        let claims = self.verify_with_fresh_keys(token).await?;
+        if let Some((claim, client)) = unlisted_client(&claims, &self.settings) {
+            self.state.lock().client_warning.get_or_insert_with(|| {
+                format!("a token of another client is accepted ({claim} is {client}); list the allowed ones in `clients`, which may be []")
+            });
+        }
+        Ok(claims)
+    }
+
+    async fn verify_with_fresh_keys(self: &Arc<Self>, token: &Token<'_>) -> Result<Claims, SignInRefusal> {
+        let arrived = Instant::now();
         if let Some(published) = self.current()
             && let Some(claims) = token.verify(&published.keys, &self.settings)?
         {
             return Ok(claims);
         }
+
         let published = self.refreshed().await.map_err(SignInRefusal::Unavailable)?;
-        let claims = token.verify(&published.keys, &self.settings)?;
-        claims.ok_or_else(|| SignInRefusal::InvalidToken("no key of the provider has made its signature".into()))
+        match token.verify(&published.keys, &self.settings)? {
+            Some(claims) => Ok(claims),
+            None if published.fetched < arrived && !token.names_one_of(&published.keys) => Err(SignInRefusal::UnknownKey),
+            None => Err(SignInRefusal::InvalidToken("no key of the provider has made its signature".into())),
+        }
     }
 
     pub async fn published(self: &Arc<Self>) -> Result<Arc<Published>, String> {
-        match self.current() {
+        // Keys that were inherited from settings without a console may have come without discovery.
+        match self.current().filter(|published| self.settings.console_url.is_none() || !published.discovery.is_null()) {
             Some(published) => Ok(published),
             None => self.refreshed().await,
         }
     }
 
+    /// Reads the files that a sign-in or a refresh will need. Blocks.
+    pub fn check_files(&self) -> Result<(), String> {
+        let checked = read_files(&self.settings);
+        self.state.lock().file_error = checked.clone().err();
+        checked
+    }
+
+    pub fn client_warning(&self) -> Option<String> {
+        self.state.lock().client_warning.clone()
+    }
+
+    /// An unusable file hides the error of the last refresh, which it may have caused.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let state = self.state.lock();
+        state.file_error.as_ref().or(state.error.as_ref()).into_iter().chain(&state.client_warning).cloned().collect()
+    }
+
     /// Why the last refresh has failed.
-    pub(super) fn error(&self) -> Option<String> {
+    fn error(&self) -> Option<String> {
         self.state.lock().error.clone()
     }
 
@@ -98,7 +145,8 @@ impl Provider {
         } else {
             REFRESH_AFTER
         };
-        let is_due = self.error().is_some() || self.current().is_none_or(|published| published.fetched.elapsed() >= lasts);
+        let is_new = self.state.lock().attempted.is_none();
+        let is_due = is_new || self.error().is_some() || self.current().is_none_or(|published| published.fetched.elapsed() >= lasts);
         if is_due && self.refreshing.try_lock().is_ok() {
             self.runtime.spawn(self.clone().refresh());
         }
@@ -130,9 +178,13 @@ impl Provider {
         }
     }
 
-    pub(super) async fn get(&self, url: &str, bearer: Option<&str>) -> Result<Value, String> {
+    pub(super) fn request<'a>(&'a self, url: &'a str, bearer: Option<&str>) -> Fetch<'a> {
         let authorization = bearer.map(|token| format!("Bearer {token}"));
-        self.fetcher.json(Fetch { url, ca_file: self.settings.ca_file.as_deref(), authorization, form: None }).await
+        Fetch { url, ca_file: self.settings.ca_file.as_deref(), authorization, form: None }
+    }
+
+    async fn get(&self, url: &str, bearer: Option<&str>) -> Result<Value, String> {
+        self.fetcher.json(self.request(url, bearer)).await
     }
 
     async fn load(&self) -> Result<Published, String> {
@@ -158,8 +210,21 @@ impl Provider {
         };
         published.keys = signing_keys(&set);
         if published.keys.is_empty() {
-            return Err("it publishes no signing key for RS256, PS256 or ES256".into());
+            return Err(format!("it publishes no signing key for {ALGORITHMS}"));
         }
         Ok(published)
     }
+}
+
+fn read_files(settings: &ProviderSettings) -> Result<(), String> {
+    if let Some(file) = &settings.client_secret_file {
+        read_secret("client-secret-file", file)?;
+    }
+    if let KeySource::Url { bearer_file: Some(file), .. } = &settings.keys {
+        read_secret("bearer-file", file)?;
+    }
+    if let Some(file) = &settings.ca_file {
+        read_pem("ca-file", file, "CERTIFICATE").map_err(|why| format!("{why:#}"))?;
+    }
+    Ok(())
 }

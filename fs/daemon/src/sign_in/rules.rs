@@ -1,10 +1,11 @@
 //! The file of `--oidc-file`: providers, and roles that say which of their users may borrow which key.
 
-use super::claims::Claims;
+use super::claims::{Claims, shown};
 use super::fetch::checked_url;
 use crate::settings::duration::duration;
 use crate::settings::pem::read_text;
 use holdfast_objstore_base::dump::hex;
+use holdfast_objstore_s3::SignedIn;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -30,8 +31,8 @@ pub struct ProviderSettings {
     pub issuer: String,
     /// Also the client id.
     pub audience: String,
-    /// The further values that `azp` may have.
-    pub clients: Vec<String>,
+    /// The further clients whose tokens are accepted. Without the setting, only `azp` is enforced.
+    pub clients: Option<Vec<String>>,
     /// Without a final slash.
     pub console_url: Option<String>,
     pub client_secret_file: Option<PathBuf>,
@@ -95,8 +96,7 @@ struct WrittenFile {
 struct WrittenProvider {
     issuer: Text,
     audience: Text,
-    #[serde(default)]
-    clients: Vec<Text>,
+    clients: Option<Vec<Text>>,
     console_url: Option<Text>,
     client_secret_file: Option<Text>,
     scopes: Option<Vec<Text>>,
@@ -185,9 +185,27 @@ impl Rules {
         Ok(rules)
     }
 
+    /// Every role has a provider.
+    pub fn is_empty(&self) -> bool {
+        self.providers.is_empty()
+    }
+
+    /// The claims that decide about the users of a provider.
+    pub fn claims_read(&self, provider: &str) -> Vec<String> {
+        let roles = self.roles.values().filter(|role| role.provider == provider);
+        roles.flat_map(|role| role.wanted.keys()).chain([&self.providers[provider].user_claim]).cloned().collect()
+    }
+
     /// Equal for two files whose gateways accept each other's sessions.
     pub fn digest(&self) -> String {
         hex(&Sha256::digest(String::from_iter(self.roles.values().map(|role| role.hash.as_str()))))
+    }
+}
+
+impl ProviderSettings {
+    /// Whether the signing keys that were fetched with one hold for the other.
+    pub(super) fn has_same_keys(&self, other: &Self) -> bool {
+        self.issuer == other.issuer && self.keys == other.keys && self.ca_file == other.ca_file
     }
 }
 
@@ -219,7 +237,7 @@ impl WrittenProvider {
             // A provider without discovery, such as Kubernetes, may have an issuer that is no URL.
             issuer: if keys == KeySource::Discovery || console_url.is_some() { url(&self.issuer)? } else { plain(&self.issuer)? },
             audience: plain(&self.audience)?,
-            clients: self.clients.iter().map(plain).collect::<Result<_, _>>()?,
+            clients: self.clients.as_ref().map(|clients| clients.iter().map(plain).collect::<Result<Vec<_>, _>>()).transpose()?,
             console_url,
             client_secret_file: self.client_secret_file.as_ref().map(path).transpose()?,
             scopes,
@@ -265,8 +283,16 @@ impl WrittenRole {
 }
 
 impl Role {
+    /// The user who gets the role called `name`, or why not. The claims must come from the role's provider.
+    pub fn admit(&self, name: &str, provider: &ProviderSettings, claims: &Claims) -> Result<SignedIn, String> {
+        self.admits(claims)?;
+        let user = claims.user(&provider.user_claim)?;
+        let subject = claims.text("sub").filter(|_| user.is_empty()).unwrap_or_default().into();
+        Ok(SignedIn { user, subject, role: name.into(), role_hash: self.hash.clone() })
+    }
+
     /// The error names the first entry of `match` that fails.
-    pub fn admits(&self, claims: &Claims) -> Result<(), String> {
+    pub(super) fn admits(&self, claims: &Claims) -> Result<(), String> {
         for (claim, wanted) in &self.wanted {
             let is_wanted = |value: &Value| {
                 let Some(text) = super::claims::text_of(value) else { return false };
@@ -276,7 +302,7 @@ impl Role {
                 None => return Err(format!("the token has no claim {claim:?}")),
                 Some(Value::Array(values)) if values.iter().any(is_wanted) => {}
                 Some(value) if is_wanted(value) => {}
-                Some(_) => return Err(format!("the claim {claim:?} does not match {wanted:?}")),
+                Some(value) => return Err(format!("the claim {claim:?} does not match {wanted:?}; it is {}", shown(value))),
             }
         }
         Ok(())

@@ -1,8 +1,9 @@
 //! Verifies a JSON web token against a provider's published keys. No address or key inside a token is used.
 
-use super::claims::Claims;
+use super::claims::{Claims, shown};
 use super::rules::ProviderSettings;
 use holdfast_objstore_s3::SignInRefusal;
+use jsonwebtoken::Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde_json::{Map, Value};
@@ -13,6 +14,11 @@ const SKEW_SECONDS: u64 = 60;
 const KEYS_MAX: usize = 64;
 /// 2,048 bits in base64.
 const MODULUS_LENGTH_MIN: usize = 342;
+/// 32 bytes in base64. The library panics on a shorter key.
+const ED25519_LENGTH: usize = 43;
+pub(super) const ALGORITHMS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA";
+/// Where a token without `azp` names its client: at Okta, in version 1 of Entra ID, and by RFC 9068.
+const CLIENT_CLAIMS: [&str; 3] = ["cid", "appid", "client_id"];
 
 pub struct SigningKey {
     id: Option<String>,
@@ -32,17 +38,21 @@ fn signing_key(jwk: &Value) -> Option<SigningKey> {
     if text("use").is_some_and(|purpose| purpose != "sig") {
         return None;
     }
-    let algorithms = match (text("kty")?, text("alg")) {
-        ("RSA", None) => vec![Algorithm::RS256, Algorithm::PS256],
-        ("RSA", Some("RS256")) => vec![Algorithm::RS256],
-        ("RSA", Some("PS256")) => vec![Algorithm::PS256],
-        ("EC", None | Some("ES256")) if text("crv")? == "P-256" => vec![Algorithm::ES256],
+
+    let (mut algorithms, key) = match (text("kty")?, text("crv")) {
+        ("RSA", _) => {
+            let modulus = number("n").filter(|n| n.len() >= MODULUS_LENGTH_MIN)?;
+            (vec![RS256, RS384, RS512, PS256, PS384, PS512], DecodingKey::from_rsa_components(modulus, number("e")?))
+        }
+        ("EC", Some("P-256")) => (vec![ES256], DecodingKey::from_ec_components(number("x")?, number("y")?)),
+        ("EC", Some("P-384")) => (vec![ES384], DecodingKey::from_ec_components(number("x")?, number("y")?)),
+        ("OKP", Some("Ed25519")) => (vec![EdDSA], DecodingKey::from_ed_components(number("x").filter(|x| x.len() == ED25519_LENGTH)?)),
         _ => return None,
     };
-    let key = match algorithms[0] {
-        Algorithm::ES256 => DecodingKey::from_ec_components(number("x")?, number("y")?),
-        _ => DecodingKey::from_rsa_components(number("n").filter(|n| n.len() >= MODULUS_LENGTH_MIN)?, number("e")?),
-    };
+    if let Some(named) = text("alg") {
+        algorithms = vec![named.parse::<Algorithm>().ok().filter(|named| algorithms.contains(named))?];
+    }
+
     Some(SigningKey { id: text("kid").map(Into::into), algorithms, key: key.ok()? })
 }
 
@@ -55,6 +65,7 @@ pub struct Token<'a> {
     text: &'a str,
     algorithm: Algorithm,
     key_id: Option<String>,
+    required: &'static [&'static str],
 }
 
 impl<'a> Token<'a> {
@@ -62,26 +73,36 @@ impl<'a> Token<'a> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(invalid(format!("it has more than {} KiB", TOKEN_BYTES_MAX >> 10)));
         }
-        let header = jsonwebtoken::decode_header(text).map_err(|_| invalid("its header is malformed, or names no signature algorithm"))?;
-        if !matches!(header.alg, Algorithm::RS256 | Algorithm::PS256 | Algorithm::ES256) {
-            return Err(invalid("its algorithm is not RS256, PS256 or ES256"));
-        }
-        Ok(Self { text, algorithm: header.alg, key_id: header.kid })
+        let header = jsonwebtoken::decode_header(text).ok();
+        let header = header.filter(|header| matches!(header.alg, RS256 | RS384 | RS512 | PS256 | PS384 | PS512 | ES256 | ES384 | EdDSA));
+        let header = header.ok_or_else(|| invalid(format!("its header is malformed, or its algorithm is not {ALGORITHMS}")))?;
+        Ok(Self { text, algorithm: header.alg, key_id: header.kid, required: &["iss", "aud", "sub", "exp"] })
+    }
+
+    /// A signed answer of the userinfo endpoint, which needs no expiry.
+    pub(super) fn parse_userinfo(text: &'a str) -> Result<Self, SignInRefusal> {
+        Ok(Self { required: &["iss", "aud", "sub"], ..Self::parse(text)? })
+    }
+
+    pub(super) fn names_one_of(&self, keys: &[SigningKey]) -> bool {
+        self.key_id.is_some() && keys.iter().any(|key| key.id == self.key_id)
     }
 
     /// `None` if these keys may be outdated, because none of them has signed the token.
     pub fn verify(&self, keys: &[SigningKey], provider: &ProviderSettings) -> Result<Option<Claims>, SignInRefusal> {
         let mut validation = Validation::new(self.algorithm);
         // By default, the library requires only `exp`, and skips `nbf`.
-        validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
+        validation.set_required_spec_claims(self.required);
         validation.validate_nbf = true;
         validation.leeway = SKEW_SECONDS;
-        validation.set_audience(&[&provider.audience]);
+        // `check_parties` does this, and names the value.
+        validation.validate_aud = false;
         let fits = |key: &&SigningKey| key.algorithms.contains(&self.algorithm) && (self.key_id.is_none() || self.key_id == key.id);
         for key in keys.iter().filter(fits) {
             match jsonwebtoken::decode::<Map<String, Value>>(self.text, &key.key, &validation) {
                 Ok(token) => return check_parties(Claims::new(token.claims), provider).map(Some),
-                Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature | ErrorKind::InvalidEcdsaKey) => {}
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::InvalidSignature | ErrorKind::InvalidEcdsaKey | ErrorKind::InvalidEddsaKey) => {}
                 Err(error) => return Err(refusal(error.kind())),
             }
         }
@@ -90,22 +111,37 @@ impl<'a> Token<'a> {
 }
 
 fn check_parties(claims: Claims, provider: &ProviderSettings) -> Result<Claims, SignInRefusal> {
-    if claims.text("iss") != Some(provider.issuer.as_str()) {
-        return Err(invalid("its issuer is not the provider's; a final slash counts"));
+    let issuer = &claims.json()["iss"];
+    if *issuer != provider.issuer {
+        return Err(invalid(format!("its issuer is {}, not {:?}; a final slash counts", shown(issuer), provider.issuer)));
     }
+
+    let audience = &claims.json()["aud"];
+    let is_wanted = |value: &Value| *value == provider.audience;
+    if !is_wanted(audience) && !audience.as_array().is_some_and(|values| values.iter().any(is_wanted)) {
+        return Err(invalid(format!("its audience is {}, not {:?}", shown(audience), provider.audience)));
+    }
+
     // Keycloak lists this audience in the tokens of other applications too.
-    let is_accepted = |client: &str| client == provider.audience || provider.clients.iter().any(|known| known == client);
-    if claims.json().get("azp").is_some_and(|client| !client.as_str().is_some_and(is_accepted)) {
-        return Err(invalid("it was issued to another client (azp)"));
+    if let Some((claim, client)) = unlisted_client(&claims, provider)
+        && (claim == "azp" || provider.clients.is_some())
+    {
+        return Err(invalid(format!("it was issued to another client ({claim} is {client}), which `clients` does not list")));
     }
     Ok(claims)
+}
+
+/// The claim that names a client other than the audience and those of `clients`, and its value.
+pub(super) fn unlisted_client(claims: &Claims, provider: &ProviderSettings) -> Option<(&'static str, String)> {
+    let is_listed = |client: &Value| *client == provider.audience || provider.clients.iter().flatten().any(|known| *client == *known);
+    let names: &[&'static str] = if claims.json().get("azp").is_some() { &["azp"] } else { &CLIENT_CLAIMS };
+    names.iter().find_map(|name| claims.json().get(*name).filter(|client| !is_listed(client)).map(|client| (*name, shown(client))))
 }
 
 fn refusal(kind: &ErrorKind) -> SignInRefusal {
     match kind {
         ErrorKind::ExpiredSignature => SignInRefusal::Expired,
         ErrorKind::ImmatureSignature => invalid("it is not valid yet (nbf)"),
-        ErrorKind::InvalidAudience => invalid("it is for another audience"),
         ErrorKind::MissingRequiredClaim(name) | ErrorKind::InvalidClaimFormat(name) => {
             invalid(format!("its claim {name} is missing or malformed"))
         }

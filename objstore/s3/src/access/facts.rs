@@ -111,9 +111,8 @@ pub fn of_request<'a>(
         (context::VERSION_ID, need.version.filter(|id| !id.is_empty()).map(Into::into)),
     ];
     add_present(&mut facts, common);
-    // A slash would let one user's prefix lie inside another's.
-    let user = Caller::of(extensions).signed_in().map(|signed_in| &signed_in.user).filter(|user| !user.is_empty() && !user.contains('/'));
-    add_present(&mut facts, [(context::OIDC_USER, user.cloned())]);
+    let user = Caller::of(extensions).signed_in().and_then(|signed_in| signed_in.variable().ok());
+    add_present(&mut facts, [(context::OIDC_USER, user.map(Into::into))]);
     if policies.any(|policy| policy.needs_level_4) {
         add_level_4(&mut facts, extensions, header("x-amz-content-sha256"));
     }

@@ -1,5 +1,6 @@
 //! Verifies the signature of a request before anything reads its body.
 
+use super::console::OnConsolePort;
 use super::query::Query;
 use super::{chunked, response, signature_v2};
 use crate::access::Caller;
@@ -136,8 +137,9 @@ impl Authenticator {
         }
         let found = Arc::new(OnceLock::new());
         let mut verifier = S3ServiceBuilder::new(Verified);
+        let is_console = head.extensions.get::<OnConsolePort>().is_some();
         verifier.set_auth(Lookup {
-            keys: self.keys.clone(),
+            keys: if is_console { self.keys.clone().for_console() } else { self.keys.clone() },
             session_token: session_token(head, query).map(Into::into),
             found: found.clone(),
         });

@@ -104,21 +104,42 @@ async fn s3(frontend: &Frontend, request: Request<Incoming>, client: S3Result<Cl
     frontend.answer(Request::from_parts(head, body), client).await
 }
 
-/// The prefix of `GET /BUCKET?console-rights=PREFIX`, which only the console's port answers.
-pub(super) fn asked_folder<'a>(head: &Parts, query: &'a Query<'_>) -> Option<&'a str> {
+/// The requests that only the console's port answers.
+pub(super) enum Question<'a> {
+    /// `GET /BUCKET?console-rights=PREFIX`
+    Rights { prefix: &'a str },
+    /// `GET /?console-folders`, or the same for one bucket.
+    OwnFolders,
+}
+
+pub(super) fn question<'a>(head: &Parts, query: &'a Query<'_>) -> Option<Question<'a>> {
     if head.method != Method::GET || head.extensions.get::<OnConsolePort>().is_none() {
         return None;
     }
-    query.get("console-rights")
+    query
+        .get("console-rights")
+        .map(|prefix| Question::Rights { prefix })
+        .or_else(|| query.get("console-folders").map(|_| Question::OwnFolders))
 }
 
-pub(super) async fn rights(frontend: &Frontend, head: &Parts, prefix: &str) -> S3Result<Response<Body>> {
-    crate::access_log::note(&head.extensions, Some("console_rights"));
+pub(super) async fn answer_question(frontend: &Frontend, head: &Parts, question: Question<'_>) -> S3Result<Response<Body>> {
     let target = address::target(head);
-    let bucket = target.as_ref().and_then(|target| target.as_bucket()).filter(|_| prefix.len() <= PREFIX_BYTES_MAX);
-    let bucket = bucket.ok_or_else(|| s3_error!(InvalidArgument, "Name a bucket, and a folder of at most {PREFIX_BYTES_MAX} bytes."))?;
-    let rights = folder::rights(&frontend.door.0, head, bucket, prefix).await?;
-    Ok(Response::new(Body::from(rights.to_string())))
+    let bucket = target.as_ref().and_then(|target| target.as_bucket());
+
+    let reply = match question {
+        Question::Rights { prefix } => {
+            crate::access_log::note(&head.extensions, Some("console_rights"));
+            let bucket = bucket.filter(|_| prefix.len() <= PREFIX_BYTES_MAX);
+            let bucket =
+                bucket.ok_or_else(|| s3_error!(InvalidArgument, "Name a bucket, and a folder of at most {PREFIX_BYTES_MAX} bytes."))?;
+            folder::rights(&frontend.door.0, head, bucket, prefix).await?
+        }
+        Question::OwnFolders => {
+            crate::access_log::note(&head.extensions, Some("console_folders"));
+            folder::own_folders(&frontend.door.0, head, bucket).await?
+        }
+    };
+    Ok(Response::new(Body::from(reply.to_string())))
 }
 
 /// Runs last, so neither stored headers nor `response-*` parameters override it.

@@ -1,6 +1,6 @@
 //! Answers CORS preflight requests and adds CORS headers to other responses. CORS rules never grant access.
 
-use super::address;
+use super::{address, sts};
 use crate::door::Inner;
 use crate::settings::Setting;
 use crate::{cors, error};
@@ -19,7 +19,6 @@ fn text(head: &Parts, name: HeaderName) -> Option<&str> {
 /// The CORS headers for the response, or `None` if no rule of the bucket allows the request.
 pub async fn response_headers(door: &Inner, head: &Parts) -> S3Result<Option<HeaderMap>> {
     let (Some(origin), Some(target)) = (text(head, header::ORIGIN), address::target(head)) else { return Ok(None) };
-    let Some(bucket) = target.get_bucket_name() else { return Ok(None) };
     let method = text(head, header::ACCESS_CONTROL_REQUEST_METHOD).unwrap_or(head.method.as_str());
     let lists = head.headers.get_all(header::ACCESS_CONTROL_REQUEST_HEADERS).iter().filter_map(|list| list.to_str().ok());
     let requested: Vec<&str> =
@@ -27,6 +26,11 @@ pub async fn response_headers(door: &Inner, head: &Parts) -> S3Result<Option<Hea
     if requested.len() > REQUESTED_HEADERS_MAX {
         return Ok(None);
     }
+    if sts::is_call_with(method, head) {
+        return Ok(Some(for_sts(method, &requested)));
+    }
+
+    let Some(bucket) = target.get_bucket_name() else { return Ok(None) };
     let rules = match Setting::Cors.of_bucket(door, bucket).await {
         Ok(Some(xml)) => cors::parse(&xml)?.cors_rules,
         Err(e) if *e.code() != S3ErrorCode::NoSuchBucket => return Err(e),
@@ -42,8 +46,22 @@ pub async fn response_headers(door: &Inner, head: &Parts) -> S3Result<Option<Hea
         (header::ACCESS_CONTROL_EXPOSE_HEADERS, rule.expose_headers.as_deref().unwrap_or_default().join(", ")),
         (header::ACCESS_CONTROL_MAX_AGE, rule.max_age_seconds.map_or(String::new(), |seconds| seconds.to_string())),
     ];
+    Ok(Some(header_map(values)))
+}
+
+/// Every origin may call STS. A call carries its own credential, so a page gains nothing from its visitor's browser.
+fn for_sts(method: &str, requested: &[&str]) -> HeaderMap {
+    header_map([
+        (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*".into()),
+        (header::ACCESS_CONTROL_ALLOW_METHODS, method.into()),
+        (header::ACCESS_CONTROL_ALLOW_HEADERS, requested.join(", ")),
+        (header::ACCESS_CONTROL_EXPOSE_HEADERS, "date, x-amz-request-id".into()),
+    ])
+}
+
+fn header_map(values: impl IntoIterator<Item = (HeaderName, String)>) -> HeaderMap {
     let present = values.into_iter().filter(|(_, value)| !value.is_empty());
-    Ok(Some(present.filter_map(|(name, value)| Some((name, HeaderValue::try_from(value).ok()?))).collect()))
+    present.filter_map(|(name, value)| Some((name, HeaderValue::try_from(value).ok()?))).collect()
 }
 
 /// A missing bucket gets the same refusal as a bucket without a matching rule.

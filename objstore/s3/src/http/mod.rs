@@ -135,8 +135,8 @@ impl Frontend {
         if let Some(bucket) = listen::bucket(&head, &query) {
             return Box::pin(listen::answer(self, head, &query, bucket)).await;
         }
-        if let Some(prefix) = console::asked_folder(&head, &query) {
-            return Box::pin(console::rights(self, &head, prefix)).await;
+        if let Some(question) = console::question(&head, &query) {
+            return Box::pin(console::answer_question(self, &head, question)).await;
         }
         if head.method == Method::POST {
             let url = address::Url::of(&head);

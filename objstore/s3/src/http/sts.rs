@@ -1,19 +1,21 @@
-//! The STS query protocol, on the gateway's own port: a form that is posted to `/`, and XML in return.
+//! The STS query protocol, on the gateway's own port: a form that is sent to `/` in the body or the query, and XML in return.
 //!
 //! The signature covers the body, so a small body is read before the sender is known. It is parsed only afterwards.
-//! AssumeRoleWithWebIdentity has no signature: its credential is in the body.
+//! AssumeRoleWithWebIdentity has no signature: its credential is in the form.
 
+use super::authenticate::authorization_field;
 use super::query::Query;
 use super::{Frontend, address, response};
 use crate::service::Timed;
 use crate::settings::Setting;
+use crate::sts::caller_identity;
 use crate::sts::web_identity::AssumeRoleWithWebIdentity;
 use crate::{access_log, messages, sts};
 use http_body_util::{BodyExt, Limited};
+use hyper::Response;
 use hyper::body::Incoming;
 use hyper::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Response};
 use s3s::xml::{Serialize, Serializer};
 use s3s::{Body, S3Error, S3Result, s3_error};
 use std::time::Duration;
@@ -22,9 +24,14 @@ use std::time::Duration;
 const BODY_BYTES_MAX: usize = 32 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// No S3 operation posts to the service itself.
 pub fn is_call(head: &Parts) -> bool {
-    head.method == Method::POST && address::path(head) == "/"
+    is_call_with(head.method.as_str(), head)
+}
+
+/// No S3 operation posts to the service itself. A GET without an action of STS is ListBuckets.
+pub fn is_call_with(method: &str, head: &Parts) -> bool {
+    let names_action = || Query::parse(head.uri.query().unwrap_or("")).get("Action").is_some_and(|action| sts::ACTIONS.contains(&action));
+    head.uri.path() == "/" && address::path(head) == "/" && (method == "POST" || method == "GET" && names_action())
 }
 
 pub async fn answer(frontend: &Frontend, head: Parts, query: &Query<'_>, body: Incoming) -> Response<Body> {
@@ -64,6 +71,12 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
         Err(refusal) => return Ok(*refusal),
     };
     head.extensions.insert(caller.clone());
+    if caller_identity::is_asked(&form) {
+        access_log::note(&head.extensions, Some("get_caller_identity"));
+        let signer = authorization_field(&head.headers, "Credential=").and_then(|credential| credential.split('/').next());
+        return Ok(Response::new(caller_identity::describe(&caller, signer.unwrap_or_default()).into()));
+    }
+
     access_log::note(&head.extensions, Some("assume_role"));
     // A gateway of an earlier release would not accept the key.
     Setting::require_identities(&frontend.door.0)?;

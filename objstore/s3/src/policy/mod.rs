@@ -134,6 +134,14 @@ impl Policy {
         statements.map(|statement| statement.effect_on(sender)).max().unwrap_or(Verdict::Silent)
     }
 
+    /// The folders that an Allow for the sender names with a variable, as `bucket/prefix/`.
+    pub fn own_folders(&self, sender: Sender<'_>, context: &Context) -> Vec<String> {
+        let allows =
+            |statement: &&Statement| !statement.denies && !statement.resources.negated && statement.effect_on(sender) != Verdict::Silent;
+        let resources = self.statements.iter().filter(allows).flat_map(|statement| &statement.resources.listed);
+        resources.filter_map(|pattern| pattern.own_folder(context)).collect()
+    }
+
     /// Whether a statement about the action is a Deny, or has a condition or a NotResource.
     pub fn has_exceptions(&self, action: Action) -> bool {
         let is_plain = |statement: &Statement| !statement.denies && !statement.resources.negated && statement.conditions.is_empty();

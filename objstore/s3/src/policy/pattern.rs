@@ -133,6 +133,26 @@ impl Pattern {
         Names::None
     }
 
+    /// The folder that a resource with a variable gives the sender, such as `home/alice/` for `home/${oidc:user}/*`.
+    pub fn own_folder(&self, context: &Context) -> Option<String> {
+        let mut text = String::new();
+        let mut variable_end = None;
+        for token in &self.tokens {
+            match token {
+                Token::Char(plain) => text.push(*plain),
+                Token::Variable(name) => {
+                    text.push_str(context.values(name).next()?);
+                    variable_end = Some(text.len());
+                }
+                Token::AnyChar | Token::AnyText => break,
+            }
+        }
+
+        let variable_end = variable_end?;
+        let end = text.rfind('/').filter(|slash| *slash >= variable_end).unwrap_or(text.len());
+        Some(format!("{}/", &text[..end]))
+    }
+
     fn strip<'a>(&self, text: &'a str, wanted: char) -> Option<&'a str> {
         text.strip_prefix(|found: char| found == wanted || self.ignore_case && found.to_lowercase().eq(wanted.to_lowercase()))
     }

@@ -13,6 +13,7 @@
 //! ```
 //!
 //! After a sign-in, the first line is `holdfast-session-2`, and the user, the role and the role's hash precede the policy.
+//! For a user without a name, the user's line has a slash, a tab and the subject, or is empty.
 //! No other sealed value begins with either first line, so none can pass for a token.
 
 use super::web_identity::SignedIn;
@@ -24,6 +25,8 @@ use holdfast_objstore_base::real::random_bytes;
 
 const FIRST_LINE: &str = "holdfast-session-1";
 const FIRST_LINE_WITH_USER: &str = "holdfast-session-2";
+/// No name has a tab. Release 0.6.0 takes the line for a name, and the slash keeps that name out of `${oidc:user}`.
+const SUBJECT_MARK: &str = "/\t";
 /// Generated permanent ids have no zero, and imported ones may not begin like this.
 const ID_PREFIX: &str = "HFTMP0";
 
@@ -65,7 +68,10 @@ impl Claims {
         let policy = policy.as_deref().unwrap_or("");
         match signed_in {
             None => format!("{FIRST_LINE}\n{key}\n{policy}"),
-            Some(SignedIn { user, role, role_hash }) => format!("{FIRST_LINE_WITH_USER}\n{key}\n{user}\n{role}\n{role_hash}\n{policy}"),
+            Some(SignedIn { user, subject, role, role_hash }) => {
+                let user = if subject.is_empty() { user.clone() } else { format!("{SUBJECT_MARK}{subject}") };
+                format!("{FIRST_LINE_WITH_USER}\n{key}\n{user}\n{role}\n{role_hash}\n{policy}")
+            }
         }
     }
 
@@ -75,7 +81,8 @@ impl Claims {
             FIRST_LINE => (None, rest),
             FIRST_LINE_WITH_USER => {
                 let [user, role, role_hash, policy] = split_lines(&rest)?;
-                (Some(SignedIn { user, role, role_hash }), policy)
+                let (user, subject) = user.strip_prefix(SUBJECT_MARK).map_or((user.as_str(), ""), |subject| ("", subject));
+                (Some(SignedIn { user: user.into(), subject: subject.into(), role, role_hash }), policy)
             }
             _ => return None,
         };
@@ -87,4 +94,20 @@ impl Claims {
 /// The last item has the rest of the text.
 fn split_lines<const N: usize>(text: &str) -> Option<[String; N]> {
     Vec::from_iter(text.splitn(N, '\n').map(String::from)).try_into().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_subject_keeps_the_released_layout_and_names_no_prefix_there() {
+        let signed_in = SignedIn { user: String::new(), subject: "alice".into(), role: "staff".into(), role_hash: "0a".into() };
+        let [id, secret, parent, parent_fingerprint] = ["I", "S", "P", "F"].map(String::from);
+        let claims = Claims { id, secret, parent, parent_fingerprint, expires_s: 5, signed_in: Some(signed_in), policy: None };
+
+        let text = claims.encode();
+        assert_eq!(text, "holdfast-session-2\nI\nS\nP\nF\n5\n/\talice\nstaff\n0a\n");
+        assert!(Claims::decode(text.as_bytes()) == Some(claims));
+    }
 }

@@ -3,7 +3,7 @@
 //! A role lends an existing key. The temporary key has that key's rights, and ends with it or with the role.
 
 use super::token::{self, Claims};
-use super::{Parameters, invalid};
+use super::{Parameters, element, invalid, reply};
 use crate::access::Caller;
 use crate::auth::Keys;
 use crate::error;
@@ -13,14 +13,25 @@ use serde_json::{Value, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-const ACTION: &str = "AssumeRoleWithWebIdentity";
+pub(super) const ACTION: &str = "AssumeRoleWithWebIdentity";
+/// Only the first is read. MinIO's SDKs add the provider's other tokens, and the role already names the provider.
+const PARAMETERS: [&str; 4] = ["WebIdentityToken", "WebIdentityAccessToken", "WebIdentityRefreshToken", "ProviderId"];
 
 /// The rules that say who may borrow which key.
 pub trait Roles: Send + Sync {
     /// Verifies the token with the role's provider. Both arguments are untrusted.
     fn assume<'a>(&'a self, role: &'a str, token: &'a str) -> BoxFuture<'a, Result<Loan, SignInRefusal>>;
-    /// Whether the user's role still exists unchanged.
-    fn is_current(&self, user: &SignedIn) -> bool;
+    fn standing(&self, user: &SignedIn) -> Standing;
+}
+
+/// What the present rules say about a session. Only a current session has rights.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Standing {
+    Current,
+    /// The rules are empty, as they are while a tool rewrites their file.
+    Suspended,
+    /// The role was changed or removed.
+    Ended,
 }
 
 /// No field has a control character.
@@ -28,9 +39,25 @@ pub trait Roles: Send + Sync {
 pub struct SignedIn {
     /// Empty if the token lacks the claim that names users.
     pub user: String,
+    /// The token's `sub` if `user` is empty, and otherwise empty. It is only for logs.
+    pub subject: String,
     pub role: String,
     /// It changes with the role's definition, its issuer and its audience.
     pub role_hash: String,
+}
+
+impl SignedIn {
+    /// The value of `${oidc:user}`, or why it has none.
+    pub fn variable(&self) -> Result<&str, &'static str> {
+        if self.user.is_empty() {
+            Err("the token lacks the claim of user-claim")
+        } else if self.user.contains('/') {
+            // One user's prefix could lie inside another's.
+            Err("the user's name has a slash")
+        } else {
+            Ok(&self.user)
+        }
+    }
 }
 
 /// The key that a user may borrow.
@@ -49,6 +76,9 @@ pub enum SignInRefusal {
     InvalidToken(String),
     #[error("the token has expired")]
     Expired,
+    /// The provider may have added the key since the last fetch, and the next fetch is not due yet.
+    #[error("no known key of the provider has made the token's signature")]
+    UnknownKey,
     /// The reason is for the operator. The caller does not learn it.
     #[error("{0}")]
     Denied(String),
@@ -61,6 +91,11 @@ impl From<SignInRefusal> for S3Error {
         match refusal {
             SignInRefusal::InvalidToken(why) => error::custom("InvalidIdentityToken", 400, format!("The token is refused: {why}.")),
             SignInRefusal::Expired => error::custom("ExpiredTokenException", 400, "The token has expired.".into()),
+            // SDKs retry this code.
+            SignInRefusal::UnknownKey => {
+                let why = "No known key of the provider has made the token's signature. If the key is new, try again in ten seconds.";
+                error::custom("IDPCommunicationError", 400, why.into())
+            }
             SignInRefusal::Denied(_) => s3_error!(AccessDenied, "The token cannot assume this role. The gateway's log says why."),
             SignInRefusal::Unavailable(_) => {
                 error::custom("IDPCommunicationError", 400, "The provider's keys are unavailable. `holdfast status` says why.".into())
@@ -82,7 +117,7 @@ impl AssumeRoleWithWebIdentity {
     }
 
     pub fn parse(form: &[u8]) -> S3Result<Self> {
-        let parameters = Parameters::parse(form, &["WebIdentityToken"])?;
+        let parameters = Parameters::parse(form, &PARAMETERS)?;
         let required = |wanted: &str| {
             let value = form_urlencoded::parse(form).find(|(name, _)| name == wanted).map(|(_, value)| value.trim().to_string());
             value.ok_or_else(|| invalid(format!("The parameter {wanted} is missing.")))
@@ -94,7 +129,7 @@ impl AssumeRoleWithWebIdentity {
         Ok(Self { role: role.into(), token: required("WebIdentityToken")?, parameters })
     }
 
-    /// The new key's holder, and the XML of the reply. s3s has no type for it.
+    /// The new key's holder, and the XML of the reply.
     pub async fn run(self, keys: &Keys) -> S3Result<(Caller, String)> {
         let roles = keys.roles.as_ref().ok_or_else(|| s3_error!(AccessDenied, "This gateway has no roles; start it with --oidc-file."))?;
         let loan = roles.assume(&self.role, &self.token).await?;
@@ -110,14 +145,13 @@ impl AssumeRoleWithWebIdentity {
             [element("Arn", &format!("arn:aws:sts:::assumed-role/{}/{}", self.role, claims.id)), element("AssumedRoleId", &claims.id)];
         let token =
             [element("SubjectFromWebIdentityToken", &loan.subject), element("Audience", &loan.audience), element("Provider", &loan.issuer)];
-        let xml = format!(
-            "<{ACTION}Response xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\"><{ACTION}Result><Credentials>{}</Credentials>\
-             <AssumedRoleUser>{}</AssumedRoleUser>{}</{ACTION}Result></{ACTION}Response>",
+        let result = format!(
+            "<Credentials>{}</Credentials><AssumedRoleUser>{}</AssumedRoleUser>{}",
             credentials.concat(),
             user.concat(),
             token.concat()
         );
-        Ok((parent.temporary(claims.secret, None, claims.signed_in), xml))
+        Ok((parent.temporary(claims.secret, None, claims.signed_in), reply(ACTION, &result)))
     }
 }
 
@@ -144,6 +178,13 @@ impl Keys {
             found => found?,
         };
         parameters.check_policy(&parent)?;
+        if let Err(why) = loan.signed_in.variable()
+            && parent.names_oidc_user()
+        {
+            let role = &loan.signed_in.role;
+            tracing::info!("sign-in: ${{oidc:user}} allows {:?} nothing in the role {role}, because {why}", loan.subject);
+        }
+
         let (id, secret) = token::generate_pair();
         let claims = Claims {
             id,
@@ -156,8 +197,4 @@ impl Keys {
         };
         Ok((parent, claims))
     }
-}
-
-fn element(name: &str, text: &str) -> String {
-    format!("<{name}>{}</{name}>", text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;"))
 }

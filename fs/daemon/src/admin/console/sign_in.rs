@@ -18,11 +18,12 @@ use crate::admin::audit;
 use crate::admin::control::Cluster;
 use crate::api::{Kind, malformed};
 use crate::node::status::clocks::now_ms;
+use crate::sign_in::code_flow::Account;
 use crate::sign_in::{Admin, Claims, Loaded, Role};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_s3::{ConsoleCall, KeyStore, Keys, SignInRefusal, SignedIn};
+use holdfast_objstore_s3::{ConsoleCall, KeyStore, Keys, SignInRefusal, SignedIn, Standing};
 use serde_json::{Value, json};
 use std::net::IpAddr;
 use tokio::time::timeout;
@@ -36,7 +37,7 @@ const ADMIN_SECONDS_MAX: i64 = 3600;
 impl From<SignInRefusal> for Failure {
     fn from(refusal: SignInRefusal) -> Self {
         match refusal {
-            SignInRefusal::Unavailable(_) => Failure::NotStarted(refusal.to_string()),
+            SignInRefusal::Unavailable(_) | SignInRefusal::UnknownKey => Failure::NotStarted(refusal.to_string()),
             _ => Failure::Unauthenticated(refusal.to_string()),
         }
     }
@@ -54,8 +55,18 @@ pub(super) async fn answer(control: &Cluster, call: ConsoleCall) -> Result<Value
     if call.method == "BeginSignIn" {
         return Ok(json!({ "url": provider.begin(serde_json::from_slice(&body).map_err(malformed)?).await? }));
     }
-    let claims = provider.finish(serde_json::from_slice(&body).map_err(malformed)?).await?;
+
+    let request = serde_json::from_slice(&body).map_err(malformed)?;
+    let Account { claims, userinfo_error } = provider.finish(request, loaded.rules.claims_read(name)).await?;
     let subject = claims.json()["sub"].as_str().unwrap_or_default();
+    if let Some(why) = &userinfo_error {
+        tracing::info!("sign-in: {subject:?} has only the claims of the ID token: {why}");
+        // The session would lack the user's name for as long as it lasts.
+        if !claims.has(&provider.settings.user_claim) {
+            return Err(lacks_claims(why));
+        }
+    }
+
     let mut offers = Vec::new();
     let mut refusals = Vec::new();
     for (role_name, role) in &loaded.rules.roles {
@@ -69,9 +80,16 @@ pub(super) async fn answer(control: &Cluster, call: ConsoleCall) -> Result<Value
     }
     if offers.is_empty() {
         tracing::info!("sign-in: {subject:?} gets no role; {}", refusals.join("; "));
+        if let Some(why) = &userinfo_error {
+            return Err(lacks_claims(why));
+        }
         return Err(Failure::Unauthenticated("your account has no role here; ask an administrator, whose log says why".into()));
     }
     Ok(json!({ "roles": offers }))
+}
+
+fn lacks_claims(userinfo_error: &str) -> Failure {
+    Failure::NotStarted(format!("the ID token lacks a claim that the rules need, and the provider's userinfo has failed: {userinfo_error}"))
 }
 
 /// The credentials of one role. The rights of several roles are never merged.
@@ -103,12 +121,23 @@ async fn in_time<T>(issue: impl Future<Output = Result<T, String>>) -> Result<T,
     timeout(KEY_TIMEOUT, issue).await.unwrap_or_else(|_| Err("the cluster does not answer".into()))
 }
 
-/// `None` if the credential is forged or has ended.
-pub(super) fn holder(control: &Cluster, credential: &str, address: IpAddr) -> Option<Caller> {
+/// The page forgets a credential that is unauthenticated, and keeps it after any other failure.
+pub(super) fn holder(control: &Cluster, credential: &str, address: IpAddr) -> Result<Caller, Failure> {
+    let ended = || Failure::Unauthenticated("the session has ended, or its role has changed; sign in again".into());
+    let user = open(control, credential).ok_or_else(ended)?;
+    let loaded = control.node.roles().ok_or_else(ended)?.loaded();
+    if loaded.standing(&user) == Standing::Suspended {
+        return Err(Failure::NotStarted("the gateway has no rules for sign-in at the moment".into()));
+    }
+
+    let admin = loaded.role_of(&user).and_then(|role| role.admin).ok_or_else(ended)?;
+    Ok(Caller::User(User { name: user.user, role: user.role, read_only: admin != Admin::Full, address }))
+}
+
+/// `None` if the credential is forged or has expired.
+fn open(control: &Cluster, credential: &str) -> Option<SignedIn> {
     let sealed = URL_SAFE_NO_PAD.decode(credential.strip_prefix(PREFIX)?).ok()?;
-    let user = parse(&control.keyring.open(&sealed)?, now_ms())?;
-    let admin = control.node.roles()?.loaded().role_of(&user)?.admin?;
-    Some(Caller::User(User { name: user.user, role: user.role, read_only: admin != Admin::Full, address }))
+    parse(&control.keyring.open(&sealed)?, now_ms())
 }
 
 pub fn parse(plaintext: &[u8], now_ms: i64) -> Option<SignedIn> {
@@ -117,5 +146,5 @@ pub fn parse(plaintext: &[u8], now_ms: i64) -> Option<SignedIn> {
     if expires_s.parse::<i64>().ok()? <= now_ms / 1000 {
         return None;
     }
-    Some(SignedIn { user: name.into(), role: role.into(), role_hash: role_hash.into() })
+    Some(SignedIn { user: name.into(), subject: String::new(), role: role.into(), role_hash: role_hash.into() })
 }

@@ -1,6 +1,6 @@
 //! What a failed post means: whom it blames, when to try again, and what the operator can do.
 
-use crate::https::root_cause;
+use crate::https::connection_failure;
 use holdfast_meta_server::{Blame, PostError};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
@@ -37,16 +37,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
 }
 
 pub fn of_connection(error: &dyn Error) -> PostError {
-    let cause = root_cause(error);
-    let remedy = if cause.contains("CaUsedAsEndEntity") {
-        "; the receiver's certificate is marked as a CA, as a self-signed one is by default; make it with \
-         `-addext basicConstraints=critical,CA:FALSE`, and add it to the trust store of every metadata node"
-    } else if cause.contains("UnknownIssuer") {
-        "; add the receiver's CA, or its self-signed certificate, to the trust store of every metadata node"
-    } else {
-        ""
-    };
-    failure(cause + remedy)
+    failure(connection_failure(error, "receiver", "the trust store of every metadata node"))
 }
 
 /// Whether other roots of trust may help.

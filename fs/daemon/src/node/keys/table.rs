@@ -45,6 +45,15 @@ async fn rows(r: &LocalNode, ids: Vec<String>) -> anyhow::Result<Vec<Row>> {
     Ok(rows)
 }
 
+/// Those of `ids` that a stored key has.
+pub(in crate::node) async fn existing(r: &LocalNode, ids: &[String]) -> anyhow::Result<Vec<String>> {
+    let mut found = Vec::new();
+    for ids in ids.chunks(ROWS_PER_CALL) {
+        found.extend(rows(r, ids.to_vec()).await?.into_iter().map(|(stored, _)| stored.key.id));
+    }
+    Ok(found)
+}
+
 pub(super) async fn all_rows(r: &LocalNode) -> anyhow::Result<Vec<Row>> {
     let mut all = Vec::new();
     for keys in list(r).await?.chunks(ROWS_PER_CALL) {

@@ -3,7 +3,9 @@
 use super::Status;
 use crate::node::LocalNode;
 use crate::node::call::{AnyNode, internal_call};
+use crate::node::keys::table;
 use crate::node::member::Member;
+use crate::sign_in::{Role, Rules};
 use holdfast_fs_node::{Condition, To};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::NodeState;
@@ -16,18 +18,33 @@ pub(super) async fn add_status(status: &mut Status, node: &LocalNode) {
     let mut problems = roles.problems();
     if let Err(why) = node.storage.layout.level.require(Feature::SignIn) {
         problems.push(why.to_string());
-    } else if let Some(member) = node.mode.member() {
-        let digest = roles.loaded().rules.digest();
-        let hosts = hosts_with_other_rules(member, &digest).await;
-        if !hosts.is_empty() {
-            problems.push(format!(
-                "the roles on {} differ from those on {}; give all gateways the same --oidc-file",
-                hosts.join(", "),
-                member.host
-            ));
-        }
+    } else {
+        let loaded = roles.loaded();
+        let (keys, difference) = futures::future::join(unusable_keys(node, &loaded.rules), difference(node, &loaded.rules)).await;
+        problems.extend(keys.into_iter().chain(difference));
     }
     status.verdict.add("", problems.into_iter().map(Condition::SignInImpaired));
+}
+
+/// No line has a key's id, because an operator may have written the secret in its place.
+async fn unusable_keys(node: &LocalNode, rules: &Rules) -> Vec<String> {
+    let ids: Vec<String> = rules.roles.values().filter_map(|role| role.key.clone()).collect();
+    // Other conditions report metadata that does not answer.
+    let Ok(Ok(existing)) = tokio::time::timeout(ANSWER_TIMEOUT, table::existing(node, &ids)).await else { return Vec::new() };
+
+    let problem = |(name, role): (&String, &Role)| {
+        let id = role.key.as_ref().filter(|id| !existing.contains(id))?;
+        let cause = if node.root.accepted.has_id(id) { "the root key" } else { "a key that does not exist" };
+        Some(format!("the role {name} names {cause}; write an id from `holdfast key list`"))
+    };
+    rules.roles.iter().filter_map(problem).collect()
+}
+
+async fn difference(node: &LocalNode, rules: &Rules) -> Option<String> {
+    let member = node.mode.member()?;
+    let hosts = hosts_with_other_rules(member, &rules.digest()).await;
+    let text = format!("the roles on {} differ from those on {}; give all gateways the same --oidc-file", hosts.join(", "), member.host);
+    (!hosts.is_empty()).then_some(text)
 }
 
 async fn hosts_with_other_rules(member: &Member, own: &str) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! What a key may do in a folder, so that the console offers nothing else. It grants nothing: each request is still authorized.
+//! What the console asks about a key: its own folders, and what it may do in a folder. Each later request is still authorized.
 //!
 //! A right is reported unless no name directly in the folder can have it. A Deny with a condition is left to the request.
 
@@ -13,15 +13,47 @@ use holdfast_objstore_proto::meta::Shape;
 use hyper::http::request::Parts;
 use parking_lot::Mutex;
 use s3s::S3Result;
+use s3s::path::check_bucket_name;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-pub async fn rights(door: &Inner, head: &Parts, name: &str, prefix: &str) -> S3Result<Value> {
+/// Each costs a lookup of its bucket.
+const OWN_FOLDERS_MAX: usize = 16;
+/// As in the console's listings.
+const PAGE_KEYS: i32 = 500;
+
+/// The folders that policies name after the caller, and that the caller may list. The policy of `bucket` counts besides the key's.
+pub async fn own_folders(door: &Inner, head: &Parts, bucket: Option<&str>) -> S3Result<Value> {
+    let asked = listing_access(door, head, bucket).await?;
+    let named: BTreeSet<String> = asked.policies().flat_map(|policy| policy.own_folders(asked.caller.sender(), &asked.facts)).collect();
+    let mut places: Vec<(&str, &str)> = named.iter().filter_map(|folder| folder.split_once('/')).collect();
+    places.retain(|(name, _)| check_bucket_name(name) && bucket.is_none_or(|wanted| wanted == *name));
+    places.truncate(OWN_FOLDERS_MAX);
+
+    let mut folders = Vec::new();
+    for (name, prefix) in places {
+        let access = listing_access(door, head, Some(name)).await?;
+        let listing = Kind::Listing { prefix: Some(prefix), delimiter: Some("/"), max_keys: Some(PAGE_KEYS) };
+        let facts = access.facts_of(&head.extensions, &head.headers, &Need::bucket(Action::ListBucket, name, listing));
+        let grant = access.grant(Action::ListBucket, None, &facts, access.bucket_acl_allows(Action::ListBucket));
+        if access.bucket.is_ok() && grant != Grant::None {
+            folders.push(json!({ "bucket": name, "prefix": prefix }));
+        }
+    }
+    Ok(folders.into())
+}
+
+/// Without a bucket, it has only the key's policies.
+async fn listing_access(door: &Inner, head: &Parts, bucket: Option<&str>) -> S3Result<Access> {
     let caller = Caller::of(&head.extensions).clone();
     if caller.is_anonymous() {
         return Err(denied());
     }
-    let (bucket, rules) = match door.rules.current(door, name, None).await? {
+
+    let name = bucket.unwrap_or_default();
+    let found = if bucket.is_some() { door.rules.current(door, name, None).await? } else { None };
+    let (bucket, rules) = match found {
         Some(found) => (Ok(found.bucket), found.rules),
         None => (Err(name.into()), Arc::default()),
     };
@@ -38,6 +70,11 @@ pub async fn rights(door: &Inner, head: &Parts, name: &str, prefix: &str) -> S3R
         object: Mutex::new(None),
     };
     access.facts = access.facts_of(&head.extensions, &head.headers, &Need::bucket(action, name, Kind::Plain));
+    Ok(access)
+}
+
+pub async fn rights(door: &Inner, head: &Parts, name: &str, prefix: &str) -> S3Result<Value> {
+    let access = listing_access(door, head, Some(name)).await?;
     let lists = |action| access.allows_listing(action, &head.extensions, &head.headers, prefix);
     Ok(json!({
         "read": access.might_allow_in(prefix, Action::GetObject, false),

@@ -6,10 +6,10 @@ import { attempt, breadcrumbs, button, empty, field, h, heading, icon, iconButto
 import { openFile, share } from "./file.js";
 import { folderEntry, isFolder, listing } from "./listing.js";
 import { restoreFolder } from "./restore.js";
-import { download, hasCode, listBuckets, listObjects, rightsIn, s3 } from "./s3.js";
+import { download, hasCode, listBuckets, listObjects, ownFolders, rightsIn, s3 } from "./s3.js";
 import { mayChange, session } from "./session.js";
 import { droppedFiles, showUnfinished, upload } from "./uploads.js";
-import { dateOf, filesLink, nameOf, parsePlace, snapshotLink } from "./values.js";
+import { dateOf, filesLink, nameOf, parsePlace, printable, snapshotLink } from "./values.js";
 import { showDeleted, showVersions } from "./versions.js";
 
 /** @typedef {import("./s3.js").Entry} Entry */
@@ -35,11 +35,22 @@ export async function bucketListPage(root) {
   const buckets = await listBuckets().catch((error) => {
     if (!hasCode(error, "AccessDenied")) throw error;
   });
-  if (buckets?.length) {
-    const rows = buckets.map(({ name, created }) => [
+  const folders = await ownFolders();
+  const hasChosenPage = location.hash.startsWith("#/files");
+  if (folders.length === 1 && !hasChosenPage && root.isConnected) return location.replace(filesLink(folders[0].bucket, folders[0].prefix));
+
+  const unlisted = folders.filter(({ bucket, prefix }) => prefix || !buckets?.some(({ name }) => name === bucket));
+  const rows = [
+    ...unlisted.map(({ bucket, prefix }) => [
+      h("a", { className: "name folder", href: filesLink(bucket, prefix) }, icon("folder"), h("bdi", "", printable(`${bucket}/${prefix}`))),
+      "",
+    ]),
+    ...(buckets ?? []).map(({ name, created }) => [
       h("a", { className: "name", href: filesLink(name) }, icon("bucket"), name),
       dateOf(created),
-    ]);
+    ]),
+  ];
+  if (rows.length) {
     root.append(heading("Files", placeForm()), h("div", "panel", table(["Bucket|grow", "Created|optional"], rows)));
   } else if (buckets && mayChange()) {
     root.append(
@@ -102,8 +113,17 @@ async function downloadAll(entries) {
   }
 }
 
-/** Null for an empty folder. @type {(bucket: string, prefix: string, rights: Rights) => Promise<?HTMLElement>} */
-async function contents(bucket, prefix, rights) {
+/**
+ * Leaves a folder that cannot be listed for the user's own folder below it.
+ * @type {(root: HTMLElement, bucket: string, prefix: string) => Promise<void>}
+ */
+async function openOwnFolder(root, bucket, prefix) {
+  const own = (await ownFolders(bucket)).find((folder) => folder.prefix !== prefix && folder.prefix.startsWith(prefix));
+  if (own && root.isConnected) location.replace(filesLink(bucket, own.prefix));
+}
+
+/** Null for an empty folder. @type {(root: HTMLElement, bucket: string, prefix: string, rights: Rights) => Promise<?HTMLElement>} */
+async function contents(root, bucket, prefix, rights) {
   /** @type {import("./listing.js").Source["actions"]} */
   const actions = [];
   if (rights.read) actions.push(["Download", downloadAll]);
@@ -116,6 +136,7 @@ async function contents(bucket, prefix, rights) {
     });
   } catch (error) {
     if (!hasCode(error, "AccessDenied", "NoSuchBucket")) throw error;
+    if (!rights.write) await openOwnFolder(root, bucket, prefix);
     const refusal = `This key may not list it${rights.write ? ", but may upload to it" : ""}. You can open another place:`;
     return empty("warning", "This folder cannot be listed", hasCode(error, "AccessDenied") ? refusal : messageOf(error), placeForm());
   }
@@ -169,7 +190,7 @@ export async function folderPage(root, bucket, prefix) {
   const top = heading(title, iconButton("refresh", "Refresh", refresh));
   root.append(top);
   const rights = await rightsIn(bucket, prefix);
-  const content = await contents(bucket, prefix, rights);
+  const content = await contents(root, bucket, prefix, rights);
   if (!root.isConnected) return;
   if (!content && prefix.startsWith(".snapshots/")) return root.append(h("div", "panel", wayToSnapshot(bucket, prefix)));
   const advice = rights.write ? "Drop files or folders here, or use the buttons above." : "This key may not upload here.";

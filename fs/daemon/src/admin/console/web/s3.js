@@ -201,6 +201,19 @@ export async function rightsIn(bucket, prefix) {
   }
 }
 
+/**
+ * The folders that policies name after the user. With a bucket, its own policy counts too.
+ * @type {(bucket?: string) => Promise<{bucket: string, prefix: string}[]>}
+ */
+export async function ownFolders(bucket) {
+  try {
+    return JSON.parse((await s3("GET", { bucket, query: { "console-folders": "" } })).responseText);
+  } catch {
+    // A gateway of an earlier release does not know the request.
+    return [];
+  }
+}
+
 /** Throws the error that a download would meet. @param {Target} target */
 export async function checkReadable(target) {
   await s3("GET", { ...target, headers: { range: "bytes=0-0" }, isBinary: true }).catch((error) => {
