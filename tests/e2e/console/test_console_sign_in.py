@@ -7,11 +7,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from cluster import wait_for
 from support.console_page import Page, Relay, call, console_url
 from support.loopback import Site
 from support.s3.access import policy_key
-from support.servers.identity_providers import real_provider, role
-from support.sign_in import load
+from support.servers.identity_providers import real_provider, rewrite, role
+from support.sign_in import leave_for_provider, load, sign_in
 
 pytestmark = pytest.mark.full
 SECRET = "s3cret with+signs%"
@@ -53,22 +54,8 @@ def page(site, work):
         yield page
 
 
-def leave_for_provider(page, site):
-    page.visit(f"{site.url}/")
-    page.click("Sign in with company")
-    page.until("document.querySelector('[name=login]') !== null")
-
-
-def sign_in(page, site, account):
-    leave_for_provider(page, site)
-    page.evaluate(f"const form = document.forms[0]; form.login.value = {json.dumps(account)}; form.password.value = 'x'; form.submit()")
-    page.until("document.querySelector('[name=prompt]')?.value === 'consent'")
-    page.evaluate("document.forms[0].submit()")
-    page.loaded()
-
-
 def test_a_user_signs_in_and_uploads_with_groups_from_userinfo(site, page, work):
-    sign_in(page, site, "alice+staff")
+    sign_in(page, site.url, "alice+staff")
     page.sees("alice as staff", "#account")
     assert page.evaluate("[location.search, sessionStorage.getItem('holdfast-sign-in')]") == ["", None]
     file = Path(work, "report.txt")
@@ -83,9 +70,28 @@ def test_a_user_signs_in_and_uploads_with_groups_from_userinfo(site, page, work)
     page.screenshot("sign-in-with-provider")
 
 
+def test_the_page_keeps_its_session_while_the_file_is_empty(site, page):
+    def load_both(text):
+        counts = {node: node.output.count("sign-in: loaded") for node in (site.a, site.b)}
+        rewrite(site.a.rules, text)
+        wait_for("the new rules", lambda: all(node.output.count("sign-in: loaded") > count for node, count in counts.items()))
+
+    sign_in(page, site.url, "carol+staff")
+    page.sees("This folder is empty")
+    try:
+        load_both("")
+        page.reload()
+        page.sees("no rules for sign-in at the moment")
+    finally:
+        load_both(site.text)
+    page.click("Try again")
+    page.sees("This folder is empty")
+    page.sees("carol as staff", "#account")
+
+
 @pytest.mark.parametrize("chosen,status", [("auditor", 403), ("operator", 200)])
 def test_an_administrator_has_the_rights_of_the_one_role_that_was_chosen(site, page, chosen, status):
-    sign_in(page, site, "bob+audit+ops+staff")
+    sign_in(page, site.url, "bob+audit+ops+staff")
     page.sees("Choose a role")
     page.screenshot("choose-a-role")
     page.click(chosen)
@@ -115,17 +121,17 @@ def test_a_wrong_nonce_or_verifier_and_an_account_without_a_role_are_refused(sit
         return json.dumps(json.loads(body) | {field: "A" * 43}, separators=",:") if field and "FinishSignIn" in line else body
 
     site.change = replace
-    sign_in(page, site, account)
+    sign_in(page, site.url, account)
     page.sees(text, ".problem")
     assert page.evaluate("sessionStorage.length") == 0
 
 
 def test_a_wrong_state_and_an_error_of_the_provider_end_on_the_page(site, page):
-    leave_for_provider(page, site)
+    leave_for_provider(page, site.url)
     site.calls.clear()
     page.call("Page.navigate", url=f"{site.url}/_console/?code=planted&state=wrong")
     page.sees("has not begun that sign-in", ".problem")
-    leave_for_provider(page, site)
+    leave_for_provider(page, site.url)
     page.evaluate("document.querySelector('a[href$=abort]').click()")
     page.sees("End-User aborted", ".problem")
     assert not any("FinishSignIn" in line for line in site.calls) and page.evaluate("location.search") == ""

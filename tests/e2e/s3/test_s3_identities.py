@@ -159,7 +159,7 @@ def test_a_temporary_key_never_exceeds_its_parent(shared):
             assert [bucket["Name"] for bucket in s3.list_buckets()["Buckets"]] == ["guarded"]
             assert outcome(s3.put_object, Bucket="guarded", Key="new") == outcome(assume_role, cluster=shared, key=key) == NO
     applied = shared.metrics()["holdfast_s3_commits_total"]
-    for parameters, code in [({"DurationSeconds": 43200}, "ok"), ({"DurationSeconds": 43201}, "ValidationError"),
+    for parameters, code in [({"DurationSeconds": 43200}, "ok"), ({"DurationSeconds": 0}, "ValidationError"),
                              ({"PolicyArns": [{"arn": "narrow"}]}, "ValidationError"), ({"Policy": ""}, "MalformedPolicyDocument"),
                              ({"Policy": identity(*TABLE * 30)}, "PackedPolicyTooLarge")]:
         assert outcome(assume_role, cluster=shared, key=parent, **parameters) == code

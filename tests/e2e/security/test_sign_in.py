@@ -11,41 +11,17 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
-from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, run, wait_for
+from support import sign_in
 from support.loopback import Site
 from support.releases.fixtures import unpacked
-from support.s3.access import Authority, assume_role, client, create_key, gateway, http, identity, key_command, outcome, policy_key
+from support.s3.access import Authority, assume_role, client, create_key, http, identity, key_command, outcome, policy_key
 from support.servers.identity_providers import Provider, SigningKey, assume, rewrite, role, temporary_key
-from support.sign_in import load, run_sdk, warnings
+from support.sign_in import HOMES, check, load, refusal, run_sdk, signing_gateway, warnings
 
 full = pytest.mark.full
-HOMES = [("Allow GetObject PutObject DeleteObject", "home/${oidc:user}/*"),
-         ("Allow ListBucket", "home", {"StringLike": {"s3:prefix": "${oidc:user}/*"}})]
-
-
-@pytest.fixture
-def provider():
-    with Provider() as provider:
-        yield provider
-
-
-@contextlib.contextmanager
-def signing_gateway(work, section, *flags, **settings):
-    rules = Path(work, "oidc.toml")
-    rules.write_text(section)
-    with gateway(work, "--oidc-file", rules, *flags, **settings) as c:
-        c.rules, c.parent = rules, policy_key(c, *HOMES)[0]
-        load(c, section + role("staff", key=c.parent))
-        yield c
-
-
-def refusal(c, token, role="staff", **parameters):
-    with pytest.raises(ClientError) as refused:
-        assume(c, token, role, **parameters)
-    response = refused.value.response
-    return f"{response['ResponseMetadata']['HTTPStatusCode']} {response['Error']['Code']}: {response['Error']['Message']}"
+provider = sign_in.provider
 
 
 def test_a_token_buys_a_key_for_the_users_own_prefix_until_the_role_ends(work, provider):
@@ -66,7 +42,7 @@ def test_a_token_buys_a_key_for_the_users_own_prefix_until_the_role_ends(work, p
 
 @full
 def test_every_check_of_a_token_has_its_refusal(work, provider):
-    provider.keys += [SigningKey("PS256"), SigningKey("ES256")]
+    provider.keys += map(SigningKey, ["RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA"])
     with signing_gateway(work, provider.section() + 'clients = ["cli"]\n') as c:
         token, now = provider.token, int(time.time())
         accepted = [*(token(key) for key in provider.keys), token(header={"kid": None}), token(exp=now - 20), token(nbf=now + 20),
@@ -74,17 +50,20 @@ def test_every_check_of_a_token_has_its_refusal(work, provider):
         assert {assume(c, each)["SubjectFromWebIdentityToken"] for each in accepted} == {"alice"}
         assert assume(c, token(sub="<a&b>"))["SubjectFromWebIdentityToken"] == "<a&b>"
         forged = SigningKey()
-        for each, check in [
+        for each, cause in [
             ("text", "header"), ("a.b.c", "header"), (token(header={"alg": "none"}), "algorithm"),
             (token(header={"alg": "HS256"}), "algorithm"), (token(padding="x" * 13_000), "16 KiB"),
-            (token(forged, {"kid": provider.keys[0].id}), "signature"), (token(forged, {"kid": None, "jwk": forged.jwk()}), "signature"),
-            (token(forged, {"jku": f"{provider.issuer}/elsewhere"}), "signature"), (token(iss=provider.issuer + "/"), "issuer"),
+            (token(forged, {"kid": provider.keys[0].id}), "signature"), (token(iss=provider.issuer + "/"), "issuer"),
+            (token(forged, {"kid": provider.keys[-1].id}), "signature"), (token(header={"alg": "ES512"}, key=provider.keys[-2]), "ES384"),
             (token(iss=[provider.issuer]), "issuer"), (token(aud="other"), "audience"), (token(aud=[]), "audience"),
             (token(aud=["holdfast", "wiki"], azp="wiki"), "another client"), (token(nbf=now + 600), "nbf"),
             *((token(**{name: None}), f"claim {name}") for name in ["iss", "aud", "sub", "exp"]),
         ]:
             text = refusal(c, each)
-            assert text.startswith("400 InvalidIdentityToken") and check in text, (check, text)
+            assert text.startswith("400 InvalidIdentityToken") and cause in text, (cause, text)
+        # The code depends on whether a fetch of the keys is due.
+        for header in [{"kid": None, "jwk": forged.jwk()}, {"jku": f"{provider.issuer}/elsewhere"}]:
+            assert "signature" in refusal(c, token(forged, header))
         assert "ValidationError: The request is incomplete, or has more than 32768" in refusal(c, token(padding="x" * 25_000))
         assert refusal(c, token(exp=now - 600)).startswith("400 ExpiredTokenException") and "/elsewhere" not in provider.requests
 
@@ -178,8 +157,15 @@ def test_a_new_signing_key_needs_no_restart_and_unknown_keys_cause_few_fetches(w
         assert provider.requests.count("/keys") <= 1 + (time.monotonic() - began) // 10
         former = provider.token()
         provider.keys = [SigningKey()]
-        wait_for("the new key", lambda: outcome(assume, cluster=c, token=provider.token()) == "ok")
+
+        def is_known():
+            code = outcome(assume, cluster=c, token=provider.token())
+            assert code in ("ok", "IDPCommunicationError")
+            return code == "ok"
+
+        wait_for("the new key", is_known)
         assert "signature" in refusal(c, former)
+        wait_for("a request between two fetches", lambda: "IDPCommunicationError: No known key" in refusal(c, provider.token(stranger)))
 
 
 @full
@@ -201,12 +187,6 @@ def test_sessions_and_the_variable_need_level_7(work, provider):
         assert "NotImplemented" in refusal(c.start(), provider.token()) and "format level 7" in warnings(c)
         policies = [identity(("Allow GetObject", "home/*")), identity(*HOMES)]
         assert [outcome(assume_role, cluster=c, key=c.keys, Policy=policy) for policy in policies] == ["ok", "NotImplemented"]
-
-
-def check(work, text, *flags, **options):
-    rules = Path(work, "oidc.toml")
-    rules.write_bytes(text if isinstance(text, bytes) else text.encode())
-    return run(HOLDFAST, "oidc", "check", rules, *flags, check=False, **options)
 
 
 @full
@@ -250,7 +230,7 @@ def test_fetches_verify_tls_use_the_proxy_and_have_limits(work):
     authority = Authority(work)
     with Provider(authority.issue("provider")) as provider, socketserver.ThreadingTCPServer(("127.0.0.1", 0), Tunnel) as proxy:
         trusting = provider.section() + 'ca-file = "authority.crt"\n'
-        assert "certificate" in check(work, provider.section(), env={}).stdout
+        assert "add the provider's CA, or its self-signed certificate, to ca-file" in check(work, provider.section(), env={}).stdout
         proxy.asked, proxy.target = [], provider.server_address
         threading.Thread(target=proxy.serve_forever, daemon=True).start()
         through = {"HTTPS_PROXY": f"http://127.0.0.1:{proxy.server_address[1]}"}

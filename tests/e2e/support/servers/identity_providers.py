@@ -1,6 +1,7 @@
 """Identity providers on loopback: one that signs whatever a test wants, and npm's oidc-provider."""
 import base64
 import contextlib
+import hashlib
 import hmac
 import json
 import os
@@ -12,12 +13,15 @@ import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.parse import parse_qs, quote, urlencode, urlsplit
+from urllib.request import HTTPCookieProcessor, HTTPRedirectHandler, ProxyHandler, Request, build_opener
 
 import boto3
 import pytest
 from botocore.config import Config
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
 
 NODE_MODULES = Path(os.environ.get("HOLDFAST_OIDC_MODULES", f"{sys.prefix}/oidc/node_modules"))
 
@@ -29,21 +33,33 @@ def encoded(data):
 class SigningKey:
     def __init__(self, algorithm="RS256"):
         self.id, self.algorithm = secrets.token_hex(4), algorithm
-        self.key = ec.generate_private_key(ec.SECP256R1()) if algorithm == "ES256" else rsa.generate_private_key(65537, 2048)
+        if algorithm == "EdDSA":
+            self.key = ed25519.Ed25519PrivateKey.generate()
+        elif algorithm.startswith("ES"):
+            self.key = ec.generate_private_key({"ES256": ec.SECP256R1, "ES384": ec.SECP384R1}[algorithm]())
+        else:
+            self.key = rsa.generate_private_key(65537, 2048)
 
     def jwk(self):
-        public = self.key.public_key().public_numbers()
-        if self.algorithm == "ES256":
-            return {"kid": self.id, "kty": "EC", "crv": "P-256", "x": encoded(public.x.to_bytes(32)), "y": encoded(public.y.to_bytes(32))}
-        return {"kid": self.id, "kty": "RSA", "n": encoded(public.n.to_bytes(256)), "e": "AQAB"}
+        if self.algorithm == "EdDSA":
+            return {"kid": self.id, "kty": "OKP", "crv": "Ed25519", "x": encoded(self.key.public_key().public_bytes_raw())}
+        public, size = self.key.public_key().public_numbers(), self.key.key_size // 8
+        if self.algorithm.startswith("ES"):
+            point = {"x": encoded(public.x.to_bytes(size)), "y": encoded(public.y.to_bytes(size))}
+            return {"kid": self.id, "kty": "EC", "crv": f"P-{self.key.key_size}", **point}
+        return {"kid": self.id, "kty": "RSA", "n": encoded(public.n.to_bytes(size)), "e": "AQAB"}
 
     def sign(self, message, algorithm):
-        if algorithm == "ES256":
-            return b"".join(part.to_bytes(32) for part in utils.decode_dss_signature(self.key.sign(message, ec.ECDSA(hashes.SHA256()))))
         if algorithm in ("none", "HS256"):
             return b"" if algorithm == "none" else hmac.digest(self.key.public_key().public_numbers().n.to_bytes(256), message, "sha256")
-        scheme = padding.PSS(padding.MGF1(hashes.SHA256()), 32) if algorithm == "PS256" else padding.PKCS1v15()
-        return self.key.sign(message, scheme, hashes.SHA256())
+        if algorithm == "EdDSA":
+            return self.key.sign(message)
+        digest = getattr(hashes, f"SHA{algorithm[2:]}")()
+        if algorithm.startswith("ES"):
+            parts = utils.decode_dss_signature(self.key.sign(message, ec.ECDSA(digest)))
+            return b"".join(part.to_bytes(self.key.key_size // 8) for part in parts)
+        scheme = padding.PSS(padding.MGF1(digest), digest.digest_size) if algorithm.startswith("PS") else padding.PKCS1v15()
+        return self.key.sign(message, scheme, digest)
 
 
 class Provider(ThreadingHTTPServer):
@@ -80,8 +96,9 @@ class Publisher(BaseHTTPRequestHandler):
     def do_GET(self):
         provider = self.server
         provider.requests.append(self.path)
-        unusable = [{"kty": "oct", "k": "c2VjcmV0"}, {"kty": "RSA", "use": "enc"}, "text"]
-        documents = {"/.well-known/openid-configuration": {"issuer": provider.issuer, "jwks_uri": f"{provider.issuer}/keys"},
+        unusable = [{"kty": "oct", "k": "c2VjcmV0"}, {"kty": "RSA", "use": "enc"}, {"kty": "OKP", "crv": "Ed25519", "x": "AAAA"}, "text"]
+        endpoints = {f"{name}_endpoint": f"{provider.issuer}/{name}" for name in ["authorization", "token", "userinfo"]}
+        documents = {"/.well-known/openid-configuration": {"issuer": provider.issuer, "jwks_uri": f"{provider.issuer}/keys", **endpoints},
                      "/keys": {"keys": [*unusable, *(key.jwk() for key in provider.keys)]}}
         status, body = provider.replies.get(self.path) or (200, json.dumps(documents.get(self.path)))
         # Kubernetes answers like this.
@@ -95,18 +112,45 @@ class Publisher(BaseHTTPRequestHandler):
         with contextlib.suppress(OSError):
             self.wfile.write(body.encode())
 
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        self.do_GET()
+
 
 @contextlib.contextmanager
-def real_provider(redirect_uri, secret):
-    """Yields the issuer. Its accounts are named like `alice+staff`, and only its userinfo has the groups after the plus signs."""
+def real_provider(redirect_uri, secret, claims_in="userinfo"):
+    """Yields the issuer. Its accounts are named like `alice+staff`, with the groups after the plus signs. `claims_in` may be "token"."""
     if not (NODE_MODULES / "oidc-provider").exists():
         pytest.skip("needs `scripts/deps.sh .venv clients`")
-    command = ["node", Path(__file__).with_name("provider.mjs"), NODE_MODULES, redirect_uri, secret]
+    command = ["node", Path(__file__).with_name("provider.mjs"), NODE_MODULES, redirect_uri, secret, claims_in]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield next(line.split()[1] for line in process.stdout if line.startswith("issuer "))
         finally:
             process.kill()
+
+
+class StopAtClient(HTTPRedirectHandler):
+    def redirect_request(self, request, body, code, message, headers, url):
+        return None if "code=" in url else super().redirect_request(request, body, code, message, headers, url)
+
+
+def real_tokens(issuer, redirect_uri, secret, account):
+    """The reply of the real provider's token endpoint, after the forms that a user would fill in."""
+    agent = build_opener(ProxyHandler({}), HTTPCookieProcessor(), StopAtClient())
+    verifier = secrets.token_urlsafe(32)
+    query = {"client_id": "holdfast", "response_type": "code", "scope": "openid profile", "redirect_uri": redirect_uri,
+             "code_challenge": encoded(hashlib.sha256(verifier.encode()).digest()), "code_challenge_method": "S256"}
+
+    login = agent.open(f"{issuer}/auth?{urlencode(query)}").url
+    consent = agent.open(login, urlencode({"prompt": "login", "login": account, "password": "x"}).encode()).url
+    with pytest.raises(HTTPError) as redirect:
+        agent.open(consent, b"prompt=consent")
+
+    code = parse_qs(urlsplit(redirect.value.headers["Location"]).query)["code"][0]
+    form = urlencode({"grant_type": "authorization_code", "code": code, "code_verifier": verifier, "redirect_uri": redirect_uri})
+    client = base64.b64encode(f"holdfast:{quote(secret)}".encode()).decode()
+    return json.load(agent.open(Request(f"{issuer}/token", form.encode(), {"Authorization": f"Basic {client}"})))
 
 
 def role(name, wanted='groups = "staff"', provider="company", **settings):

@@ -1,7 +1,7 @@
-// node provider.mjs NODE_MODULES REDIRECT_URI SECRET: oidc-provider with its development forms, which accept any password.
+// node provider.mjs NODE_MODULES REDIRECT_URI SECRET CLAIMS_IN: oidc-provider with its development forms, which accept any password.
 import { createServer } from "node:http";
 
-const [modules, redirectUri, secret] = process.argv.slice(2);
+const [modules, redirectUri, secret, claimsIn] = process.argv.slice(2);
 const { default: Provider } = await import(`${modules}/oidc-provider/lib/index.js`);
 const server = createServer();
 await new Promise((resolve) => server.listen(0, "127.0.0.1", resolve));
@@ -10,6 +10,7 @@ const authentication = secret ? { client_secret: secret } : { token_endpoint_aut
 const provider = new Provider(issuer, {
   clients: [{ client_id: "holdfast", redirect_uris: [redirectUri], ...authentication }],
   claims: { openid: ["sub"], profile: ["groups", "nickname"], email: ["email", "email_verified"] },
+  conformIdTokenClaims: claimsIn !== "token",
   pkce: { required: () => true },
   findAccount: (_, id) => {
     const [nickname, ...groups] = id.split("+");
