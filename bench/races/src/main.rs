@@ -15,13 +15,16 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-const USAGE: &str = "usage: races [--seed N] [--millis N] [--plan 'WORKLOAD WORD...'] [--without 'WORD...'] [--s3 ADDRESS/PREFIX] DIR...
-The DIRs are one empty directory, seen through one or more mounts. With --s3, anonymous requests reach it below PREFIX.";
+const USAGE: &str =
+    "usage: races [--seed N] [--millis N] [--idle-millis N] [--plan 'WORKLOAD WORD...'] [--without 'WORD...'] [--s3 ADDRESS/PREFIX] DIR...
+The DIRs are one empty directory, seen through one or more mounts. With --s3, anonymous requests reach it below PREFIX.
+With --idle-millis, all threads pause for that long in the middle of the run.";
 
 #[derive(Default)]
 struct Arguments {
     seed: u64,
     millis: u64,
+    idle_millis: u64,
     plan: Option<String>,
     without: String,
     s3: Option<s3::Directory>,
@@ -34,6 +37,7 @@ fn parse(mut words: impl Iterator<Item = String>) -> Option<Arguments> {
         match word.as_str() {
             "--seed" => arguments.seed = words.next()?.parse().ok()?,
             "--millis" => arguments.millis = words.next()?.parse().ok()?,
+            "--idle-millis" => arguments.idle_millis = words.next()?.parse().ok()?,
             "--plan" => arguments.plan = Some(words.next()?),
             "--without" => arguments.without = words.next()?,
             "--s3" => arguments.s3 = Some(s3::Directory::at(&words.next()?)?),
@@ -63,5 +67,6 @@ fn main() -> ExitCode {
     };
     println!("plan: {plan}");
     let run = Run::new(plan, arguments.seed, arguments.dirs, arguments.s3, Duration::from_millis(arguments.millis));
+    let run = run.with_pause(Duration::from_millis(arguments.idle_millis));
     if run.execute() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -44,6 +44,8 @@ pub struct Run {
     s3: Option<s3::Directory>,
     seed: u64,
     deadline: Instant,
+    /// No thread starts a call in this time.
+    pause: std::ops::Range<Instant>,
     changes: AtomicU64,
     checks: AtomicU64,
     is_over: AtomicBool,
@@ -63,17 +65,24 @@ pub type Job<'a> = (usize, &'a (dyn Fn(&mut Worker<'_>) -> Result + Sync));
 
 impl Run {
     pub fn new(plan: Plan, seed: u64, dirs: Vec<PathBuf>, s3: Option<s3::Directory>, duration: Duration) -> Self {
+        let middle = Instant::now() + duration / 2;
         Self {
             plan,
             dirs,
             s3,
             seed,
             deadline: Instant::now() + duration,
+            pause: middle..middle,
             changes: AtomicU64::new(0),
             checks: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
             fault: OnceLock::new(),
         }
+    }
+
+    /// The pause lets the mounts downgrade their delegations, and the next calls race with that.
+    pub fn with_pause(self, length: Duration) -> Self {
+        Self { deadline: self.deadline + length, pause: self.pause.start..self.pause.start + length, ..self }
     }
 
     /// Prints the outcome, and returns whether the plan passed.
@@ -143,6 +152,10 @@ impl Worker<'_> {
     pub fn continues_after(&mut self, micros: u64) -> bool {
         if micros > 0 {
             std::thread::sleep(Duration::from_micros(self.rng.below(micros)));
+        }
+        let now = Instant::now();
+        if self.run.pause.contains(&now) {
+            std::thread::sleep(self.run.pause.end - now);
         }
         !self.run.is_over.load(SeqCst)
     }

@@ -89,6 +89,7 @@ impl Commits {
         for (inode, st) in locked {
             st.note_unsynced(&self.tables.config.ledger, inode.ino);
             st.namespace.enqueued(number, self.delegations.next_change(), changes_names);
+            self.delegations.note_write_use(inode.ino, st);
         }
         self.tables.metrics().vfs_queued.inc();
         if needs_task {

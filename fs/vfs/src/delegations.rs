@@ -6,6 +6,7 @@ pub(crate) mod acquire;
 mod detach;
 mod evict;
 pub(crate) mod guesses;
+mod idle;
 mod lapse;
 mod late_releases;
 pub(crate) mod lease;
@@ -51,6 +52,7 @@ pub(crate) struct Delegations {
     changes: AtomicU64,
     pins: Mutex<pin::Pins>,
     credits: guesses::Credits,
+    write_holds: idle::WriteHolds,
     locks: locks::MountLocks,
     lost_locks: lost_locks::LostLocks,
     /// The ledger's record of the mount, with the id of the current session.
@@ -79,6 +81,7 @@ impl Delegations {
             changes: AtomicU64::new(0),
             pins: Mutex::default(),
             credits: Default::default(),
+            write_holds: Default::default(),
             locks: Default::default(),
             lost_locks: Default::default(),
             note,
@@ -104,6 +107,8 @@ pub(crate) struct SessionHold {
     pub busy_until_ns: u64,
     sharing: Option<Box<share::Sharing>>,
     pub guessed: guesses::Guessed,
+    /// The boot time at which the write delegation was last used. It is set while the inode is in [`idle::WriteHolds`].
+    written_ns: Option<std::num::NonZeroU64>,
 }
 
 impl SessionHold {

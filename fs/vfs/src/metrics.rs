@@ -62,6 +62,8 @@ vfs_guesses,
 vfs_guesses_used,
 /// Recalls answered.
     vfs_recalls,
+    /// Idle write delegations that became read delegations.
+    vfs_downgrades,
     /// Times the kernel was made to fetch attributes that another client had changed.
     vfs_kernel_refreshes,
     /// Writes that waited for the budget.

@@ -1,6 +1,7 @@
 //! Gives delegations and shares back: when the service asks, when they are idle, and when the mount's tables are full.
 
 pub(crate) mod claims;
+mod downgrade;
 mod glimpse;
 mod peek;
 mod recall;

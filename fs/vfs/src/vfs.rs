@@ -113,6 +113,9 @@ impl Vfs {
     /// An `async fn` is compiled in the crate that awaits it. This plain function keeps the task in this crate, at its optimisation level.
     fn start_write_back(&self) {
         self.tables.runtime.spawn(write_back_periodically(self.me.clone()));
+        if self.tables.leased {
+            self.tables.runtime.spawn(downgrade_periodically(self.me.clone()));
+        }
     }
 
     /// Builds the parts, from the lowest up. `note` is the ledger's record of the mount.
@@ -169,6 +172,15 @@ pub(crate) async fn write_back_periodically(vfs: Weak<Vfs>) {
         if vfs.do_periodic_work().await > 1 && vfs.tables.config.batch_writeback {
             ticks.reset_after(BATCH_INTERVAL);
         }
+    }
+}
+
+/// It has a task of its own, because write-back can wait for the devices for a long time.
+async fn downgrade_periodically(vfs: Weak<Vfs>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(vfs) = vfs.upgrade().filter(|vfs| !vfs.tables.is_stopping()) else { return };
+        vfs.recalls.downgrade_idle();
     }
 }
 

@@ -354,6 +354,11 @@ pub trait Meta: Send + Sync + 'static {
     /// Gives grants back (the kernel forgot the inode; everything is published). To the session itself a release is a recall of the newest
     /// stamp it knows: a reply that crosses it and carries that stamp grants nothing.
     fn release(&self, inos: Vec<InodeId>);
+    /// Turns a write delegation into a read delegation. All its changes must be committed, and no request for it may be unanswered.
+    /// False if that is not possible now. Only remote sessions with [`Feature::Downgrades`] can do it. Cheap.
+    fn downgrade(&self, _ino: InodeId, _stamp: u64) -> bool {
+        false
+    }
     /// The session has a handle open on the inode: it outlives its last name until `closed` or the session's end. Counted. `Stale` if it is gone.
     /// From format level 6 on, it may be an inode that the session has yet to create.
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>>;

@@ -108,6 +108,8 @@ pub enum Feature {
     /// A restore replaces a colleague's file for root, and remakes a directory within its user's groups. A snapshot's restore dates
     /// the directories and links that it makes.
     TeamRestores,
+    /// A mount turns an idle write delegation into a read delegation.
+    Downgrades,
 }
 
 impl Feature {
@@ -123,6 +125,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
+            Downgrades => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames => FormatLevel::V8,

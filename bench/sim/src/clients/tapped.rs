@@ -137,6 +137,7 @@ impl Meta for Tapped<dyn Meta> {
         fn delegations() -> Delegations;
         fn progress(ino: InodeId) -> ();
         fn release(inos: Vec<InodeId>) -> ();
+        fn downgrade(ino: InodeId, stamp: u64) -> bool;
         fn closed(ino: InodeId) -> ();
         fn take_over(takeover: Takeover) -> BoxFuture<'_, MetaResult<Inherited>>;
         fn locks() -> Option<&dyn Locks>;

@@ -114,6 +114,9 @@ impl Delegations {
             debug_assert_eq!(st.lease.share(), None, "the service recalls a share before any grant");
             self.garbage.bury(st.discard());
         }
+        if using == Use::Write {
+            self.note_write_use(inode.ino, st);
+        }
         self.kernel.note_held(inode, st);
         is_new
     }

@@ -112,6 +112,17 @@ impl Lease {
         self.current() == Grant::Excl { stamp }
     }
 
+    /// Like a glimpse that the service did not send. Returns the stamp.
+    pub fn begin_downgrade(&mut self) -> Option<u64> {
+        let stamp = self.held?.stamp;
+        self.begin_glimpse(stamp).then_some(stamp)
+    }
+
+    /// Whether the downgrade may take place. The service knows nothing of it yet, so it grants an upgrade that has begun meanwhile.
+    pub fn end_downgrade(&mut self, stamp: u64) -> bool {
+        self.end_glimpse(stamp) && !self.is_acquiring()
+    }
+
     pub fn downgrade(&mut self) {
         self.held.iter_mut().for_each(|held| held.write = false);
     }

@@ -138,7 +138,10 @@ impl Vfs {
         let last = {
             let mut st = inode.state.lock();
             st.opens -= 1;
-            st.writers -= u32::from(handle.writable());
+            if handle.writable() {
+                st.writers -= 1;
+                self.delegations.note_write_use(inode.ino, &mut st);
+            }
             if st.opens == 0 {
                 self.delegations.unpin(inode, &mut st);
                 self.kernel.note_held(inode, &mut st);

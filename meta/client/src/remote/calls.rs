@@ -342,6 +342,16 @@ impl Meta for Remote {
         self.0.notify(|holdings| inos.into_iter().for_each(|ino| holdings.release(ino)));
     }
 
+    fn downgrade(&self, ino: InodeId, stamp: u64) -> bool {
+        let mut state = self.0.state.lock();
+        let is_possible = self.has(Feature::Downgrades) && !state.commands.may_have_outdated_cache();
+        let is_done = is_possible && state.holdings.downgrade(ino, stamp);
+        if is_done {
+            self.0.beat.notify_one();
+        }
+        is_done
+    }
+
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(async move {
             let verdict = self.0.notify(|holdings| holdings.open(ino));

@@ -12,6 +12,8 @@ pub(super) struct Commands {
     last: u64,
     /// With the inodes that each one changes.
     unanswered: BTreeMap<u64, Option<[InodeId; 2]>>,
+    /// Those for which [`may_outdate_cache`] holds.
+    outdating: BTreeSet<u64>,
 }
 
 impl Commands {
@@ -31,6 +33,9 @@ impl Commands {
         }
         self.last += 1;
         self.unanswered.insert(self.last, changed_inodes(command));
+        if may_outdate_cache(command) {
+            self.outdating.insert(self.last);
+        }
         Some(self.last)
     }
 
@@ -41,11 +46,26 @@ impl Commands {
     /// The command was answered or abandoned.
     pub fn finish(&mut self, seq: u64) {
         self.unanswered.remove(&seq);
+        self.outdating.remove(&seq);
+    }
+
+    /// Whether a cached inode may lack the result of an unanswered command. Only the leader knows the victim of an unlink or a rename.
+    pub fn may_have_outdated_cache(&self) -> bool {
+        !self.outdating.is_empty()
     }
 
     pub fn changing(&self) -> BTreeSet<InodeId> {
         self.unanswered.values().flatten().flatten().copied().collect()
     }
+}
+
+/// False for the commands that change no inode, or only commit what the mount has cached or does not cache.
+pub(super) fn may_outdate_cache(command: &Command) -> bool {
+    use Command as C;
+    !matches!(
+        command,
+        C::Batch(_) | C::Publish(_) | C::Write(..) | C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. }
+    )
 }
 
 fn changed_inodes(command: &Command) -> Option<[InodeId; 2]> {

@@ -28,6 +28,9 @@ pub(super) struct Holdings {
     opens: BTreeMap<InodeId, (u64, Verdict)>,
     notices: VecDeque<Notice>,
     progress: BTreeSet<InodeId>,
+    downgrades: u64,
+    /// Those of `downgrades` that the leader knows of.
+    confirmed_downgrades: Arc<Told<u64>>,
 }
 
 impl Holdings {
@@ -92,6 +95,21 @@ impl Holdings {
         self.notices.push_back(Notice::Glimpsed { ino, stamp, answer });
     }
 
+    /// False unless the session has this write delegation.
+    pub fn downgrade(&mut self, ino: InodeId, stamp: u64) -> bool {
+        let Some(held) = self.grants.get_mut(&ino).filter(|held| **held == (stamp, Use::Write)) else { return false };
+        held.1 = Use::Read;
+        self.downgrades += 1;
+        self.notices.push_back(Notice::Downgrade { ino, stamp });
+        true
+    }
+
+    /// Completes when the leader knows of all downgrades so far.
+    pub fn downgrades_confirmed(&self) -> impl Future<Output = ()> + use<> {
+        let (count, confirmed) = (self.downgrades, self.confirmed_downgrades.clone());
+        async move { confirmed.until(|confirmed| (*confirmed >= count).then_some(())).await }
+    }
+
     pub fn release(&mut self, ino: InodeId) {
         if let Some((stamp, _)) = self.grants.remove(&ino) {
             self.revoke(ino, stamp);
@@ -136,6 +154,7 @@ impl Holdings {
         for notice in notices {
             match *notice {
                 Notice::Return { ino, stamp } => self.confirmed.push_back((self.next_call, ino, stamp)),
+                Notice::Downgrade { .. } => self.confirmed_downgrades.tell(|confirmed| *confirmed += 1),
                 Notice::Open(ino) => {
                     if let Some((_, verdict)) = self.opens.get(&ino) {
                         verdict.tell(|verdict| *verdict = Some(!stale.contains(&ino)));
@@ -154,6 +173,8 @@ impl Holdings {
         self.revoked = self.recalling.iter().copied().collect();
         self.confirmed.clear();
         self.notices.clear();
+        // No call reaches the new leader before this report.
+        self.confirmed_downgrades.tell(|confirmed| *confirmed = self.downgrades);
         for (&ino, &(stamp, using)) in &self.grants {
             self.notices.push_back(Notice::Reclaim { ino, stamp, using });
             if changing.contains(&ino) {

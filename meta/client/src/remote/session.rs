@@ -241,6 +241,10 @@ impl Session {
                 numbered = Some(self.number(command).await);
             }
             let seq = numbered.as_ref().map(|(seq, _)| *seq);
+            if call.follows_downgrades() {
+                let confirmed = self.state.lock().holdings.downgrades_confirmed();
+                confirmed.await;
+            }
             let (leader, started) = (self.leader().await?, Instant::now());
             let replaced = self.link.until(|link| (!matches!(link, Link::Ready(now) if now.tenure == leader.tenure)).then_some(()));
             let result = tokio::select! {

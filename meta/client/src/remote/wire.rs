@@ -222,6 +222,8 @@ pub enum Notice {
     Lagging(InodeId),
     /// Answers a glimpse of this tenure, if the session keeps a delegation.
     Glimpsed { ino: InodeId, stamp: u64, answer: Glimpsed },
+    /// The write delegation has become a read delegation with the same stamp. Needs [`Feature::Downgrades`].
+    Downgrade { ino: InodeId, stamp: u64 },
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -337,6 +339,15 @@ pub enum Call {
 }
 
 impl Call {
+    /// Whether it must not overtake an earlier [`Notice::Downgrade`], which could undo an upgrade or hide a lagging cache.
+    pub(super) fn follows_downgrades(&self) -> bool {
+        match self {
+            Self::Acquire(_, using) | Self::Prefetch(_, using) => using.held() != Use::Read,
+            Self::Submit(command) => super::commands::may_outdate_cache(command),
+            _ => false,
+        }
+    }
+
     /// The lowest format level whose releases can decode it.
     pub fn level(&self) -> FormatLevel {
         match self {

@@ -280,6 +280,11 @@ impl Rows {
         self.wake(ino);
     }
 
+    pub(crate) fn downgrade(&mut self, ino: InodeId, session: SessionId, stamp: u64) {
+        self.table.change(ino, |row| row.downgrade(session, stamp));
+        self.wake(ino);
+    }
+
     pub(crate) fn table(&self) -> &Table {
         &self.table
     }

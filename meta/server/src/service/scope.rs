@@ -232,6 +232,7 @@ impl Check<'_> {
             Notice::Open(ino) => self.inode(ino, Need::Read),
             // These affect only what the session itself holds.
             Notice::Close(_) | Notice::Return { .. } | Notice::Progress(_) | Notice::Lagging(_) | Notice::Glimpsed { .. } => Ok(()),
+            Notice::Downgrade { .. } => Ok(()),
         }
     }
 }

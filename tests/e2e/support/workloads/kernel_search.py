@@ -19,6 +19,8 @@ from signer import Signer, raw, sha
 
 # The seeds of one set-up are consecutive, and start at a multiple of this number.
 PLANS_PER_SETUP = 10
+# This plan of each set-up pauses until remote mounts downgrade their write delegations.
+IDLE_PLAN = 4
 HAS_DIRECT_MAPPINGS = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)
 ANONYMOUS_ACCESS = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": "arn:aws:s3:::home/*"}
 
@@ -137,6 +139,8 @@ class Mounts(contextlib.ExitStack):
         name = f"seed{seed}"
         location = f"{self.endpoint.removeprefix('http://')}/home/{name}"
         arguments = [*arguments, "--without", " ".join(self.setup.limits()), "--s3", location]
+        if self.setup.is_remote and self.setup.mounts > 1 and seed % PLANS_PER_SETUP == IDLE_PLAN:
+            arguments += ["--idle-millis", str(random.Random(seed).randrange(3000, 3800))]
         if fault := race(self.programs, [point / name for point in self.points], seed, millis, *arguments):
             return "\n".join([f"seed {seed} on {self.setup}", fault, *(log.read_text()[-1500:] for log in self.logs)])
         return None

@@ -20,6 +20,9 @@ enum Bug {
     SkipReclaimOfReaders,
     /// A cached map shows a hole under any delegation, but zeroing it still changes the size and the times.
     ZeroUnderReadDelegation,
+    DowngradeWithoutCommit,
+    DowngradeDuringUpgrade,
+    UpgradeBeforeConfirmation,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,6 +44,9 @@ enum Message {
     /// The holder finishes a callback.
     Yield(u64),
     EndGlimpse(u64),
+    /// The holder finishes a downgrade of its own, and its notice reaches the leader.
+    EndDowngrade(u64),
+    Downgrade(u64),
     Answer(u64, Option<Using>),
     Apply,
 }
@@ -63,6 +69,7 @@ struct World {
     messages: Vec<(usize, Message)>,
     requests: u8,
     has_queued: bool,
+    has_downgraded: bool,
     has_failed_over: bool,
     stale_read: bool,
 }
@@ -100,8 +107,23 @@ impl World {
     }
 
     fn deliver(&mut self, who: usize, message: Message, bug: Option<Bug>) {
+        let is_upgrade = matches!(message, Message::Guess) || matches!(message, Message::Request { ask, .. } if is_write(ask));
+        let is_downgrading = self.messages.iter().any(|other| other.0 == who && matches!(other.1, Message::Downgrade(_)));
+        if is_upgrade && is_downgrading && bug != Some(Bug::UpgradeBeforeConfirmation) {
+            return self.messages.push((who, message));
+        }
+
         let mount = &mut self.mounts[who.min(1)];
         let next = match message {
+            Message::EndDowngrade(stamp) => {
+                let may_go_on = if bug == Some(Bug::DowngradeDuringUpgrade) { Lease::end_glimpse } else { Lease::end_downgrade };
+                if !may_go_on(&mut mount.lease, stamp) || mount.dirty && bug != Some(Bug::DowngradeWithoutCommit) {
+                    return;
+                }
+                mount.lease.downgrade();
+                Message::Downgrade(stamp)
+            }
+            Message::Downgrade(stamp) => return self.row.downgrade(SessionId(who as u64), stamp),
             Message::Request { ask, floor } => return self.serve(who, ask, floor),
             Message::Guess => {
                 let stamp = self.row.upgrade_if_alone(SessionId(who as u64));
@@ -155,7 +177,7 @@ impl World {
     fn fail_over(&mut self, bug: Option<Bug>) {
         (self.row, self.has_failed_over) = (Row::default(), true);
         for (who, mount) in self.mounts.iter_mut().enumerate() {
-            mount.lease.glimpsed = false;
+            mount.lease.glimpsed = self.messages.iter().any(|own| own.0 == who && matches!(own.1, Message::EndDowngrade(_)));
             if let Some(held) = mount.lease.held.filter(|held| held.write || bug != Some(Bug::SkipReclaimOfReaders)) {
                 assert!(self.row.insert(Hold::new(SessionId(who as u64), if held.write { Using::Write } else { Using::Read }, held.stamp)));
             }
@@ -164,7 +186,10 @@ impl World {
             if let Message::Reply { stamp, .. } = message {
                 *stamp = None;
             }
-            matches!(message, Message::Request { .. } | Message::Guess | Message::Reply { .. } | Message::Yield(_))
+            matches!(
+                message,
+                Message::Request { .. } | Message::Guess | Message::Reply { .. } | Message::Yield(_) | Message::EndDowngrade(_)
+            )
         });
     }
 
@@ -213,6 +238,12 @@ impl World {
                 all.push(self.after(|w| {
                     w.newest += 1;
                     (w.has_queued, w.mounts[who].dirty, w.mounts[who].cached) = (true, true, w.newest);
+                }));
+            }
+            if mount.lease.may_queue() && !mount.lease.is_acquiring() && !self.has_downgraded {
+                all.push(self.after(|w| {
+                    w.has_downgraded = true;
+                    w.messages.extend(w.mounts[who].lease.begin_downgrade().map(|stamp| (who, Message::EndDowngrade(stamp))));
                 }));
             }
             if mount.lease.may_cache() && !mount.lease.is_acquiring() {
@@ -268,6 +299,9 @@ fn each_broken_variant_of_the_protocol_is_caught() {
         (Bug::ForgetEarlyRecall, 2),
         (Bug::SkipReclaimOfReaders, 2),
         (Bug::ZeroUnderReadDelegation, 2),
+        (Bug::DowngradeWithoutCommit, 2),
+        (Bug::DowngradeDuringUpgrade, 2),
+        (Bug::UpgradeBeforeConfirmation, 2),
     ] {
         assert!(explore(requests, Some(bug)).is_err(), "{bug:?}");
     }

@@ -186,6 +186,13 @@ impl Row {
         }
     }
 
+    /// The writer with `stamp` has become a reader by itself. A callback that is under way still needs its answer.
+    pub fn downgrade(&mut self, session: SessionId, stamp: u64) {
+        if let Some(hold) = self.holds.iter_mut().find(|hold| (hold.session, hold.stamp, hold.using) == (session, stamp, Using::Write)) {
+            hold.using = Using::Read;
+        }
+    }
+
     /// Adds a hold that needs no decision. False if it conflicts with another.
     pub fn insert(&mut self, hold: Hold) -> bool {
         let fits = !self.holds.iter().any(|other| hold.conflicts_with(other));

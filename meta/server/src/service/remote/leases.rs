@@ -354,6 +354,7 @@ impl Core {
                 self.grants.lock().answered(ino, session.id, stamp, None);
                 lease.recalls.answered(ino, stamp, Glimpsed::Returned);
             }
+            Notice::Downgrade { ino, stamp } => self.grants.lock().downgrade(ino, session.id, stamp),
             Notice::Lagging(ino) => self.grants.lock().mark_lagging(&[ino], session.id),
             Notice::Glimpsed { ino, stamp, answer } => lease.recalls.answered(ino, stamp, answer),
             Notice::Progress(ino) => session.moved(&[ino]),
