@@ -463,6 +463,8 @@ pub struct Config {
     pub snapshot: Option<Bytes>,
     /// The mount has a scoped token. It hands its garbage to the leader, and asks for write delegations only to write.
     pub is_scoped: bool,
+    /// The kernel refuses changes, until a remount of which the mount is not told.
+    pub starts_read_only: bool,
     /// The mount stops if a crash of its previous process has lost changes or locks.
     pub stops_after_crash: bool,
     /// The same for an eviction.
@@ -503,6 +505,7 @@ impl Default for Config {
             subdir: Vec::new(),
             snapshot: None,
             is_scoped: false,
+            starts_read_only: false,
             stops_after_crash: false,
             stops_after_eviction: false,
             reports_to_authors: false,

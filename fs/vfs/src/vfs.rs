@@ -78,7 +78,7 @@ impl Vfs {
     ) -> Result<Arc<Vfs>> {
         let legacy = config.legacy.clone();
         let events = Arc::new(Events::default());
-        let meta = service.connect_mount(&config.client, bucket.clone(), events.clone()).await.map_err(crate::error::from_meta)?;
+        let meta = reconnect::connect(&*service, &config, bucket.clone(), events.clone()).await.map_err(crate::error::from_meta)?;
         let session = Arc::new(Session::new(meta, 0));
         let bucket = session.meta.bucket(bucket).await.map_err(crate::error::from_meta)?;
         let group = config.group.clone().unwrap_or_else(|| MountGroup::new(budget.clone()));

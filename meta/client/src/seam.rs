@@ -64,7 +64,7 @@ pub enum Use {
     Write,
     /// A request for `Write` that also ends the inode's hold-down. A writable mapping cannot work without the delegation.
     Map,
-    /// A request for `Read` that also ends the hold-down, by a scoped token that may not write. Needs format level 3.
+    /// A request for `Read` that also ends the hold-down, by a scoped token or a read-only mount. Needs format level 3.
     MapRead,
     /// What a granted [`Claim`] holds. It is only reclaimed, never acquired. Needs format level 5.
     Share,
@@ -385,6 +385,11 @@ pub trait MetaService: Send + Sync + 'static {
     /// A caching session that uses only `bucket`. If it dies during a failover, it delays no other bucket.
     fn connect_mount(&self, client: &str, _bucket: Name, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
         self.connect(client, true, events)
+    }
+
+    /// The same for a read-only mount, whose death during a failover delays no read. Its first change costs one more commit.
+    fn connect_reader(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
+        self.connect_mount(client, bucket, events)
     }
 }
 

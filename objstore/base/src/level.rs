@@ -110,6 +110,8 @@ pub enum Feature {
     TeamRestores,
     /// A mount turns an idle write delegation into a read delegation.
     Downgrades,
+    /// The stored lease says that a mount is read-only, or that its session is ending.
+    LeaseMarks,
 }
 
 impl Feature {
@@ -125,7 +127,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
-            Downgrades => FormatLevel::V8,
+            Downgrades | LeaseMarks => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames => FormatLevel::V8,

@@ -25,7 +25,7 @@ SAVED_PLANS = {
         "log w-append r-read-only r-reopen four-appenders",
         "locks w-wait r-query ofd",
     ]),
-    "two-remote": (Setup(is_remote=True, mounts=2), [
+    "two-remote": (Setup(is_remote=True, mounts=2, is_remounted=True), [
         "log w-append r-read-only four-appenders all-mounts-write",
         "log w-append r-sendfile r-map n-list one-appender",
         "parts w-aio r-next-mount n-follow 24-mib",

@@ -44,6 +44,10 @@ impl MetaService for Tapped<dyn MetaService> {
     fn connect_mount(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> Connecting<'_> {
         self.wrap(self.inner.connect_mount(client, bucket, events))
     }
+
+    fn connect_reader(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> Connecting<'_> {
+        self.wrap(self.inner.connect_reader(client, bucket, events))
+    }
 }
 
 macro_rules! pausable {

@@ -39,7 +39,7 @@ macro_rules! changes {
 commands! {
     Files: OpenSession CloseSession GrantStripes GrantInodes Create Link Unlink Rmdir Rename SetAttr Truncate Publish CreateBucket
         ReapOrphan ForgetStripes Pack Relocate Restage RaiseIncarnation RaiseFormatLevel OpenLeasedSession UpdateMap DiscardStripes
-        SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan;
+        SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan ChangeLease;
     LostMounts: Evict;
     Clones: DeleteBucket Bucket;
     Objects: PutObject DeleteObject CreateUpload PutPart CompleteUpload AbortUpload SetObjectHeader PutObjectWithUmask

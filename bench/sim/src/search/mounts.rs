@@ -125,7 +125,9 @@ impl Run {
         let tap = Tap::new(if self.settings.get("commits") > 1 { self.state_changed.clone() } else { Arc::default() });
         tap.drops_when_full.store(self.planted.drops_when_full(), std::sync::atomic::Ordering::Relaxed);
         let objects = Hung::over(access.objects.clone(), tap.clone());
-        let config = Config { group: access.group.clone(), ..self.site(site).setup.mount_config() };
+        // Such a mount stays read-only until a step writes on it, as after `mount -o remount,rw`.
+        let starts_read_only = number % 2 == 1;
+        let config = Config { group: access.group.clone(), starts_read_only, ..self.site(site).setup.mount_config() };
         let connect = Vfs::connect(
             Arc::new(Tapped { inner: access.meta.clone(), tap: tap.clone() }),
             objects.clone(),

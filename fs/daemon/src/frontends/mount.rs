@@ -224,6 +224,7 @@ impl Opened {
             stops_after_crash: on_loss != Some(OnLoss::Continue),
             stops_after_eviction: on_loss == Some(OnLoss::Stop),
             reports_to_authors: on_loss.is_none(),
+            starts_read_only: options.read_only || options.snapshot.is_some(),
             dirsync: options.dirsync,
             write_behind: options.write_behind,
             cache_rw: options.cache_rw,

@@ -1,10 +1,11 @@
 //! Opens the next session after an eviction. The kernel's caches of the previous one go first.
 
 use crate::tables::session::Session;
+use crate::types::Config;
 use crate::vfs::Vfs;
 use crate::vfs::events::Events;
-use holdfast_meta_client::{Meta, MetaError, MetaResult};
-use holdfast_objstore_proto::meta::Bucket;
+use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService};
+use holdfast_objstore_proto::meta::{Bucket, Name};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -13,6 +14,14 @@ const RECONNECT: Duration = Duration::from_millis(100);
 const RECONNECT_REFUSED: Duration = Duration::from_secs(5);
 /// How long the next session waits for what the kernel has kept to go.
 const CACHES_GO: Duration = Duration::from_secs(1);
+
+pub(crate) async fn connect(service: &dyn MetaService, config: &Config, bucket: Name, events: Arc<Events>) -> MetaResult<Arc<dyn Meta>> {
+    if config.starts_read_only {
+        service.connect_reader(&config.client, bucket, events).await
+    } else {
+        service.connect_mount(&config.client, bucket, events).await
+    }
+}
 
 /// `NoSuchBucket` unless the name still leads to this bucket. Once its root is open, that cannot change any more.
 pub(crate) async fn check_name(meta: &dyn Meta, bucket: &Bucket) -> MetaResult<()> {
@@ -30,7 +39,7 @@ pub(crate) async fn reconnect_after(mut evictions: UnboundedReceiver<u64>, vfs: 
 impl Vfs {
     /// `NoSuchBucket` if the bucket was deleted or renamed while the mount had no session.
     async fn open_session(&self, events: Arc<Events>) -> MetaResult<Arc<dyn Meta>> {
-        let meta = self.service.connect_mount(&self.tables.config.client, self.tables.bucket.name.clone(), events).await?;
+        let meta = connect(&*self.service, &self.tables.config, self.tables.bucket.name.clone(), events).await?;
         let opened =
             meta.opened(self.tables.bucket.root).await.map_err(|e| if e == MetaError::Stale { MetaError::NoSuchBucket } else { e });
         let checked = if opened.is_ok() { check_name(&*meta, &self.tables.bucket).await } else { opened };

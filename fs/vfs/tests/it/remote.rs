@@ -7,6 +7,7 @@ mod locks;
 mod losses;
 mod neighbours;
 mod order;
+mod readers;
 mod shares;
 mod space;
 mod successors;

@@ -140,6 +140,8 @@ pub enum Caching {
     Nothing,
     Bucket(Name),
     AllBuckets,
+    /// Like `Bucket`, for a mount that is not expected to write. Needs [`Feature::LeaseMarks`].
+    ReadOnly(Name),
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -344,6 +346,17 @@ impl Call {
         match self {
             Self::Acquire(_, using) | Self::Prefetch(_, using) => using.held() != Use::Read,
             Self::Submit(command) => super::commands::may_outdate_cache(command),
+            _ => false,
+        }
+    }
+
+    /// Whether it may change something, or give the session a write delegation or a share.
+    pub fn may_write(&self) -> bool {
+        match self {
+            Self::Acquire(_, using) | Self::Prefetch(_, using) => using.held() != Use::Read,
+            Self::TakeOver(takeover) => takeover.inodes.iter().any(|(_, using)| using.held() != Use::Read),
+            Self::History(query) => query.request.restore.is_some_and(|restore| !restore.is_dry_run),
+            Self::Submit(_) | Self::Claim(..) | Self::FinishFile { .. } => true,
             _ => false,
         }
     }

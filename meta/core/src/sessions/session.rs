@@ -10,7 +10,7 @@ use crate::state::limits::{CLIENT_NAME_BYTES_MAX, REPLIES_MAX, REPLIES_TRIM, SES
 use crate::state::record::{Session, decode, encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{MetaError, Reply, Request, SessionLease, TimeNs};
+use holdfast_objstore_proto::meta::{LeaseChange, MetaError, Reply, Request, SessionLease, TimeNs};
 use holdfast_objstore_proto::{SessionEpoch, SessionId};
 use std::ops::ControlFlow;
 
@@ -51,6 +51,14 @@ pub(crate) fn open_leased(tx: &mut Tx, now: TimeNs, client: &str, lease: &Sessio
         tx.put(keys::lease(session), encode(lease));
     }
     Ok(reply)
+}
+
+pub(crate) fn change_lease(tx: &mut Tx, session: SessionId, change: LeaseChange) -> Done<Reply> {
+    let Some(lease) = load::<SessionLease>(tx, &keys::lease(session))? else { return Ok(Reply::Done) };
+    match change {
+        LeaseChange::AllowWrites => tx.put(keys::lease(session), encode(&SessionLease { scope: lease.scope.writable(), ..lease })),
+    }
+    Ok(Reply::Done)
 }
 
 /// The remote sessions, in order of ids.

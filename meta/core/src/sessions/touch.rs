@@ -153,6 +153,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         C::Batch(_) => {}
         C::OpenSession { .. }
         | C::OpenLeasedSession { .. }
+        | C::ChangeLease { .. }
         | C::CloseSession
         | C::Evict { .. }
         | C::GrantStripes { .. }

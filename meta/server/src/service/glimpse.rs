@@ -256,7 +256,7 @@ impl Core {
         rows: Rows<'_>,
         read: impl Fn(&Layers, &mut Attempt<'_>) -> Result<MetaResult<T>, StateError>,
     ) -> MetaResult<T> {
-        self.pass_grace(Some(session.id), subject).await?;
+        self.pass_grace_to_read(session.id, subject).await?;
         let asker = Asker { session: session.id, caching: session.caching };
         let mut progress = Progress::default();
         let result = loop {

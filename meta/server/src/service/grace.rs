@@ -3,6 +3,7 @@
 //! | unreclaimed session | blocks |
 //! |---|---|
 //! | mount | its bucket, except batches, reads of an inode with a known holder, and changes of one with a known writer |
+//! | read-only mount | the same, except all reads |
 //! | any | freeing orphans, which it may have open |
 //!
 //! A scoped session counts as a known holder only for its own calls, because its reclaim may be false.
@@ -73,11 +74,20 @@ pub(super) enum Subject<'a> {
 
 impl Core {
     pub(super) async fn pass_grace(&self, asker: Option<SessionId>, subject: Subject<'_>) -> MetaResult<()> {
+        self.await_reclaims(asker, subject, |_| true).await
+    }
+
+    /// For a call that changes nothing, and gets at most read delegations.
+    pub(super) async fn pass_grace_to_read(&self, asker: SessionId, subject: Subject<'_>) -> MetaResult<()> {
+        self.await_reclaims(Some(asker), subject, |scope| !scope.is_read_only()).await
+    }
+
+    async fn await_reclaims(&self, asker: Option<SessionId>, subject: Subject<'_>, matters: fn(CacheScope) -> bool) -> MetaResult<()> {
         if !self.grace.is_active() {
             return Ok(());
         }
         let buckets = self.buckets_at_risk(asker, subject)?;
-        let blocks = |scope: &CacheScope| buckets.iter().any(|bucket| scope.covers(*bucket));
+        let blocks = |scope: &CacheScope| matters(*scope) && buckets.iter().any(|bucket| scope.covers(*bucket));
         let _timer = self.metrics.waits.start(crate::metrics::Wait::Grace);
         Box::pin(self.grace.unreclaimed.until(|sessions| (!sessions.values().any(blocks)).then_some(()))).await;
         Ok(())

@@ -179,6 +179,7 @@ impl Core {
 
     pub(super) fn may_write(&self, session: &Session) -> bool {
         match session.lease.as_ref().map(|lease| lease.peer()) {
+            _ if session.lease.as_ref().is_some_and(|lease| lease.is_read_only()) => false,
             // A revoked token has no scope any more, but its mount may have written.
             Some(Peer::Scoped(token)) => session.caching && !self.scope_of(token).is_ok_and(|scope| scope.read_only),
             _ => session.caching,

@@ -43,7 +43,7 @@ fn asker(session: &Session) -> Asker {
 }
 
 impl Core {
-    /// Looks until nothing is in the way.
+    /// Looks until nothing is in the way. With [`Subject::Inode`], it may grant only a read delegation.
     pub(super) async fn look<T>(
         self: &Arc<Self>,
         session: &Session,
@@ -51,7 +51,10 @@ impl Core {
         rows: Rows<'_>,
         mut look: impl FnMut(&Layers, &Grants, u64) -> Result<MetaResult<Step<T>>, StateError>,
     ) -> MetaResult<T> {
-        self.pass_grace(Some(session.id), subject).await?;
+        match subject {
+            Subject::Inode(_) => self.pass_grace_to_read(session.id, subject).await?,
+            _ => self.pass_grace(Some(session.id), subject).await?,
+        }
         loop {
             let try_look = || {
                 self.admits(session)?;

@@ -4,6 +4,7 @@ mod calls;
 mod commands;
 mod credits;
 mod leases;
+mod marks;
 mod recalls;
 mod relay;
 
@@ -115,7 +116,12 @@ async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> Meta
     let wait = Duration::from_millis(request.wait_ms.into()).min(WAIT_MAX);
     session.count_call();
     let timer = Timed::of(&request.call).map(|timed| core.metrics.latencies.start(timed));
-    let answer = core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence);
+    let answer = async {
+        if lease.is_read_only() && request.call.may_write() {
+            Box::pin(core.allow_writes(&session)).await?;
+        }
+        core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence).await
+    };
     let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)?;
     timer.into_iter().for_each(|timer| timer.finish(answer.as_ref().is_err_and(is_failure)));
     success((answer?, core.write_limits()))

@@ -264,7 +264,7 @@ impl Core {
     pub(super) fn check_caching(&self, scope: &Scope, caching: &Caching) -> MetaResult<()> {
         self.judge(scope, SessionId(0), |check| match caching {
             Caching::Nothing => Ok(()),
-            Caching::Bucket(name) => check.bucket_name(name),
+            Caching::Bucket(name) | Caching::ReadOnly(name) => check.bucket_name(name),
             Caching::AllBuckets => require(false),
         })?
     }

@@ -48,6 +48,10 @@ impl Core {
         for lock in &takeover.locks {
             self.permits_lock(heir, lock)?.then_some(()).ok_or(MetaError::NotPermitted)?;
         }
+        if !its_lease.is_read_only() {
+            // The heir gets each delegation as the predecessor holds it.
+            self.allow_writes(heir).await?;
+        }
         let is_unreclaimed = its_lease.is_adopted && !its_lease.has_reclaimed();
         let claims = if is_unreclaimed { self.safe_claims(&predecessor, bucket, &takeover.inodes).await? } else { Vec::new() };
         if !predecessor.end() {

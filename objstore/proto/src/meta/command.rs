@@ -197,6 +197,8 @@ pub enum Command {
     Events(Box<crate::events::EventChange>),
     /// `DeleteObject` whose event names the client. Needs format level 7.
     DeleteObjectWithAgent { bucket: BucketId, key: Name, condition: Condition, user_agent: String },
+    /// Needs format level 8. Sent by the service. Replies `Done`.
+    ChangeLease { session: SessionId, change: super::LeaseChange },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,10 +29,27 @@ pub enum CacheScope {
     Nothing,
     Bucket(BucketId),
     AllBuckets,
+    /// Only read delegations, until [`LeaseChange::AllowWrites`] makes it `Bucket`. Needs format level 8.
+    ReadOnly(BucketId),
+}
+
+/// Idempotent. It has no effect on a session that has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseChange {
+    AllowWrites,
 }
 
 impl CacheScope {
     pub fn covers(self, bucket: BucketId) -> bool {
-        self == CacheScope::AllBuckets || self == CacheScope::Bucket(bucket)
+        self == CacheScope::AllBuckets || self.writable() == CacheScope::Bucket(bucket)
+    }
+
+    /// The same buckets, without a limit to reading.
+    pub fn writable(self) -> CacheScope {
+        if let CacheScope::ReadOnly(bucket) = self { CacheScope::Bucket(bucket) } else { self }
+    }
+
+    pub fn is_read_only(self) -> bool {
+        matches!(self, CacheScope::ReadOnly(_))
     }
 }

@@ -52,6 +52,8 @@ impl Command {
             C::Events(_) => (Service, L::V6),
 
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
+            C::OpenLeasedSession { lease, .. } if lease.scope.is_read_only() => (ServiceForSession, L::V8),
+            C::ChangeLease { .. } => (Service, L::V8),
             C::OpenLeasedSession { .. } => (ServiceForSession, L::V2),
             C::Replication(_, change) if change.needs_level_7() => (ServiceForSession, L::V7),
             C::Repack(_) | C::Replication(..) => (ServiceForSession, L::V5),

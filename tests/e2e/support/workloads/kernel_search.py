@@ -41,6 +41,8 @@ class Setup:
     threads: int = 16
     has_pauses: bool = True
     has_cache_rw: bool = False
+    # The last mount starts with `-o ro`, and the kernel then allows writes.
+    is_remounted: bool = False
 
     @classmethod
     def draw(cls, seed):
@@ -53,6 +55,7 @@ class Setup:
             threads=rng.choice([2, 16]),
             has_pauses=rng.random() < 0.7,
             has_cache_rw=is_remote and rng.random() < 0.35,
+            is_remounted=is_remote and rng.random() < 0.5,
         )
 
     def limits(self):
@@ -120,7 +123,10 @@ class Mounts(contextlib.ExitStack):
         else:
             printed = self.spawn(*server, "--mount", self.points[0], *options)
         for point in self.points:
-            if self.setup.is_remote:
+            if self.setup.is_remounted and point == self.points[-1]:
+                self.spawn("mount", f"{address}/home", point, "--token-file", token, "-o", options[1] + ",ro")
+                subprocess.run(["mount", "-i", "-o", "remount,rw", point], check=True)
+            elif self.setup.is_remote:
                 self.spawn("mount", f"{address}/home", point, "--token-file", token, *options)
             elif point != self.points[0]:
                 self.holdfast("mount", data, point, "--background", *options)

@@ -115,6 +115,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::OpenSession { client: "other".into() },
         C::OpenLeasedSession { client: "other".into(), lease },
         C::CloseSession,
+        C::ChangeLease { session: SessionId(2), change: holdfast_objstore_proto::meta::LeaseChange::AllowWrites },
         C::Evict { session: SessionId(2) },
         C::CreateBucket { name: NEW, shape: Shape::Tree, code: CODE, owner, mode: 0o755 },
         C::DeleteBucket { name: target.bucket.name.clone() },

@@ -23,6 +23,8 @@ enum Bug {
     DowngradeWithoutCommit,
     DowngradeDuringUpgrade,
     UpgradeBeforeConfirmation,
+    WriteWithReadOnlyMark,
+    ChangePastReadOnlyMount,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -47,6 +49,8 @@ enum Message {
     /// The holder finishes a downgrade of its own, and its notice reaches the leader.
     EndDowngrade(u64),
     Downgrade(u64),
+    /// A read-only mount reports its delegation to the new leader, later than the others.
+    Reclaim,
     Answer(u64, Option<Using>),
     Apply,
 }
@@ -56,6 +60,8 @@ struct Mount {
     lease: Lease,
     cached: u8,
     dirty: bool,
+    /// Its stored lease has lost the read-only mark, with which every mount starts.
+    may_write: bool,
 }
 
 #[derive(Clone, Default, PartialEq, Eq, Hash)]
@@ -71,6 +77,7 @@ struct World {
     has_queued: bool,
     has_downgraded: bool,
     has_failed_over: bool,
+    has_refused_reclaim: bool,
     stale_read: bool,
 }
 
@@ -109,8 +116,11 @@ impl World {
     fn deliver(&mut self, who: usize, message: Message, bug: Option<Bug>) {
         let is_upgrade = matches!(message, Message::Guess) || matches!(message, Message::Request { ask, .. } if is_write(ask));
         let is_downgrading = self.messages.iter().any(|other| other.0 == who && matches!(other.1, Message::Downgrade(_)));
-        if is_upgrade && is_downgrading && bug != Some(Bug::UpgradeBeforeConfirmation) {
+        if is_upgrade && is_downgrading && bug != Some(Bug::UpgradeBeforeConfirmation) || self.waits_for_reclaim(who, message, bug) {
             return self.messages.push((who, message));
+        }
+        if is_upgrade && bug != Some(Bug::WriteWithReadOnlyMark) {
+            self.mounts[who].may_write = true;
         }
 
         let mount = &mut self.mounts[who.min(1)];
@@ -123,6 +133,7 @@ impl World {
                 mount.lease.downgrade();
                 Message::Downgrade(stamp)
             }
+            Message::Reclaim => return self.reclaim(who, bug),
             Message::Downgrade(stamp) => return self.row.downgrade(SessionId(who as u64), stamp),
             Message::Request { ask, floor } => return self.serve(who, ask, floor),
             Message::Guess => {
@@ -173,14 +184,29 @@ impl World {
         self.messages.push((who, next));
     }
 
+    /// The grace period: only reads pass a read-only mount that has not reclaimed, and its own calls wait.
+    fn waits_for_reclaim(&self, who: usize, message: Message, bug: Option<Bug>) -> bool {
+        let is_read = match message {
+            Message::Request { ask, .. } => matches!(ASKS[ask], Ask::Look | Ask::Glimpse),
+            Message::Guess => false,
+            _ => return false,
+        };
+        let passes = is_read || bug == Some(Bug::ChangePastReadOnlyMount);
+        self.messages.iter().any(|(late, message)| *message == Message::Reclaim && (*late == who || !passes))
+    }
+
+    fn reclaim(&mut self, who: usize, bug: Option<Bug>) {
+        if let Some(held) = self.mounts[who].lease.held.filter(|held| held.write || bug != Some(Bug::SkipReclaimOfReaders)) {
+            let hold = Hold::new(SessionId(who as u64), if held.write { Using::Write } else { Using::Read }, held.stamp);
+            self.has_refused_reclaim |= !self.row.insert(hold);
+        }
+    }
+
     /// The new leader learns the holds from the mounts. Requests are resent, and the old leader's messages grant nothing.
     fn fail_over(&mut self, bug: Option<Bug>) {
         (self.row, self.has_failed_over) = (Row::default(), true);
         for (who, mount) in self.mounts.iter_mut().enumerate() {
             mount.lease.glimpsed = self.messages.iter().any(|own| own.0 == who && matches!(own.1, Message::EndDowngrade(_)));
-            if let Some(held) = mount.lease.held.filter(|held| held.write || bug != Some(Bug::SkipReclaimOfReaders)) {
-                assert!(self.row.insert(Hold::new(SessionId(who as u64), if held.write { Using::Write } else { Using::Read }, held.stamp)));
-            }
         }
         self.messages.retain_mut(|(_, message)| {
             if let Message::Reply { stamp, .. } = message {
@@ -191,6 +217,14 @@ impl World {
                 Message::Request { .. } | Message::Guess | Message::Reply { .. } | Message::Yield(_) | Message::EndDowngrade(_)
             )
         });
+
+        for who in 0..self.mounts.len() {
+            if self.mounts[who].may_write || !self.mounts[who].lease.is_held() {
+                self.reclaim(who, bug);
+            } else {
+                self.messages.push((who, Message::Reclaim));
+            }
+        }
     }
 
     fn after(&self, step: impl FnOnce(&mut World)) -> World {
@@ -263,6 +297,9 @@ impl World {
                 return Err("stale cache");
             }
         }
+        if self.has_refused_reclaim {
+            return Err("conflicting reclaims");
+        }
         if self.stale_read { Err("stale read") } else { Ok(()) }
     }
 }
@@ -302,6 +339,8 @@ fn each_broken_variant_of_the_protocol_is_caught() {
         (Bug::DowngradeWithoutCommit, 2),
         (Bug::DowngradeDuringUpgrade, 2),
         (Bug::UpgradeBeforeConfirmation, 2),
+        (Bug::WriteWithReadOnlyMark, 2),
+        (Bug::ChangePastReadOnlyMount, 2),
     ] {
         assert!(explore(requests, Some(bug)).is_err(), "{bug:?}");
     }

@@ -4,6 +4,7 @@
 //! from its majority therefore evicts nobody for that time. Ticks are never early, so the count never runs ahead of real time.
 
 use super::commands::Commands;
+use super::marks::Marks;
 use super::recalls::RecallQueue;
 use crate::service::Service;
 use crate::service::buckets::is_system_name;
@@ -15,7 +16,7 @@ use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, SpaceNews, Tenure, Update,
 };
 use holdfast_meta_client::{Appended, Glimpsed};
-use holdfast_meta_core::lease::Hold;
+use holdfast_meta_core::lease::{Hold, Using};
 use holdfast_meta_core::{incarnation, leased_sessions, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
@@ -37,7 +38,9 @@ const STALL: Duration = Duration::from_secs(1);
 const HOST_CHARS_MAX: usize = 64;
 
 pub(crate) struct Lease {
-    record: SessionLease,
+    /// As it was stored when this leader learnt of the session.
+    pub(super) record: SessionLease,
+    pub(super) marks: Marks,
     /// An earlier leader opened the session, so it may have grants to reclaim.
     pub is_adopted: bool,
     silence: Told<Duration>,
@@ -89,12 +92,13 @@ impl Lease {
         self.silence.tell(|silence| *silence = 2 * (self.length() + TICK));
     }
 
+    /// It is never `ReadOnly`. See [`Self::is_read_only`].
     pub fn cache_scope(&self) -> CacheScope {
-        self.record.scope
+        self.record.scope.writable()
     }
 
     pub fn bucket(&self) -> Option<BucketId> {
-        if let CacheScope::Bucket(bucket) = self.record.scope { Some(bucket) } else { None }
+        if let CacheScope::Bucket(bucket) = self.cache_scope() { Some(bucket) } else { None }
     }
 
     /// The host name is printed in logs and tables.
@@ -161,7 +165,7 @@ impl Core {
         if let SessionOwner::Scoped(token) = record.owner {
             self.grants.lock().add_scoped(id, token);
         }
-        self.losses.add_mount(id, record.scope);
+        self.losses.add_mount(id, record.scope.writable());
         if is_adopted {
             self.handovers.adopt(id, record.scope);
             if record.scope != CacheScope::Nothing {
@@ -174,6 +178,7 @@ impl Core {
             let mut session = Session::new(id, epoch, client, record.scope != CacheScope::Nothing, recalls.clone());
             let lease = Lease {
                 record,
+                marks: Marks::default(),
                 is_adopted,
                 silence: Told::default(),
                 contact: Mutex::new(Instant::now()),
@@ -224,13 +229,19 @@ impl Core {
         if !release.supports(self.config.level.get()) {
             return Err(MetaError::NotPermitted);
         }
+        let mut is_read_only = matches!(caching, Caching::ReadOnly(_));
         if let Peer::Scoped(token) = peer {
-            self.check_caching(&*self.scope_of(token)?, &caching)?;
+            let scope = self.scope_of(token)?;
+            self.check_caching(&scope, &caching)?;
+            is_read_only |= scope.read_only;
         }
         self.check_session_limit()?;
         let scope = match caching {
             Caching::Nothing => CacheScope::Nothing,
-            Caching::Bucket(name) => CacheScope::Bucket(self.bucket(&name)?.id),
+            Caching::Bucket(name) | Caching::ReadOnly(name) => {
+                let bucket = self.bucket(&name)?.id;
+                if is_read_only && self.has_lease_marks() { CacheScope::ReadOnly(bucket) } else { CacheScope::Bucket(bucket) }
+            }
             Caching::AllBuckets => CacheScope::AllBuckets,
         };
         let owner = match peer {
@@ -325,7 +336,7 @@ impl Core {
         match notice {
             Notice::Reclaim { ino, stamp, using } => {
                 let hold = Hold::new(session.id, using.into(), stamp);
-                if !session.caching || updates.reclaimed {
+                if !session.caching || updates.reclaimed || lease.is_read_only() && hold.using != Using::Read {
                     return Ok(false);
                 }
                 if self.grants.lock().reclaim(ino, hold) {
