@@ -3,6 +3,7 @@
 mod delegated_locks;
 mod downgrades;
 mod everyday;
+mod fences;
 mod locks;
 mod losses;
 mod neighbours;

@@ -18,6 +18,8 @@ use std::ops::ControlFlow;
 pub const SERVICE_SESSION: SessionId = SessionId(1);
 /// The service's epoch, for ever.
 pub const SERVICE_EPOCH: SessionEpoch = SessionEpoch(1);
+/// The epoch after [`LeaseChange::Fence`]. Every session starts with epoch 1.
+pub const FENCED_EPOCH: SessionEpoch = SessionEpoch(2);
 /// Who sends OpenSession.
 pub(crate) const NOBODY: SessionId = SessionId(0);
 
@@ -57,6 +59,10 @@ pub(crate) fn change_lease(tx: &mut Tx, session: SessionId, change: LeaseChange)
     let Some(lease) = load::<SessionLease>(tx, &keys::lease(session))? else { return Ok(Reply::Done) };
     match change {
         LeaseChange::AllowWrites => tx.put(keys::lease(session), encode(&SessionLease { scope: lease.scope.writable(), ..lease })),
+        LeaseChange::Fence => {
+            let record: Session = load(tx, &keys::session(session))?.ok_or_else(|| broken("a lease has no session"))?;
+            tx.put(keys::session(session), encode(&Session { epoch: FENCED_EPOCH, ..record }));
+        }
     }
     Ok(Reply::Done)
 }

@@ -285,6 +285,14 @@ impl Rows {
         self.wake(ino);
     }
 
+    /// Applies [`Row::fence`] wherever the session is in the way of reads.
+    pub(crate) fn fence(&mut self, session: SessionId) {
+        for ino in self.table.inodes(|_, row| row.hold(session).is_some_and(|hold| hold.using == Using::Write || hold.lagging)) {
+            self.table.change(ino, |row| row.fence(session));
+            self.wake(ino);
+        }
+    }
+
     pub(crate) fn table(&self) -> &Table {
         &self.table
     }

@@ -2,12 +2,14 @@
 //!
 //! The ended session keeps its delegations and locks until every other mount of the bucket has answered or has ended too.
 //! Its end is committed only afterwards, so a new leader repeats an interrupted report.
+//! If an answer is late, the session is fenced meanwhile, so that readers do not wait for a second lease.
 
 use super::cold::Rows;
 use super::core::Core;
 use super::remote::Lease;
 use super::session::Session;
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{join, join_all};
 use holdfast_meta_client::losses::{FILES_MAX, LostWrites};
 use holdfast_meta_client::remote::wire::{Callback, PeerNews, Update};
 use holdfast_meta_core::lease::Using;
@@ -19,10 +21,20 @@ use holdfast_objstore_rpc::Peer;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// No mount writes this many files in a second, or has them open. It bounds what a client can make the leader keep.
 const RECENT_MAX: usize = 1 << 20;
+/// A live mount answers a report within a round trip. Only a later answer is worth the commit of a fence.
+const ANSWER_WAIT: Duration = Duration::from_millis(300);
+
+/// What becomes of the ended session's delegations.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Afterwards {
+    Freed,
+    Inherited,
+}
 
 /// The files that a session may be writing under its write delegations. Most delegations cover files that were finished long ago.
 /// It is `None` for a client that lists no files.
@@ -202,7 +214,7 @@ impl Core {
         if ended.lease.as_ref().is_some_and(|lease| lease.is_adopted && !lease.has_reclaimed()) {
             failpoint::reached("meta.loss_unknown");
             self.mark_incomplete(|_, row| row.writer == ended.id).await;
-            return self.tell_mounts(ended, ended.cache_scope(), None).await;
+            return self.tell_mounts(ended, ended.cache_scope(), None, Afterwards::Freed).await;
         }
         let recent = ended.writes.all();
         self.mark_incomplete(|ino, row| row.writer == ended.id && recent.contains(&ino)).await;
@@ -217,11 +229,11 @@ impl Core {
         // The list may be outdated: a mount announces no file until it has learnt of its peers.
         let is_open_elsewhere = |ino| self.opens.holders(ino).iter().any(|holder| *holder != ended.id);
         delegated.retain(|ino| recent.contains(ino) || is_open_elsewhere(*ino));
-        self.report_loss(ended, shared.into_iter().chain(delegated).collect()).await;
+        self.report_loss(ended, shared.into_iter().chain(delegated).collect(), Afterwards::Freed).await;
     }
 
     /// Ignores the `inodes` that are no files, or that the session could not write.
-    pub(super) async fn report_loss(self: &Arc<Self>, ended: &Session, inodes: Vec<InodeId>) {
+    pub(super) async fn report_loss(self: &Arc<Self>, ended: &Session, inodes: Vec<InodeId>, afterwards: Afterwards) {
         if !self.may_write(ended) {
             return;
         }
@@ -241,18 +253,36 @@ impl Core {
             let lost = BTreeSet::from_iter(files.iter().copied());
             self.mark_incomplete(|ino, _| lost.contains(&ino)).await;
             self.losses.keep(bucket, End::of(ended), &files);
-            self.tell_mounts(ended, CacheScope::Bucket(bucket), Some(files)).await;
+            self.tell_mounts(ended, CacheScope::Bucket(bucket), Some(files), afterwards).await;
         }
     }
 
-    async fn tell_mounts(self: &Arc<Self>, ended: &Session, scope: CacheScope, files: Option<Vec<InodeId>>) {
+    async fn tell_mounts(self: &Arc<Self>, ended: &Session, scope: CacheScope, files: Option<Vec<InodeId>>, afterwards: Afterwards) {
         let mut mounts = self.other_mounts(ended, scope);
         // The first renewal tells a session that has not begun yet.
         mounts.retain(|mount| mount.lease.as_ref().is_none_or(|lease| lease.is_adopted || lease.has_reclaimed()));
         let fenced = self.locks.begin_fence(files.as_deref().unwrap_or_default());
         let loss = End::of(ended).loss(files);
         let callback = |ticket| Callback::WritesLost { ticket, loss: loss.clone() };
-        let answers = join_all(mounts.iter().map(|mount| self.ask_mount(mount.clone(), callback))).await;
+        let asked = Vec::from_iter(mounts.iter().map(|mount| self.ask_mount(mount.clone(), callback).shared()));
+        let mut all = std::pin::pin!(join_all(asked.iter().cloned()));
+
+        // A session in several buckets has further reports to make. The calls of a mount in this process cannot be held back.
+        let may_fence = afterwards == Afterwards::Freed
+            && loss.files.is_some()
+            && ended.lease.as_ref().is_some_and(|lease| lease.bucket().is_some())
+            && mounts.iter().all(|mount| mount.lease.is_some());
+        let answers = match tokio::time::timeout(ANSWER_WAIT, &mut all).await {
+            Ok(answers) => answers,
+            Err(_) if may_fence && self.has_lease_marks() => {
+                let leases = Vec::from_iter(mounts.iter().filter_map(|mount| mount.lease.clone()));
+                leases.iter().for_each(|lease| lease.begin_overdue_report());
+                let answers = asked.iter().cloned().zip(leases).map(|(answer, lease)| answer.inspect(move |_| lease.end_overdue_report()));
+                join(join_all(Vec::from_iter(answers)), self.fence(ended)).await.0
+            }
+            Err(_) => all.await,
+        };
+
         let unanswered = mounts.iter().zip(answers).filter(|(_, has_answered)| !has_answered).map(|(mount, _)| mount.id);
         let silent = Vec::from_iter(unanswered.chain([ended.id]));
         self.locks.end_fence(&fenced, &silent);

@@ -120,7 +120,8 @@ async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> Meta
         if lease.is_read_only() && request.call.may_write() {
             Box::pin(core.allow_writes(&session)).await?;
         }
-        core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence).await
+        let answer = core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence).await;
+        if lease.informed().await { answer } else { core.admits(&session).and(answer) }
     };
     let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)?;
     timer.into_iter().for_each(|timer| timer.finish(answer.as_ref().is_err_and(is_failure)));

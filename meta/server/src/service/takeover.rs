@@ -4,6 +4,7 @@
 //! in between: either the predecessor holds it, or the predecessor has not reclaimed and its bucket is in the grace period.
 
 use super::core::Core;
+use super::losses::Afterwards;
 use super::session::Session;
 use holdfast_meta_client::remote::wire::{Notice, SessionKey};
 use holdfast_meta_client::takeover::{INODES_MAX, Inherited, Takeover};
@@ -57,7 +58,7 @@ impl Core {
         if !predecessor.end() {
             return Err(MetaError::Stale);
         }
-        self.report_loss(&predecessor, takeover.lost.0.clone()).await;
+        self.report_loss(&predecessor, takeover.lost.0.clone(), Afterwards::Inherited).await;
         self.propose_own(Command::Evict { session: predecessor.id }).await.inspect_err(|e| self.end_failed(&predecessor, e))?;
         let inherited = self.locks.pass_on(predecessor.id, !is_unreclaimed, heir, &takeover.locks).and_then(|()| {
             let held = |ino| self.grants.lock().table().row(ino).hold(predecessor.id).map(|hold| (ino, hold.stamp, hold.using));

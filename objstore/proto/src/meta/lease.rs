@@ -37,6 +37,8 @@ pub enum CacheScope {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseChange {
     AllowWrites,
+    /// The lease has expired. Raises the session's epoch, so that its commands fail and no later leader continues it.
+    Fence,
 }
 
 impl CacheScope {

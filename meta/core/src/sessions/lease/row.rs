@@ -193,6 +193,14 @@ impl Row {
         }
     }
 
+    /// The session can neither use its delegation nor commit under it any more. Reads pass it, and get no delegation.
+    /// Changes wait until it is removed. A share stays as it is.
+    pub fn fence(&mut self, session: SessionId) {
+        if let Some(hold) = self.holds.iter_mut().find(|hold| hold.session == session && hold.using != Using::Share) {
+            *hold = Hold { called: true, ..Hold::new(session, Using::Read, hold.stamp) };
+        }
+    }
+
     /// Adds a hold that needs no decision. False if it conflicts with another.
     pub fn insert(&mut self, hold: Hold) -> bool {
         let fits = !self.holds.iter().any(|other| hold.conflicts_with(other));

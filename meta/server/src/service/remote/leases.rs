@@ -17,7 +17,7 @@ use holdfast_meta_client::remote::wire::{
 };
 use holdfast_meta_client::{Appended, Glimpsed};
 use holdfast_meta_core::lease::{Hold, Using};
-use holdfast_meta_core::{incarnation, leased_sessions, read};
+use holdfast_meta_core::{FENCED_EPOCH, incarnation, leased_sessions, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
@@ -152,6 +152,9 @@ impl Core {
         let session = self.sessions.lock().get(&key.session).cloned().ok_or(MetaError::Evicted)?;
         let lease = session.lease.clone().filter(|lease| lease.peer() == peer).ok_or(MetaError::NotPermitted)?;
         self.admits(&session)?;
+        if session.epoch == FENCED_EPOCH {
+            return Err(MetaError::Evicted);
+        }
         if let (Peer::Scoped(token), None) = (peer, lease.scope.get()) {
             let scope = self.scope_of(token)?;
             lease.scope.get_or_init(|| scope);
@@ -190,6 +193,9 @@ impl Core {
                 report: Mutex::default(),
                 inherited: Default::default(),
             };
+            if epoch == FENCED_EPOCH {
+                lease.forfeit();
+            }
             session.lease = Some(Arc::new(lease));
             Arc::new(session)
         });
