@@ -300,6 +300,9 @@ impl Process {
         if let Some(mount) = self.mount {
             steps.push(mount.stop().await);
         }
+        if let Some(member) = node.mode.member() {
+            member.node.let_silent_mounts_expire().await;
+        }
         cache::drain(&node.mode.objects()).await;
         recovery::store_last_root(&node).await;
 

@@ -223,6 +223,13 @@ impl Node {
         reported
     }
 
+    /// Call it before an orderly [`Self::stop`]. On the leader, it can take one lease.
+    pub async fn let_silent_mounts_expire(&self) {
+        if let Some(leader) = self.leader() {
+            leader.background.service.let_silent_mounts_expire().await;
+        }
+    }
+
     /// Stops the background work and closes the replica. The caller closes its sessions before, and the OSDs afterwards.
     pub async fn stop(&self) -> Result<()> {
         self.stopping.tell(|stopping| *stopping = true);

@@ -35,6 +35,10 @@ const TICK: Duration = Duration::from_millis(200);
 const CODES_EVERY_TICKS: u32 = 10;
 /// A tick that takes longer means that this process was stalled.
 const STALL: Duration = Duration::from_secs(1);
+/// A mount that has missed two heartbeats may be dead.
+const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// Service managers kill a process that takes much longer to stop.
+const STOP_WAIT_MAX: Duration = Duration::from_secs(20);
 const HOST_CHARS_MAX: usize = 64;
 
 pub(crate) struct Lease {
@@ -131,6 +135,26 @@ impl Service {
     pub async fn evict_owners(&self, expelled: impl Fn(Peer) -> bool) {
         for (session, _) in self.core.all_leased().into_iter().filter(|(_, lease)| expelled(lease.peer())) {
             self.core.evict_in_background(session);
+        }
+    }
+
+    /// Call it before an orderly stop. Waits until the silent mounts have answered or are evicted, for one lease at most.
+    ///
+    /// The next leader would start their leases again, block their buckets meanwhile, and not know which files they were writing.
+    pub async fn let_silent_mounts_expire(&self) {
+        let deadline = Instant::now() + self.core.config.session_lease.min(STOP_WAIT_MAX);
+        let is_awaited = |(session, lease): (Arc<Session>, Arc<Lease>)| {
+            let is_lost = session.is_over() || lease.silence() >= SILENT_AFTER.min(lease.length() / 3);
+            let expires_in_time = lease.is_expired(lease.silence() + deadline.saturating_duration_since(Instant::now()));
+            session.caching && is_lost && expires_in_time
+        };
+
+        let mut has_waited = false;
+        while Instant::now() < deadline && self.core.may_read().is_ok() && self.core.all_leased().into_iter().any(is_awaited) {
+            if !std::mem::replace(&mut has_waited, true) {
+                tracing::info!("waiting for the lease of a silent mount to end before the leadership moves");
+            }
+            tokio::time::sleep(TICK).await;
         }
     }
 }

@@ -4,6 +4,7 @@ use super::group::{Group, NODES, peer, target, until};
 use super::rig::*;
 use crate::testing::seeds;
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::{join, join_all};
 use holdfast_meta_client::remote::wire::{Call, LeaseRequest, MetaReply, MetaRequest, Relayed, SessionKey, SessionService, UPLOADS_MAX};
 use holdfast_meta_client::{Grant, MetaService, NoEvents, Use};
@@ -148,6 +149,23 @@ async fn a_dead_mount_delays_only_its_bucket_and_a_dead_gateway_only_orphans() {
     assert_eq!(mount.lease_left(), Some(Duration::ZERO));
     sleep(SECOND).await;
     assert!(is_stale(&s3.meta.getattr(orphan).await));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_leader_waits_for_silent_mounts_and_for_nobody_else() {
+    let g = Group::new(1).await;
+    let (a, _dead, _gateway) = (g.mount("a").await, g.mount("dead").await, g.gateway("dead gateway").await);
+    let (root, leader) = (home(&a).await, g.leader().await);
+    g.net.isolate("dead gateway");
+    sleep(3 * SECOND).await;
+    assert!(leader.let_silent_mounts_expire().now_or_never().is_some());
+
+    g.net.isolate("dead");
+    sleep(5 * SECOND).await;
+    assert!(tokio::time::timeout(LEASE, leader.let_silent_mounts_expire()).await.is_ok());
+    assert_eq!(leader.status().sessions.len(), 1);
+    g.fail_over().await;
+    assert!(tokio::time::timeout(3 * SECOND, a.file(root, "f")).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]
