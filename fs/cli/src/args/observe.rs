@@ -67,7 +67,7 @@ pub struct Evict {
     /// A session from `holdfast client list`, as 7 or session.7
     #[arg(value_parser = |text: &str| numbered::<u64>("session", text))]
     pub session: u64,
-    /// Release its locks and delegations before its lease ends. Use this only if its process is stopped or its machine is down
+    /// Release its locks and delegations before its lease ends. Use this only if its machine is down, or has no program on the mount: the kernel of a killed mount still serves cached data
     #[arg(long)]
     pub now: bool,
     /// Do not ask for confirmation

@@ -94,7 +94,9 @@ fn consequences(client: &api::Client, now: bool) -> Vec<String> {
     if let Some((lease, silence)) = client.lease_ms.zip(client.last_contact_ms) {
         let left = lease.saturating_sub(silence).div_ceil(1000);
         lines.push(match now {
-            true => format!("if it is still running, its programs may rely on those locks and read stale data for {left} s"),
+            true => {
+                format!("if its machine is up, programs there may rely on those locks and read stale data for {left} s, even after a kill")
+            }
             false => format!("others get them when its lease ends, in about {left} s; --now does not wait for that"),
         });
     }
