@@ -83,12 +83,16 @@ impl Commits {
     pub(crate) fn enqueue(&self, s: &Arc<Session>, step: Option<Step>, locked: &mut [(&Arc<Inode>, &mut State)]) {
         let inodes = locked.iter().map(|(inode, _)| Arc::clone(inode)).collect();
         let changes_names = step.as_ref().is_some_and(|step| step.change.changes_names());
-        let is_large = step.is_none() && locked[0].1.data.unstored_bytes() > CHUNK_BYTES;
+        let is_step = step.is_some();
+        let is_large = !is_step && locked[0].1.data.unstored_bytes() > CHUNK_BYTES;
         let entry = Entry { step, inodes, is_large, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
         let (number, needs_task) = s.queue.push(entry);
         for (inode, st) in locked {
             st.note_unsynced(&self.tables.config.ledger, inode.ino);
             st.namespace.enqueued(number, self.delegations.next_change(), changes_names);
+            if is_step {
+                st.namespace.note_step(number);
+            }
             self.delegations.note_write_use(inode.ino, st);
         }
         self.tables.metrics().vfs_queued.inc();

@@ -101,6 +101,8 @@ pub(crate) struct InodeNames {
     is_being_linked: bool,
     /// The last entry that changes one of its names. It is valid while `queued` is not 0.
     naming: u64,
+    /// The same for the last entry that is more than its data.
+    last_step: u64,
     /// `attr_changes` when the dirty data was last given a place in the queue.
     queued_writes: u64,
     /// This mount created the inode, and no other client has looked at it.
@@ -122,6 +124,15 @@ impl InodeNames {
     /// The queue entry that makes its names durable, or 0.
     pub fn naming(&self) -> u64 {
         self.naming.min(self.queued)
+    }
+
+    /// The queue entry that makes everything but its data durable, or 0.
+    pub fn last_step(&self) -> u64 {
+        self.last_step.min(self.queued)
+    }
+
+    pub fn note_step(&mut self, number: u64) {
+        self.last_step = number;
     }
 
     /// The queue entry `number` concerns the inode. `change` is the mount's count of its own changes.

@@ -16,6 +16,8 @@ const BUSY_NS: u64 = 100_000_000;
 const IDLE_NS: u64 = 2_000_000_000;
 /// Commits of bytes that are overwritten meanwhile, before the holder gives the file up.
 const TRIES: usize = 3;
+/// A `stat` waits for the data of a smaller file, whose attributes the other client may then cache.
+const LARGE_FILE_BYTES: u64 = 1 << 20;
 
 impl Recalls {
     pub(crate) async fn peek(self: Arc<Self>, generation: u64, ino: InodeId, stamp: u64, wanted: Wanted) -> Glimpsed {
@@ -25,7 +27,10 @@ impl Recalls {
             let answer = match inode.kind {
                 Kind::Dir if let Some(answer) = self.peek_without_commit(&s, &inode, stamp, &wanted) => Some(answer),
                 Kind::Dir => s.telling(ino, self.peek_directory(&s, &inode, stamp)).await,
-                _ => s.telling(ino, self.peek_file(&s, &inode, stamp, &wanted)).await,
+                _ => match s.telling(ino, self.peek_file(&s, &inode, stamp, &wanted)).await {
+                    None if wanted == Wanted::NoData => s.telling(ino, self.peek_past_data(&s, &inode, stamp)).await,
+                    answer => answer,
+                },
             };
             if let Some(answer) = answer {
                 return answer;
@@ -96,6 +101,23 @@ impl Recalls {
         }
         let is_busy = st.lease.share().is_some() || now < st.session.busy_until_ns;
         self.busy_answer(dir, &st, u64::MAX).filter(|_| is_busy && self.may_keep(s, &st, stamp))
+    }
+
+    /// Reports the attributes of a large file, open or closed, without waiting for its data. That may be behind a whole backlog,
+    /// and a listing would wait again for each file.
+    async fn peek_past_data(&self, s: &Session, inode: &Inode, stamp: u64) -> Option<Glimpsed> {
+        let is_on_its_way = |st: &State| st.size() >= LARGE_FILE_BYTES && st.has_dirty_data() && self.may_keep(s, st, stamp);
+        let last_step = {
+            let mut st = inode.state.lock();
+            is_on_its_way(&st).then_some(())?;
+            st.namespace.share();
+            st.namespace.last_step()
+        };
+        s.queue.commit_through(last_step).await.ok()?;
+
+        let st = inode.state.lock();
+        let own = st.overlay(st.attr.as_ref().filter(|_| is_on_its_way(&st))?, self.tables.node_of(inode.ino));
+        Some(Glimpsed::Writing { size: own.size, mapped: own.blocks * 512, mode: own.mode, mtime: own.mtime, ctime: own.ctime })
     }
 
     async fn peek_file(&self, s: &Arc<Session>, inode: &Arc<Inode>, stamp: u64, wanted: &Wanted) -> Option<Glimpsed> {

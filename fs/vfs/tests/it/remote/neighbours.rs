@@ -66,6 +66,30 @@ async fn a_look_at_a_busy_directory_waits_only_for_the_changes_that_it_would_sho
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_stat_of_a_large_closed_file_waits_for_its_attribute_changes_and_not_for_its_data() {
+    let c = Cluster::new(1).await;
+    let (writer, reader) = (c.mount("writer").await, c.mount("reader").await);
+    let files = [writer.file("one").await, writer.file("two").await];
+    let devices = c.fake.hold(Point::Write);
+    for file in files {
+        writer.put(file, 0, vec![7; MIB as usize]).await;
+        writer.flush(file.1).await.unwrap();
+        writer.release(file.1);
+    }
+
+    for name in ["one", "two"] {
+        let entry = timeout(SECOND, reader.find(ROOT, name)).await.unwrap().unwrap();
+        assert_eq!((entry.attr.size, entry.attr_valid.as_nanos()), (MIB, 0));
+    }
+    writer.setattr(WHO, files[0].0, SetAttrArgs { uid: Some(7), ..Default::default() }).await.unwrap();
+    let mut looking = pin!(reader.find(ROOT, "one"));
+    assert!(timeout(SECOND, &mut looking).await.is_err());
+    drop(devices);
+    assert_eq!(looking.await.unwrap().attr.uid, 7);
+    assert!(reader.all(files[1].0).await == vec![7; MIB as usize]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_backlog_follows_the_rate_of_the_devices_whatever_the_memory() {
     const RATE: u64 = 16 * MIB;
     for file_bytes in [400_000, 6 * MIB, 24 * MIB] {
