@@ -155,18 +155,18 @@ impl Manager {
                 self.sync().await.map(|()| Answer::Done)
             }
             Request::Status => store.confirm().await.map(|()| Answer::Status(Box::new(self.status()))),
-            Request::Secrets => store.update(|_, secrets| Ok(Answer::Secrets(secrets.clone()))).await,
+            Request::Secrets => store.read(|_, secrets| Ok(Answer::Secrets(secrets.clone()))).await,
             Request::Join(join) => self.join(&join).await.map(Answer::Admitted),
             Request::CheckClientToken { token, hash } => {
-                store.update(|map, secrets| tokens::verify(map, secrets, token, &hash.0, TokenKind::Client).map(|_| Answer::Done)).await
+                store.read(|map, secrets| tokens::verify(map, secrets, token, &hash.0, TokenKind::Client).map(|_| Answer::Done)).await
             }
             Request::CheckAdminToken { token, hash } => {
                 let check = |map: &_, secrets: &_| tokens::verify_admin(map, secrets, token, &hash.0, self.deps.clock.wall_ns());
-                store.update(|map, secrets| Ok(Answer::AdminToken(check(map, secrets)))).await
+                store.read(|map, secrets| Ok(Answer::AdminToken(check(map, secrets)))).await
             }
             Request::CreateToken { kind, name, lifetime, hash } => {
                 let token = tokens::entry(kind, name, lifetime, self.deps.clock.wall_ns());
-                store.update(|map, secrets| tokens::create(map, secrets, token, hash)).await.map(Answer::Token)
+                store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash)).await.map(Answer::Token)
             }
             Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
             Request::ReserveOsd => {
@@ -210,12 +210,12 @@ impl Manager {
         self.store.confirm().await?;
         let buckets = buckets.map(|names| self.store.service.buckets_named(&names)).transpose()?;
         let token = tokens::scoped_entry(Scope { buckets, read_only }, name, lifetime, self.deps.clock.wall_ns());
-        self.store.update(|map, secrets| tokens::create(map, secrets, token, hash)).await
+        self.store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash)).await
     }
 
     async fn change(&self, change: Change) -> Result<String> {
         match change {
-            Change::RevokeToken(id) => self.store.update(|map, secrets| tokens::revoke(map, secrets, id)).await,
+            Change::RevokeToken(id) => self.store.update_in_batch(move |map, secrets| tokens::revoke(map, secrets, id)).await,
             Change::ReleaseMountToken(id) => self.release_mount_token(id).await,
             Change::SetCode(code) => self.set_code(code).await,
             Change::SetRebuildAfter(delay) => {
@@ -245,7 +245,7 @@ impl Manager {
 
     async fn join(&self, join: &Join) -> Result<Admission> {
         let now_ns = self.deps.clock.wall_ns();
-        self.store.update(|map, secrets| tokens::verify_join(map, secrets, join, now_ns)).await?;
+        self.store.read(|map, secrets| tokens::verify_join(map, secrets, join, now_ns)).await?;
         // A wiped host can return before its old node is marked down.
         for (id, node) in &self.store.map().nodes {
             if node.address == join.member.address && node.state == NodeState::Up {

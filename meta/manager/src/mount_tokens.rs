@@ -49,8 +49,9 @@ impl Manager {
     }
 
     pub(crate) async fn release_mount_token(&self, id: TokenId) -> Result<String> {
-        let release = self.store.update(|map, secrets| {
-            if map.tokens.get(&id).is_some_and(|token| !is_mount_token(token) || self.store.service.scoped_tokens_in_use().contains(&id)) {
+        let service = self.store.service.clone();
+        let release = self.store.update_in_batch(move |map, secrets| {
+            if map.tokens.get(&id).is_some_and(|token| !is_mount_token(token) || service.scoped_tokens_in_use().contains(&id)) {
                 return refused(format!("token {} does not belong to a Kubernetes mount that has ended", id.0));
             }
             tokens::revoke(map, secrets, id)

@@ -9,9 +9,13 @@ use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, MapVersion, Secret
 use holdfast_objstore_proto::meta::{Command, Reply};
 use parking_lot::Mutex;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 
 /// Receives each committed map, in order.
 pub type MapObserver = Arc<dyn Fn(Arc<ClusterMap>) + Send + Sync>;
+
+/// An edit that waits for a commit. It returns what passes its result on after that.
+type Edit = Box<dyn FnOnce(&mut ClusterMap, &mut Secrets) -> Box<dyn FnOnce(Result<()>) + Send> + Send>;
 
 pub struct MapStore {
     pub(crate) service: Arc<Service>,
@@ -19,6 +23,7 @@ pub struct MapStore {
     map: Mutex<Arc<ClusterMap>>,
     /// Locked for the whole of an update.
     secrets: tokio::sync::Mutex<Secrets>,
+    waiting: Mutex<Vec<Edit>>,
     observer: MapObserver,
 }
 
@@ -56,7 +61,7 @@ impl MapStore {
         };
         let map = Arc::new(map);
         observer(map.clone());
-        Ok(MapStore { service, log, map: Mutex::new(map), secrets: secrets.into(), observer })
+        Ok(MapStore { service, log, map: Mutex::new(map), secrets: secrets.into(), waiting: Mutex::default(), observer })
     }
 
     pub fn map(&self) -> Arc<ClusterMap> {
@@ -75,6 +80,41 @@ impl MapStore {
             Ok(())
         });
         renew.await
+    }
+
+    /// Reads the committed map and secrets without copying them.
+    pub(crate) async fn read<T>(&self, read: impl FnOnce(&ClusterMap, &Secrets) -> Result<T>) -> Result<T> {
+        let secrets = self.secrets.lock().await;
+        self.confirm().await?;
+        read(&self.map(), &secrets)
+    }
+
+    /// Like [`Self::update`], but concurrent edits share one commit, which carries the whole map. An `edit` that fails is not undone.
+    pub(crate) async fn update_in_batch<T: Send + 'static>(
+        &self,
+        edit: impl FnOnce(&mut ClusterMap, &mut Secrets) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (sender, outcome) = oneshot::channel();
+        self.waiting.lock().push(Box::new(move |map, secrets| {
+            let result = edit(map, secrets);
+            Box::new(move |committed: Result<()>| drop(sender.send(committed.and(result))))
+        }));
+
+        // An earlier caller may have taken the edit. This update then changes nothing.
+        let mut replies = None;
+        let batch = self.update(|map, secrets| {
+            let edits = std::mem::take(&mut *self.waiting.lock());
+            replies = Some(Vec::from_iter(edits.into_iter().map(|edit| edit(map, secrets))));
+            Ok(())
+        });
+        let committed = batch.await;
+
+        // If this node could not confirm that it leads, the edits have not run. Dropping them fails their callers.
+        match replies {
+            Some(replies) => replies.into_iter().for_each(|reply| reply(committed.clone())),
+            None => self.waiting.lock().clear(),
+        }
+        outcome.await.unwrap_or(Err(committed.err().unwrap_or(Error::NotLeader)))
     }
 
     /// Runs `edit` on the current map and commits any change. If `edit` fails, nothing changes. Cancel it only when the term ends.

@@ -59,7 +59,7 @@ pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEn
         TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_) => 2 * RESERVE,
     };
     if map.tokens.len() >= TOKENS_MAX + reserve {
-        return refused(format!("the cluster has {} tokens already; revoke one first", map.tokens.len()));
+        return refused(format!("the cluster has {} tokens already, and its limit is {TOKENS_MAX}; revoke one first", map.tokens.len()));
     }
     if map.tokens.values().chain([&token]).map(listed_buckets).sum::<usize>() > LISTED_BUCKETS_MAX + reserve {
         return refused(format!("all tokens together can name {} buckets; revoke one first", LISTED_BUCKETS_MAX + reserve));

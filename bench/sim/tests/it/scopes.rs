@@ -2,6 +2,7 @@
 
 mod raw;
 mod requests;
+mod tokens;
 
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, Ledger, World, simulate};

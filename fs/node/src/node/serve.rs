@@ -38,12 +38,11 @@ fn access(map: &ClusterMap, peer: Peer) -> Access {
     }
 }
 
-/// A scoped token does not see the other tokens, whose scopes name buckets.
-fn map_for(peer: Peer, mut map: Arc<ClusterMap>) -> Arc<ClusterMap> {
-    if let Peer::Scoped(token) = peer {
-        Arc::make_mut(&mut map).tokens.retain(|id, _| *id == token);
-    }
-    map
+/// A client gets only its own token. The others name buckets, and can be most of the map.
+fn map_for(peer: Peer, map: Arc<ClusterMap>) -> Arc<ClusterMap> {
+    let (Peer::Client(token) | Peer::Scoped(token)) = peer else { return map };
+    let tokens = map.tokens.get(&token).map(|entry| (token, entry.clone())).into_iter().collect();
+    Arc::new(ClusterMap { tokens, nodes: map.nodes.clone(), osds: map.osds.clone(), ..*map })
 }
 
 pub(super) struct Server(pub Weak<Node>);

@@ -31,7 +31,8 @@ impl MetaService for Service {
 impl Core {
     pub(super) fn check_session_limit(&self) -> MetaResult<()> {
         if self.sessions.lock().len() >= self.config.sessions_max {
-            return Err(MetaError::Retry(format!("there are {} sessions already", self.config.sessions_max)));
+            let limit = self.config.sessions_max;
+            return Err(MetaError::Retry(format!("the cluster has reached its limit of {limit} mounts and gateways; end one first")));
         }
         Ok(())
     }

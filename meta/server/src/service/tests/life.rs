@@ -49,7 +49,8 @@ async fn a_command_goes_on_when_its_caller_lets_go() {
 async fn sessions_are_bounded() {
     let service = Service::in_memory_with(crate::Config { sessions_max: 2, ..config() }, Arc::new(clock()));
     let (_a, _b) = (Client::mount(&service, "a").await, Client::mount(&service, "b").await);
-    assert!(matches!(service.connect("c", false, Arc::new(NoEvents)).await.err(), Some(MetaError::Retry(_))));
+    let refusal = service.connect("c", false, Arc::new(NoEvents)).await.err();
+    assert!(matches!(refusal, Some(MetaError::Retry(why)) if why.contains("limit of 2 mounts")));
 }
 
 #[tokio::test]
