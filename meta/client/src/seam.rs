@@ -55,6 +55,13 @@ pub struct Looked {
     pub grant: Grant,
 }
 
+/// How many mounts have recently asked for a window of the bucket's quota, and of the directory's. 0 if that is not known.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QuotaWriters {
+    pub bucket: u32,
+    pub directory: u32,
+}
+
 /// What a session declares when it acquires a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Use {
@@ -272,6 +279,10 @@ pub trait Meta: Send + Sync + 'static {
     /// The committed usage and the limits at a place in a bucket. It recalls nothing. Needs format level 3.
     fn quota(&self, _bucket: BucketId, _target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// The same for a mount that is about to add usage without a command.
+    fn quota_window(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
+        Box::pin(async move { Ok((self.quota(bucket, target).await?, QuotaWriters::default())) })
     }
     /// A page of the bucket's event log. The caller counts as a listener. This call and the next need [`Feature::Events`].
     fn events(&self, _bucket: BucketId, _start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {

@@ -112,6 +112,8 @@ pub enum Feature {
     Downgrades,
     /// The stored lease says that a mount is read-only, or that its session is ending.
     LeaseMarks,
+    /// The leader tells a mount how many mounts are adding to a quota.
+    SharedQuotaWindows,
 }
 
 impl Feature {
@@ -127,7 +129,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
-            Downgrades | LeaseMarks => FormatLevel::V8,
+            Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames => FormatLevel::V8,

@@ -8,7 +8,7 @@ use holdfast_meta_client::locks::Locks;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::{
     Claim, Claimed, Delegations, DirPage, DirQuery, Grant, Located, Looked, MapPart, Meta, MetaResult, MetaService, ObjectQuery,
-    Prefetched, SessionEvents, Use,
+    Prefetched, QuotaWriters, SessionEvents, Use,
 };
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
@@ -108,6 +108,7 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn protection(bucket: BucketId) -> Protection;
         Lookup: fn version(bucket: BucketId, key: Name, id: Option<VersionId>) -> StoredObject;
         Lookup: fn quota(bucket: BucketId, target: QuotaTarget) -> QuotaView;
+        Lookup: fn quota_window(bucket: BucketId, target: QuotaTarget) -> (QuotaView, QuotaWriters);
         Lookup: fn lookup_with_map(dir: InodeId, name: Name) -> (Looked, Option<Prefetched>);
         Delegation: fn flush(ino: InodeId) -> ();
         Delegation: fn opened(ino: InodeId) -> ();

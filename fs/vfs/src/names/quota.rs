@@ -9,7 +9,7 @@ use crate::names::Names;
 use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use futures::stream::{self, StreamExt};
-use holdfast_meta_client::{MetaError, MetaResult};
+use holdfast_meta_client::{MetaError, MetaResult, QuotaWriters};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, ProjectId, QuotaTarget, QuotaView, Usage};
 use parking_lot::Mutex;
@@ -80,9 +80,29 @@ fn accounts(project: ProjectId) -> impl Iterator<Item = ProjectId> {
 }
 
 /// What a mount may have uncommitted. The bytes shrink with the room, which keeps the usual overshoot far below its bound.
-fn window(usage: &Usage) -> Amount {
-    let bytes = |limit: u64| (usage.room().bytes / 4).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES.max(limit / WINDOW_PARTS));
-    Amount { bytes: usage.limits.bytes.map_or(u64::MAX, bytes), files: usage.limits.files.map_or(u64::MAX, |limit| limit / WINDOW_PARTS) }
+/// Several `writers` divide a quarter of the room, and near the limit the window of one mount.
+fn window(usage: &Usage, writers: u32) -> Amount {
+    let writers = u64::from(writers.max(1));
+    let share = |room: u64| room / 4 / writers;
+    let bytes = |limit: u64| share(usage.room().bytes).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES.max(limit / WINDOW_PARTS));
+    let files = |limit: u64| share(usage.room().files).clamp(limit / WINDOW_PARTS / writers, limit / WINDOW_PARTS);
+    Amount { bytes: usage.limits.bytes.map_or(u64::MAX, bytes), files: usage.limits.files.map_or(u64::MAX, files) }
+}
+
+fn target_of(inode: &Inode) -> QuotaTarget {
+    let st = inode.state.lock();
+    match st.namespace.quota {
+        Scope::Known(project) if st.namespace.creation > 0 => QuotaTarget::Project(project),
+        _ => QuotaTarget::Inode(inode.ino),
+    }
+}
+
+fn or_unlimited<T: Default>(answer: MetaResult<T>) -> MetaResult<T> {
+    match answer {
+        // The format level has no quotas, or the mount's cluster map does not show the upgrade yet.
+        Err(MetaError::NeedsUpgrade) => Ok(T::default()),
+        answer => answer,
+    }
 }
 
 enum Taken {
@@ -192,11 +212,12 @@ impl Names {
         loop {
             let s = self.delegations.session().await?;
             let (committed, asked_ns) = (self.quotas.committed(), self.tables.clock.boot_ns());
-            let (view, project) = self.learn_scope(&s, inode).await?;
+            let (view, writers, project) = self.learn_scope(&s, inode).await?;
             let scope = Scope::Known(project);
             for (id, usage) in view.accounts() {
                 let mut allowances = self.quotas.allowances.lock();
-                let (allowance, window) = (allowances.entry(id).or_default(), window(&usage));
+                let allowance = allowances.entry(id).or_default();
+                let window = window(&usage, if id.is_none() { writers.bucket } else { writers.directory });
                 // The answer includes all that was committed before the question.
                 allowance.ceiling = add(committed.get(&id).copied().unwrap_or_default(), usage.room().zip(window, u64::min));
                 (allowance.window, allowance.expires_ns) = (window, asked_ns + ANSWER_NS);
@@ -225,31 +246,21 @@ impl Names {
     }
 
     /// Asks which quotas apply to the inode, and keeps that for its delegation.
-    pub(super) async fn learn_scope(&self, s: &Session, inode: &Inode) -> Result<(QuotaView, ProjectId)> {
+    pub(super) async fn learn_scope(&self, s: &Session, inode: &Inode) -> Result<(QuotaView, QuotaWriters, ProjectId)> {
         let grant = inode.state.lock().lease.current();
-        let view = self.quota_view(s, inode).await.map_err(|e| self.delegations.meta_error(s, e))?;
+        let asked = or_unlimited(s.meta.quota_window(self.tables.bucket.id, target_of(inode)).await);
+        let (view, writers) = asked.map_err(|e| self.delegations.meta_error(s, e))?;
         let project = view.directory.map_or(ProjectId::NONE, |(project, _)| project);
         let mut st = inode.state.lock();
         // The quotas may have changed before a newer delegation.
         if st.lease.current() == grant {
             st.namespace.quota = Scope::Known(project);
         }
-        Ok((view, project))
+        Ok((view, writers, project))
     }
 
     pub(super) async fn quota_view(&self, s: &Session, inode: &Inode) -> MetaResult<QuotaView> {
-        let target = {
-            let st = inode.state.lock();
-            match st.namespace.quota {
-                Scope::Known(project) if st.namespace.creation > 0 => QuotaTarget::Project(project),
-                _ => QuotaTarget::Inode(inode.ino),
-            }
-        };
-        match s.meta.quota(self.tables.bucket.id, target).await {
-            // The format level has no quotas, or the mount's cluster map does not show the upgrade yet.
-            Err(MetaError::NeedsUpgrade) => Ok(QuotaView::default()),
-            answer => answer,
-        }
+        or_unlimited(s.meta.quota(self.tables.bucket.id, target_of(inode)).await)
     }
 
     /// Commits the queue, and the data that the mount has acknowledged under the quotas of `project`.
@@ -296,7 +307,10 @@ mod tests {
     #[test]
     fn a_window_stays_within_the_documented_bound_and_shrinks_with_the_room() {
         let window = |limit: u64, used: u64| {
-            window(&Usage { used: Amount::of_bytes(used), limits: Limits { bytes: Some(limit), files: Some(limit) }, ..Usage::default() })
+            window(
+                &Usage { used: Amount::of_bytes(used), limits: Limits { bytes: Some(limit), files: Some(limit) }, ..Usage::default() },
+                1,
+            )
         };
         assert_eq!(window(100 << 30, 0), Amount { bytes: 1 << 30, files: 1 << 30 });
         assert_eq!([0, 84 << 20, 200 << 20].map(|used| window(100 << 20, used).bytes), [8 << 20, 4 << 20, 2 << 20]);

@@ -8,6 +8,7 @@ mod locks;
 mod losses;
 mod neighbours;
 mod order;
+mod quotas;
 mod readers;
 mod shares;
 mod space;
@@ -112,6 +113,10 @@ impl Cluster {
         self.node = Some((replica, endpoint));
     }
 
+    pub fn leader(&self) -> Arc<holdfast_meta_server::Service> {
+        self.node.as_ref().and_then(|(replica, _)| replica.leader()).expect("the node is running")
+    }
+
     pub fn cut_power(&mut self) {
         self.net.crash("node");
         self.node = None;
@@ -120,7 +125,10 @@ impl Cluster {
     }
 
     pub fn remote(&self, address: &str) -> Arc<RemoteMeta> {
-        let (targets, seed) = (vec![Target { address: "node".into(), node: None }], address.bytes().map(u64::from).sum());
+        let (targets, seed) = (
+            vec![Target { address: "node".into(), node: None }],
+            address.bytes().fold(0u64, |seed, byte| seed.wrapping_mul(257).wrapping_add(byte.into())),
+        );
         RemoteMeta::new(self.net.endpoint(address, Peer::Client(TokenId(1))), targets, self.clock.clone(), RemoteConfig::new(seed))
     }
 

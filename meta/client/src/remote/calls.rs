@@ -4,7 +4,7 @@ use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
 use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
-use crate::{Claim, Claimed, Located, ObjectQuery, Prefetched};
+use crate::{Claim, Claimed, Located, ObjectQuery, Prefetched, QuotaWriters};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -226,6 +226,13 @@ impl Meta for Remote {
 
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => view)
+    }
+
+    fn quota_window(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
+        if !self.has(Feature::SharedQuotaWindows) {
+            return call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => (view, QuotaWriters::default()));
+        }
+        call!(self.0, Call::QuotaWindow { bucket, target }, Answer::QuotaWindow(view, writers) => (view, writers))
     }
 
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {

@@ -5,7 +5,7 @@
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockOwner, LockTest};
 use crate::losses::{ContactAges, LostWrites};
 use crate::takeover::{Inherited, Takeover};
-use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, Wanted};
+use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, QuotaWriters, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, Traffic, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
@@ -338,6 +338,7 @@ pub enum Call {
     NotificationRules(BucketId),
     History(Box<UserQuery>),
     FinishFile { ino: InodeId, number: u64 },
+    QuotaWindow { bucket: BucketId, target: QuotaTarget },
 }
 
 impl Call {
@@ -372,6 +373,7 @@ impl Call {
             Self::Locate(..) => Feature::WholeLookups.level(),
             Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
             Self::History(_) | Self::FinishFile { .. } => Feature::Undelete.level(),
+            Self::QuotaWindow { .. } => Feature::SharedQuotaWindows.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -417,6 +419,7 @@ pub enum Answer {
     NotificationRules(Vec<Rule>),
     History(HistoryPage),
     FileFinished,
+    QuotaWindow(QuotaView, QuotaWriters),
 }
 
 impl Prefetched {

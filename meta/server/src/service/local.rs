@@ -9,7 +9,7 @@ use futures::FutureExt;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::timed::{Timed, is_failure};
-use holdfast_meta_client::{Claim, Claimed, Located, ObjectQuery};
+use holdfast_meta_client::{Claim, Claimed, Located, ObjectQuery, QuotaWriters};
 use holdfast_meta_client::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, Use};
 use holdfast_meta_core::read::InodeOwner;
 use holdfast_objstore_base::BoxFuture;
@@ -168,6 +168,9 @@ impl Meta for Local {
     }
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(async move { self.core.quota_view(&self.session, bucket, &target) })
+    }
+    fn quota_window(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
+        Box::pin(async move { self.core.quota_window(&self.session, bucket, &target) })
     }
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
         Box::pin(self.core.events_for(&self.session, bucket, start))

@@ -1,18 +1,19 @@
 //! The leader's part of quotas: the operator's commands, the questions of clients, and the wait for space that is about to be freed.
 //!
-//! The leader keeps nothing about quotas in memory, so a failover changes nothing.
+//! The leader's memory has only the mounts that have asked lately. After a failover, their first windows are merely larger.
 
 use super::Service;
 use super::buckets::is_system_name;
 use super::core::Core;
 use super::effects::Effect;
 use super::session::Session;
+use holdfast_meta_client::QuotaWriters;
 use holdfast_meta_core::quota::{self, Account, Paths};
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, Name, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
-use std::collections::BTreeMap;
+use holdfast_objstore_proto::{BucketId, SessionId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +26,33 @@ const REPLACED_MAX: Amount = Amount { bytes: 8 << 20, files: 1000 };
 fn replaces_cheaply(view: &QuotaView, need: Amount) -> bool {
     view.replaced_bytes.is_some_and(|replaced| view.has_room(Amount::of_bytes(need.bytes.saturating_sub(replaced))))
         && view.accounts().all(|(_, usage)| usage.unlinked.fits_in(REPLACED_MAX))
+}
+
+/// A mount that is adding usage asks at least once a second.
+const ASKER_PERIOD_NS: u64 = 2_000_000_000;
+
+/// The mounts that have asked for a window of each quota, in this period and in the one before.
+#[derive(Default)]
+pub(crate) struct Askers {
+    period: u64,
+    current: BTreeMap<(BucketId, ProjectId), BTreeSet<SessionId>>,
+    previous: BTreeMap<(BucketId, ProjectId), BTreeSet<SessionId>>,
+}
+
+impl Askers {
+    /// Returns their number, with `session`.
+    fn count(&mut self, account: (BucketId, ProjectId), session: SessionId, now_ns: u64) -> u32 {
+        let period = now_ns / ASKER_PERIOD_NS;
+        if period > self.period {
+            let ended = std::mem::take(&mut self.current);
+            self.previous = if period == self.period + 1 { ended } else { BTreeMap::new() };
+            self.period = period;
+        }
+
+        let current = self.current.entry(account).or_default();
+        current.insert(session);
+        current.len().max(self.previous.get(&account).map_or(0, BTreeSet::len)) as u32
+    }
 }
 
 /// A quota as the operator sees it.
@@ -119,6 +147,16 @@ impl Core {
         self.admits(session)?;
         let view = self.view_applied(|kv| quota::view(kv, bucket, target).map(Ok))?;
         Ok(QuotaView { is_reaping: self.effects.orphans.queued() > 0, ..view })
+    }
+
+    pub(super) fn quota_window(&self, session: &Session, bucket: BucketId, target: &QuotaTarget) -> MetaResult<(QuotaView, QuotaWriters)> {
+        let view = self.quota_view(session, bucket, target)?;
+        let count = |project| self.quota_askers.lock().count((bucket, project), session.id, self.now_ns());
+        let writers = QuotaWriters {
+            bucket: if view.bucket.limits.is_set() { count(ProjectId::NONE) } else { 0 },
+            directory: view.directory.map_or(0, |(project, _)| count(project)),
+        };
+        Ok((view, writers))
     }
 
     /// Delays a command that would exceed a quota only because deleted files are not freed yet.

@@ -216,6 +216,7 @@ impl Check<'_> {
             | Call::UploadParts { bucket, .. }
             | Call::Protection(bucket)
             | Call::Quota { bucket, .. }
+            | Call::QuotaWindow { bucket, .. }
             | Call::Version { bucket, .. }
             | Call::ListVersions { bucket, .. } => self.bucket(*bucket),
             Call::StripesLive(_) | Call::Locate(..) | Call::Events(..) | Call::NotificationRules(_) => require(false),

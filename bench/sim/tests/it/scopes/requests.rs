@@ -236,6 +236,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         Call::UploadParts { bucket, upload: UploadId(1), after: 0, max: 10 },
         Call::Protection(bucket),
         Call::Quota { bucket, target: QuotaTarget::Inode(ino) },
+        Call::QuotaWindow { bucket, target: QuotaTarget::Inode(ino) },
         Call::Version { bucket, key: KEY, id: None },
         Call::ListVersions { bucket, query: VersionQuery { items_max: 10, ..VersionQuery::default() } },
         Call::Lookup { dir: SnapshotTag::LIST.inode(dir), name: "first".into() },
