@@ -80,7 +80,7 @@ impl Client {
         };
         let link = Arc::new(Link::new(network, seeds, map, Arc::new(observer)).with_witness(witness).with_objects(osds.objects()));
         let follower = link.clone();
-        Arc::new(Client { link, osds, meta, following: control.spawn(async move { follower.follow().await }) })
+        Arc::new(Client { link, osds, meta, following: control.spawn(async move { follower.follow(seed).await }) })
     }
 
     pub fn meta(&self) -> Arc<dyn MetaService> {

@@ -13,8 +13,10 @@ use crate::wire::{
 use crate::{History, Witness};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_meta_client::retry::jitter;
 use holdfast_meta_log::raft::generation;
 use holdfast_meta_manager::{Error, MapObserver, Result};
+use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term};
@@ -28,6 +30,8 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 const SEARCH_EVERY: Duration = Duration::from_millis(200);
+/// A client slows down to this during a long search, because a cluster can have thousands.
+const CLIENT_SEARCH_MAX: Duration = Duration::from_secs(1);
 /// The other nodes are still probed this often, in case the known leader belongs to a group from before a recovery.
 const RECHECK_EVERY: Duration = Duration::from_secs(10);
 /// How long a request waits for a leader.
@@ -127,8 +131,9 @@ impl Link {
         self.seeds.iter().chain(self.announced.lock().values()).cloned().collect()
     }
 
-    /// Follows the map and the leader until dropped.
-    pub async fn follow(&self) {
+    /// Follows the map and the leader until dropped. `seed` spreads the probes of clients.
+    pub async fn follow(&self, seed: u64) {
+        let mut rng = Rng::new(seed);
         let (mut probes, mut probing) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut search_at, mut recheck_at) = (Instant::now(), Instant::now());
         let (mut leader_heard, mut searches) = (Instant::now(), 0usize);
@@ -136,7 +141,8 @@ impl Link {
             let (leader, now) = (self.leader.get().address, Instant::now());
             let mut due: Vec<String> = leader.iter().cloned().collect();
             if now >= search_at {
-                search_at = now + SEARCH_EVERY;
+                let client_pause = (now.saturating_duration_since(leader_heard) / 10).clamp(SEARCH_EVERY, CLIENT_SEARCH_MAX);
+                search_at = now + if self.witness.is_some() { SEARCH_EVERY } else { jitter(&mut rng, client_pause) };
                 // A late watch starts the search, long before it times out.
                 if leader.is_none() || now >= recheck_at || now > leader_heard + WATCH_WAIT + SEARCH_EVERY {
                     recheck_at = now + RECHECK_EVERY;
@@ -170,7 +176,9 @@ impl Link {
     }
 
     async fn probe(&self, address: String, call: Call) -> String {
-        if let Err(e) = self.call(Target { address: address.clone(), node: None }, call, PROBE_TIMEOUT).await {
+        // A starting client has no other node to turn to, and busy nodes are slow to accept its connections.
+        let timeout = if self.map.get().nodes.is_empty() { LEADER_WAIT / 3 } else { PROBE_TIMEOUT };
+        if let Err(e) = self.call(Target { address: address.clone(), node: None }, call, timeout).await {
             self.note_leadership(&address, None);
             if self.seeds.contains(&address) {
                 self.seed_errors.tell(|errors| errors.insert(address.clone(), e));

@@ -36,7 +36,7 @@ pub async fn announce_replacement(network: Arc<dyn Network>, own: NodeId, map: C
     tokio::select! {
         biased;
         announced = timeout(ANNOUNCE_TIMEOUT, announce) => announced.map_err(|_| Error::Unavailable("too few voters answer".into()))?,
-        () = link.follow() => unreachable!("a link follows until it is dropped"),
+        () = link.follow(0) => unreachable!("a link follows until it is dropped"),
     }
 }
 

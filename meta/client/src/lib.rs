@@ -11,6 +11,7 @@ pub mod locks;
 pub mod losses;
 pub mod map_part;
 pub mod remote;
+pub mod retry;
 mod seam;
 pub mod takeover;
 pub mod timed;

@@ -15,6 +15,7 @@ mod session;
 mod space;
 pub mod wire;
 
+use crate::retry::Backoff;
 use crate::timed::Timed;
 use crate::{Meta, MetaError, MetaResult, MetaService, SessionEvents};
 use discovery::{Discovery, RelayedAt};
@@ -26,13 +27,14 @@ use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::Name;
 use holdfast_objstore_rpc::{Network, Target};
 use route::Leader;
-use session::{RESEND_PAUSE, Session};
+use session::{RESEND_PAUSE, RESEND_PAUSE_MAX, Session};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use tokio::time::Instant;
 use wire::{Caching, LeaseRequest, Opened};
 
-/// A new mount fails after this long without a leader. One that was evicted tries again.
+/// A new mount fails after this long without an answer of a leader. One that was evicted tries again.
 const MOUNT_OPEN_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone)]
@@ -104,11 +106,14 @@ impl RemoteMeta {
     }
 
     async fn open(&self, client: String, caching: Caching, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<dyn Meta>> {
-        let discovery = Discovery::new(self.network.clone(), self.targets.clone(), self.incarnation_max.clone(), self.relayed_at.clone());
+        let nonce = self.nonce.fetch_add(1, Ordering::Relaxed);
+        let discovery =
+            Discovery::new(self.network.clone(), self.targets.clone(), self.incarnation_max.clone(), self.relayed_at.clone(), nonce);
+        let answered_at = discovery.answered_at.clone();
         let deadline = (caching == Caching::Nothing).then_some(self.config.gateway_deadline);
-        let request = LeaseRequest::Open { client, nonce: self.nonce.fetch_add(1, Ordering::Relaxed), caching };
+        let request = LeaseRequest::Open { client, nonce, caching };
         let open = async {
-            let (leader, opened) = open_at_leader(&discovery, &request).await?;
+            let (leader, opened) = open_at_leader(&discovery, &request, Backoff::new(RESEND_PAUSE, RESEND_PAUSE_MAX, nonce)).await?;
             let (level, host) = (self.network.level().clone(), self.host.get().cloned().unwrap_or_default());
             let session = Session::new(opened, self.clock.clone(), events, deadline, level, host, self.latencies.clone());
             #[cfg(feature = "testing")]
@@ -118,20 +123,30 @@ impl RemoteMeta {
             meta.0.leader().await?;
             Ok(Arc::new(meta) as Arc<dyn Meta>)
         };
-        tokio::time::timeout(deadline.unwrap_or(MOUNT_OPEN_MAX), open).await.unwrap_or_else(|_| Err(session::timed_out()))
+
+        let started = Instant::now();
+        let end = || deadline.map_or_else(|| *answered_at.lock() + MOUNT_OPEN_MAX, |deadline| started + deadline);
+        let mut open = std::pin::pin!(open);
+        loop {
+            match tokio::time::timeout_at(end(), &mut open).await {
+                Ok(opened) => return opened,
+                Err(_) if Instant::now() >= end() => return Err(session::timed_out()),
+                Err(_) => {}
+            }
+        }
     }
 }
 
-async fn open_at_leader(discovery: &Discovery, request: &LeaseRequest) -> MetaResult<(Leader, Opened)> {
+async fn open_at_leader(discovery: &Discovery, request: &LeaseRequest, mut backoff: Backoff) -> MetaResult<(Leader, Opened)> {
     let mut timeout = session::TIMEOUT_MIN;
     loop {
         let leader = discovery.find(None).await?;
         match leader.ask::<Opened>(request, timeout).await {
             Ok(opened) => return Ok((Leader { tenure: opened.tenure, ..leader }, opened)),
-            Err(MetaError::NotLeader) => tokio::time::sleep(RESEND_PAUSE).await,
+            Err(MetaError::NotLeader) => tokio::time::sleep(backoff.pause()).await,
             Err(error) => return Err(error),
         }
-        timeout = (timeout + session::TIMEOUT_MIN).min(4 * session::TIMEOUT_MIN);
+        timeout = (2 * timeout).min(MOUNT_OPEN_MAX / 2);
     }
 }
 

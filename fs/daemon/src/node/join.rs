@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use holdfast_fs_node::Admission;
+use holdfast_meta_client::retry::Backoff;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_rpc::pki::{Identity, PrivateKey};
@@ -27,6 +28,7 @@ pub(super) const ENROLL_PATH: &str = "/holdfast.cluster.v1.Join/Enroll";
 const ROUNDS_MIN: u32 = 3;
 /// How long to retry while a node answers but cannot decide, as during an election.
 const UNDECIDED_MAX: Duration = Duration::from_secs(30);
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 const TOKEN_BYTES_MAX: u64 = 128 << 10;
 
@@ -161,6 +163,7 @@ pub async fn enroll(
 
 async fn ask_repeatedly(seed: &str, token: &Token, request: &EnrollRequest) -> Result<Enrollment, Failure> {
     let (started, mut round) = (Instant::now(), 0);
+    let mut backoff = Backoff::new(Duration::from_secs(1), PAUSE_MAX, crate::storage::random_u128() as u64);
     loop {
         round += 1;
         let outcome = match tls::connect_grpc(seed, token.cluster, &token.ca, None).await {
@@ -174,7 +177,7 @@ async fn ask_repeatedly(seed: &str, token: &Token, request: &EnrollRequest) -> R
             Err(Failure::Undecided(_)) if started.elapsed() < UNDECIDED_MAX => {}
             outcome => return outcome,
         }
-        sleep(Duration::from_secs(1)).await;
+        sleep(backoff.pause()).await;
     }
 }
 

@@ -4,6 +4,7 @@ use crate::tables::session::Session;
 use crate::types::Config;
 use crate::vfs::Vfs;
 use crate::vfs::events::Events;
+use holdfast_meta_client::retry::Backoff;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService};
 use holdfast_objstore_proto::meta::{Bucket, Name};
 use std::sync::{Arc, Weak};
@@ -11,6 +12,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 const RECONNECT: Duration = Duration::from_millis(100);
+const RECONNECT_MAX: Duration = Duration::from_secs(2);
 const RECONNECT_REFUSED: Duration = Duration::from_secs(5);
 /// How long the next session waits for what the kernel has kept to go.
 const CACHES_GO: Duration = Duration::from_secs(1);
@@ -56,6 +58,7 @@ impl Vfs {
         let dropped = self.tables.runtime.spawn(async move { me.kernel.drop_caches(generation - 1).await });
         // A page may be held by one who waits for the next session.
         let _ = tokio::time::timeout(CACHES_GO, dropped).await;
+        let mut backoff = Backoff::new(RECONNECT, RECONNECT_MAX, self.tables.session_id().0);
         let session = loop {
             let events = Arc::new(Events::default());
             match self.open_session(events.clone()).await {
@@ -72,7 +75,7 @@ impl Vfs {
                     if self.tables.is_stopping() {
                         return;
                     }
-                    tokio::time::sleep(if refused { RECONNECT_REFUSED } else { RECONNECT }).await;
+                    tokio::time::sleep(if refused { RECONNECT_REFUSED } else { backoff.pause() }).await;
                 }
             }
         };

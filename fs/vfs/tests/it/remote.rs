@@ -8,6 +8,7 @@ mod locks;
 mod losses;
 mod neighbours;
 mod order;
+mod overload;
 mod quotas;
 mod readers;
 mod shares;

@@ -3,11 +3,13 @@
 //! A search that lasts also probes through the other metadata nodes, because only the link to the leader may be down.
 
 use super::route::{Hop, Leader, Route};
-use super::session::TIMEOUT_MIN;
+use super::session::{SLOW_REPLY_MAX, TIMEOUT_MIN};
 use super::wire::{LeaseRequest, SessionService, Tenure};
+use crate::retry::{jitter, overlapping};
 use crate::{MetaError, MetaResult};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_rpc::{Error, Message, Network, Target};
 use parking_lot::Mutex;
@@ -18,10 +20,10 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The pause between probes of one node. It grows during a long outage.
+/// The pause between probes of one node. It grows during a long outage, and is longest while the leader still answers.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A relayed answer counts this much later. It exceeds the longest pause, so a leader within reach is found directly.
+const PAUSE_MAX: Duration = Duration::from_millis(460);
+/// A relayed answer counts this much later. It exceeds the longest pause with its jitter, so a leader within reach is found directly.
 const RELAY_HANDICAP: Duration = Duration::from_millis(600);
 /// A route that has answered a probe this recently is not replaced by a relay.
 const ROUTE_TRUSTED: Duration = Duration::from_secs(2);
@@ -36,12 +38,22 @@ pub(super) struct Discovery {
     targets: Arc<Told<Vec<Target>>>,
     incarnation_max: Arc<AtomicU32>,
     routes: Mutex<BTreeMap<Hop, Route>>,
+    rng: Mutex<Rng>,
+    /// When a leader last answered a probe, or else when the first search began.
+    pub answered_at: Arc<Mutex<Instant>>,
     pub relayed_at: RelayedAt,
 }
 
 impl Discovery {
-    pub fn new(network: Arc<dyn Network>, targets: Arc<Told<Vec<Target>>>, incarnation_max: Arc<AtomicU32>, relayed_at: RelayedAt) -> Self {
-        Self { network, targets, incarnation_max, routes: Mutex::default(), relayed_at }
+    pub fn new(
+        network: Arc<dyn Network>,
+        targets: Arc<Told<Vec<Target>>>,
+        incarnation_max: Arc<AtomicU32>,
+        relayed_at: RelayedAt,
+        seed: u64,
+    ) -> Self {
+        let answered_at = Arc::new(Mutex::new(Instant::now()));
+        Self { network, targets, incarnation_max, routes: Mutex::default(), rng: Mutex::new(Rng::new(seed)), answered_at, relayed_at }
     }
 
     /// Waits for a leader later than `current`, and meanwhile moves `current` to a route that works.
@@ -105,12 +117,14 @@ impl Discovery {
             match (&result, current) {
                 (Ok(Ok(tenure)), _) if tenure.incarnation > self.incarnation_max.load(Ordering::Relaxed) => {}
                 (Ok(Ok(tenure)), _) if current.is_none_or(|current| *tenure > current.tenure) => {
+                    *self.answered_at.lock() = Instant::now();
                     return Ok(Leader::new(*tenure, route.renewed(&*self.network)));
                 }
                 (Ok(Ok(tenure)), Some(current))
                     if *tenure == current.tenure
                         && (!route.hop.relays || route.hop == current.route.get().hop || Instant::now() >= trusted_until) =>
                 {
+                    *self.answered_at.lock() = Instant::now();
                     self.switch(current, route);
                     trusted_until = Instant::now() + ROUTE_TRUSTED;
                 }
@@ -122,8 +136,10 @@ impl Discovery {
                 tracing::warn!("the cluster refuses this client: {reason}");
                 return Err(MetaError::NotPermitted);
             }
-            probes
-                .push(probe_after(route, if route.hop.relays { PAUSE_MAX } else { (started.elapsed() / 20).clamp(PAUSE_MIN, PAUSE_MAX) }));
+
+            let is_urgent = !route.hop.relays && Instant::now() >= trusted_until;
+            let pause = if is_urgent { (started.elapsed() / 10).clamp(PAUSE_MIN, PAUSE_MAX) } else { PAUSE_MAX };
+            probes.push(probe_after(route, jitter(&mut self.rng.lock(), pause)));
         }
         std::future::pending().await
     }
@@ -131,8 +147,9 @@ impl Discovery {
 
 async fn probe_after(route: &Route, pause: Duration) -> (&Route, Result<MetaResult<Tenure>, Error>) {
     sleep(pause).await;
-    let probe = async { route.call(SessionService::Lease, Message::new(&LeaseRequest::Probe, Bytes::new())?, TIMEOUT_MIN).await?.value() };
-    let result = probe.await;
+    let probe =
+        || async { route.call(SessionService::Lease, Message::new(&LeaseRequest::Probe, Bytes::new())?, SLOW_REPLY_MAX).await?.value() };
+    let result = overlapping(TIMEOUT_MIN, probe).await;
     if route.hop.relays {
         sleep(RELAY_HANDICAP).await;
     }

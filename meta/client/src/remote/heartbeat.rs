@@ -4,9 +4,10 @@
 
 use super::discovery::Discovery;
 use super::route::Leader;
-use super::session::{Link, RESEND_PAUSE, Session, TIMEOUT_MIN};
+use super::session::{Link, RESEND_PAUSE, RESEND_PAUSE_MAX, SLOW_REPLY_MAX, Session, TIMEOUT_MIN};
 use super::wire::{Callback, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate};
 use crate::losses::ContactAges;
+use crate::retry::overlapping;
 use crate::{Appended, Glimpsed, MetaError, MetaResult, Recall};
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 
 /// The longest time between heartbeats. It bounds how late an idle session notices a new leader.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
-/// The other nodes are probed while a heartbeat is unanswered for longer than this.
+/// The other nodes are probed while a heartbeat is unanswered for longer than this, or for twice the usual time.
 const SUSPECT_AFTER: Duration = Duration::from_millis(300);
 /// The shortest time between two lists of the files being written. Locks and notices can cause thousands of heartbeats a second.
 const FILES_INTERVAL_MIN: Duration = Duration::from_millis(500);
@@ -63,6 +64,7 @@ impl Session {
             {
                 let state = &mut *self.state.lock();
                 state.tenure = leader.tenure;
+                state.round_trip = Duration::ZERO;
                 state.holdings.reclaim(&state.commands.changing());
             }
             let next = tokio::select! {
@@ -111,8 +113,9 @@ impl Session {
                     awaits_space: Appended(awaits_space),
                 }
             };
+            let suspect_after = self.slow_round_trip().max(SUSPECT_AFTER);
             let successor = async {
-                tokio::time::sleep(SUSPECT_AFTER).await;
+                tokio::time::sleep(suspect_after).await;
                 discovery.find(Some(leader)).await
             };
             tokio::select! {
@@ -127,19 +130,31 @@ impl Session {
         }
     }
 
+    /// A reply that takes longer is late, even for this leader's present load. Most of a lease remains for finding another leader.
+    fn slow_round_trip(&self) -> Duration {
+        (2 * self.state.lock().round_trip).min(self.lease() / 3)
+    }
+
     fn reserved_bytes(&self) -> u64 {
         self.space.get().terms.credit.own_bytes.max(self.events.buffered_bytes())
     }
 
     async fn send_update(&self, leader: &Leader, update: Update, asked: u64) -> MetaResult<()> {
         let request = LeaseRequest::Update(self.key(leader), update.clone());
+        let interval = TIMEOUT_MIN.min(self.lease() / 2).max(self.slow_round_trip());
+        let attempt = || async { (self.clock.boot_ns(), leader.ask::<Renewal>(&request, SLOW_REPLY_MAX.min(self.lease())).await) };
+        let mut backoff = self.backoff(2 * RESEND_PAUSE, RESEND_PAUSE_MAX.min(self.lease() / 12));
         let (sent_ns, mut renewal) = loop {
-            let sent_ns = self.clock.boot_ns();
-            match leader.ask::<Renewal>(&request, TIMEOUT_MIN.min(self.lease() / 2)).await {
-                Err(MetaError::NotLeader) => tokio::time::sleep(2 * RESEND_PAUSE).await,
-                renewal => break (sent_ns, renewal?),
+            match overlapping(interval, attempt).await {
+                (_, Err(MetaError::NotLeader)) => tokio::time::sleep(backoff.pause()).await,
+                (sent_ns, renewal) => break (sent_ns, renewal?),
             }
         };
+
+        {
+            let round_trip = &mut self.state.lock().round_trip;
+            *round_trip = Duration::from_nanos(self.clock.boot_ns().saturating_sub(sent_ns)).min(SLOW_REPLY_MAX).max(*round_trip / 2);
+        }
         self.notify(|holdings| holdings.confirm(&update.notices, &renewal.stale));
         self.state.lock().limits = renewal.limits;
         if renewal.has_lost_mount.0 {
@@ -176,12 +191,15 @@ impl Session {
             return std::future::pending().await;
         }
         let mut after = 0;
+        let mut backoff = None;
         loop {
-            let Ok(polled) = leader.ask::<Polled>(&LeaseRequest::Poll { key: self.key(leader), after }, 2 * POLL_WAIT).await else {
+            let timeout = 2 * POLL_WAIT + self.slow_round_trip();
+            let Ok(polled) = leader.ask::<Polled>(&LeaseRequest::Poll { key: self.key(leader), after }, timeout).await else {
                 self.beat.notify_one();
-                tokio::time::sleep(2 * RESEND_PAUSE).await;
+                tokio::time::sleep(backoff.get_or_insert_with(|| self.backoff(2 * RESEND_PAUSE, RESEND_PAUSE_MAX)).pause()).await;
                 continue;
             };
+            backoff = None;
             for (number, callback) in polled.recalls {
                 after = number;
                 match callback {

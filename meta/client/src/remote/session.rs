@@ -7,6 +7,7 @@ use super::route::Leader;
 use super::space::SessionSpace;
 use super::wire::{Answer, Call, LeaseRequest, MetaReply, MetaRequest, Opened, SessionKey, SessionService, Tenure, WriteLimits};
 use crate::locks::Locks;
+use crate::retry::Backoff;
 use crate::takeover::{Inherited, Takeover};
 use crate::timed::{Timed, is_failure};
 use crate::{Appended, CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, Use};
@@ -30,7 +31,11 @@ use tokio::time::Instant;
 /// The timeout of one attempt. It doubles for slow calls. Failover does not depend on it: a new leader interrupts every attempt.
 pub(super) const TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const TIMEOUT_MAX: Duration = Duration::from_secs(32);
+/// A leader that takes longer to answer a probe or a heartbeat counts as gone.
+pub(super) const SLOW_REPLY_MAX: Duration = Duration::from_secs(8);
+/// The first pause after a refusal, and the longest. A new leader ends the pause.
 pub(super) const RESEND_PAUSE: Duration = Duration::from_millis(50);
+pub(super) const RESEND_PAUSE_MAX: Duration = Duration::from_millis(800);
 /// A session that cannot be closed within this time is left to expire.
 const CLOSE_WAIT: Duration = Duration::from_secs(5);
 /// A few heartbeats, and time for a call to end once a lost mount's delegations are free.
@@ -51,6 +56,8 @@ pub(super) struct State {
     pub limits: WriteLimits,
     pub throttled: BTreeSet<InodeId>,
     pub has_peers: bool,
+    /// How long this leader has lately taken to answer a heartbeat.
+    pub round_trip: Duration,
     pub heard_of_lost_mount: Option<Instant>,
     /// For the next update.
     pub received_losses: Vec<InodeId>,
@@ -127,6 +134,10 @@ impl Session {
 
     pub fn key(&self, leader: &Leader) -> SessionKey {
         SessionKey { tenure: leader.tenure, session: self.opened.session }
+    }
+
+    pub fn backoff(&self, first: Duration, max: Duration) -> Backoff {
+        Backoff::new(first, max, self.opened.session.0.rotate_left(32) ^ self.clock.boot_ns())
     }
 
     pub fn lease_left(&self) -> Duration {
@@ -233,7 +244,10 @@ impl Session {
     }
 
     async fn resend_until_answered(&self, call: Arc<Call>) -> MetaResult<Answer> {
-        let (mut numbered, mut timeout) = (None, TIMEOUT_MIN);
+        let mut numbered = None;
+        let mut backoff = None;
+        // Half of a timeout is for the way there and back.
+        let mut timeout = (4 * self.state.lock().round_trip).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
         loop {
             if let Call::Submit(command) = &*call
                 && (numbered.is_none() || self.renumber_retries)
@@ -247,9 +261,10 @@ impl Session {
             }
             let (leader, started) = (self.leader().await?, Instant::now());
             let replaced = self.link.until(|link| (!matches!(link, Link::Ready(now) if now.tenure == leader.tenure)).then_some(()));
+            let mut replaced = std::pin::pin!(replaced);
             let result = tokio::select! {
                 biased;
-                () = replaced => continue,
+                () = &mut replaced => continue,
                 result = self.attempt(&leader, &call, seq, timeout) => result,
             };
             match result {
@@ -263,7 +278,8 @@ impl Session {
             if started.elapsed() >= timeout / 2 {
                 timeout = (2 * timeout).min(TIMEOUT_MAX);
             } else {
-                tokio::time::sleep(RESEND_PAUSE).await;
+                let pause = backoff.get_or_insert_with(|| self.backoff(RESEND_PAUSE, RESEND_PAUSE_MAX)).pause();
+                let _ = tokio::time::timeout(pause, replaced).await;
             }
         }
     }
@@ -318,12 +334,13 @@ impl Session {
 
     pub async fn close(self: Arc<Self>, has_lost_writes: bool) {
         self.closing.store(true, Ordering::Release);
+        let mut backoff = self.backoff(RESEND_PAUSE, RESEND_PAUSE_MAX);
         let close = async {
             while let Ok(leader) = self.leader().await
                 && leader.ask::<()>(&LeaseRequest::Close(self.key(&leader), Appended(has_lost_writes)), TIMEOUT_MIN).await
                     == Err(MetaError::NotLeader)
             {
-                tokio::time::sleep(RESEND_PAUSE).await;
+                tokio::time::sleep(backoff.pause()).await;
             }
         };
         let _ = tokio::time::timeout(CLOSE_WAIT, close).await;

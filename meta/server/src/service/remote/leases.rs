@@ -265,6 +265,20 @@ impl Core {
             self.check_caching(&scope, &caching)?;
             is_read_only |= scope.read_only;
         }
+
+        let owner = match peer {
+            Peer::Node(node) => SessionOwner::Node(node),
+            Peer::Client(token) => SessionOwner::Client(token),
+            Peer::Scoped(token) => SessionOwner::Scoped(token),
+        };
+        // The client has given up on a slow reply. A second commit would only make the leader slower.
+        let is_repeated = |(session, lease): &(Arc<Session>, Arc<Lease>)| {
+            (lease.record.owner, lease.record.nonce) == (owner, nonce) && !session.is_over()
+        };
+        if let Some((session, lease)) = self.all_leased().into_iter().find(is_repeated) {
+            return self.reply_to_open(session.id, session.epoch, lease.record.length_ms);
+        }
+
         self.check_session_limit()?;
         let scope = match caching {
             Caching::Nothing => CacheScope::Nothing,
@@ -274,26 +288,17 @@ impl Core {
             }
             Caching::AllBuckets => CacheScope::AllBuckets,
         };
-        let owner = match peer {
-            Peer::Node(node) => SessionOwner::Node(node),
-            Peer::Client(token) => SessionOwner::Client(token),
-            Peer::Scoped(token) => SessionOwner::Scoped(token),
-        };
         let lease = SessionLease { owner, nonce, scope, length_ms: self.config.session_lease.as_millis().try_into().unwrap_or(u32::MAX) };
         let command = Command::OpenLeasedSession { client: client.clone(), lease };
         match self.propose(&Request { session: SessionId(0), epoch: SessionEpoch(0), seq: 0, acked: 0, command }).await? {
-            Reply::Session { session, epoch } => {
-                let outage_deadline_s = self.mount_deadline().map(|deadline| deadline.as_secs().try_into().unwrap_or(u32::MAX));
-                Ok(Opened {
-                    tenure: self.tenure()?,
-                    session,
-                    epoch,
-                    outage_deadline_s,
-                    lease_ms: self.register(session, epoch, &client, lease, false),
-                })
-            }
+            Reply::Session { session, epoch } => self.reply_to_open(session, epoch, self.register(session, epoch, &client, lease, false)),
             other => Err(MetaError::Failed(format!("unexpected reply to OpenLeasedSession: {other:?}"))),
         }
+    }
+
+    fn reply_to_open(&self, session: SessionId, epoch: SessionEpoch, lease_ms: u32) -> MetaResult<Opened> {
+        let outage_deadline_s = self.mount_deadline().map(|deadline| deadline.as_secs().try_into().unwrap_or(u32::MAX));
+        Ok(Opened { tenure: self.tenure()?, session, epoch, outage_deadline_s, lease_ms })
     }
 
     pub(super) fn renew(self: &Arc<Self>, session: &Arc<Session>, lease: &Lease, update: &Update) -> MetaResult<Renewal> {

@@ -1,0 +1,59 @@
+//! Retries that add little load to a leader that is already slow.
+
+use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_objstore_base::rng::Rng;
+use std::time::Duration;
+
+/// Between three and five quarters of `pause`, so that clients which failed together do not return together.
+pub fn jitter(rng: &mut Rng, pause: Duration) -> Duration {
+    pause * (768 + rng.below(513) as u32) / 1024
+}
+
+/// Pauses that double up to a limit, with jitter. They depend only on the seed.
+pub struct Backoff {
+    next: Duration,
+    max: Duration,
+    rng: Rng,
+}
+
+impl Backoff {
+    pub fn new(first: Duration, max: Duration, seed: u64) -> Self {
+        Self { next: first.min(max), max, rng: Rng::new(seed) }
+    }
+
+    pub fn pause(&mut self) -> Duration {
+        let pause = jitter(&mut self.rng, self.next);
+        self.next = (2 * self.next).min(self.max);
+        pause
+    }
+}
+
+/// Starts another attempt after each `interval`, and returns the first outcome. A slow reply to an earlier attempt still counts.
+/// The attempts' own timeout bounds their number.
+pub(crate) async fn overlapping<F: Future>(interval: Duration, attempt: impl Fn() -> F) -> F::Output {
+    let mut attempts = FuturesUnordered::new();
+    loop {
+        attempts.push(attempt());
+        if let Ok(Some(outcome)) = tokio::time::timeout(interval, attempts.next()).await {
+            return outcome;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_double_up_to_the_limit_and_differ_between_seeds() {
+        let pauses = |seed| {
+            let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(400), seed);
+            [(); 4].map(|()| backoff.pause().as_millis())
+        };
+        for (pause, middle) in (0..50).flat_map(|seed| pauses(seed).into_iter().zip([100, 200, 400, 400])) {
+            assert!((middle * 3 / 4..=middle * 5 / 4).contains(&pause), "{pause} ms for {middle} ms");
+        }
+        assert_eq!(pauses(1), pauses(1));
+        assert_ne!(pauses(1), pauses(2));
+    }
+}
