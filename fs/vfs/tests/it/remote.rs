@@ -14,6 +14,7 @@ mod readers;
 mod shares;
 mod space;
 mod successors;
+mod table;
 
 use crate::rig::*;
 use bytes::Bytes;
@@ -80,6 +81,7 @@ pub struct Cluster {
     disk: Arc<SimDisk>,
     clock: Arc<TokioClock>,
     fake: Arc<Fake>,
+    config: holdfast_meta_server::Config,
     node: Option<(Arc<Replica>, Arc<Endpoint>)>,
 }
 
@@ -92,9 +94,15 @@ fn log_config() -> raft::Config {
 
 impl Cluster {
     pub async fn new(seed: u64) -> Self {
+        Self::configured(seed, |_| ()).await
+    }
+
+    pub async fn configured(seed: u64, change: impl FnOnce(&mut holdfast_meta_server::Config)) -> Self {
+        let mut config = Default::default();
+        change(&mut config);
         let (disk, clock) = (Arc::new(SimDisk::new(seed)), Arc::new(TokioClock(Instant::now())));
         holdfast_meta_server::format(disk.clone(), "meta".as_ref(), [1; 16], clock.clone(), log_config()).await.unwrap();
-        let mut cluster = Self { net: SimNetwork::new(seed), disk, clock, fake: Fake::new(), node: None };
+        let mut cluster = Self { net: SimNetwork::new(seed), disk, clock, fake: Fake::new(), config, node: None };
         cluster.start().await;
         let admin = cluster.remote("admin").connect("admin", false, Arc::new(NoEvents)).await.unwrap();
         let owner = Owner { uid: 0, gid: 0 };
@@ -106,8 +114,14 @@ impl Cluster {
     pub async fn start(&mut self) {
         let endpoint = self.net.endpoint("node", Peer::Node(Member(1)));
         let log = raft::Config { group: Some(raft::Group::new(endpoint.clone())), ..log_config() };
-        let deps =
-            Deps { disk: self.disk.clone(), dir: "meta".into(), cluster: None, clock: self.clock.clone(), config: Default::default(), log };
+        let deps = Deps {
+            disk: self.disk.clone(),
+            dir: "meta".into(),
+            cluster: None,
+            clock: self.clock.clone(),
+            config: self.config.clone(),
+            log,
+        };
         let replica = Replica::open(deps).await.unwrap();
         replica.next_leader().await.unwrap().pack_stripes(Arc::new(SpaceOnly(self.fake.clone())));
         replica.serve(&*endpoint);

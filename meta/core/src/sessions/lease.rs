@@ -79,6 +79,8 @@ pub struct Table {
     parts: usize,
     held: HashMap<SessionId, HashSet<InodeId>>,
     held_all: usize,
+    /// The table has been crowded, and has not been half empty since.
+    was_crowded: bool,
     /// The rows that have shares.
     shared: HashSet<InodeId>,
     /// The sessions of scoped tokens. Their reclaims may be false.
@@ -92,7 +94,19 @@ pub struct Table {
 impl Table {
     pub fn new(limits: Limits) -> Self {
         let (rows, past, held, tokens, held_by_token) = Default::default();
-        Self { rows, past, parts: 0, held, held_all: 0, shared: HashSet::new(), tokens, held_by_token, stamp: CREATOR_STAMP, limits }
+        Self {
+            rows,
+            past,
+            parts: 0,
+            held,
+            held_all: 0,
+            was_crowded: false,
+            shared: HashSet::new(),
+            tokens,
+            held_by_token,
+            stamp: CREATOR_STAMP,
+            limits,
+        }
     }
 
     /// Records that a session belongs to a scoped token. Call it before the session holds anything.
@@ -137,6 +151,11 @@ impl Table {
     /// Whether mounts should return delegations that they do not use.
     pub fn is_crowded(&self) -> bool {
         self.held_all > self.limits.grants_max / 4 * 3
+    }
+
+    /// The same for idle mounts. A busy mount reacts to a crowded table at once, and ends that state before they hear of it.
+    pub fn is_crowded_for_idle(&self) -> bool {
+        self.was_crowded
     }
 
     pub fn is_full(&self) -> bool {
@@ -248,6 +267,7 @@ impl Table {
         let (before, result, after) = self.change(ino, |row| (row.holds.len(), change(row), row.holds.len()));
         if before != after {
             self.held_all = self.held_all + after - before;
+            self.was_crowded = self.is_crowded() || self.was_crowded && self.held_all > self.limits.grants_max / 2;
             let token = self.tokens.get(&session).copied();
             let of_token = self.held_by_token.entry(token).or_default();
             *of_token = *of_token + after - before;

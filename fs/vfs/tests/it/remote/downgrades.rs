@@ -30,7 +30,7 @@ fn downgrades(mount: &Mount) -> u64 {
     mount.metrics().vfs_downgrades.get()
 }
 
-fn count_calls(c: &Cluster) -> Arc<AtomicU64> {
+pub(super) fn count_calls(c: &Cluster) -> Arc<AtomicU64> {
     let count = Arc::new(AtomicU64::new(0));
     let counter = count.clone();
     c.net.intercept(move |e| {

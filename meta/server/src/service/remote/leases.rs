@@ -39,6 +39,8 @@ const STALL: Duration = Duration::from_secs(1);
 const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Service managers kill a process that takes much longer to stop.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(20);
+/// A mount without a call for this long returns its delegations first.
+const IDLE_AFTER: Duration = Duration::from_secs(3);
 const HOST_CHARS_MAX: usize = 64;
 
 pub(crate) struct Lease {
@@ -71,6 +73,15 @@ struct Updates {
     locks: Vec<LockOutcome>,
     delegated_locks: Vec<InodeId>,
     peers: PeerNews,
+    /// The session's count of calls, and the first update that found it.
+    calls: Option<(u64, Instant)>,
+}
+
+impl Updates {
+    fn idle_time(&mut self, calls: u64) -> Duration {
+        self.calls.take_if(|(known, _)| *known != calls);
+        self.calls.get_or_insert_with(|| (calls, Instant::now())).1.elapsed()
+    }
 }
 
 impl Lease {
@@ -340,10 +351,14 @@ impl Core {
         let space = Appended(Some(SpaceNews { sessions: self.sessions.lock().len() as u32, is_freeing }));
         let peers = Appended(updates.peers.clone());
         let delegated_locks = Appended(updates.delegated_locks.clone());
+
+        let mut limits = self.write_limits();
+        let is_idle = updates.idle_time(session.calls()) >= IDLE_AFTER;
+        limits.delegations.crowded |= is_idle && self.grants.lock().table().is_crowded_for_idle();
         Ok(Renewal {
             stale: updates.stale.clone(),
             credit,
-            limits: self.write_limits(),
+            limits,
             locks: updates.locks.clone(),
             peers,
             delegated_locks,
