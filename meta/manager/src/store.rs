@@ -14,8 +14,10 @@ use tokio::sync::oneshot;
 /// Receives each committed map, in order.
 pub type MapObserver = Arc<dyn Fn(Arc<ClusterMap>) + Send + Sync>;
 
-/// An edit that waits for a commit. It returns what passes its result on after that.
-type Edit = Box<dyn FnOnce(&mut ClusterMap, &mut Secrets) -> Box<dyn FnOnce(Result<()>) + Send> + Send>;
+/// An edit that waits for the next commit.
+type Edit = Box<dyn FnOnce(&mut ClusterMap, &mut Secrets) -> Completion + Send>;
+/// Answers an edit's caller, given the outcome of the commit.
+type Completion = Box<dyn FnOnce(Result<()>) + Send>;
 
 pub struct MapStore {
     pub(crate) service: Arc<Service>,
@@ -95,7 +97,7 @@ impl MapStore {
         edit: impl FnOnce(&mut ClusterMap, &mut Secrets) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let (sender, outcome) = oneshot::channel();
-        self.waiting.lock().push(Box::new(move |map, secrets| {
+        self.waiting.lock().push(Box::new(move |map: &mut ClusterMap, secrets: &mut Secrets| -> Completion {
             let result = edit(map, secrets);
             Box::new(move |committed: Result<()>| drop(sender.send(committed.and(result))))
         }));

@@ -277,8 +277,13 @@ impl Core {
             Err(_) if may_fence && self.has_lease_marks() => {
                 let leases = Vec::from_iter(mounts.iter().filter_map(|mount| mount.lease.clone()));
                 leases.iter().for_each(|lease| lease.begin_overdue_report());
-                let answers = asked.iter().cloned().zip(leases).map(|(answer, lease)| answer.inspect(move |_| lease.end_overdue_report()));
-                join(join_all(Vec::from_iter(answers)), self.fence(ended)).await.0
+                let answers = asked
+                    .iter()
+                    .cloned()
+                    .zip(leases)
+                    .map(|(answer, lease)| answer.inspect(move |has_answered: &bool| lease.end_overdue_report(*has_answered)));
+                let answers = Vec::from_iter(answers);
+                join(join_all(answers), self.fence(ended)).await.0
             }
             Err(_) => all.await,
         };

@@ -121,7 +121,8 @@ async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> Meta
             Box::pin(core.allow_writes(&session)).await?;
         }
         let answer = core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence).await;
-        if lease.informed().await { answer } else { core.admits(&session).and(answer) }
+        lease.informed().await;
+        answer
     };
     let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)?;
     timer.into_iter().for_each(|timer| timer.finish(answer.as_ref().is_err_and(is_failure)));

@@ -27,21 +27,19 @@ impl Lease {
     }
 
     /// Waits until the mount knows of each loss that a call may have read past. An `fsync` could otherwise succeed without the writes.
-    /// False if it had to wait. The session may then have ended without an answer.
-    pub(super) async fn informed(&self) -> bool {
-        let is_informed = self.marks.overdue_reports.get() == 0;
-        if !is_informed {
+    pub(super) async fn informed(&self) {
+        if self.marks.overdue_reports.get() > 0 {
             self.marks.overdue_reports.until(|count| (*count == 0).then_some(())).await;
         }
-        is_informed
     }
 
     pub fn begin_overdue_report(&self) {
         self.marks.overdue_reports.tell(|count| *count += 1);
     }
 
-    pub fn end_overdue_report(&self) {
-        self.marks.overdue_reports.tell(|count| *count -= 1);
+    /// A session that has ended without an answer gets no further reply.
+    pub fn end_overdue_report(&self, has_answered: bool) {
+        self.marks.overdue_reports.tell(|count| *count -= usize::from(has_answered));
     }
 }
 
