@@ -42,13 +42,16 @@ struct Controller {
     options: Options,
     volumes: Locks,
     recent_snapshots: snapshots::Recent,
+    deleted: deletion::Deleted,
 }
 
 /// Serves until it is dropped.
 pub async fn serve(plugin: Plugin, cluster: Cluster, options: Options, ready: impl FnOnce()) -> anyhow::Result<()> {
     let listener = server::listen(&plugin.socket).await?;
     ready();
-    let controller = Arc::new(Controller { plugin, cluster, options, volumes: Locks::default(), recent_snapshots: Default::default() });
+    let deleted = deletion::Deleted::new(options.keep_deleted);
+    let controller =
+        Arc::new(Controller { plugin, cluster, options, volumes: Locks::default(), recent_snapshots: Default::default(), deleted });
     tokio::select! {
         ended = server::serve(listener, controller.clone()) => ended,
         never = controller.purge_deleted_volumes() => match never {},

@@ -9,6 +9,7 @@ mod changes;
 mod compaction;
 mod deletions;
 mod history;
+mod implicit_directories;
 mod keeping;
 mod lifecycle;
 mod list;
@@ -41,6 +42,7 @@ pub use changes::{Changes, changes_since};
 pub use compaction::{ChunkId, CompactionPlan, code_of, fragmented_chunks, plan_compaction};
 pub use deletions::{Deletions, survey_deletions};
 pub use history::{HistoryQuery, history, next_sequence, path_of_directory, plan_purge};
+pub use implicit_directories::{Mounts, directories_in_use, is_leftover_directory, keep_used_directories};
 pub use keeping::{Keeping, OldVersions, XATTR_KEEP_VERSIONS, keeping, noncurrent_rules, old_versions, replaced_rule};
 pub use lifecycle::{due_files, due_passes, plan_expiry};
 pub(crate) use list::entries_from;
@@ -48,7 +50,7 @@ pub use list::list;
 pub use names::{
     Staged, StagedBytes, extents, getattr, inode_of_key, is_directory_row, lookup, map_part, next_chunk, parent, readdir, readlink,
 };
-pub use objects::{bucket, buckets, keep_open_directories, resolve, upload_parts, uploads};
+pub use objects::{bucket, buckets, resolve, upload_parts, uploads};
 pub use owners::{InodeOwner, bucket_by_id, inode_owner, stripe_grant};
 pub use packs::{
     Gathered, PackBounds, Place, costly_to_copy, gather_intact, gather_small, gather_small_unheld, gather_sparse, gather_staged,

@@ -29,6 +29,7 @@ mod scans;
 mod sessions;
 mod snapshots;
 mod touch;
+mod tree_deletions;
 mod unreadable;
 mod uploads;
 mod versions;

@@ -5,6 +5,7 @@ use crate::protocol::{Admission, Answer, Change, Error, Heartbeat, Join, NewScop
 use crate::{DiskRecords, MapStore, members, recovery, tokens, voters};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::expiry::SteadyClock;
 use holdfast_objstore_base::worker::{self, Worker};
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdHealth, TokenId, TokenKind};
@@ -67,6 +68,7 @@ pub struct Manager {
     pub(crate) skipped_to: Mutex<Option<u64>>,
     /// Held from reading the outage policy to its commit.
     pub(crate) updating_absences: tokio::sync::Mutex<()>,
+    steady_clock: Mutex<SteadyClock>,
     worker: Worker,
 }
 
@@ -79,6 +81,7 @@ impl Manager {
         let (census_asked_at, answering_since, removing, released, skipped_to) = Default::default();
         Manager {
             disks: DiskRecords::new(store.service.clone()),
+            steady_clock: Mutex::new(SteadyClock::new(&*deps.clock)),
             store,
             deps,
             liveness,
@@ -116,6 +119,10 @@ impl Manager {
             self.repeat("node removal", || self.continue_removals()),
             self.repeat("storing the disk records", || self.maintain_disk_records()),
         );
+    }
+
+    fn is_clock_trusted(&self) -> bool {
+        self.steady_clock.lock().is_trusted(&*self.deps.clock)
     }
 
     async fn maintain_disk_records(&self) -> Result<()> {
@@ -166,7 +173,8 @@ impl Manager {
             }
             Request::CreateToken { kind, name, lifetime, hash } => {
                 let token = tokens::entry(kind, name, lifetime, self.deps.clock.wall_ns());
-                store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash)).await.map(Answer::Token)
+                let is_clock_trusted = self.is_clock_trusted();
+                store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash, is_clock_trusted)).await.map(Answer::Token)
             }
             Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
             Request::ReserveOsd => {
@@ -210,7 +218,8 @@ impl Manager {
         self.store.confirm().await?;
         let buckets = buckets.map(|names| self.store.service.buckets_named(&names)).transpose()?;
         let token = tokens::scoped_entry(Scope { buckets, read_only }, name, lifetime, self.deps.clock.wall_ns());
-        self.store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash)).await
+        let is_clock_trusted = self.is_clock_trusted();
+        self.store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash, is_clock_trusted)).await
     }
 
     async fn change(&self, change: Change) -> Result<String> {

@@ -174,7 +174,7 @@ fn tokens_expire_keep_their_kind_and_can_be_revoked() {
     let (mut map, mut secrets) = (Rig::new(&[]).map, Secrets::default());
     for (kind, hash, id) in [(TokenKind::Node, 7, 1), (TokenKind::Node, 7, 1), (TokenKind::Client, 8, 2)] {
         let token = tokens::entry(kind, String::new(), Duration::from_nanos(100), 0);
-        assert_eq!(tokens::create(&mut map, &mut secrets, token, Secret(vec![hash; 32])), Ok(TokenId(id)));
+        assert_eq!(tokens::create(&mut map, &mut secrets, token, Secret(vec![hash; 32]), true), Ok(TokenId(id)));
     }
     members::admit(&mut map, &join("b", 1)).unwrap();
     let verdict = |join: Join, now| tokens::verify_join(&map, &secrets, &join, now).map_err(|e| e.to_string());
@@ -185,6 +185,20 @@ fn tokens_expire_keep_their_kind_and_can_be_revoked() {
     assert_eq!(tokens::verify(&map, &secrets, TokenId(2), &[8; 32], TokenKind::Client).unwrap().expires_ns, None);
     assert_eq!([2, 2, 3].map(|id| tokens::revoke(&mut map, &mut secrets, TokenId(id)).is_ok()), [true, true, false]);
     assert!(map.is_revoked(TokenId(2)) && tokens::verify(&map, &secrets, TokenId(2), &[8; 32], TokenKind::Client).is_err());
+}
+
+#[test]
+fn a_clock_that_is_not_trusted_removes_expired_tokens_only_to_make_room() {
+    const DAY: Duration = Duration::from_secs(24 * 3600);
+    let token = |day: u32| tokens::entry(TokenKind::Node, String::new(), DAY, (day * DAY).as_nanos() as u64);
+    let remaining = |count: u64, is_clock_trusted| {
+        let (mut map, mut secrets) = (Rig::new(&[]).map, Secrets::default());
+        map.tokens.extend((1..=count).map(|id| (TokenId(id), token(0))));
+        map.next_token = count + 1;
+        tokens::create(&mut map, &mut secrets, token(30), Secret(vec![1; 32]), is_clock_trusted).unwrap();
+        map.tokens.len()
+    };
+    assert_eq!([remaining(2, false), remaining(2, true), remaining(5000, false)], [3, 1, 1]);
 }
 
 #[test]
@@ -206,7 +220,7 @@ fn unused_tokens_of_mounts_expire_and_leave_a_reserve() {
     let created = [of_mount, scoped("laptop"), admin].map(|token| {
         let create = |_: &u32| {
             let hash = Secret(map.next_token.to_le_bytes().repeat(4));
-            tokens::create(&mut map, &mut secrets, token.clone(), hash).is_ok()
+            tokens::create(&mut map, &mut secrets, token.clone(), hash, true).is_ok()
         };
         (0..1000).take_while(create).count()
     });

@@ -41,7 +41,14 @@ pub(crate) fn mark_expired(map: &mut ClusterMap, now_ns: u64) {
     }
 }
 
-pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEntry, hash: Secret) -> Result<TokenId> {
+/// A clock that is wrongly ahead makes valid tokens look expired. Until it is trusted, those go only to make room.
+pub(crate) fn create(
+    map: &mut ClusterMap,
+    secrets: &mut Secrets,
+    token: TokenEntry,
+    hash: Secret,
+    is_clock_trusted: bool,
+) -> Result<TokenId> {
     if token.name.len() > NAME_BYTES_MAX || token.name.contains(char::is_control) {
         return refused(format!("a token's name has at most {NAME_BYTES_MAX} bytes and no control characters"));
     }
@@ -51,24 +58,31 @@ pub(crate) fn create(map: &mut ClusterMap, secrets: &mut Secrets, token: TokenEn
     if let Some((id, _)) = secrets.token_hashes.iter().find(|(_, known)| **known == hash) {
         return Ok(*id);
     }
-    map.tokens.retain(|_, old| old.expires_ns.is_none_or(|end| end.saturating_add(EXPIRED_KEPT_NS) > token.created_ns));
-    secrets.token_hashes.retain(|id, _| map.tokens.contains_key(id));
+    if is_clock_trusted || check_room(map, &token).is_err() {
+        map.tokens.retain(|_, old| old.expires_ns.is_none_or(|end| end.saturating_add(EXPIRED_KEPT_NS) > token.created_ns));
+        secrets.token_hashes.retain(|id, _| map.tokens.contains_key(id));
+    }
+    check_room(map, &token)?;
+    let id = TokenId(map.next_token);
+    map.next_token += 1;
+    map.tokens.insert(id, token);
+    secrets.token_hashes.insert(id, hash);
+    Ok(id)
+}
+
+fn check_room(map: &ClusterMap, token: &TokenEntry) -> Result<()> {
     let reserve = match token.kind {
-        _ if is_mount_token(&token) => 0,
+        _ if is_mount_token(token) => 0,
         TokenKind::Client | TokenKind::Scoped { .. } => RESERVE,
         TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_) => 2 * RESERVE,
     };
     if map.tokens.len() >= TOKENS_MAX + reserve {
         return refused(format!("the cluster has {} tokens already, and its limit is {TOKENS_MAX}; revoke one first", map.tokens.len()));
     }
-    if map.tokens.values().chain([&token]).map(listed_buckets).sum::<usize>() > LISTED_BUCKETS_MAX + reserve {
+    if map.tokens.values().chain([token]).map(listed_buckets).sum::<usize>() > LISTED_BUCKETS_MAX + reserve {
         return refused(format!("all tokens together can name {} buckets; revoke one first", LISTED_BUCKETS_MAX + reserve));
     }
-    let id = TokenId(map.next_token);
-    map.next_token += 1;
-    map.tokens.insert(id, token);
-    secrets.token_hashes.insert(id, hash);
-    Ok(id)
+    Ok(())
 }
 
 fn listed_buckets(token: &TokenEntry) -> usize {

@@ -23,6 +23,7 @@ mod handover;
 mod history;
 mod info;
 mod inspect;
+mod leftovers;
 mod level;
 mod local;
 mod locate;

@@ -114,6 +114,10 @@ pub enum Feature {
     LeaseMarks,
     /// The leader tells a mount how many mounts are adding to a quota.
     SharedQuotaWindows,
+    /// A versioned tree records the same events for S3's deletions as a flat bucket.
+    UniformEvents,
+    /// A directory that returns because S3 has removed a delete marker leaves again with its last key.
+    UncoveredDirectories,
 }
 
 impl Feature {
@@ -130,6 +134,7 @@ impl Feature {
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
             Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
+            UniformEvents | UncoveredDirectories => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames => FormatLevel::V8,

@@ -18,6 +18,7 @@ pub mod disk;
 pub mod drain;
 pub mod dump;
 pub mod exec;
+pub mod expiry;
 pub mod failpoint;
 pub mod fair;
 mod flush;

@@ -19,7 +19,7 @@ const MESSAGES: &[(&str, &str)] = &[
     ("InvalidPart", "A part that was named was not uploaded, or has another ETag."),
     ("InvalidPartOrder", "The parts are not in ascending order of their numbers."),
     ("InvalidRange", "The range asked for lies outside of the object."),
-    ("InvalidStorageClass", "The storage class is not supported: only STANDARD is."),
+    ("InvalidStorageClass", "The storage class is not supported: only STANDARD and REDUCED_REDUNDANCY are."),
     ("InvalidURI", "The address of the request cannot be read."),
     ("KeyTooLongError", "The key is too long: at most 1024 bytes of UTF-8."),
     ("MalformedXML", "The XML of the request cannot be read, or is not what this request takes."),

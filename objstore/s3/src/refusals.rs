@@ -87,7 +87,8 @@ pub fn check(operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<
         return Err(not_implemented("x-amz-trailer is supported for objects and parts only".into()));
     }
     let text = |name: &str| headers.get(name).map(|v| v.to_str().unwrap_or(""));
-    if text("x-amz-storage-class").is_some_and(|c| c != "STANDARD") {
+    // Reduced redundancy permits less protection, and the bucket's code gives at least that.
+    if text("x-amz-storage-class").is_some_and(|class| !matches!(class, "STANDARD" | "REDUCED_REDUNDANCY")) {
         return Err(S3ErrorCode::InvalidStorageClass.into());
     }
     Acl::requested(headers)?;
@@ -123,5 +124,6 @@ mod tests {
         assert_eq!(ask("get_object", Method::GET, "x-amz-expected-bucket-owner", "somebody"), Err("AccessDenied".into()));
         assert_eq!(ask("get_object", Method::GET, "x-amz-expected-bucket-owner", OWNER), Ok(()));
         assert_eq!(ask("put_object", Method::PUT, "x-amz-storage-class", "GLACIER"), Err("InvalidStorageClass".into()));
+        assert_eq!(ask("put_object", Method::PUT, "x-amz-storage-class", "REDUCED_REDUNDANCY"), Ok(()));
     }
 }

@@ -24,6 +24,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 mod bodies;
+mod expiry;
 mod replies;
 mod versions;
 

@@ -16,6 +16,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, REPO, run, suspend, wait_for
+from support.clocks import Clock
 from support.k8s_tools import tool
 from support.loopback import Site, address, cli
 from support.losses import Program
@@ -351,6 +352,19 @@ def test_a_deleted_volume_is_closed_to_s3_and_can_be_brought_back_for_a_time(sit
     driver.controller.start()
     driver.call("DeleteVolume", "Id", id=driver.create("next").volume_id)
     wait_for("the purge", lambda: driver.buckets() == {"k8s-mine.deleted"})
+
+
+def test_a_clock_that_is_briefly_ahead_purges_no_deleted_volume(site, messages):
+    driver, clock = Driver(site, messages, keep_deleted="3d"), Clock(site.work)
+    volume = driver.create("claim")
+    snapshot = driver.call("CreateSnapshot", "CreateSnapshot", "OneSnapshot", source_volume_id=volume.volume_id, name="last").snapshot
+    driver.call("DeleteVolume", "Id", id=volume.volume_id)
+    driver.controller.stop()
+    clock.shift(30 * 86400)
+    driver.controller.env |= clock.env
+    driver.controller.start()
+    driver.call("DeleteSnapshot", "Id", id=snapshot.snapshot_id)
+    assert driver.buckets() == {"k8s-claim.deleted"}
 
 
 def test_the_token_of_a_node_plugin_only_obtains_mounts(driver, site):

@@ -60,7 +60,7 @@ def test_a_hung_receiver_shows_in_status_and_then_loses_counted_events(work, rec
         clock.shift(16 * 60)
         assert warning(c, "WebhookBehind") and c.metrics()[f'holdfast_webhook_lag_seconds{{webhook="{bucket}"}}'] > 900
 
-        clock.shift(25 * 3600)
+        clock.skip(25 * 3600)
         assert "40 events" in wait_for("the loss", lambda: warning(c, "WebhookLostEvents"))
         assert "trimmed" in gap(c, bucket, start)
         wait_for("the recording to end", lambda: "events" not in cli(c, "bucket", "info", "home").stdout)
@@ -69,6 +69,25 @@ def test_a_hung_receiver_shows_in_status_and_then_loses_counted_events(work, rec
         assert "not recorded" in gap(c, "home", lapsing)
         metrics = c.restart().metrics()
         assert (metrics[f'holdfast_webhook_lost_events_total{{webhook="{bucket}"}}'], metrics["holdfast_event_log_bytes"]) == (40, 0)
+
+
+@pytest.mark.parametrize("days", [-30, full(30)])
+def test_waiting_events_outlast_a_wrong_clock_and_a_restart_with_it(work, receiver, days):
+    clock = Clock(work)
+    with gateway(work, env=clock.env) as c:
+        s3 = c.s3()
+        bucket = new_bucket(s3)
+        subscribe(c, bucket, receiver)
+        receiver.answer = lambda message: 503
+        for n in range(3):
+            s3.put_object(Bucket=bucket, Key=str(n))
+        clock.shift(days * 86400)
+        c.restart()
+        attempts = len(receiver.attempts)
+        wait_for("further attempts", lambda: len(receiver.attempts) >= attempts + 15)
+        clock.shift(0)
+        receiver.answer = lambda message: 200
+        assert summary(receiver.wait(3)) == [(PUT, str(n)) for n in range(3)] and webhook(c, bucket)["lost"] == 0
 
 
 @pytest.mark.full

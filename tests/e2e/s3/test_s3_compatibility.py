@@ -222,3 +222,17 @@ def test_parts_keep_their_checksums_until_the_mount_writes(shared, s3):
     assert (last["Body"].read(), last["ChecksumSHA256"], last["ChecksumType"]) == (b"end", parts[1]["ChecksumSHA256"], "COMPOSITE")
     pathlib.Path(shared.path("summed")).write_bytes(b"new")
     assert "ChecksumSHA256" not in s3.head_object(**target, PartNumber=1, ChecksumMode="ENABLED")
+
+
+def test_reduced_redundancy_is_stored_like_any_other_object(s3):
+    reduced = {"Bucket": "home", "StorageClass": "REDUCED_REDUNDANCY"}
+    s3.put_object(**reduced, Key="reduced/put", Body=b"data")
+    for key in ["reduced/put", "reduced/copy"]:
+        s3.copy_object(**reduced, Key=key, CopySource="home/reduced/put")
+    upload = {"Bucket": "home", "Key": "reduced/parts", "UploadId": s3.create_multipart_upload(**reduced, Key="reduced/parts")["UploadId"]}
+    parts = [{"PartNumber": 1, "ETag": s3.upload_part(**upload, PartNumber=1, Body=b"data")["ETag"]}]
+    s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
+
+    listed = s3.list_objects_v2(Bucket="home", Prefix="reduced/")["Contents"]
+    assert [(item["StorageClass"], s3.get_object(Bucket="home", Key=item["Key"])["Body"].read()) for item in listed] == [("STANDARD", b"data")] * 3
+    assert failure(s3.put_object, Bucket="home", Key="cold", StorageClass="GLACIER")["Error"]["Code"] == "InvalidStorageClass"

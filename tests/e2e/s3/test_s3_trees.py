@@ -1,6 +1,7 @@
 """Trees for S3 users: from CreateBucket, from a flat bucket, and with lifecycle rules."""
 import json
 import os
+import subprocess
 import time
 from pathlib import Path
 
@@ -11,7 +12,7 @@ from support.backends import BACKENDS, running
 from support.clocks import Clock
 from support.lifetimes import Supervised
 from support.loopback import Site
-from support.s3.access import client, command, create_key, gateway
+from support.s3.access import client, command, create_key, gateway, outcome
 from support.s3.calls import SHORT_DAY, set_rules
 
 
@@ -142,3 +143,42 @@ def test_rules_spare_new_files_of_a_slow_clock_moved_directories_and_the_root_of
         wait_for("the moved file to expire", lambda: not os.listdir(top / "trash/project"))
         assert time.time() >= moved + 3
         command(node, "admin", "meta", "check")
+
+
+@pytest.mark.root
+def test_a_program_keeps_its_working_directory_when_s3_deletes_the_last_key(work):
+    with Site(work) as site:
+        node = site.node("a", "--init").start()
+        s3, mount = node.s3(), site.mount("x", "a", "home", site.token(node, "--client")).start()
+        s3.put_object(Bucket="home", Key="jobs/out/first")
+        script = "echo 1 > second; echo written; read; echo 2 > third"
+        with subprocess.Popen(["bash", "-ec", script], cwd=mount.path("jobs/out"), stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
+            shell.stdout.readline()
+            for name in ["first", "second"]:
+                s3.delete_object(Bucket="home", Key=f"jobs/out/{name}")
+            shell.communicate(b"\n")
+        assert shell.returncode == 0 and s3.get_object(Bucket="home", Key="jobs/out/third")["Body"].read() == b"2\n"
+
+        s3.delete_object(Bucket="home", Key="jobs/out/third")
+        mount.stop()
+        wait_for("the deletion of the bucket", lambda: outcome(s3.delete_bucket, Bucket="home") == "ok")
+
+
+@pytest.mark.root
+def test_deleting_all_versions_and_markers_empties_a_tree(work):
+    with Site(work) as site:
+        node = site.node("a", "--init").start()
+        s3, mount = node.s3(), site.mount("x", "a", "home", site.token(node, "--client")).start()
+        s3.put_bucket_versioning(Bucket="home", VersioningConfiguration={"Status": "Enabled"})
+        os.makedirs(mount.path("project/src"))
+        for key in ["project/notes", "project/src/main", "project/src/main"]:
+            s3.put_object(Bucket="home", Key=key, Body=b"text")
+        run("rm", "-r", mount.path("project"))
+
+        listed = s3.list_object_versions(Bucket="home")
+        assert (len(listed["DeleteMarkers"]), len(listed["Versions"])) == (2, 3)
+        for version in listed["DeleteMarkers"] + listed["Versions"]:
+            s3.delete_object(Bucket="home", Key=version["Key"], VersionId=version["VersionId"])
+        assert os.listdir(mount.mnt) == []
+        mount.stop()
+        wait_for("the deletion of the bucket", lambda: outcome(s3.delete_bucket, Bucket="home") == "ok")

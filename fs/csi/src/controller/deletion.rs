@@ -9,7 +9,9 @@ use crate::server::required;
 use crate::{Result, csi};
 use holdfast_fs_daemon::api;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_base::expiry::{CLOCK_DOUBT, Sightings};
 use holdfast_objstore_base::real::RealClock;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::time::Duration;
 use tonic::Status;
@@ -18,6 +20,15 @@ use tonic::Status;
 pub(super) const MARKER: &str = "csi-volume.deleted";
 const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(3600);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The deleted volumes by bucket and time of deletion. The leader's clock has stamped that time, and either clock may be wrong.
+pub(super) struct Deleted(Mutex<Sightings<(String, u64)>>);
+
+impl Deleted {
+    pub(super) fn new(keep: Duration) -> Self {
+        Self(Mutex::new(Sightings::new(keep, CLOCK_DOUBT)))
+    }
+}
 
 /// What the snapshots of a bucket say about its deletion.
 struct Remains {
@@ -67,7 +78,7 @@ impl Controller {
     /// The caller holds the volume's lock. Release 0.3.0 left no marker, and kept a bucket only for its snapshots.
     pub(super) async fn purge_after_snapshot(&self, admin: &mut Admin, deleted: &str) -> Result<()> {
         let remains = Remains::of(admin, deleted).await?;
-        if !remains.has_csi_snapshots && remains.deleted_ns.is_none_or(|at| self.is_due(at)) {
+        if !remains.has_csi_snapshots && remains.deleted_ns.is_none_or(|at| self.is_due(deleted, at)) {
             purge(admin, deleted).await?;
         }
         Ok(())
@@ -96,18 +107,20 @@ impl Controller {
             let Some(volume) = name.strip_suffix(DELETED_SUFFIX).filter(|volume| self.own_volume(volume).is_ok()) else { continue };
             let _volume = self.volumes.lock(volume).await;
             let remains = Remains::of(&mut admin, &name).await?;
-            if !remains.has_csi_snapshots
-                && remains.deleted_ns.is_some_and(|at| self.is_due(at))
+            if remains.deleted_ns.is_some_and(|at| self.is_due(&name, at))
+                && !remains.has_csi_snapshots
                 && let Err(status) = purge(&mut admin, &name).await
             {
                 tracing::warn!("cannot purge {name} yet: {}", status.message());
             }
         }
+        self.deleted.0.lock().end_sweep();
         Ok(())
     }
 
-    fn is_due(&self, deleted_ns: u64) -> bool {
-        Duration::from_nanos(RealClock.wall_ns().saturating_sub(deleted_ns)) >= self.options.keep_deleted
+    fn is_due(&self, bucket: &str, deleted_ns: u64) -> bool {
+        let is_overdue = Duration::from_nanos(RealClock.wall_ns().saturating_sub(deleted_ns)) >= self.options.keep_deleted;
+        self.deleted.0.lock().is_due((bucket.into(), deleted_ns), is_overdue, &RealClock)
     }
 }
 

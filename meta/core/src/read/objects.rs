@@ -7,14 +7,10 @@ use crate::state::fail::{Done, split};
 use crate::state::keys;
 use crate::state::record::{BucketRecord, Part, UploadRecord, decode};
 use crate::tracking::snapshot::reads::of_bucket;
-use crate::tracking::versions::lifecycle::IS_VERSION;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, MetaError, MetaResult, Name, ObjectInfo, SetXattr, Shape, Upload, UploadPart, VersionChange,
-};
+use holdfast_objstore_proto::meta::{Attr, Bucket, MetaError, MetaResult, Name, ObjectInfo, Upload, UploadPart};
 use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
-use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 /// `NoSuchBucket`.
@@ -122,37 +118,4 @@ fn upload_parts_in(kv: &dyn KvRead, bucket: BucketId, id: UploadId, after: u16, 
         parts.push(UploadPart { number, size: p.size, etag: p.etag, modified: p.modified, checksums: p.checksums });
     }
     Ok((show(id, record), parts))
-}
-
-/// The changes that keep `command` from removing an open directory together with its last key. A mount has its root open.
-///
-/// They cover every open directory above the keys, because several commands can empty a directory together.
-pub fn keep_open_directories(
-    kv: &dyn KvRead,
-    command: &Command,
-    is_open: &dyn Fn(InodeId) -> bool,
-) -> Result<MetaResult<Vec<SetXattr>>, StateError> {
-    let (id, deleted) = match command {
-        Command::DeleteObject { bucket, key, .. }
-        | Command::DeleteObjectWithAgent { bucket, key, .. }
-        | Command::ChangeVersion { bucket, key, change: VersionChange::Delete { .. }, .. } => (*bucket, vec![key]),
-        Command::Expire(step) => {
-            (step.bucket, step.versions.iter().filter(|(_, number)| number & IS_VERSION == 0).map(|(key, _)| key).collect())
-        }
-        _ => return Ok(Ok(Vec::new())),
-    };
-    let mut kept = BTreeSet::new();
-    if let Some(tree) = split(buckets_of::by_id(kv, id))?.ok().filter(|record| record.shape == Shape::Tree) {
-        for key in deleted {
-            let Some(found) = object::find(kv, &tree, key)? else { continue };
-            let dirs = found.way.iter().skip(1).map(|(dir, _)| *dir).chain(found.is_dir.then_some(found.dentry.ino));
-            for ino in dirs.filter(|ino| is_open(*ino)) {
-                if split(dir::open(kv, ino))?.is_ok_and(|dir| !object::is_explicit(&dir)) {
-                    kept.insert(ino);
-                }
-            }
-        }
-    }
-    // Any change of a visible attribute makes a directory permanent. No mount can have set this one, so its removal changes no other.
-    Ok(Ok(kept.into_iter().map(|ino| SetXattr::new(ino, "system.holdfast", None)).collect()))
 }

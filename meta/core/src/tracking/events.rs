@@ -4,6 +4,7 @@
 //! The leader decides when to deliver and to trim.
 
 mod cause;
+mod deletions;
 mod delivery;
 mod log;
 mod objects;
@@ -12,6 +13,7 @@ mod tree;
 mod webhooks;
 
 pub(crate) use cause::{info_without_marks, request_of, without_marks};
+pub(crate) use deletions::{record_deleted_version, record_marker_without_file};
 pub(crate) use delivery::{Positions, Rules};
 pub use delivery::{positions, rules};
 pub use log::{Log, is_recording, logs};

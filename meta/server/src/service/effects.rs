@@ -8,7 +8,7 @@ mod fragments;
 mod orphans;
 
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{Command, Outcome, Reply, TimeNs};
+use holdfast_objstore_proto::meta::{Command, Outcome, Reply};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -59,8 +59,8 @@ pub(crate) struct Effects {
     subscriptions: RwLock<Vec<(Effect, Subscription)>>,
     pub orphans: orphans::Orphans,
     pub fragments: fragments::Fragments,
-    /// When each event log was last read. A new leader counts from its own start.
-    pub event_reads: Mutex<BTreeMap<BucketId, (TimeNs, Instant)>>,
+    /// When each event log was last read, by the clock that counts suspensions and by the runtime's. A new leader counts from its own start.
+    pub event_reads: Mutex<BTreeMap<BucketId, (u64, Instant)>>,
 }
 
 impl Effects {

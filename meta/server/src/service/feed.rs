@@ -45,7 +45,7 @@ impl Core {
         if has_cursor && found.is_err() {
             return Ok(found);
         }
-        self.effects.event_reads.lock().insert(bucket, (self.wall_time(), Instant::now()));
+        self.effects.event_reads.lock().insert(bucket, (self.now_ns(), Instant::now()));
         if !self.view_applied(|kv| Log::of(kv, bucket).map(Ok))?.is_some_and(|log| log.is_listened) {
             self.change_events(EventChange::Listen { bucket, is_listened: true }).await?;
         }

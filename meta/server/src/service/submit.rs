@@ -132,6 +132,9 @@ impl Core {
         self.pass_grace(Some(session.id), Subject::Command(&command)).await?;
         self.await_reaper(&session, &command).await?;
         let _preloaded = self.preload_writes(&command).await;
+        if let Command::DeleteBucket { name } = &command {
+            Box::pin(self.remove_leftover_directories(name)).await?;
+        }
         let _frozen = self.prepare_history(&session, &command).await?;
         let unmounted = self.claim_deleted_root(&command)?;
         let _arriving = self.state.arriving(inline_of(&command));
@@ -238,14 +241,18 @@ impl Core {
         Ok(claims)
     }
 
-    /// Keeps `command` from making files look old to lifecycle rules, and from removing the root of a mount. What that takes is committed
-    /// first. Returns the directories whose attributes have changed.
+    /// Keeps `command` from making files look old to lifecycle rules, and from removing a directory that a mount uses. What that takes
+    /// is committed first. Returns the directories whose attributes have changed.
     async fn guard_against_expiry(&self, command: &mut Command, changed: &[InodeId]) -> MetaResult<Vec<InodeId>> {
         let now = self.wall_time();
         let day_ns = self.config.lifecycle_day.as_nanos() as TimeNs;
         read::correct_change_times(command, now, day_ns);
-        let mut changes = self.view_applied(|kv| read::keep_open_directories(kv, command, &|ino| !self.opens.holders(ino).is_empty()))?;
-        let kept_dirs = changes.iter().map(|change| change.ino).collect();
+        let mut changes = self.view_applied(|kv| {
+            let are_restarting = self.keeps_orphans.load(std::sync::atomic::Ordering::SeqCst);
+            read::keep_used_directories(kv, command, &read::Mounts { is_open: &|ino| !self.opens.holders(ino).is_empty(), are_restarting })
+        })?;
+        let kept_dirs = changes.iter().filter(|change| !change.is_hidden()).map(|change| change.ino).collect();
+        changes.extend(self.view_applied(|kv| read::directories_in_use(kv, command))?);
         changes.extend(self.view_applied(|kv| read::arrivals(kv, command, changed, now, day_ns))?);
         if !changes.is_empty() {
             let commits = Vec::from_iter(changes.into_iter().map(|change| self.propose_own(Command::SetXattr(change))));

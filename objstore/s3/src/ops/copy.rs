@@ -89,8 +89,9 @@ pub async fn object(door: &Arc<Inner>, r: S3Request<CopyObjectInput>) -> S3Resul
         let onto_itself = from.id == bucket.id && matches!(&i.copy_source, CopySource::Bucket { key, .. } if **key == *i.key);
         // Copying a version over its own key restores it.
         let restores = matches!(&i.copy_source, CopySource::Bucket { version_id: Some(_), .. });
-        // Clients encrypt an existing object in the same way.
-        if onto_itself && !replace && !restores && i.server_side_encryption.is_none() {
+        // Clients encrypt an existing object, or change its storage class, in the same way.
+        let is_reduced = i.storage_class.as_ref().is_some_and(|class| class.as_str() == StorageClass::REDUCED_REDUNDANCY);
+        if onto_itself && !replace && !restores && i.server_side_encryption.is_none() && !is_reduced {
             return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, "copying an object onto itself changes nothing: say REPLACE"));
         }
         let source_tags = Tags::from_stored(Setting::Tags.of_object(&info))?;

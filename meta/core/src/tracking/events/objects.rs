@@ -3,6 +3,7 @@
 //! A command that changes nothing, such as a repeated completion of an upload, therefore records nothing.
 //! In a tree, this covers only what changes no name: removed versions, and directories as objects.
 
+use super::deletions;
 use super::log::{self, NewEvent};
 use crate::KvRead;
 use crate::commands::{bucket, object, upload};
@@ -37,6 +38,9 @@ pub(crate) fn record_object_changes(tx: &mut Tx, ctx: Ctx, command: &Command) ->
             record_directory(tx, ctx, bucket, &record, &key, command)?;
         }
         if is_tree && (doomed.is_empty() || records::is_record(&key)) {
+            continue;
+        }
+        if is_tree && matches!(command, Command::ChangeVersion { .. }) && deletions::covers(tx, &key)? {
             continue;
         }
         let before = History::of(tx.before(), bucket, record.flat_root(), &key)?;

@@ -2,6 +2,7 @@
 //!
 //! A rename is one event if it leaves its old path free and its file is finished. Otherwise it is a removal and a creation.
 
+use super::deletions;
 use super::log::{self, NewEvent};
 use crate::commands::{bucket, object};
 use crate::files::paths;
@@ -26,6 +27,10 @@ pub(crate) fn record_path_change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change
         What::MovedHere { from } if is_free(tx, bucket, from)? => Action::Renamed { from: from.clone() },
         What::Created if tx.tree.recording == Recording::Done => Action::Uncovered,
         What::Finished | What::Created | What::MovedHere { .. } => Action::Created,
+        // The deletion of the version has recorded it.
+        What::Removed | What::Discarded if tx.tree.recording == Recording::Done && kind == Kind::File && deletions::covers(tx, path)? => {
+            return Ok(());
+        }
         What::Discarded => Action::Discarded,
         What::Removed | What::MovedAway if version.is_some() && tx.tree.recording != Recording::Done => Action::MarkerCreated,
         What::Removed | What::MovedAway => {

@@ -3,6 +3,7 @@
 use super::replication::site::{Site, on_request, pair};
 use super::rig::{Client, OWNER, n};
 use crate::{Blame, Delivery, PostError, Receivers};
+use holdfast_meta_core::events::Log;
 use holdfast_meta_core::read;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::sim::Rng;
@@ -109,6 +110,32 @@ async fn idle_logs_cost_no_round_until_an_event_is_due() {
     assert!(site.service.event_status().unwrap().log_bytes > 0);
     sleep(6 * MINUTE).await;
     assert_eq!((site.service.event_status().unwrap().log_bytes, lost_and_waiting(&site)), (0, (0, 0)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_clock_that_is_briefly_wrong_drops_no_event_and_ends_no_recording() {
+    const MONTH_NS: u64 = 30 * 24 * 3600 * 1_000_000_000;
+    for wrong_ns in [0, 2 * MONTH_NS] {
+        let (site, receiver) = subscribed().await;
+        let set_clock = |ahead_ns| site.clock.ahead_ns.store(ahead_ns, Ordering::Relaxed);
+        set_clock(MONTH_NS);
+        *receiver.refusal.lock() = Some(("", PostError::default()));
+        let cursor = site.service.read_events(site.bucket.id, Start::Now).await.unwrap().unwrap().start;
+
+        // The oldest event has the wrong time, and the next one meets the wrong clock.
+        for ahead_ns in [wrong_ns, MONTH_NS, wrong_ns, MONTH_NS] {
+            set_clock(ahead_ns);
+            site.put(n("key"), vec![1]).await.unwrap();
+            sleep(2 * MINUTE).await;
+        }
+        assert_eq!(lost_and_waiting(&site), (0, 4));
+        assert!(site.service.read(|kv| Log::of(kv, site.bucket.id)).unwrap().unwrap().is_listened);
+
+        *receiver.refusal.lock() = None;
+        sleep(2 * MINUTE).await;
+        assert_eq!((lost_and_waiting(&site), receiver.acknowledged.lock().len()), ((0, 0), 4));
+        assert_eq!(site.service.read_events(site.bucket.id, Start::After(cursor)).await.unwrap().unwrap().events.len(), 4);
+    }
 }
 
 #[tokio::test(start_paused = true)]

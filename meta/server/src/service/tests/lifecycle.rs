@@ -83,7 +83,14 @@ impl Scene {
     }
 
     async fn put(&self, key: &'static str) {
-        self.gateway.meta.submit(self.gateway.put(self.bucket.id, key).await).await.unwrap();
+        let Command::PutObject(mut put) = self.gateway.put(self.bucket.id, key).await else { unreachable!() };
+        put.info.etag = Some("md5".into());
+        self.gateway.meta.submit(Command::PutObject(put)).await.unwrap();
+    }
+
+    async fn delete(&self, key: &'static str) {
+        let command = Command::DeleteObject { bucket: self.bucket.id, key: n(key), condition: Condition::default() };
+        self.gateway.meta.submit(command).await.unwrap();
     }
 
     async fn queue(&self, at: TimeNs, change: Change) {
@@ -240,4 +247,79 @@ async fn an_open_directory_outlasts_its_last_key() {
     assert_eq!(s.expired_after(31).await, 2);
     let sizes = ["expired", "deleted", "marker", "unused"].map(|name| s.find(s.trash, name).map(|dir| dir.size));
     assert_eq!(sizes, [Some(0), Some(0), Some(0), None]);
+}
+
+#[tokio::test]
+async fn a_directory_in_which_a_mount_has_changed_a_file_outlasts_its_last_key_while_the_bucket_is_mounted() {
+    const FIRST_KEYS: [&str; 7] =
+        ["trash/created/a", "trash/queued/a", "trash/moved/a", "trash/written/a", "trash/expired/a", "trash/unused/a", "trash/later/a"];
+    let s = Scene::at(FormatLevel::V7).await;
+    s.mount.meta.opened(s.bucket.root).await.unwrap();
+    for key in FIRST_KEYS {
+        s.put(key).await;
+    }
+    let names = ["created", "queued", "moved", "written", "expired", "unused", "later"];
+    let [created, queued, moved, written, expired, _, later] = names.map(|name| s.find(s.trash, name).unwrap().ino);
+
+    for dir in [created, expired, later] {
+        s.mount.file(dir, "own").await;
+        s.mount.unlink(dir, "own").await.unwrap();
+    }
+    s.put("linked").await;
+    let ino = s.find(s.bucket.root, "linked").unwrap().ino;
+    s.mount.meta.acquire(ino, Use::Write).await.unwrap();
+    s.queue(s.now(), Change::Link { dir: queued, name: n("own"), ino }).await;
+    s.put("outside").await;
+    s.rename((s.bucket.root, "outside"), (moved, "a"), RenameMode::Replace).await;
+    s.mount.write(s.find(written, "a").unwrap().ino, 10).await;
+
+    for key in ["trash/queued/own", "trash/created/a", "trash/queued/a", "trash/moved/a", "trash/written/a", "trash/unused/a"] {
+        s.delete(key).await;
+    }
+    s.mount.meta.closed(s.bucket.root);
+    s.delete("trash/later/a").await;
+    s.mount.meta.opened(s.bucket.root).await.unwrap();
+    assert_eq!(s.expired_after(31).await, 1);
+    assert_eq!(names.map(|name| s.find(s.trash, name).map(|dir| dir.size)), [Some(0), Some(0), Some(0), Some(0), Some(0), None, None]);
+    assert_eq!(s.service.check().unwrap(), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn the_directories_that_s3_has_left_do_not_block_the_deletion_of_their_bucket() {
+    let s = Scene::at(FormatLevel::V7).await;
+    let Bucket { id: bucket, root, .. } = s.bucket;
+    let submit = async |command| s.gateway.meta.submit(command).await;
+    let delete_bucket = async || submit(Command::DeleteBucket { name: n("home") }).await;
+    let delete_versions = async |key| {
+        let query = VersionQuery { prefix: n(key), items_max: 10, ..VersionQuery::default() };
+        for item in s.gateway.meta.list_versions(bucket, query).await.unwrap().items {
+            let VersionItem::Version { key, id, .. } = item else { panic!() };
+            let change = VersionChange::Delete { condition: Condition::default(), governance: Governance::Respect };
+            submit(Command::ChangeVersion { bucket, key, version: Some(id), change }).await.unwrap();
+        }
+    };
+    submit(Command::Protect { bucket, change: ProtectionChange::EnableVersioning }).await.unwrap();
+
+    // One directory is kept for a mount, and `trash` returns with a version.
+    s.mount.meta.opened(root).await.unwrap();
+    for key in ["used/deep/a", "used/deep/b", "trash/a", "hidden"] {
+        s.put(key).await;
+    }
+    s.mount.unlink(s.find(s.find(root, "used").unwrap().ino, "deep").unwrap().ino, "a").await.unwrap();
+    s.mount.unlink(s.trash, "a").await.unwrap();
+    s.mount.meta.submit(Command::Rmdir { dir: root, name: n("trash") }).await.unwrap();
+    s.delete("hidden").await;
+    delete_versions("used/").await;
+    delete_versions("trash/").await;
+    s.mount.meta.closed(root);
+
+    // A deletion that fails removes nothing.
+    let remaining = || ["used", "trash"].map(|name| s.find(root, name).is_some());
+    assert_eq!((delete_bucket().await, remaining()), (Err(MetaError::BucketNotEmpty), [true, true]));
+    delete_versions("hidden").await;
+    s.mount.create(root, "own", Kind::Dir).await.unwrap();
+    assert_eq!((delete_bucket().await, remaining()), (Err(MetaError::BucketNotEmpty), [true, true]));
+    s.mount.meta.submit(Command::Rmdir { dir: root, name: n("own") }).await.unwrap();
+    assert_eq!(delete_bucket().await, Ok(Reply::Done));
+    assert_eq!(s.service.check().unwrap(), Vec::<String>::new());
 }

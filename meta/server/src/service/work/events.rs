@@ -3,6 +3,7 @@
 //! The worker runs one lane for each bucket and webhook. It commits their progress once a second, and reads no row while the logs are idle.
 //! The process supplies HTTP as [`Receivers`].
 
+mod ages;
 mod former;
 mod lane;
 mod listeners;
@@ -16,6 +17,7 @@ pub use status::{EventStatus, WebhookStatus};
 use super::runner::{Fault, Next, Report, Task, Worker};
 use crate::Service;
 use crate::service::handles::Context;
+use ages::Ages;
 use holdfast_meta_core::events::{self, Log};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{EventChange, Progress};
@@ -68,11 +70,13 @@ pub(super) struct Dispatcher {
     tasks: JoinSet<()>,
     /// `None` if no bucket has events.
     rest: Option<Rest>,
+    /// `None` before the first round.
+    ages: Option<Ages>,
 }
 
 impl Dispatcher {
     pub fn new(shared: Arc<Events>) -> Self {
-        Self { shared, tasks: JoinSet::new(), rest: None }
+        Self { shared, tasks: JoinSet::new(), rest: None, ages: None }
     }
 }
 
@@ -93,12 +97,14 @@ impl Worker for Dispatcher {
         let mut rest = Rest::new(ctx)?;
         let mut logs = ctx.view_applied(|kv| events::logs(kv).map(Ok))?;
         logs.retain(|log| log.is_wanted() || log.oldest.is_some());
+        let ages = self.ages.get_or_insert_with(|| Ages::new(ctx.clock(), &logs));
+        ages.begin_round(ctx.clock(), &logs);
         let positions = stored_positions(ctx, &logs)?;
         commit_progress(task, &self.shared, &positions).await?;
         adjust_lanes(ctx, &self.shared, &mut self.tasks, &positions)?;
         listeners::forget(task, &logs).await?;
-        trimming::trim(task, &mut logs).await?;
-        logs.iter().for_each(|log| rest.add(ctx, log));
+        trimming::trim(task, ages, &mut logs).await?;
+        logs.iter().for_each(|log| rest.add(ctx, ages, log));
         self.rest = if logs.is_empty() { None } else { Some(rest) };
         Ok(Next::WhenWoken)
     }

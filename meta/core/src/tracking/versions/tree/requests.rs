@@ -13,6 +13,7 @@ use crate::state::fail::{Done, broken, split};
 use crate::state::record::{Inode, encode, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
+use crate::tracking::events;
 use crate::tracking::finished::{self, Watched};
 use crate::tracking::versions::change::change_lock;
 use crate::tracking::versions::{History, Leaving, Settings, Version, etag, lock, object_of};
@@ -89,6 +90,7 @@ pub(crate) fn delete(tx: &mut Tx, ctx: Ctx, bucket: BucketId, key: &Name, condit
     object::unlink(tx, ctx, bucket, key, condition)?;
     if found.file.is_none() || directories::is_key(key) {
         super::push(tx, ctx, bucket, &mut found.history, None, None, None)?;
+        events::record_marker_without_file(tx, ctx, &watched, &found.history)?;
     }
     finished::settle(tx, ctx)?;
     Ok(Reply::MarkerAdded(History::in_tree(tx, bucket, key)?.current_id().ok_or_else(|| broken("a deletion has left no marker"))?))
@@ -129,9 +131,10 @@ pub(crate) fn change(
     }
     if let VersionChange::Delete { condition, governance } = change {
         object::check_condition(condition, etag(tx, found.and_then(|(_, version)| version.ino))?)?;
-        let Some((_, version)) = found else { return Ok(Reply::VersionRemoved { was_marker: false }) };
+        let Some((id, version)) = found else { return Ok(Reply::VersionRemoved { was_marker: false }) };
         let was_current = key.is_current(&version);
         key.history.remove(tx, &version, *governance, ctx.now)?;
+        events::record_deleted_version(tx, ctx, bucket, path, id, was_current && version.ino.is_some())?;
         if was_current {
             follow_history(tx, ctx, &watched, &mut key.history, version.ino.is_none())?;
         }
@@ -140,6 +143,7 @@ pub(crate) fn change(
             && key.history.below(tx, head.current.sequence, 1)?.is_empty()
         {
             key.history.remove(tx, &head.current, Governance::Respect, ctx.now)?;
+            events::record_deleted_version(tx, ctx, bucket, path, head.id(&head.current), false)?;
         }
         records::drop_implicit(tx, ctx, bucket, path)?;
         return Ok(Reply::VersionRemoved { was_marker: version.ino.is_none() });

@@ -18,6 +18,7 @@ use crate::state::{keys, level};
 use crate::tracking::finished::Watched;
 use crate::tracking::quota;
 use crate::tracking::versions::{History, Version};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{ACL_HEADER, InodeFlags, Kind, MetaError, Name, Owner, Selection, TimeNs, XATTR_CAPABILITY};
 
@@ -31,11 +32,14 @@ struct Undelete<'a> {
     began: TimeNs,
     /// `None` below format level 7.
     clearance: Option<Clearance>,
+    /// Directories return only to hold the key, like those that a PUT makes.
+    has_implicit_parents: bool,
 }
 
 pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, version: &Version, requester: Requester) -> Done<()> {
     let Some(mut ino) = version.ino else { return Ok(()) };
-    let undelete = Undelete::begin(tx, ctx, watched, key, version, requester)?;
+    let mut undelete = Undelete::begin(tx, ctx, watched, key, version, requester)?;
+    undelete.has_implicit_parents = matches!(requester, Requester::S3) && level::format_level(tx)?.has(Feature::UncoveredDirectories);
     let access = undelete.clearance.as_ref().map(|clearance| &clearance.access);
     let path = key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key));
     if requester.overwrites()
@@ -114,7 +118,7 @@ impl<'a> Undelete<'a> {
     fn begin(tx: &mut Tx, ctx: Ctx, watched: &'a Watched, key: &Name, version: &Version, requester: Requester) -> Done<Self> {
         let began = if let Requester::Command { began, .. } = requester { began } else { TimeNs::MAX };
         if !level::has_undelete(tx)? {
-            return Ok(Self { ctx, watched, began, clearance: None });
+            return Ok(Self { ctx, watched, began, clearance: None, has_implicit_parents: false });
         }
         let history = History::in_tree(tx, watched.id, key)?;
         let verdict = clearance::check(tx, watched.id, &watched.record, &history, version, requester)?;
@@ -125,7 +129,7 @@ impl<'a> Undelete<'a> {
             directory.changed(tx, ctx.now);
             dir::put(tx, *ino, &directory);
         }
-        Ok(Self { ctx, watched, began, clearance: Some(clearance) })
+        Ok(Self { ctx, watched, began, clearance: Some(clearance), has_implicit_parents: false })
     }
 
     /// A missing directory returns as it would for a file in it.
@@ -186,6 +190,11 @@ impl<'a> Undelete<'a> {
         inode.btime = self.ctx.now;
         if let Some(access) = access {
             access.apply(tx, ino, &mut inode)?;
+        }
+        if self.has_implicit_parents && inode.is_dir() {
+            inode.body = Body::dir(parent, false, false);
+            // The key `directory/` stays deleted.
+            tx.delete(keys::info(ino));
         }
         let limits = records::take_limits(tx, ino, &mut inode)?;
         self.link(tx, parent, name, ino, inode)?;

@@ -1,13 +1,14 @@
 //! Decides which events to remove: those past their retention, those that nobody can read, and the oldest of the largest log.
 
 use super::super::runner::Task;
+use super::ages::{Ages, period_ns};
 use super::former::former_period;
 use super::{ROUND_INTERVAL, step};
 use crate::service::cold::Rows;
 use crate::service::handles::Context;
 use holdfast_meta_core::events::{self, Log, Stored};
 use holdfast_objstore_proto::events::EventChange;
-use holdfast_objstore_proto::meta::{DAY_NS, MetaResult, TimeNs};
+use holdfast_objstore_proto::meta::MetaResult;
 use tokio::time::Instant;
 
 /// For all logs together: about eight million events.
@@ -16,15 +17,14 @@ const BYTES_MAX: u64 = 1 << 30;
 const BYTES_MIN: u64 = 1 << 20;
 /// The logs get at most this part of the free space of the metadata's device. The database can need twice their size.
 const FREE_SPACE_DIVISOR: u64 = 8;
-/// Expired events gather for up to this long, so that a steady writer causes few commands.
-const EXPIRY_SLACK_NS: u64 = 60_000_000_000;
 
 /// Keeps `logs` up to date. Only trimming for space may take much longer than a round.
-pub(super) async fn trim(task: &Task, logs: &mut [Log]) -> MetaResult<()> {
+pub(super) async fn trim(task: &Task, ages: &mut Ages, logs: &mut [Log]) -> MetaResult<()> {
     let ctx = &task.ctx;
     let deadline = Instant::now() + ROUND_INTERVAL;
     for log in logs.iter_mut() {
-        while Instant::now() < deadline && trim_obsolete(task, log).await? {}
+        while Instant::now() < deadline && trim_obsolete(task, ages, log).await? {}
+        ages.forget_below(log.bucket, log.first);
     }
     if Instant::now() >= deadline {
         super::wake_worker(ctx);
@@ -46,41 +46,41 @@ pub(super) fn excess(ctx: &Context, total: u64) -> u64 {
     if total > BYTES_MIN { total.saturating_sub(budget(ctx)) } else { 0 }
 }
 
-/// When the oldest event is trimmed for its age.
-pub(super) fn due(log: &Log) -> Option<TimeNs> {
-    Some(log.oldest?.saturating_add_unsigned(with_slack(log.keep_ns.unwrap_or(DAY_NS).unsigned_abs())))
-}
-
-fn with_slack(keep_ns: u64) -> u64 {
-    keep_ns + EXPIRY_SLACK_NS.min(keep_ns / 8)
-}
-
 fn budget(ctx: &Context) -> u64 {
     ctx.free_bytes().map_or(BYTES_MAX, |free| (free / FREE_SPACE_DIVISOR).clamp(BYTES_MIN, BYTES_MAX))
 }
 
 /// Returns whether it removed anything.
-async fn trim_obsolete(task: &Task, log: &mut Log) -> MetaResult<bool> {
+async fn trim_obsolete(task: &Task, ages: &mut Ages, log: &mut Log) -> MetaResult<bool> {
     let ctx = &task.ctx;
-    let Some(oldest) = log.oldest else { return Ok(false) };
+    if log.oldest.is_none() {
+        return Ok(false);
+    }
     // No cursor reaches back past an interruption, but a webhook may still need those events.
     let mut needed_from = log.first;
     if log.first.saturating_add(1) < log.unbroken_from {
         needed_from = ctx.view_applied(|kv| events::positions(kv, log.bucket).map(Ok))?.into_values().fold(log.unbroken_from, u64::min);
     }
-    // The distance counts in both directions. Otherwise one event from a clock that was far ahead would keep all later ones.
-    let time = ctx.wall_time();
-    let keep_ns = log.keep_ns.unwrap_or(DAY_NS).unsigned_abs();
-    if needed_from <= log.first && time.abs_diff(oldest) <= with_slack(keep_ns) {
+    if needed_from <= log.first && !ages.is_due(log) {
         return Ok(false);
     }
+
+    let (bucket, keep_ns) = (log.bucket, period_ns(log));
     let former = former_period(ctx, log)?;
-    let period_ns = |number| if former.numbers.contains(&number) { former.keep_ns.max(keep_ns) } else { keep_ns };
-    Ok(trim_page(task, log, |stored| stored.number < needed_from || time.abs_diff(stored.event.time) > period_ns(stored.number)).await? > 0)
+    let period_of = |number| if former.numbers.contains(&number) { former.keep_ns.max(keep_ns) } else { keep_ns };
+    let mut last_seen = log.first;
+    let is_obsolete = |stored: &Stored| {
+        last_seen = stored.number;
+        stored.number < needed_from || ages.is_older(bucket, stored, period_of(stored.number))
+    };
+    let freed = trim_page(task, log, is_obsolete).await?;
+    // Interruptions skip numbers, so `log.first` can be lower.
+    ages.forget_below(bucket, last_seen);
+    Ok(freed > 0)
 }
 
 /// Removes the oldest events while they are obsolete, and returns their bytes. The read also spares the command a wait for the device.
-async fn trim_page(task: &Task, log: &mut Log, is_obsolete: impl Fn(&Stored) -> bool) -> MetaResult<u64> {
+async fn trim_page(task: &Task, log: &mut Log, is_obsolete: impl FnMut(&Stored) -> bool) -> MetaResult<u64> {
     let ctx = &task.ctx;
     let Log { bucket, first, .. } = *log;
     let read = || ctx.view_applied(|kv| events::stored_from(kv, bucket, first, usize::MAX).map(Ok));
