@@ -22,7 +22,7 @@ class Rig(Site):
 
     def serve(self, kind, mib=512):
         self.device = Path(self.enter_context(filesystem(self.work, mib)))
-        self.callback(unmount_below, self.work / "x")
+        self.callback(unmount_below, str(self.work / "x"))
         data = self.device / "data"
         if kind == "local":
             self.node = self.server = self.adopt(Cluster(self.work / "x", dirs=[data], osds=1, s3=False)).start()
@@ -114,6 +114,9 @@ def test_status_shows_the_wait_and_each_remedy_ends_it(rig, kind, remedy):
     assert "old" in run("ls", "-l", rig.point).stdout
 
     if remedy == "disk add":
+        # The command must rewrite the cluster file. These blocks are too few for the waiting data.
+        other = rig.device / "other"
+        os.truncate(other, other.stat().st_size - MIB // 4)
         cli(rig.node, "disk", "add", rig.work / "second")
     elif remedy == "stop":
         rig.server.process.send_signal(signal.SIGTERM)
@@ -124,7 +127,7 @@ def test_status_shows_the_wait_and_each_remedy_ends_it(rig, kind, remedy):
     else:
         run("rm", rig.point / "old")
     if remedy == "purge":
-        cli(rig.node, "versions", "purge", "home/old", "--yes")
+        cli(rig.node, "versions", "purge", "--bucket", "home", "old", "--yes")
     wait_for("the end of the wait", lambda: rig.status()["unsynced_bytes"] == 0)
 
     if remedy != "stop":

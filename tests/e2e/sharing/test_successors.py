@@ -25,7 +25,8 @@ SQLITE = """
 import sqlite3, sys
 db = sqlite3.connect(sys.argv[1], isolation_level=None, timeout=60)
 db.execute("pragma journal_mode = " + sys.argv[2])
-db.execute("pragma synchronous = full")
+# With `full`, SQLite does not sync the removal of its journal, which is the commit.
+db.execute("pragma synchronous = extra")
 for line in sys.stdin:
     for row in db.execute(line):
         print(*row, flush=True)
