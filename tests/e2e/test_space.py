@@ -146,6 +146,25 @@ def test_small_random_overwrites_at_four_fifths_are_never_refused(roomy):
 
 
 @pytest.mark.full
+def test_random_overwrites_at_four_fifths_need_little_cleaning(roomy):
+    block = 64 << 10
+    size = space(roomy)["usable_free"] * 4 // 5 // (4 * MIB) * 4 * MIB
+    write(roomy.path("file"), size, 1)
+    before = roomy.metrics()["holdfast_osd_cleaned_bytes_total"]
+
+    rng = random.Random(5)
+    with open(roomy.path("file"), "r+b", buffering=0) as file:
+        for n in range(size // block):
+            os.pwrite(file.fileno(), bytes([n % 251]) * block, rng.randrange(size // block) * block)
+            if n % 200 == 0:
+                os.fsync(file.fileno())
+        os.fsync(file.fileno())
+
+    cleaned = roomy.metrics()["holdfast_osd_cleaned_bytes_total"] - before
+    assert cleaned / size < 10
+
+
+@pytest.mark.full
 def test_a_full_cluster_that_loses_a_copy_of_the_log_has_room_for_another(work):
     with contextlib.ExitStack() as devices:
         points = [devices.enter_context(filesystem(work, 128, f"device{n}")) for n in range(4)]

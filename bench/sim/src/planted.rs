@@ -56,6 +56,8 @@ pub enum Bug {
     OvertakingSync,
     /// A mount gives up accepted data that finds no space.
     DroppedWhenFull,
+    /// An unlink waits for the accepted data that lacks space. Only a scripted test plants it.
+    UnlinkAwaitsSpace,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
     ForgetfulVote,
 }

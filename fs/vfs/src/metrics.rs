@@ -80,7 +80,7 @@ vfs_guesses_used,
     vfs_overwrite_publishes,
     /// Stripes superseded before they were published, and deleted.
     vfs_stripes_superseded,
-    /// Those of them whose grace period and deletion have ended.
+    /// Unpublished stripes whose grace period and deletion have ended.
     vfs_stripes_deleted,
     /// Evictions of the session.
     vfs_evictions,

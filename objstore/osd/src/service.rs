@@ -26,6 +26,7 @@ mod put;
 mod reclaim;
 pub mod record;
 mod replay;
+mod rests;
 mod scrub;
 mod shard_map;
 mod shared_reads;

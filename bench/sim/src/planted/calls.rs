@@ -46,6 +46,12 @@ impl Calls {
         if space.blocks - space.bfree >= space.bavail { Err(Error::NoSpace) } else { Ok(()) }
     }
 
+    pub async fn before_unlink(&self, vfs: &Vfs) {
+        if self.bug == Some(Bug::UnlinkAwaitsSpace) {
+            let _ = Box::pin(vfs.syncfs()).await;
+        }
+    }
+
     pub async fn before_close(&self, vfs: &Vfs, handle: HandleId) {
         // If every close synced, no data would be left in the queue.
         if self.bug == Some(Bug::OvertakingSync) && handle.0.is_multiple_of(2) && self.struck.borrow().is_empty() {

@@ -133,7 +133,14 @@ fn accepted_data_outlasts_a_shortage_and_its_loss_is_not_excused() {
     let plan = on_one_disk("refuse-stripes seconds=4; write kib=70 pause=500; read pause=2000");
     assert_eq!(pass(&plan).coverage.count(Kind::Event, "deletions during a stall"), 1);
     let failure = on_deep_stack(|| run(&plan, Some(Bug::DroppedWhenFull), false)).unwrap_err();
-    assert_eq!(failure.promise, "Kept", "{failure}");
+    assert!(failure.why.contains("nothing in the plan explains this error"), "{failure}");
+}
+
+#[test]
+fn a_deletion_that_waits_for_space_is_not_excused() {
+    let plan = on_one_disk("refuse-stripes seconds=4; write kib=70 pause=500; read pause=2000");
+    let failure = on_deep_stack(|| run(&plan, Some(Bug::UnlinkAwaitsSpace), false)).unwrap_err();
+    assert!(failure.why.contains("frees no space while its writes wait"), "{failure}");
 }
 
 #[test]

@@ -76,10 +76,12 @@ impl Commits {
     }
 
     /// [`Self::sync_inode`] for a call that is no sync itself. The inner result is the sync's.
-    /// The outer one is `NoSpace` during a stall, which keeps the data.
+    /// The outer one is `NoSpace` if the file has changes during a stall, which keeps them.
     pub(crate) async fn sync_unless_space_is_awaited(&self, inode: &Arc<Inode>) -> Result<Result<()>> {
         let s = self.tables.current_session();
-        s.stall.check()?;
+        if s.stall.is_active() {
+            return if inode.state.lock().is_clean() { Ok(Ok(())) } else { Err(Error::NoSpace) };
+        }
 
         // The stall would seem to end if its own flight were cancelled.
         let commits = self.me.upgrade().ok_or(Error::Io)?;

@@ -74,7 +74,7 @@ impl Names {
         }
         if change.name == XATTR_CAPABILITY {
             // Publishing earlier writes afterwards would remove it.
-            self.commits.sync_inode(&inode).await?;
+            self.commits.sync_unless_space_is_awaited(&inode).await??;
         }
         self.change_xattr(&inode, change).await
     }

@@ -89,7 +89,7 @@ impl Vfs {
         if args.len < SHARED_COPY_BYTES_MIN {
             return Err(Error::NotSupported);
         }
-        self.commits.sync_inode(&source.inode).await?;
+        self.commits.sync_unless_space_is_awaited(&source.inode).await??;
         source.inode.check_readable(args.from).await?;
         let content = RangeContent::Copy { source: source.inode.ino, offset: args.from_offset };
         let change =
@@ -134,7 +134,7 @@ impl Vfs {
     }
 
     async fn commit_ranges(&self, inode: &Arc<Inode>, change: ChangeRange) -> Result<u64> {
-        self.commits.sync_inode(inode).await?;
+        self.commits.sync_unless_space_is_awaited(inode).await??;
         let mut done = 0;
         while done < change.len {
             match self.commit_range(inode, change.after(done)).await? {

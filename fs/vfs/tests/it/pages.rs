@@ -2,7 +2,6 @@
 
 use crate::rig::*;
 use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, ReadArgs, ReadKind, WriteArgs};
-use holdfast_objstore_client::Error as Fault;
 use holdfast_objstore_client::fake::Point;
 use tokio::sync::oneshot;
 
@@ -76,8 +75,8 @@ async fn a_failed_cached_write_leaves_no_page() {
     let rig = Rig::new().await;
     let m = rig.mount().await;
     let file = m.file("f").await;
-    rig.fake.fail_next(Point::Write, Fault::Full);
-    assert_eq!(m.write(WriteArgs { sync: true, ..m.args(file, 4096, vec![1; 4096]) }).await, Err(Error::NoSpace));
+    rig.fake.fail_next(Point::Write, lost());
+    assert_eq!(m.write(WriteArgs { sync: true, ..m.args(file, 4096, vec![1; 4096]) }).await, Err(Error::Io));
     assert!(m.invalidations().contains(&(4096, 4096)));
 }
 

@@ -10,10 +10,12 @@
 //! Which segments: the highest benefit for the cost, `(1 - u) · age / (1 + u)`, where `u` is the live part of a segment (reading it costs
 //! 1, writing what lives costs `u`, and `1 - u` is won), and `age` counts the segments begun since: what has not died for long is
 //! not about to (Rosenblum and Ousterhout, "The design and implementation of a log-structured file system", 1992).
+//! Age does not count on a nearly full device. Its old segments have nothing to give but the rests that no shard fits in.
 
 use super::index::{Entry, Key};
 use super::osd::Inner;
 use super::record::KIND_COPY;
+use super::rests::{End, fill_rests};
 use crate::log::{self, Append, Need, Space};
 use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
@@ -97,6 +99,11 @@ impl Candidate {
         let u = (self.live as f64 / room as f64).min(1.0);
         (1.0 - u) * self.age as f64 / (1.0 + u)
     }
+}
+
+/// Whether cleaning can leave half of the unused bytes alone, and still free as many segments as it keeps.
+fn has_choice(all: &[Candidate], marks: Marks, room: u64) -> bool {
+    all.iter().map(|c| room.saturating_sub(c.live)).sum::<u64>() >= 2 * u64::from(marks.end) * room
 }
 
 /// The segments to empty next, best first: those whose copies fit in `copy_room` together.
@@ -197,7 +204,7 @@ impl Inner {
     pub(super) async fn clean_some(self: &Arc<Self>, urgent: bool) -> log::Result<bool> {
         let (space, room) = (self.log.space(), self.log.segment_room());
         let mut candidates = self.candidates();
-        if self.futile_rounds() > 0 {
+        if urgent || self.futile_rounds() > 0 || !has_choice(&candidates, Marks::of(&space), room) {
             // Old segments that are as full as their shards allow must not hide young ones with dead bytes.
             candidates.iter_mut().for_each(|c| c.age = 1);
         }
@@ -298,7 +305,7 @@ impl Inner {
         sealed.map(|s| Candidate { life: s.life, live: live(s.life), age: newest - s.life }).filter(|c| c.live > 0).collect()
     }
 
-    /// The first of these segments whose live shards fit in fresh ones, and those shards in order of place: cleaning that stopped half
+    /// The first of these segments whose live shards fit in fresh ones, and those shards in the order to copy: cleaning that stopped half
     /// way for want of room could leave none for anything.
     pub(super) async fn fitting(&self, mut victims: Vec<Candidate>, space: &Space) -> (Vec<Candidate>, Vec<(Key, Entry)>) {
         let mut shards: BTreeMap<u32, Vec<(Key, Entry)>> = BTreeMap::new();
@@ -308,25 +315,25 @@ impl Inner {
         let room = self.log.segment_room();
         // The rest of the segment in hand may be taken by others meanwhile: half of it where the device has no other.
         let segments = space.segments_cleaning.min(4);
-        let (mut opened, mut left) = (0, if segments == 0 { space.cleaning_free / 2 } else { 0 });
+        let start = End { opened: 0, rest: if segments == 0 { space.cleaning_free / 2 } else { 0 } };
+        let size = |(_, entry): &(Key, Entry)| entry.location().stored_bytes();
+
+        let mut end = start;
         let mut ordered = Vec::new();
         victims.retain(|c| {
-            let (mut now, mut rest) = (opened, left);
-            for (_, entry) in shards.get(&c.life).into_iter().flatten() {
-                let bytes = entry.location().stored_bytes();
-                if bytes > rest {
-                    (now, rest) = (now + 1, room);
-                }
-                rest = rest.saturating_sub(bytes);
-            }
-            if now > segments {
+            let next = end.after(shards.get(&c.life).into_iter().flatten().map(size), room);
+            if next.opened > segments {
                 return false;
             }
-            (opened, left) = (now, rest);
+            end = next;
             ordered.extend(shards.remove(&c.life).into_iter().flatten());
             true
         });
-        (victims, ordered)
+
+        // The better order must fit too if others take that rest.
+        let filled = fill_rests(ordered.clone(), size, space.cleaning_free % room, room);
+        let fits = start.after(filled.iter().map(size), room).opened <= segments;
+        (victims, if fits { filled } else { ordered })
     }
 
     fn look_at_debt(&self, space: &Space) {
@@ -500,6 +507,13 @@ mod tests {
         assert_eq!(lives(choose(vec![c(1, 950, 9)], ROOM, 1000, false)), Vec::<u32>::new());
         assert_eq!(lives(choose(vec![c(1, 950, 9)], ROOM, 1000, true)), [1]);
         assert_eq!(lives(choose(vec![c(1, 990, 9)], ROOM, 1000, true)), Vec::<u32>::new());
+    }
+
+    #[test]
+    fn age_counts_only_while_there_are_segments_to_choose_from() {
+        let marks = Marks { begin: 2, end: 3 };
+        assert!(has_choice(&[c(1, 700, 1); 20], marks, ROOM));
+        assert!(!has_choice(&[c(1, 850, 1); 30], marks, ROOM));
     }
 
     #[test]

@@ -88,6 +88,7 @@ async fn free_space(user: &User<'_>, dir: NodeId) -> Done {
 
     let remove = async {
         vfs.readdir(dir, 0, &mut |_| true).await?;
+        run.planted.before_unlink(vfs).await;
         vfs.unlink(dir, name("spare")).await
     };
     match user.call(remove).await {

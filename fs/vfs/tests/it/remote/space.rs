@@ -3,9 +3,8 @@
 use super::shares::File;
 use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
-use holdfast_fs_vfs::{Error, MknodArgs, ROOT, RenameArgs, WriteArgs};
+use holdfast_fs_vfs::{CopyArgs, Error, MknodArgs, ROOT, RenameArgs, WriteArgs};
 use holdfast_objstore_base::failpoint::must_reach;
-use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::Kind;
 use tokio::time::sleep;
 
@@ -71,11 +70,34 @@ async fn accepted_data_waits_for_space_and_new_data_is_refused() {
     assert!(contents(&b, "open").await == Some(noise(3, MIB)) && contents(&b, "closed").await == Some(noise(4, MIB)));
 }
 
+/// The kernel holds the file's lock during these calls, and its unlink needs that lock.
+#[tokio::test(start_paused = true)]
+async fn a_change_of_ranges_is_refused_instead_of_waiting_for_accepted_data() {
+    let c = Cluster::new(1).await;
+    let (a, file) = c.with_files().await;
+    let old = open(&a, "old").await;
+    a.put(file, 0, noise(3, MIB)).await;
+    c.stall(&a).await;
+
+    let punch = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
+    assert_eq!(soon(a.fallocate(file.1, punch, 0, 4096)).await, Err(Error::NoSpace));
+    for (from, to) in [(file.1, old.1), (old.1, file.1)] {
+        let copy = CopyArgs { from, from_offset: 0, to, to_offset: 0, len: MIB as u64 };
+        assert_eq!(soon(a.copy_file_range(copy)).await, Err(Error::NoSpace));
+    }
+
+    c.fake.set_bytes_max(PLENTY);
+    assert_eq!(soon(a.fsync(file.1, false)).await, Ok(()));
+    assert!(contents(&a, "open").await == Some(noise(3, MIB)) && contents(&a, "old").await == Some(noise(1, MIB)));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_refused_mapped_page_costs_no_queued_replacement() {
     let c = Cluster::new(1).await;
     let (a, file) = c.with_files().await;
     a.put(file, 0, noise(3, MIB)).await;
+    a.flush(file.1).await.unwrap();
+    a.release(file.1);
     a.rename(RenameArgs { parent: ROOT, name: name("open"), new_parent: ROOT, new_name: name("old"), flags: 0 }).await.unwrap();
     c.stall(&a).await;
 
@@ -83,7 +105,7 @@ async fn a_refused_mapped_page_costs_no_queued_replacement() {
     assert_eq!(soon(a.write(page)).await, Err(Error::NoSpace));
 
     c.fake.set_bytes_max(PLENTY);
-    assert_eq!(soon(a.fsync(file.1, false)).await, Err(Error::NoSpace));
+    assert_eq!(soon(a.syncfs()).await, Err(Error::NoSpace));
     assert!(contents(&c.mount("b").await, "old").await == Some(noise(3, MIB)));
 }
 
@@ -204,15 +226,19 @@ async fn an_early_publish_follows_the_queue_while_there_is_space() {
     c.fake.set_bytes_max(150 * MIB as u64);
     let a = c.mount("a").await;
     let log = a.file("log").await;
-    let flushes = c.fake.hold(Point::Flush);
+    let publishes = a.metrics().vfs_publishes.get();
 
     save(&a, "closed", noise(1, 100)).await;
+    assert!(a.has_unsynced());
     for offset in (0..).step_by(MIB).take_while(|_| a.metrics().vfs_room_publishes.get() == 0) {
         a.put_direct(log, offset, vec![1; MIB]).await;
     }
-    c.fake.parked(Point::Flush, 1).await;
+
+    // The mount is cut off as soon as it has sent the appends.
+    while a.metrics().vfs_publishes.get() == publishes {
+        sleep(SECOND / 1000).await;
+    }
     c.net.isolate("a");
-    drop(flushes);
     sleep(2 * LEASE).await;
 
     assert_eq!(contents(&c.mount("b").await, "closed").await, Some(noise(1, 100)));
