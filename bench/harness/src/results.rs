@@ -177,7 +177,7 @@ impl Row {
     }
 }
 
-/// One job on one target. Single figures are medians of the rounds. docs/dev/BENCH-REPORTS.md defines the fields.
+/// One job on one target. Single figures are medians of the rounds. docs/dev/BENCHMARKS.md defines the fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Column {
     pub name: String,

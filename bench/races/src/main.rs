@@ -1,7 +1,7 @@
 //! The random search through the real kernel: threads share a few files and check what they read against what has returned.
 //!
 //! Every plan passes on a local filesystem. `tests/e2e/support/workloads/kernel_search.py` supplies the mounts, and
-//! docs/dev/KERNEL-COHERENCE.md has the rules.
+//! docs/design/kernel.md has the rules.
 
 mod plan;
 mod run;

@@ -111,6 +111,19 @@ fn every_file_that_a_document_names_is_there() {
 }
 
 #[test]
+fn every_page_that_a_comment_names_is_there() {
+    for path in ["objstore", "meta", "fs", "bench"].iter().flat_map(|folder| files(folder, ".rs")) {
+        let text = read(&path);
+        let comments = text.lines().filter(|line| line.trim_start().starts_with("//"));
+        for word in comments.flat_map(|line| line.split([' ', '`', '(', ')', ',', ';', '#'])) {
+            let page = word.trim_end_matches(['.', ':']);
+            let is_page = page.starts_with("docs/") && page.ends_with(".md");
+            assert!(!is_page || root().join(page).is_file(), "{path:?} names {page}, which is not there");
+        }
+    }
+}
+
+#[test]
 fn every_promise_names_a_test_that_exists() {
     let text = read("docs/reference/guarantees.md");
     let mut tests = String::new();

@@ -1,4 +1,4 @@
-//! Runs the benchmark [`many_files`], as `docs/dev/METADATA.md` describes.
+//! Runs the benchmark [`many_files`], as `docs/dev/BENCHMARKS.md` describes.
 //!
 //! In this package it shares the allocator, the features and the compiled libraries of the `holdfast` binary.
 

@@ -1,7 +1,7 @@
 //! The Kubernetes driver: the services of the Container Storage Interface (CSI), and the helpers of the Helm chart.
 //!
 //! A volume is a bucket, and its size is the bucket's quota. Every call is idempotent and has a deadline. Each call reads the state anew,
-//! from the cluster, the mount table or the mounter. docs/dev/KUBERNETES.md describes the design.
+//! from the cluster, the mount table or the mounter. docs/design/architecture.md describes the design.
 
 pub mod bootstrap;
 mod capability;

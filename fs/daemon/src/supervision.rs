@@ -1,7 +1,7 @@
 //! `--supervise`: a small parent keeps the descriptors of the mounts, and starts the process that serves them.
 //!
 //! The parent is never replaced, so it may be of an older release than its child. It treats a mount's description as opaque text.
-//! `docs/dev/RESTARTS.md` describes the protocol.
+//! `docs/design/kernel.md` describes the protocol.
 
 mod channel;
 mod link;

@@ -1,4 +1,4 @@
-//! Keeps stale metadata away from newer data. There is one guard for each run; see docs/dev/stale-metadata.md.
+//! Keeps stale metadata away from newer data. There is one guard for each run; see docs/design/metadata.md.
 //!
 //! The guard compares the run with each witness: this process, the other nodes and the store. Nothing is deleted at a witness before
 //! it has agreed. The guard then tells the witnesses how far the run has come. It is never on the path of a write.

@@ -1,4 +1,4 @@
-//! The history of the metadata, which is kept outside it so that a rollback shows. See docs/dev/stale-metadata.md.
+//! The history of the metadata, which is kept outside it so that a rollback shows. See docs/design/metadata.md.
 //!
 //! Each command is committed by exactly one run, and a run begins after all earlier runs have ended. Two records that break this
 //! rule prove that the metadata went back. Missing or late records prove nothing, so losing a history never causes a refusal.

@@ -1,4 +1,4 @@
-//! The facts that a mount's next process needs, in memory that outlives this one. `docs/dev/RESTARTS.md` has the format.
+//! The facts that a mount's next process needs, in memory that outlives this one. `docs/dev/formats/sessions.md` has the format.
 //!
 //! Each fact is a record that lives as long as its [`Note`]. Writing one takes no system call.
 //! The process can be killed between any two stores, so a record becomes visible with one last store of its header.

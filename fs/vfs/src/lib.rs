@@ -4,7 +4,7 @@
 //! before it; a lock is never held across an await, and the budget is charged before any lock.
 //! What it leaves out: the kernel's wire format (fs/fuse), names over S3 (objstore/s3), where bytes live (objstore/client).
 //!
-//! The modules are declared from the lowest up, and each uses only earlier ones. `docs/dev/ARCHITECTURE.md` describes the parts.
+//! The modules are declared from the lowest up, and each uses only earlier ones. `docs/dev/README.md` describes the parts.
 //! The operations are methods of [`Vfs`]. Any thread may call them concurrently.
 
 // These hold each part's settings and its state of one inode or handle, but no part.

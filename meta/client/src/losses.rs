@@ -1,4 +1,5 @@
-//! What mounts learn when another session ends with writes that it may not have committed. `docs/dev/LOSSES.md` describes the protocol.
+//! What mounts learn when another session ends with writes that it may not have committed.
+//! `docs/design/coherence.md` describes the protocol.
 
 use holdfast_objstore_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};

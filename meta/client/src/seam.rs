@@ -2,7 +2,7 @@
 //!
 //! **Grants.** A session opened with `caching: true` (a mount) gets a shared read delegation on the inodes that it looks up, and may then
 //! cache their data, attributes and names. [`Meta::acquire`] gives an exclusive write delegation, under which it may buffer writes and
-//! queue changes for a `Batch`. Without a delegation it caches nothing. `docs/dev/DELEGATIONS.md` describes the protocol.
+//! queue changes for a `Batch`. Without a delegation it caches nothing. `docs/design/coherence.md` describes the protocol.
 //! A session with `caching: false` (a gateway) is never granted anything.
 //!
 //! **Recalls.** When another session uses something in a way its holder must know of, the service calls [`SessionEvents::recall`] on

@@ -1,4 +1,4 @@
-//! A mount's new process takes over from the session of the previous one. `docs/dev/RESTARTS.md` describes the steps.
+//! A mount's new process takes over from the session of the previous one. `docs/design/kernel.md` describes the steps.
 
 use crate::locks::Lock;
 use crate::{Appended, Use};

@@ -1,4 +1,4 @@
-//! The metadata log and the leader election on etcd. `docs/dev/formats/etcd.md` describes the keys and transactions.
+//! The metadata log and the leader election on etcd. `docs/dev/formats/backends.md` describes the keys and transactions.
 //!
 //! Every write of a leader compares the stored term, so commits never depend on a lease or a clock. Every key is below one prefix.
 //! Compaction, defragmentation and alarms affect all users of an etcd, and are left to its operator.

@@ -32,7 +32,7 @@ pub struct SnapshotStripe {
     pub crc32c: u32,
 }
 
-/// `docs/reference/etcd.md` describes the fields.
+/// `docs/deploy/backends.md` describes the fields.
 #[derive(Debug, Clone, Serialize)]
 pub struct ExternalStatus {
     pub address: String,

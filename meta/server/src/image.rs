@@ -3,7 +3,7 @@
 //! What always holds: an image is of one moment, the newest checkpoint at its making; a reader notices every change, loss or
 //! exchange of its pieces, and that its end is missing.
 //! What it leaves out: where it is kept (a backup's file is its caller's).
-//! The bytes are drawn in `docs/dev/formats/image.md`.
+//! The bytes are drawn in `docs/dev/formats/state.md`.
 
 mod cache;
 mod check;

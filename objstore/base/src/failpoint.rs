@@ -1,6 +1,6 @@
 //! Counts which error paths were taken, so that a fault that a test means to inject is known to have arrived.
 //!
-//! Invariant: every name stands once in the code and once in docs/dev/FAILPOINTS.md, beside the test that fails when it is not reached
+//! Invariant: every name stands once in the code and once in objstore/base/failpoints.md, beside the test that fails when it is not reached
 //! (`bench/tidy` compares the three); a release build counts nothing.
 //! What it leaves out: causing faults. Simulated disks and fakes do that.
 

@@ -2,7 +2,7 @@
 //!
 //! It holds only copies of immutable stripes, so it needs no invalidation and no flush. Every block is verified when it is read, and
 //! any failure becomes a miss. Readers use the disk from their own threads, with a time limit. All other calls are the [`keeper`]'s.
-//! docs/dev/rfcs/0010-disk-cache.md has the design.
+//! docs/design/data-path.md has the design.
 
 mod format;
 #[cfg(feature = "fuzzing")]

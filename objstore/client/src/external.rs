@@ -1,6 +1,6 @@
 //! The interface to a store that keeps stripes in place of OSDs and provides its own redundancy.
 //!
-//! A stripe's record names [`OsdId::EXTERNAL`], and its digest field is a [`Locator`]. docs/dev/formats/store.md has the layout.
+//! A stripe's record names [`OsdId::EXTERNAL`], and its digest field is a [`Locator`]. docs/dev/formats/backends.md has the layout.
 
 use crate::{Result, StripeWrite};
 use bytes::Bytes;

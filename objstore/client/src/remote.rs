@@ -1,6 +1,6 @@
 //! The shard protocol over the network: [`ShardServer`] serves a node's OSDs, and [`RemoteCluster`] uses those of all nodes.
 //!
-//! Any request may be lost, repeated or delayed without losing data. docs/dev/SHARD-PROTOCOL.md gives the reason for each operation.
+//! Any request may be lost, repeated or delayed without losing data. docs/dev/formats/shards.md gives the reason for each operation.
 //! A node reaches its own OSDs through the same handler, so the same fences apply to them.
 
 mod activity;

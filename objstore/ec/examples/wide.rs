@@ -1,6 +1,6 @@
 //! What a wide code costs in each codec: encoding a stripe, rebuilding one 4 KiB block and one whole shard.
 //!
-//! `cargo run --release -p holdfast-objstore-ec --example wide` prints one line for each; docs/dev/rfcs quotes it.
+//! `cargo run --release -p holdfast-objstore-ec --example wide` prints one line for each.
 
 use holdfast_objstore_ec::{encode, kernel_name, reconstruct};
 use holdfast_objstore_proto::{Code, Codec};

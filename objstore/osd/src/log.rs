@@ -7,7 +7,7 @@
 //! the log out of service for good; what it holds stays readable. A write that only lacks space is retried instead.
 //! What it leaves out: what records mean, which of them are alive, and the lock against a second process.
 //!
-//! The bytes are drawn in docs/dev/formats/log.md.
+//! The bytes are drawn in docs/dev/formats/osd.md.
 
 mod allocation;
 mod checkpoint;

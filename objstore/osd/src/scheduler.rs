@@ -1,7 +1,7 @@
 //! Orders the transfers of one OSD, so that a small request never waits behind a long queue in the device.
 //!
 //! The device gets as much work as it completes in a few tens of milliseconds. The rest waits here, where [`policy`] orders it.
-//! A request that finds space in its window starts on its caller's task, without a hand-off. docs/dev/SCHEDULING.md has the design.
+//! A request that finds space in its window starts on its caller's task, without a hand-off. docs/design/data-path.md has the design.
 
 mod history;
 mod pieces;

@@ -1,6 +1,6 @@
 //! Replication of a bucket to another cluster: the records that travel, and the commands that store them.
 //!
-//! `docs/dev/rfcs/0012-replication.md` describes the design. Everything here needs format level 5.
+//! `docs/design/replication.md` describes the design. Everything here needs format level 5.
 
 use crate::cluster::Secret;
 use crate::meta::{Amount, DefaultRetention, Kind, Lifecycle, Limits, Name, ObjectInfo, ObjectLock, TimeNs, Versioning, Xattrs};

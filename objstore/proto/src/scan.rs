@@ -1,4 +1,4 @@
-//! What a scan of the stripe records leaves for the next one. `docs/dev/REPAIR.md` describes its use.
+//! What a scan of the stripe records leaves for the next one. `docs/design/repair.md` describes its use.
 //!
 //! A *span* is 4,096 consecutive stripe ids. Its digest is a sum over its shards, so the metadata and each OSD can keep theirs current
 //! with one addition per change. The hash functions are part of format level 3. They detect accidents, not forgery.

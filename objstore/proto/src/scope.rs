@@ -1,4 +1,4 @@
-//! The limits of a scoped client token. `docs/dev/SCOPES.md` describes how they are enforced.
+//! The limits of a scoped client token. `docs/dev/formats/network.md` describes how they are enforced.
 
 use crate::{BucketId, StripeId, StripeRange};
 use serde::{Deserialize, Serialize};

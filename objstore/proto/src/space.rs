@@ -1,4 +1,4 @@
-//! What the ledger of free space and the metadata service ask of each other. `docs/dev/RECLAMATION.md` has the rules.
+//! What the ledger of free space and the metadata service ask of each other. `docs/design/space.md` has the rules.
 
 use crate::{Code, SessionId};
 use holdfast_objstore_base::BoxFuture;

@@ -1,4 +1,4 @@
-//! The version number and the commit of a build. docs/reference/format-levels.md lists those of the releases.
+//! The version number and the commit of a build. docs/operate/upgrade.md lists those of the releases.
 //!
 //! On the network, a build is named `NUMBER+COMMIT`. Older releases have other names, which [`Version::parse`] translates.
 

@@ -1,6 +1,6 @@
 //! Administration: the servers of the API on the local socket and on the cluster port, its client, and the metrics endpoint.
 //!
-//! `docs/dev/ADMINISTRATION.md` follows a call through these modules.
+//! `docs/dev/README.md` follows a call through these modules.
 
 mod access;
 pub mod activity;

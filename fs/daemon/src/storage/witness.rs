@@ -1,4 +1,4 @@
-//! The files that expose stale metadata; see docs/dev/stale-metadata.md.
+//! The files that expose stale metadata; see docs/design/metadata.md.
 
 use super::files;
 use super::osds::OsdSet;

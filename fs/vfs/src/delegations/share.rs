@@ -1,7 +1,7 @@
 //! This mount's share of an inode that others change too. `recalls::claims` obtains and returns it.
 //!
 //! A share only permits buffering. The inode counts as not held, so reads and all other changes go to the service, which calls this
-//! mount back like any other. `docs/dev/SHARES.md` describes the protocol.
+//! mount back like any other. `docs/design/coherence.md` describes the protocol.
 
 use crate::delegations::Delegations;
 use crate::inode::{Inode, State};

@@ -1,4 +1,4 @@
-//! Reports the writes that another mount may have lost. `docs/dev/LOSSES.md` describes the protocol.
+//! Reports the writes that another mount may have lost. `docs/design/coherence.md` describes the protocol.
 //!
 //! A file that is open for writing gets an error in its log at once. Any other file waits in a table, of which every mount has a copy.
 //! It leaves the other copies when a descriptor has reported the loss, or the file has been emptied.

@@ -1,7 +1,7 @@
 //! Checks writes, truncations and queued creates against quotas before they are acknowledged. The service never refuses them later.
 //!
 //! The mount asks the leader for the committed usage, and then adds at most a *window* to it before it commits and asks again. It does
-//! not see what other mounts have not committed, so a quota can be exceeded by their windows. `docs/dev/QUOTAS.md` has the details.
+//! not see what other mounts have not committed, so a quota can be exceeded by their windows. `docs/design/space.md` has the details.
 //! The lock of the allowances is never held together with an inode's.
 
 use crate::inode::{Inode, Scope};

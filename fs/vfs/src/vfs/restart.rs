@@ -1,7 +1,7 @@
 //! Continues a mount that another process has served, from the records of its [ledger](crate::ledger).
 //!
 //! The new process opens a session of its own, which takes the locks and some delegations from the old one.
-//! `docs/dev/RESTARTS.md` explains the order of the steps.
+//! `docs/design/kernel.md` explains the order of the steps.
 
 use crate::error::from_meta;
 use crate::handle::Handle;

@@ -1,4 +1,4 @@
-//! Replication between clusters: the rows and rules of both ends. `docs/dev/rfcs/0012-replication.md` describes the design.
+//! Replication between clusters: the rows and rules of both ends. `docs/design/replication.md` describes the design.
 //!
 //! A *point* is a snapshot with an id that both clusters know. A *round* turns the working tree of a replica from one point into the
 //! next. Clients read only the newest complete point, and no record from a source can change a point or break the state.

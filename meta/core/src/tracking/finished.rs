@@ -1,7 +1,7 @@
 //! Follows what happens at each path of a watched tree, and when a mount has finished writing a file.
 //!
 //! A file has an *unfinished* row from its creation or first write until the leader has seen it closed and unchanged.
-//! `dir.rs` notes every change of a name, whichever command makes it. `docs/dev/rfcs/0013-tree-versions.md` describes the design.
+//! `dir.rs` notes every change of a name, whichever command makes it. `docs/design/snapshots.md` describes the design.
 
 mod names;
 pub(crate) mod walk;

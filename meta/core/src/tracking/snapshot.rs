@@ -1,4 +1,4 @@
-//! Snapshots of buckets, by copy on write of rows. `docs/dev/SNAPSHOTS.md` describes the design.
+//! Snapshots of buckets, by copy on write of rows. `docs/design/snapshots.md` describes the design.
 //!
 //! Taking a snapshot writes three rows. The first later change of a row saves its old value under the snapshot's number, and a read
 //! takes the first saved version at or after that number, else the current row. Saved chunk rows count as stripe references.

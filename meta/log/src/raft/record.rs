@@ -1,7 +1,7 @@
 //! The records of the write-ahead log: their kinds, and their bytes both ways.
 //!
 //! What always holds: the stored shapes are our own and versioned; nothing of openraft's own encoding is stored. Decoding
-//! answers an error on any input it does not know. The bytes are drawn in docs/dev/formats/wal.md.
+//! answers an error on any input it does not know. The bytes are drawn in docs/dev/formats/state.md.
 
 use super::types::{Command, Id, Members, Membership, Payload, RaftEntry, Vote, id};
 use bytes::Bytes;

@@ -134,7 +134,7 @@ impl RaftLogStorage<Types> for Store {
         Box::pin(self.wal.write(kind::VOTE, record::encode(&record::StoredVote::from(*vote)))).await
     }
 
-    /// Rides on the next record; see docs/dev/formats/wal.md for what a start does without it.
+    /// Rides on the next record; see docs/dev/formats/state.md for what a start does without it.
     async fn save_committed(&mut self, committed: Option<Id>) -> Result<(), io::Error> {
         let mut s = self.wal.state.lock();
         s.committed = s.committed.max(committed);

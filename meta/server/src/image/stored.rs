@@ -1,4 +1,4 @@
-//! The copy of the metadata in an S3 store: its objects, and the restore from them. See docs/dev/formats/store.md.
+//! The copy of the metadata in an S3 store: its objects, and the restore from them. See docs/dev/formats/backends.md.
 //!
 //! A root names a chain of images. The first has all rows, and each later one has the rows that changed. No object is ever replaced with
 //! other content, and the root with the highest name counts. A late request of a former leader therefore changes nothing.

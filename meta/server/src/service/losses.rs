@@ -1,4 +1,4 @@
-//! Tells the other mounts which files a session may have left without its last writes. `docs/dev/LOSSES.md` describes the protocol.
+//! Tells the other mounts which files a session may have left without its last writes. `docs/design/coherence.md` describes the protocol.
 //!
 //! The ended session keeps its delegations and locks until every other mount of the bucket has answered or has ended too.
 //! Its end is committed only afterwards, so a new leader repeats an interrupted report.

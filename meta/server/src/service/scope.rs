@@ -1,4 +1,4 @@
-//! Holds the sessions of scoped tokens to their scope. `docs/dev/SCOPES.md` has the rules.
+//! Holds the sessions of scoped tokens to their scope. `docs/dev/formats/network.md` has the rules.
 //!
 //! Every match is exhaustive, so a new call, command or notice needs a decision here. A check runs before the call waits for anything.
 //! Its result still holds afterwards, because an inode never changes its bucket and an id that others may yet use is refused.

@@ -3,7 +3,7 @@
 //! What always holds: the directory on the device is that of some commit, whole; what a commit names was zeroed or written, and
 //! stable, before it; units that a change freed are given to nobody before that change is stable.
 //! What it leaves out: what the files mean; many small files (each stands in the directory itself); who may use the device.
-//! The format is drawn in docs/dev/formats/volume.md.
+//! The format is drawn in docs/dev/formats/osd.md.
 
 mod area;
 mod directory;

@@ -1,4 +1,4 @@
-//! Chooses the size of stripes from the code, the devices, the memory and the free space. docs/dev/rfcs/0011-large-stripes.md has the reasons.
+//! Chooses the size of stripes from the code, the devices, the memory and the free space. docs/design/data-path.md has the reasons.
 
 use super::Cluster;
 use super::slot::Slot;

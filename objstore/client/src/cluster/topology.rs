@@ -1,4 +1,4 @@
-//! Applies zones and device classes to the OSDs. docs/dev/PLACEMENT.md has the design.
+//! Applies zones and device classes to the OSDs. docs/design/repair.md has the design.
 //!
 //! A [`Policy`] exists only for a stripe that a zone or a class concerns. Every other stripe is placed without this module.
 

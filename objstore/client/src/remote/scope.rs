@@ -1,4 +1,4 @@
-//! Holds the shard requests of scoped tokens to their scope. `docs/dev/SCOPES.md` has the rules.
+//! Holds the shard requests of scoped tokens to their scope. `docs/dev/formats/network.md` has the rules.
 //!
 //! A token writes only under stripe ids that the leader granted to it. It reads the shards whose header names one of its buckets.
 //! The header can lack the bucket, so the leader decides about every other shard. A shard outside the scope appears to be absent.

@@ -1,4 +1,4 @@
-//! The bytes of a log: one file per structure below. Drawn in docs/dev/formats/log.md.
+//! The bytes of a log: one file per structure below. Drawn in docs/dev/formats/osd.md.
 //!
 //! What always holds: integers are little-endian; every structure has a magic, a version where it may grow, and a CRC32C;
 //! decoders take any bytes, never panic, and allocate nothing from a length they have not bounded.

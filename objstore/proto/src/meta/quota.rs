@@ -1,4 +1,4 @@
-//! Usage and quotas. All of it needs format level 3. `docs/dev/QUOTAS.md` describes the protocol.
+//! Usage and quotas. All of it needs format level 3. `docs/design/space.md` describes the protocol.
 
 use super::Name;
 use crate::{BucketId, InodeId};

@@ -1,4 +1,4 @@
-//! Hands mounts to the next process, and continues those of the previous one. `docs/dev/RESTARTS.md` explains the steps.
+//! Hands mounts to the next process, and continues those of the previous one. `docs/design/kernel.md` explains the steps.
 
 use super::{Mount, Opened, Plan, Server};
 use crate::frontends::Backend;

@@ -1,4 +1,4 @@
-//! Clones and recursive deletions, which run in bounded steps. `docs/dev/BUCKETS.md` describes the design.
+//! Clones and recursive deletions, which run in bounded steps. `docs/design/snapshots.md` describes the design.
 //!
 //! All progress is in the state, so any leader continues a job. A bucket with a job has a hidden name, under which no session finds it.
 //! A clone therefore appears complete or not at all, and a deleted bucket disappears at once.

@@ -2,7 +2,7 @@
 //!
 //! A row with a share has no other kind of hold. No two claims overlap. A share that was reclaimed after a failover has unknown
 //! claims, so it conflicts with everything. A share is foreign to every request, also to those of its own session.
-//! `docs/dev/SHARES.md` describes the protocol.
+//! `docs/design/coherence.md` describes the protocol.
 
 use super::names::ClaimedNames;
 use super::{Answer, Ask, ByteRanges, Hold, Row, Using};

@@ -1,4 +1,4 @@
-//! The messages between members. See docs/dev/RAFT-PROTOCOL.md.
+//! The messages between members. See docs/dev/formats/raft.md.
 //!
 //! openraft panics on entries that contradict each other, so every request is validated before it gets there.
 

@@ -1,4 +1,4 @@
-//! Lets a file's only locker decide its locks, and takes that right back. `docs/dev/DELEGATIONS.md` describes the protocol.
+//! Lets a file's only locker decide its locks, and takes that right back. `docs/design/coherence.md` describes the protocol.
 //!
 //! The leader does not see the delegate's ranges. For handovers, a delegation therefore counts as an exclusive lock on the whole file
 //! in both classes.

@@ -1,4 +1,4 @@
-//! Repacking: gives quiet stripes the size that suits their code. docs/dev/rfcs/0011-large-stripes.md has the design.
+//! Repacking: gives quiet stripes the size that suits their code. docs/design/space.md has the design.
 //!
 //! A pass goes through each bucket's listed stripes, one window at a time. It runs as steps of the packer, so staged data has its turn
 //! in between. Members keep their ids, so no map, snapshot or clone changes. The list is in the metadata, and a new leader continues.

@@ -1,4 +1,4 @@
-//! The directory of a volume as its slots hold it: all names, small contents, and where large files lie. See docs/dev/formats/volume.md.
+//! The directory of a volume as its slots hold it: all names, small contents, and where large files lie. See docs/dev/formats/osd.md.
 //!
 //! What always holds: decoding allocates no more than there are bytes, and gives an error for anything that no volume wrote.
 

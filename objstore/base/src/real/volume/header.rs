@@ -1,4 +1,4 @@
-//! The first block of a volume. Drawn in docs/dev/formats/volume.md.
+//! The first block of a volume. Drawn in docs/dev/formats/osd.md.
 
 use crate::checksum::crc32c;
 use crate::units::{BLOCK, MIB};

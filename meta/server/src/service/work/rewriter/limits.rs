@@ -1,4 +1,4 @@
-//! Removes from a job what must not be copied now. `docs/dev/RECLAMATION.md` gives the reasons.
+//! Removes from a job what must not be copied now. `docs/design/space.md` gives the reasons.
 
 use super::super::worn::is_short;
 use super::{Fault, Job, Purpose, Rewriter};
