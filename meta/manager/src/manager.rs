@@ -174,7 +174,10 @@ impl Manager {
             Request::CreateToken { kind, name, lifetime, hash } => {
                 let token = tokens::entry(kind, name, lifetime, self.deps.clock.wall_ns());
                 let is_clock_trusted = self.is_clock_trusted();
-                store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash, is_clock_trusted)).await.map(Answer::Token)
+                store
+                    .update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash, is_clock_trusted))
+                    .await
+                    .map(Answer::Token)
             }
             Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
             Request::ReserveOsd => {

@@ -133,12 +133,10 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
-            Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
-            UniformEvents | UncoveredDirectories => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
-            CountedRenames => FormatLevel::V8,
-            TeamRestores => FormatLevel::V8,
+            CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
+            Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
         }
     }
 }

@@ -12,7 +12,7 @@ fn concurrent_tokens_share_commits_and_a_client_receives_only_its_own() {
         world.build(3, 1, CODE).await?;
         let client = world.client("client").await?;
         let node = world.node(1);
-        let before = node.current_map().await?.version;
+        let before = node.current_map().await.map_err(holdfast_bench_sim::stuck)?.version;
 
         let create = |number: u8| {
             let name = if number == 150 { "bad\nname".into() } else { String::new() };
@@ -25,7 +25,7 @@ fn concurrent_tokens_share_commits_and_a_client_receives_only_its_own() {
             })
         };
         let created = BTreeSet::from_iter(join_all((100..200).map(create)).await.into_iter().flatten());
-        let map = node.current_map().await?;
+        let map = node.current_map().await.map_err(holdfast_bench_sim::stuck)?;
         assert_eq!(created.len(), 99);
         assert!(created.iter().all(|id| map.tokens.contains_key(id)));
         assert!(map.version.epoch - before.epoch <= 20, "{before:?} to {:?}", map.version);
