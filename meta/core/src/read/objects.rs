@@ -10,7 +10,7 @@ use crate::tracking::snapshot::reads::of_bucket;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::{Attr, Bucket, MetaError, MetaResult, Name, ObjectInfo, Upload, UploadPart};
-use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
+use holdfast_objstore_proto::{BucketId, UploadId};
 use std::ops::ControlFlow;
 
 /// `NoSuchBucket`.

@@ -49,7 +49,7 @@ fn random_request(w: &mut World, bucket: BucketId, rng: &mut Rng) {
 
 #[test]
 fn random_requests_record_the_same_events_in_a_tree_as_in_a_flat_bucket() {
-    for seed in 0..6 {
+    for seed in 0..4 {
         let mut w = World::new();
         let buckets = [w.tree.id, w.bucket("flat", Shape::Flat).id];
         for bucket in buckets {

@@ -133,6 +133,25 @@ fn count_old_version(tx: &mut Tx, charge: &Charge, combine: fn(u64, u64) -> u64)
     Ok(())
 }
 
+/// The number of old versions that are charged apart from their inode. A bucket without any has no row.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedVersions(pub u64);
+
+pub(crate) fn shared_versions(kv: &dyn KvRead, bucket: BucketId) -> Result<u64, StateError> {
+    Ok(load::<SharedVersions>(kv, &keys::shared_versions(bucket))?.unwrap_or_default().0)
+}
+
+fn count_shared_version(tx: &mut Tx, (old, new): &Entry) -> Result<(), StateError> {
+    let Some(Charge { bucket, .. }) = old.or(*new) else { return Ok(()) };
+    let key = keys::shared_versions(bucket);
+
+    match shared_versions(tx, bucket)?.wrapping_add_signed(if new.is_some() { 1 } else { -1 }) {
+        0 => tx.delete(key),
+        count => tx.put(key, encode(&SharedVersions(count))),
+    }
+    Ok(())
+}
+
 /// An account that a transaction changes.
 struct Changed {
     id: (BucketId, ProjectId),
@@ -158,6 +177,8 @@ impl Changed {
 pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
     links::settle(tx)?;
     let Ledger { inodes, uploads, shared_versions, .. } = std::mem::take(&mut tx.ledger);
+    shared_versions.iter().try_for_each(|entry| count_shared_version(tx, entry))?;
+
     let others = uploads.into_iter().chain(shared_versions).map(|entry| (None, entry));
     let entries = inodes.into_iter().map(|(ino, entry)| (Some(ino), entry)).chain(others);
     let mut accounts = SmallVec::<[Changed; 2]>::new();

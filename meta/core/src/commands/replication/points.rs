@@ -105,10 +105,13 @@ pub fn transient_points(kv: &dyn KvRead, bucket: BucketId) -> Result<Vec<u64>, S
 }
 
 /// The files and bytes that have a name. The account also counts the parts of unfinished uploads, which rounds do not copy.
+/// It counts the versions that renames have left behind only at the site that made them.
 pub fn contents(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Amount>, StateError> {
     let account = usage::account(kv, bucket, ProjectId::NONE)?.filter(|account| account.is_counted);
     let Some((account, parts)) = account.zip(usage::uploads::open_bytes(kv, bucket, UPLOADS_MAX)?) else { return Ok(None) };
-    Ok(Some(account.usage.used.zip(account.usage.unlinked, u64::wrapping_sub).zip(Amount::of_bytes(parts), u64::wrapping_sub)))
+
+    let local = Amount { bytes: parts, files: usage::shared_versions(kv, bucket)? };
+    Ok(Some(account.usage.used.zip(account.usage.unlinked, u64::wrapping_sub).zip(local, u64::wrapping_sub)))
 }
 
 /// The point includes what this transaction has written. `time` goes into its name.

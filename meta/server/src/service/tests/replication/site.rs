@@ -266,7 +266,9 @@ impl Site {
             }
         }
         let runs = Vec::from_iter(runs.iter().map(|(start, bytes)| (start, bytes.len(), crc32c(bytes))));
-        let (xattrs, target) = (self.read(|kv| read::xattrs(kv, ino)), self.service.read(|kv| read::readlink(kv, ino)).unwrap().ok());
+        let (mut xattrs, target) = (self.read(|kv| read::xattrs(kv, ino)), self.service.read(|kv| read::readlink(kv, ino)).unwrap().ok());
+        // Each site has hidden attributes of its own.
+        xattrs.0.retain(|name, _| !name.starts_with(XATTR_HIDDEN_PREFIX));
         format!("{kind:?} {mode:o} {uid}:{gid} {rdev} {nlink} {size} {:?} {xattrs:?} {target:?} {runs:?}", [atime, mtime, ctime, btime])
     }
 }
