@@ -113,6 +113,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/daemon/src/sign_in/rules.rs", &["sign_in_text"]),
     ("fs/daemon/src/sign_in/token.rs", &["sign_in_text"]),
     ("fs/daemon/src/sign_in/fetch.rs", &["sign_in_text"]),
+    ("fs/daemon/src/sign_in/code_flow.rs", &["admin_request", "sign_in_text"]),
     ("fs/daemon/src/admin/console/sign_in.rs", &["admin_request", "console_credential"]),
     ("fs/daemon/src/admin/console/tokens.rs", &["console_credential"]),
     ("meta/core/src/read/list.rs", &["list_query"]),
