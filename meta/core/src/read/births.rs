@@ -9,8 +9,8 @@ use super::versions::{Keys, successor};
 use crate::files::dir;
 use crate::state::fail::{Done, split};
 use crate::state::keys;
+use crate::tracking::versions::History;
 use crate::tracking::versions::tree::records;
-use crate::tracking::versions::{History, Version};
 use crate::{KvRead, StateError};
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::meta::{HISTORY_ITEMS_MAX, MetaResult, Name, TimeNs, VersionRestore};
@@ -37,7 +37,7 @@ impl Subject {
     }
 }
 
-/// The birth times of the files that had a version at one moment, and have been written since.
+/// The birth times of the files that had a version at one moment and were written since, or that were deleted then and have returned.
 pub struct Births {
     subject: Subject,
     times: BTreeSet<TimeNs>,
@@ -96,11 +96,25 @@ impl Births {
         }
 
         let Subject { bucket, at, below, .. } = self.subject;
-        let then = History::in_tree(kv, bucket, key)?.newest(kv, |version| version.sequence < below && version.created <= at)?;
-        if let Some(Version { ino: Some(ino), superseded: Some(_), .. }) = then {
+        let history = History::in_tree(kv, bucket, key)?;
+        // The files that have come here since with contents from before, as by a restore.
+        let mut arrived = BTreeSet::new();
+        let mut is_of_moment = true;
+        for version in history.newest_first(kv, below) {
+            let version = version?;
+            let inode = version.ino.map(|ino| dir::inode(kv, ino)).transpose()?;
+            if version.created > at {
+                arrived.extend(inode.filter(|inode| inode.mtime <= at).map(|inode| inode.btime));
+                continue;
+            }
+
             // A write moves the versions to a copy, which has the number 0. Leaving out the others spares most twins of a coarse clock.
-            let inode = dir::inode(kv, ino)?;
-            self.times.extend(Some(inode.btime).filter(|_| inode.number == 0));
+            let has_ended_since = std::mem::take(&mut is_of_moment) && version.superseded.is_some();
+            let counted = inode.filter(|inode| has_ended_since && inode.number == 0 || arrived.contains(&inode.btime));
+            self.times.extend(counted.map(|inode| inode.btime));
+            if arrived.is_empty() {
+                break;
+            }
         }
         Ok(())
     }

@@ -156,6 +156,9 @@ async fn what_a_snapshot_has_brought_back_is_absent_from_the_time_in_between() {
     let then = team.rest().await;
     team.restore_snapshot("s").await;
     team.rest().await;
+    team.append("t/file").await;
+    team.rename("t/file", "t/renamed").await;
+    team.rest().await;
     team.remove("t").await;
 
     assert_eq!(team.restore(ROOT, "t", how(At(then), false)).await, ["Restored t"]);

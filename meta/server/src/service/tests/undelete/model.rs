@@ -194,7 +194,9 @@ impl History {
         let mut history = Self { team, rng: Rng::new(seed), level, steps, moments: Vec::new(), known: BTreeSet::new(), snapshots: 0 };
         while history.moments.len() < 30 {
             let tree = history.team.tree();
-            let step = if history.moments.len() < 14 { history.create(&tree).await } else { history.change(&tree).await };
+            // Files can take every name, so the first steps cannot all be creations.
+            let creates = history.moments.len() < 14 && history.rng.below(10) > 0;
+            let step = if creates { history.create(&tree).await } else { history.change(&tree).await };
             if let Some(step) = step {
                 history.record(step).await;
             }
