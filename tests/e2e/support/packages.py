@@ -21,7 +21,7 @@ def assert_has_notices(prefix):
 
     by_name = {name: text for (name, _), text in notices.items()}
     # In order: a crate's own file, bundled C code, a file of the same repository, and two standard texts.
-    expected = {"tokio": "Tokio Contributors", "libmimalloc-sys": "Microsoft", "tonic-prost": "Lucio Franco",
+    expected = {"tokio": "Tokio Contributors", "libmimalloc-sys": "Microsoft", "tonic-prost": "2019 gRPC authors",
                 "openraft": "Apache License", "vsimd": "Permission is hereby granted"}
     assert [name for name, words in expected.items() if words not in by_name[name]] == []
     assert not {"proptest", "serde_derive", "holdfast"} & by_name.keys()
