@@ -69,10 +69,10 @@ def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
 def test_released_encrypted_directories_open_only_with_their_key_and_take_a_new_one(work):
     with unpacked(work, FSCRYPT) as c:
         key, former, newest = (c.root / f"{name}.key" for name in ("disk", "former", "newest"))
-        unlock = [HOLDFAST, "disk", "unlock", c.data, "--disk-key-file"]
+        unlock = [HOLDFAST, "disk", "unlock", *c.dirs, "--disk-key-file"]
         assert "another key" in run(*unlock, former, check=False).stderr and c.cluster_files() == []
         run(*unlock, key)
-        assert f"from 7 to {NEWEST_LEVEL}" in c.admin("upgrade").stdout
+        assert [file["format"] for file in c.cluster_files()] == [8, 8]
 
         write_key(newest)
         c.options = ["--disk-key-file", str(newest), "--disk-old-key-file", str(key)]
@@ -81,7 +81,6 @@ def test_released_encrypted_directories_open_only_with_their_key_and_take_a_new_
         c.start()
 
         assert [(disk["path"], disk["state"]) for disk in c.status()["encryption"]] == [(path, "verified") for path in c.dirs]
-        c.assert_level(NEWEST_LEVEL)
         c.dataset.verify(c)
 
 

@@ -8,9 +8,9 @@ from typing import NamedTuple
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from support.releases.backend_fixtures import NAMES_2, NAMES_3, NAMES_4, NAMES_5, NAMES_6, assert_level, fixture
+from support.releases.backend_fixtures import NAMES_2, NAMES_3, NAMES_4, NAMES_5, NAMES_6, NAMES_7, assert_level, fixture
 from support.releases.fixtures import (
-    NEWEST_LEVEL, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, fingerprint, level_of, require_release,
+    NEWEST_LEVEL, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, fingerprint, level_of, require_release,
 )
 from support.servers.etcd_servers import PREFIX, Site
 
@@ -36,6 +36,7 @@ RELEASES = [
     Release(RELEASE_4, "0.3.0", "0.3.0", 4, "cloned"),
     Release(RELEASE_5, "0.4.0", "0.4.0", 5, "repacked"),
     Release(RELEASE_6, "0.5.0", "0.5.0", 6, "versions"),
+    Release(RELEASE_7, "0.6.0", "0.6.0", 7, "undeleted"),
 ]
 
 
@@ -243,7 +244,7 @@ def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab, release):
 
 
 @pytest.mark.parametrize("leader_is_old", [True, False])
-@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6])
+@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7])
 def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, commit, leader_is_old):
     lab.binary = old = require_release(commit)
     leader = lab.node("a").init()
@@ -317,7 +318,8 @@ def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, ol
         assert {name: Path(b.path(name)).read_bytes() for name in files} == files
 
 
-@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3, *NAMES_4, *NAMES_5, *NAMES_6], ids=lambda name: f"{maker_of(name).commit}-{name}")
+@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3, *NAMES_4, *NAMES_5, *NAMES_6, *NAMES_7],
+                         ids=lambda name: f"{maker_of(name).commit}-{name}")
 def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, name):
     release = maker_of(name)
     old = require_release(release.commit)
