@@ -23,7 +23,11 @@ pub(super) async fn save(mount: &Mount, dir: NodeId, name: &str, text: &'static 
 }
 
 pub(super) async fn load(mount: &Mount, dir: NodeId, name: &str) -> Vec<u8> {
-    mount.all(mount.find(dir, name).await.unwrap().attr.node).await
+    let node = mount.find(dir, name).await.unwrap().attr.node;
+    let handle = mount.open_as(node, libc::O_RDONLY).await;
+    let data = mount.get((node, handle), 0, 4096).await;
+    mount.release(handle);
+    data
 }
 
 fn downgrades(mount: &Mount) -> u64 {
