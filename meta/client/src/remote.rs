@@ -146,7 +146,8 @@ async fn open_at_leader(discovery: &Discovery, request: &LeaseRequest, mut backo
             Err(MetaError::NotLeader) => tokio::time::sleep(backoff.pause()).await,
             Err(error) => return Err(error),
         }
-        timeout = (2 * timeout).min(MOUNT_OPEN_MAX / 2);
+        // The lease of a session that the first request opened is already running.
+        timeout = (4 * timeout).min(MOUNT_OPEN_MAX / 2);
     }
 }
 

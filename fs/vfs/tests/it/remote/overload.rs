@@ -54,7 +54,7 @@ async fn a_mount_starts_beside_a_slow_leader_with_one_commit() {
     let opens = count_lease_requests(&c, |request| matches!(request, LeaseRequest::Open { .. }));
 
     c.mount("a").await.find(ROOT, "absent").await;
-    assert_eq!((opens.load(SeqCst), commands() - before), (3, 1));
+    assert_eq!((opens.load(SeqCst), commands() - before), (2, 1));
 }
 
 #[tokio::test(start_paused = true)]
