@@ -45,7 +45,9 @@ pub(super) fn check(r: &mut Report, claims: &mut Claims) {
     });
     r.each(keys::SHARED_VERSIONS, |r, row, shared: crate::tracking::usage::SharedVersions| {
         let old = crate::tracking::usage::old_versions(r.kv, BucketId(bucket_of(row))).unwrap_or_default();
-        r.expect((1..=old.files).contains(&shared.0), || format!("bucket {} counts {} shared versions among {}", bucket_of(row), shared.0, old.files));
+        r.expect((1..=old.files).contains(&shared.0), || {
+            format!("bucket {} counts {} shared versions among {}", bucket_of(row), shared.0, old.files)
+        });
     });
 }
 
