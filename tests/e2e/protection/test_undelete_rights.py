@@ -4,6 +4,8 @@ import json
 import os
 import random
 import sqlite3
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -225,15 +227,18 @@ def test_a_listing_has_the_changes_of_its_own_mount_and_leaves_a_stopped_one_its
         def deleted(entries):
             return [os.path.basename(entry["path"]) for entry in entries if entry["kind"] == "deleted"]
 
-        with open(other.path("elsewhere/file"), "wb", buffering=0) as file:
-            file.write(b"unsynced")
+        # With a file of the stopped mount open, this process could start no other.
+        script = "import os, sys; f = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY); os.write(f, b'x'); print(); input(); os.fsync(f)"
+        command = [sys.executable, "-uc", script, other.path("elsewhere/file")]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as writer:
+            assert writer.stdout.readline()
             with paused(other.process.pid):
                 (root / "of user").unlink()
                 assert deleted(listed_for(ALICE, "list", root)) == ["of user"]
                 (root / "of root").unlink()
                 assert deleted(json.loads(versions("list", root, "--json", "--data", node.data).stdout)) == ["of root", "of user"]
-            # An eviction would have lost the write.
-            os.fsync(file.fileno())
+            writer.communicate(b"\n")
+        assert writer.returncode == 0, "an eviction has lost the write"
 
 
 PROBE = """for path in "$@"; do
