@@ -234,5 +234,6 @@ def test_reduced_redundancy_is_stored_like_any_other_object(s3):
     s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
 
     listed = s3.list_objects_v2(Bucket="home", Prefix="reduced/")["Contents"]
-    assert [(item["StorageClass"], s3.get_object(Bucket="home", Key=item["Key"])["Body"].read()) for item in listed] == [("STANDARD", b"data")] * 3
+    stored = [(item["StorageClass"], s3.get_object(Bucket="home", Key=item["Key"])["Body"].read()) for item in listed]
+    assert stored == [("STANDARD", b"data")] * 3
     assert failure(s3.put_object, Bucket="home", Key="cold", StorageClass="GLACIER")["Error"]["Code"] == "InvalidStorageClass"

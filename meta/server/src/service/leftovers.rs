@@ -27,7 +27,7 @@ impl Core {
             return Ok(());
         }
         let Some(levels) = self.find_leftovers(&bucket).await?.filter(|levels| !levels.is_empty()) else { return Ok(()) };
-        if self.has_history(&bucket)? {
+        if self.has_history(&bucket)? || !self.view_applied(|kv| read::uploads(kv, bucket.id, b"", None, 1))?.is_empty() {
             return Ok(());
         }
 

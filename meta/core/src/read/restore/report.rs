@@ -2,37 +2,49 @@
 
 use crate::read::history::Scope;
 use crate::state::fail::Done;
-use crate::tracking::versions::tree::clearance::Sight;
+use crate::tracking::versions::tree::clearance::{self, Sight};
 use crate::tracking::versions::{History, Version};
 use holdfast_objstore_proto::meta::{Fate, HistoryEntry, Kind, Name, VersionId};
 
 impl Scope<'_> {
     /// Adds to a page what the requester may know of the version's entry.
     pub(super) fn report(&self, history: &History, version: &Version, entry: HistoryEntry, page: &mut Vec<HistoryEntry>) -> Done<()> {
-        let (end, fate) = match (self.sight(history, version)?, entry.fate) {
+        let (end, is_readable) = match (self.sight(history, version)?, entry.fate) {
             (Sight::Nothing, _) | (Sight::Foreign, Some(Fate::Older)) | (Sight::Behind(_), Some(Fate::Older | Fate::Withheld)) => {
                 return Ok(());
             }
-            (Sight::Own | Sight::Foreign, _) => {
-                page.push(entry);
-                return Ok(());
-            }
-            (Sight::Behind(end), Some(Fate::Changed | Fate::Kept)) => (end, Fate::Kept),
-            (Sight::Behind(end), _) => (end, Fate::Skipped),
+            (Sight::Own, _) => (None, true),
+            (Sight::Foreign, _) => (self.concealing_directory(history, version)?, true),
+            (Sight::Behind(end), _) => (Some(end), false),
         };
+        let Some(end) = end else {
+            page.push(entry);
+            return Ok(());
+        };
+        // The user has named the concealed entry. An answer would confirm a guess.
+        if end < self.query.path.len() || entry.fate == Some(Fate::Withheld) {
+            return Ok(());
+        }
 
+        let fate = if matches!(entry.fate, Some(Fate::Changed | Fate::Kept)) { Fate::Kept } else { Fate::Skipped };
         let path = entry.path.slice(..end);
         let covers = |other: &HistoryEntry| other.path == path && [Some(fate), Some(Fate::Skipped)].contains(&other.fate);
         if !page.iter().rev().any(|other| other.kind == Some(Kind::Dir) && covers(other)) {
-            page.push(unreadable_directory(path, fate));
+            page.push(summary(path, fate, is_readable));
         }
         Ok(())
+    }
+
+    fn concealing_directory(&self, history: &History, version: &Version) -> Done<Option<usize>> {
+        let Some(user) = self.query.user else { return Ok(None) };
+        clearance::concealing_directory(self.kv, self.bucket, &self.record, history, version, user)
     }
 }
 
 /// It has nothing of the versions below the directory.
-fn unreadable_directory(path: Name, fate: Fate) -> HistoryEntry {
+fn summary(path: Name, fate: Fate, is_readable: bool) -> HistoryEntry {
     let reason = match fate {
+        _ if is_readable => "you cannot write to this directory, and something that another user had in it does not return",
         Fate::Skipped => "you cannot read this directory, and something in it does not return",
         _ => "you cannot read this directory, and something in it has other contents",
     };

@@ -51,6 +51,26 @@ async fn a_user_s_restore_skips_the_files_of_a_colleague_and_names_no_private_on
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_directory_that_becomes_readable_shows_no_former_name() {
+    let team = shared(FormatLevel::NEWEST).await;
+    team.dir("t/home", (BOB, TEAM, 0o700)).await;
+    team.dir("t/home/plans", (BOB, TEAM, 0o777)).await;
+    for path in ["t/home/secret", "t/home/plans/first"] {
+        team.file(path, OF_BOB).await;
+    }
+    team.rest().await;
+    team.remove("t/home/secret").await;
+    team.remove("t/home/plans").await;
+    team.set_rights("t/home", (BOB, TEAM, 0o755)).await;
+    team.rest().await;
+
+    assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/home"]);
+    for guess in ["t/home/secret", "t/home/plans"] {
+        assert!(team.restore(ALICE, guess, how(All, false)).await.is_empty(), "{guess}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_files_of_a_colleague_join_a_slow_deletion_and_hide_no_earlier_one() {
     let team = shared(FormatLevel::V7).await;
     let files = [("t/a", OF_ALICE), ("t/b", OF_BOB), ("t/c", OF_ALICE), ("t/later", OF_BOB)];

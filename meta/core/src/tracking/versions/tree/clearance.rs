@@ -169,6 +169,39 @@ pub(crate) fn sight(
     Ok(if is_own { Sight::Own } else { Sight::Foreign })
 }
 
+/// The length of the path of the topmost directory that keeps a former name in a foreign version's path from the user.
+///
+/// Nothing records when a directory became readable. Only those who may write to it therefore learn the names that it no longer has.
+pub(crate) fn concealing_directory(
+    kv: &dyn KvRead,
+    bucket: BucketId,
+    record: &BucketRecord,
+    history: &History,
+    version: &Version,
+    user: &User,
+) -> Done<Option<usize>> {
+    let path = records::path_of(history.key());
+    let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let way = ancestors(kv, bucket, record.root, history, version)?;
+
+    for (depth, ancestor) in way.iter().enumerate() {
+        let has_name = match (way.get(depth + 1), ancestor.live) {
+            (Some(child), _) => child.live.is_some(),
+            (None, Some(live)) => dir::find(kv, live, name)?.is_some(),
+            (None, None) => false,
+        };
+        if has_name {
+            continue;
+        }
+        for &directory in ancestor.live.iter().chain(&ancestor.formers) {
+            if !Access::of(kv, directory)?.allows(user, WRITE | SEARCH) {
+                return Ok(Some(ancestor.end));
+            }
+        }
+    }
+    Ok(None)
+}
+
 /// The rights with which a user's `mkdir`, `chgrp` and `chmod` could make the directory again.
 fn remade_by(user: &User, parent: &Access, former: &Access, level: FormatLevel) -> Option<Access> {
     if !owns(user, former.uid) {

@@ -9,6 +9,7 @@ use std::ops::Range;
 
 const USERS: [u32; 3] = [ALICE, BOB, CAROL];
 const READ: u32 = 4;
+const WRITE: u32 = 2;
 const SEARCH: u32 = 1;
 
 /// The kernel's check. An owner can change the mode.
@@ -221,9 +222,11 @@ impl History {
                 _ if entry.kind == Some(Kind::Dir) && entry.sequence == 0 => is_below(path, &text(&entry.path)),
                 _ => text(&entry.path) == *path,
             };
-            // An unreadable directory whose own record is skipped gets no second entry.
+            // A directory that conceals its former names gets no second entry if its own record is skipped.
+            let is_read_only = |node: &Node| uid != ROOT && !allows(node, uid, WRITE);
+            let conceals = |directory: Option<&Node>| is_closed(directory, uid) || directory.is_some_and(is_read_only);
             let is_unlisted = uid != ROOT && !self.known.contains(&(uid, Fact::Name(path.clone())))
-                || directories_above(path).any(|above| self.moments.iter().any(|(_, tree)| is_closed(tree.get(above), uid)));
+                || directories_above(path).any(|above| self.moments.iter().any(|(_, tree)| conceals(tree.get(above))));
             let skips_above = |entry: &HistoryEntry| entry.fate == Some(Fate::Skipped) && is_below(path, &text(&entry.path));
             let is_reported = entries.iter().any(|entry| tells(entry) || is_unlisted && skips_above(entry));
             assert!(has_returned || is_reported, "{path} differs, and the restore does not say so\n{story}");
