@@ -250,8 +250,9 @@ def observe_security(c: FixtureCluster, provider: Provider) -> set[str]:
     key = json.loads(c.cli("key", "create", "staff", "--json").stdout)["access_key"]
     load(c, provider.section() + role("staff", key=key, max_session="8h"))
     s3 = client(c, temporary_key(c, provider.token()))
-    version = s3.put_object(Bucket="home", Key="file", Body=b"data")["VersionId"]
+    version = s3.put_object(Bucket="home", Key="file", Body=bytes(1 << 20))["VersionId"]
     s3.delete_object(Bucket="home", Key="file")
+    wait_for("the scrub to know of shards", lambda: c.status()["scrub"]["unverified_age_s"] is not None)
 
     names = observe_process("security", run, c.data, "status", "versions restore home:/file --last", "versions list home:/", "quota list")
     for command in ("bucket info photos", "versions restore home:/file --all", "versions restore home:/file --version-id {version}"):

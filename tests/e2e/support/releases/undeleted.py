@@ -2,10 +2,12 @@
 import os
 import shutil
 import tempfile
+import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from cluster import wait_for
 from support.loopback import Site, address
 from support.releases.dataset import content
 from support.releases.protections import LOCKS, ask, refusal
@@ -110,6 +112,8 @@ class UndeletedDataset(VersionedDataset):
         assert Path(c.path("last/project/link")).read_bytes() == content("last/project/file", 600)
         assert [quota["quota"]["files"] for quota in ask(c, "quota", "list") if quota["path"] == "/last/project"] == [20]
 
+        # A name that exists for less than two seconds leaves no record.
+        wait_for("the link to be two seconds old", lambda: time.time() - os.lstat(c.path("last/project/link")).st_ctime > 2)
         shutil.rmtree(c.path("last/project"))
         c.sync()
 
