@@ -213,7 +213,8 @@ def test_a_fresh_mount_remembers_the_files_that_lost_writes(rig, kind, fault, fl
     program.do("fds = [os.open(name, os.O_WRONLY | os.O_CREAT) for name in ('tmp', 'log', 'db', 'again')]; list(map(os.fsync, fds))")
     getattr(rig, fault)(program, "[os.write(fd, b'lost') for fd in fds]; list(map(os.close, fds))")
     wait_for("the second mount", lambda: rig.server.output.count(f"mounted {rig.point}") == 2)
-    rig.successor()
+    # The fault may have returned only after the remount, so the pid need not change again.
+    rig.pid = rig.status()["pid"]
     program.do(f"os.chdir('{rig.point}')")
     assert program("os.rename('tmp', 'doc')") == "EIO"
     assert "mounted afresh after a loss" in rig.admin("sync", check=False).stderr

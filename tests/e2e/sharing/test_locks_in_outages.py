@@ -47,6 +47,8 @@ def test_a_handled_signal_does_not_interrupt_a_request_behind_that_of_a_killed_p
     with paused(rig.storage.process.pid):
         killed.send("fcntl.flock(fd, fcntl.LOCK_SH | fcntl.LOCK_NB)")
         await_request(killed)
+        # The kernel withdraws a killed program's request unless the mount has read it. The mount reads requests in order.
+        os.statvfs(rig.point)
         killed.kill()
         killed.wait()
 
