@@ -30,6 +30,8 @@ storage:
   memory: ""
   # Buckets to create once all nodes have joined. A deleted one returns empty when a node starts, unless it is removed here.
   buckets: []
+  # A Secret whose key cluster.keys has the output of `holdfast cluster rotate`. All pods must restart together; see docs/deploy/kubernetes.md.
+  rotateToSecret: ""
   extraArgs: []
   resources:
     requests: {cpu: 100m, memory: 1Gi}

@@ -128,6 +128,9 @@ spec:
             {{- with $storage.memory }}
             - --memory={{ . }}
             {{- end }}
+            {{- if $storage.rotateToSecret }}
+            - --rotate-to=/rotate-to/cluster.keys
+            {{- end }}
             {{- range $storage.extraArgs }}
             - {{ quote . }}
             {{- end }}
@@ -186,6 +189,9 @@ spec:
             - {name: data, mountPath: /data}
             - {name: tokens, mountPath: /tokens, readOnly: true}
             - {name: root-key, mountPath: /root-key, readOnly: true}
+            {{- if $storage.rotateToSecret }}
+            - {name: rotate-to, mountPath: /rotate-to, readOnly: true}
+            {{- end }}
             {{- if (.Values.oidc).enabled }}
             - {name: oidc, mountPath: /oidc, readOnly: true}
             {{- end }}
@@ -216,6 +222,9 @@ spec:
       volumes:
         - {name: tokens, emptyDir: {medium: Memory}}
         - {name: root-key, secret: {secretName: {{ include "holdfast.s3Secret" . | quote }}, defaultMode: 0440}}
+        {{- with $storage.rotateToSecret }}
+        - {name: rotate-to, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+        {{- end }}
         {{- if (.Values.oidc).enabled }}
         - name: oidc
           projected:
