@@ -57,7 +57,7 @@ LONG = [
     Suite("stripes", e2e("large_stripes codes compaction"), workers=2),
     Suite("versions", e2e("tree_versions undelete history_limits"), workers=2),
     Suite("replicas", e2e("replicas"), workers=2),
-    Suite("security", e2e("disk_encryption sign_in"), workers=2),
+    Suite("security", e2e("disk_encryption sign_in rotation"), workers=2),
     Suite("etcd", e2e("etcd")),
     Suite("store-recovery", e2e("store_recovery"), tools=("minio",)),
     Suite("store-operations", e2e("store"), tools=("minio",)),

@@ -11,6 +11,7 @@ use holdfast_fs_daemon::settings::duration;
 use holdfast_fs_daemon::sign_in::code_flow;
 use holdfast_fs_daemon::storage::encryption::wrapped::WrappedKey;
 use holdfast_fs_daemon::storage::files;
+use holdfast_fs_daemon::storage::rotation::KeyFile;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_host::{credentials, layout};
 use holdfast_objstore_proto::Code;
@@ -23,6 +24,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "credentials", samples: keys, body: key },
     Target { name: "scrub_state", samples: scrubs, body: scrub },
     Target { name: "config_file", samples: configs, body: config },
+    Target { name: "key_file", samples: key_files, body: key_file },
     Target { name: "member_file", samples: member_files, body: member_file },
     Target {
         name: "supervisor_message",
@@ -134,6 +136,25 @@ fn config(bytes: &[u8]) {
             assert!(!source.nodes.is_empty() && !source.bucket.is_empty());
             source.nodes.iter().for_each(|node| assert_eq!(settings::node_address(node).as_ref(), Ok(node)));
         }
+    }
+}
+
+fn key_files() -> Vec<Vec<u8>> {
+    let sealing = serde_json::json!({ "generation": 2, "current": vec![2; 32], "retired": [vec![1; 32]], "exposed_root": null });
+    let json = serde_json::json!({ "sealing": sealing, "authority": { "cluster": 77, "certificate": [48, 0], "key": [48, 0] } });
+    let file = files::encode(&json).expect("JSON encodes");
+    assert!(KeyFile::parse(&file).is_ok());
+
+    let text = format!("\u{FEFF}{}\r\n", String::from_utf8_lossy(&file).replace('\n', "\r\n"));
+    vec![file, json.to_string().into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect(), text.into()]
+}
+
+/// The bytes as they are, and behind a valid checksum.
+fn key_file(bytes: &[u8]) {
+    let checked = serde_json::from_slice::<serde_json::Value>(bytes).map(|value| files::encode(&value).expect("JSON encodes"));
+    for file in [bytes, &checked.unwrap_or_default()].into_iter().filter_map(|bytes| KeyFile::parse(bytes).ok()) {
+        let again = KeyFile::parse(&files::encode(&file).expect("a key file encodes")).expect("it decodes again");
+        assert!(file.sealing.is_rotated() && again.is_new(Some(&file.sealing)).is_ok_and(|is_new| !is_new));
     }
 }
 

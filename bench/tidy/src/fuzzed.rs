@@ -119,6 +119,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("meta/core/src/read/list.rs", &["list_query"]),
     ("fs/daemon/src/storage/encryption/wrapped.rs", &["directory_key"]),
     ("fs/daemon/src/storage/files.rs", &["member_file"]),
+    ("fs/daemon/src/storage/rotation.rs", &["key_file"]),
     ("fs/daemon/src/node/forward.rs", &["admin_request"]),
     ("fs/daemon/src/admin/console/json.rs", &["admin_request"]),
     ("fs/daemon/src/unary.rs", &["admin_request"]),

@@ -42,6 +42,7 @@ use crate::api;
 use crate::sign_in::SignIn;
 use crate::storage::Storage;
 use crate::storage::osds::{OsdAuthority, OsdManager, OsdSet};
+use crate::storage::sealing::SealingKeys;
 use anyhow::{Context, anyhow};
 use holdfast_fs_node::Background;
 use holdfast_fs_node::osds::offline;
@@ -106,6 +107,7 @@ pub(crate) struct LocalNode {
     pub images: Arc<Images>,
     pub rates: rates::History,
     pub root: keys::root::Root,
+    rotated: Option<status::rotation::Rotated>,
     /// Set on a node with a gateway. It holds `None` without `--oidc-file`.
     pub sign_in: OnceLock<Option<Arc<SignIn>>>,
     /// Once the metadata's state has failed: what is to be done.
@@ -114,7 +116,13 @@ pub(crate) struct LocalNode {
 
 impl LocalNode {
     /// Starts the background work on the calling data thread.
-    pub fn start(storage: Storage, mode: Arc<dyn Mode>, late: Late, mut registry: Registry) -> Arc<LocalNode> {
+    pub fn start(
+        storage: Storage,
+        mode: Arc<dyn Mode>,
+        late: Late,
+        mut registry: Registry,
+        sealing: Option<SealingKeys>,
+    ) -> Arc<LocalNode> {
         mode.objects().metrics().register(registry.sub_registry_with_prefix("holdfast"));
         storage.store.iter().for_each(|store| store.metrics().register(registry.sub_registry_with_prefix("holdfast")));
         if let Some(service) = mode.metadata() {
@@ -133,6 +141,7 @@ impl LocalNode {
             images,
             rates,
             root: Default::default(),
+            rotated: status::rotation::Rotated::of(sealing),
             sign_in,
             way_out,
         });

@@ -24,6 +24,8 @@ use crate::node::{LocalNode, Mode};
 use crate::settings::{LossOptions, Options, Shares, secrets};
 use crate::sign_in::SignIn;
 use crate::storage::encryption::Encryption;
+use crate::storage::rotation::KeyFile;
+use crate::storage::sealing::SealingKeys;
 use crate::storage::{LogOptions, Storage, cache, etcd, sealing, store};
 use crate::supervision::Supervisor;
 use anyhow::{Context, bail};
@@ -34,7 +36,6 @@ use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_host::{open_files, osd};
 use holdfast_objstore_proto::cluster::MapVersion;
-use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_s3::{Keys, Metrics};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
@@ -95,6 +96,7 @@ fn run<F: Foreground>(
     // That consent was for one startup.
     options.accept_stale &= !is_successor;
     options.recover &= !is_successor;
+    options.rotate_to.take_if(|_| is_successor);
     // A killed process that hangs in its mount may still lock the directories.
     if let Some(point) = options.mount.as_deref().filter(|_| !is_successor) {
         holdfast_fs_fuse::abort_if_orphaned(point);
@@ -116,11 +118,12 @@ fn run<F: Foreground>(
     let sign_in = options.gateway.oidc_file.as_deref().map(|file| SignIn::start(file, is_successor)).transpose()?;
     let encryption = Encryption::new(&options.disk_keys, is_successor)?;
     encryption.watch_store_key(&options.store);
+    let key_file = options.rotate_to.as_deref().map(KeyFile::read).transpose()?;
     // `--recover` fills an empty directory, which the remaining steps open like any other.
-    let recovery_report = recovery::Plan::examine(&options, &encryption)?.map(recovery::Plan::run).transpose()?;
+    let recovery_report = recovery::Plan::examine(&options, &encryption, key_file.as_ref())?.map(recovery::Plan::run).transpose()?;
     let examined = waiting::until::<F, _>(|| {
         if let Some((homeless, network)) = startup::homeless(&options, &encryption)
-            && let Err(why) = homeless.restore(&network.join)?
+            && let Err(why) = homeless.restore(&network.join, key_file.as_ref())?
         {
             return Ok(Err(why));
         }
@@ -129,7 +132,8 @@ fn run<F: Foreground>(
             Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => return Ok(Err(format!("cannot start yet: {why:#}"))),
             found => found?,
         };
-        Ok(crate::storage::lost_replica::obstacle(&found.0, &disk)?.map_or(Ok((disk, found)), Err))
+        startup::check_key_file(key_file.as_ref(), &found.0, found.2.as_ref(), found.3.as_ref(), &disk)?;
+        Ok(crate::storage::lost_replica::obstacle(&found.0, &disk, key_file.as_ref())?.map_or(Ok((disk, found)), Err))
     })?;
     let Some((disk, (mut layout, mut store, etcd, mut candidate))) = examined else { return Ok(()) };
     let is_same = !layout.fresh && inherited.iter().all(|mount| mount.plan.cluster == layout.cluster);
@@ -145,6 +149,8 @@ fn run<F: Foreground>(
     // 2. A new node asks the cluster to admit it. This writes nothing, so it may be interrupted or refused.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     candidate.iter_mut().try_for_each(|candidate| runtime.block_on(candidate.join(&mut layout)))?;
+    // A joining node has learnt the cluster's keys only now.
+    startup::check_key_file(key_file.as_ref().filter(|_| first), &layout, etcd.as_ref(), candidate.as_ref(), &disk)?;
 
     // 3. Lock the directories, then format them or finish interrupted changes. A signal must not leave one half formatted.
     let mut foreground = runtime.block_on(async { F::take_signals() })?;
@@ -168,6 +174,8 @@ fn run<F: Foreground>(
     store.iter().try_for_each(|store| store.settle_key(&layout, &disk))?;
     let keys = startup::load_credentials(&layout, &disk)?;
     secrets::warn_if_ignored(&keys);
+    // Before any step that talks to other nodes.
+    key_file.iter().try_for_each(|file| file.install(&layout, &disk, etcd.as_ref(), &keys))?;
     if !first {
         crate::storage::relocation::recover(&layout, &disk)?;
         crate::storage::lost_replica::replace(&mut layout, &disk)?;
@@ -192,6 +200,7 @@ fn run<F: Foreground>(
         foreground.say(&startup::layout_line(&layout));
     }
     encryption_report.iter().for_each(|line| foreground.say(line));
+    key_file.iter().for_each(|file| foreground.say(&format!("keys: {}", file.sealing)));
 
     runtime.block_on(async {
         // 5. On the data thread, open the OSDs, then the metadata, then start the background work.
@@ -200,6 +209,7 @@ fn run<F: Foreground>(
         let (limits, accept_stale) = (options.limits, options.accept_stale);
         // The sessions of a member outlive its process, and keep their files themselves.
         let keeps_orphans = !inherited.is_empty() && member.is_none();
+        let for_status = sealing.clone();
         let data = Data::start(async move || {
             let mut registry = new_registry(&disk);
             let (late, mut storage) = Storage::open(layout, disk, encryption, locks, store.map(|plan| plan.store), shares, limits).await?;
@@ -208,7 +218,7 @@ fn run<F: Foreground>(
                 None => Arc::new(single::open(&mut storage, &log, &mut registry).await?),
                 Some(plan) => Arc::new(Member::start(plan, &mut storage, &log, &mut registry, methods::answerer(main)).await?),
             };
-            Ok(LocalNode::start(storage, mode, late, registry))
+            Ok(LocalNode::start(storage, mode, late, registry, for_status))
         });
         let s3 = S3 { plan: s3, metrics: Metrics::default(), gateway: None };
         let mut process = Process::new(data.await?, monitor, sealing, s3, supervisor.clone(), options.loss);
@@ -324,7 +334,7 @@ impl Process {
     fn new(
         data: Data,
         monitor: Arc<Monitor>,
-        sealing: Option<SealingKey>,
+        sealing: Option<SealingKeys>,
         s3: S3,
         supervisor: Option<Arc<Supervisor>>,
         loss: LossOptions,
@@ -522,7 +532,8 @@ async fn meet_leader(node: &LocalNode, member: &Member, local_keys: &Credentials
     let advice = if layout.backends.etcd.is_some() { etcd::LEADER_NEEDS } else { "; a majority of the voters must be running" };
     let attempt = async || {
         let ready = timeout(WAITING_NOTICE_INTERVAL, member.node.ready()).await;
-        ready.map_err(|_| Error::Unavailable(format!("no leader answers{advice}")))??;
+        let refusal = member.node.client().refusal().map(|why| format!("; {why}")).unwrap_or_default();
+        ready.map_err(|_| Error::Unavailable(format!("no leader answers{advice}{refusal}")))??;
         if !layout.is_replicated() {
             ensure_home(&*member.meta(), member.code(), crate::owner()).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }

@@ -38,6 +38,8 @@ pub struct Options {
     pub meta_cache: Option<u64>,
     pub recover: bool,
     pub accept_stale: bool,
+    /// The key file of `--rotate-to`.
+    pub rotate_to: Option<PathBuf>,
     pub metrics: Option<SocketAddr>,
     /// `None` without `--listen`.
     pub network: Option<NetworkOptions>,

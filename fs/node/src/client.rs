@@ -120,6 +120,11 @@ impl Client {
         self.link.leader.get().address.is_some()
     }
 
+    /// Why a node refuses this process, if one does.
+    pub fn refusal(&self) -> Option<String> {
+        self.link.refusals.lock().values().next().cloned()
+    }
+
     /// The leader, if it has answered in the last few seconds.
     pub fn leader(&self) -> Option<NodeId> {
         let leader = self.link.leader.get();

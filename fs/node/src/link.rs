@@ -73,6 +73,8 @@ pub(crate) struct Link {
     pub rival: Told<Option<NodeId>>,
     /// The last error from each seed.
     pub seed_errors: Told<BTreeMap<String, rpc::Error>>,
+    /// The addresses that have refused their last probe, with the reason.
+    pub refusals: Mutex<BTreeMap<String, String>>,
     pub expelled: Told<Option<&'static str>>,
 }
 
@@ -94,6 +96,7 @@ impl Link {
             outlived: AtomicU32::new(0),
             rival: Told::default(),
             seed_errors: Told::default(),
+            refusals: Mutex::default(),
             expelled: Told::default(),
         }
     }
@@ -114,6 +117,7 @@ impl Link {
             (self.observer)(map.clone());
             let in_use = |address: &String| self.seeds.contains(address) || map.nodes.values().any(|node| node.address == *address);
             self.channels.lock().retain(|target, _| in_use(&target.address) && !target.node.is_some_and(|id| map.is_removed(id)));
+            self.refusals.lock().retain(|address, _| in_use(address));
             self.map.tell(|current| *current = map);
         }
     }
@@ -178,7 +182,12 @@ impl Link {
     async fn probe(&self, address: String, call: Call) -> String {
         // A starting client has no other node to turn to, and busy nodes are slow to accept its connections.
         let timeout = if self.map.get().nodes.is_empty() { LEADER_WAIT / 3 } else { PROBE_TIMEOUT };
-        if let Err(e) = self.call(Target { address: address.clone(), node: None }, call, timeout).await {
+        let outcome = self.call(Target { address: address.clone(), node: None }, call, timeout).await;
+        match &outcome {
+            Err(rpc::Error::Refused(why)) => self.refusals.lock().insert(address.clone(), why.clone()),
+            _ => self.refusals.lock().remove(&address),
+        };
+        if let Err(e) = outcome {
             self.note_leadership(&address, None);
             if self.seeds.contains(&address) {
                 self.seed_errors.tell(|errors| errors.insert(address.clone(), e));

@@ -2,7 +2,7 @@
 
 use crate::{Background, LevelStep};
 use bytes::Bytes;
-use holdfast_meta_manager::OsdReport;
+use holdfast_meta_manager::{OsdReport, Sealed};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::{BoxFuture, disk};
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
@@ -37,6 +37,8 @@ pub trait Machine: Send + Sync + 'static {
     fn s3_keys(&self) -> Option<Secret> {
         None
     }
+    /// Tries this node's sealing keys on the stored CA.
+    fn examine_authority(&self, stored: &Secret) -> Sealed;
     fn scrubs(&self) -> Arc<dyn ScrubStore>;
     /// Set while recovered metadata awaits the operator's confirmation.
     fn unconfirmed(&self) -> Arc<AtomicBool>;

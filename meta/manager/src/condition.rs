@@ -168,6 +168,10 @@ conditions! {
     Warning NotEncrypted(path: String, remedy: String) "{path} is not encrypted: {remedy}";
     Warning DiskKeyAtRisk(text: String) "{text}";
     Warning StoreKeyAtRisk(text: String) "{text}";
+    Warning SecretPredatesRotation(secret: String, remedy: String) "{secret} predates the rotation; {remedy}";
+    Warning MoreSecretsPredateRotation(count: usize) "{count} more secrets predate the rotation; they are listed as these are replaced";
+    Warning ReplicaTokenEnded(id: u64)
+        "the replica token {id} has ended, but keeps its snapshots; run `holdfast token revoke {id}` once its replica has synced with a new token";
     Warning SignInImpaired(text: String) "sign-in: {text}";
     Note NodeInMaintenance(node: String, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
     Note NodeExpectedBack(node: String, left: String, id: u64)

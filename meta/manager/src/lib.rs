@@ -20,6 +20,7 @@ mod recovery;
 mod removal;
 mod restart;
 mod risk;
+mod rotation;
 mod status;
 mod store;
 #[cfg(test)]
@@ -44,6 +45,7 @@ pub use protocol::{
 pub use recovery::{knows_more, unconfirmed_refusal};
 pub use removal::{uncommitted_refusal, unsynced_refusal};
 pub use risk::{Evidence, HostOsd, data_risks};
+pub use rotation::{MISSED_ROTATION, Sealed};
 pub use status::{ClusterStatus, NodeStatus, OsdStatus, Tolerance, Tolerances, data_tolerance};
 pub use store::{MapObserver, MapStore};
 pub use tokens::{tokens_warning, verify_admin};

@@ -2,9 +2,10 @@
 
 use crate::protocol::{Error, Result, refused};
 use crate::recovery::{IDS_SKIPPED, skip_member_ids};
+use crate::rotation::{self, MISSED_ROTATION, Sealed};
 use holdfast_meta_core::{cluster_map, cluster_secrets, incarnation};
 use holdfast_meta_log::SharedLog;
-use holdfast_meta_server::Service;
+use holdfast_meta_server::{Replica, Service};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, MapVersion, Secret, Secrets};
 use holdfast_objstore_proto::meta::{Command, Reply};
 use parking_lot::Mutex;
@@ -32,12 +33,14 @@ pub struct MapStore {
 impl MapStore {
     /// Loads the map. `known` is the newest map that this node has seen. If the metadata has no map, `known` and `founding` are imported.
     /// `known_keys` are the S3 keys that this node last saw. With `defers_skip`, the [`Manager`](crate::Manager) skips member ids later.
+    /// `examine_authority` receives the stored CA. No token is checked before a rotation is committed, because the store does not exist yet.
     pub async fn open(
         service: Arc<Service>,
         log: SharedLog,
         known: &ClusterMap,
         founding: Option<&Secrets>,
         known_keys: Option<Secret>,
+        examine_authority: impl FnOnce(&Secret) -> Sealed,
         defers_skip: bool,
         observer: MapObserver,
     ) -> Result<MapStore> {
@@ -49,21 +52,39 @@ impl MapStore {
         let Some(mut secrets) = secrets.or_else(|| founding.cloned()) else {
             return refused("the metadata has no cluster map; restore this backup on the node that founded the cluster");
         };
-        let map = match stored {
+        let new_authority = match examine_authority(&secrets.authority) {
+            Sealed::WithCurrentKey => None,
+            Sealed::WithRetiredKey { replacement } => Some(replacement),
+            Sealed::WithUnknownKey => return refused(MISSED_ROTATION),
+        };
+
+        let previous = stored.as_ref().map(|map| map.version).unwrap_or_default();
+        let mut map = match stored {
             Some(map) if map.version.incarnation == incarnation => map,
             stored => {
-                let previous = stored.as_ref().map(|map| map.version).unwrap_or_default();
                 secrets.s3_keys = newest_keys((previous, secrets.s3_keys), (known.version, known_keys));
                 let mut map = first_of_incarnation(stored, known, incarnation, defers_skip);
                 // A token that is newer than the metadata may list bucket ids that will be assigned again.
                 map.tokens.retain(|id, token| token.scope().is_none() || secrets.token_hashes.contains_key(id));
-                commit(&service, MapUpdate { previous, map: map.clone(), secrets: Some(secrets.clone()) }).await?;
                 map
             }
         };
+        if let Some(authority) = new_authority {
+            rotation::rotate(&mut map, &mut secrets, authority);
+            map.version.epoch += 1;
+        }
+        if map.version != previous {
+            commit(&service, MapUpdate { previous, map: map.clone(), secrets: Some(secrets.clone()) }).await?;
+        }
+
         let map = Arc::new(map);
         observer(map.clone());
         Ok(MapStore { service, log, map: Mutex::new(map), secrets: secrets.into(), waiting: Mutex::default(), observer })
+    }
+
+    /// The CA in a replica's applied state. It needs no lease, so a node can examine it before it starts to lead.
+    pub fn stored_authority(replica: &Replica) -> Option<Secret> {
+        Some(replica.read_local(cluster_secrets).ok()??.authority)
     }
 
     pub fn map(&self) -> Arc<ClusterMap> {

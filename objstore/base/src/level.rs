@@ -114,6 +114,8 @@ pub enum Feature {
     LeaseMarks,
     /// The leader tells a mount how many mounts are adding to a quota.
     SharedQuotaWindows,
+    /// Sealing keys have generations, and retired keys are kept.
+    KeyRotation,
     /// A versioned tree records the same events for S3's deletions as a flat bucket.
     UniformEvents,
     /// A directory that returns because S3 has removed a delete marker leaves again with its last key.
@@ -133,6 +135,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
+            KeyRotation => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,

@@ -4,12 +4,14 @@
 //! with a key that only nodes hold. A sealed value is a random 12-byte nonce, the AES-256-GCM ciphertext and the 16-byte tag.
 
 use crate::pki::{Error, invalid};
+use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_base::real::random_bytes;
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
-/// One key per cluster. It must never enter the replicated state.
-#[derive(Clone, Serialize, Deserialize)]
+/// A cluster has one current key. It must never enter the replicated state.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealingKey([u8; 32]);
 
 impl SealingKey {
@@ -33,6 +35,11 @@ impl SealingKey {
         let (nonce, ciphertext) = sealed.split_first_chunk().ok_or_else(failed)?;
         let mut bytes = ciphertext.to_vec();
         Ok(self.cipher().open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::empty(), &mut bytes).map_err(|_| failed())?.to_vec())
+    }
+
+    /// Tells keys apart in messages.
+    pub fn fingerprint(&self) -> String {
+        hex(&Sha256::new().chain_update(b"holdfast sealing key").chain_update(self.0).finalize()[..8])
     }
 
     fn cipher(&self) -> LessSafeKey {

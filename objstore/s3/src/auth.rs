@@ -26,7 +26,7 @@ pub trait KeyStore: Send + Sync {
     fn find<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Option<Arc<KeyRecord>>, String>>;
     /// Encrypts and authenticates with a key that all gateways of the cluster have, also after a restart.
     fn seal<'a>(&'a self, plaintext: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, String>>;
-    /// `None` unless this cluster sealed exactly these bytes.
+    /// `None` unless this cluster sealed exactly these bytes, and has not rotated its keys since.
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>>;
 }
 

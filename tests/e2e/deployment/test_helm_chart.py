@@ -57,6 +57,14 @@ def test_a_wrong_value_is_named(values, named):
     assert result.returncode and named in result.stderr
 
 
+def test_the_secret_of_a_rotation_reaches_the_nodes():
+    pod = pods(render("--set", "storage.rotateToSecret=keys"))["holdfast"]
+    assert "--rotate-to=/rotate-to/cluster.keys" in pod["containers"][0]["args"]
+    assert {"name": "rotate-to", "mountPath": "/rotate-to", "readOnly": True} in pod["containers"][0]["volumeMounts"]
+    assert [each["secret"]["secretName"] for each in pod["volumes"] if each["name"] == "rotate-to"] == ["keys"]
+    assert "rotate-to" not in str(pods(render()))
+
+
 def test_the_registrar_cannot_reach_the_state_of_the_mounts():
     all_pods = pods(render())
     node = all_pods["holdfast-node"]

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use futures::future::OptionFuture;
 use holdfast_fs_node::osds::OsdTable;
 use holdfast_fs_node::{
-    Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, ReplicaGate, Witness, WitnessFiles, announce,
-    announce_replacement, refuse_beside_leader,
+    Admission, History, LevelStep, LocalOsd, Machine, Member, Node, NodeDeps, Refusal, ReplicaGate, Sealed, Witness, WitnessFiles,
+    announce, announce_replacement, refuse_beside_leader,
 };
 use holdfast_meta_log::{Blocking, raft};
 use holdfast_meta_server::{self as meta, Replica, superblock};
@@ -25,7 +25,7 @@ use holdfast_objstore_host::layout::{self, OsdPlace};
 use holdfast_objstore_host::osd::open_configured;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_osd::{self as osd, FormatOptions, Osd};
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Secrets};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Secret, Secrets};
 use holdfast_objstore_proto::disks::DiskReport;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::ScrubStore;
@@ -52,6 +52,8 @@ pub struct Host {
     pub osds: Vec<(OsdId, usize)>,
     /// Set for a host that lacks a disk which may hold a later replica: the version of its own replica.
     pub replica_in_doubt: Option<MapVersion>,
+    /// The rotations that the host's keys have seen. A simulated CA is a secret of that many bytes.
+    pub rotations: usize,
     map: Arc<ClusterMap>,
     files: Arc<Files>,
     /// What the cluster file says about the offline OSDs, as of the last stop.
@@ -75,6 +77,7 @@ pub struct Hardware {
     pub unconfirmed: Arc<AtomicBool>,
     pub level_steps: Mutex<Vec<(LevelStep, FormatLevel)>>,
     pub witness: Arc<Witness>,
+    rotations: usize,
 }
 
 impl Host {
@@ -87,6 +90,7 @@ impl Host {
             devices,
             osds: Vec::new(),
             replica_in_doubt: None,
+            rotations: 0,
             map: Arc::new(admission.map),
             files: Arc::default(),
             offline: Vec::new(),
@@ -189,6 +193,7 @@ impl Host {
             unconfirmed: Arc::new(unconfirmed.into()),
             level_steps: Mutex::default(),
             witness: witness.clone(),
+            rotations: self.rotations,
         });
         let node = Node::start(NodeDeps {
             id: self.id,
@@ -354,6 +359,14 @@ impl Machine for Hardware {
 
     fn metadata_disk_tolerance(&self) -> u32 {
         0
+    }
+
+    fn examine_authority(&self, stored: &Secret) -> Sealed {
+        match stored.0.len().cmp(&self.rotations) {
+            std::cmp::Ordering::Equal => Sealed::WithCurrentKey,
+            std::cmp::Ordering::Less => Sealed::WithRetiredKey { replacement: Secret(vec![0; self.rotations]) },
+            std::cmp::Ordering::Greater => Sealed::WithUnknownKey,
+        }
     }
 
     fn scrubs(&self) -> Arc<dyn ScrubStore> {

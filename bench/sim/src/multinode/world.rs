@@ -48,6 +48,8 @@ pub struct World {
     pub(super) bug: Option<Bug>,
     /// The cluster is founded without a chosen code.
     pub automatic_code: Cell<bool>,
+    /// The token of [`World::mount`]. A rotation ends the first one.
+    pub mount_token: Cell<TokenId>,
     pub(super) setup: Setup,
     rng: RefCell<Rng>,
     hosts: RefCell<BTreeMap<usize, Host>>,
@@ -85,7 +87,7 @@ impl World {
     pub(crate) fn new(setup: Setup, bug: Option<Bug>, clock: SimClock, trace: Arc<Trace>) -> World {
         let (network, rng) = (SimNetwork::new(setup.seed), Rng::new(!setup.seed).into());
         let (automatic_code, hosts, clients) = Default::default();
-        World { network, clock, trace, bug, automatic_code, setup, rng, hosts, clients }
+        World { network, clock, trace, bug, automatic_code, mount_token: World::CLIENT_TOKEN.into(), setup, rng, hosts, clients }
     }
 
     pub fn address(host: usize) -> String {
@@ -370,6 +372,12 @@ impl World {
         self.hosts.borrow_mut().entry(host).and_modify(|machine| (machine.member.address, machine.seeds) = (address.into(), seeds));
     }
 
+    /// Gives a stopped host the keys of this many rotations. The network has no TLS, so all hosts still reach each other, as through etcd.
+    pub fn install_keys(&self, host: usize, rotations: usize) {
+        self.trace.note(format_args!("h{host} takes the keys of rotation {rotations}"));
+        self.hosts.borrow_mut().entry(host).and_modify(|machine| machine.rotations = rotations);
+    }
+
     /// Makes a change that must succeed.
     pub async fn change(&self, change: Change) -> Result<(), Broken> {
         let done = self.node(self.leader().await?).change(change).await.map_err(stuck)?;
@@ -409,7 +417,7 @@ impl World {
     }
 
     pub async fn mount(&self, address: &str, bucket: &str) -> Result<Mounted, Broken> {
-        self.mount_as(Peer::Client(World::CLIENT_TOKEN), address, bucket).await
+        self.mount_as(Peer::Client(self.mount_token.get()), address, bucket).await
     }
 
     pub async fn mount_as(&self, peer: Peer, address: &str, bucket: &str) -> Result<Mounted, Broken> {

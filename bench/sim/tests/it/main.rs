@@ -7,6 +7,7 @@ mod membership;
 mod petabyte;
 mod recoveries;
 mod restarts;
+mod rotation;
 mod scans;
 mod scopes;
 mod search;

@@ -166,6 +166,12 @@ pub enum Cluster {
         #[command(flatten)]
         of: Of,
     },
+    /// Print new keys for the cluster, after a disk or a host was exposed. Nothing changes until the nodes restart with --rotate-to
+    #[command(after_help = "Example:\n  holdfast cluster rotate --data ./data > cluster.keys")]
+    Rotate {
+        #[command(flatten)]
+        data: LocalDir,
+    },
     /// Make a stopped node the only voter, after most voters are gone for good. Changes that this node missed are permanently lost
     #[command(after_help = "Example:\n  holdfast cluster recover --data ./data")]
     Recover {

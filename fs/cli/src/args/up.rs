@@ -71,6 +71,10 @@ pub struct Up {
     /// Rebuild a lost cluster in an empty directory from --store alone, as of the last copy of metadata there. Stop the old process first
     #[arg(long, requires = "store")]
     pub recover: bool,
+    /// Replace the cluster's keys with those in this file from `holdfast cluster rotate`. Stop all mounts and nodes first, and give every
+    /// node the same file
+    #[arg(long, value_name = "FILE")]
+    pub rotate_to: Option<PathBuf>,
     /// Serve a status page, /metrics, /healthz and /readyz over plain HTTP, without authentication. A port alone listens on 127.0.0.1
     #[arg(long, value_name = "[ADDRESS:]PORT", value_parser = address)]
     pub metrics: Option<SocketAddr>,

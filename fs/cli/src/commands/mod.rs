@@ -23,6 +23,7 @@ pub mod quota;
 mod repack;
 pub mod replica;
 mod restore_losses;
+mod rotate;
 pub mod scrub;
 pub mod sessions;
 pub mod setup;

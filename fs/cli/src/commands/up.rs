@@ -78,6 +78,7 @@ pub(super) fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
         meta_cache: args.meta_cache,
         recover: args.recover,
         accept_stale,
+        rotate_to: args.rotate_to.map(std::path::absolute).transpose()?,
         metrics,
         network,
         limits: Limits::new(args.outage_timeout.flatten(), &store),

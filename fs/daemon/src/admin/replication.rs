@@ -59,7 +59,7 @@ fn random() -> u64 {
 impl Sources for Network {
     fn connect<'a>(&'a self, config: &'a ReplicaConfig) -> BoxFuture<'a, Result<Arc<dyn Source>, String>> {
         Box::pin(async move {
-            let text = self.keyring.upgrade().and_then(|keyring| keyring.open(&config.sealed_token.0));
+            let text = self.keyring.upgrade().and_then(|keyring| keyring.open_stored(&config.sealed_token.0));
             let token = text.and_then(|text| Token::parse(text).ok());
             let token = token.ok_or("its token was sealed with a key that is lost; run `holdfast replica set --token-file`")?;
             // A node that answers may still be cut off from its leader, so the attempts start at different ones.
@@ -118,13 +118,13 @@ impl Source for Connection {
             let Some(reply) = self.ask(api::ReplicateKeysRequest::PATH, message).await? else { return Ok(None) };
             let reply = api::ReplicateKeysReply::decode(reply).map_err(|error| error.to_string())?;
             let keyring = keyring()?;
-            let keys = match (reply.keys, known) {
+            let keys = match (reply.keys, &known) {
                 (Some(keys), _) => keys,
                 // A key may have been created and deleted since this bucket's last round, and be in another bucket's copy.
-                (None, Some(known)) if reply.allowed && !keyring.is_youngest(&known) => known.keys,
+                (None, Some(known)) if reply.allowed && !keyring.is_youngest(known) => known.keys.clone(),
                 (None, _) => return Ok(stored.filter(|_| reply.allowed)),
             };
-            keyring.seal_copy(self.remote.cluster(), &keys).await.map(Some).map_err(|error| format!("{error:#}"))
+            keyring.seal_copy(self.remote.cluster(), &keys, known.as_ref()).await.map(Some).map_err(|error| format!("{error:#}"))
         })
     }
 }

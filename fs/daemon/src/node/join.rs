@@ -3,6 +3,7 @@
 pub mod server;
 
 use crate::settings::secrets;
+use crate::storage::sealing::SealingKeys;
 use crate::storage::store;
 use crate::unary::{self, Document};
 use anyhow::{Context, bail, ensure};
@@ -12,8 +13,7 @@ use holdfast_fs_node::Admission;
 use holdfast_meta_client::retry::Backoff;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_host::credentials::Credentials;
-use holdfast_objstore_rpc::pki::{Identity, PrivateKey};
-use holdfast_objstore_rpc::seal::SealingKey;
+use holdfast_objstore_rpc::pki::{Authority, Identity, PrivateKey};
 use holdfast_objstore_rpc::token::{Kind, Token};
 use holdfast_objstore_rpc::{Error, Peer, tls};
 use prost::Message;
@@ -79,7 +79,10 @@ struct Enrollment {
 pub struct Admitted {
     pub admission: Admission,
     pub keys: Credentials,
-    pub sealing: SealingKey,
+    pub sealing: SealingKeys,
+    /// Only after a rotation. The node needs it to lead metadata from an older backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authority: Option<Authority>,
     /// Absent from release `1b00535`, whose networked clusters are all at level 2.
     pub format_level: Option<u32>,
 }

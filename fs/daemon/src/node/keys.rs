@@ -14,14 +14,14 @@ pub(crate) mod table;
 
 use super::{LocalNode, check_name};
 use crate::api::{self, Kind};
-use crate::storage::{format, sealing};
+use crate::storage::format;
+use crate::storage::sealing::{self, SealingKeys};
 use anyhow::{Context, ensure};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::access::{AccessKey, KeyPolicy, Permissions, StoredKey};
-use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_s3::{KeyRecord, KeyStore};
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -39,7 +39,7 @@ const NAME_BYTES_MAX: usize = 128;
 
 pub(crate) struct Keyring {
     node: Arc<LocalNode>,
-    sealing: OnceCell<SealingKey>,
+    sealing: OnceCell<SealingKeys>,
     /// Keys with the end of their lease.
     leased: Mutex<HashMap<String, (Instant, Arc<KeyRecord>)>>,
     lookups: Semaphore,
@@ -47,7 +47,7 @@ pub(crate) struct Keyring {
 }
 
 impl Keyring {
-    pub fn new(node: Arc<LocalNode>, sealing: Option<SealingKey>) -> Self {
+    pub fn new(node: Arc<LocalNode>, sealing: Option<SealingKeys>) -> Self {
         Self {
             node,
             sealing: OnceCell::new_with(sealing),
@@ -85,7 +85,7 @@ impl Keyring {
 
     async fn store(&self, key: AccessKey, secret: &str, policy: Option<KeyPolicy>) -> anyhow::Result<()> {
         self.check_level(policy.as_ref())?;
-        let sealed_secret = self.sealing_key().await?.seal(secret.as_bytes());
+        let sealed_secret = self.sealing_keys().await?.current.seal(secret.as_bytes());
         match policy {
             Some(policy) => table::send(&self.node, table::StoreKeyWithPolicy { key, sealed_secret, policy }).await,
             None => table::send(&self.node, table::StoreKey { key, sealed_secret }).await,
@@ -101,16 +101,25 @@ impl Keyring {
     }
 
     fn secret(&self, stored: &StoredKey) -> Option<String> {
-        String::from_utf8(self.open(&stored.sealed_secret.0)?).ok()
+        String::from_utf8(self.open_stored(&stored.sealed_secret.0)?).ok()
     }
 
-    async fn sealing_key(&self) -> anyhow::Result<&SealingKey> {
+    /// Opens a value of the metadata, also one from before a rotation. What a caller presents goes to [`KeyStore::open`].
+    pub fn open_stored(&self, sealed: &[u8]) -> Option<Vec<u8>> {
+        self.sealing.get()?.open_stored(sealed)
+    }
+
+    pub fn predates_rotation(&self, sealed: &[u8]) -> bool {
+        self.sealing.get().is_some_and(|keys| keys.needs_retired(sealed))
+    }
+
+    async fn sealing_keys(&self) -> anyhow::Result<&SealingKeys> {
         self.sealing.get_or_try_init(|| self.create_sealing_key()).await
     }
 
-    async fn create_sealing_key(&self) -> anyhow::Result<SealingKey> {
+    async fn create_sealing_key(&self) -> anyhow::Result<SealingKeys> {
         ensure!(table::list(&self.node).await?.is_empty(), "{}", sealing::LOST);
-        let (osds, key) = (self.node.storage.osds.clone(), SealingKey::generate());
+        let (osds, key) = (self.node.storage.osds.clone(), SealingKeys::generate());
         tokio::task::spawn_blocking(move || sealing::store(&osds.layout(), osds.disk(), &key).map(|()| key)).await?
     }
 
@@ -178,11 +187,11 @@ impl KeyStore for Keyring {
     }
 
     fn seal<'a>(&'a self, plaintext: &'a [u8]) -> BoxFuture<'a, Result<Vec<u8>, String>> {
-        Box::pin(async move { self.sealing_key().await.map(|key| key.seal(plaintext)).map_err(|e| format!("{e:#}")) })
+        Box::pin(async move { self.sealing_keys().await.map(|keys| keys.current.seal(plaintext)).map_err(|e| format!("{e:#}")) })
     }
 
     fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
-        self.sealing.get()?.open(sealed).ok()
+        self.sealing.get()?.current.open(sealed).ok()
     }
 }
 

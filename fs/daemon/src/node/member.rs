@@ -22,6 +22,7 @@ use super::{LocalNode, Mode, join};
 use crate::api;
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::{OsdManager, OsdSet};
+use crate::storage::sealing::SealingKeys;
 use crate::storage::{LogOptions, Storage, etcd, lost_replica, random_u128, store};
 use crate::thread::Thread;
 use anyhow::Context;
@@ -37,12 +38,11 @@ use holdfast_objstore_client::remote::{RemoteCluster, Role, ShardServer};
 use holdfast_objstore_client::{Cluster, Config, Site};
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::Layout;
-use holdfast_objstore_proto::cluster::{ClusterMap, Secrets};
+use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Secrets};
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Harm;
-use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_rpc::tls::TlsNetwork;
-use holdfast_objstore_rpc::{Network, Service};
+use holdfast_objstore_rpc::{Network, Peer, Service};
 use machine::LocalMachine;
 use prometheus_client::registry::Registry;
 use serde_json::json;
@@ -78,7 +78,7 @@ pub(crate) struct Member {
     /// Set once the process can answer the administration API.
     pub api: Arc<OnceLock<grpc::ApiHandler>>,
     address: String,
-    sealing: SealingKey,
+    sealing: SealingKeys,
     machine: Arc<LocalMachine>,
     network: Arc<TlsNetwork>,
     _threads: [Thread; 2],
@@ -191,13 +191,21 @@ impl Member {
     }
 
     pub async fn publish_keys(&self, keys: &Credentials) -> anyhow::Result<()> {
-        self.node.change(holdfast_fs_node::Change::SetS3Keys(files::seal(&self.sealing, keys)?)).await?;
+        self.node.change(holdfast_fs_node::Change::SetS3Keys(files::seal(&self.sealing.current, keys)?)).await?;
         Ok(())
     }
 
     /// The cluster's S3 keys. New keys are also written to the local `credentials` files.
     pub async fn current_keys(&self) -> anyhow::Result<Credentials> {
-        let keys: Credentials = files::unseal(&self.sealing, &self.node.secrets().await?.s3_keys)?;
+        let sealed = self.node.secrets().await?.s3_keys;
+        let keys: Credentials = files::unseal_stored(&self.sealing, &sealed)?;
+
+        // A node that has joined since a rotation, or was absent, learns only here that the keys predate it.
+        let is_news = self.sealing.needs_retired(&sealed.0) && !self.machine.file.lock().sealing.has_exposed(&keys);
+        if is_news && let Err(e) = self.machine.update_identity(|file| file.sealing.mark_exposed(&keys)).await {
+            tracing::warn!("cannot record that the root key predates the rotation: {e:#}");
+        }
+
         let changed = self.machine.file.lock().keys != keys;
         // The former keys must stop working even if this disk is full.
         if changed && let Err(e) = self.store_keys(keys.clone()).await {
@@ -290,6 +298,9 @@ impl Reporter for Member {
             {
                 *advice = etcd::LEADER_NEEDS.into();
             }
+            if let (Some(Condition::NoLeader(advice)), Some(refusal)) = (conditions.first_mut(), self.node.client().refusal()) {
+                advice.push_str(&format!("; {refusal}"));
+            }
             let mut verdict = Verdict::default();
             match conditions.is_empty() {
                 true => verdict = Verdict { health: Health::named(&health), reasons, ..verdict }.completed(),
@@ -341,11 +352,12 @@ fn first_map(founder: holdfast_fs_node::Member, storage: &Storage) -> anyhow::Re
     Ok(holdfast_fs_node::founding_map(&founder, storage.layout.code, &osds, storage.layout.next_osd())?)
 }
 
+/// A rotation replaces the CA in the founder's identity, so these secrets never bring a former one back.
 fn founding_secrets(file: &NodeFile) -> anyhow::Result<Option<Secrets>> {
-    let Some(authority) = &file.authority else { return Ok(None) };
+    let Some(authority) = file.authority.as_ref().filter(|_| file.identity.peer == Peer::Node(NodeId::FOUNDER)) else { return Ok(None) };
     Ok(Some(Secrets {
-        authority: files::seal(&file.sealing, authority)?,
-        s3_keys: files::seal(&file.sealing, &file.keys)?,
+        authority: files::seal(&file.sealing.current, authority)?,
+        s3_keys: files::seal(file.sealing.for_root(&file.keys), &file.keys)?,
         ..Secrets::default()
     }))
 }

@@ -6,6 +6,7 @@ pub mod document;
 pub(crate) mod encryption;
 mod fullness;
 mod reencoding;
+pub(super) mod rotation;
 pub(crate) mod sign_in;
 pub(super) mod weak_codes;
 mod workers;
@@ -149,6 +150,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         encryption::add_status(&mut status, r, &leading.service).await;
         super::replicas::add_status(&mut status, &leading.service);
         super::webhooks::add_status(&mut status, &leading.service);
+        rotation::add_status(&mut status, r, &leading.service);
         if let Some(member) = r.mode.member() {
             super::replicas::add_uncovered_buckets(&mut status, &leading.service, &member.map());
         }

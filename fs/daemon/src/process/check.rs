@@ -4,6 +4,7 @@ use super::{buckets, recovery, startup};
 use crate::frontends::{gateway, mount};
 use crate::settings::{Options, secrets};
 use crate::storage::encryption::Encryption;
+use crate::storage::rotation::KeyFile;
 use crate::storage::{cache, store};
 use anyhow::{Context, ensure};
 use holdfast_objstore_host::lock;
@@ -15,21 +16,24 @@ pub fn check(options: &Options) -> anyhow::Result<String> {
     check_flags_and_files(options)?;
     let encryption = Encryption::new(&options.disk_keys, false)?;
     let disk = encryption.disk();
+    let key_file = options.rotate_to.as_deref().map(KeyFile::read).transpose()?;
     // The running process has the ports, the mount point and the devices.
     if let Some(dir) = options.dirs.iter().chain(&options.meta).find(|dir| lock::is_held(dir)) {
         startup::unlock(options, &encryption, &disk)?;
+        key_file.iter().try_for_each(|file| file.is_pending_in(dir).map(drop))?;
         return Ok(format!(
             "a process is running in {}, so only the flags and their files were checked, not the directories, addresses or tokens",
             dir.display()
         ));
     }
-    if let Some(plan) = recovery::Plan::examine(options, &encryption)? {
+    if let Some(plan) = recovery::Plan::examine(options, &encryption, key_file.as_ref())? {
         return Ok(format!("a startup would recover {}", plan.describe()));
     }
     if startup::homeless(options, &encryption).is_some() {
         return Ok("the --meta directory is missing or empty; a startup would restore it from the devices and the other nodes".into());
     }
-    let (layout, _, etcd, _) = startup::examine(options, None, &encryption, &disk)?;
+    let (layout, _, etcd, candidate) = startup::examine(options, None, &encryption, &disk)?;
+    startup::check_key_file(key_file.as_ref(), &layout, etcd.as_ref(), candidate.as_ref(), &disk)?;
     if let Some(point) = options.mount.as_deref().map(usable_mount_point).transpose()?.flatten() {
         mount::keep_apart(&point, &layout, &disk)?;
     }
@@ -54,8 +58,17 @@ pub fn check_restart(options: &Options) -> anyhow::Result<()> {
         let encryption = Encryption::new(&options.disk_keys, true)?;
         startup::unlock(options, &encryption, &encryption.disk())?;
     }
+    refuse_rotation(options)?;
     options.gateway.access_log.as_deref().map(gateway::open_access_log).transpose()?;
     store::Plan::open(&options.store, None, options.memory, options.limits).map(drop)
+}
+
+/// A successor ignores `--rotate-to`, because it keeps its mounts, and because the file of a finished rotation may be gone.
+fn refuse_rotation(options: &Options) -> anyhow::Result<()> {
+    let Some(key_file) = options.rotate_to.as_deref().and_then(|path| KeyFile::read(path).ok()) else { return Ok(()) };
+    let is_pending = options.meta.iter().chain(&options.dirs).find_map(|dir| key_file.is_pending_in(dir).ok());
+    ensure!(is_pending != Some(true), "a reload cannot rotate the keys; stop all mounts and nodes, and start them again");
+    Ok(())
 }
 
 fn check_flags_and_files(options: &Options) -> anyhow::Result<()> {

@@ -7,6 +7,7 @@ use crate::node::LocalNode;
 use crate::settings::{Options, secrets};
 use crate::storage::encryption::Encryption;
 use crate::storage::recovery::{Objects, Secrets};
+use crate::storage::rotation::KeyFile;
 use crate::storage::{self, files, format, offline, sealing, store};
 use anyhow::{Context, Error, bail, ensure};
 use futures::executor::block_on;
@@ -39,7 +40,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// `None` without `--recover`, and if the directory has a cluster already. Writes nothing. Blocks.
-    pub fn examine(options: &Options, encryption: &Arc<Encryption>) -> anyhow::Result<Option<Plan>> {
+    pub fn examine(options: &Options, encryption: &Arc<Encryption>, key_file: Option<&KeyFile>) -> anyhow::Result<Option<Plan>> {
         if !options.recover {
             return Ok(None);
         }
@@ -68,6 +69,11 @@ impl Plan {
         plan.require(layout.cluster)?;
         let level = FormatLevel(root.format_level);
         ensure!(level <= FormatLevel::NEWEST, "{objects:?} was written by a newer Holdfast; upgrade; nothing was changed");
+        if let Some(key_file) = key_file {
+            key_file.check_cluster(layout.cluster)?;
+            KeyFile::check_level(level)?;
+            key_file.is_new(files::decode::<Secrets>(&root.secrets).ok().and_then(|secrets| secrets.sealing).as_ref())?;
+        }
         layout.backends.store = options.store.location.as_ref().map(ToString::to_string);
         layout.assign_osd_ids(&[]);
         layout.start_at_level(level);

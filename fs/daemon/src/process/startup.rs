@@ -5,7 +5,8 @@ use crate::node::member::Candidate;
 use crate::settings::{NetworkOptions, Options};
 use crate::storage::device_identity::Homeless;
 use crate::storage::encryption::Encryption;
-use crate::storage::{self, backends, etcd, format, sealing, store};
+use crate::storage::rotation::KeyFile;
+use crate::storage::{self, backends, etcd, files, format, sealing, store};
 use anyhow::{bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
@@ -104,6 +105,36 @@ pub fn examine(
         }
     }
     Ok((layout, store, etcd, candidate))
+}
+
+/// Refuses a key file that must not be installed in what [`examine`] has found. Writes nothing. Blocks.
+pub fn check_key_file(
+    key_file: Option<&KeyFile>,
+    layout: &Layout,
+    etcd: Option<&etcd::Plan>,
+    candidate: Option<&Candidate>,
+    disk: &RealDisk,
+) -> anyhow::Result<()> {
+    let Some(key_file) = key_file else { return Ok(()) };
+    if let Some(cluster) = candidate.and_then(Candidate::cluster_to_join) {
+        return key_file.check_cluster(cluster);
+    }
+
+    let admitted = candidate.and_then(Candidate::sealing_keys);
+    let is_founding = layout.fresh && admitted.is_none() && etcd.is_none_or(|plan| plan.recovered.is_none());
+    ensure!(!is_founding, "--rotate-to is for an existing cluster, and {} is empty; nothing was changed", layout.home().display());
+    key_file.check_cluster(layout.cluster)?;
+    // Empty directories have yet to learn the cluster's level.
+    if !layout.fresh {
+        KeyFile::check_level(layout.announced_level.max(layout.level.get()))?;
+    }
+
+    let installed = match admitted {
+        Some(keys) => Some(keys),
+        None if layout.member.is_some() => Some(files::load_identity(layout, disk)?.sealing),
+        None => sealing::find(layout, disk, etcd)?,
+    };
+    key_file.is_new(installed.as_ref()).map(drop)
 }
 
 /// Refuses if this user may write to none of the directories. A cluster can start without some of them.

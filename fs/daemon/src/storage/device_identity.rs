@@ -4,6 +4,7 @@
 //! `lost_replica` starts an empty one.
 
 use super::files::{self, NodeFile};
+use super::rotation::KeyFile;
 use holdfast_objstore_base::disk::{Disk, DiskError};
 use holdfast_objstore_base::level::{CurrentLevel, Feature, FormatLevel};
 use holdfast_objstore_base::real::{self, RealDisk, device};
@@ -71,14 +72,19 @@ impl Homeless {
         {
             return None;
         }
-        let (_, stored) = copies.into_iter().max_by_key(|(file, _)| file.epoch)?;
+        let (_, stored) = copies.into_iter().max_by_key(|(file, stored)| (stored.node.sealing.generation, file.epoch))?;
         Some(Homeless { disk, home, cluster_file, stored })
     }
 
     /// Sets up the first directory, or returns why the startup has to wait. `seeds` are further addresses of nodes. Blocks.
-    pub fn restore(self, seeds: &[String]) -> anyhow::Result<Result<(), String>> {
-        let Homeless { disk, home, cluster_file, stored: Stored { node, addresses } } = self;
+    pub fn restore(self, seeds: &[String], key_file: Option<&KeyFile>) -> anyhow::Result<Result<(), String>> {
+        let Homeless { disk, home, cluster_file, stored: Stored { mut node, addresses } } = self;
         pattern::refuse(&home)?;
+        // The other nodes may have been rotated already.
+        if let Some(key_file) = key_file {
+            KeyFile::check_level(cluster_file.announced_level())?;
+            node = key_file.apply(node)?;
+        }
         let (own, level) =
             (cluster_file.node(), cluster_file.level.map_or(Feature::DeviceIdentity.level(), |level| FormatLevel(level.committed)));
         let map = real::runtime::block_on(async {
@@ -90,7 +96,7 @@ impl Homeless {
         let Some(map) = map else {
             return Ok(Err(format!(
                 "waiting for a leader to copy the metadata from: the devices belong to {own}, and {} is missing or empty. Bring it back, or \
-                 start the other voters. To use a device for a new node instead, {}",
+                 start the other voters. After a rotation of the keys, add --rotate-to. To use a device for a new node instead, {}",
                 home.display(),
                 devices::ERASE
             )));

@@ -1,6 +1,7 @@
 //! `--etcd`: the checks at startup, recovery into an empty directory, and etcd's part of `status`.
 
 use super::files::{self, NodeFile};
+use super::sealing::{self, SealingKeys};
 use super::{backends, store};
 use crate::settings::{EtcdOptions, NetworkOptions, Options};
 use anyhow::{Context, anyhow, bail, ensure};
@@ -11,7 +12,7 @@ use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_host::credentials::Credentials;
 use holdfast_objstore_host::layout::{Backends, Layout, Membership};
-use holdfast_objstore_rpc::seal::SealingKey;
+use holdfast_objstore_proto::cluster::NodeId;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
@@ -32,7 +33,17 @@ pub(crate) struct Plan {
 pub(crate) struct Secrets {
     pub keys: Credentials,
     pub node: Option<StoredNode>,
-    pub sealing: Option<SealingKey>,
+    pub sealing: Option<SealingKeys>,
+}
+
+impl Secrets {
+    fn node_id(&self) -> NodeId {
+        self.node.as_ref().map_or(NodeId::FOUNDER, |node| node.membership.node)
+    }
+
+    fn generation(&self) -> Option<u32> {
+        self.node.as_ref().map(|node| &node.file.sealing).or(self.sealing.as_ref()).map(|keys| keys.generation)
+    }
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -144,17 +155,24 @@ impl Plan {
         self.etcd.claim(&self.identity).map_err(|e| self.refusal(e))
     }
 
-    /// The stored sealing key or a new one, if the cluster can be recovered from etcd. Blocks.
-    pub fn sealing_key(&self) -> anyhow::Result<Option<SealingKey>> {
-        if self.identity.store.is_none() {
-            return Ok(None);
-        }
-        let stored = self.etcd.secrets().map_err(|e| self.refusal(e))?;
-        Ok(Some(stored.iter().find_map(|bytes| files::decode::<Secrets>(bytes).ok()?.sealing).unwrap_or_else(SealingKey::generate)))
+    /// A cluster on local OSDs cannot be recovered from etcd, so its secrets stay local.
+    pub fn stores_secrets(&self) -> bool {
+        self.identity.store.is_some()
+    }
+
+    /// Leaves out damaged ones. Blocks.
+    fn stored_secrets(&self) -> anyhow::Result<Vec<Secrets>> {
+        let stored = if self.stores_secrets() { self.etcd.secrets().map_err(|e| self.refusal(e))? } else { Vec::new() };
+        Ok(stored.iter().filter_map(|bytes| files::decode(bytes).ok()).collect())
+    }
+
+    /// The newest sealing keys that a single process has stored. Blocks.
+    pub fn sealing_keys(&self) -> anyhow::Result<Option<SealingKeys>> {
+        Ok(sealing::newest(self.stored_secrets()?.into_iter().filter_map(|secrets| secrets.sealing), |keys| keys))
     }
 
     /// `None` unless a single process can be recovered from etcd. A member finds its root key in the metadata.
-    pub fn root_key_writer(&self, layout: &Layout, sealing: Option<SealingKey>) -> Option<RootKeyWriter> {
+    pub fn root_key_writer(&self, layout: &Layout, sealing: Option<SealingKeys>) -> Option<RootKeyWriter> {
         if self.identity.store.is_none() || layout.member.is_some() {
             return None;
         }
@@ -172,13 +190,16 @@ impl Plan {
         self,
         layout: &Layout,
         keys: &Credentials,
-        sealing: Option<SealingKey>,
+        sealing: Option<SealingKeys>,
         node: Option<StoredNode>,
     ) -> anyhow::Result<External> {
         let address = node.as_ref().map(|node| node.address.clone());
-        // A cluster on local OSDs cannot be recovered from etcd, so its secrets stay local.
-        if self.identity.store.is_some() && layout.has_metadata() {
-            let secrets = files::encode(&Secrets { keys: keys.clone(), node, sealing })?;
+        let own = Secrets { keys: keys.clone(), node, sealing };
+        // An earlier copy of this node's directory must not replace the keys of a later rotation.
+        let is_outdated =
+            self.stored_secrets()?.iter().any(|stored| stored.node_id() == own.node_id() && stored.generation() > own.generation());
+        if self.stores_secrets() && layout.has_metadata() && !is_outdated {
+            let secrets = files::encode(&own)?;
             self.etcd.store_secrets(&self.identity, layout.node(), &secrets).with_context(|| format!("cannot write to {}", self.name()))?;
         }
         let config = Config {

@@ -1,5 +1,6 @@
 //! A member's identity and its last known map. Every data directory has a copy; see `docs/dev/formats/cluster.md`.
 
+use super::sealing::{self, SealingKeys};
 use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::disk::Disk;
@@ -28,10 +29,10 @@ const HEADER: &str = "holdfast 1 ";
 pub struct NodeFile {
     pub host: String,
     pub identity: Identity,
-    /// Only the founder has it. It seeds the replicated secrets.
+    /// It seeds the replicated secrets. Only the founder has it, until a rotation gives it to every node.
     pub authority: Option<Authority>,
     /// Encrypts the replicated secrets. Only nodes have it.
-    pub sealing: SealingKey,
+    pub sealing: SealingKeys,
     /// The cluster's keys as last seen. A `credentials` file with other keys was edited.
     pub keys: Credentials,
     /// The node has learned of its removal.
@@ -60,6 +61,11 @@ pub fn unseal<T: DeserializeOwned>(key: &SealingKey, secret: &Secret) -> anyhow:
     decode(&key.open(&secret.0)?)
 }
 
+/// Like [`unseal`], for a value that may predate a rotation.
+pub fn unseal_stored<T: DeserializeOwned>(keys: &SealingKeys, secret: &Secret) -> anyhow::Result<T> {
+    decode(&keys.open_stored(&secret.0).context("invalid cluster secret: it is damaged, or was sealed with another key")?)
+}
+
 pub fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> anyhow::Result<T> {
     decode(&disk.read_small(path)?.context("the file is missing")?)
 }
@@ -71,7 +77,8 @@ pub(crate) fn copies<T: DeserializeOwned>(layout: &Layout, disk: &dyn Disk, name
 
 pub fn load_identity(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<NodeFile> {
     let is_own = |file: &NodeFile| (file.identity.cluster, file.identity.peer) == (layout.cluster, Peer::Node(layout.node()));
-    let file = copies(layout, disk, IDENTITY).into_iter().find(is_own).with_context(|| {
+    let own = copies::<NodeFile>(layout, disk, IDENTITY).into_iter().filter(is_own);
+    let file = sealing::newest(own, |file| &file.sealing).with_context(|| {
         format!("{} is missing or damaged; restore it, or {}", layout.home().join(IDENTITY).display(), crate::storage::REJOIN)
     })?;
     ensure!(

@@ -3,6 +3,7 @@
 //! It gets an empty replica, which votes only once it has caught up (`meta/log`), and it keeps its OSDs. That happens only while another
 //! node leads. Otherwise a disk that is mounted late on every host would cost all replicas. What remains of the old one is never deleted.
 
+use super::rotation::KeyFile;
 use super::{files, mirrors, random_u128, relocation};
 use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
@@ -71,9 +72,9 @@ pub(super) fn examine(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()
     is_lost(layout, disk).map(drop)
 }
 
-/// Why the startup has to wait, if it does. Fails if no other voter could end the wait. Blocks.
-pub fn obstacle(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<String>> {
-    if layout.fresh || !is_lost(layout, disk)? || real::runtime::block_on(has_other_leader(layout, disk))?? {
+/// Why the startup has to wait, if it does. Fails if no other voter could end the wait. `key_file` is not installed yet. Blocks.
+pub fn obstacle(layout: &Layout, disk: &dyn Disk, key_file: Option<&KeyFile>) -> anyhow::Result<Option<String>> {
+    if layout.fresh || !is_lost(layout, disk)? || real::runtime::block_on(has_other_leader(layout, disk, key_file))?? {
         return Ok(None);
     }
     let lost = format!("{} is missing or empty, damaged or outdated", layout.lost_home().unwrap_or(layout.home()).join("meta").display());
@@ -81,13 +82,19 @@ pub fn obstacle(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Option<Strin
         files::load_map(layout, disk).is_some_and(|map| map.nodes.iter().any(|(id, node)| node.voter && *id != layout.node()));
     ensure!(has_other_voters, "{lost}, and no other voter is known; bring it back, or run `holdfast meta restore`; nothing was changed");
     Ok(Some(format!(
-        "waiting for a leader to copy the metadata from: {lost}. Bring it back, or start the other voters. {IF_MOST_ARE_LOST}"
+        "waiting for a leader to copy the metadata from: {lost}. Bring it back, or start the other voters. After a rotation of the keys, add \
+         --rotate-to. {IF_MOST_ARE_LOST}"
     )))
 }
 
-async fn has_other_leader(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
+async fn has_other_leader(layout: &Layout, disk: &dyn Disk, key_file: Option<&KeyFile>) -> anyhow::Result<bool> {
     let Some(map) = files::load_map(layout, disk) else { return Ok(false) };
-    let network = TlsNetwork::at_level(&files::load_identity(layout, disk)?.identity, layout.level.clone())?;
+    let mut node = files::load_identity(layout, disk)?;
+    if let Some(key_file) = key_file {
+        node = key_file.apply(node)?;
+    }
+
+    let network = TlsNetwork::at_level(&node.identity, layout.level.clone())?;
     let found = holdfast_fs_node::has_other_leader(&*network, layout.node(), &map).await;
     network.shutdown();
     Ok(found)
@@ -128,7 +135,7 @@ pub fn replace(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
 
 /// Sets a replica aside that cannot be opened, if another node leads. Returns whether the next startup replaces it.
 pub(super) async fn give_up(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<bool> {
-    if !has_replica(layout) || !has_other_leader(layout, disk).await? {
+    if !has_replica(layout) || !has_other_leader(layout, disk, None).await? {
         return Ok(false);
     }
     // An incomplete replica has nothing of its own. If even that cannot be opened, further ones would only fill the disk.

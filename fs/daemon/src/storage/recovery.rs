@@ -1,19 +1,19 @@
 //! Gives the metadata service the store's recovery objects, and the keys that a recovered process needs.
 
 use super::osds::OsdSet;
+use super::sealing::SealingKeys;
 use super::{files, sealing};
 use holdfast_meta_server::image::RecoveryStore;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_external::S3Store;
 use holdfast_objstore_host::credentials::{self, Credentials};
-use holdfast_objstore_rpc::seal::SealingKey;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Secrets {
     pub keys: Credentials,
-    pub sealing: Option<SealingKey>,
+    pub sealing: Option<SealingKeys>,
 }
 
 pub(crate) struct Objects {

@@ -7,12 +7,12 @@ use super::serve::expulsion;
 use crate::client::osd_locations;
 use crate::guard::{GuardedNetwork, Peers};
 use crate::{Background, BackgroundDeps, Guard, Store, WorkerStatus};
-use holdfast_meta_manager::{self as manager, Error, Manager, MapStore, Result};
+use holdfast_meta_manager::{self as manager, Error, MISSED_ROTATION, Manager, MapStore, Result, Sealed};
 use holdfast_meta_server::{Replica, Service};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::remote::{RemoteCluster, Role};
-use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term};
+use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Secret, Term};
 use holdfast_objstore_proto::topology::TopologyChange;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -47,6 +47,10 @@ impl Node {
                 service = replica.next_leader() => service,
             };
             let Some(service) = service else { return };
+            // On etcd, a node that has missed a rotation can win an election. It would serve the clients of the former CA.
+            if MapStore::stored_authority(replica).is_some_and(|stored| self.examine_authority(&stored) == Sealed::WithUnknownKey) {
+                return;
+            }
             let guard = tokio::select! {
                 biased;
                 () = self.stopped() => return,
@@ -75,6 +79,15 @@ impl Node {
                 self.machine.unconfirmed().store(false, Ordering::Release);
             }
         }
+    }
+
+    /// Makes the process exit if it lacks the key.
+    fn examine_authority(&self, stored: &Secret) -> Sealed {
+        let sealed = self.machine.examine_authority(stored);
+        if sealed == Sealed::WithUnknownKey {
+            self.witness.refuse(MISSED_ROTATION.into());
+        }
+        sealed
     }
 
     async fn new_guard(&self, replica: &Arc<Replica>, service: &Arc<Service>) -> Arc<Guard> {
@@ -147,7 +160,9 @@ impl Node {
             replica.replicate_unconfirmed(service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
         let defers_skip = unconfirmed.load(Ordering::Acquire) && service.format_level()? >= FormatLevel::V3;
-        let maps = MapStore::open(service.clone(), replica.log(), &known, self.founding.as_ref(), keys, defers_skip, observer).await?;
+        let examine = |stored: &Secret| self.examine_authority(stored);
+        let maps =
+            MapStore::open(service.clone(), replica.log(), &known, self.founding.as_ref(), keys, examine, defers_skip, observer).await?;
         let deps = BackgroundDeps {
             service: service.clone(),
             code: maps.map().code,

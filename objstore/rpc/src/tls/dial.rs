@@ -64,6 +64,10 @@ async fn connect_any(mut addresses: VecDeque<std::net::SocketAddr>) -> io::Resul
 /// Classifies a failure to connect.
 pub fn connect_error(address: &str, cluster: u128, error: &io::Error) -> Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        // The issuer has the name of this cluster's CA, but another key.
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::BadSignature)) => Error::Refused(format!(
+            "{address} has other keys of this cluster: after a rotation, each token must be replaced, and each node needs --rotate-to"
+        )),
         Some(rustls::Error::InvalidCertificate(_)) => {
             Error::Refused(format!("{address} belongs to a different cluster: it has no node certificate of cluster {cluster:032x}"))
         }

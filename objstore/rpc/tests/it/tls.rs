@@ -21,11 +21,15 @@ fn loopback() -> TcpListener {
 async fn a_server_needs_a_node_certificate_of_the_callers_cluster() {
     let server = Server::start();
     let generate = |cluster| Authority::generate(cluster).unwrap();
-    for (authority, peer) in [(generate(CLUSTER + 1), NODE), (generate(CLUSTER), NODE), (server.authority.clone(), CLIENT)] {
+    for (authority, peer, reason) in [
+        (generate(CLUSTER + 1), NODE, "different cluster"),
+        (generate(CLUSTER), NODE, "after a rotation"),
+        (server.authority.clone(), CLIENT, "different cluster"),
+    ] {
         let other = Server::on(loopback(), authority, peer);
         let channel = server.client().channel(any_node(&other.address), Service::Meta);
-        assert_error!(channel.call(message("x"), LONG).await, Refused, "different cluster");
-        assert_error!(connect_grpc(&other.address, CLUSTER, &server.authority.certificate, None).await, Refused, "different cluster");
+        assert_error!(channel.call(message("x"), LONG).await, Refused, reason);
+        assert_error!(connect_grpc(&other.address, CLUSTER, &server.authority.certificate, None).await, Refused, reason);
         assert_eq!(other.echo.started.get(), 0);
     }
 }

@@ -42,8 +42,9 @@ async fn reveal(_: api::RevealWebhooksRequest, process: &Process) -> Result<api:
     for api::Webhook { name, buckets, health, .. } in cluster.node.call(api::ListWebhooksRequest {}).await?.webhooks {
         let endpoint = cluster.node.call(GetWebhook { name: name.clone() }).await?.endpoint;
         // Values under a lost sealing key stay empty.
-        let Address { url, bearer_token } = cluster.keyring.open(&endpoint.url.0).map(|text| Address::decode(&text)).unwrap_or_default();
-        let secret = cluster.keyring.open(&endpoint.secret.0).map(|key| credentials::secret_text(&key));
+        let Address { url, bearer_token } =
+            cluster.keyring.open_stored(&endpoint.url.0).map(|text| Address::decode(&text)).unwrap_or_default();
+        let secret = cluster.keyring.open_stored(&endpoint.secret.0).map(|key| credentials::secret_text(&key));
         webhooks.push(api::CreateWebhookRequest { name, url, secret, buckets, health, standard_secret: false, bearer_token });
     }
     Ok(api::RevealWebhooksReply { webhooks })
@@ -132,7 +133,13 @@ async fn new_address(cluster: &Cluster, r: &api::SetWebhookRequest) -> Result<Ad
     let mut address = Address::default();
     if r.url.is_none() || r.bearer_token.is_none() {
         let sealed = cluster.node.call(GetWebhook { name: r.name.clone() }).await?.endpoint.url;
-        address = cluster.keyring.open(&sealed.0).map(|text| Address::decode(&text)).unwrap_or_default();
+        address = cluster.keyring.open_stored(&sealed.0).map(|text| Address::decode(&text)).unwrap_or_default();
+        // Sealing the stored part again would hide it from the warnings of `status`.
+        if cluster.keyring.predates_rotation(&sealed.0) {
+            api::require(r.url.is_some(), "the URL predates the rotation of the keys; pass --url too")?;
+            let why = "the bearer token predates the rotation of the keys; pass --bearer-token-file or --no-bearer-token too";
+            api::require(address.bearer_token.is_none(), why)?;
+        }
     }
     if let Some(url) = &r.url {
         address.url.clone_from(url);

@@ -18,7 +18,6 @@ use holdfast_objstore_base::dump::hex;
 use holdfast_objstore_base::real::{RealClock, random_bytes};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::events::Endpoint;
-use holdfast_objstore_s3::KeyStore;
 use holdfast_objstore_s3::events::webhook_body;
 use http_body_util::{BodyExt, Limited};
 use hyper::Request;
@@ -78,7 +77,7 @@ impl Poster {
 
     fn request(&self, endpoint: &Endpoint, id: &str, body: String) -> Result<Request<String>, &'static str> {
         let lost = "it was sealed with a key that is lost; give `holdfast webhook set` its --url and --secret-file";
-        let open = |sealed: &Secret| self.keyring.upgrade().and_then(|keyring| keyring.open(&sealed.0)).ok_or(lost);
+        let open = |sealed: &Secret| self.keyring.upgrade().and_then(|keyring| keyring.open_stored(&sealed.0)).ok_or(lost);
         let address = Address::decode(&open(&endpoint.url)?);
         let url = Url::parse(&address.url)?;
         let timestamp = RealClock.wall_ns() / 1_000_000_000;

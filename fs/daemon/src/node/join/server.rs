@@ -1,7 +1,8 @@
 //! The join service. Any node serves it: the leader checks the token, and the asked node signs the certificate.
 
 use super::{Admitted, EnrollRequest, Enrollment, NewNode};
-use crate::storage::files::unseal;
+use crate::storage::files::{unseal, unseal_stored};
+use crate::storage::sealing::SealingKeys;
 use crate::storage::store;
 use crate::unary::{self, Document};
 use holdfast_fs_node::{Error, Join, Member, Node};
@@ -10,7 +11,6 @@ use holdfast_objstore_host::layout::Backends;
 use holdfast_objstore_proto::cluster::{Roles, TokenId, TokenKind};
 use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::pki::{self, Authority};
-use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_rpc::token::Secret;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -20,7 +20,7 @@ use tonic::Status;
 pub struct JoinService {
     pub node: Arc<Node>,
     pub level: CurrentLevel,
-    pub sealing: SealingKey,
+    pub sealing: SealingKeys,
     pub backends: Backends,
     pub store: Option<store::Address>,
 }
@@ -69,9 +69,11 @@ impl JoinService {
                 anyhow::bail!("the token is unknown to this cluster or was revoked")
             }
         };
-        let certificate = unseal::<Authority>(&self.sealing, &secrets.authority)?.issue(peer, &request.public_key)?;
-        let keys = unseal(&self.sealing, &secrets.s3_keys)?;
-        let node = admission.map(|admission| Admitted { admission, keys, sealing: self.sealing.clone(), format_level });
+        let authority: Authority = unseal(&self.sealing.current, &secrets.authority)?;
+        let certificate = authority.issue(peer, &request.public_key)?;
+        let keys = unseal_stored(&self.sealing, &secrets.s3_keys)?;
+        let authority = self.sealing.is_rotated().then_some(authority);
+        let node = admission.map(|admission| Admitted { admission, keys, sealing: self.sealing.clone(), authority, format_level });
         Ok(serde_json::to_string(&Enrollment { certificate, node, store: self.store.clone(), scoped: matches!(peer, Peer::Scoped(_)) })?)
     }
 }

@@ -20,6 +20,8 @@ type Names = BTreeMap<String, String>;
 struct Group {
     /// A bucket whose rounds have stopped may still have keys that were deleted since.
     newest: api::SourceKeys,
+    /// The secrets in any copy that predate a rotation.
+    exposed: BTreeSet<String>,
     /// When each bucket received its copy.
     received: BTreeSet<(u64, String)>,
     names: Names,
@@ -29,8 +31,9 @@ impl Keyring {
     pub async fn activate(&self, promoted: Names) -> anyhow::Result<api::ActivatedKeys> {
         let mut groups: BTreeMap<u128, Group> = BTreeMap::new();
         for (bucket, source_bucket) in promoted {
-            let Some(OpenCopy { cluster, keys, received_ns }) = self.copy_of(&bucket).await? else { continue };
+            let Some(OpenCopy { cluster, keys, received_ns, exposed }) = self.copy_of(&bucket).await? else { continue };
             let group = groups.entry(cluster).or_default();
+            group.exposed.extend(keys.keys.iter().filter(|key| exposed.contains(&key.access_key)).map(|key| key.secret_key.clone()));
             if group.received.last().is_none_or(|(newest_ns, _)| received_ns >= *newest_ns) {
                 group.newest = keys;
             }
@@ -38,8 +41,8 @@ impl Keyring {
             group.names.insert(bucket, source_bucket);
         }
         let mut report = api::ActivatedKeys::default();
-        for Group { newest, received, names } in groups.into_values() {
-            self.activate_copy(newest, &names, &mut report).await?;
+        for Group { newest, exposed, received, names } in groups.into_values() {
+            self.activate_copy(newest, &exposed, &names, &mut report).await?;
             self.wait_for_gateways().await;
             // The newest copy goes last, so that a repetition uses it too.
             for (_, bucket) in received {
@@ -49,13 +52,19 @@ impl Keyring {
         Ok(report)
     }
 
-    async fn activate_copy(&self, copy: api::SourceKeys, names: &Names, report: &mut api::ActivatedKeys) -> anyhow::Result<()> {
+    async fn activate_copy(
+        &self,
+        copy: api::SourceKeys,
+        exposed: &BTreeSet<String>,
+        names: &Names,
+        report: &mut api::ActivatedKeys,
+    ) -> anyhow::Result<()> {
         let existing = table::all_changeable(&self.node).await?.into_iter();
         let mut existing: BTreeMap<String, KeyRows> = existing.map(|rows| (rows.stored.key.id.clone(), rows)).collect();
         for key in copy.keys {
             let id = key.access_key.clone();
             let old = existing.remove(&id);
-            let new = match self.plan(key, old.clone(), names, &mut report.warnings).await {
+            let new = match self.plan(key, old.clone(), exposed, names, &mut report.warnings).await {
                 Ok(Some(new)) => new,
                 Ok(None) => continue,
                 Err(why) => {
@@ -76,19 +85,24 @@ impl Keyring {
         &self,
         copied: api::SourceKey,
         old: Option<KeyRows>,
+        exposed: &BTreeSet<String>,
         names: &Names,
         warnings: &mut Vec<String>,
     ) -> anyhow::Result<Option<KeyRows>> {
         self.check_pair(&Credentials { access_key: copied.access_key.clone(), secret_key: copied.secret_key.clone() }).await?;
         let copied = PortableKey::try_from(copied)?;
         let open = |rows: KeyRows| self.secret(&rows.stored).map(|secret| PortableKey::of(rows, secret)).context("it is unusable here");
+        let was_exposed = old.as_ref().is_some_and(|rows| self.predates_rotation(&rows.stored.sealed_secret.0));
         let local = old.map(open).transpose()?;
         let (merged, warning) = merge(&copied, local.as_ref(), names);
         warnings.extend(warning.map(|warning| format!("the key {} {warning}", copied.key.id)));
         if local.as_ref() == Some(&merged) {
             return Ok(None);
         }
-        let rows = merged.into_rows(self.sealing_key().await?);
+
+        let is_exposed = exposed.contains(&merged.secret) || was_exposed && local.is_some_and(|local| local.secret == merged.secret);
+        let sealing = self.sealing_keys().await?;
+        let rows = merged.into_rows(if is_exposed { sealing.for_exposed() } else { &sealing.current });
         rows.map(Some).map_err(|why| anyhow!("its policy cannot be limited to the promoted buckets: {why}"))
     }
 }

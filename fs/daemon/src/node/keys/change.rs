@@ -24,7 +24,7 @@ impl Keyring {
             let mut new = with_rights(&old, &request)?;
             self.check_level(new.policy.as_ref())?;
             if let Some(secret) = &secret_key {
-                new.stored.sealed_secret = Secret(self.sealing_key().await?.seal(secret.as_bytes()));
+                new.stored.sealed_secret = Secret(self.sealing_keys().await?.current.seal(secret.as_bytes()));
             }
             // The former time may come from the clock of another site.
             new.changed_ns = RealClock.wall_ns().max(old.changed_ns.saturating_add(1));

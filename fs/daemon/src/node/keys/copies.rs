@@ -1,7 +1,7 @@
 //! The S3 keys that a source sends, and the sealed copy that each of its replicas stores.
 //!
 //! ```text
-//! "holdfast-keys-1\n" · the source's cluster id, u128 big-endian · the protobuf message SourceKeys
+//! "holdfast-keys-1\n" · the source's cluster id, u128 big-endian · the protobuf messages SourceKeys and Exposed, whose tags differ
 //! ```
 //!
 //! The first line keeps a copy from passing for another sealed value. Nothing in a copy is checked before its activation.
@@ -11,6 +11,7 @@ use super::{Keyring, table};
 use crate::api::{self, Result};
 use crate::node::buckets::name;
 use crate::node::call::{Metadata, internal_call};
+use crate::storage::sealing::SealingKeys;
 use anyhow::{Context, ensure};
 use holdfast_meta_core::replication::copied_keys;
 use holdfast_meta_server::Service;
@@ -20,11 +21,10 @@ use holdfast_objstore_base::real::RealClock;
 use holdfast_objstore_proto::access::{CopiedKeys, S3Change};
 use holdfast_objstore_proto::cluster::Secret;
 use holdfast_objstore_proto::meta::Command;
-use holdfast_objstore_s3::KeyStore;
 use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const FIRST_LINE: &[u8] = b"holdfast-keys-1\n";
 /// A copy is one command of the metadata log, which takes 4 MiB.
@@ -35,6 +35,37 @@ pub(crate) struct OpenCopy {
     pub cluster: u128,
     pub keys: api::SourceKeys,
     pub received_ns: u64,
+    /// The ids of the keys whose secrets were here before a rotation.
+    pub exposed: BTreeSet<String>,
+}
+
+/// A copy is sealed again when any of its keys changes. This remembers the others, and is empty without a rotation.
+#[derive(Message)]
+struct Exposed {
+    #[prost(string, repeated, tag = "1000")]
+    ids: Vec<String>,
+}
+
+impl OpenCopy {
+    /// `None` if it was sealed with a key that is lost.
+    pub fn open(sealing: &SealingKeys, copy: &CopiedKeys) -> Option<OpenCopy> {
+        let plaintext = sealing.open_stored(&copy.sealed.0)?;
+        let (cluster, messages) = plaintext.strip_prefix(FIRST_LINE)?.split_first_chunk()?;
+        let keys = api::SourceKeys::decode(messages).ok()?;
+
+        let exposed = match sealing.needs_retired(&copy.sealed.0) {
+            true => keys.keys.iter().map(|key| key.access_key.clone()).collect(),
+            false => Exposed::decode(messages).ok()?.ids.into_iter().collect(),
+        };
+        Some(OpenCopy { cluster: u128::from_be_bytes(*cluster), keys, received_ns: copy.received_ns, exposed })
+    }
+
+    /// Those of the `newer` keys that still have an exposed secret of this copy.
+    fn still_exposed(&self, newer: &api::SourceKeys) -> Vec<String> {
+        let exposed = self.keys.keys.iter().filter(|key| self.exposed.contains(&key.access_key));
+        let secrets = BTreeSet::from_iter(exposed.map(|key| &key.secret_key));
+        newer.keys.iter().filter(|key| secrets.contains(&key.secret_key)).map(|key| key.access_key.clone()).collect()
+    }
 }
 
 /// By source cluster: the digest of the keys that this process has received last, and the time of the first copy with those.
@@ -63,10 +94,12 @@ impl Keyring {
         check_size(&keys).map(|()| keys)
     }
 
-    pub async fn seal_copy(&self, cluster: u128, keys: &api::SourceKeys) -> anyhow::Result<CopiedKeys> {
+    pub async fn seal_copy(&self, cluster: u128, keys: &api::SourceKeys, previous: Option<&OpenCopy>) -> anyhow::Result<CopiedKeys> {
         check_size(keys)?;
-        let plaintext = [FIRST_LINE, &cluster.to_be_bytes()[..], &keys.encode_to_vec()[..]].concat();
-        let sealed = Secret(self.sealing_key().await?.seal(&plaintext));
+        let exposed = Exposed { ids: previous.map(|copy| copy.still_exposed(keys)).unwrap_or_default() };
+        let plaintext = [FIRST_LINE, &cluster.to_be_bytes()[..], &keys.encode_to_vec()[..], &exposed.encode_to_vec()[..]].concat();
+        let sealed = Secret(self.sealing_keys().await?.current.seal(&plaintext));
+
         let received_ns = RealClock.wall_ns();
         let digest = digest(keys);
         let mut received = self.received.0.lock();
@@ -84,9 +117,7 @@ impl Keyring {
 
     /// `None` if it was sealed with a key that is lost.
     pub fn open_copy(&self, copy: &CopiedKeys) -> Option<OpenCopy> {
-        let plaintext = self.open(&copy.sealed.0)?;
-        let (cluster, keys) = plaintext.strip_prefix(FIRST_LINE)?.split_first_chunk()?;
-        Some(OpenCopy { cluster: u128::from_be_bytes(*cluster), keys: Message::decode(keys).ok()?, received_ns: copy.received_ns })
+        OpenCopy::open(self.sealing.get()?, copy)
     }
 
     pub async fn copy_of(&self, bucket: &str) -> anyhow::Result<Option<OpenCopy>> {

@@ -8,7 +8,7 @@ use crate::node::join::{self, Admitted, NewNode};
 use crate::settings::{NetworkOptions, Options};
 use crate::storage::etcd::StoredNode;
 use crate::storage::files::{self, NodeFile};
-use crate::storage::sealing;
+use crate::storage::sealing::{self, SealingKeys};
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
@@ -18,7 +18,6 @@ use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Roles};
 use holdfast_objstore_rpc::Peer;
 use holdfast_objstore_rpc::pki::Authority;
-use holdfast_objstore_rpc::seal::SealingKey;
 use holdfast_objstore_rpc::token::{Kind, Token};
 use std::net::TcpListener;
 
@@ -106,20 +105,30 @@ impl Candidate {
             store: layout.backends.store.clone(),
         };
         let (identity, admitted, _) = join::enroll(&self.options.join, &token, Some(node)).await.context("cannot join the cluster")?;
-        let Admitted { admission, keys, sealing, format_level } =
+        let Admitted { admission, keys, sealing, authority, format_level } =
             admitted.filter(|node| node.admission.osds.len() == layout.places.len()).context("the cluster's reply is incomplete")?;
         (layout.cluster, layout.code) = (token.cluster, admission.map.code);
         layout.member = Some(Membership { node: admission.node, roles: self.roles, replicated: true });
         layout.assign_osd_ids(&admission.osds);
         layout.start_at_level(format_level.map_or(FormatLevel::V2, FormatLevel));
         self.admitted =
-            Some((NodeFile { host: self.host.clone(), identity, authority: None, sealing, keys, removed: false }, Some(admission.map)));
+            Some((NodeFile { host: self.host.clone(), identity, authority, sealing, keys, removed: false }, Some(admission.map)));
         Ok(())
     }
 
     /// The S3 keys that came with the admission.
     pub fn keys(&self) -> Option<Credentials> {
         self.admitted.as_ref().map(|(file, _)| file.keys.clone())
+    }
+
+    /// The cluster of the token, until the node has been admitted.
+    pub fn cluster_to_join(&self) -> Option<u128> {
+        self.token.as_ref().map(|token| token.cluster)
+    }
+
+    /// The sealing keys that came with the admission, or from etcd.
+    pub fn sealing_keys(&self) -> Option<SealingKeys> {
+        self.admitted.as_ref().map(|(file, _)| file.sealing.clone())
     }
 
     /// Stores the identity of a new member. For a founder, this creates the certificate authority.
@@ -134,7 +143,7 @@ impl Candidate {
             host: self.host.clone(),
             identity,
             authority: Some(authority),
-            sealing: sealing::load(layout, disk).unwrap_or_else(SealingKey::generate),
+            sealing: sealing::load(layout, disk).unwrap_or_else(SealingKeys::generate),
             keys: keys.clone(),
             removed: false,
         };

@@ -7,7 +7,7 @@ use crate::storage::osds::{OsdSet, OsdState};
 use crate::storage::{Storage, mirrors};
 use bytes::Bytes;
 use holdfast_fs_node::osds::Roots;
-use holdfast_fs_node::{Background, LevelStep, LocalOsd, Machine};
+use holdfast_fs_node::{Background, LevelStep, LocalOsd, Machine, Sealed};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::FormatLevel;
@@ -126,7 +126,18 @@ impl Machine for LocalMachine {
 
     fn s3_keys(&self) -> Option<Secret> {
         let file = self.file.lock();
-        files::seal(&file.sealing, &file.keys).inspect_err(|e| tracing::warn!("cannot seal the S3 keys: {e:#}")).ok()
+        files::seal(file.sealing.for_root(&file.keys), &file.keys).inspect_err(|e| tracing::warn!("cannot seal the S3 keys: {e:#}")).ok()
+    }
+
+    fn examine_authority(&self, stored: &Secret) -> Sealed {
+        let file = self.file.lock();
+        if file.sealing.current.open(&stored.0).is_ok() {
+            return Sealed::WithCurrentKey;
+        }
+
+        let own = file.authority.as_ref().filter(|_| file.sealing.needs_retired(&stored.0));
+        let replacement = own.and_then(|authority| files::seal(&file.sealing.current, authority).ok());
+        replacement.map_or(Sealed::WithUnknownKey, |replacement| Sealed::WithRetiredKey { replacement })
     }
 
     fn scrubs(&self) -> Arc<dyn ScrubStore> {

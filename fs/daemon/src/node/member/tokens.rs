@@ -197,6 +197,8 @@ impl Member {
     pub(crate) async fn check_admin_token_locally(&self, token: &Token) -> Option<TokenEntry> {
         let replica = self.replica.clone()?;
         let secrets = tokio::task::spawn_blocking(move || replica.read_local(holdfast_meta_core::cluster_secrets)).await.ok()?.ok()??;
+        // The tokens of a replica that predates a rotation are about to end.
+        self.sealing.current.open(&secrets.authority.0).ok()?;
         verify_admin(&self.map(), &secrets, token.id, &token.secret.hash(), RealClock.wall_ns()).ok()
     }
 
