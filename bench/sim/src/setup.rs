@@ -100,7 +100,11 @@ impl Setup {
     }
 
     pub fn mount_config(&self) -> holdfast_fs_vfs::Config {
-        let shipped = holdfast_fs_vfs::Config::default();
+        let mut shipped = holdfast_fs_vfs::Config::default();
+        if self.seed % 3 == 1 && !self.has_shipped_limits {
+            // Few files have several chunks here.
+            shipped.large_map_chunks = 0;
+        }
         match self.cold_after {
             _ if self.has_small_mounts => holdfast_fs_vfs::Config {
                 map_cache_bytes: 4 << 10,

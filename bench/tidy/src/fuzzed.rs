@@ -46,6 +46,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("meta/core/src/state/dump.rs", &["state_row"]),
     ("meta/server/src/state/machine.rs", &["meta_request", "meta_reply", "meta_apply"]),
     ("meta/client/src/remote/wire.rs", &["session_request", "session_reply"]),
+    ("objstore/proto/src/meta/map_page.rs", &["session_reply"]),
     ("meta/core/src/commands/replication/changes.rs", &["replica_records"]),
     ("meta/core/src/commands/replication/receive.rs", &["replica_records"]),
     ("meta/server/src/service/work/replication/wire.rs", &["replica_message"]),

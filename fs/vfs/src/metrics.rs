@@ -50,6 +50,12 @@ metrics! {
     vfs_extents_published,
     /// Map reads from metadata.
     vfs_map_reads,
+    /// Pages of extent maps that were requested in the background.
+    vfs_map_pages,
+    /// Stripe records in those pages.
+    vfs_map_page_records,
+    /// Reads that were repeated because their data had moved.
+    vfs_stale_reads,
     /// Bytes asked to be read ahead.
     vfs_prefetched: Bytes,
     /// Reads that fell into what was read ahead.

@@ -445,6 +445,8 @@ pub struct Config {
     pub readahead_bytes_max: u64,
     /// Memory for the committed extent maps of all mounts of the process.
     pub map_cache_bytes: usize,
+    /// A reader that has been in this many chunks of a file will visit the others too. The mount then maintains the map in the background.
+    pub large_map_chunks: usize,
     /// Bytes kept with those maps because no OSD has them yet.
     pub inline_cache_bytes_max: usize,
     /// The store charges per request, so write-back hands it few, large batches.
@@ -496,6 +498,7 @@ impl Default for Config {
             delete_grace: Duration::from_secs(2),
             readahead_bytes_max: 16 << 20,
             map_cache_bytes: 64 << 20,
+            large_map_chunks: 4,
             inline_cache_bytes_max: 4 << 20,
             batch_writeback: false,
             write_behind: true,

@@ -2,7 +2,8 @@
 
 use crate::{Meta, MetaResult};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, MappedExtent};
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, Extent, MapPage, MapQuery, MappedExtent};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 #[derive(Debug, Clone)]
@@ -27,4 +28,19 @@ impl MapPart {
         let (file_size, extents) = meta.size_and_extents(ino, first as u32..end as u32).await?;
         Ok(Self { file_size, range: first * CHUNK_BYTES..end * CHUNK_BYTES, extents })
     }
+}
+
+/// Answers `query` from the map of its first chunk, for a leader that has no pages.
+pub(crate) async fn page_of_chunk(meta: &(impl Meta + ?Sized), query: MapQuery) -> MetaResult<MapPage> {
+    let start = query.range.start;
+    let MapPart { range, mut extents, .. } = MapPart::of_chunks(meta, query.ino, start..start.saturating_add(1)).await?;
+    extents.retain(|extent| extent.offset + u64::from(extent.len) > start);
+
+    let count = query.extents_max.max(1);
+    let end = extents.get(count).map_or(range.end, |omitted| omitted.offset).min(query.range.end);
+    extents.truncate(count);
+
+    let records = BTreeMap::from_iter(extents.iter().map(|extent| (extent.stripe.id, extent.stripe.clone())));
+    let by_id = |e: MappedExtent| Extent { offset: e.offset, len: e.len, stripe: e.stripe.id, stripe_offset: e.stripe_offset };
+    Ok(MapPage { end, extents: extents.into_iter().map(by_id).collect(), records: records.into_values().collect() })
 }

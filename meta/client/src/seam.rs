@@ -20,6 +20,7 @@ use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched};
 use bytes::Bytes;
+use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
@@ -234,6 +235,16 @@ pub trait Meta: Send + Sync + 'static {
     /// The map of at least `range`. For a short range, the cost does not depend on the fragments elsewhere in its chunk.
     fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
         Box::pin(MapPart::of_chunks(self, ino, range))
+    }
+
+    /// A bounded part of the map, which does not count as a sequential read.
+    fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
+        Box::pin(crate::map_part::page_of_chunk(self, query))
+    }
+
+    /// The chunks that have moved since the answer whose `next` was `after`, or else in the last seconds. Needs [`Feature::MapPages`].
+    fn moved_chunks(&self, _ino: InodeId, _after: Option<u64>) -> BoxFuture<'_, MetaResult<MovedChunks>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
 
     /// The map for a read without a grant. It is current within `range`, and may go on to `ahead` with committed extents.

@@ -32,7 +32,7 @@ impl Timed {
             Call::Lookup { .. } | Call::LookupWithMap { .. } => Self::Lookup,
             Call::Getattr(_) | Call::Stat(_) => Self::Getattr,
             Call::Acquire(..) | Call::Claim(..) | Call::Prefetch(_, crate::Use::Write) => Self::Acquire,
-            Call::Prefetch(..) => Self::Extents,
+            Call::Prefetch(..) | Call::MapPage(_) => Self::Extents,
             Call::Readdir { .. } | Call::DirPage(_) => Self::Readdir,
             Call::Extents { .. } | Call::MapPart { .. } | Call::ReadMap { .. } | Call::NextChunk { .. } => Self::Extents,
             Call::Resolve { .. } | Call::Version { .. } | Call::Locate(_, Some(_)) => Self::Resolve,

@@ -13,6 +13,7 @@ mod implicit_directories;
 mod keeping;
 mod lifecycle;
 mod list;
+mod map_page;
 mod names;
 mod objects;
 mod owners;
@@ -47,6 +48,7 @@ pub use keeping::{Keeping, OldVersions, XATTR_KEEP_VERSIONS, keeping, noncurrent
 pub use lifecycle::{due_files, due_passes, plan_expiry};
 pub(crate) use list::entries_from;
 pub use list::list;
+pub use map_page::map_page;
 pub use names::{
     Staged, StagedBytes, extents, getattr, inode_of_key, is_directory_row, lookup, map_part, next_chunk, parent, readdir, readlink,
 };

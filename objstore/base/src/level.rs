@@ -120,6 +120,8 @@ pub enum Feature {
     UniformEvents,
     /// A directory that returns because S3 has removed a delete marker leaves again with its last key.
     UncoveredDirectories,
+    /// A mount loads a map in bounded pages, and asks which of its chunks have moved.
+    MapPages,
 }
 
 impl Feature {
@@ -139,6 +141,7 @@ impl Feature {
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
+            MapPages => FormatLevel::V8,
             Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
         }
     }

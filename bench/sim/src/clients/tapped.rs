@@ -17,6 +17,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
@@ -100,6 +101,8 @@ impl Meta for Tapped<dyn Meta> {
         Map: fn extents(ino: InodeId, chunks: Range<u32>) -> Vec<MappedExtent>;
         Map: fn size_and_extents(ino: InodeId, chunks: Range<u32>) -> (u64, Vec<MappedExtent>);
         Map: fn map_part(ino: InodeId, range: Range<u64>) -> MapPart;
+        Map: fn map_page(query: MapQuery) -> MapPage;
+        Map: fn moved_chunks(ino: InodeId, after: Option<u64>) -> MovedChunks;
         Map: fn read_map(ino: InodeId, range: Range<u64>, ahead: u64) -> MapPart;
         Map: fn next_chunk(ino: InodeId, from: u32) -> Option<u32>;
         Lookup: fn locate(bucket: Name, object: Option<ObjectQuery>) -> Located;

@@ -51,10 +51,20 @@ impl Reader {
     /// The service compacts the fragmented chunks that a map read of several chunks returns. A reader whose map is cached makes one for that.
     pub(super) fn report_fragments(&self, handle: &Handle, offset: u64) {
         let chunk = (offset / CHUNK_BYTES) as u32;
-        if handle.readahead.lock().is_new_report(chunk) {
-            let (meta, ino) = (self.tables.current_session().meta.clone(), handle.inode.ino);
-            self.tables.runtime.spawn(async move { drop(meta.extents(ino, chunk..chunk.saturating_add(2)).await) });
+        if !handle.readahead.lock().is_new_report(chunk) {
+            return;
         }
+        {
+            // A report serves one scan, because the leader may lose it.
+            let map = &mut handle.inode.state.lock().data.map;
+            if map.set_reported(chunk, false) {
+                return;
+            }
+            map.set_reported(chunk.saturating_add(1), true);
+        }
+
+        let (meta, ino) = (self.tables.current_session().meta.clone(), handle.inode.ino);
+        self.tables.runtime.spawn(async move { drop(meta.extents(ino, chunk..chunk.saturating_add(2)).await) });
     }
 }
 

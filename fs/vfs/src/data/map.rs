@@ -3,15 +3,18 @@
 //! Each cached chunk is one sorted array of spans, which covers the whole chunk. A span is an extent, a hole, or unknown.
 //! Spans name their stripe by its slot in a table of the file, so a stripe's record is held once.
 
+mod background;
 pub(crate) mod eviction;
 mod guesses;
 mod loads;
+mod moves;
 mod stripes;
 
 use crate::data::extent::{ExtentTree, Place};
 use crate::data::inline::{Inlined, Keeper};
 use crate::data::map::eviction::{CachedMaps, Usage};
 use crate::data::map::loads::Loads;
+use crate::data::map::moves::Watch;
 use crate::data::map::stripes::{HOLE, Slot, Stripes, UNKNOWN};
 use holdfast_meta_client::MapPart;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
@@ -19,6 +22,8 @@ use smallvec::SmallVec;
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
+use std::sync::Weak;
+use std::sync::atomic::AtomicU32;
 
 const CHUNK: u32 = CHUNK_BYTES as u32;
 
@@ -46,6 +51,8 @@ struct Chunk {
     /// Ties it to its entry in the order of eviction.
     ticket: u64,
     was_read: Cell<bool>,
+    /// The leader has seen a sequential reader ask for these spans.
+    is_reported: bool,
 }
 
 impl Chunk {
@@ -87,6 +94,9 @@ struct Known {
     /// Includes every chunk that has inline bytes.
     inline: BTreeSet<u32>,
     usage: Usage,
+    /// The steps that the task which loads the rest of the map may still take. The task owns the counter.
+    credit: Weak<AtomicU32>,
+    watch: Watch,
 }
 
 impl Known {
@@ -100,6 +110,8 @@ impl Known {
         self.spans -= chunk.spans.capacity();
         chunk.set(span, end, &mut self.stripes);
         self.spans += chunk.spans.capacity();
+        chunk.is_reported = false;
+        self.watch.note_spans(chunk.spans.len());
     }
 
     fn lay(&mut self, offset: u64, place: Place, keeper: &Keeper) {
@@ -178,8 +190,8 @@ impl MapCache {
 
     /// `published` has the extents that may be newer than `part`. `enqueue` gives each new chunk its ticket.
     fn load(&mut self, part: MapPart, published: &ExtentTree, maps: &CachedMaps, keeper: &Keeper, mut enqueue: impl FnMut(u32) -> u64) {
-        let (chunks, stripes, inline) = Default::default();
-        self.known.get_or_insert_with(|| Box::new(Known { chunks, stripes, spans: 0, inline, usage: maps.usage() }));
+        let (chunks, stripes, inline, credit, watch) = Default::default();
+        self.known.get_or_insert_with(|| Box::new(Known { chunks, stripes, spans: 0, inline, usage: maps.usage(), credit, watch }));
         self.change(|known| {
             for index in chunks_of(&part.range) {
                 known.chunks.entry(index).or_insert_with(|| {
@@ -188,6 +200,7 @@ impl MapCache {
                         spans: vec![Span { start: 0, slot: UNKNOWN, stripe_offset: 0 }],
                         ticket: enqueue(index),
                         was_read: false.into(),
+                        is_reported: false,
                     }
                 });
             }
@@ -201,6 +214,16 @@ impl MapCache {
                 known.lay(offset, place, keeper);
             }
         });
+    }
+
+    /// Returns the previous value, which is false for a chunk that is not cached.
+    pub fn set_reported(&mut self, index: u32, is_reported: bool) -> bool {
+        let chunk = self.known.as_mut().and_then(|known| known.chunks.get_mut(&index));
+        chunk.is_some_and(|chunk| std::mem::replace(&mut chunk.is_reported, is_reported))
+    }
+
+    fn cached_chunks(&self) -> usize {
+        self.known.as_ref().map_or(0, |known| known.chunks.len())
     }
 
     fn has_inline(&self) -> bool {

@@ -189,6 +189,7 @@ impl Reader {
                 return Ok(None);
             }
             st.kept_meanwhile(&range);
+            self.watch_moves(inode, &mut st);
             if range.start == 0 {
                 self.delegations.note_use(&mut st, Want::Map);
             }
@@ -251,6 +252,7 @@ impl Reader {
                 // Repair may have moved or rewritten it since the map was read.
                 Err(objects::Error::Gone { stripe } | objects::Error::Lost { stripe, .. }) if may_have_moved(&mut failed, stripe) => {
                     failpoint::reached("vfs.read_again");
+                    self.tables.metrics().vfs_stale_reads.inc();
                     tracing::debug!(%stripe, "gone or moved: reading the map again");
                     let map = &mut inode.state.lock().data.map;
                     if ahead.hit {

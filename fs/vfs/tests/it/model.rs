@@ -500,6 +500,7 @@ fn config() -> Config {
         publish_extents_max: 5,
         batch_extents_max: 5,
         map_cache_bytes: 6000,
+        large_map_chunks: 0,
         inline_cache_bytes_max: 40_000,
         ..Config::default()
     }

@@ -70,6 +70,7 @@ async fn writers_on_two_mounts_read_what_they_wrote_while_others_look() {
         publish_extents_max: 4,
         batch_extents_max: 4,
         map_cache_bytes: 3000,
+        large_map_chunks: 0,
         ..Config::default()
     };
     let (a, b) = (rig.mount_with(1 << 20, config()).await, rig.mount_with(1 << 20, config()).await);

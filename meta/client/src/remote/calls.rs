@@ -15,7 +15,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
-use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::num::NonZeroU64;
@@ -140,6 +140,17 @@ impl Meta for Remote {
             }
             MapPart::of_chunks(self, ino, range).await
         })
+    }
+
+    fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
+        if !self.has(Feature::MapPages) {
+            return Box::pin(crate::map_part::page_of_chunk(self, query));
+        }
+        call!(self.0, Call::MapPage(query), Answer::MapPage(page) => page)
+    }
+
+    fn moved_chunks(&self, ino: InodeId, after: Option<u64>) -> BoxFuture<'_, MetaResult<MovedChunks>> {
+        call!(self.0, Call::MovedChunks { ino, after }, Answer::MovedChunks(moved) => moved)
     }
 
     fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {

@@ -15,7 +15,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
-use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
 use holdfast_objstore_proto::space::SpaceCredit;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use holdfast_objstore_rpc::Peer;
@@ -339,6 +339,8 @@ pub enum Call {
     History(Box<UserQuery>),
     FinishFile { ino: InodeId, number: u64 },
     QuotaWindow { bucket: BucketId, target: QuotaTarget },
+    MapPage(MapQuery),
+    MovedChunks { ino: InodeId, after: Option<u64> },
 }
 
 impl Call {
@@ -374,6 +376,7 @@ impl Call {
             Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
             Self::History(_) | Self::FinishFile { .. } => Feature::Undelete.level(),
             Self::QuotaWindow { .. } => Feature::SharedQuotaWindows.level(),
+            Self::MapPage(_) | Self::MovedChunks { .. } => Feature::MapPages.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -420,6 +423,8 @@ pub enum Answer {
     History(HistoryPage),
     FileFinished,
     QuotaWindow(QuotaView, QuotaWriters),
+    MapPage(MapPage),
+    MovedChunks(MovedChunks),
 }
 
 impl Prefetched {

@@ -8,8 +8,8 @@ use holdfast_meta_client::remote::wire::{
 };
 use holdfast_meta_client::{Appended, MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
-use holdfast_objstore_proto::meta::{Command, MappedExtent};
-use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
+use holdfast_objstore_proto::meta::{Command, Extent, MapPage, MappedExtent, PageRecords};
+use holdfast_objstore_proto::{InodeId, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_rpc::{Caller, Peer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -70,9 +70,12 @@ pub fn request(bytes: &[u8]) {
 
 pub fn replies() -> Vec<Vec<u8>> {
     let stripe = Arc::new(StripeMeta::bare(StripeId::default(), 4));
+    let stored = Arc::new(StripeMeta { osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(StripeId::default(), 4) });
+    let page = MapPage { end: 8, extents: vec![Extent { offset: 1, len: 3, stripe: stored.id, stripe_offset: 1 }], records: vec![stored] };
     let extent = MappedExtent { offset: 5, len: 3, stripe, stripe_offset: 1, inline: Some(Bytes::from_static(b"data")) };
     vec![
         encode(&MetaReply::Ok((Answer::Extents(ExtentPage::new(8, vec![extent], 0..8)), WriteLimits::default()))),
+        encode(&MetaReply::Ok((Answer::MapPage(page), WriteLimits::default()))),
         encode(&MetaResult::Ok(Renewal { stale: vec![INO], delegated_locks: Appended(vec![INO]), ..Renewal::default() })),
         encode(&MetaResult::<Recalls>::Ok(vec![(2, Callback::ReportLocks { ticket: 1, recalled: Some(INO) })])),
         encode(&MetaResult::<Recalls>::Ok(vec![(1, Callback::Recall(Recall { ino: INO, stamp: 4, name: Some("file".into()) }))])),
@@ -83,6 +86,15 @@ pub fn reply(bytes: &[u8]) {
     round_trip::<MetaResult<Opened>>(bytes);
     round_trip::<MetaResult<Renewal>>(bytes);
     round_trip::<MetaResult<Polled>>(bytes);
+    if let Some(Ok((Answer::MapPage(page), _))) = round_trip::<MetaReply>(bytes) {
+        for (range, extents) in PageRecords::default().resolve(&(2..100), page).unwrap_or_default() {
+            assert!(2 <= range.start && range.end <= 100);
+            for extent in extents {
+                assert!(range.start <= extent.offset && extent.offset + u64::from(extent.len) <= range.end);
+                assert!(extent.stripe_offset + extent.len <= extent.stripe.len);
+            }
+        }
+    }
     if let Some(Ok((Answer::Extents(page), _))) = round_trip::<MetaReply>(bytes) {
         for extent in page.decode().unwrap_or_default() {
             assert!(extent.inline.is_none_or(|data| (extent.stripe_offset + extent.len) as usize <= data.len()));

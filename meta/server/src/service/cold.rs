@@ -7,7 +7,7 @@ use crate::state::Unlocked;
 use holdfast_meta_client::ObjectQuery;
 use holdfast_meta_core::KvRead;
 use holdfast_meta_core::{events, read, touches};
-use holdfast_objstore_proto::meta::{Command, ListQuery, MetaResult, Name, VersionQuery};
+use holdfast_objstore_proto::meta::{Command, ListQuery, MapQuery, MetaResult, Name, VersionQuery};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// A Publish of this many extents comes from random writes. Fewer rows cost less than the threads that would read them.
@@ -25,6 +25,7 @@ pub(super) enum Rows<'a> {
     Directory { dir: InodeId, after: u64, max: usize },
     Extents { ino: InodeId, from: u32, to: u32 },
     MapPart { ino: InodeId, chunk: u32, bytes: &'a std::ops::Range<u32> },
+    MapPage(&'a MapQuery),
     FileStarts(&'a [InodeId]),
     Inodes(&'a [InodeId]),
     Object(BucketId, &'a Name),
@@ -53,6 +54,10 @@ impl Rows<'_> {
             Rows::MapPart { ino, chunk, bytes } => {
                 let bytes = bytes.clone();
                 unused(move |kv| read::map_part(kv, ino, chunk, bytes, &|id| kv.staged(id)))
+            }
+            Rows::MapPage(query) => {
+                let query = query.clone();
+                unused(move |kv| read::map_page(kv, &query))
             }
             Rows::FileStarts(inos) => {
                 let inos = inos.to_vec();
@@ -114,7 +119,7 @@ impl Core {
             return result;
         }
         let is_listing =
-            matches!(rows, Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..) | Rows::Events(..) | Rows::EventPage(..));
+            matches!(rows, Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..) | Rows::Events(..) | Rows::EventPage(..) | Rows::MapPage(_));
         // Boxed, because most requests never get here and their futures are copied.
         Box::pin(self.state.load(&self.runtime, is_listing, rows.reader())).await;
         read()

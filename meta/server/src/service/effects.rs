@@ -5,6 +5,7 @@
 
 pub(super) mod backlog;
 mod fragments;
+mod moves;
 mod orphans;
 
 use holdfast_objstore_proto::BucketId;
@@ -59,6 +60,7 @@ pub(crate) struct Effects {
     subscriptions: RwLock<Vec<(Effect, Subscription)>>,
     pub orphans: orphans::Orphans,
     pub fragments: fragments::Fragments,
+    pub moves: Mutex<moves::Moves>,
     /// When each event log was last read, by the clock that counts suspensions and by the runtime's. A new leader counts from its own start.
     pub event_reads: Mutex<BTreeMap<BucketId, (u64, Instant)>>,
 }

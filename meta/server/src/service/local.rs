@@ -20,7 +20,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, QuotaTarget,
     QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
-use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use std::ops::Range;
 use std::sync::Arc;
@@ -110,6 +110,12 @@ impl Meta for Local {
     fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
         let Some((chunk, bytes)) = MapPart::within_chunk(&range) else { return Box::pin(MapPart::of_chunks(self, ino, range)) };
         self.timed(Timed::Extents, async move { self.core.map_part(&self.session, ino, chunk, bytes).await })
+    }
+    fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
+        self.timed(Timed::Extents, async move { self.core.map_page(&self.session, &query).await })
+    }
+    fn moved_chunks(&self, ino: InodeId, after: Option<u64>) -> BoxFuture<'_, MetaResult<MovedChunks>> {
+        Box::pin(async move { self.core.moved_chunks(&self.session, ino, after) })
     }
     fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
         self.timed(Timed::Extents, self.core.read_map(&self.session, ino, range, ahead))

@@ -21,6 +21,7 @@ use holdfast_objstore_proto::meta::{
     Attr, Bucket, DirEntry, Entry, InodeFlags, Kind, ListItem, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo,
     StoredObject, VersionId, VersionPage, VersionQuery, Xattrs,
 };
+use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::ops::Range;
 use std::sync::Arc;
@@ -243,6 +244,20 @@ impl Core {
             }))
         })
         .await
+    }
+
+    pub(crate) async fn map_page(self: &Arc<Self>, session: &Session, query: &MapQuery) -> MetaResult<MapPage> {
+        self.look(session, Subject::Inode(query.ino), Rows::MapPage(query), |kv, grants, now| {
+            if let Err(blocked) = grants.lock().look_through(query.ino, session.id, now) {
+                return Ok(Ok(Err(blocked)));
+            }
+            Ok(read::map_page(kv, query)?.map(Ok))
+        })
+        .await
+    }
+
+    pub(crate) fn moved_chunks(&self, session: &Session, ino: InodeId, after: Option<u64>) -> MetaResult<MovedChunks> {
+        self.admits(session).map(|()| self.effects.moves.lock().of_file(ino, after))
     }
 
     pub(crate) async fn next_chunk(self: &Arc<Self>, session: &Session, ino: InodeId, from: u32) -> MetaResult<Option<u32>> {

@@ -189,6 +189,7 @@ impl Check<'_> {
             | Call::Readdir { dir: ino, .. }
             | Call::Extents { ino, .. }
             | Call::MapPart { ino, .. }
+            | Call::MovedChunks { ino, .. }
             | Call::ReadMap { ino, .. }
             | Call::Flush(ino)
             | Call::NextChunk { ino, .. }
@@ -201,6 +202,7 @@ impl Check<'_> {
             Call::Prefetch(inos, using) => {
                 require(inos.len() <= PREFETCH_MAX).and_then(|()| inos.iter().try_for_each(|ino| self.inode(*ino, (*using).into())))
             }
+            Call::MapPage(query) => self.inode(query.ino, Need::Read),
             Call::DirPage(query) => self.inode(query.dir, Need::Read),
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),
             Call::TestLock(test) => self.bucket(test.bucket).and_then(|()| self.inode(test.lock.owner.ino, Need::Read)),

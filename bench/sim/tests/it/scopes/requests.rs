@@ -209,6 +209,8 @@ fn reads(bucket: BucketId, dir: InodeId, ino: InodeId) -> Vec<Call> {
         Call::Parent(dir),
         Call::Extents { ino, offset: 0, end_chunk: 1 },
         Call::MapPart { ino, range: 0..4096 },
+        Call::MapPage(holdfast_objstore_proto::meta::MapQuery { ino, range: 0..4096, extents_max: 10, known: Vec::new() }),
+        Call::MovedChunks { ino, after: None },
         Call::ReadMap { ino, range: 0..4096, ahead: 0 },
         Call::Flush(ino),
         Call::Prefetch(vec![ino], Use::Read),

@@ -4,7 +4,7 @@
 
 use crate::data::Reader;
 use crate::data::extent::ExtentTree;
-use crate::data::map::MapCache;
+use crate::data::map::{MapCache, chunks_of};
 use crate::inode::{Inode, State};
 use crate::tables::Tables;
 use crate::types::Result;
@@ -21,8 +21,6 @@ use std::sync::{Arc, Weak};
 
 /// While the cache has room, a miss loads this much of the map around it. In a full cache, that would only evict as much.
 const WARMING_BYTES: u64 = 256 << 10;
-/// A reader that has missed in this many chunks will visit the others too, so it loads each of them whole.
-const BULK_AFTER_CHUNKS: usize = 4;
 /// The limit on inline bytes also limits their files, each of which needs a map.
 const INLINE_BYTES_PER_FILE: usize = 1024;
 /// Bounds the time that one call spends on chunks that stay.
@@ -104,19 +102,27 @@ impl Reader {
     /// Reads `range` of the map, or at least its start, into the cache, unless the map is invalidated meanwhile.
     /// The caller must look again.
     pub(in crate::data) async fn load_map(&self, inode: &Arc<Inode>, range: Range<u64>) -> Result<()> {
-        let (s, maps) = (self.delegations.session().await?, &self.maps);
+        let s = self.delegations.session().await?;
         if self.tables.leased && range.start == 0 && Box::pin(self.load_with_guesses(&s, inode)).await? {
             return Ok(());
         }
-        let has_room = maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3;
+        let has_room = self.has_map_room();
         // On hard disks, each stripe record of a fragmented chunk can cost a seek.
-        let may_load_chunks = has_room && !self.tables.objects.has_hard_disks(None);
+        let may_load_more = has_room && !self.tables.objects.has_hard_disks(None);
+        let is_short = MapPart::within_chunk(&range).is_some();
+        let is_large;
         let begun = {
-            let map = &mut inode.state.lock().data.map;
-            let unit = match map.known.as_ref().map_or(0, |known| known.chunks.len()) {
-                BULK_AFTER_CHUNKS.. if may_load_chunks => CHUNK_BYTES,
-                _ if has_room => WARMING_BYTES,
-                _ => 1,
+            let mut st = inode.state.lock();
+            if !st.lease.is_held() {
+                return Ok(());
+            }
+            let map = &mut st.data.map;
+            is_large = may_load_more && map.cached_chunks() >= self.tables.config.large_map_chunks;
+            let unit = match is_large {
+                true if is_short => 1,
+                true => CHUNK_BYTES,
+                false if has_room => WARMING_BYTES,
+                false => 1,
             };
             let mut range = range.start / unit * unit..range.end.next_multiple_of(unit);
             // A window of read-ahead begins within the previous one's last chunk.
@@ -139,9 +145,20 @@ impl Reader {
         let mut st = inode.state.lock();
         let published = st.data.map.loads.end(load);
         if st.data.map.epoch == epoch && st.lease.is_held() && !s.is_over() {
+            let chunks = chunks_of(&part.range);
             self.keep_map(inode.ino, &mut st, part, &published);
+            if chunks.len() > 1 {
+                chunks.for_each(|index| _ = st.data.map.set_reported(index, true));
+            } else if is_large && is_short {
+                self.load_rest_in_background(inode, &mut st, chunks.start);
+            }
         }
         Ok(())
+    }
+
+    /// Whether the cache may take more than reads ask for.
+    pub(super) fn has_map_room(&self) -> bool {
+        self.maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3
     }
 
     pub(super) fn keep_map(&self, ino: InodeId, st: &mut State, part: MapPart, published: &ExtentTree) {

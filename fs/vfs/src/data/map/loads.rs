@@ -14,7 +14,8 @@ pub(super) struct Load {
     /// The whole chunks of the request, because a reply can cover more than was asked for.
     range: Range<u64>,
     published: Mutex<ExtentTree>,
-    asked: Range<u64>,
+    /// `None` for a request that no read may wait for.
+    asked: Option<Range<u64>>,
     /// Its receivers wake when the request ends.
     ended: watch::Sender<()>,
 }
@@ -25,11 +26,19 @@ pub(in crate::data) struct Loads(Vec<Weak<Load>>);
 
 impl Loads {
     pub fn begin(&mut self, range: &Range<u64>) -> Arc<Load> {
+        self.register(range, Some(range.clone()))
+    }
+
+    pub fn begin_in_background(&mut self, range: &Range<u64>) -> Arc<Load> {
+        self.register(range, None)
+    }
+
+    fn register(&mut self, range: &Range<u64>, asked: Option<Range<u64>>) -> Arc<Load> {
         let chunks = chunks_of(range);
         let load = Arc::new(Load {
             range: chunk_range(chunks.start).start..chunk_range(chunks.end).start,
             published: Mutex::default(),
-            asked: range.clone(),
+            asked,
             ended: watch::Sender::new(()),
         });
         self.prune();
@@ -39,7 +48,7 @@ impl Loads {
 
     /// A request in flight that includes `range`.
     pub fn covering(&self, range: &Range<u64>) -> Option<watch::Receiver<()>> {
-        let covers = |load: &Arc<Load>| load.asked.start <= range.start && range.end <= load.asked.end;
+        let covers = |load: &Arc<Load>| load.asked.as_ref().is_some_and(|asked| asked.start <= range.start && range.end <= asked.end);
         self.0.iter().filter_map(Weak::upgrade).find(covers).map(|load| load.ended.subscribe())
     }
 

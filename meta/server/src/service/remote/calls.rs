@@ -64,6 +64,8 @@ impl Core {
                 let part = self.map_part(s, ino, chunk, bytes).await?;
                 Ok(Answer::MapPart(part.range.start, ExtentPage::new(part.file_size, part.extents, part.range)))
             }
+            Call::MapPage(query) => self.map_page(s, &query).await.map(Answer::MapPage),
+            Call::MovedChunks { ino, after } => self.moved_chunks(s, ino, after).map(Answer::MovedChunks),
             Call::ReadMap { ino, range, ahead } => {
                 let part = self.read_map(s, ino, range, ahead).await?;
                 Ok(Answer::MapPart(part.range.start, ExtentPage::new(part.file_size, part.extents, part.range)))

@@ -102,6 +102,9 @@ impl Rewriter {
                 Reply::Packed { moved } => moved,
                 other => return Err(Fault::Later(format!("unexpected reply to a copy: {other:?}"))),
             };
+            if let Content::Runs(runs) = &job.content {
+                self.ctx.effects().moves.lock().record(runs.iter().map(|worn| &worn.run));
+            }
             self.ctx.metrics().packs_written.inc_by(u64::from(!matches!(job.content, Content::Runs(_))));
             if is_short(&self.store.room()) && job.purpose == Purpose::Reclaim {
                 self.ctx.publish(Effect::SpaceWanted);
