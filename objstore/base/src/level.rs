@@ -122,6 +122,8 @@ pub enum Feature {
     UncoveredDirectories,
     /// A mount loads a map in bounded pages, and asks which of its chunks have moved.
     MapPages,
+    /// One message reads ranges of many shards.
+    RangeReads,
 }
 
 impl Feature {
@@ -141,7 +143,7 @@ impl Feature {
             SignIn => FormatLevel::V7,
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
-            MapPages => FormatLevel::V8,
+            MapPages | RangeReads => FormatLevel::V8,
             Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
         }
     }

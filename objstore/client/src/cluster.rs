@@ -35,6 +35,7 @@ mod rebuild;
 mod recent;
 mod reencode;
 mod salvage;
+mod scattered;
 mod sizes;
 mod slot;
 mod space;
@@ -272,6 +273,14 @@ impl Objects for Cluster {
 
     fn prefetch_fragments(&self, fragments: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) {
         self.begin_fragments(fragments);
+    }
+
+    fn prefetch_exactly(&self, slices: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) -> bool {
+        self.begin_scattered(slices)
+    }
+
+    fn is_prefetched_exactly(&self, stripe: &StripeMeta, offset: u32) -> bool {
+        self.cache.is_exact_at(stripe.id, offset)
     }
 
     fn reads_locally(&self) -> bool {

@@ -107,6 +107,17 @@ pub trait Objects: Send + Sync + 'static {
     /// The same for short ranges, without the bytes around them.
     fn prefetch_fragments(&self, _fragments: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) {}
 
+    /// Begins to read many short ranges, given in file order, with few messages and without the bytes between them.
+    /// False if that would not help here, and nothing was begun.
+    fn prefetch_exactly(&self, _slices: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) -> bool {
+        false
+    }
+
+    /// Whether that call has asked for the bytes around `offset`. A read must then not be widened, because the cache lacks the gaps.
+    fn is_prefetched_exactly(&self, _stripe: &StripeMeta, _offset: u32) -> bool {
+        false
+    }
+
     /// Read-ahead in whole shards, for one sequential reader. `None` if there are no shards, or no memory for them.
     fn stream(&self) -> Option<Stream> {
         None

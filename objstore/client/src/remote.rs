@@ -12,6 +12,7 @@ mod link;
 #[cfg(feature = "testing")]
 pub mod planted;
 mod put_memory;
+mod ranges;
 mod reports;
 mod scope;
 mod server;
@@ -20,6 +21,7 @@ pub mod wire;
 
 pub(crate) use activity::Activity;
 pub(crate) use channels::BULK_BYTES_MIN;
+pub(crate) use ranges::{RANGE_SHARDS_MAX, RANGE_SPAN_BYTES_MAX};
 pub use scope::ScopeSource;
 pub use server::ShardServer;
 

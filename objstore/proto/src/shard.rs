@@ -107,6 +107,24 @@ pub struct ShardPull {
     pub background: bool,
 }
 
+/// Byte ranges of one shard, in order. The OSD reads from the first to the last, and leaves out the gaps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardRanges {
+    pub key: ShardKey,
+    pub ranges: Vec<std::ops::Range<u32>>,
+}
+
+impl ShardRanges {
+    pub fn bytes(&self) -> usize {
+        self.ranges.iter().map(|range| range.len()).sum()
+    }
+
+    /// What the device reads.
+    pub fn span(&self) -> std::ops::Range<u32> {
+        self.ranges.first().map_or(0, |first| first.start)..self.ranges.last().map_or(0, |last| last.end)
+    }
+}
+
 /// What an OSD answers to a read: bytes whose checksums were verified on the OSD.
 #[derive(Debug, Clone)]
 pub struct ShardRead {
@@ -325,6 +343,11 @@ pub trait ShardService: Send + Sync + 'static {
             let ShardRead { head, data } = self.get(key, offset, len).await?;
             Ok(ShardBlocks { head, crcs: holdfast_objstore_base::checksum::block_crcs(&data), data })
         })
+    }
+    /// Reads several shards of a remote OSD with one message. Each read has its ranges joined. The caller uses `get` for the shards
+    /// without an answer, which tells it why.
+    fn get_ranges(&self, wanted: Vec<ShardRanges>) -> BoxFuture<'_, Vec<Option<ShardRead>>> {
+        Box::pin(std::future::ready(vec![None; wanted.len()]))
     }
     /// The head of a shard, without its bytes.
     fn head(&self, key: ShardKey) -> BoxFuture<'_, Result<ShardHead>>;

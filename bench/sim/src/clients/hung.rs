@@ -98,6 +98,12 @@ impl Objects for Hung {
     fn prefetch_fragments(&self, fragments: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) {
         self.inner.prefetch_fragments(fragments);
     }
+    fn prefetch_exactly(&self, slices: &[holdfast_objstore_proto::gather::StripeSlice<'_>]) -> bool {
+        self.inner.prefetch_exactly(slices)
+    }
+    fn is_prefetched_exactly(&self, stripe: &StripeMeta, offset: u32) -> bool {
+        self.inner.is_prefetched_exactly(stripe, offset)
+    }
     fn delete(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             self.awake().await;

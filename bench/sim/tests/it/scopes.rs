@@ -160,6 +160,9 @@ async fn check_shards(raw: &Raw, target: &Target, home: &Target, rights: Rights)
                     !rights.reads
                 }
                 (Op::Get { .. } | Op::GetBlocks { .. } | Op::Look(_) | Op::Verify(_), _) => false,
+                (Op::GetRanges(_), result) => {
+                    matches!(result, Ok(Ok(wire::Answer::Ranges { heads, .. })) if heads[0].is_some() == rights.reads)
+                }
                 (Op::Flush(_), Ok(Ok(wire::Answer::Keys(absent)))) => !rights.read_only && absent.is_empty() == rights.reads,
                 (Op::Pace { .. } | Op::Reserve { .. }, Ok(Ok(_))) | (Op::Put { .. }, Ok(Err(shard::Error::Fenced { .. }))) => {
                     !rights.read_only

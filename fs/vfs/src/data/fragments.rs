@@ -14,7 +14,7 @@ use std::sync::Arc;
 /// The read cache fetches whole units of this size.
 const UNIT_BYTES: u32 = 64 << 10;
 
-fn stripe_ranges(sources: &[Source]) -> impl Iterator<Item = (&Arc<StripeMeta>, Range<u32>)> {
+pub(super) fn stripe_ranges(sources: &[Source]) -> impl Iterator<Item = (&Arc<StripeMeta>, Range<u32>)> {
     sources.iter().filter_map(|source| if let Source::Stripe(stripe, range) = source { Some((stripe, range.clone())) } else { None })
 }
 

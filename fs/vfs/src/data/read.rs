@@ -3,7 +3,7 @@
 //! What always holds: a read sees every write that returned before it; the layers are looked at in one critical section; stripes are read without any
 //! lock; what the devices no longer hold makes the map be read again, until it leads to the same failure twice.
 
-use crate::data::fragments::{is_fragmented, worth_prefetching};
+use crate::data::fragments::{is_fragmented, stripe_ranges, worth_prefetching};
 use crate::data::map::chunks_of;
 use crate::data::outage::ReadWait;
 use crate::data::readahead::{Advice, Fetch};
@@ -16,6 +16,7 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::types::{Error, ReadArgs, ReadKind, Result};
 use bytes::Bytes;
+use futures::future::{join, join_all};
 use holdfast_meta_client::{MapPart, Use};
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::{BoxFuture, exec, failpoint};
@@ -162,6 +163,7 @@ impl Reader {
     fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
         let (mut stored, mut offset) = (Vec::new(), range.start);
         if is_fragmented(&sources) {
+            handle.readahead.lock().note_fragments();
             self.prefetch_sources(sources.clone());
         } else {
             for source in &sources {
@@ -245,6 +247,7 @@ impl Reader {
         let data = loop {
             let Some(sources) = self.layers(inode, &range, &wanted).await? else { return Ok(None) };
             if ahead.is_sequential && is_fragmented(&sources) {
+                handle.readahead.lock().note_fragments();
                 self.report_fragments(handle, range.start);
             }
             match self.fetch(sources, keeps_blocks).await {
@@ -300,11 +303,19 @@ impl Reader {
         if let [Source::Stripe(stripe, range)] = &sources[..] {
             return self.read_stripe(stripe, range.clone(), keeps_blocks).await;
         }
-        let stripes: Vec<_> =
-            sources.iter().filter_map(|s| if let Source::Stripe(m, r) = s { Some((m, r.clone())) } else { None }).collect();
+        // `gather` reads across gaps, which exact read-ahead has left out.
+        let (mut exact, mut others, mut is_exact) = (Vec::new(), Vec::new(), Vec::new());
+        for (stripe, range) in stripe_ranges(&sources) {
+            let is_prefetched = self.tables.objects.is_prefetched_exactly(stripe, range.start);
+            is_exact.push(is_prefetched);
+            if is_prefetched { exact.push(self.read_stripe(stripe, range, keeps_blocks)) } else { others.push((stripe, range)) }
+        }
+
+        let gathered = gather(&others, READ_DEPTH, |stripe, range| self.read_stripe(stripe, range, keeps_blocks));
         // Otherwise each read of a lone request would poll for its own completion before the next one starts.
-        let reads = exec::side_by_side(gather(&stripes, READ_DEPTH, |stripe, range| self.read_stripe(stripe, range, keeps_blocks)));
-        let mut read = Box::pin(reads).await.into_iter();
+        let (gathered, exact) = Box::pin(exec::side_by_side(join(gathered, join_all(exact)))).await;
+        let (mut gathered, mut exact) = (gathered.into_iter(), exact.into_iter());
+        let mut read = is_exact.into_iter().filter_map(|is_exact| if is_exact { exact.next() } else { gathered.next() });
         let mut out = Vec::new();
         for source in &sources {
             match source {
@@ -343,7 +354,16 @@ impl Reader {
     }
 
     fn prefetch_sources(&self, sources: Sources) {
-        let ([runs, fragments], objects) = (worth_prefetching(&sources), &self.tables.objects);
+        let objects = &self.tables.objects;
+        if is_fragmented(&sources) && !objects.has_hard_disks(Some(self.tables.bucket.id)) {
+            let slices = Vec::from_iter(stripe_ranges(&sources));
+            if self.origin().sync_scope(|| objects.prefetch_exactly(&slices)) {
+                self.tables.metrics().vfs_prefetched.inc_by(slices.iter().map(|(_, range)| range.len() as u64).sum());
+                return;
+            }
+        }
+
+        let [runs, fragments] = worth_prefetching(&sources);
         for (stripe, range) in runs {
             self.tables.metrics().vfs_prefetched.inc_by(range.len() as u64);
             self.origin().sync_scope(|| objects.prefetch(stripe, range));

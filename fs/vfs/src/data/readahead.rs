@@ -7,6 +7,7 @@
 //!
 //! A long run of reads on hard disks, or one that mostly waits for other slow devices, becomes a [`Stream`] with a longer window.
 //! With fast devices a long window would only push the data out of the processor's cache.
+//! Neither does it help among the fragments of a file on flash: they would exceed the limit on concurrent fetches, and be read one call at a time.
 //!
 //! A reader that alternates between places, such as the columns of a table, continues each of its runs. They share the window.
 
@@ -25,6 +26,9 @@ const SLACK: u64 = 2 << 20;
 const PART_BYTES_MIN: u64 = (1 << 20) - 4096;
 /// The window over a disk cache. That of an S3 store would outgrow the processor's cache and the spare buffers.
 const LOCAL_READAHEAD_BYTES_MAX: u64 = 16 << 20;
+
+/// Fragments keep a reader from being a stream for this long.
+const FRAGMENTED_BYTES: u64 = 64 << 20;
 
 /// The runs that a reader can alternate between.
 const PAUSED_RUNS_MAX: usize = 16;
@@ -56,6 +60,8 @@ pub struct Readahead {
     last_run: u64,
     /// The chunk whose fragments were reported last.
     reported: Option<u32>,
+    /// The run has met fragments shortly before this offset.
+    fragmented_until: u64,
     /// Of the reads within the window, in the current run.
     waits: Waits,
     /// Bytes of the current run of reads.
@@ -107,7 +113,7 @@ impl Readahead {
         }
         let runs = if is_resumed { 1 + self.paused.iter().filter(|run| run.window > 0).count() as u64 } else { 1 };
         let mut advice = self.read(read.start, read.end - read.start, (window_max / runs).max(WINDOW_MIN.min(window_max)));
-        if is_local {
+        if is_local || self.next < self.fragmented_until && !objects.has_hard_disks(Some(bucket)) {
             self.stream = None;
         } else if self.stream.is_none() && self.is_stream(|| objects.has_hard_disks(Some(bucket))) {
             self.stream = objects.stream();
@@ -160,6 +166,10 @@ impl Readahead {
     /// Whether whole shards are worth reading. A reader that starts a file with this much rarely stops, unlike one in its middle.
     fn is_stream(&self, has_hard_disks: impl FnOnce() -> bool) -> bool {
         self.waits.is_slow() || self.run_bytes >= if self.start == 0 { WINDOW_MIN } else { SAMPLE_BYTES } && has_hard_disks()
+    }
+
+    pub fn note_fragments(&mut self) {
+        self.fragmented_until = self.next.saturating_add(FRAGMENTED_BYTES);
     }
 
     /// Whether this run of reads has not reported the fragments of `chunk` yet.

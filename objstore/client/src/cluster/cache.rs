@@ -42,16 +42,31 @@ impl Drop for Room {
 pub(crate) struct Fetched {
     pub range: Range<u32>,
     pieces: Vec<Bytes>,
+    /// If there are gaps between the pieces, the range of each.
+    places: Option<Vec<Range<u32>>>,
     _room: Room,
 }
 
 impl Fetched {
     pub fn new(range: Range<u32>, pieces: Vec<Bytes>, room: Room) -> Arc<Fetched> {
-        Arc::new(Fetched { range, pieces, _room: room })
+        Arc::new(Fetched { range, pieces, places: None, _room: room })
     }
 
-    /// Adds the bytes of `part`, which lies within the range, to `to`, without a copy.
-    pub fn slice(&self, part: Range<u32>, to: &mut Vec<Bytes>) {
+    /// `data` has the bytes of `places`, which are in order and within `range`.
+    pub fn with_gaps(range: Range<u32>, places: Vec<Range<u32>>, mut data: Bytes, room: Room) -> Arc<Fetched> {
+        let pieces = places.iter().map(|place| data.split_to(place.len())).collect();
+        Arc::new(Fetched { range, pieces, places: Some(places), _room: room })
+    }
+
+    /// The bytes of `part`, which lies within the range, without a copy. `None` if it touches a gap.
+    pub fn slice(&self, part: Range<u32>) -> Option<Vec<Bytes>> {
+        if let Some(places) = &self.places {
+            let index = places.partition_point(|place| place.end <= part.start);
+            let place = places.get(index).filter(|place| place.start <= part.start && part.end <= place.end)?;
+            return Some(vec![self.pieces[index].slice((part.start - place.start) as usize..(part.end - place.start) as usize)]);
+        }
+
+        let mut to = Vec::with_capacity(1);
         let (mut at, end) = ((part.start - self.range.start) as usize, (part.end - self.range.start) as usize);
         let mut begins = 0;
         for piece in &self.pieces {
@@ -63,6 +78,7 @@ impl Fetched {
             }
             begins = ends;
         }
+        Some(to)
     }
 }
 
@@ -77,8 +93,10 @@ struct Entry {
     body: Body,
     /// Its place in the order of eviction, once it is here.
     rank: Rank,
-    /// Bytes answered from it so far.
+    /// Bytes answered from it so far, and those that nobody will ask for.
     read: u32,
+    /// It was made for known ranges, and may lack the bytes between them.
+    is_exact: bool,
 }
 
 impl Entry {
@@ -234,11 +252,27 @@ impl Cache {
     /// Makes entries for what is absent of `range`, each at most `run_max` bytes, as far as there is room; answers what to fetch, and
     /// how many runs there was no room for.
     pub fn begin(&self, stripe: StripeId, range: Range<u32>, run_max: u32, coming_max: usize) -> (Vec<Begun>, u64) {
+        self.begin_for(stripe, range, None, run_max, coming_max)
+    }
+
+    /// The same if only the `wanted` parts of `range`, which are in order, will be read.
+    pub fn begin_for(
+        &self,
+        stripe: StripeId,
+        range: Range<u32>,
+        wanted: Option<&[Range<u32>]>,
+        run_max: u32,
+        coming_max: usize,
+    ) -> (Vec<Begun>, u64) {
         let (mut begun, mut refused) = (Vec::new(), 0);
         let mut state = self.state.lock();
         state.trim_read_through();
         let absent = absent(state.stripes.get(&stripe).map_or(&[], |e| &e[..]), range);
         for run in absent.into_iter().flat_map(|gap| runs(gap, run_max)) {
+            let unwanted = wanted.map_or(0, |wanted| run.len() - within(wanted, &run).map(|part| part.len()).sum::<usize>());
+            if unwanted == run.len() {
+                continue;
+            }
             let room = if state.coming_weight < coming_max * RUN_WEIGHT { self.room(&mut state, run.len() as u64) } else { None };
             let Some(room) = room else {
                 refused += 1;
@@ -250,11 +284,21 @@ impl Cache {
             state.coming_weight += weight(&run);
             let entries = state.stripes.entry(stripe).or_default();
             let at = entries.partition_point(|e| e.range.start < run.start);
-            entries.insert(at, Entry { range: run.clone(), body: Body::Coming(fetch.clone()), rank, read: 0 });
+            let (read, is_exact) = (unwanted as u32, wanted.is_some());
+            entries.insert(at, Entry { range: run.clone(), body: Body::Coming(fetch.clone()), rank, read, is_exact });
             begun.push((fetch, run, room));
         }
         self.entries.store(state.entries(), Ordering::Release);
         (begun, refused)
+    }
+
+    pub fn is_exact_at(&self, stripe: StripeId, offset: u32) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let state = self.state.lock();
+        let entries = state.stripes.get(&stripe).map_or(&[][..], |entries| &entries[..]);
+        entries.get(entries.partition_point(|e| e.range.end <= offset)).is_some_and(|e| e.is_exact && e.range.start <= offset)
     }
 
     /// Takes memory for another purpose, if entries can be evicted for it.
@@ -327,6 +371,12 @@ impl Cache {
 /// A fetch to be carried out: of which bytes, and the room for them.
 pub(crate) type Begun = (Arc<Fetch>, Range<u32>, Room);
 
+/// The parts of `ranges`, which are in order, that lie within `run`.
+pub(crate) fn within(ranges: &[Range<u32>], run: &Range<u32>) -> impl Iterator<Item = Range<u32>> {
+    let later = &ranges[ranges.partition_point(|range| range.end <= run.start)..];
+    later.iter().take_while(move |range| range.start < run.end).map(move |range| range.start.max(run.start)..range.end.min(run.end))
+}
+
 /// The parts of `range` that no entry covers.
 fn absent(entries: &[Entry], range: Range<u32>) -> SmallVec<[Range<u32>; 4]> {
     let mut gaps = SmallVec::new();
@@ -386,7 +436,7 @@ mod tests {
         let mut bytes = Vec::new();
         for part in &parts {
             if let Part::Here(fetched, range) = part {
-                fetched.slice(range.clone(), &mut bytes);
+                bytes.extend(fetched.slice(range.clone()).unwrap());
             }
         }
         assert!(matches!(&parts[2], Part::Absent(r) if *r == (3 * UNIT..4 * UNIT)));
@@ -396,6 +446,20 @@ mod tests {
         drop(parts);
         cache.clear();
         assert_eq!((cache.bytes(), budget.bytes_used(), cache.is_empty()), (0, 0, true));
+    }
+
+    #[test]
+    fn an_entry_with_gaps_answers_only_what_it_has() {
+        let (cache, wanted) = (Cache::new(Budget::new(1 << 20), 1 << 20), vec![10..13, 20..22]);
+        let (fetch, run, room) = cache.begin_for(ID, 10..22, Some(&wanted), UNIT, 8).0.remove(0);
+        let fetched = Fetched::with_gaps(run, wanted, Bytes::from_static(&[10, 11, 12, 20, 21]), room);
+        cache.end(ID, &fetch, Some(&fetched));
+
+        for part in (10..22).flat_map(|start| (start + 1..=22).map(move |end| start..end)) {
+            let expected = (part.end <= 13 || part.start >= 20).then(|| Vec::from_iter(part.clone().map(|at| at as u8)));
+            assert_eq!(fetched.slice(part.clone()).map(|pieces| pieces.concat()), expected, "{part:?}");
+        }
+        assert_eq!([9, 10, 21, 22].map(|offset| cache.is_exact_at(ID, offset)), [false, true, true, false]);
     }
 
     #[test]

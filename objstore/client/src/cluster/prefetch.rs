@@ -41,7 +41,7 @@ impl Fetch {
 }
 
 /// Ends a fetch exactly once, whatever becomes of its task.
-struct Ending {
+pub(super) struct Ending {
     cluster: Arc<Cluster>,
     stripe: StripeId,
     fetch: Arc<Fetch>,
@@ -49,7 +49,11 @@ struct Ending {
 }
 
 impl Ending {
-    fn succeed(&mut self, fetched: Arc<Fetched>) {
+    pub fn new(cluster: &Arc<Cluster>, stripe: StripeId, fetch: Arc<Fetch>) -> Self {
+        Self { cluster: cluster.clone(), stripe, fetch, fetched: None }
+    }
+
+    pub fn succeed(&mut self, fetched: Arc<Fetched>) {
         self.fetched = Some(fetched);
     }
 }
@@ -75,7 +79,7 @@ impl Cluster {
             let fetches = FuturesUnordered::new();
             for (stripe, range) in group {
                 for (fetch, run, room) in self.reserve_fetches(stripe, range.clone(), self.config.fetch_bytes_max.max(UNIT)).0 {
-                    let ending = Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
+                    let ending = Ending::new(&me, stripe.id, fetch);
                     fetches.push(fetch_run(ending, Arc::clone(stripe), run, room));
                 }
             }
@@ -104,7 +108,7 @@ impl Cluster {
     pub(super) fn fetch_each(&self, stripe: &Arc<StripeMeta>, begun: Vec<Begun>) {
         let Some(me) = self.me.upgrade() else { return };
         for (fetch, run, room) in begun {
-            let ending = Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
+            let ending = Ending::new(&me, stripe.id, fetch);
             self.spawn_fetch(run.len(), fetch_run(ending, stripe.clone(), run, room));
         }
     }
@@ -116,7 +120,7 @@ impl Cluster {
             return self.fetch_each(stripe, begun);
         }
         let (Some(me), stripe) = (self.me.upgrade().filter(|_| !begun.is_empty()), stripe.clone()) else { return };
-        let ending = |fetch| Ending { cluster: me.clone(), stripe: stripe.id, fetch, fetched: None };
+        let ending = |fetch| Ending::new(&me, stripe.id, fetch);
         let entries: Vec<_> = begun.into_iter().map(|(fetch, run, room)| (ending(fetch), run, room)).collect();
         self.spawn_fetch(wanted.iter().map(|piece| piece.len as usize).sum(), async move {
             let mut faults = Faults::new();
@@ -127,7 +131,7 @@ impl Cluster {
         });
     }
 
-    fn spawn_fetch(&self, bytes: usize, fetch: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn_fetch(&self, bytes: usize, fetch: impl Future<Output = ()> + Send + 'static) {
         // Beside a lone request, the fetch would otherwise block the thread and delay that request's reply.
         let elsewhere = (bytes >= BULK_BYTES_MIN && self.cache.bytes() >= STREAM_BYTES_MIN).then(|| self.workers.next()).flatten();
         let fetching = self.fetch_rate.begin(bytes as u64);
@@ -155,18 +159,16 @@ impl Cluster {
             Part::Coming(fetch, range) => (fetch.wait().await, range),
             Part::Absent(range) => (None, range),
         };
-        let Some(fetched) = fetched else {
+        let Some(bytes) = fetched.and_then(|fetched| fetched.slice(range.clone())) else {
             self.metrics.cache_miss_bytes.inc_by(range.len() as u64);
             return self.read_stored(stripe, range).await;
         };
         self.metrics.cache_hit_bytes.inc_by(range.len() as u64);
-        let mut bytes = Vec::with_capacity(1);
-        fetched.slice(range, &mut bytes);
         Ok(bytes)
     }
 }
 
-async fn fetch_run(mut ending: Ending, stripe: Arc<StripeMeta>, run: Range<u32>, room: Room) {
+pub(super) async fn fetch_run(mut ending: Ending, stripe: Arc<StripeMeta>, run: Range<u32>, room: Room) {
     // What fails here is reported by the read of whoever needs the bytes.
     let read = ending.cluster.read_stored(&stripe, run.clone()).await;
     ending.fetched = read.ok().map(|pieces| Fetched::new(run, pieces, room));

@@ -332,7 +332,7 @@ impl Run<'_> {
 }
 
 /// Where reads of a stripe of copies begin. Ids are dense, so this spreads the load.
-fn first_copy(stripe: &StripeMeta) -> usize {
+pub(super) fn first_copy(stripe: &StripeMeta) -> usize {
     (stripe.id.counter % stripe.code.n() as u64) as usize
 }
 

@@ -1,5 +1,6 @@
 //! Fuzz targets for the decoding and validation of shard messages.
 
+use super::ranges;
 use super::reports::Reports;
 use super::stub::verified;
 use super::wire::{Answer, Asking, CallReply, Op, ProbeReply, Probed, Report, Request, Sender, Status, Versions};
@@ -10,7 +11,7 @@ use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::queue::{QueueReport, Transfer};
-use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, Stamp};
+use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRanges, Stamp};
 use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
 use holdfast_objstore_rpc::{Appended, Message};
 use serde::Serialize;
@@ -25,6 +26,10 @@ const BODY: &[u8] = &[7; BLOCK];
 fn head() -> ShardHead {
     let (session, epoch) = (SessionId(5), SessionEpoch(1));
     ShardHead { key: KEY, codec: Codec::Replica, code: Code::new(1, 0), stripe_len: 100, digest: 3, session, epoch, hint: Hint::default() }
+}
+
+fn wanted_ranges() -> Vec<ShardRanges> {
+    vec![ShardRanges { key: KEY, ranges: vec![0..96, 200..4200] }; 2]
 }
 
 fn reports() -> Vec<Report> {
@@ -56,6 +61,7 @@ fn requests() -> Vec<Vec<u8>> {
         Op::Spans { from: KEY.stripe, limit: 10 },
         Op::Fetch { key: KEY, offset: 0, len: 100 },
         Op::GetBlocks { key: KEY, offset: 0, len: BLOCK as u32 },
+        Op::GetRanges(wanted_ranges()),
         Op::Rebuild(holdfast_objstore_proto::shard::ShardRebuild {
             stripe: Arc::new(StripeMeta { digest: 3, osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) }),
             head: head(),
@@ -78,6 +84,9 @@ fn request(bytes: &[u8]) {
     match request {
         Request::Probe { reports, .. } => Reports::default().add(reports),
         Request::Call { op, .. } => {
+            if let (Ok(()), Op::GetRanges(wanted)) = (op.validate(&message(bytes)), &op) {
+                assert!(wanted.iter().map(ShardRanges::bytes).sum::<usize>() <= ranges::RANGE_SPAN_BYTES_MAX as usize);
+            }
             if let (Ok(()), Op::Put { crcs, .. }) = (op.validate(&message(bytes)), &op) {
                 assert_eq!(crcs[..], [crc32c(BODY)]);
             }
@@ -89,6 +98,7 @@ fn replies() -> Vec<Vec<u8>> {
     let results = [
         Ok(Answer::Data { head: head(), crc: crc32c(BODY) }),
         Ok(Answer::Blocks { head: head(), crcs: vec![crc32c(BODY)] }),
+        Ok(Answer::Ranges { heads: vec![None, Some(head())], crc: crc32c(BODY) }),
         Ok(Answer::Keys(vec![KEY])),
         Err(Error::Full { osd: OsdId(1) }),
     ];
@@ -100,6 +110,11 @@ fn replies() -> Vec<Vec<u8>> {
 }
 
 fn reply(bytes: &[u8]) {
+    if let Ok((CallReply { result: Ok(Answer::Ranges { heads, .. }), .. }, reply)) = verified(message(bytes)) {
+        for read in ranges::decode(&wanted_ranges(), heads, reply.body).into_iter().flatten().flatten() {
+            assert_eq!((read.head.key, &read.data[..]), (KEY, BODY));
+        }
+    }
     if let Ok((CallReply { result: Ok(Answer::Data { crc, .. }), .. }, _)) = verified(message(bytes)) {
         assert_eq!(crc, crc32c(BODY));
     }

@@ -4,13 +4,14 @@
 //! The header can lack the bucket, so the leader decides about every other shard. A shard outside the scope appears to be absent.
 
 use super::gate::Gate;
+use super::ranges;
 use super::server::execute;
 use super::wire::{Answer, Op, Report};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::scope::{Permit, Question, Scope};
-use holdfast_objstore_proto::shard::{self, FlushToken, ShardHead, ShardKey, ShardService};
+use holdfast_objstore_proto::shard::{self, FlushToken, ShardHead, ShardKey, ShardRanges, ShardService};
 use holdfast_objstore_proto::{BucketId, StripeId, StripeRange};
 use holdfast_objstore_rpc::Error;
 use parking_lot::Mutex;
@@ -96,6 +97,7 @@ impl Limits {
                 };
                 Ok(if is_visible { executed } else { Err(shard::Error::NotFound { osd: osd.osd(), key }) })
             }
+            Op::GetRanges(wanted) => self.get_ranges(osd, &wanted).await,
             Op::List { .. }
             | Op::Spans { .. }
             | Op::Scrub(_)
@@ -112,6 +114,17 @@ impl Limits {
             | Op::GetBlocks { .. }
             | Op::Fetch { .. } => Err(Error::Refused("a scoped token may only read, write and flush shards".into())),
         }
+    }
+
+    async fn get_ranges(&self, osd: &dyn ShardService, wanted: &[ShardRanges]) -> Result<Executed, Error> {
+        let mut spans = ranges::read_spans(osd, wanted).await;
+        for span in &mut spans {
+            let Some(read) = span else { continue };
+            if !self.may_read(&read.head).await? {
+                *span = None;
+            }
+        }
+        Ok(Ok(ranges::encode(wanted, spans)))
     }
 
     /// A flush confirms a digest, which would let a token test its guesses about other buckets' data.

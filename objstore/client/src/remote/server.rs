@@ -1,6 +1,7 @@
 //! The handler that serves a node's OSDs.
 
 use super::gate::Gate;
+use super::ranges;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
 use super::wire::{Answer, Asking, CallReply, Op, ProbeReply, Profiles, Queues, Report, Request, Runs, Sender, Status, SureBytes};
@@ -281,6 +282,7 @@ pub(super) async fn execute(
             return Ok((Answer::Blocks { head, crcs }, data));
         }
         Op::Rebuild(_) | Op::Build(_) | Op::Pull(_) | Op::Decode(_) => unreachable!("the node executes these, not one OSD"),
+        Op::GetRanges(wanted) => return Ok(ranges::encode(&wanted, ranges::read_spans(osd, &wanted).await)),
         Op::Look(key) => Answer::Head(osd.look(key).await?),
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),
         Op::List { after, limit } => Answer::Keys(osd.list(after, limit as usize).await?),

@@ -6,6 +6,7 @@
 
 use super::channels::{BULK_BYTES_MIN, Lane};
 use super::link::Link;
+use super::ranges;
 use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, Sender, is_whole_blocks};
 use super::{OsdLocation, Role};
 use crate::HANGS;
@@ -20,6 +21,7 @@ use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::queue::{QueueSample, Transfer};
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
+use holdfast_objstore_proto::shard::ShardRanges;
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdProfile, OsdSpace, RemoteState, Result, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead,
     ShardRebuild, ShardService, Stamp, StripeBuild, Timed,
@@ -80,7 +82,7 @@ impl RemoteOsd {
         let _in_use = self.link.activity.begin_call();
         let timed = match op {
             Op::Put { .. } => Some(Timed::Put),
-            Op::Get { .. } | Op::GetBlocks { .. } | Op::Fetch { .. } => Some(Timed::Get),
+            Op::Get { .. } | Op::GetBlocks { .. } | Op::Fetch { .. } | Op::GetRanges(_) => Some(Timed::Get),
             Op::Flush(_) => Some(Timed::Flush),
             Op::Delete(_) => Some(Timed::Delete),
             _ => None,
@@ -94,6 +96,7 @@ impl RemoteOsd {
     async fn exchange(&self, op: Op, body: Bytes, may_decline: bool) -> Result<(Answer, Message)> {
         let bytes = match &op {
             Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } => *len as usize,
+            Op::GetRanges(wanted) => wanted.iter().map(ShardRanges::bytes).sum(),
             Op::Decode(decode) => decode.stripe.shard_bytes() as usize,
             _ => body.len(),
         };
@@ -217,7 +220,7 @@ pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Mess
     let mut reply: CallReply = message.value()?;
     reply.status.space.sure = reply.sure.0;
     match reply.result {
-        Ok(Answer::Data { crc, .. }) if crc != crc32c(&message.body) => {
+        Ok(Answer::Data { crc, .. } | Answer::Ranges { crc, .. }) if crc != crc32c(&message.body) => {
             Err(rpc::Error::OutcomeUnknown("checksum mismatch in a reply".into()))
         }
         _ => Ok((reply, message)),
@@ -299,6 +302,16 @@ impl ShardService for RemoteOsd {
                 };
                 return if head.key == key && data.len() == len as usize { Ok(ShardRead { head, data }) } else { self.unexpected() };
             }
+        })
+    }
+
+    fn get_ranges(&self, wanted: Vec<ShardRanges>) -> BoxFuture<'_, Vec<Option<ShardRead>>> {
+        Box::pin(async move {
+            let reads = match self.call(Op::GetRanges(wanted.clone()), Bytes::new()).await {
+                Ok((Answer::Ranges { heads, .. }, reply)) => ranges::decode(&wanted, heads, reply.body),
+                _ => None,
+            };
+            reads.unwrap_or_else(|| vec![None; wanted.len()])
         })
     }
 

@@ -10,6 +10,7 @@ use holdfast_objstore_proto::shard::{
     self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
     TASK_SESSION,
 };
+use holdfast_objstore_proto::shard::ShardRanges;
 use holdfast_objstore_proto::stripe::{SHARD_BYTES_MAX, STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use holdfast_objstore_rpc::{Appended, Message};
@@ -94,6 +95,8 @@ pub enum Op {
         key: ShardKey,
         bytes: u32,
     },
+    /// The answer is `Ranges`. Needs format level 8.
+    GetRanges(Vec<ShardRanges>),
 }
 
 /// Follows a call and its flag for background work. Releases before 0.7.0 neither send nor read it.
@@ -136,6 +139,11 @@ pub enum Answer {
     },
     Built(Arc<StripeMeta>),
     Scrubbed(Box<Scrubbed>),
+    /// The message body has the ranges of the shards that have a head, and `crc` covers all of it.
+    Ranges {
+        heads: Vec<Option<ShardHead>>,
+        crc: u32,
+    },
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -221,6 +229,7 @@ impl Op {
             Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
             Op::Pull(ShardPull { decode, .. }) | Op::Decode(decode) => return validate_decode(decode),
             Op::Build(build) => return validate_build(build),
+            Op::GetRanges(wanted) => return super::ranges::validate(wanted),
             Op::Fence(ranges) if !ranges.iter().all(is_range) => return Err("a stripe range overflows"),
             Op::Retire { range, .. } if !is_range(range) => return Err("a stripe range overflows"),
             Op::Pace { bytes } if *bytes > STRIPE_BYTES_MAX => return Err("the size exceeds a stripe"),

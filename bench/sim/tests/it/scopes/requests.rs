@@ -292,6 +292,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Flush(vec![FlushToken { key, digest: stripe.digest }]),
         Op::Get { key, offset: 0, len: 4096 },
         Op::GetBlocks { key, offset: 0, len: 4096 },
+        Op::GetRanges(vec![holdfast_objstore_proto::shard::ShardRanges { key, ranges: vec![0..10, 20..30] }]),
         Op::Look(key),
         Op::Verify(key),
         Op::List { after: None, limit: 10 },
