@@ -3,12 +3,18 @@
 //! Files that were created together have nearby inode numbers, and a listing returns them in that order. When first reads move up
 //! through those numbers, the mount fetches the start of the next files. It considers only files that it holds under a delegation,
 //! so reading ahead never recalls one from another client.
+//!
+//! Once the program reads files to their end, the mount fetches whole files. It stays as far ahead as the program has read in the last
+//! half second or so. The window thus follows the link, and a program that stops wastes little.
 
 use crate::data::Reader;
+use crate::handle::Handle;
 use crate::inode::Inode;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Kind;
 use smallvec::SmallVec;
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Inode numbers beyond the current file that are read ahead. The object cache runs 32 fetches at once, and streams need some of them.
@@ -17,8 +23,14 @@ const WINDOW: u64 = 24;
 const GROUP: usize = 8;
 /// Ascending first reads that make a pattern.
 const STREAK_MIN: u32 = 2;
-/// Bytes that are fetched of each file. A longer file starts a stream of its own.
+/// Bytes that are fetched of each file at first.
 const START_BYTES: u64 = 128 << 10;
+/// The same for a program that reads whole files. A longer file starts a stream of its own.
+const WHOLE_BYTES_MAX: u64 = 4 << 20;
+/// Finished files count half as much after this time.
+const HALF_LIFE_NS: u64 = 250_000_000;
+/// This many long files may be begun without any being finished, by as many threads.
+const UNFINISHED_MAX: u32 = 8;
 
 #[derive(Default)]
 pub(crate) struct Neighbours {
@@ -26,6 +38,33 @@ pub(crate) struct Neighbours {
     streak: u32,
     /// Bit `n`: inode `last + n` has been asked for.
     asked: u64,
+    /// The files up to this inode have been asked for whole.
+    whole_until: u64,
+    finished: Finished,
+}
+
+/// The files of more than [`START_BYTES`] that were read to their end lately.
+#[derive(Default)]
+struct Finished {
+    bytes: u64,
+    /// The boot time at which `bytes` was last halved.
+    halved_at_ns: u64,
+    /// The files that were begun since the last one.
+    unfinished: u32,
+}
+
+impl Finished {
+    fn recent_bytes(&mut self, now_ns: u64) -> u64 {
+        let halvings = now_ns.saturating_sub(self.halved_at_ns) / HALF_LIFE_NS;
+        self.halved_at_ns += halvings * HALF_LIFE_NS;
+        self.bytes = if self.unfinished > UNFINISHED_MAX { 0 } else { self.bytes >> halvings.min(63) };
+        self.bytes
+    }
+
+    fn add(&mut self, bytes: u64, now_ns: u64) {
+        self.bytes = self.recent_bytes(now_ns).saturating_add(bytes);
+        self.unfinished = 0;
+    }
 }
 
 impl Neighbours {
@@ -34,7 +73,7 @@ impl Neighbours {
         match ino.checked_sub(std::mem::replace(&mut self.last, ino)) {
             Some(0) => return SmallVec::new(),
             Some(step @ ..=WINDOW) => (self.streak, self.asked) = (self.streak.saturating_add(1), self.asked >> step),
-            _ => (self.streak, self.asked) = (0, 0),
+            _ => (self.streak, self.asked, self.whole_until) = (0, 0, 0),
         }
         if self.streak < STREAK_MIN {
             return SmallVec::new();
@@ -52,21 +91,71 @@ impl Neighbours {
 
 impl Reader {
     /// Call it for each read at the start of a file.
-    pub(super) fn read_neighbours_ahead(&self, ino: InodeId) {
-        let candidate = |ino| self.tables.cached_inode(InodeId(ino)).filter(|inode| inode.kind == Kind::File);
-        let files = self.neighbours.lock().first_read(ino.0, candidate);
+    pub(super) fn read_neighbours_ahead(&self, ino: InodeId, size: u64) {
+        let (starts, window) = {
+            let mut neighbours = self.neighbours.lock();
+            let is_new = neighbours.last != ino.0;
+            let starts = neighbours.first_read(ino.0, |ino| self.cached_file(ino));
+            let is_walking = is_new && neighbours.streak >= STREAK_MIN;
+            let finished = &mut neighbours.finished;
+            finished.unfinished = finished.unfinished.saturating_add(u32::from(is_new && size > START_BYTES));
+            (starts, if is_walking && finished.bytes > 0 { finished.recent_bytes(self.tables.clock.boot_ns()) } else { 0 })
+        };
+
+        let mut files = self.whole_neighbours(ino, window.min(self.tables.config.readahead_bytes_max / 2));
+        let starts = starts.into_iter().filter(|file| files.iter().all(|(whole, _)| whole.ino != file.ino));
+        let starts = Vec::from_iter(starts.map(|file| (file, START_BYTES)));
+        files.extend(starts);
+
         let Some(me) = self.me.upgrade().filter(|_| !files.is_empty()) else { return };
-        let fetch = async move { futures::future::join_all(files.iter().map(|file| me.prefetch_start(file))).await };
+        let fetch = async move {
+            let fetches = Vec::from_iter(files.iter().map(|(file, bytes)| me.prefetch_start(file, *bytes)));
+            futures::future::join_all(fetches).await
+        };
         drop(self.tables.runtime.spawn(fetch));
     }
 
-    async fn prefetch_start(&self, file: &Arc<Inode>) {
+    /// Call it for each read under a delegation.
+    pub(super) fn note_read_of_file(&self, handle: &Handle, range: &Range<u64>, size: u64) {
+        if size > START_BYTES && handle.readahead.lock().completes(range.end.min(size).saturating_sub(range.start), size) {
+            self.neighbours.lock().finished.add(size, self.tables.clock.boot_ns());
+        }
+    }
+
+    fn cached_file(&self, ino: u64) -> Option<Arc<Inode>> {
+        self.tables.cached_inode(InodeId(ino)).filter(|inode| inode.kind == Kind::File)
+    }
+
+    /// The long files within `window` bytes after `ino` that were not asked for whole yet, each with the bytes to fetch.
+    fn whole_neighbours(&self, ino: InodeId, mut window: u64) -> Vec<(Arc<Inode>, u64)> {
+        let mut files = Vec::new();
+        if window <= START_BYTES {
+            return files;
+        }
+
+        for file in (1..=WINDOW).filter_map(|n| self.cached_file(ino.0.checked_add(n)?)) {
+            let bytes = file.state.lock().size().min(WHOLE_BYTES_MAX);
+            let Some(rest) = window.checked_sub(bytes) else { break };
+            window = rest;
+            files.extend((bytes > START_BYTES).then_some((file, bytes)));
+        }
+
+        let mut neighbours = self.neighbours.lock();
+        files.retain(|(file, _)| file.ino.0 > neighbours.whole_until);
+        if let Some((last, _)) = files.last() {
+            failpoint::reached("vfs.whole_files_ahead");
+            neighbours.whole_until = last.ino.0;
+        }
+        files
+    }
+
+    async fn prefetch_start(&self, file: &Arc<Inode>, bytes: u64) {
         let is_at_rest = {
             let st = file.state.lock();
             st.lease.may_cache() && !st.namespace.is_being_created() && st.is_clean()
         };
         if is_at_rest {
-            self.prefetch(file, 0..START_BYTES).await;
+            self.prefetch(file, 0..bytes).await;
         }
     }
 }
@@ -88,6 +177,17 @@ mod tests {
         }
         assert_eq!(asked, Vec::from_iter((1004..1200).filter(is_file)));
         assert!(groups <= asked.len() / GROUP + 1, "{groups} groups");
+    }
+
+    #[test]
+    fn the_window_is_what_the_program_has_finished_in_the_last_half_second() {
+        const MS: u64 = 1_000_000;
+        for bytes_per_ms in [1000, 100_000] {
+            let mut finished = Finished::default();
+            (0..3000).for_each(|ms| finished.add(bytes_per_ms, ms * MS));
+            assert!((240..=500).contains(&(finished.recent_bytes(3000 * MS) / bytes_per_ms)));
+            assert_eq!(finished.recent_bytes(60_000 * MS), 0);
+        }
     }
 
     #[test]

@@ -129,9 +129,9 @@ impl Reader {
                 }
                 Mode::Through(_) => {
                     let _uncache = fills_cache.then(|| self.kernel.uncache_after(inode, range.clone()));
-                    self.read_through(&handle, range.clone()).await?
+                    self.read_through(&handle, range.clone(), kind).await?
                 }
-                Mode::Held => match self.read_held(&handle, range.clone(), keeps_blocks).await? {
+                Mode::Held => match self.read_held(&handle, range.clone(), kind, keeps_blocks).await? {
                     Some(data) => data,
                     None => continue,
                 },
@@ -156,8 +156,8 @@ impl Reader {
         self.shrink_inline(0);
     }
 
-    fn advise(&self, handle: &Handle, range: &Range<u64>) -> (Advice, Fetch) {
-        handle.readahead.lock().plan(range, self.tables.config.readahead_bytes_max, &*self.tables.objects, self.tables.bucket.id)
+    fn advise(&self, handle: &Handle, range: &Range<u64>, kind: ReadKind) -> (Advice, Fetch) {
+        handle.readahead.lock().plan(range, kind, self.tables.config.readahead_bytes_max, &*self.tables.objects, self.tables.bucket.id)
     }
 
     fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
@@ -183,9 +183,9 @@ impl Reader {
     }
 
     /// `None`: the grant went away, begin again.
-    async fn read_held(&self, handle: &Handle, range: Range<u64>, keeps_blocks: bool) -> Result<Option<Vec<Bytes>>> {
+    async fn read_held(&self, handle: &Handle, range: Range<u64>, kind: ReadKind, keeps_blocks: bool) -> Result<Option<Vec<Bytes>>> {
         let inode = &handle.inode;
-        let _reading = {
+        let (_reading, size) = {
             let mut st = inode.state.lock();
             if !st.lease.is_held() {
                 return Ok(None);
@@ -203,12 +203,13 @@ impl Reader {
                 return Ok(Some(data));
             }
             st.data.reading += 1;
-            Reading(inode)
+            (Reading(inode), st.size())
         };
-        let (ahead, fetch) = self.advise(handle, &range);
+        let (ahead, fetch) = self.advise(handle, &range, kind);
         if range.start == 0 {
-            self.read_neighbours_ahead(inode.ino);
+            self.read_neighbours_ahead(inode.ino, size);
         }
+        self.note_read_of_file(handle, &range, size);
         let wanted = range.start..range.end.max(ahead.prefetch.end);
         if ahead.hit {
             self.tables.metrics().vfs_readahead_hits.inc();
@@ -375,11 +376,11 @@ impl Reader {
     }
 
     /// Without a grant: from committed state, nothing kept.
-    async fn read_through(&self, handle: &Handle, range: Range<u64>) -> Result<Vec<Bytes>> {
+    async fn read_through(&self, handle: &Handle, range: Range<u64>, kind: ReadKind) -> Result<Vec<Bytes>> {
         let s = self.delegations.session().await?;
         let range = range.start.min(FILE_BYTES_MAX)..range.end.min(FILE_BYTES_MAX);
         // Stripes are immutable, so reading them ahead needs no grant.
-        let (Advice { prefetch: ahead, .. }, fetch) = self.advise(handle, &range);
+        let (Advice { prefetch: ahead, .. }, fetch) = self.advise(handle, &range, kind);
         let wanted = range.start..ahead.end.clamp(range.end, FILE_BYTES_MAX);
         let (mut failed, mut wait) = (Vec::new(), ReadWait::default());
         loop {

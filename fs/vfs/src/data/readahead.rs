@@ -13,6 +13,7 @@
 
 use crate::data::strides::{Ahead, Strides};
 use crate::data::waits::{SAMPLE_BYTES, Waits};
+use crate::types::ReadKind;
 use holdfast_objstore_client::{Objects, Stream};
 use holdfast_objstore_proto::BucketId;
 use std::collections::VecDeque;
@@ -27,6 +28,8 @@ const PART_BYTES_MIN: u64 = (1 << 20) - 4096;
 /// The window over a disk cache. That of an S3 store would outgrow the processor's cache and the spare buffers.
 const LOCAL_READAHEAD_BYTES_MAX: u64 = 16 << 20;
 
+/// The kernel fetches almost 1 MiB for 256 KiB of small buffered reads. A shorter run of its requests therefore says nothing about the program.
+const KERNEL_RUN_BYTES: u64 = 2 << 20;
 /// Fragments keep a reader from being a stream for this long.
 const FRAGMENTED_BYTES: u64 = 64 << 20;
 
@@ -73,6 +76,8 @@ pub struct Readahead {
     /// Jumps in a row that led to the end of a paused run.
     returns: u32,
     strides: Strides,
+    /// What the handle has read, over all runs.
+    total_bytes: u64,
 }
 
 /// How the bytes ahead of a read are fetched.
@@ -102,7 +107,7 @@ pub struct Advice {
 
 impl Readahead {
     /// Notes a read of a file in `bucket`, and decides what is fetched ahead of it and how.
-    pub fn plan(&mut self, read: &Range<u64>, window_max: u64, objects: &dyn Objects, bucket: BucketId) -> (Advice, Fetch) {
+    pub fn plan(&mut self, read: &Range<u64>, kind: ReadKind, window_max: u64, objects: &dyn Objects, bucket: BucketId) -> (Advice, Fetch) {
         let is_local = objects.reads_locally();
         let window_max = if is_local { window_max.min(LOCAL_READAHEAD_BYTES_MAX) } else { window_max };
         let is_resumed = self.resume(read.start);
@@ -112,7 +117,9 @@ impl Readahead {
             return (advice, due.map_or(Fetch::Nothing, Fetch::Strides));
         }
         let runs = if is_resumed { 1 + self.paused.iter().filter(|run| run.window > 0).count() as u64 } else { 1 };
-        let mut advice = self.read(read.start, read.end - read.start, (window_max / runs).max(WINDOW_MIN.min(window_max)));
+        let is_left_to_kernel = kind == ReadKind::Fill && self.start > 0 && self.next.saturating_sub(self.start) < KERNEL_RUN_BYTES;
+        let window_max = if is_left_to_kernel && self.window == 0 { 0 } else { (window_max / runs).max(WINDOW_MIN.min(window_max)) };
+        let mut advice = self.read(read.start, read.end - read.start, window_max);
         if is_local || self.next < self.fragmented_until && !objects.has_hard_disks(Some(bucket)) {
             self.stream = None;
         } else if self.stream.is_none() && self.is_stream(|| objects.has_hard_disks(Some(bucket))) {
@@ -140,7 +147,7 @@ impl Readahead {
             paused.push_back(PausedRun { next: self.next, streak: self.streak, window: self.window, ahead: self.ahead, start: self.start });
         }
         let strides = std::mem::take(&mut self.strides);
-        *self = Self { next: end, start: offset, paused, returns: self.returns, strides, ..Self::default() };
+        *self = Self { next: end, start: offset, paused, returns: self.returns, strides, total_bytes: self.total_bytes, ..Self::default() };
     }
 
     /// Continues the paused run that ends exactly at `offset`, unless the current run is near.
@@ -166,6 +173,13 @@ impl Readahead {
     /// Whether whole shards are worth reading. A reader that starts a file with this much rarely stops, unlike one in its middle.
     fn is_stream(&self, has_hard_disks: impl FnOnce() -> bool) -> bool {
         self.waits.is_slow() || self.run_bytes >= if self.start == 0 { WINDOW_MIN } else { SAMPLE_BYTES } && has_hard_disks()
+    }
+
+    /// Counts a read. Returns whether the handle has thereby read as many bytes as its file has.
+    pub fn completes(&mut self, bytes: u64, file_size: u64) -> bool {
+        let before = self.total_bytes;
+        self.total_bytes += bytes;
+        before < file_size && file_size <= self.total_bytes
     }
 
     pub fn note_fragments(&mut self) {
