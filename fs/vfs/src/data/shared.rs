@@ -7,18 +7,18 @@ use crate::data::Writer;
 use crate::data::extent::Place;
 use crate::data::inline::Keeper;
 use crate::data::publish::Snapshot;
-use crate::data::writeback::Departed;
+use crate::data::writeback::{BATCH_INLINE_BYTES_MAX, Departed};
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
-use holdfast_objstore_base::exec;
+use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_client::space::Claim;
 use holdfast_objstore_proto::meta::{Command, Extent, Publish};
-use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, member_start};
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, INLINE_BYTES_MAX, member_start};
 use holdfast_objstore_proto::{InodeId, StripeId, StripeMeta};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Each Publish visits the earlier members of its stripe.
@@ -50,13 +50,46 @@ pub(crate) struct Shared {
 }
 
 impl State {
-    /// Nothing but its batch can publish a file that is being created.
-    pub(super) fn may_share_stripe(&self) -> bool {
+    /// The length of a file that can be a member. Nothing but its batch can publish a file that is being created.
+    fn member_bytes(&self) -> Option<usize> {
         let data = &self.data;
-        let is_small = data.pages.only_run().is_some_and(|len| len > INLINE_BYTES_MAX && len <= data.pages.stripe_bytes as usize / 2);
         let is_unwritten = data.unpublished.mark() == 0 && !data.dropped_data;
-        is_small && is_unwritten && self.namespace.is_being_created()
+        let len = data.pages.only_run().filter(|len| (1..=data.pages.stripe_bytes as usize / 2).contains(len));
+        len.filter(|_| is_unwritten && self.namespace.is_being_created())
     }
+
+    /// Whether it can be a member, and is too long to travel inside its batch.
+    pub(super) fn may_share_stripe(&self) -> bool {
+        self.member_bytes().is_some_and(|len| len > INLINE_BYTES_MAX)
+    }
+}
+
+/// The small files for which the batch has no room. On its own, each would be stored as whole copies.
+/// Empty if all of them together would be, too.
+fn inline_overflow(s: &Session, files: &[Arc<Inode>]) -> BTreeSet<InodeId> {
+    let (mut seen, mut overflow) = (BTreeSet::new(), BTreeSet::new());
+    let (mut inline_bytes, mut overflow_bytes) = (0, 0);
+    for file in files.iter().filter(|file| seen.insert(file.ino)) {
+        let (bytes, may_be_member) = {
+            let st = file.state.lock();
+            (st.data.pages.data_bytes() as usize, st.member_bytes().is_some())
+        };
+        if bytes > INLINE_BYTES_MAX {
+            continue;
+        }
+        if inline_bytes + bytes <= BATCH_INLINE_BYTES_MAX && s.meta.inline_room(inline_bytes + bytes) {
+            inline_bytes += bytes;
+        } else if may_be_member {
+            overflow.insert(file.ino);
+            overflow_bytes += bytes;
+        }
+    }
+
+    if overflow_bytes <= COPIES_BYTES_MAX as usize {
+        return BTreeSet::new();
+    }
+    failpoint::reached("vfs.inline_overflow");
+    overflow
 }
 
 impl Shared {
@@ -146,7 +179,8 @@ impl Writer {
 
     /// Writes and flushes shared stripes for those `files` that can have one. The files are in the order of their Publishes.
     pub(crate) async fn write_shared(&self, s: &Session, mut files: Vec<Arc<Inode>>) -> Shared {
-        files.retain(|file| file.state.lock().may_share_stripe());
+        let overflow = if self.tables.stripe_bytes().is_some() { inline_overflow(s, &files) } else { BTreeSet::new() };
+        files.retain(|file| overflow.contains(&file.ino) || file.state.lock().may_share_stripe());
         let Some(stripe_bytes) = self.tables.stripe_bytes().filter(|_| files.iter().any(|file| file.ino != files[0].ino)) else {
             return Shared::default();
         };
@@ -169,7 +203,7 @@ impl Writer {
         let (mut groups, mut end) = (Vec::<Vec<Member>>::new(), 0);
         for file in files {
             let mut st = file.state.lock();
-            if s.is_over() || !st.may_share_stripe() {
+            if s.is_over() || st.member_bytes().is_none() {
                 continue;
             }
             let runs = st.data.pages.take_all();

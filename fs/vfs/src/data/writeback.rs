@@ -42,8 +42,8 @@ const SPREAD_BYTES_MIN: usize = 256 << 10;
 const OWN_STRIPE_BYTES: usize = 1 << 20;
 /// Runs in one stripe: bounds the extents one landing brings.
 const PACK_RUNS_MAX: usize = 1024;
-/// Further small files of a batch are written as stripes.
-const BATCH_INLINE_BYTES_MAX: usize = 2 << 20;
+/// Further small files of a batch are written to stripes.
+pub(super) const BATCH_INLINE_BYTES_MAX: usize = 2 << 20;
 
 /// A stripe that has departed and is to be written. Dropped before it landed, wherever that is, its flight ends as failed: nobody waits for it for
 /// ever, and lost data that a write has acknowledged is an error of the handles. Not to be dropped under the inode's lock.
