@@ -1,6 +1,7 @@
 //! Many mounts of the shipped code on three hosts with six slow disks, at 4+2. Each scenario returns counts, and its test judges them.
 
 mod rig;
+mod updated;
 
 use crate::multinode::Mounted;
 use crate::{Broken, Failure, stuck};
@@ -9,6 +10,8 @@ use rig::{Rig, Totals};
 use std::cell::Cell;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+
+pub use updated::Updated;
 
 /// The clients of a burst arrive this many times as fast as the disks can serve them.
 const OVERLOAD: f64 = 10.0;

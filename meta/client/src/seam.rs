@@ -20,7 +20,6 @@ use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched};
 use bytes::Bytes;
-use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
@@ -30,6 +29,7 @@ use holdfast_objstore_proto::meta::{
     QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
 use serde::{Deserialize, Serialize};

@@ -122,6 +122,7 @@ actions! {
     Files 2 Call "stream" files::stream { mount: MOUNT, path: Path, kib: Kib, gap: OneOf(&[30, 300, 1200]), direct: Percent(70) }
     Files 1 Call "log" files::log { mount: MOUNT, path: Path, count: OneOf(&[2, 4]) }
     Files 6 Call "update" files::update { mount: MOUNT, path: Path, count: OneOf(&[1, 3, 12]), sync: Percent(30) }
+    Files 2 Call "scan" files::scan { mount: MOUNT, path: Path, kib: OneOf(&[70, 300]), count: OneOf(&[12, 24]), gap: OneOf(&[0, 600, 1500]) }
     Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib, far: Percent(30) }
     Files 2 Call "write-unnamed" files::write_unnamed { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 0, 1, 5]), link: Percent(60) }
     Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }

@@ -90,15 +90,19 @@ pub async fn find(vfs: &Vfs, dir: NodeId, entry: &str) -> Result<Option<NodeId>,
 
 /// Reads to the end of the file.
 pub async fn read_all(vfs: &Vfs, node: NodeId, handle: HandleId) -> Result<Result<Cells, Broken>, Error> {
+    read_in_pieces(vfs, node, handle, PIECE_CELLS).await
+}
+
+async fn read_in_pieces(vfs: &Vfs, node: NodeId, handle: HandleId, piece_cells: usize) -> Result<Result<Cells, Broken>, Error> {
     let mut cells = Vec::new();
     loop {
         let data =
-            vfs.read(ReadArgs { node, handle, offset: (cells.len() * CELL) as u64, len: (PIECE_CELLS * CELL) as u32 }).await?.concat();
+            vfs.read(ReadArgs { node, handle, offset: (cells.len() * CELL) as u64, len: (piece_cells * CELL) as u32 }).await?.concat();
         match content::read(cells.len() as u32, &data) {
             Ok(piece) => cells.extend(piece),
             Err(why) => return Ok(Err(("right bytes", why))),
         }
-        if data.len() < PIECE_CELLS * CELL {
+        if data.len() < piece_cells * CELL {
             return Ok(Ok(cells.into()));
         }
     }
@@ -341,8 +345,13 @@ impl<'a> User<'a> {
     }
 
     pub async fn reread(&self, open: &Open) -> Done {
+        self.reread_in_pieces(open, PIECE_CELLS).await
+    }
+
+    pub async fn reread_in_pieces(&self, open: &Open, piece_cells: usize) -> Done {
         self.mount.kernel.write_back(open.node).await;
-        let seen = self.call(read_all(self.vfs(), open.node, open.handle)).await.map_err(|error| self.fail_on(open, "read", error))??;
+        let read = read_in_pieces(self.vfs(), open.node, open.handle, piece_cells);
+        let seen = self.call(read).await.map_err(|error| self.fail_on(open, "read", error))??;
         let checked = self.run.with(|model, doubts| model.tree(self.place).files[&open.file].check(&seen, &doubts.lost));
         Ok(checked.map_err(|(promise, why)| (promise, format!("the open file {}: {why}", open.path)))?)
     }

@@ -12,4 +12,5 @@ mod scans;
 mod scopes;
 mod search;
 mod stale;
+mod updated;
 mod upgrade;

@@ -2,7 +2,7 @@
 
 use crate::rig::*;
 use bytes::Bytes;
-use holdfast_fs_vfs::Config;
+use holdfast_fs_vfs::{Config, ReadArgs, ReadKind};
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_client::fake::Point;
 
@@ -231,6 +231,61 @@ async fn reading_files_in_order_fetches_the_next_ones_once() {
     }
     let prefetched = m.metrics().vfs_prefetched.get();
     assert!((56 * 20_000..=58 * 20_000).contains(&prefetched), "{prefetched} bytes");
+}
+
+#[tokio::test]
+async fn whole_files_are_fetched_ahead_only_while_the_program_reads_to_their_end() {
+    const BYTES: u64 = 400_000;
+    const START: u64 = 128 << 10;
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.whole_files_ahead"]);
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let mut nodes = Vec::new();
+    for n in 0..80u8 {
+        let f = m.file(&format!("f{n}")).await;
+        m.put(f, 0, vec![n; BYTES as usize]).await;
+        m.fsync(f.1, false).await.unwrap();
+        nodes.push(f.0);
+    }
+
+    let prefetched_for = async |len: u64| {
+        let before = m.metrics().vfs_prefetched.get();
+        for (n, node) in (0..).zip(&nodes) {
+            let f = (*node, m.open_as(*node, libc::O_RDONLY).await);
+            assert!(m.get(f, 0, len as u32).await == vec![n; len as usize]);
+            tokio::task::yield_now().await;
+        }
+        m.metrics().vfs_prefetched.get() - before
+    };
+    assert!((75 * START..=78 * START).contains(&prefetched_for(4096).await));
+    // A file's start may be asked for before the file is within the window. The cache fetches it once.
+    assert!((75 * BYTES..=78 * (BYTES + START)).contains(&prefetched_for(BYTES).await));
+    assert!(prefetched_for(4096).await <= 30 * BYTES + 78 * START);
+}
+
+#[tokio::test]
+async fn the_kernels_read_ahead_within_a_scattered_piece_starts_no_more() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let (node, handle) = m.file("f").await;
+    for mib in 0..32u64 {
+        m.put((node, handle), mib << 20, vec![1; 1 << 20]).await;
+    }
+    m.fsync(handle, false).await.unwrap();
+    let fill = async |mut offset: u64, requests_kib: &[u32]| {
+        for len in requests_kib.iter().map(|kib| kib << 10) {
+            m.read_for(ReadArgs { node, handle, offset, len }, ReadKind::Fill).await.unwrap();
+            offset += u64::from(len);
+            tokio::task::yield_now().await;
+        }
+        m.metrics().vfs_prefetched.get()
+    };
+
+    // The requests of Linux for 256 KiB in calls of 16 KiB.
+    for mib in [20, 5, 28, 12] {
+        assert_eq!(fill(mib << 20, &[16, 64, 128, 256, 512]).await, 0);
+    }
+    assert!(fill(4 << 20, &[1024; 6]).await >= 8 << 20);
 }
 
 #[tokio::test(start_paused = true)]

@@ -148,3 +148,32 @@ async fn a_live_mount_gives_up_the_id_of_a_failed_write() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn small_files_beyond_the_inline_limit_share_a_coded_stripe() {
+    const BYTES: usize = 12_000;
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.inline_overflow"]);
+    // The room for inline data, the files, those that get no room, and their stripes.
+    for (room, files, stored, stripes) in [(16 << 20, 300, 126, 1), (0, 20, 20, 1), (0, 3, 3, 3)] {
+        let rig = Rig::with_inline_room(room).await;
+        rig.fake.set_stripe_bytes(16 << 20);
+        let m = rig.mount().await;
+        for n in 0..files {
+            let f = m.make(ROOT, &n.to_string(), libc::O_WRONLY | libc::O_EXCL).await;
+            m.put(f, 0, noise(n, BYTES)).await;
+            m.flush(f.1).await.unwrap();
+            m.release(f.1);
+        }
+        m.fsyncdir(ROOT).await.unwrap();
+        m.shutdown().await.unwrap();
+        rig.fake.crash();
+
+        let written = rig.fake.stripes();
+        assert_eq!((written.len(), written.iter().map(|stripe| stripe.len as usize).sum::<usize>()), (stripes, stored * BYTES));
+        assert!(stripes > 1 || written[0].code.k == 4);
+        let other = rig.mount().await;
+        for n in 0..files {
+            assert!(other.all(other.find(ROOT, &n.to_string()).await.unwrap().attr.node).await == noise(n, BYTES), "file {n}");
+        }
+    }
+}

@@ -6,6 +6,7 @@ mod everyday;
 mod fences;
 mod locks;
 mod losses;
+mod map_pages;
 mod neighbours;
 mod order;
 mod overload;

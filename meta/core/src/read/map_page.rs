@@ -55,7 +55,8 @@ struct Filling<'a> {
 impl Filling<'_> {
     /// `base` is the offset of the piece's chunk.
     fn add(&mut self, kv: &dyn KvRead, base: u64, piece: Piece) -> Done<()> {
-        let extent = |part: Piece, stripe, stripe_offset| Extent { offset: base + u64::from(part.start), len: part.len, stripe, stripe_offset };
+        let extent =
+            |part: Piece, stripe, stripe_offset| Extent { offset: base + u64::from(part.start), len: part.len, stripe, stripe_offset };
         if self.query.knows(piece.stripe) {
             self.page.extents.push(extent(piece, piece.stripe, piece.at));
             return Ok(());

@@ -118,8 +118,10 @@ impl Core {
         if let Some(result) = self.state.if_cached(&mut read) {
             return result;
         }
-        let is_listing =
-            matches!(rows, Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..) | Rows::Events(..) | Rows::EventPage(..) | Rows::MapPage(_));
+        let is_listing = matches!(
+            rows,
+            Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..) | Rows::Events(..) | Rows::EventPage(..) | Rows::MapPage(_)
+        );
         // Boxed, because most requests never get here and their futures are copied.
         Box::pin(self.state.load(&self.runtime, is_listing, rows.reader())).await;
         read()

@@ -120,12 +120,12 @@ impl Cluster {
                 if is_short {
                     short.entry(slot.osd).or_insert_with(|| (slot, Vec::new())).1.push(item);
                 } else {
-                    me.send(&slot, vec![item]);
+                    me.ask_for_items(&slot, vec![item]);
                 }
             }
         }
 
-        short.into_values().for_each(|(slot, items)| me.send(&slot, items));
+        short.into_values().for_each(|(slot, items)| me.ask_for_items(&slot, items));
         true
     }
 
@@ -141,9 +141,9 @@ impl Cluster {
     }
 
     /// Starts as few messages as hold the items.
-    fn send(self: &Arc<Self>, slot: &Arc<Slot>, mut items: Vec<Item>) {
+    fn ask_for_items(self: &Arc<Self>, slot: &Arc<Slot>, mut items: Vec<Item>) {
         while !items.is_empty() {
-            let (mut count, mut bytes) = (0, 0);
+            let (mut count, mut bytes) = (0usize, 0usize);
             while count < items.len().min(RANGE_SHARDS_MAX) && bytes + items[count].run.len() <= RANGE_SPAN_BYTES_MAX as usize {
                 bytes += items[count].run.len();
                 count += 1;

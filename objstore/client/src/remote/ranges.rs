@@ -69,12 +69,24 @@ mod tests {
     use holdfast_objstore_proto::{Code, Codec, SessionEpoch, SessionId, StripeId};
 
     fn shard(shard: u8, ranges: &[(u32, u32)]) -> ShardRanges {
-        ShardRanges { key: ShardKey { stripe: StripeId::default(), shard }, ranges: ranges.iter().map(|(start, end)| *start..*end).collect() }
+        ShardRanges {
+            key: ShardKey { stripe: StripeId::default(), shard },
+            ranges: ranges.iter().map(|(start, end)| *start..*end).collect(),
+        }
     }
 
     fn span_of(shard: &ShardRanges) -> ShardRead {
         let (key, session, epoch) = (shard.key, SessionId(5), SessionEpoch(1));
-        let head = ShardHead { key, codec: Codec::Replica, code: Code::new(1, 0), stripe_len: 99, digest: 3, session, epoch, hint: Hint::default() };
+        let head = ShardHead {
+            key,
+            codec: Codec::Replica,
+            code: Code::new(1, 0),
+            stripe_len: 99,
+            digest: 3,
+            session,
+            epoch,
+            hint: Hint::default(),
+        };
         ShardRead { head, data: shard.span().map(|at| at as u8).collect() }
     }
 

@@ -6,11 +6,11 @@ use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
+use holdfast_objstore_proto::shard::ShardRanges;
 use holdfast_objstore_proto::shard::{
     self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
     TASK_SESSION,
 };
-use holdfast_objstore_proto::shard::ShardRanges;
 use holdfast_objstore_proto::stripe::{SHARD_BYTES_MAX, STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
 use holdfast_objstore_rpc::{Appended, Message};

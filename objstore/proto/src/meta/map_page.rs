@@ -101,7 +101,13 @@ impl PageRecords {
                 part_start = end;
             } else {
                 let stripe_offset = extent.stripe_offset + (start - extent.offset) as u32;
-                extents.push(MappedExtent { offset: start, len: (end - start) as u32, stripe: stripe.clone(), stripe_offset, inline: None });
+                extents.push(MappedExtent {
+                    offset: start,
+                    len: (end - start) as u32,
+                    stripe: stripe.clone(),
+                    stripe_offset,
+                    inline: None,
+                });
             }
         }
 

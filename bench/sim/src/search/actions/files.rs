@@ -140,6 +140,32 @@ pub async fn update(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
+/// A database overwrites scattered blocks and scans its file a few times, `gap` ms apart. Compaction may move the data meanwhile.
+pub async fn scan(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let ((open, _claimed), mut rng) = (user.open(&path(step.get("path")), true).await?, step.rng());
+        let cells = 2 * step.index("kib").max(1);
+        if user.sizes(&open).1 < cells {
+            user.write(&open, 0, cells, 0).await?;
+            user.fsync(&open).await?;
+        }
+
+        for _ in 0..step.get("count") {
+            user.write(&open, rng.below(cells as u64) as usize, 1 + rng.below(12) as usize, 0).await?;
+        }
+        user.fsync(&open).await?;
+
+        // Short reads start the read-ahead within a small file.
+        let piece_cells = (user.sizes(&open).1 / 12).clamp(8, 256);
+        for _ in 0..3 {
+            user.reread_in_pieces(&open, piece_cells).await?;
+            tokio::time::sleep(Duration::from_millis(step.get("gap"))).await;
+        }
+        user.close(&open).await
+    })
+    .await
+}
+
 /// A job appends to its log after each result, while the batch with the previous line is being committed.
 pub async fn log(run: &Run, step: &Values) -> Result<(), Broken> {
     let log = path(step.get("path"));
