@@ -22,6 +22,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// After a step that the metadata or an OSD did not answer.
 const PAUSE: Duration = Duration::from_secs(1);
+/// Fewer failures in a row are not reported. The OSDs of a joining node are in the map before they answer.
+const FAILURES_BEFORE_REPORT: u32 = 15;
 /// A pass that only counts again waits this many times as long as the last pass worked.
 const REST_FACTOR: u32 = 20;
 /// A quiet pass pauses this many times as long as it works.
@@ -90,6 +92,8 @@ pub(crate) struct Pass<'a> {
     position: StripeId,
     worked: Duration,
     pages: u32,
+    /// Consecutive failed attempts.
+    failures: u32,
 }
 
 impl<'a> Pass<'a> {
@@ -178,6 +182,7 @@ impl<'a> Pass<'a> {
             position: s.resume_at.take().unwrap_or_default(),
             worked: Duration::ZERO,
             pages: 0,
+            failures: 0,
         }
     }
 
@@ -204,6 +209,7 @@ impl<'a> Pass<'a> {
                     continue;
                 }
             };
+            self.note_success();
             let took = begun.elapsed();
             for step in steps {
                 let first = match step {
@@ -255,6 +261,7 @@ impl<'a> Pass<'a> {
                     continue;
                 }
             };
+            self.note_success();
             self.position = page.stripes.first().map_or(self.position, |stripe| first_of(stripe.id));
             let mut complete = self.count(&mut page);
             let took = begun.elapsed();
@@ -390,8 +397,17 @@ impl<'a> Pass<'a> {
         self.check_interrupted()
     }
 
-    async fn retry_after(&self, why: Failure) -> Result<(), Interrupted> {
-        self.shared.workers.walk.fail(&why);
+    fn note_success(&mut self) {
+        self.failures = 0;
+        self.shared.workers.walk.advance(0);
+    }
+
+    async fn retry_after(&mut self, why: Failure) -> Result<(), Interrupted> {
+        self.failures += 1;
+        if self.failures >= FAILURES_BEFORE_REPORT {
+            self.shared.workers.walk.fail(&why);
+        }
+
         tracing::debug!("a walk waits: {why}");
         sleep(PAUSE).await;
         self.check_interrupted()
