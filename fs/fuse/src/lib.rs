@@ -62,5 +62,5 @@ pub use place::Place;
 pub use refresh::Refresher;
 pub use reply::{Attr, Entry, Opened, Reply};
 pub use sleeper::Sleeper;
-pub use vfs::{FlatAdapter, VfsAdapter, WindDown};
+pub use vfs::{FlatAdapter, VfsAdapter, WindDown, XATTR_SYNC, XATTR_SYNC_BEGIN};
 pub use wire::flags;

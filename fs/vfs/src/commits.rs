@@ -10,6 +10,7 @@ mod fsync;
 mod order;
 mod pipeline;
 mod sync;
+mod user_sync;
 
 use crate::data::Writer;
 use crate::delegations::Delegations;

@@ -31,6 +31,8 @@ pub struct ErrorLog {
     pub(crate) lost_ns: u64,
     /// The read-only handles that may read although reads are refused.
     pub(crate) exempt: Vec<HandleId>,
+    /// The file's owner at the loss, if it was known. The file itself may be lost too.
+    pub(crate) owner: Option<u32>,
     note: Note,
 }
 
@@ -131,6 +133,11 @@ impl ErrorLog {
         Err(self.last())
     }
 
+    /// What [`Self::drain`] would report.
+    pub(crate) fn undrained(&self) -> Result<()> {
+        if self.unseen && !self.drained { Err(self.last()) } else { Ok(()) }
+    }
+
     /// The error that whoever drains the mount must hear of now.
     pub(crate) fn drain(&mut self) -> Result<()> {
         if !self.unseen || std::mem::replace(&mut self.drained, true) {
@@ -162,9 +169,21 @@ impl Unheard {
         self.files.values_mut().map(ErrorLog::drain).fold(Ok(()), Result::and)
     }
 
+    /// Reports the first of the losses, and counts only those of the user `uid` as reported.
+    pub fn drain_for(&mut self, uid: u32) -> Result<()> {
+        let report = |errors: &mut ErrorLog| if errors.owner == Some(uid) { errors.drain() } else { errors.undrained() };
+        self.files.values_mut().map(report).fold(Ok(()), Result::and)
+    }
+
     pub fn allow_reads(&mut self) {
+        self.allow_reads_if(|_| true);
+    }
+
+    pub fn allow_reads_if(&mut self, is_chosen: impl Fn(&ErrorLog) -> bool) {
         self.files.retain(|_, errors| {
-            errors.allow_reads();
+            if is_chosen(errors) {
+                errors.allow_reads();
+            }
             errors.is_pending()
         });
     }
@@ -234,6 +253,19 @@ mod tests {
         log.record(Error::Io);
         assert_eq!(log.check(&mut seen), Err(Error::Io));
         assert_eq!(log.drain(), Ok(()));
+    }
+
+    #[test]
+    fn a_user_hears_of_every_loss_and_clears_only_its_own() {
+        let mut unheard = Unheard::default();
+        for (ino, owner) in [(1, 1000), (2, 1001)] {
+            let mut log = ErrorLog { owner: Some(owner), ..ErrorLog::default() };
+            log.record(Error::Io);
+            unheard.keep(InodeId(ino), log);
+        }
+
+        assert_eq!([1000, 1000, 1002].map(|uid| unheard.drain_for(uid)), [Err(Error::Io); 3]);
+        assert_eq!([1001, 1001, 1000].map(|uid| unheard.drain_for(uid)), [Err(Error::Io), Ok(()), Ok(())]);
     }
 
     #[test]

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -32,6 +33,8 @@ pub(crate) struct Losses {
     directory_losses: Mutex<directory_losses::DirectoryLosses>,
     foreign_losses: foreign_losses::ForeignLosses,
     successors: successors::Successors,
+    /// The mount that this one has replaced lost changes, and no administrator has heard of that.
+    pub has_crash_report: AtomicBool,
 }
 
 impl Losses {
@@ -45,6 +48,7 @@ impl Losses {
             directory_losses: Mutex::default(),
             foreign_losses: Default::default(),
             successors: Default::default(),
+            has_crash_report: AtomicBool::new(false),
         })
     }
 }
@@ -74,6 +78,11 @@ impl Losses {
     /// How often this mount has lost changes that it had accepted. An eviction counts once per file or directory.
     pub fn dropped_writes(&self) -> u64 {
         self.loss_counter.own.get()
+    }
+
+    /// While this is set, the sync of an ordinary user fails.
+    pub fn set_crash_report(&self, is_pending: bool) {
+        self.has_crash_report.store(is_pending, Ordering::Release);
     }
 
     /// The time since the latest of those losses.

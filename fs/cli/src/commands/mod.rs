@@ -29,6 +29,7 @@ pub mod sessions;
 pub mod setup;
 pub mod snapshot;
 pub mod status;
+mod sync;
 pub mod token;
 pub mod top;
 mod transfer;

@@ -181,6 +181,7 @@ impl Mount {
             return Err(stopped::describe(&self, &loss));
         }
         if let Some(loss) = self.unreported.lock().take() {
+            self.vfs.set_crash_report(false);
             return Err(stopped::describe_replaced(&self, &loss));
         }
         drained.map_err(|e| format!("the data thread ended: {e}"))?.map_err(|e| format!("some data could not be written: {e}"))
@@ -281,7 +282,9 @@ impl Server {
         plan.options.automount_link = None;
         let loss = stopped.legacy.loss.clone();
         let server = backend.data.spawn(Self::open(plan, Some(stopped), backend.clone())).await.context("the data thread ended")??;
-        *server.mount.unreported.lock() = loss.filter(|loss| loss.inodes > 0 && server.after_loss == AfterLoss::Remount);
+        let unreported = loss.filter(|loss| loss.inodes > 0 && server.after_loss == AfterLoss::Remount);
+        server.mount.vfs.set_crash_report(unreported.is_some());
+        *server.mount.unreported.lock() = unreported;
         Ok(server)
     }
 

@@ -14,11 +14,13 @@ mod read_only;
 mod repeat;
 mod system_call;
 mod translate;
+mod user_sync;
 mod versions;
 mod xattrs;
 
 pub use flat::FlatAdapter;
 pub use read_only::WindDown;
+pub use user_sync::{XATTR_SYNC, XATTR_SYNC_BEGIN};
 
 use crate::filesystem::{Answer, Context, Filesystem, Forget, InitReply, KernelInfo, RequestTimeout, Undo};
 use crate::flags;
@@ -42,6 +44,7 @@ pub struct VfsAdapter {
     metrics: Metrics,
     wind_down: WindDown,
     exchanges: versions::Exchanges,
+    announced: user_sync::Announced,
 }
 
 impl VfsAdapter {
@@ -53,6 +56,7 @@ impl VfsAdapter {
             metrics: Metrics::default(),
             wind_down: WindDown::default(),
             exchanges: Default::default(),
+            announced: Default::default(),
         }
     }
 
@@ -180,7 +184,8 @@ impl VfsAdapter {
             Op::Setlk(o) => self.set_lock(c.unique, &o),
             Op::Read(o) => self.read(o),
             Op::Write(o) => self.write(c.pid, o),
-            Op::Syncfs => later(async move { empty(self.vfs.syncfs_for(c.uid).await) }),
+            Op::Syncfs => later(async move { empty(self.syncfs(c).await) }),
+            Op::Getxattr(o) if user_sync::is_request(&o.name) => later(self.answer_user_sync(c, o)),
             Op::Fsync(_) | Op::Flush(_) | Op::Open(_) | Op::Release(_) | Op::Lseek(_) => self.on_file(c, op),
             Op::Opendir(_) | Op::Readdir(_) | Op::Readdirplus(_) | Op::Releasedir(_) | Op::Fsyncdir(_) => self.on_dir(c, op),
             other => self.on_name(c, other),

@@ -62,6 +62,7 @@ impl Inode {
 impl State {
     /// Records a loss of this inode's unsynced changes.
     pub(crate) fn record_loss(&mut self, error: Error) {
+        self.errors.owner = self.attr.as_ref().map(|attr| attr.uid).or(self.errors.owner);
         self.errors.record(error);
         self.errors.lost_ns = self.updated_ns();
         if self.updated_ns() > 0 {

@@ -51,6 +51,7 @@ impl Vfs {
             pub async fn fsyncdir(&self, node: NodeId) -> Result<()>;
             pub async fn syncfs(&self) -> Result<()>;
             pub async fn syncfs_for(&self, uid: u32) -> Result<()>;
+            pub async fn sync_for_user(&self, uid: u32) -> Result<()>;
             pub async fn sync_all(&self) -> Result<()>;
             pub fn stop_timeout(&self) -> Duration;
             pub fn has_unsynced(&self) -> bool;
@@ -91,6 +92,7 @@ impl Vfs {
         to self.losses {
             pub fn author_has_heard(&self, thread: u32, error: Error);
             pub fn dropped_writes(&self) -> u64;
+            pub fn set_crash_report(&self, is_pending: bool);
             pub fn last_loss_age(&self) -> Option<Duration>;
             pub fn unreadable_files(&self) -> usize;
             pub fn is_stopped(&self) -> bool;
