@@ -136,6 +136,9 @@ conditions! {
         "{count} stripes have shards outside their bucket's device class; they move when enough OSDs of that class are up and have free space";
     Warning NoMetadataBackup()
         "no current backup of the metadata is known, and no file can be read without the metadata; start with --meta-backup-dir DIR";
+    Warning SingleMetadataCopy(code: Code, dir: String)
+        "the metadata has one copy, in {dir}, because the cluster was founded with the code {code}, and added disks do not change that; join two more hosts, or copy the buckets into a cluster that is founded on all disks; until then, start with --meta-backup-dir DIR";
+    Warning FilesystemAbsent(text: String) "{text}";
     Warning AdminTokenExpiring(id: u64, time: String)
         "the admin token {id} expires at {time}; replace it with `holdfast token create --admin` on a node, then revoke it";
     Warning ClockSkew(ahead: String, seconds: i64, behind: String)

@@ -31,10 +31,10 @@ pub fn settle(
     files: &[Option<ClusterFile>],
     known: &ClusterFile,
 ) -> anyhow::Result<(Vec<PathBuf>, Vec<usize>)> {
+    layout::refuse_two_clusters(named, files)?;
     let (mut dirs, mut there) = (known.dirs.clone(), vec![false; known.dirs.len()]);
     for (dir, file) in named.iter().zip(files).filter_map(|(dir, file)| Some((dir, file.as_ref()?))) {
         let shown = dir.display();
-        ensure!(file.cluster == known.cluster, "{shown} belongs to another cluster than {}; nothing was changed", named[0].display());
         ensure!(file.node() == known.node(), "{shown} belongs to {}, another node of this cluster; nothing was changed", file.node());
         ensure!(
             file.index < dirs.len() && (file.epoch == known.epoch || known.dirs[file.index] == file.dirs[file.index]),

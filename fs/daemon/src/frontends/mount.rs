@@ -146,6 +146,11 @@ impl Mount {
         let mut lines = vec![format!("mount: {}", self.point.display())];
         if self.vfs.bucket().shape == Shape::Flat {
             lines.push(format!("read-only: {} is a flat bucket; an object `a` is hidden if other keys start with `a/`", self.bucket));
+            lines.push(format!(
+                "read-only: for a writable copy, run `holdfast bucket clone {} NEW --shape tree`; after `holdfast cluster set \
+                 --new-buckets tree`, buckets that are created over S3 mount read-write",
+                self.bucket
+            ));
         }
         lines
     }

@@ -154,6 +154,10 @@ fn lacks_permission(dir: &Path) -> Option<String> {
     let (Owner { uid, gid }, shown) = (crate::owner(), dir.display());
     let remedy = match existing == dir {
         true if found.uid() == uid => format!("run `chmod u+rwx {shown}`"),
+        // Another user's process may be running there, and would lose its files to a change of owner.
+        true if !std::fs::read_dir(&dir).is_ok_and(|names| names.flatten().all(|entry| entry.file_name() != layout::FILE)) => {
+            "run this command with sudo, or as that user".into()
+        }
         true => format!("run `chown -R {uid}:{gid} {shown}` as root; for a container, run it on the volume's directory on the host"),
         false => format!("create {shown} as root, and run `chown {uid}:{gid} {shown}`"),
     };

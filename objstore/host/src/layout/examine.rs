@@ -200,6 +200,21 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
     Ok(ordered.into_iter().flatten().collect())
 }
 
+/// Refuses directories of different clusters. One of them is often a stray cluster below the mount point of a missing disk.
+pub fn refuse_two_clusters(dirs: &[PathBuf], files: &[Option<ClusterFile>]) -> anyhow::Result<()> {
+    let found = Vec::from_iter(dirs.iter().zip(files).filter_map(|(dir, file)| Some((dir, file.as_ref()?.cluster.as_str()))));
+    let share = |cluster: &str| found.iter().filter(|(_, other)| *other == cluster).count();
+    let Some((usual_dir, usual)) = found.iter().rev().max_by_key(|(_, cluster)| share(cluster)) else { return Ok(()) };
+    let Some((odd_dir, odd)) = found.iter().find(|(_, cluster)| cluster != usual) else { return Ok(()) };
+
+    bail!(
+        "{} belongs to another cluster ({odd:.8}) than {} ({usual:.8}). If the disk of one of them is not mounted, mount it. Otherwise \
+         move the directory of the unwanted cluster away; nothing was changed",
+        odd_dir.display(),
+        usual_dir.display()
+    )
+}
+
 fn known_layout(
     disk: &dyn Disk,
     dirs: Vec<PathBuf>,
@@ -208,15 +223,9 @@ fn known_layout(
     osds: Option<u16>,
     code: Option<Code>,
 ) -> anyhow::Result<Layout> {
+    refuse_two_clusters(&dirs, files)?;
     for (dir, file) in dirs.iter().zip(files) {
         if let Some(f) = file {
-            ensure!(
-                f.cluster == known.cluster,
-                "{} belongs to another cluster ({}) than {}; nothing was changed",
-                dir.display(),
-                &f.cluster[..8.min(f.cluster.len())],
-                dirs[0].display()
-            );
             ensure!(
                 f.node() == known.node(),
                 "{} belongs to {}, another node of this cluster; nothing was changed",

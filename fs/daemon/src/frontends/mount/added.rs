@@ -193,7 +193,7 @@ impl MountCommand {
 }
 
 async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> anyhow::Result<Added> {
-    ensure!(new.namespace == mount_namespace(), "`holdfast up` runs in another mount namespace; run this command there");
+    ensure!(new.namespace == mount_namespace(), "`holdfast up` runs in another mount namespace; {}", way_to_mount(&mounts, &new));
     let options = MountOptions { automount_link: new.automount_link, ..super::options(&new.options, &new.point)? };
     let others = mounts.clone();
     let options = tokio::task::spawn_blocking(move || check_point(&others, options)).await??;
@@ -209,6 +209,31 @@ async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> any
     let added = Added { id, report: server.mount.startup_report() };
     mounts.watch(id, server, serve_admin);
     Ok(added)
+}
+
+/// The sandbox of a packaged node cannot mount, but its bucket can be mounted over the network.
+fn way_to_mount(mounts: &Mounts, new: &NewMount) -> String {
+    let map = mounts.backend.cluster.as_ref().map(|cluster| cluster.map());
+    let Some(node) = map.as_ref().and_then(|map| map.nodes.get(&mounts.osds.layout().node())) else {
+        return "run this command there".into();
+    };
+
+    let bucket = shell_word(&new.bucket);
+    let token = shell_word(&format!("{}.token", new.bucket));
+    let data = shell_word(&mounts.source);
+    let source = shell_word(&format!("{}/{}", node.address, new.bucket));
+    let point = shell_word(&new.point.to_string_lossy());
+    let options = String::from_iter(new.options.iter().map(|option| format!(" -o {}", shell_word(option))));
+    format!(
+        "mount the bucket over the network instead, with these commands or with the unit holdfast-mount@:\n  \
+         holdfast token create --client --bucket {bucket} --data {data} > {token}\n  \
+         holdfast mount {source} {point} --token-file {token} --background{options}"
+    )
+}
+
+fn shell_word(text: &str) -> String {
+    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,=@+".contains(c));
+    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Returns the options with a canonical mount point. Blocks.

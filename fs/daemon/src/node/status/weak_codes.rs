@@ -4,7 +4,7 @@
 //! is not weak, although 1+2 would survive one more.
 
 use crate::api::Bucket;
-use crate::node::Mode;
+use crate::node::{LocalNode, Mode};
 use holdfast_fs_node::Condition;
 use holdfast_objstore_client::{Site, default_code, tolerance};
 use holdfast_objstore_proto::Code;
@@ -42,6 +42,15 @@ pub fn warn(buckets: &mut [Bucket], mode: &dyn Mode) -> Vec<Condition> {
         }
     }
     warnings
+}
+
+/// The code at the founding fixes the number of local copies of the metadata.
+pub fn single_metadata_copy(node: &LocalNode) -> Option<Condition> {
+    let layout = node.storage.osds.layout();
+    let has_one_copy = layout.code.m == 0 && !layout.is_replicated() && layout.backends.etcd.is_none();
+    let devices = BTreeSet::from_iter(node.storage.osds.list().iter().filter_map(|osd| osd.device()));
+
+    (has_one_copy && devices.len() > 1).then(|| Condition::SingleMetadataCopy(layout.code, layout.home().display().to_string()))
 }
 
 pub fn weakness(code: Code, (sites, host_failures): &Sites) -> Option<String> {
