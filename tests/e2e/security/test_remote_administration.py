@@ -42,7 +42,7 @@ COMMANDS = [
     *((row.replace("{b}", b), allowed) for row in BUCKET_READS for b, allowed in [("k8s", ANY), ("web", READS_CLUSTER)]),
     *((row.replace("{b}", b), allowed)
       for row in BUCKET_CHANGES for b, allowed in [("k8s", CHANGES_PREFIX), ("web", ONLY_FULL)]),
-    *((row, ANY) for row in ["bucket list", "bucket jobs", "snapshot list", "quota list", "token list"]),
+    *((row, ANY) for row in ["bucket list", "bucket jobs", "snapshot list", "quota list", "token list", "cluster id"]),
     *((row, READS_CLUSTER) for row in [
         "status", "top --count 1 --interval 500ms", "key list", "client list", "client locks", "admin metrics", "disk list", "node list",
         "admin unreadable", "meta holds", "meta check", "node ok-to-stop {dead}", "info / --bucket k8s-data", "cluster export"]),

@@ -125,6 +125,12 @@ pub enum Cluster {
         #[command(flatten)]
         data: DataDir,
     },
+    /// Print the id of a running cluster, whatever its health. A script can compare it before it copies from a mount
+    #[command(after_help = "Example:\n  holdfast cluster id ./mnt")]
+    Id {
+        #[command(flatten)]
+        data: DataDir,
+    },
     /// Print the settings of all buckets and the S3 keys as JSON
     #[command(after_help = "Example:\n  holdfast cluster export --with-secrets --data ./data > settings.json")]
     Export {

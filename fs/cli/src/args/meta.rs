@@ -9,7 +9,8 @@ pub enum AdminMeta {
     /// Back up the metadata of a running cluster. The cluster holds the data that the backup refers to, but the file does not contain it
     #[command(after_help = "Example:\n  holdfast meta backup /backup/holdfast.meta --data ./data")]
     Backup {
-        /// Backup file, or - for standard output. An existing file is overwritten once the new backup is complete
+        /// Backup file, or - for standard output. An existing file is overwritten once the new backup is complete. A backup of another
+        /// cluster is renamed instead
         file: PathBuf,
         /// Hold the data for this long, even on a full cluster. 0 holds nothing [default: 7d, but less when space is short]
         #[arg(long, value_name = "DURATION", value_parser = snapshot::hold)]

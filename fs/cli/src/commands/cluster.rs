@@ -46,6 +46,10 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             }
             Ok(())
         }
+        Cluster::Id { data } => {
+            println!("{}", data.connect().await?.cluster_id().await?);
+            Ok(())
+        }
         Cluster::Export { with_secrets, data } => transfer::export(data.connect().await?, with_secrets).await,
         Cluster::Import { file, from_minio, without_quotas, minio_root_user, dry_run, of } => {
             let mut given = if from_minio { transfer::read_minio(&file, minio_root_user.as_deref())? } else { transfer::read(&file)? };

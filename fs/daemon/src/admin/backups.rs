@@ -2,6 +2,7 @@
 //!
 //! A file appears under its name only when it is complete and durable. Only then does its hold count as a usable backup.
 
+mod foreign;
 mod schedule;
 
 use super::methods;
@@ -59,7 +60,10 @@ pub async fn write(
     // A backup holds every name, the contents of small files and the sealed access keys.
     let out = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial);
     let out = out.with_context(|| format!("cannot create {}", file.display()))?;
-    let publish = || std::fs::rename(&partial, file).with_context(|| format!("cannot rename the backup to {}", file.display()));
+    let publish = || {
+        foreign::move_aside(file, &partial)?;
+        std::fs::rename(&partial, file).with_context(|| format!("cannot rename the backup to {}", file.display()))
+    };
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut written = copy(out, publish, keep, source, progress).await.inspect_err(|_| drop(std::fs::remove_file(&partial)))?;
     File::open(directory)?.sync_all()?;
