@@ -36,6 +36,9 @@ stage() {
   for unit in *.service *.target; do
     sed "s|@PREFIX@|$prefix|" "$unit" > "$dir/lib/systemd/system/$unit"
   done
+  install -D -m 644 service-record.conf "$dir/lib/systemd/system/holdfast.service.d/record.conf"
+  install -D -m 644 service-record.conf "$dir/lib/systemd/system/holdfast-node.service.d/record.conf"
+  install -D -m 644 mount-record.conf "$dir/lib/systemd/system/holdfast-mount@.service.d/record.conf"
   sed "s|@PREFIX@|$prefix|" alerts.yml > "$share/holdfast/alerts.yml"
   cp --no-preserve=mode -r holdfast.env node.toml mount.toml dashboard.json compose.yaml ../fio-jobs "$share/holdfast"
   install -D -m 644 holdfast.sysusers "$dir/lib/sysusers.d/holdfast.conf"

@@ -1,6 +1,8 @@
 //! The files that the binary itself keeps.
 
 // A binary cannot be a dependency.
+#[path = "../../../fs/cli/src/args/environment.rs"]
+mod environment;
 #[path = "../../../fs/cli/src/args/settings.rs"]
 mod settings;
 
@@ -122,7 +124,13 @@ fn configs() -> Vec<Vec<u8>> {
     vec![b"dirs = ['a', 'b']\nosds = 2\ninit = true\nlease = '1m 30s'\nsource = 'a:1,[::1]/shared'\n".to_vec()]
 }
 
+/// The text as a configuration file, as the arguments of a unit and as the record of a service.
 fn config(bytes: &[u8]) {
+    let text = credentials::decode(bytes);
+    let words = environment::words_of(&format!("A={text}"), "A").expect("the variable is set");
+    assert!(words.concat().len() <= text.len());
+    drop(holdfast_fs_daemon::storage::service_record::Contents::decode(bytes));
+
     for value in settings::parse_config(&credentials::decode(bytes)).into_iter().flatten().flat_map(|(_, values)| values) {
         if let Ok(period) = duration::period(&value) {
             assert_ne!(period.usual.duration, duration::Period::zero().usual.duration);

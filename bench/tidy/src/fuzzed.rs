@@ -130,6 +130,8 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/daemon/src/settings/loss.rs", &["container_text"]),
     ("fs/csi/src/parse.rs", &["container_text"]),
     ("fs/daemon/src/settings/duration.rs", &["config_file"]),
+    ("fs/daemon/src/storage/service_record.rs", &["config_file"]),
+    ("fs/cli/src/args/environment.rs", &["config_file"]),
     ("fs/cli/src/args/settings.rs", &["config_file"]),
     ("bench/harness/src/fio.rs", &["fio_report"]),
     ("fs/cli/src/commands/dump.rs", &["scrub_state"]),

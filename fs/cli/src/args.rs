@@ -13,6 +13,7 @@ mod data_dir;
 mod discovery;
 mod disk;
 mod disk_keys;
+mod environment;
 mod etcd;
 pub mod events;
 mod help;
@@ -26,6 +27,7 @@ pub mod quota;
 mod removal;
 pub mod replica;
 mod s3;
+pub mod service;
 mod settings;
 pub mod setup;
 pub mod snapshot;
@@ -81,11 +83,11 @@ pub struct Cli {
 pub enum Command {
     /// Create or open a cluster and run it in the foreground
     Up(Box<Up>),
-    /// Found a cluster of several hosts, and set up this host's service
-    #[command(mut_args = setup::shorten, after_help = setup::INIT_HELP)]
+    /// Found a cluster, and set up this host's service
+    #[command(mut_args = setup::shorten_init, after_help = setup::INIT_HELP)]
     Init(Box<Up>),
     /// Add this host to a cluster, and set up its service
-    #[command(mut_args = setup::shorten, after_help = setup::JOIN_HELP)]
+    #[command(mut_args = setup::shorten_join, after_help = setup::JOIN_HELP)]
     Join(Box<setup::Join>),
     /// Mount a bucket of a local or networked cluster
     Mount(Box<Mount>),

@@ -17,6 +17,10 @@ impl Foreground for Signals {
         say(line);
     }
 
+    fn report_wait(why: &str) {
+        notify::status(why);
+    }
+
     async fn signalled(&mut self) {
         self.any().await;
     }
@@ -24,6 +28,7 @@ impl Foreground for Signals {
     async fn serve(&mut self, ended: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
         say("ready");
         notify::send("READY=1");
+        notify::status("");
         tokio::select! {
                 () = self.any() => Ok(()),
                 outcome = ended => outcome,

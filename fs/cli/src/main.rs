@@ -9,6 +9,7 @@ mod foreground;
 mod helper;
 mod input;
 mod log;
+mod mount_point;
 mod notify;
 mod output;
 mod prompt;
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
     let arguments = match args::with_config(args::spelling::normalise(std::env::args_os().collect())) {
         Ok(arguments) => arguments,
         Err(e) => {
-            eprintln!("holdfast: {e:#}");
+            log::print_error(&format!("holdfast: {e:#}"));
             // The exit status of a usage error.
             return ExitCode::from(2);
         }
@@ -49,7 +50,7 @@ fn main() -> ExitCode {
     match run(args::parse(&arguments), &arguments) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
-            eprintln!("holdfast: {}", holdfast_fs_daemon::for_terminal(&format!("{e:#}")));
+            log::print_error(&format!("holdfast: {}", holdfast_fs_daemon::for_terminal(&format!("{e:#}"))));
             if e.is::<args::UsageError>() || e.is::<holdfast_fs_daemon::sign_in::InvalidRules>() {
                 ExitCode::from(2)
             } else {
@@ -81,11 +82,11 @@ fn run(cli: Cli, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
     }
     match cli.command {
         Command::Up(a) if a.check => commands::up::check(*a, arguments),
-        Command::Up(a) => commands::up::run(*a),
+        Command::Up(a) => commands::up::run(*a).inspect_err(notify::failure),
         Command::Init(a) => commands::setup::run(*a, None, arguments),
         Command::Join(a) => commands::setup::run(a.flags, Some(a.nodes.all), arguments),
         Command::Mount(a) if a.check => commands::mount::check(*a, arguments),
-        Command::Mount(a) => commands::mount::run(*a),
+        Command::Mount(a) => commands::mount::run(*a).inspect_err(notify::failure),
         Command::Cluster(a) => alone(commands::cluster::run(a)),
         Command::Status(a) => alone(commands::status::run(a)),
         Command::Top(a) => alone(commands::top::run(a)),
@@ -152,7 +153,7 @@ fn start_log() {
     tracing_subscriber::registry()
         .with(
             tracing_subscriber::fmt::layer()
-                .with_writer(|| log::Writer)
+                .with_writer(log::Writers)
                 .with_ansi(false)
                 .with_target(std::env::var_os("HOLDFAST_LOG").is_some()),
         )

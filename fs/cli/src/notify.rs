@@ -1,7 +1,35 @@
-//! Tells systemd (or whoever set NOTIFY_SOCKET) that the cluster is ready or stopping; see sd_notify(3).
+//! Tells systemd (or whoever set NOTIFY_SOCKET) that the cluster is ready or stopping, or what it waits for; see sd_notify(3).
 
+use holdfast_fs_daemon::for_terminal;
+use holdfast_fs_daemon::supervision::Supervisor;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::{Arc, OnceLock};
+
+/// systemd drops a message of more than 4 KiB.
+const STATUS_BYTES_MAX: usize = 2000;
+
+/// systemd hears only the main process of a unit, so a supervisor passes on the status of its child.
+static SUPERVISOR: OnceLock<Arc<Supervisor>> = OnceLock::new();
+
+pub fn route_through(supervisor: &Arc<Supervisor>) {
+    SUPERVISOR.get_or_init(|| supervisor.clone());
+}
+
+/// Sets the line that `systemctl status` shows. An empty text removes it.
+pub fn status(text: &str) {
+    let mut line = for_terminal(text).replace(char::is_control, " ");
+    line.truncate(line.floor_char_boundary(STATUS_BYTES_MAX));
+
+    match SUPERVISOR.get() {
+        Some(supervisor) => supervisor.report_status(line),
+        None => send(&format!("STATUS={line}")),
+    }
+}
+
+pub fn failure(error: &anyhow::Error) {
+    status(&format!("{error:#}"));
+}
 
 /// Sends `state`, for example `READY=1`. Without NOTIFY_SOCKET it does nothing.
 pub fn send(state: &str) {

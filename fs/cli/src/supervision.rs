@@ -11,6 +11,7 @@ use std::sync::Arc;
 /// The process must not have started a thread.
 pub fn split(flags: &SuperviseFlags, background: bool) -> anyhow::Result<(Option<Arc<Supervisor>>, Option<Parent>)> {
     if let Some(supervisor) = Supervisor::connect(crate::args::config_text())? {
+        crate::notify::route_through(&supervisor);
         if supervisor.history.has_served {
             crate::foreground::silence();
         }

@@ -26,6 +26,8 @@ use crate::sign_in::SignIn;
 use crate::storage::encryption::Encryption;
 use crate::storage::rotation::KeyFile;
 use crate::storage::sealing::SealingKeys;
+use crate::storage::ownership::ReturnToOwner;
+use crate::storage::service_record::{Paths, Record};
 use crate::storage::{LogOptions, Storage, cache, etcd, sealing, store};
 use crate::supervision::Supervisor;
 use anyhow::{Context, bail};
@@ -59,6 +61,8 @@ pub trait Foreground: Sized {
     /// From this call on, a signal does not end the process by itself. It runs within a runtime.
     fn take_signals() -> std::io::Result<Self>;
     fn say(&self, line: &str);
+    /// Tells the service manager what the startup waits for.
+    fn report_wait(why: &str);
     /// Completes at a signal to stop.
     fn signalled(&mut self) -> impl Future<Output = ()>;
     /// Reports readiness and waits for a signal or for `ended`.
@@ -103,6 +107,8 @@ fn run<F: Foreground>(
     }
 
     // 1. Check everything that can be refused. Only the access log is written.
+    let record = Record::of_process();
+    record.iter().filter(|_| !is_successor).try_for_each(|record| record.require_a_disk(&options))?;
     open_files::require((options.dirs.len() + options.meta.len()) as u64)?;
     store::check_flags(&options)?;
     buckets::check(&options.new_buckets)?;
@@ -128,7 +134,7 @@ fn run<F: Foreground>(
             return Ok(Err(why));
         }
         let disk = encryption.disk();
-        let found = match startup::examine(&options, to_mount.as_ref(), &encryption, &disk) {
+        let found = match startup::examine_as_service(record.as_ref(), &options, to_mount.as_ref(), &encryption, &disk) {
             Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => return Ok(Err(format!("cannot start yet: {why:#}"))),
             found => found?,
         };
@@ -155,6 +161,9 @@ fn run<F: Foreground>(
     // 3. Lock the directories, then format them or finish interrupted changes. A signal must not leave one half formatted.
     let mut foreground = runtime.block_on(async { F::take_signals() })?;
     let locks = startup::lock(&mut layout, &disk)?;
+    // Root may start the node of a stopped service by hand, as for --accept-stale.
+    let is_by_hand = !first && record.is_none() && supervisor.is_none();
+    let _owner = is_by_hand.then(|| ReturnToOwner::of(&layout.present_dirs(&disk)));
     *opening = (!first).then(|| layout.home().to_path_buf());
     let cache = match inherited.is_empty() {
         true => cache::Plan::claim(options.cache.clone(), &encryption)?,
@@ -170,6 +179,9 @@ fn run<F: Foreground>(
             preset_keys,
             &disk,
         )?;
+    }
+    if let Some(Err(error)) = record.map(|record| record.write(Some(format!("{:032x}", layout.cluster)), &Paths::of(&options))) {
+        tracing::warn!("{error:#}");
     }
     store.iter().try_for_each(|store| store.settle_key(&layout, &disk))?;
     let keys = startup::load_credentials(&layout, &disk)?;
@@ -237,7 +249,7 @@ fn run<F: Foreground>(
                 process.serve_admin()?;
                 tokio::select! {
                     biased;
-                    joined = process.wait_for_cluster(member, &keys) => joined?,
+                    joined = process.wait_for_cluster::<F>(member, &keys) => joined?,
                     () = foreground.signalled() => return Ok(()),
                 }
             } else {
@@ -413,13 +425,13 @@ impl Process {
     }
 
     /// Cancel-safe.
-    async fn wait_for_cluster(&mut self, member: &Member, local_keys: &Credentials) -> Outcome {
+    async fn wait_for_cluster<F: Foreground>(&mut self, member: &Member, local_keys: &Credentials) -> Outcome {
         let storage = &self.data.node.storage;
         tokio::select! {
             why = member.removed() => bail!("{why}"),
             why = storage.witness.refused() => bail!("{why}"),
             why = etcd_log_stopped(&self.data.node) => bail!("{why}"),
-            met = meet_leader(&self.data.node, member, local_keys) => met,
+            met = meet_leader::<F>(&self.data.node, member, local_keys) => met,
         }
     }
 
@@ -527,7 +539,7 @@ async fn watch_osds(node: Arc<LocalNode>) -> Outcome {
 }
 
 /// The steps of a member's startup that need a leader.
-async fn meet_leader(node: &LocalNode, member: &Member, local_keys: &Credentials) -> Outcome {
+async fn meet_leader<F: Foreground>(node: &LocalNode, member: &Member, local_keys: &Credentials) -> Outcome {
     let layout = &node.storage.layout;
     let advice = if layout.backends.etcd.is_some() { etcd::LEADER_NEEDS } else { "; a majority of the voters must be running" };
     let attempt = async || {
@@ -542,9 +554,14 @@ async fn meet_leader(node: &LocalNode, member: &Member, local_keys: &Credentials
         }
         node.root.start(Some(member), local_keys).await
     };
+
+    F::report_wait(&format!("waiting for a leader{advice}"));
     loop {
         match attempt().await {
-            Err(e) if e.is::<Error>() => tracing::warn!("waiting for the cluster: {e}"),
+            Err(e) if e.is::<Error>() => {
+                tracing::warn!("waiting for the cluster: {e}");
+                F::report_wait(&format!("waiting for the cluster: {e}"));
+            }
             outcome => return outcome,
         }
         sleep(POLL_INTERVAL).await;

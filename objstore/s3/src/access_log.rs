@@ -46,16 +46,16 @@ struct Batch {
 }
 
 impl AccessLog {
-    pub fn open(path: &Path) -> io::Result<Self> {
-        open_file(path)?;
-        Self::start(path)
+    /// Creates the file if it is missing.
+    pub fn check(path: &Path) -> io::Result<()> {
+        open_file(path).map(drop)
     }
 
-    /// Like [`Self::open`], for a file that may become writable only later.
-    pub fn start(path: &Path) -> io::Result<Self> {
+    /// The file may become writable only later. A batch is lost if `check` refuses the path.
+    pub fn start(path: &Path, check: fn(&Path) -> io::Result<()>) -> io::Result<Self> {
         let (path, log) = (std::path::absolute(path)?, Self(Arc::default()));
         let batch = Arc::downgrade(&log.0);
-        std::thread::Builder::new().name("s3-log".into()).spawn(move || write_batches(&path, &batch))?;
+        std::thread::Builder::new().name("s3-log".into()).spawn(move || write_batches(&path, check, &batch))?;
         Ok(log)
     }
 
@@ -101,7 +101,7 @@ fn open_file(path: &Path) -> io::Result<File> {
 }
 
 /// Opens the file for every batch, so rotation needs no signal.
-fn write_batches(path: &Path, pending: &Weak<Mutex<Batch>>) {
+fn write_batches(path: &Path, check: fn(&Path) -> io::Result<()>, pending: &Weak<Mutex<Batch>>) {
     let mut lost = 0;
     loop {
         std::thread::sleep(FLUSH_INTERVAL);
@@ -112,7 +112,7 @@ fn write_batches(path: &Path, pending: &Weak<Mutex<Batch>>) {
         }
         // A failed write may have left part of a line.
         let separator = if lost > 0 { "\n" } else { "" };
-        if let Err(e) = open_file(path).and_then(|mut file| write!(file, "{separator}{}", batch.lines)) {
+        if let Err(e) = check(path).and_then(|()| open_file(path)).and_then(|mut file| write!(file, "{separator}{}", batch.lines)) {
             if lost == 0 {
                 tracing::warn!("cannot write the access log {}: {e}", path.display());
             }

@@ -77,7 +77,7 @@ COMMANDS = [
 # The cluster may refuse these for its own reasons, such as a host that is down.
 MAY_BE_UNSAFE = ("node ok-to-stop", "node rebuild", "cluster voters", "meta snapshot", "replica", "disk")
 NEEDS_OWN_DISKS = {"up", "init", "join", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
-                   "disk encrypt", "disk unlock", "cluster rotate", "cache warm", "cache status"}
+                   "admin record-service", "disk encrypt", "disk unlock", "cluster rotate", "cache warm", "cache status"}
 NEEDS_NO_CLUSTER = ("alias", "version", "bench", "csi", "generate", "token inspect", "oidc check")
 
 

@@ -56,6 +56,11 @@ pub enum Admin {
         #[command(flatten)]
         data: DataDir,
     },
+    /// Record the cluster of this host's service, which then refuses to found another while its disks are missing
+    #[command(
+        after_help = "Example:\n  holdfast admin record-service\n\nThe Debian package runs this at an upgrade, and the service renews the record at each startup."
+    )]
+    RecordService,
     /// Print all metrics in the Prometheus text format
     #[command(after_help = "Example:\n  holdfast admin metrics --data ./data | grep flush")]
     Metrics {

@@ -128,7 +128,7 @@ pub(super) fn cluster_of(dir: &Path) -> Option<String> {
 impl Target {
     pub async fn connect(&self) -> anyhow::Result<Client> {
         let mut client = match self {
-            Target::Local(dir) => Client::by_data(dir).await?,
+            Target::Local(dir) => super::service::connect(dir).await?,
             Target::Remote { addresses, token_file } => Client::by_addresses(addresses.all.clone(), token_file.as_deref()).await?,
         };
         if let Some(dir) = variable(DATA_VARIABLE).map(PathBuf::from)

@@ -1,19 +1,15 @@
-//! Finds the cluster of a command that names none: through the mount of the working directory, or through this host's node.
+//! Finds the cluster of a command that names none: through the mount of the working directory, or through this host's service.
 
-use super::config::{NODE_CONFIG, normal_key, read_text};
+use super::config::NODE_CONFIG;
 use super::data_dir::cluster_of;
-use super::settings::parse_config;
+use super::service::{ARGUMENTS_FILE, Service, clusters_in, is_kind};
 use anyhow::{Context, anyhow, ensure};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::admin::on_mount::point_of;
-use holdfast_objstore_base::real::RealDisk;
-use holdfast_objstore_host::{layout, silent};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A disk that has not answered by then is passed over.
-const DISK_TIMEOUT: Duration = Duration::from_secs(3);
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(15);
 const REMEDY: &str = "choose one with --data";
 
@@ -32,9 +28,9 @@ struct Node {
 
 pub fn find() -> anyhow::Result<Option<Found>> {
     let mount = std::env::current_dir().ok().and_then(|dir| point_of(&dir));
-    let node = match read_text(Path::new(NODE_CONFIG)) {
-        Err(error) if is_kind(&error, ErrorKind::NotFound) || (mount.is_some() && is_kind(&error, ErrorKind::PermissionDenied)) => None,
-        text => Some(text.and_then(|text| node(&text)).with_context(|| format!("cannot find the cluster through {NODE_CONFIG}"))?),
+    let node = match Service::of_settings_file().and_then(|service| service.map(node).transpose()) {
+        Err(error) if mount.is_some() && is_kind(&error, ErrorKind::PermissionDenied) => None,
+        found => found.with_context(|| format!("cannot find the cluster through {NODE_CONFIG}"))?,
     };
     let by_node = |dir| Found { dir, origin: NODE_CONFIG };
     Ok(match (mount, node) {
@@ -47,29 +43,25 @@ pub fn find() -> anyhow::Result<Option<Found>> {
             Some(by_node(dir))
         }
         (Some(dir), _) => Some(Found { dir, origin: "the working directory" }),
-        (None, node) => node.map(|node| by_node(node.dir)),
+        (None, Some(node)) => Some(by_node(node.dir)),
+        (None, None) => by_arguments()?,
     })
 }
 
-fn is_kind(error: &anyhow::Error, kind: ErrorKind) -> bool {
-    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == kind)
+fn node(service: Service) -> anyhow::Result<Node> {
+    let dirs = service.paths.directories;
+    let members = clusters_in(&dirs);
+    ensure!(members.windows(2).all(|pair| pair[0].1 == pair[1].1), "its directories belong to different clusters; {REMEDY}");
+
+    let first = members.into_iter().next().map(|(dir, cluster)| Node { dir, cluster: Some(cluster) });
+    Ok(first.unwrap_or_else(|| Node { dir: dirs[0].clone(), cluster: None }))
 }
 
-/// Reads only the directories, so that a mistake in another setting does not lock the operator out.
-fn node(text: &str) -> anyhow::Result<Node> {
-    let settings = parse_config(text).map_err(anyhow::Error::msg)?;
-    let paths = |wanted: &str| {
-        let values = settings.iter().filter(|(key, _)| normal_key(key) == wanted).flat_map(|(_, values)| values);
-        Vec::from_iter(values.map(|value| Path::new(NODE_CONFIG).with_file_name(value)))
-    };
-    // Beside `meta`, the directories may be block devices.
-    let dirs = Vec::from_iter([paths("meta"), paths("dirs")].concat().into_iter().filter(|dir| !dir.starts_with("/dev")));
-    let first = dirs.first().context("the file sets neither dirs nor meta")?.clone();
-    let answers = silent::ask(&RealDisk::new(), &dirs, DISK_TIMEOUT, |disk, dir| layout::read(disk, dir).ok().flatten());
-    let mut members = Vec::from_iter(answers.into_iter().filter_map(|(dir, file)| Some((dir, file?.cluster))));
-    members.sort();
-    ensure!(members.windows(2).all(|pair| pair[0].1 == pair[1].1), "its directories belong to different clusters; {REMEDY}");
-    Ok(members.into_iter().next().map_or(Node { dir: first, cluster: None }, |(dir, cluster)| Node { dir, cluster: Some(cluster) }))
+/// A unit that was configured without `holdfast init` has its directories in its arguments.
+fn by_arguments() -> anyhow::Result<Option<Found>> {
+    let found = Service::of_arguments_file().and_then(|service| service.map(node).transpose());
+    let found = found.with_context(|| format!("cannot find the cluster through {ARGUMENTS_FILE}; {REMEDY}"))?;
+    Ok(found.map(|node| Found { dir: node.dir, origin: ARGUMENTS_FILE }))
 }
 
 fn cluster_of_mount(point: &Path) -> anyhow::Result<String> {

@@ -13,6 +13,7 @@ pub async fn run(command: Admin) -> anyhow::Result<()> {
         Admin::Repack { resume, data, .. } => super::repack::pause(data.connect().await?, resume).await?,
         Admin::Unreadable { data, json } => super::unreadable::run(data.connect().await?, json).await?,
         Admin::Upgrade { data } => super::upgrade::run(data.target()?).await?,
+        Admin::RecordService => super::setup::record::of_existing_service()?,
         Admin::Metrics { data } => {
             let text = data.connect().await?.call(api::GetMetricsRequest {}).await?.text;
             std::io::stdout().write_all(text.as_bytes())?;

@@ -33,8 +33,14 @@ The metadata log and database.
 \fIDIR\fR/osd.\fIN\fR
 The shards of one OSD.
 .TP
+/etc/holdfast/node.toml
+The settings of this host's service.
+.TP
 /etc/default/holdfast
 The arguments of holdfast.service.
+.TP
+/var/lib/holdfast-service/record.json
+The cluster of this host's service, which founds no other while this file exists.
 .TP
 /usr/share/doc/holdfast/docs/README.md
 The manual. A tarball installs it under /usr/local.

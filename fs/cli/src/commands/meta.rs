@@ -2,7 +2,9 @@
 //!
 //! What always holds: nothing of a cluster is changed before the whole backup was read and its operator agreed.
 
+use super::setup::account::Account;
 use super::snapshot::time;
+use crate::args::service::{Service, Unit};
 use crate::args::duration::{Period, in_words};
 use crate::args::{AdminMeta, Removal, Target};
 use crate::output::{human, when};
@@ -208,6 +210,9 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     let empty = !disk.exists(data) || disk.list(data)?.iter().all(|n| n == "lost+found");
     let Some(bytes) = disk.read_small(kept)?.filter(|_| empty) else { return Ok(()) };
     layout::decode(&bytes, kept)?;
+    if nix::unistd::geteuid().is_root() && Service::of_directory(data).is_some_and(|service| service.unit == Unit::Node) {
+        Account::of_service(false)?.take_directory(data)?;
+    }
     disk.create_data_dir(data)?;
     disk.write_small(&data.join(layout::FILE), &bytes, 0o644)?;
     println!("{} is new: its device list is taken from {}", data.display(), kept.display());

@@ -1,6 +1,6 @@
 //! `holdfast mount`. This process serves a remote mount, and `holdfast up` serves a mount of its data directory.
 
-use crate::args::Mount;
+use crate::args::{Mount, service};
 use crate::background::Parent;
 use crate::foreground::say;
 use crate::signals::Signals;
@@ -11,6 +11,7 @@ use holdfast_fs_daemon::frontends::mount::added::{Added, MountCommand, NewMount,
 use holdfast_fs_daemon::process::Foreground;
 use holdfast_fs_daemon::process::remote::{self, Connection, Options};
 use holdfast_fs_daemon::settings::{AfterLoss, Limits};
+use holdfast_fs_daemon::storage::service_record::{Paths, Record, require_filesystem};
 use holdfast_fs_daemon::supervision::{self, Supervisor};
 use std::path::{Path, absolute};
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
         if args.check {
             return crate::alone(check_local(Path::new(&source), &bucket, &options, &point));
         }
+        crate::mount_point::prepare(&point);
         let automount = holdfast_fs_fuse::AutomountPoint::open(&point)?;
         let (point, automount_link) = automount.as_ref().map_or((point, None), |open| (open.path.clone(), Some(open.link.clone())));
         let new = NewMount { point, bucket, options, label, namespace: mount_namespace(), automount_link };
@@ -68,11 +70,17 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
         return crate::alone(remote::check(options));
     }
     if supervision::is_trial() {
-        crate::log::redirect(log_file.as_deref(), background)?;
+        crate::log::redirect(usable_log_file(log_file.as_deref()), background)?;
         crate::alone(remote::check_restart(options))?;
         return crate::supervision::pass_trial();
     }
-    match crate::log::redirect(log_file.as_deref(), background) {
+
+    crate::mount_point::prepare(&options.point);
+    let paths = Paths::new(None, options.cache.iter().map(|cache| &cache.dir).chain(&log_file));
+    if let Some(Err(error)) = Record::of_process().map(|record| record.write(None, &paths)) {
+        tracing::warn!("{error:#}");
+    }
+    match crate::log::redirect(usable_log_file(log_file.as_deref()), background) {
         // The supervisor could open the file, and its loss must not end the mount.
         Err(why) if supervision::is_child() => {
             crate::log::redirect(None, background)?;
@@ -82,6 +90,11 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     }
     let (supervisor, parent) = crate::supervision::split(&args.supervision, background)?;
     crate::alone(serve_remote(options, supervisor, parent))
+}
+
+/// A service logs to the journal while the filesystem of its log file is absent.
+fn usable_log_file(file: Option<&Path>) -> Option<&Path> {
+    file.filter(|file| require_filesystem(file).inspect_err(|why| tracing::warn!("{why}")).is_ok())
 }
 
 pub fn check(args: Mount, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
@@ -98,7 +111,7 @@ pub fn check(args: Mount, arguments: &[std::ffi::OsString]) -> anyhow::Result<()
 async fn check_local(data: &Path, bucket: &str, options: &[String], point: &Path) -> anyhow::Result<()> {
     holdfast_fs_daemon::frontends::mount::options(options, point)?;
     holdfast_fs_daemon::process::usable_mount_point(point)?;
-    let status = Client::by_data(data).await?.cluster_status().await?;
+    let status = service::connect(data).await?.cluster_status().await?;
     let exists = status["buckets"].as_array().into_iter().flatten().any(|listed| listed["name"] == bucket);
     ensure!(exists, "there is no bucket {bucket} to mount");
     Ok(())
@@ -106,7 +119,7 @@ async fn check_local(data: &Path, bucket: &str, options: &[String], point: &Path
 
 async fn serve_remote(options: Options, supervisor: Option<Arc<Supervisor>>, parent: Option<Parent>) -> anyhow::Result<()> {
     let (point, in_background) = (options.point.clone(), parent.is_some());
-    let connection = Connection::open(options, supervisor).await?;
+    let connection = Connection::open(options, supervisor, crate::notify::status).await?;
     // Until here a signal may end the process, because nothing is mounted.
     let mut signals = Signals::take()?;
     let mut mounted = connection.mount().await?;
@@ -124,7 +137,7 @@ async fn serve_remote(options: Options, supervisor: Option<Arc<Supervisor>>, par
 }
 
 async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow::Result<()> {
-    let (mut client, point) = (Client::by_data(data).await?, new.point.clone());
+    let (mut client, point) = (service::connect(data).await?, new.point.clone());
     let supervisor = if background { None } else { client.status().await?["supervisor"]["socket"].as_str().map(String::from) };
     let mut signals = Signals::take()?;
     let added: Added = client.call(MountCommand::Add(new)).await?.context("unexpected reply")?;

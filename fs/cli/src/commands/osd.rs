@@ -1,5 +1,7 @@
 //! `holdfast admin osd …`: the running process does it; here it is asked, and its answer shown.
 
+mod new_place;
+
 use super::status;
 use crate::args::{AdminOsd, Removal, Target};
 use anyhow::Context;
@@ -13,6 +15,7 @@ use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_host::{devices, layout, pattern};
+use new_place::Prepared;
 use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy)]
@@ -111,22 +114,45 @@ async fn change(cluster: Target, change: Change, dir: Option<&Path>, removal: Re
         Change::Replace(osd) => format!("replace osd.{osd}"),
         Change::Remove(osd) => format!("remove osd.{osd}"),
     };
-    let losses = async || losses(change, dir, &client.typed_status().await?);
-    if !(Removal { yes: removal.yes || device.is_some(), ..removal }).permits(&action, losses).await? {
+
+    let has_directory = cluster.dir().is_some() && device.is_none() && !matches!(change, Change::Remove(_));
+    let local = if has_directory { client.typed_status().await.ok() } else { None };
+    let mut doubt = dir.zip(local.as_ref()).and_then(|(dir, status)| new_place::doubt(dir, status));
+    let question = Removal { yes: removal.yes || device.is_some(), ..removal };
+    if let Some(warning) = doubt.take_if(|_| !question.may_ask()) {
+        eprintln!("warning: {warning}");
+    }
+    let losses = async || Ok(losses(change, dir, &client.typed_status().await?)?.into_iter().chain(doubt).collect());
+    if !question.permits(&action, losses).await? {
         return Ok(());
     }
+
     let format = match device.filter(|_| !removal.yes) {
         Some(device) => may_format(device, &serde_json::from_value(client.cluster_status().await?)?)?,
         None => removal.yes,
     };
     let path = dir.map(absolute).transpose()?;
+    let place = local.and_then(|status| directory_of(change, dir, &status));
+    let prepared = place.map(|place| Prepared::new(&place, &client)).transpose()?.flatten();
+
     let outcome = match change {
-        Change::Add => client.call(api::AddOsdRequest { path: path.unwrap_or_default(), format }).await?,
-        Change::Replace(osd) => client.call(api::ReplaceOsdRequest { osd: osd.into(), path, format }).await?,
-        Change::Remove(osd) => client.call(api::RemoveOsdRequest { osd: osd.into() }).await?,
+        Change::Add => client.call(api::AddOsdRequest { path: path.unwrap_or_default(), format }).await,
+        Change::Replace(osd) => client.call(api::ReplaceOsdRequest { osd: osd.into(), path, format }).await,
+        Change::Remove(osd) => client.call(api::RemoveOsdRequest { osd: osd.into() }).await,
     };
-    println!("{}", outcome.message);
+    println!("{}", outcome.inspect_err(|_| prepared.iter().for_each(Prepared::undo))?.message);
     Ok(())
+}
+
+/// The data directory in which the new OSD is made.
+fn directory_of(change: Change, dir: Option<&Path>, status: &Status) -> Option<PathBuf> {
+    match (change, dir) {
+        (_, Some(dir)) => Some(dir.into()),
+        (Change::Replace(osd), None) => {
+            new_place::directories(status).into_iter().find(|(name, _)| *name == format!("osd.{osd}")).map(|(_, dir)| dir)
+        }
+        _ => None,
+    }
 }
 
 fn losses(change: Change, dir: Option<&Path>, status: &Status) -> anyhow::Result<Vec<String>> {

@@ -29,7 +29,14 @@ pub async fn run(path: &Path) -> anyhow::Result<()> {
 /// `None` if the mount does not offer this. `fs/fuse/src/vfs/user_sync.rs` describes the protocol.
 fn sync_as_user(mount: &Path, path: &Path) -> Option<anyhow::Result<()>> {
     // The user may be unable to list the root of the mount.
-    let file = File::open(mount).or_else(|_| File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path)).ok()?;
+    let file = File::open(mount).or_else(|_| File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path));
+    let file = match file {
+        Ok(file) => file,
+        // The caller's refusal says more about a process that has ended.
+        Err(_) if nix::unistd::geteuid().is_root() => return None,
+        Err(error) => return Some(Err(error).with_context(|| format!("cannot open {}", path.display()))),
+    };
+
     if let Err(error) = ask(&file, XATTR_SYNC_BEGIN) {
         // The mount of a flat bucket has no attributes, and nothing to write.
         let is_read_only = fstatvfs(&file).is_ok_and(|found| found.flags().contains(FsFlags::ST_RDONLY));

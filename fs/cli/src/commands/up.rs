@@ -17,6 +17,7 @@ pub fn run(args: Up) -> anyhow::Result<()> {
         process::check_restart(&options(args, Asking::Never)?)?;
         return crate::supervision::pass_trial();
     }
+    args.mount.iter().for_each(|point| crate::mount_point::prepare(point));
     let (supervisor, _) = crate::supervision::split(&args.supervision, false)?;
     raise_open_files();
     crate::allocator::fit_to_budget(args.memory);

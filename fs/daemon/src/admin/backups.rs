@@ -144,6 +144,11 @@ pub fn copy_cluster_file(data: &Path, backup: &Path) -> anyhow::Result<bool> {
 
 /// Refuses a directory that cannot take backups, before the process starts.
 pub(crate) fn check(options: &BackupOptions, mount: Option<&Path>) -> anyhow::Result<()> {
+    // A service starts without the disk of its backups, and `status` warns.
+    if crate::storage::service_record::require_filesystem(&options.dir).is_err() {
+        return Ok(());
+    }
+
     // The names in a locked directory are hidden until the startup has unlocked it.
     let hidden = || std::path::absolute(&options.dir).ok().filter(|dir| fscrypt::is_locked(dir));
     let dir = std::fs::canonicalize(&options.dir).ok().filter(|dir| dir.is_dir()).or_else(hidden);

@@ -19,14 +19,27 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::UnixStream;
+use tokio::net::unix::UCred;
 use tonic::transport::Channel;
 
 pub struct Client(Route);
 
 enum Route {
-    Local(Channel),
+    Local(Channel, Option<UCred>),
     Remote(Box<Remote>),
 }
+
+/// No process serves a directory. A command that knows the directory's service gives better advice.
+#[derive(Debug)]
+pub struct NotServed(String);
+
+impl std::fmt::Display for NotServed {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for NotServed {}
 
 /// The time to read the cluster file of another data directory.
 const ANOTHER_MAX: Duration = Duration::from_secs(3);
@@ -53,7 +66,8 @@ impl Client {
             unread => match Client::that_uses(&std::path::absolute(dir)?).await {
                 Some(client) => return Ok(client),
                 None => {
-                    unread?.with_context(|| format!("{} is not a Holdfast data directory (it has no {})", dir.display(), layout::FILE))?
+                    let why = || NotServed(format!("{} is not a Holdfast data directory (it has no {})", dir.display(), layout::FILE));
+                    unread?.ok_or_else(why)?
                 }
             },
         };
@@ -139,7 +153,13 @@ impl Client {
     }
 
     async fn over(stream: UnixStream) -> anyhow::Result<Client> {
-        Ok(Client(Route::Local(unary::channel(stream, None).await?)))
+        let peer = stream.peer_cred().ok();
+        Ok(Client(Route::Local(unary::channel(stream, None).await?, peer)))
+    }
+
+    /// The user and the id of a local process.
+    pub fn peer(&self) -> Option<UCred> {
+        if let Route::Local(_, peer) = &self.0 { *peer } else { None }
     }
 
     /// By the addresses of nodes. Without `token_file`, the environment has the admin token.
@@ -156,7 +176,7 @@ impl Client {
         let policy = (methods::find(path)?.policy)(&message)?;
         let channel = match &mut self.0 {
             Route::Remote(remote) => return remote.call(path, message, policy.is_repeatable).await,
-            Route::Local(channel) => channel.clone(),
+            Route::Local(channel, _) => channel.clone(),
         };
         let is_unknown = |status: &tonic::Status| status.code() == tonic::Code::Unimplemented;
         let reply = match unary::call(channel.clone(), path, tonic::Request::new(message.clone())).await {
@@ -225,10 +245,10 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
         _ if serves => anyhow!("the holdfast process of {home} is starting or stopping; try again in a moment"),
         // `holdfast up` with only that directory would found a new cluster.
         _ if file.is_none() => {
-            anyhow!("no holdfast process serves {home}, and that directory is lost; start the process as before, with all its directories")
+            NotServed(format!("no holdfast process serves {home}, and that directory is lost; start the process as before, with all its directories")).into()
         }
-        _ if is_member => anyhow!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster"),
-        _ => anyhow!("no holdfast process serves {home}; start it with: holdfast up {meta}{home}"),
+        _ if is_member => NotServed(format!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster")).into(),
+        _ => NotServed(format!("no holdfast process serves {home}; start it with: holdfast up {meta}{home}")).into(),
     }
 }
 

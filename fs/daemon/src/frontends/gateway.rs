@@ -6,6 +6,7 @@ use super::Backend;
 use super::mount::added::Mounts;
 use crate::node::LocalNode;
 use crate::settings::GatewayOptions;
+use crate::storage::service_record::require_filesystem;
 use crate::thread::Thread;
 use anyhow::{Context, ensure};
 use holdfast_fs_vfs::BehindMount;
@@ -51,7 +52,11 @@ pub(crate) fn check_files(options: &GatewayOptions, mount: Option<&Path>) -> any
 }
 
 pub(crate) fn open_access_log(path: &Path) -> anyhow::Result<AccessLog> {
-    AccessLog::open(path).with_context(|| format!("cannot open --access-log {}", path.display()))
+    // A service starts without the disk of its log, and `status` warns.
+    if require_filesystem(path).is_ok() {
+        AccessLog::check(path).with_context(|| format!("cannot open --access-log {}", path.display()))?;
+    }
+    Ok(AccessLog::start(path, require_filesystem)?)
 }
 
 impl Plan {
@@ -66,7 +71,7 @@ impl Plan {
         let console_socket = options.console.map(bind_console).transpose()?;
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url_of = |socket: &TcpListener| socket.local_addr().map(|address| format!("{scheme}://{address}"));
-        let open = |path: &Path| if is_successor { Ok(AccessLog::start(path)?) } else { open_access_log(path) };
+        let open = |path: &Path| if is_successor { Ok(AccessLog::start(path, require_filesystem)?) } else { open_access_log(path) };
         Ok(Plan {
             url: url_of(&socket)?,
             console_url: console_socket.as_ref().map(url_of).transpose()?,

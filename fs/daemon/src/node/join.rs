@@ -87,6 +87,18 @@ pub struct Admitted {
     pub format_level: Option<u32>,
 }
 
+/// No node has decided on the token, so a later attempt may succeed.
+#[derive(Debug)]
+pub struct Unanswered(String);
+
+impl std::fmt::Display for Unanswered {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for Unanswered {}
+
 enum Failure {
     Unreachable(String),
     Undecided(String),
@@ -161,7 +173,7 @@ pub async fn enroll(
             Err(Failure::Unreachable(why) | Failure::Undecided(why)) => errors.push(why),
         }
     }
-    bail!("{}", errors.join("; "))
+    Err(Unanswered(errors.join("; ")).into())
 }
 
 async fn ask_repeatedly(seed: &str, token: &Token, request: &EnrollRequest) -> Result<Enrollment, Failure> {

@@ -209,6 +209,7 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
     let mut own = [reasons, r.osds.stale()].concat();
     own.extend(super::topology::unused_zone(r));
     own.extend(weak_codes::single_metadata_copy(r));
+    own.extend(crate::storage::service_record::conditions());
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {
         let (harm, name) = (r.mode.harm(osd.id), format!("{} in {}", osd.id, osd.path.display()));

@@ -14,7 +14,7 @@ use crate::node::status::document::Space;
 use crate::node::{join, status};
 use crate::settings::{CacheOptions, DiskKeyOptions, Limits, LossOptions, Shares, StoreOptions};
 use crate::storage::encryption::Encryption;
-use crate::storage::{self, cache, store};
+use crate::storage::{self, cache, service_record, store};
 use crate::supervision::Supervisor;
 use crate::thread::{Helpers, Thread};
 use anyhow::{Context, bail, ensure};
@@ -43,6 +43,8 @@ const DRAIN_BEFORE_EXPIRY_NS: u64 = 30_000_000_000;
 const SYNCED_PER_DRAIN: u64 = 2;
 /// For a node to accept a connection in the trial before a restart.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
+/// A service tries to reach a node for this long, which is the time that `holdfast.target` waits at boot.
+const SERVICE_PATIENCE: Duration = Duration::from_secs(90);
 
 pub struct Options {
     /// At least one address.
@@ -104,7 +106,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub async fn open(options: Options, supervisor: Option<Arc<Supervisor>>) -> anyhow::Result<Connection> {
+    /// `report_wait` tells the service manager what the mount waits for.
+    pub async fn open(options: Options, supervisor: Option<Arc<Supervisor>>, report_wait: fn(&str)) -> anyhow::Result<Connection> {
         let Options { mut nodes, loss, bucket, point, token_file, options, memory, metrics, store, limits, cache, disk_keys, label } =
             options;
         let (inherited, mut options) = (restart::inherited(supervisor.as_deref(), loss)?.pop(), mount::options(&options, &point)?);
@@ -137,9 +140,15 @@ impl Connection {
                 tokio::task::spawn_blocking(move || store::open_for_mount(store, address, cluster, memory, limits)).await??,
             ))
         };
+        let patience = if service_record::Record::of_process().is_some() { SERVICE_PATIENCE } else { Duration::ZERO };
+        let deadline = tokio::time::Instant::now() + patience;
         let (identity, store) = loop {
             match reach_backends().await {
                 Err(why) if inherited.iter().any(|mount| mount.legacy.follows_crash()) => tracing::warn!("{why:#}; trying again"),
+                Err(why) if inherited.is_none() && why.is::<join::Unanswered>() && tokio::time::Instant::now() < deadline => {
+                    tracing::warn!("{why:#}; trying again");
+                    report_wait(&format!("waiting for a node: {}", why.root_cause()));
+                }
                 reached => break reached?,
             }
             tokio::time::sleep(super::restart::RETRY_PAUSE).await;
@@ -382,6 +391,7 @@ impl Control for MountControl {
             store::add_status(&mut document, &mut verdict, self.backend.store.as_ref()).await;
             cache::add_status(&mut document, &mut verdict, &objects);
             verdict.add("", self.encryption.conditions(None).await);
+            verdict.add("", service_record::conditions());
             status::merge(&mut document, json!(verdict));
             let (space, leader) = (Space::usable(&objects, self.mount.vfs.bucket().code), leader.and_then(|id| map.nodes.get(&id)));
             let fields = json!({

@@ -7,6 +7,7 @@ use crate::storage::device_identity::Homeless;
 use crate::storage::encryption::Encryption;
 use crate::storage::rotation::KeyFile;
 use crate::storage::{self, backends, etcd, files, format, sealing, store};
+use crate::storage::service_record::{Paths, Record};
 use anyhow::{bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
@@ -30,6 +31,28 @@ pub fn homeless<'a>(args: &'a Options, encryption: &Arc<Encryption>) -> Option<(
 pub fn unlock(args: &Options, encryption: &Arc<Encryption>, disk: &RealDisk) -> anyhow::Result<()> {
     let backups = args.backups.as_ref().map(|backups| backups.dir.as_path());
     encryption.unlock_with_backups(disk, &[&args.meta[..], &args.dirs[..]].concat(), backups).map(drop)
+}
+
+/// Like [`examine`]. A service also refuses any cluster but its own, and names its missing disks in other refusals.
+pub fn examine_as_service(
+    record: Option<&Record>,
+    args: &Options,
+    mount: Option<&MountOptions>,
+    encryption: &Arc<Encryption>,
+    disk: &RealDisk,
+) -> anyhow::Result<(Layout, Option<store::Plan>, Option<etcd::Plan>, Option<Candidate>)> {
+    let examined = examine(args, mount, encryption, disk);
+    let Some(record) = record else { return examined };
+
+    let found = examined.map_err(|error| match record.absent_disks(&Paths::of(args).directories) {
+        Some(absent) => error.context(absent),
+        None => error,
+    })?;
+    let (layout, _, etcd, _) = &found;
+    if etcd.as_ref().is_none_or(|plan| plan.recovered.is_none()) {
+        record.require_own_cluster(args, layout)?;
+    }
+    Ok(found)
 }
 
 /// Checks the directories and the backends against the flags. Writes nothing.

@@ -25,6 +25,7 @@ pub fn until<F: Foreground, T>(mut attempt: impl FnMut() -> anyhow::Result<Resul
     for poll in 0u64.. {
         if poll.is_multiple_of(POLLS_PER_NOTICE) {
             tracing::warn!("{why}");
+            F::report_wait(&why);
         }
         if runtime.block_on(async { tokio::time::timeout(POLL_INTERVAL, foreground.signalled()).await.is_ok() }) {
             break;

@@ -150,6 +150,7 @@ struct Directory {
 impl Directory {
     /// Returns a path through the descriptor, which nobody can redirect by renaming a parent.
     fn lock(&mut self) -> io::Result<PathBuf> {
+        super::service_record::require_filesystem(&self.dir)?;
         let is_still_there = |locked: &File| locked.metadata().is_ok_and(|found| found.nlink() > 0);
         let locked = match self.locked.take().filter(is_still_there) {
             Some(locked) => locked,

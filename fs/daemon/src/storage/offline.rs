@@ -1,6 +1,7 @@
 //! Operations on the directories of a stopped process.
 
 use crate::api::CheckMetadataReply;
+use crate::storage::ownership::ReturnToOwner;
 use crate::storage::{self, files, mirrors};
 use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
@@ -13,11 +14,17 @@ use holdfast_objstore_host::{devices, lock, room, upgrade};
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The directories of a stopped process. Their files return to their owner before the locks end.
+pub struct Held {
+    _owner: ReturnToOwner,
+    _locks: Vec<lock::Lock>,
+}
+
 /// The cluster of a data folder that no process serves, with its folders locked.
-pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock::Lock>)> {
+pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
     let file = layout::read(disk, data)?
         .with_context(|| format!("{} is not a Holdfast data directory (it has no {})", data.display(), layout::FILE))?;
     let layout = match file.osds.iter().any(|o| o.device.is_some()) {
@@ -40,17 +47,12 @@ pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Vec<lock
             layout::examine(disk, &dirs, None, None, 0)?
         }
     };
-    if let Some(owner) = std::fs::metadata(data.join(layout::FILE)).ok().map(|file| file.uid()).filter(|uid| *uid != crate::owner().uid) {
-        tracing::warn!(
-            "{} belongs to user {owner}, who cannot open the files that this command writes; run it as that user, or chown them afterwards",
-            data.display()
-        );
-    }
-    let mut locks = Vec::new();
-    for dir in layout.dirs.iter().filter(|d| layout::is_in_use(disk, d) && !layout.is_foreign(disk, d) && !layout::takes_no_writes(d)) {
-        locks.push(lock::take(dir)?);
-    }
-    Ok((layout, locks))
+
+    let is_usable = |dir: &&Path| layout::is_in_use(disk, dir) && !layout.is_foreign(disk, dir) && !layout::takes_no_writes(dir);
+    let dirs = Vec::from_iter(layout.dirs.iter().map(PathBuf::as_path).filter(is_usable));
+    let _locks = dirs.iter().map(|dir| lock::take(dir)).collect::<anyhow::Result<_>>()?;
+    let held = Held { _owner: ReturnToOwner::of(&dirs), _locks };
+    Ok((layout, held))
 }
 
 /// Refuses to replace the metadata of a member while another voter runs. Blocks.

@@ -29,6 +29,8 @@ pub(super) enum FromChild {
     Refused(String),
     /// The other answer. The child exits next.
     HandedOver,
+    /// One line for the service manager, on what the child waits for or why it has failed.
+    Status(String),
 }
 
 #[derive(Serialize, Deserialize)]

@@ -106,6 +106,11 @@ impl Supervisor {
         (!self.is_gone.load(Ordering::SeqCst)).then_some(status)
     }
 
+    /// Only the supervisor can reach the service manager.
+    pub fn report_status(&self, line: String) {
+        self.tell(&FromChild::Status(line));
+    }
+
     /// Lets the program that this process is about to execute connect again.
     pub fn keep_across_exec(&self) {
         let _ = fcntl(&self.channel.0, FcntlArg::F_SETFD(FdFlag::empty()));

@@ -18,7 +18,6 @@ pub struct Account {
 
 impl Account {
     pub fn of_service(has_devices: bool) -> anyhow::Result<Account> {
-        ensure!(Uid::effective().is_root(), "run this command as root, because it sets up a system service; nothing was changed");
         let missing = "there is no user holdfast; install the package, or run `systemd-sysusers holdfast.conf`; nothing was changed";
         let user = User::from_name("holdfast")?.context(missing)?;
         let mut groups = getgrouplist(c"holdfast", user.gid)?;

@@ -14,8 +14,8 @@ use std::process::{Command, Stdio};
 
 const LOG_LEVELS: &str = "warn,openraft=off,aws_=off";
 
-/// `settings` takes the place of the configuration file.
-pub fn run(account: &Account, settings: &str, flags: &[&str], token: Option<String>) -> anyhow::Result<()> {
+/// `settings` takes the place of the configuration file. Without an account, the service runs as root.
+pub fn run(account: Option<&Account>, settings: &str, flags: &[&str], token: Option<String>) -> anyhow::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("holdfast").args(["up", "--config", NODE_CONFIG]).args(flags).current_dir("/").stdout(Stdio::piped());
     // The service will not have this shell's variables, such as credentials for a store.
@@ -26,15 +26,16 @@ pub fn run(account: &Account, settings: &str, flags: &[&str], token: Option<Stri
         // The user cannot read the token's file, and everybody could read an argument.
         command.args(["--token-file", "-"]).env(PIPED_TOKEN, token);
     }
-    account.run_as(&mut command);
-    let become_service = || -> std::io::Result<()> {
-        umask(Mode::from_bits_truncate(0o077));
+    account.into_iter().for_each(|account| account.run_as(&mut command));
+    let mask = Mode::from_bits_truncate(if account.is_some() { 0o077 } else { 0o022 });
+    let become_service = move || -> std::io::Result<()> {
+        umask(mask);
         // After the change of user, which would clear it.
         Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGTERM)?)
     };
     // SAFETY: the closure only makes system calls, and allocates nothing.
     unsafe { command.pre_exec(become_service) };
-    let mut node = command.spawn().context("cannot run this program as the user holdfast")?;
+    let mut node = command.spawn().context("cannot run this program as the user of the service")?;
     let mut was_ready = false;
     for line in BufReader::new(node.stdout.take().expect("the output is piped")).lines().map_while(Result::ok) {
         if line == "ready" {

@@ -24,7 +24,7 @@ pub fn check_visible(paths: &[PathBuf]) -> anyhow::Result<()> {
 
 /// systemd makes each writable path a mount of its own. One on a disk would keep that disk busy, and would stop the unit from starting
 /// once the disk is dead. The directory above the disk's mount point is therefore opened instead.
-fn opened_for(dir: &Path) -> PathBuf {
+pub fn opened_for(dir: &Path) -> PathBuf {
     if dir.starts_with(DISKS) {
         return DISKS.into();
     }
@@ -33,7 +33,13 @@ fn opened_for(dir: &Path) -> PathBuf {
     disk.and_then(Path::parent).unwrap_or(dir).into()
 }
 
-pub fn drop_in(places: &Places) -> String {
+/// The setting that opens `dir`.
+pub fn writable(dir: &Path) -> String {
+    let quoted = dir.to_string_lossy().replace('\\', r"\\").replace('"', r#"\""#).replace('%', "%%");
+    format!("ReadWritePaths=\"-{quoted}\"")
+}
+
+pub(super) fn drop_in(places: &Places) -> String {
     let mut dirs = BTreeSet::from_iter(places.data.iter().chain(&places.other).map(|dir| opened_for(dir)));
     dirs.extend(places.logs.iter().map(|dir| if dir.starts_with(DISKS) { DISKS.into() } else { dir.clone() }));
     let mut text =
@@ -42,8 +48,7 @@ pub fn drop_in(places: &Places) -> String {
         text += "# A disk is mounted directly below /, so only /usr, /boot and /etc are read-only.\nProtectSystem=full\n";
     }
     for dir in dirs {
-        let quoted = dir.to_string_lossy().replace('\\', r"\\").replace('"', r#"\""#).replace('%', "%%");
-        text += &format!("ReadWritePaths=\"-{quoted}\"\n");
+        text += &format!("{}\n", writable(&dir));
     }
     if places.has_devices {
         text += "# The names of devices change between boots, so the node finds its own by their contents.\n";

@@ -6,7 +6,6 @@ use holdfast_meta_server::image;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
 use holdfast_objstore_host::layout::Layout;
-use holdfast_objstore_host::lock::Lock;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ pub struct Recovery {
     layout: Layout,
     disk: RealDisk,
     other_voters: Vec<String>,
-    _locks: Vec<Lock>,
+    _locks: offline::Held,
 }
 
 impl Recovery {

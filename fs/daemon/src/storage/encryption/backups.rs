@@ -14,6 +14,7 @@ impl Encryption {
     /// Encrypts the directory if it is new, and unlocks it otherwise. An error means that this node could not read a backup there.
     pub(super) fn protect_backups(&self, dir: &Path) -> anyhow::Result<()> {
         self.state.lock().backups = Some(dir.into());
+        crate::storage::service_record::require_filesystem(dir)?;
         let Err(refusal) = self.protect(dir) else { return Ok(()) };
 
         let text = format!("{}; or else give --meta-backup-dir an empty directory; no backup is written until then", refusal.reason());

@@ -1,0 +1,51 @@
+//! The directory below a mount. Programs that start before the mount write there, and the mount then hides their files.
+
+use holdfast_fs_daemon::storage::service_record::Record;
+use holdfast_fs_daemon::supervision;
+use holdfast_objstore_base::real::mounts;
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+
+/// FS_IMMUTABLE_FL of ioctl_iflags(2).
+const IMMUTABLE: libc::c_int = 0x10;
+
+/// Warns of files in the directory. A service makes an empty one immutable, and leaves it so for the next boot.
+pub fn prepare(point: &Path) {
+    if supervision::is_child() {
+        return;
+    }
+    // The startup reports an unusable point. A look into a FUSE mount or an automount point could wait for ever.
+    let Ok(point) = holdfast_fs_fuse::canonical(point) else { return };
+    let is_covered = |kind: &str| kind.starts_with("fuse") || kind == "autofs";
+    if mounts().unwrap_or_default().iter().any(|mount| mount.at == point && is_covered(&mount.fs_type)) {
+        return;
+    }
+    let Ok(entries) = std::fs::read_dir(&point) else { return };
+
+    if let Some(entry) = entries.flatten().find(|entry| entry.file_name() != "lost+found") {
+        tracing::warn!("{} is not empty, so the mount hides its files, such as {:?}", point.display(), entry.file_name());
+    } else if Record::of_process().is_some()
+        && let Err(error) = make_immutable(&point)
+    {
+        tracing::warn!("programs can write to {} while it is not mounted, because it cannot be made immutable: {error}", point.display());
+    }
+}
+
+fn make_immutable(dir: &Path) -> io::Result<()> {
+    let dir = File::open(dir)?;
+    let mut flags: libc::c_int = 0;
+    let control = |request, flags: &mut libc::c_int| {
+        // SAFETY: both requests read or write one integer, which outlives the call.
+        if unsafe { libc::ioctl(dir.as_raw_fd(), request, std::ptr::from_mut(flags)) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    };
+
+    control(libc::FS_IOC_GETFLAGS, &mut flags)?;
+    if flags & IMMUTABLE != 0 {
+        return Ok(());
+    }
+    flags |= IMMUTABLE;
+    control(libc::FS_IOC_SETFLAGS, &mut flags)?;
+    dir.sync_all()
+}
