@@ -50,6 +50,9 @@ impl OsdManager {
         tokio::spawn(places::watch(Arc::downgrade(self)));
         tokio::spawn(change::leave_out_lost(Arc::downgrade(self)));
         tokio::spawn(change::take_in_late(Arc::downgrade(self), late));
+        if super::service_record::Record::of_process().is_some() {
+            tokio::spawn(change::take_in_mounted(Arc::downgrade(self)));
+        }
     }
 
     /// What lies in folders and is not used, a sentence each. The state may have moved into one since the start.

@@ -6,10 +6,12 @@ mod answers;
 mod back;
 mod device;
 mod lost;
+mod mounted;
 mod offline;
 
 pub use back::{take_back, take_in_late};
 pub use lost::leave_out_lost;
+pub use mounted::take_in_mounted;
 
 use super::{OsdManager, OsdSet, OsdState};
 use crate::storage::{self, files, mirrors};

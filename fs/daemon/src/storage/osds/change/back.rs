@@ -23,7 +23,7 @@ const REST: Duration = Duration::from_secs(60);
 pub(super) const OPENING_MAX: Duration = Duration::from_secs(300);
 
 /// How long it may take to put one into service that is open.
-const TAKING_MAX: Duration = Duration::from_secs(30);
+pub(super) const TAKING_MAX: Duration = Duration::from_secs(30);
 
 /// Waits until an OSD's device has answered everything, and takes the OSD back if no other has its place by then.
 pub async fn take_back(manager: Weak<OsdManager>, state: Arc<OsdState>) {
@@ -115,7 +115,7 @@ impl OsdManager {
     }
 
     /// Puts an OSD into service that has what it had before.
-    async fn bring_back(&self, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
+    pub(super) async fn bring_back(&self, state: &OsdState, opened: Opened) -> anyhow::Result<()> {
         self.authority.fence(&opened).await?;
         let (set, id) = (&self.osds, state.id);
         let layout = set.layout();

@@ -63,7 +63,7 @@ impl OsdManager {
         Ok((path, opened?))
     }
 
-    async fn lock_again(&self, layout: &Layout, place: &OsdPlace) -> Result<()> {
+    pub(super) async fn lock_again(&self, layout: &Layout, place: &OsdPlace) -> Result<()> {
         let dir = &layout.dirs[place.dir];
         let path = dir.join(&place.path);
         self.unlock_directory(dir).await?;
