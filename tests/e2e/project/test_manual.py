@@ -29,7 +29,7 @@ def six_disks(work):
     for directory in ["backup", *(f"mnt/disk{n}" for n in range(1, 9))]:
         os.makedirs(f"{work}/{directory}")
     try:
-        reader.follow("deploy/one-host.md", "Directories")
+        reader.follow("deploy/by-hand.md", "One host")
         reader.kept_file().write_bytes(CONTENT)
         reader.sync()
         yield reader

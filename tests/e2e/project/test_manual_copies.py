@@ -123,7 +123,7 @@ def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
     reader.enter("mkdir -p /mnt/disk{1..6}")
     with gateway(f"{work}/other") as other, contextlib.ExitStack() as stack:
         stack.callback(reader.destroy)
-        reader.follow("deploy/one-host.md", "Directories")
+        reader.follow("deploy/by-hand.md", "One host")
         make_tree(Path(reader.mnt))
         # `dir/file` has a hard link outside this quota.
         reader.enter("holdfast quota set home --path dir --files 7 --data /mnt/disk1/holdfast")

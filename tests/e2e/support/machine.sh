@@ -24,6 +24,17 @@ new_disk() {
   mount -t tmpfs -o size=2g,mode=755 tmpfs "$1"
 }
 
+# unplug MOUNT_POINT..., and plug MOUNT_POINT...: take disks away with their contents, and return them.
+unplug() {
+  local point
+  for point; do mkdir -p "/run/unplugged$point" && mount --no-mtab --move "$point" "/run/unplugged$point"; done
+}
+
+plug() {
+  local point
+  for point; do mount --no-mtab --move "/run/unplugged$point" "$point"; done
+}
+
 # scp [-r] HOST:PATH TARGET
 scp() {
   [ "$1" != -r ] || shift
@@ -39,17 +50,21 @@ systemctl() {
     daemon-reload) ;;
     restart) end_unit TERM "$unit" && start_unit "$unit" ;;
     start) start_unit "$unit" ;;
+    stop) end_unit TERM "$unit" ;;
     enable) [ "$2" = --now ] && start_unit "$unit" ;;
     *) return 1 ;;
   esac
 }
 
 start_unit() {
-  local file=/usr/lib/systemd/system/${1/@*/@}.service log=$MACHINES/$(hostname)/unit.log user
-  user=$(sed -n 's/^User=//p' "$file")
+  local file=/usr/lib/systemd/system/${1/@*/@}.service log=$MACHINES/$(hostname)/unit.log user HOLDFAST_ARGS=
+  setting() { cat "$file" "$file".d/*.conf 2> /dev/null | sed -n "s/%i/${1#*@}/; s/^$2=//p"; }
+  user=$(setting "$1" User)
+  for name in $(setting "$1" StateDirectory); do install -d -o "${user:-root}" "/var/lib/$name"; done
+  for name in $(setting "$1" EnvironmentFile); do . "$name"; done
   : > "$log"
-  env -C / setpriv --reuid "${user:-root}" --regid "${user:-root}" --clear-groups \
-    $(sed -n "s/%i/${1#*@}/; s/^ExecStart=//p" "$file") < /dev/null >> "$log" 2>&1 &
+  env -C / $(setting "$1" Environment) setpriv --reuid "${user:-root}" --regid "${user:-root}" --clear-groups \
+    $(setting "$1" ExecStart | sed "s|[$]HOLDFAST_ARGS|$HOLDFAST_ARGS|") < /dev/null >> "$log" 2>&1 &
   echo $! > "/run/$1.pid"
   until grep -qx ready "$log"; do
     kill -0 $! || { cat "$log"; return 1; }

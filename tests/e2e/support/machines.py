@@ -37,16 +37,22 @@ class Machines:
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
+    def refusal(self, name, command):
+        return self(name, f"if {command}; then exit 1; fi")
+
 
 def installed(lab, names):
-    """Machines with the program, the unit and the user of the package."""
+    """Machines with the program, the units of a host and the user of the package."""
     machines = Machines(lab, [])
     for name in names:
         machines.add(name)
         machines(name, f"""
-            rm -rf /etc/holdfast /etc/systemd/system/holdfast*
+            rm -rf /etc/holdfast /etc/default/holdfast /etc/systemd/system/holdfast* /var/lib/holdfast-service
             mkdir -p /usr/lib/systemd/system
             touch /usr/bin/holdfast; mount --bind {HOLDFAST} /usr/bin/holdfast
-            sed 's|@PREFIX@|/usr|' {REPO}/packaging/holdfast-node.service > /usr/lib/systemd/system/holdfast-node.service
+            for unit in holdfast holdfast-node; do
+              sed 's|@PREFIX@|/usr|' {REPO}/packaging/$unit.service > /usr/lib/systemd/system/$unit.service
+              install -D -m 644 {REPO}/packaging/service-record.conf /usr/lib/systemd/system/$unit.service.d/record.conf
+            done
             id holdfast || useradd --system --user-group holdfast""")
     return machines

@@ -13,11 +13,11 @@ CONTENT = bytes(range(256)) * 4096
 
 
 @contextlib.contextmanager
-def confirming_terminal():
-    """A terminal at which the user answers yes."""
+def confirming_terminal(answer=b"yes"):
+    """A terminal at which the user answers one question."""
     keyboard, terminal = os.openpty()
     try:
-        os.write(keyboard, b"yes\n")
+        os.write(keyboard, answer + b"\n")
         yield terminal
     finally:
         os.close(keyboard)
