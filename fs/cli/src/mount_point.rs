@@ -38,7 +38,11 @@ fn make_immutable(dir: &Path) -> io::Result<()> {
     let mut flags: libc::c_int = 0;
     let control = |request, flags: &mut libc::c_int| {
         // SAFETY: both requests read or write one integer, which outlives the call.
-        if unsafe { libc::ioctl(dir.as_raw_fd(), request, std::ptr::from_mut(flags)) } == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+        if unsafe { libc::ioctl(dir.as_raw_fd(), request, std::ptr::from_mut(flags)) } == 0 {
+            Ok(())
+        } else {
+            Err(io::Error::last_os_error())
+        }
     };
 
     control(libc::FS_IOC_GETFLAGS, &mut flags)?;

@@ -9,7 +9,8 @@ mod file;
 mod separate_home;
 
 pub use examine::{
-    absolute, check_osd_count, examine, is_in_use, is_only_named, refuse_foreign, refuse_two_clusters, takes_no_writes, was_emptied, with_lost_files,
+    absolute, check_osd_count, examine, is_in_use, is_only_named, refuse_foreign, refuse_two_clusters, takes_no_writes, was_emptied,
+    with_lost_files,
 };
 pub use file::{
     Backends, ClusterFile, Life, LogEnd, Membership, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another,

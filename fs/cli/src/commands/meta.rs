@@ -4,8 +4,8 @@
 
 use super::setup::account::Account;
 use super::snapshot::time;
-use crate::args::service::{Service, Unit};
 use crate::args::duration::{Period, in_words};
+use crate::args::service::{Service, Unit};
 use crate::args::{AdminMeta, Removal, Target};
 use crate::output::{human, when};
 use crate::prompt::Asking;

@@ -35,7 +35,10 @@ pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> 
     let unit = if args.network.listen.is_some() { Unit::Node } else { Unit::Privileged };
     check_flags(&args, unit, seeds.is_some())?;
     let only_checks = args.check;
-    ensure!(only_checks || Uid::effective().is_root(), "run this command with sudo, because it sets up a system service; nothing was changed");
+    ensure!(
+        only_checks || Uid::effective().is_root(),
+        "run this command with sudo, because it sets up a system service; nothing was changed"
+    );
 
     args.network.init = seeds.is_none();
     args.network.join = seeds.clone().unwrap_or_default();

@@ -244,10 +244,13 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
         }
         _ if serves => anyhow!("the holdfast process of {home} is starting or stopping; try again in a moment"),
         // `holdfast up` with only that directory would found a new cluster.
-        _ if file.is_none() => {
-            NotServed(format!("no holdfast process serves {home}, and that directory is lost; start the process as before, with all its directories")).into()
+        _ if file.is_none() => NotServed(format!(
+            "no holdfast process serves {home}, and that directory is lost; start the process as before, with all its directories"
+        ))
+        .into(),
+        _ if is_member => {
+            NotServed(format!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster")).into()
         }
-        _ if is_member => NotServed(format!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster")).into(),
         _ => NotServed(format!("no holdfast process serves {home}; start it with: holdfast up {meta}{home}")).into(),
     }
 }

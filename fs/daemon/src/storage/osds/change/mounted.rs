@@ -34,7 +34,10 @@ pub async fn take_in_mounted(manager: Weak<OsdManager>) {
 
         for state in missing.iter().filter(|state| !state.is_late()) {
             if let Err(error) = manager.take_in_if_present(state).await {
-                tracing::error!("the disk of {} is mounted, but the OSD cannot rejoin: {error:#}; replace it, or restart Holdfast", state.id);
+                tracing::error!(
+                    "the disk of {} is mounted, but the OSD cannot rejoin: {error:#}; replace it, or restart Holdfast",
+                    state.id
+                );
             }
         }
     }
