@@ -160,6 +160,12 @@ def test_a_program_keeps_its_working_directory_when_s3_deletes_the_last_key(work
         assert shell.returncode == 0 and s3.get_object(Bucket="home", Key="jobs/out/third")["Body"].read() == b"2\n"
 
         s3.delete_object(Bucket="home", Key="jobs/out/third")
+        upload = s3.create_multipart_upload(Bucket="home", Key="large")["UploadId"]
+        mount.stop()
+        wait_for("the bucket to be unmounted", lambda: outcome(s3.delete_bucket, Bucket="home") == "BucketNotEmpty")
+        assert os.listdir(mount.start().path("jobs")) == ["out"], "a refused deletion has removed a directory"
+
+        s3.abort_multipart_upload(Bucket="home", Key="large", UploadId=upload)
         mount.stop()
         wait_for("the deletion of the bucket", lambda: outcome(s3.delete_bucket, Bucket="home") == "ok")
 
