@@ -69,6 +69,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
     });
     let [mut infos, mut attributes, mut maps] = [keys::INFO, keys::XATTRS, keys::CHUNK].map(Cursor::new);
     let [mut name_rows, mut version_rows, mut emptying] = [keys::NAME_OF, keys::VERSION_OF, keys::EMPTYING].map(Cursor::new);
+    let mut openings = Cursor::new(keys::OPENING);
     let has_all_rows = format_level(r.kv).is_ok_and(|level| level.has(Feature::TreeHistory)) && !r.has(&[keys::NAME_PASS]);
     let mut claims = claims.sorted();
     let count = r.each(keys::INODE, |r, key, inode: Inode| {
@@ -94,6 +95,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         let is_consistent = listed == claimed.tree_versions && inode.marks.has_versions == (listed > 0);
         r.expect(is_consistent, || format!("{ino} lists {listed} versions, and {} name it", claimed.tree_versions));
         emptying.record_of::<crate::tracking::versions::tree::records::Emptying>(r, key);
+        openings.record_of::<crate::tracking::versions::tree::openings::Moment>(r, key);
         cookies.check(r, ino, &inode, claimed.names);
         while infos.record_of::<ObjectInfo>(r, key).is_some() {
             r.expect(matches!(inode.kind(), Kind::File | Kind::Dir), || format!("{ino} has an object record and is no file or directory"));
@@ -106,7 +108,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         }
     });
     claims.finish(|ino, claim| missing(r, ino, &claim));
-    [infos, attributes, maps, cookies.rows, name_rows, version_rows, emptying].into_iter().for_each(|rows| rows.finish(r));
+    [infos, attributes, maps, cookies.rows, name_rows, version_rows, emptying, openings].into_iter().for_each(|rows| rows.finish(r));
     count
 }
 

@@ -47,6 +47,7 @@ pub(crate) fn set(tx: &mut Tx, ctx: Ctx, change: &SetXattr) -> Done<Reply> {
         }
         inode.changed(tx, ctx.now);
         dir::put(tx, change.ino, &inode);
+        crate::tracking::versions::tree::openings::note_rights(tx, ctx, change.ino, &inode)?;
     }
     Ok(Reply::Attr(inode.attr(change.ino)))
 }

@@ -136,6 +136,7 @@ families! {
     0xc5 EMPTYING "emptying" emptying(dir: InodeId) => versions::tree::records::Emptying as "emptying directory";
     0xc6 OLD_VERSIONS "old-versions" old_versions(bucket: BucketId) => usage::OldVersions as "old versions";
     0xc7 SHARED_VERSIONS "shared-versions" shared_versions(bucket: BucketId) => usage::SharedVersions as "shared versions";
+    0xc8 OPENING "opening" opening(dir: InodeId) => versions::tree::openings::Moment as "opening of a directory";
 
     0xd0 SITE "site" site(bucket: BucketId) => replication::Site as "site";
     0xd1 REPLICA "replica" replica(bucket: BucketId) => replication::Replica as "replica";

@@ -112,8 +112,9 @@ class UndeletedDataset(VersionedDataset):
         assert Path(c.path("last/project/link")).read_bytes() == content("last/project/file", 600)
         assert [quota["quota"]["files"] for quota in ask(c, "quota", "list") if quota["path"] == "/last/project"] == [20]
 
-        # A name that exists for less than two seconds leaves no record.
-        wait_for("the link to be two seconds old", lambda: time.time() - os.lstat(c.path("last/project/link")).st_ctime > 2)
+        # Level 7 keeps no record of a restored link that leaves again within two seconds, and its log must replay alike.
+        if c.status()["format_level"] < 8:
+            wait_for("the link to be two seconds old", lambda: time.time() - os.lstat(c.path("last/project/link")).st_ctime > 2)
         shutil.rmtree(c.path("last/project"))
         c.sync()
 

@@ -34,5 +34,8 @@ pub(crate) fn set_attr(tx: &mut Tx, ctx: Ctx, ino: InodeId, change: &AttrChange)
         *explicit = true;
     }
     dir::put(tx, ino, &inode);
+    if (change.mode, change.uid, change.gid) != (None, None, None) {
+        crate::tracking::versions::tree::openings::note_rights(tx, ctx, ino, &inode)?;
+    }
     Ok(Reply::Attr(inode.attr(ino)))
 }

@@ -15,7 +15,10 @@ impl Scope<'_> {
             }
             (Sight::Own, _) => (None, true),
             (Sight::Foreign, _) => (self.concealing_directory(history, version)?, true),
-            (Sight::Behind(end), _) => (Some(end), false),
+            (Sight::Behind(end), _) => match self.concealing_directory(history, version)? {
+                Some(above) if above < end => (Some(above), true),
+                _ => (Some(end), false),
+            },
         };
         let Some(end) = end else {
             page.push(entry);
@@ -44,7 +47,7 @@ impl Scope<'_> {
 /// It has nothing of the versions below the directory.
 fn summary(path: Name, fate: Fate, is_readable: bool) -> HistoryEntry {
     let reason = match fate {
-        _ if is_readable => "you cannot write to this directory, and something that another user had in it does not return",
+        _ if is_readable => "something that was in this directory does not return, and its name may have been private",
         Fate::Skipped => "you cannot read this directory, and something in it does not return",
         _ => "you cannot read this directory, and something in it has other contents",
     };

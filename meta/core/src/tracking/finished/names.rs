@@ -9,7 +9,7 @@ use crate::state::record::{Dentry, Inode, encode};
 use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
 use crate::tracking::versions::Leaving;
-use crate::tracking::versions::tree::{self, Recording, Removal, records};
+use crate::tracking::versions::tree::{self, Recording, Removal, openings, records};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Kind, Name};
 use holdfast_objstore_proto::{BucketId, InodeId};
@@ -55,6 +55,9 @@ pub(crate) fn note_name(tx: &mut Tx, ino: InodeId, dir: &Inode, name: &[u8], old
 pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
     let changes = std::mem::take(&mut tx.tree.names);
     let Some((_, Some(watched))) = tx.tree.bucket.take() else { return Ok(()) };
+    if watched.has_versions && changes.iter().any(|change| change.old.is_some()) {
+        openings::begin(tx, ctx, &watched)?;
+    }
     for change in &changes {
         if let (Some(path), Some(old)) = (&change.path, change.old) {
             let arrival = changes.iter().find(|other| other.new.is_some_and(|new| new.ino == old.ino));

@@ -264,5 +264,5 @@ fn attributes(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId) -> Done<()> {
     }
     inode.changed(tx, ctx.now);
     dir::put(tx, ino, &inode);
-    Ok(())
+    versions::tree::openings::note_rights(tx, ctx, ino, &inode)
 }

@@ -8,6 +8,7 @@ pub(crate) mod clearance;
 pub(crate) mod counting;
 pub(crate) mod directories;
 mod key;
+pub(crate) mod openings;
 pub(crate) mod records;
 mod requests;
 mod sharing;
@@ -187,7 +188,8 @@ pub(crate) fn has_locked_current_version(kv: &dyn KvRead, ino: InodeId, inode: &
 
 /// A replica receives neither unfinished rows nor walks, so its promotion compares the whole tree with the history.
 pub(crate) fn promoted(tx: &mut Tx, ctx: Ctx, bucket: BucketId) -> Done<()> {
-    if Watched::of(tx, bucket)?.is_some_and(|watched| watched.has_versions) {
+    if let Some(watched) = Watched::of(tx, bucket)?.filter(|watched| watched.has_versions) {
+        openings::begin_again(tx, ctx, &watched)?;
         walk::queue(tx, ctx, bucket, b"", Purpose::Departure);
         walk::queue(tx, ctx, bucket, b"", Purpose::Promotion);
     }

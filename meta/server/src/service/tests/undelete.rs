@@ -8,7 +8,7 @@ use holdfast_meta_client::Use;
 use holdfast_meta_core::{quota, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::RestoreTarget::{All, At, Last};
-use holdfast_objstore_proto::meta::{Amount, Fate, Kind, MetaError, ProjectId};
+use holdfast_objstore_proto::meta::{Amount, Fate, Grantee, Kind, MetaError, ProjectId, VersionRestore};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use team::{ALICE, BOB, CAROL, ROOT, Rights, TEAM, Team, how};
@@ -37,11 +37,16 @@ async fn a_user_s_restore_skips_the_files_of_a_colleague_and_names_no_private_on
         let before = team.names();
         team.remove("t").await;
 
-        assert_eq!(team.restore(CAROL, "t", how(Last, false)).await, ["Skipped t"]);
         assert!(team.restore(CAROL, "t/other", how(Last, false)).await.is_empty(), "a guess gets no answer");
-        let expected = ["Restored t", "Skipped t/other", "Restored t/own", "Skipped t/private"];
-        assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, expected);
-        assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/other", "Skipped t/private"]);
+        if level == FormatLevel::V7 {
+            assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Restored t", "Skipped t", "Restored t/own"]);
+            assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t"]);
+        } else {
+            assert_eq!(team.restore(CAROL, "t", how(Last, false)).await, ["Skipped t"]);
+            let expected = ["Restored t", "Skipped t/other", "Restored t/own", "Skipped t/private"];
+            assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, expected);
+            assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/other", "Skipped t/private"]);
+        }
         assert_eq!(team.tree()["t"].rights.2, if level == FormatLevel::V7 { 0o770 } else { 0o2770 });
 
         team.restore(ROOT, "t", how(Last, false)).await;
@@ -52,27 +57,68 @@ async fn a_user_s_restore_skips_the_files_of_a_colleague_and_names_no_private_on
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_that_becomes_readable_shows_no_former_name() {
-    let team = shared(FormatLevel::NEWEST).await;
-    team.dir("t/home", (BOB, TEAM, 0o700)).await;
-    team.dir("t/home/plans", (BOB, TEAM, 0o777)).await;
-    for path in ["t/home/secret", "t/home/plans/first"] {
-        team.file(path, OF_BOB).await;
-    }
-    team.rest().await;
-    team.remove("t/home/secret").await;
-    team.remove("t/home/plans").await;
-    team.set_rights("t/home", (BOB, TEAM, 0o755)).await;
-    team.rest().await;
+    for way in ["readable", "writable", "group", "owner", "acl", "snapshot", "before the upgrade"] {
+        let team = shared(if way == "before the upgrade" { FormatLevel::V7 } else { FormatLevel::NEWEST }).await;
+        team.dir("t/home", (BOB, TEAM, 0o770)).await;
+        team.snapshot("open").await;
+        team.set_rights("t/home", (BOB, BOB, 0o770)).await;
+        team.dir("t/home/open", (BOB, TEAM, 0o777)).await;
+        team.dir("t/home/private", (BOB, TEAM, 0o700)).await;
+        let secrets = ["t/home/secret", "t/home/open/first", "t/home/private/second"];
+        for path in secrets {
+            team.file(path, OF_BOB).await;
+        }
+        team.rest().await;
+        for path in ["t/home/secret", "t/home/open", "t/home/private"] {
+            team.remove(path).await;
+        }
 
-    assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/home"]);
-    for guess in ["t/home/secret", "t/home/plans"] {
-        assert!(team.restore(ALICE, guess, how(All, false)).await.is_empty(), "{guess}");
+        match way {
+            "readable" => team.set_rights("t/home", (BOB, BOB, 0o775)).await,
+            "writable" => team.set_rights("t/home", (BOB, BOB, 0o777)).await,
+            "owner" => team.set_rights("t/home", (ALICE, BOB, 0o770)).await,
+            "acl" => team.grant("t/home", Grantee::User(ALICE), 7).await,
+            "snapshot" => team.restore_snapshot("open").await,
+            _ => team.set_rights("t/home", (BOB, TEAM, 0o770)).await,
+        }
+        if way == "before the upgrade" {
+            team.service.raise_format_level(FormatLevel::V8).await.unwrap();
+        }
+        assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/home"], "{way}");
+
+        team.file("t/home/shared", OF_BOB).await;
+        team.rest().await;
+        team.remove("t/home/shared").await;
+        assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/home", "Skipped t/home/shared"], "{way}");
+        for guess in secrets.into_iter().chain(["t/home/open", "t/home/private"]) {
+            assert!(team.restore(ALICE, guess, how(All, false)).await.is_empty(), "{way}: {guess}");
+        }
+
+        team.remove("t/home").await;
+        let entries = team.restore(ALICE, "t", VersionRestore { is_dry_run: true, ..how(All, false) }).await;
+        let is_public = |line: &String| line.ends_with(" t") || line.ends_with(" t/home") || line.ends_with(" t/home/shared");
+        assert!(!entries.is_empty() && entries.iter().all(is_public), "{way}: {entries:?}");
     }
 }
 
 #[tokio::test(start_paused = true)]
+async fn opening_a_directory_shows_no_former_name_below_it_and_narrowing_one_conceals_none() {
+    let team = shared(FormatLevel::NEWEST).await;
+    for (directory, mode) in [("t/narrowed", 0o777), ("t/opened", 0o700)] {
+        team.dir(directory, (BOB, TEAM, mode)).await;
+        team.dir(&format!("{directory}/inner"), (BOB, TEAM, 0o777)).await;
+        team.file(&format!("{directory}/inner/file"), OF_BOB).await;
+        team.rest().await;
+        team.remove(&format!("{directory}/inner/file")).await;
+        team.set_rights(directory, (BOB, TEAM, 0o750)).await;
+    }
+
+    assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/narrowed/inner/file", "Skipped t/opened/inner"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_files_of_a_colleague_join_a_slow_deletion_and_hide_no_earlier_one() {
-    let team = shared(FormatLevel::V7).await;
+    let team = shared(FormatLevel::NEWEST).await;
     let files = [("t/a", OF_ALICE), ("t/b", OF_BOB), ("t/c", OF_ALICE), ("t/later", OF_BOB)];
     for (path, rights) in files {
         team.file(path, rights).await;
@@ -92,7 +138,7 @@ async fn the_files_of_a_colleague_join_a_slow_deletion_and_hide_no_earlier_one()
 async fn a_database_returns_only_with_its_log() {
     for log in ["t/db-wal", "t/db-journal"] {
         for (of_database, of_log, fate) in [(OF_ALICE, OF_BOB, "Skipped"), (OF_BOB, OF_ALICE, "Withheld")] {
-            let team = shared(FormatLevel::V7).await;
+            let team = shared(FormatLevel::NEWEST).await;
             team.file("t/db", of_database).await;
             team.file(log, of_log).await;
             let then = team.rest().await;
@@ -104,6 +150,36 @@ async fn a_database_returns_only_with_its_log() {
             }
             assert_eq!(team.restore(ROOT, "t", how(Last, false)).await, ["Restored t/db".into(), format!("Restored {log}")]);
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_database_waits_for_a_colleague_s_log_at_level_7_too() {
+    let team = shared(FormatLevel::V7).await;
+    team.file("t/db", OF_ALICE).await;
+    team.file("t/db-wal", OF_BOB).await;
+    team.rest().await;
+    team.remove("t/db").await;
+    team.remove("t/db-wal").await;
+
+    assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Skipped t/db", "Skipped t"]);
+    assert_eq!(team.restore(ROOT, "t", how(Last, false)).await, ["Restored t/db", "Restored t/db-wal"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restored_link_or_directory_that_is_removed_at_once_returns_again() {
+    let team = shared(FormatLevel::NEWEST).await;
+    team.make("t/empty", Kind::Dir, SHARED).await;
+    team.make("t/file", Kind::File, OF_ALICE).await;
+    team.make("t/link", Kind::Symlink, OF_ALICE).await;
+    team.rest().await;
+    team.remove("t").await;
+
+    for pause in [10, 0, 10] {
+        team.wait(pause);
+        let expected = ["Restored t", "Restored t/empty", "Restored t/file", "Restored t/link"];
+        assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, expected);
+        team.remove("t").await;
     }
 }
 

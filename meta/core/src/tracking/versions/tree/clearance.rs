@@ -5,6 +5,7 @@
 //! A directory that was never removed counts with its present rights. A user does only what its own system calls could.
 
 use super::access::{Access, READ, SEARCH, SET_GID, SET_ID_BITS, WRITE};
+use super::openings;
 use super::records::{self, Stay};
 use crate::files::dir;
 use crate::state::fail::Done;
@@ -113,6 +114,16 @@ impl Ancestor {
         }
         Ok(true)
     }
+
+    /// Whether its name is in its parent now, or in the list of the user's own versions.
+    fn is_known_to(&self, kv: &dyn KvRead, user: &User) -> Done<bool> {
+        for &record in &self.formers {
+            if owns(user, dir::inode(kv, record)?.uid) {
+                return Ok(true);
+            }
+        }
+        Ok(self.live.is_some())
+    }
 }
 
 fn depth_of_top(way: &[Ancestor], user: &User) -> Option<usize> {
@@ -169,9 +180,9 @@ pub(crate) fn sight(
     Ok(if is_own { Sight::Own } else { Sight::Foreign })
 }
 
-/// The length of the path of the topmost directory that keeps a former name in a foreign version's path from the user.
+/// The length of the path of the topmost directory that keeps a former name in a version's path from the user.
 ///
-/// Nothing records when a directory became readable. Only those who may write to it therefore learn the names that it no longer has.
+/// [`sight`] checks the last rights of each directory. They tell nothing of a name that left before it, or one above it, was opened.
 pub(crate) fn concealing_directory(
     kv: &dyn KvRead,
     bucket: BucketId,
@@ -184,19 +195,26 @@ pub(crate) fn concealing_directory(
     let name = path.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
     let way = ancestors(kv, bucket, record.root, history, version)?;
 
+    let mut departure = openings::departure(kv, record.root, history, version)?;
     for (depth, ancestor) in way.iter().enumerate() {
-        let has_name = match (way.get(depth + 1), ancestor.live) {
-            (Some(child), _) => child.live.is_some(),
+        for &directory in ancestor.live.iter().chain(&ancestor.formers) {
+            if let Some(moment) = departure
+                && openings::is_opened_since(kv, directory, moment)?
+            {
+                departure = None;
+            }
+        }
+        if departure.is_some() {
+            continue;
+        }
+
+        let is_known = match (way.get(depth + 1), ancestor.live) {
+            (Some(child), _) => child.is_known_to(kv, user)?,
             (None, Some(live)) => dir::find(kv, live, name)?.is_some(),
             (None, None) => false,
         };
-        if has_name {
-            continue;
-        }
-        for &directory in ancestor.live.iter().chain(&ancestor.formers) {
-            if !Access::of(kv, directory)?.allows(user, WRITE | SEARCH) {
-                return Ok(Some(ancestor.end));
-            }
+        if !is_known {
+            return Ok(Some(ancestor.end));
         }
     }
     Ok(None)

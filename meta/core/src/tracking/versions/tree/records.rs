@@ -3,8 +3,8 @@
 //! A record is a version whose inode is a copy, with a delete marker above it. Its key is `path NUL`, or `path/ NUL` for a directory.
 //! No path has a NUL, so S3 cannot name a record, and a directory's record sorts before the keys below it.
 
-use super::Removal;
 use super::sharing::blank_copy;
+use super::{Removal, openings};
 use crate::commands::object;
 use crate::files::{dir, xattr};
 use crate::state::fail::Done;
@@ -16,12 +16,15 @@ use crate::tracking::finished::{QUIET_NS, Watched};
 use crate::tracking::snapshot;
 use crate::tracking::versions::{History, Settings, Version};
 use crate::{KvRead, StateError};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Governance, Kind, Limits, Name, ObjectLock, TimeNs, Versioning, XATTR_HIDDEN_PREFIX, Xattrs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
 /// When an entry that is no file was last renamed or linked, in 8 big-endian bytes of the leader's time.
 const XATTR_NAMED: &[u8] = b"holdfast.named";
+/// An entry that is no file has returned from a record, so it is no temporary one, however soon it leaves again. The value is empty.
+const XATTR_RESTORED: &[u8] = b"holdfast.restored";
 /// In the record of a directory: the limits of its quota.
 const XATTR_LIMITS: &[u8] = b"holdfast.limits";
 /// A build directory that is removed and made again keeps this many equal records. The oldest stands for the earlier ones.
@@ -48,8 +51,10 @@ pub(crate) fn note_removal(tx: &mut Tx, ino: InodeId, dir: &Inode) -> Result<(),
 }
 
 pub(crate) fn directory_freed(tx: &mut Tx, ino: InodeId) -> Result<(), StateError> {
-    if tx.get(&keys::emptying(ino))?.is_some() {
-        tx.delete(keys::emptying(ino));
+    for row in [keys::emptying(ino), keys::opening(ino)] {
+        if tx.get(&row)?.is_some() {
+            tx.delete(row);
+        }
     }
     Ok(())
 }
@@ -89,6 +94,16 @@ pub(crate) fn note_naming(tx: &mut Tx, ctx: Ctx, ino: InodeId) -> Done<()> {
     if level::has_undelete(tx)? {
         let mut xattrs = xattr::stored(tx, ino)?;
         xattrs.0.insert(Name::from_static(XATTR_NAMED), Name::copy_from_slice(&ctx.leader_now.to_be_bytes()));
+        tx.put(keys::xattrs(ino), encode(&xattrs));
+    }
+    Ok(())
+}
+
+/// A copy of a record is about to get its name.
+pub(super) fn note_return(tx: &mut Tx, ino: InodeId) -> Done<()> {
+    if level::format_level(tx)?.has(Feature::TeamRestores) {
+        let mut xattrs = xattr::stored(tx, ino)?;
+        xattrs.0.insert(Name::from_static(XATTR_RESTORED), Name::new());
         tx.put(keys::xattrs(ino), encode(&xattrs));
     }
     Ok(())
@@ -145,8 +160,9 @@ pub(crate) fn keep(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], ino: I
     let inode = dir::inode(tx, ino)?;
     let key = key(path, inode.kind());
     let mut settings = Settings::of(tx, watched.id)?;
+    let is_transient = is_young && xattr::stored(tx, ino)?.get(XATTR_RESTORED).is_none();
     // A directory that a PUT has made exists only for its keys.
-    let is_wanted = settings.versioning == Versioning::Enabled && !is_young && (!inode.is_dir() || object::is_explicit(&inode));
+    let is_wanted = settings.versioning == Versioning::Enabled && !is_transient && (!inode.is_dir() || object::is_explicit(&inode));
     if path.len() > crate::files::paths::PATH_BYTES_MAX || !is_wanted && !is_needed(tx, watched.id, &key)? {
         return Ok(());
     }
@@ -163,6 +179,7 @@ pub(crate) fn keep(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], ino: I
     match history.below(tx, u64::MAX, 2)?[..] {
         [marker, Version { ino: Some(copy), .. }] if follows_at_once(&marker) && is_like(tx, &inode, &xattrs, copy)? => {
             dir::put(tx, copy, &Inode { mtime, ..dir::inode(tx, copy)? });
+            openings::pass_on(tx, ino, copy)?;
             history.remove(tx, &marker, Governance::Respect, now)?;
         }
         _ => {
@@ -172,6 +189,7 @@ pub(crate) fn keep(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], ino: I
                 join_oldest(tx, &mut history, now)?;
             }
             dir::put(tx, copy, &Inode { mtime, ..blank });
+            openings::pass_on(tx, ino, copy)?;
             history.push_dated(tx, &mut settings, (Some(copy), ObjectLock::default()), false, Some(since), now)?;
         }
     }
@@ -186,6 +204,7 @@ fn join_oldest(tx: &mut Tx, history: &mut History, now: TimeNs) -> Done<()> {
         recent.get(2 * ALIKE_MAX - 3..)
         && is_like(tx, &dir::inode(tx, copy)?, &xattr::stored(tx, copy)?, older)?
     {
+        openings::pass_on(tx, copy, older)?;
         history.remove(tx, &newer, Governance::Respect, now)?;
         history.remove(tx, &marker, Governance::Respect, now)?;
     }

@@ -197,6 +197,7 @@ impl<'a> Undelete<'a> {
             tx.delete(keys::info(ino));
         }
         let limits = records::take_limits(tx, ino, &mut inode)?;
+        records::note_return(tx, ino)?;
         self.link(tx, parent, name, ino, inode)?;
         if let Some(limits) = limits {
             quota::reinstate(tx, self.watched.id, path, limits)?;

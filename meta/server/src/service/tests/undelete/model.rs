@@ -9,7 +9,6 @@ use std::ops::Range;
 
 const USERS: [u32; 3] = [ALICE, BOB, CAROL];
 const READ: u32 = 4;
-const WRITE: u32 = 2;
 const SEARCH: u32 = 1;
 
 /// The kernel's check. An owner can change the mode.
@@ -59,6 +58,9 @@ struct History {
     level: FormatLevel,
     steps: Vec<String>,
     moments: Vec<(TimeNs, Tree)>,
+    /// What each user could read at some moment.
+    seen: BTreeSet<(u32, Fact)>,
+    /// Also what its owner may bring back into a directory that has been opened since.
     known: BTreeSet<(u32, Fact)>,
     snapshots: usize,
 }
@@ -167,6 +169,7 @@ impl History {
     async fn record(&mut self, step: String) {
         let time = self.team.rest().await;
         let tree = self.team.tree();
+        self.seen.extend(readable(&tree));
         self.known.extend(readable(&tree));
 
         // A directory that was never removed counts with its present rights, so opening it shows what it has had.
@@ -192,7 +195,8 @@ impl History {
         }
 
         let steps = vec![format!("seed {seed} at level {level}")];
-        let mut history = Self { team, rng: Rng::new(seed), level, steps, moments: Vec::new(), known: BTreeSet::new(), snapshots: 0 };
+        let (seen, known) = (BTreeSet::new(), BTreeSet::new());
+        let mut history = Self { team, rng: Rng::new(seed), level, steps, moments: Vec::new(), seen, known, snapshots: 0 };
         while history.moments.len() < 30 {
             let tree = history.team.tree();
             // Files can take every name, so the first steps cannot all be creations.
@@ -205,9 +209,16 @@ impl History {
         history
     }
 
+    /// Whether the user could not always list the directory, or a restore cannot tell.
+    fn may_conceal(&self, directory: &str, uid: u32) -> bool {
+        let states = Vec::from_iter(self.moments.iter().filter_map(|(_, tree)| tree.get(directory)));
+        self.level < FormatLevel::V8 || states.iter().any(|node| is_closed(Some(*node), uid) || *node != states[0])
+    }
+
     /// Restores `t`, and compares the result with one moment. With `may_add`, an earlier deletion may be undone too.
     async fn judge(&mut self, uid: u32, how: VersionRestore, moment: usize, may_add: bool) -> Vec<HistoryEntry> {
         let before = self.team.tree();
+        let own = self.team.versions(uid, "t", None).await;
         let entries = self.team.versions(uid, "t", Some(how)).await;
         let after = self.team.tree();
         let wanted = &self.moments[moment].1;
@@ -223,10 +234,7 @@ impl History {
                 _ => text(&entry.path) == *path,
             };
             // A directory that conceals its former names gets no second entry if its own record is skipped.
-            let is_read_only = |node: &Node| uid != ROOT && !allows(node, uid, WRITE);
-            let conceals = |directory: Option<&Node>| is_closed(directory, uid) || directory.is_some_and(is_read_only);
-            let is_unlisted = uid != ROOT && !self.known.contains(&(uid, Fact::Name(path.clone())))
-                || directories_above(path).any(|above| self.moments.iter().any(|(_, tree)| conceals(tree.get(above))));
+            let is_unlisted = uid != ROOT && directories_above(path).any(|above| self.may_conceal(above, uid));
             let skips_above = |entry: &HistoryEntry| entry.fate == Some(Fate::Skipped) && is_below(path, &text(&entry.path));
             let is_reported = entries.iter().any(|entry| tells(entry) || is_unlisted && skips_above(entry));
             assert!(has_returned || is_reported, "{path} differs, and the restore does not say so\n{story}");
@@ -239,7 +247,9 @@ impl History {
         for entry in &entries {
             let path = text(&entry.path);
             assert!(!entry.is_nearest, "{path} was not being written\n{story}");
-            assert!(uid == ROOT || self.known.contains(&(uid, Fact::Name(path.clone()))), "the report shows {path}\n{story}");
+            let name = (uid, Fact::Name(path.clone()));
+            let leads_to_own = self.known.contains(&name) && own.iter().any(|version| is_below(&text(&version.path), &path));
+            assert!(uid == ROOT || self.seen.contains(&name) || leads_to_own, "the report shows {path}\n{story}");
             if matches!(entry.fate, Some(Fate::Restored | Fate::Overwritten)) && entry.reason.is_none() {
                 let has_had = |(_, tree): &(TimeNs, Tree)| tree.get(&path).is_some_and(|node| node.rights == after[&path].rights);
                 assert!(self.moments.iter().any(has_had), "{path} has other rights, and the restore does not say so\n{story}");
@@ -298,7 +308,7 @@ async fn compare(seeds: Range<u64>) {
     for fate in [Fate::Restored, Fate::Overwritten, Fate::Changed, Fate::Blocked, Fate::Skipped] {
         assert!(entries.iter().any(|entry| entry.fate == Some(fate)), "no history has led to {fate:?}");
     }
-    for words in ["belongs to another user;", "cannot read this directory", "its former owner", "your group"] {
+    for words in ["belongs to another user;", "cannot read this directory", "may have been private", "its former owner", "your group"] {
         assert!(entries.iter().filter_map(|entry| entry.reason.as_ref()).any(|reason| reason.contains(words)), "no reason says {words}");
     }
 }
