@@ -1,7 +1,10 @@
 //! Many mounts of the shipped code on three hosts with six slow disks, at 4+2. Each scenario returns counts, and its test judges them.
 
 mod rig;
+mod streams;
 mod updated;
+
+pub use streams::{Links, Streamed};
 
 use crate::multinode::Mounted;
 use crate::{Broken, Failure, stuck};

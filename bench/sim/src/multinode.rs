@@ -4,9 +4,11 @@
 
 mod host;
 mod ledger;
+mod wires;
 mod world;
 
 pub use crate::{Broken, Bug, stuck};
 pub use host::CLUSTER;
 pub use ledger::Ledger;
+pub use wires::{ParityFault, Traffic, Wires};
 pub use world::{HostCopy, Mounted, World, simulate};

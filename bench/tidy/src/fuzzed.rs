@@ -66,6 +66,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("fs/vfs/src/ledger/record.rs", &["mount_ledger"]),
     ("fs/fuse/src/options.rs", &["mount_options"]),
     ("objstore/proto/src/topology.rs", &["container_text", "cluster_message"]),
+    ("objstore/proto/src/parity.rs", &["mount_options", "shard_request"]),
     ("objstore/proto/src/code.rs", &["codes"]),
     ("objstore/proto/src/scope.rs", &["token_scope"]),
     ("objstore/proto/src/meta/acl.rs", &["posix_acl"]),

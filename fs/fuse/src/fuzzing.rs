@@ -101,7 +101,7 @@ fn dirent(bytes: &[u8]) {
 }
 
 fn options() -> Vec<Vec<u8>> {
-    ["ro,noexec,nodev,binding=fuser", "max_write=1M,allow_other,x-y", "threads=3,, rw"].map(|t| t.as_bytes().to_vec()).to_vec()
+    ["ro,noexec,nodev,binding=fuser", "max_write=1M,allow_other,x-y", "threads=3,, rw,parity=nodes"].map(|t| t.as_bytes().to_vec()).to_vec()
 }
 
 fn option(bytes: &[u8]) {

@@ -2,6 +2,7 @@
 
 use holdfast_objstore_base::real::runtime::other_cores;
 use holdfast_objstore_base::units::{KIB, MIB, parse_size};
+use holdfast_objstore_proto::parity::Parity;
 use std::path::PathBuf;
 
 /// Which code talks to the kernel.
@@ -75,6 +76,8 @@ pub struct MountOptions {
     pub write_behind: bool,
     /// On a remote mount, read-write descriptors use the page cache.
     pub cache_rw: bool,
+    /// Who supplies the parity of a remote mount's stripes.
+    pub parity: Parity,
     /// The serving thread may move to the core of a lone caller.
     pub colocate: bool,
     /// Options such as `context="…"`, as the kernel takes them.
@@ -114,6 +117,7 @@ impl Default for MountOptions {
             threads: None,
             write_behind: true,
             cache_rw: false,
+            parity: Parity::Auto,
             colocate: true,
             selinux: Vec::new(),
             for_containers: false,
@@ -234,6 +238,7 @@ fn set_value(o: &mut MountOptions, key: &str, value: &str) -> Result<(), String>
         "snapdir" => o.snapdir = Some(value.into()),
         "snapshot" => o.snapshot = Some(value.into()),
         "on_loss" | "on-loss" => o.on_loss = Some(value.parse().map_err(|why| format!("mount option '{key}': {why}"))?),
+        "parity" => o.parity = value.parse().map_err(|why| format!("mount option '{key}': {why}"))?,
         "subdir" => o.subdir = subdir(value)?,
         "read_ahead" => o.read_ahead = size(key, value)?,
         "max_background" => o.max_background = count(key, value)?,
@@ -294,6 +299,7 @@ mod tests {
         let o = parse_options("ro,suid,dev,read_ahead=4M").unwrap();
         assert!(o.read_only && o.suid && o.dev && o.read_ahead == 4 << 20);
         assert_eq!(parse_options("subdir=/teams//./ml/").unwrap().subdir, ["teams", "ml"]);
+        assert_eq!(parse_options("parity= Nodes").unwrap().parity, Parity::Nodes);
         assert_eq!(parse_options("").unwrap(), MountOptions::default());
         let o = parse_options(r#"context="u:r:t:s0:c1,c2",ro,rootcontext=u:r:t:s0"#).unwrap();
         assert!(o.read_only && o.selinux == [r#"context="u:r:t:s0:c1,c2""#, r#"rootcontext="u:r:t:s0""#]);
@@ -308,6 +314,7 @@ mod tests {
             "max_write=130000",
             "threads=0",
             "on_loss=ignore",
+            "parity=2",
             "snapdir=",
             "snapdir=a/b",
             "snapshot=",

@@ -108,6 +108,10 @@ pub enum Feature {
     /// A restore replaces a colleague's file for root, and remakes a directory within its user's groups. A snapshot's restore dates
     /// the directories and links that it makes.
     TeamRestores,
+    /// Nodes compute the parity of a client's stripe.
+    NodeParity,
+    /// A client measures its link with requests that touch no disk.
+    Echoes,
     /// A mount turns an idle write delegation into a read delegation.
     Downgrades,
     /// The stored lease says that a mount is read-only, or that its session is ending.
@@ -141,6 +145,7 @@ impl Feature {
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
             KeyRotation => FormatLevel::V8,
             SignIn => FormatLevel::V7,
+            NodeParity | Echoes => FormatLevel::V8,
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
             MapPages | RangeReads => FormatLevel::V8,

@@ -14,6 +14,7 @@ mod delegate;
 mod delete;
 mod disk_cache;
 mod encoded;
+mod encoder;
 mod external;
 mod find;
 mod flush;
@@ -24,6 +25,7 @@ mod late;
 mod makeup;
 mod outage;
 mod pace;
+mod parity;
 mod plan;
 mod prefetch;
 mod put;
@@ -47,6 +49,7 @@ mod write;
 
 pub use config::Config;
 pub use hosts::writable_code;
+pub(crate) use parity::PARITY_WAIT_MAX;
 pub use quorum::write_quorum;
 pub use slot::HANGS;
 pub use stream::Stream;
@@ -96,6 +99,7 @@ pub struct Cluster {
     /// The number of stripes that other hosts were asked to build. It selects the next host.
     builds: AtomicUsize,
     delegation: delegate::Delegation,
+    choice: parity::Choice,
     /// The source shards of large degraded reads.
     decode_memory: Budget,
     /// The size of the budget.
@@ -152,6 +156,7 @@ impl Cluster {
             repair_memory: Budget::new((memory_bytes / 4).max(rebuild::MEMORY_BYTES)),
             builds: AtomicUsize::new(0),
             delegation: Default::default(),
+            choice: Default::default(),
             decode_memory: Budget::new(memory_bytes / 4),
             memory_bytes,
             profile: Default::default(),
@@ -301,6 +306,10 @@ impl Objects for Cluster {
 
     fn stripe_sizes(&self, code: Code) -> Option<StripeSizes> {
         self.sizes(code)
+    }
+
+    fn stripes_in_flight_min(&self) -> u64 {
+        if self.leaves_parity_to_nodes() { 4 } else { 2 }
     }
 
     fn has_hard_disks(&self, bucket: Option<BucketId>) -> bool {

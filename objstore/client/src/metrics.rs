@@ -38,6 +38,14 @@ metrics! {
     puts,
     /// Bytes of parity computed
     parity_bytes,
+    /// Parity shards that the nodes computed and stored, so that this process did not send them
+    node_parity_shards,
+    /// Parity shards that this process sent after all, because a node declined, failed or was late
+    node_parity_fallbacks,
+    /// Requests of clients for parity that this node declined
+    node_parity_declines,
+    /// Parity that this node discarded because it did not match the client's checksums
+    node_parity_mismatches,
     /// Data bytes copied to make them contiguous, aligned or padded
     copied_bytes,
     /// Shards sent to a spare OSD because the first one refused them

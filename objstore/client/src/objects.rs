@@ -128,6 +128,12 @@ pub trait Objects: Send + Sync + 'static {
         None
     }
 
+    /// The stripes that keep a stream going. With two, the devices write one while the next is coded.
+    /// Parity that the nodes compute takes two further steps: from the data's homes to the encoder, and on to the other homes.
+    fn stripes_in_flight_min(&self) -> u64 {
+        2
+    }
+
     /// Whether the data of a bucket may lie on hard disks. `None` stands for any bucket.
     fn has_hard_disks(&self, _: Option<BucketId>) -> bool {
         false

@@ -4,11 +4,13 @@
 //! A node reaches its own OSDs through the same handler, so the same fences apply to them.
 
 mod activity;
+mod bandwidth;
 mod channels;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod gate;
 mod link;
+mod parity;
 #[cfg(feature = "testing")]
 pub mod planted;
 mod put_memory;
@@ -20,6 +22,7 @@ mod stub;
 pub mod wire;
 
 pub(crate) use activity::Activity;
+pub use bandwidth::Bandwidth;
 pub(crate) use channels::BULK_BYTES_MIN;
 pub(crate) use ranges::{RANGE_SHARDS_MAX, RANGE_SPAN_BYTES_MAX};
 pub use scope::ScopeSource;

@@ -15,6 +15,7 @@ pub mod gather;
 pub mod ids;
 pub mod meta;
 pub mod outage;
+pub mod parity;
 pub mod queue;
 pub mod replication;
 pub mod scan;

@@ -1,6 +1,7 @@
 //! The shard protocol: what a client asks of one OSD. An OSD knows no files and no erasure code, and talks to no other.
 
-use crate::cluster::{HostId, Term};
+use crate::cluster::{HostId, Term, TokenId};
+use crate::parity::ParityPut;
 use crate::queue::QueueSample;
 use crate::scrub::{ScrubStep, Scrubbed};
 use crate::stripe::shard_bytes;
@@ -50,6 +51,13 @@ pub struct ShardHead {
     pub session: SessionId,
     pub epoch: SessionEpoch,
     pub hint: Hint,
+}
+
+impl ShardHead {
+    /// The header of another shard of the same write.
+    pub fn of_shard(self, shard: u8) -> ShardHead {
+        ShardHead { key: ShardKey { shard, ..self.key }, ..self }
+    }
 }
 
 /// For disaster recovery only: whom the stripe's first byte belonged to when it was written.
@@ -314,6 +322,21 @@ pub trait ShardService: Send + Sync + 'static {
     /// Has the OSD's node make a shard and return it. It stores nothing, and may be repeated. Needs format level 5.
     fn decode(&self, decode: ShardDecode) -> BoxFuture<'_, Option<ShardRead>> {
         let _ = decode;
+        Box::pin(std::future::ready(None))
+    }
+    /// As `put`, and the OSD's node briefly keeps the bytes for the node that computes the parity. Needs format level 8.
+    fn put_source(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
+        self.put(put)
+    }
+    /// As `put`, but the OSD's node obtains the bytes. It makes one attempt. After `false`, the shard may still be stored, and nothing is
+    /// known about the OSD. Cancel-safe. Needs format level 8.
+    fn put_parity(&self, put: ParityPut) -> BoxFuture<'_, bool> {
+        let _ = put;
+        Box::pin(std::future::ready(false))
+    }
+    /// Waits for a shard that the OSD's node keeps for `writer`, and takes it, unverified. Only a node may ask. Needs format level 8.
+    fn take_kept(&self, writer: TokenId, head: ShardHead) -> BoxFuture<'_, Option<Bytes>> {
+        let _ = (writer, head);
         Box::pin(std::future::ready(None))
     }
     /// Has the OSD's node build, write and flush a stripe. After `None`, shards of it may exist, so its id must not be used again.

@@ -77,6 +77,9 @@ impl Objects for Hung {
     fn stripe_sizes(&self, code: Code) -> Option<StripeSizes> {
         self.inner.stripe_sizes(code)
     }
+    fn stripes_in_flight_min(&self) -> u64 {
+        self.inner.stripes_in_flight_min()
+    }
     fn has_hard_disks(&self, bucket: Option<BucketId>) -> bool {
         self.inner.has_hard_disks(bucket)
     }

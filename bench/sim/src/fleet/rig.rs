@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-const HOSTS: usize = 3;
+pub const HOSTS: usize = 3;
 /// The first device of a host has its metadata.
 const OSD_DEVICES: [usize; 2] = [1, 2];
 /// What an OSD has for record headers and shared reads on a node with the default memory.
@@ -50,11 +50,15 @@ pub struct Totals {
 
 impl Rig {
     pub fn run<T>(fleet: Fleet, scenario: impl AsyncFnOnce(&Rig) -> Result<T, Broken>) -> Result<T, Failure> {
+        Rig::run_with_segments(fleet, 16 << 20, scenario)
+    }
+
+    pub fn run_with_segments<T>(fleet: Fleet, segment_bytes: u64, scenario: impl AsyncFnOnce(&Rig) -> Result<T, Broken>) -> Result<T, Failure> {
         let Fleet { seed, has_hard_disks, .. } = fleet;
         let setup = Setup {
             seed,
             has_hard_disks,
-            segment_bytes: 16 << 20,
+            segment_bytes,
             capacity_bytes: 4 << 30,
             log_segment_bytes: 1 << 20,
             budget_bytes: 128 << 20,

@@ -205,7 +205,7 @@ impl Host {
             replica,
             machine: hardware.clone(),
             witness,
-            network: network.clone(),
+            network: world.wires.around(&self.member.address, network.clone()),
             clock: self.clock(world),
             budget: world.budget(),
             put_bytes_max: world.setup.put_bytes_max(),

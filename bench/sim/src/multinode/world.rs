@@ -1,7 +1,7 @@
 //! The hosts and the network of one run, with an operator's actions. Hosts are numbered from 0.
 
 use super::host::{CLUSTER, Host, META_DIR};
-use super::{Broken, Bug, ledger, stuck};
+use super::{Broken, Bug, Wires, ledger, stuck};
 use crate::Failure;
 use crate::clock::SimClock;
 use crate::cluster::name;
@@ -23,6 +23,7 @@ use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::cluster::{NodeId, Roles, TokenId, TokenKind};
 use holdfast_objstore_proto::meta::{Command, HoldChange, Owner, Shape};
+use holdfast_objstore_proto::parity::Parity;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
 use holdfast_objstore_rpc::Peer;
@@ -43,6 +44,9 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(86_400);
 
 pub struct World {
     pub network: SimNetwork,
+    pub wires: Arc<Wires>,
+    /// The mount option of the clients that start from now on.
+    pub parity: Cell<Parity>,
     pub(super) clock: SimClock,
     pub(super) trace: Arc<Trace>,
     pub(super) bug: Option<Bug>,
@@ -86,8 +90,8 @@ impl World {
 
     pub(crate) fn new(setup: Setup, bug: Option<Bug>, clock: SimClock, trace: Arc<Trace>) -> World {
         let (network, rng) = (SimNetwork::new(setup.seed), Rng::new(!setup.seed).into());
-        let (automatic_code, hosts, clients) = Default::default();
-        World { network, clock, trace, bug, automatic_code, mount_token: World::CLIENT_TOKEN.into(), setup, rng, hosts, clients }
+        let (wires, parity, automatic_code, hosts, clients) = Default::default();
+        World { network, wires, parity, clock, trace, bug, automatic_code, mount_token: World::CLIENT_TOKEN.into(), setup, rng, hosts, clients }
     }
 
     pub fn address(host: usize) -> String {
@@ -395,6 +399,7 @@ impl World {
             objects: holdfast_objstore_client::Config {
                 may_list: !matches!(peer, Peer::Scoped(_)),
                 may_idle: true,
+                parity: self.parity.get(),
                 ..self.objects_config()
             },
             seed: self.draw(),

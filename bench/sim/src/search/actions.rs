@@ -14,6 +14,7 @@ mod files;
 mod objects;
 mod offline;
 mod owners;
+mod parity;
 mod pauses;
 mod program;
 pub mod races;
@@ -211,6 +212,7 @@ actions! {
     Outages 1 Fault "blackout" faults::blackout { seconds: Below(4) }
     Outages 2 Fault "partition" faults::partition { host: Below(8), how: Below(3), seconds: SECONDS }
     Outages 2 Fault "lossy" faults::lossy { seconds: OneOf(&[4, 20]) }
+    Outages 3 Fault "spoil-parity" parity::spoil { host: Below(4), how: Below(parity::KINDS), ms: OneOf(&[20, 900, 3000]), seconds: OneOf(&[0, 1, 4, 20]) }
     Outages 1 Fault "hold-drops" disks::hold_drops { disk: Below(12) }
     LostMounts 5 Fault "crash" faults::crash { mounts: OneOf(&[1, 2, 4, 1, 2, 4, 3, 5, 6, 7]) }
     LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }

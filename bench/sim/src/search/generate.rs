@@ -25,6 +25,7 @@ use holdfast_objstore_base::sim::Rng;
 /// | `jitter` | Messages and the kernel's invalidations take up to this many milliseconds longer |
 /// | `small_mounts` | Mounts cache almost nothing, and publish few extents at a time |
 /// | `lease` | The seconds of a lease. 0 keeps the shipped one |
+/// | `node_parity` | Remote clients have `parity=nodes`. Otherwise they choose, and few plans write enough for a trial |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -47,6 +48,7 @@ pub const SETTINGS: &[&str] = &[
     "jitter",
     "small_mounts",
     "lease",
+    "node_parity",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -74,6 +76,11 @@ const SEGMENT_KIB: u64 = 4352;
 
 fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
     choices[rng.below(choices.len() as u64) as usize]
+}
+
+/// Two seeds in three. It takes nothing from the random stream, and is independent of the settings that `Setup` derives from the seed.
+fn node_parity(seed: u64) -> u64 {
+    Rng::new(seed ^ 0x9a217).below(3).min(1)
 }
 
 fn features_of(bug: Bug) -> &'static [Feature] {
@@ -250,7 +257,8 @@ impl Plan {
             pick(&mut rng, &[0, 3, 10]),
             u64::from(rng.below(3) == 0),
         ];
-        let settings = Values(SETTINGS.iter().copied().zip(values).collect());
+        let mut settings = Values(SETTINGS.iter().copied().zip(values).collect());
+        settings.set("node_parity", u64::from(hosts > 1) * node_parity(seed));
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << (least(feature) + rng.below(3))).collect();
@@ -288,6 +296,7 @@ impl Plan {
             }
             match step.action.name {
                 "download" => steps.extend(generator.around_download(step)),
+                "spoil-parity" => steps.extend([step, generator.named("stream")]),
                 _ => steps.push(step),
             }
             if has_rounds && (removes_much || generator.rng.below(16) == 0) {

@@ -26,6 +26,7 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::Roles;
 use holdfast_objstore_proto::meta::{Command, HistoryChange, Shape};
+use holdfast_objstore_proto::parity::Parity;
 use holdfast_objstore_proto::{Code, InodeId};
 use holdfast_objstore_rpc::sim::Faults;
 use parking_lot::Mutex;
@@ -42,11 +43,12 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 22] = [
+const REQUIRED_EVENTS: [&str; 23] = [
     "backups restored",
     "committed states judged",
     "deletions during a stall",
     "destructive rounds",
+    "faults while computing parity",
     "feeds replayed",
     "files lost beyond the code",
     "gaps reported",
@@ -228,6 +230,7 @@ impl Run {
         } else {
             let world = World::new(setup.clone(), self.bug, self.clock, self.trace.clone());
             world.automatic_code.set(setup.seed.is_multiple_of(2));
+            world.parity.set(if self.settings.is("node_parity") { Parity::Nodes } else { Parity::Auto });
             world.form(hosts, setup.osds as u16).await?;
             for host in hosts..hosts + self.settings.index("voters") {
                 world.join(host, Roles { meta: true, osd: false }, 0).await?;

@@ -4,6 +4,7 @@ mod absences;
 mod fleet;
 mod lost_logs;
 mod membership;
+mod parity;
 mod petabyte;
 mod recoveries;
 mod restarts;

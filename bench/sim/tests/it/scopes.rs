@@ -1,5 +1,6 @@
 //! Scoped tokens in a simulated cluster: a client without the mount's own checks, and ordinary mounts.
 
+mod parity;
 mod raw;
 mod requests;
 mod tokens;
@@ -164,9 +165,9 @@ async fn check_shards(raw: &Raw, target: &Target, home: &Target, rights: Rights)
                     matches!(result, Ok(Ok(wire::Answer::Ranges { heads, .. })) if heads[0].is_some() == rights.reads)
                 }
                 (Op::Flush(_), Ok(Ok(wire::Answer::Keys(absent)))) => !rights.read_only && absent.is_empty() == rights.reads,
-                (Op::Pace { .. } | Op::Reserve { .. }, Ok(Ok(_))) | (Op::Put { .. }, Ok(Err(shard::Error::Fenced { .. }))) => {
-                    !rights.read_only
-                }
+                (Op::Pace { .. } | Op::Reserve { .. }, Ok(Ok(_))) => !rights.read_only,
+                (Op::Put { .. } | Op::PutParity(_), Ok(Err(shard::Error::Fenced { .. }))) => !rights.read_only,
+                (Op::Echo { .. }, result) => matches!(result, Ok(Ok(wire::Answer::Done))),
                 (_, result) => matches!(result, Err(rpc::Error::Refused(why)) if !why.contains("invalid")),
             };
             assert!(is_expected, "{:?}: {op:?}: {result:?}", target.bucket.name);

@@ -21,6 +21,7 @@ use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Legacy, Loss, Vfs};
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::meta::Shape;
+use holdfast_objstore_proto::parity::Parity;
 use parking_lot::Mutex;
 use restart::{Inherited, Keeping};
 use serde::{Deserialize, Serialize};
@@ -220,6 +221,9 @@ impl Opened {
         let Plan { options, bucket, source, label, create_hint, .. } = &mut plan;
         let Backend { meta, objects, budget, config, .. } = backend.clone();
         check_timeout(options, config.outage_timeout)?;
+        if options.parity == Parity::Nodes && objects.parity() != Parity::Nodes {
+            bail!("parity=nodes needs a remote mount of a cluster with OSDs; a local mount has no link to relieve, and an S3 store has no parity");
+        }
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
         let (snapdir, subdir) = (options.snapdir.clone().map(Bytes::from), options.subdir.iter().cloned().map(Bytes::from).collect());

@@ -160,8 +160,8 @@ impl Connection {
         // Commas separate mount options, so the mount table shows only the first address.
         let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
         let is_scoped = matches!(identity.peer, Peer::Scoped(_));
-        let objects =
-            store::objects_config(Config { may_list: !is_scoped, may_idle: true, ..Config::networked() }, store.as_ref(), shares, limits);
+        let objects = Config { may_list: !is_scoped, may_idle: true, parity: options.parity, ..Config::networked() };
+        let objects = store::objects_config(objects, store.as_ref(), shares, limits);
         let deps = ClientDeps {
             seeds: nodes,
             network,

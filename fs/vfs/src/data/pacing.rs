@@ -44,7 +44,7 @@ impl State {
 }
 
 impl Writer {
-    /// The bound of the backlog. With two stripes, the devices write one while the next is coded.
+    /// The bound of the backlog.
     pub(super) fn backlog_bytes_max(&self) -> u64 {
         let time = if self.tables.config.batch_writeback {
             // The upload buffer of an S3 store has the other half.
@@ -56,7 +56,7 @@ impl Writer {
             DRAIN_TIME
         };
         let stripe_bytes = self.tables.stripe_bytes().map_or(0, u64::from).max(CHUNK_BYTES);
-        self.pacing.backlog.window(time).max(2 * stripe_bytes)
+        self.pacing.backlog.window(time).max(self.tables.objects.stripes_in_flight_min() * stripe_bytes)
     }
 
     /// Waits until `bytes` fit into the backlog. They count there until the result is dropped.

@@ -2,6 +2,7 @@
 
 use crate::external::External;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use holdfast_objstore_proto::parity::Parity;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub struct Config {
     pub unavailable_wait: Duration,
     /// Puts and flushes that one OSD may owe us beyond their quorum before it counts as out of service for new stripes.
     pub owed_max: u32,
+    /// Only a remote mount leaves parity to the nodes. A node's own writes would load the nodes' links either way.
+    pub parity: Parity,
     /// The store that takes the place of OSDs.
     pub external: Option<Arc<dyn External>>,
     /// False with a scoped token, whose lists the OSDs refuse.
@@ -66,6 +69,7 @@ impl Default for Config {
             read_hedge_min: Duration::from_millis(50),
             unavailable_wait: Duration::ZERO,
             owed_max: 8,
+            parity: Parity::Client,
             external: None,
             may_list: true,
             may_idle: false,

@@ -5,6 +5,7 @@
 //! rest goes on in the background, bounded per OSD.
 
 use super::encoded::Encoded;
+use super::parity::Route;
 use super::plan::Plan;
 use super::queues::Asked;
 use super::slot::{Owed, Slot};
@@ -94,10 +95,13 @@ impl Round {
 
 type Answer = (u8, shard::Result<()>);
 
-async fn put_on(slot: Arc<Slot>, put: ShardPut) -> Answer {
+async fn put_on(slot: Arc<Slot>, put: ShardPut, route: Option<Arc<Route>>) -> Answer {
     let (ShardKey { stripe, shard }, digest) = (put.head.key, put.head.digest);
     let (begun, bytes, is_demand) = (Instant::now(), put.data.len(), !crate::demand::is_maintenance());
-    let result = slot.service.put(put).await;
+    let result = match route {
+        Some(route) => Box::pin(route.put(&slot, put)).await,
+        None => slot.service.put(put).await,
+    };
     if is_demand {
         slot.demand.record(begun, bytes);
     }
@@ -108,8 +112,8 @@ async fn put_on(slot: Arc<Slot>, put: ShardPut) -> Answer {
 }
 
 impl Cluster {
-    /// Puts all shards of `encoded` as planned.
-    pub(crate) async fn put_all(&self, write: &StripeWrite, encoded: &Encoded, plan: Plan) -> Round {
+    /// Puts all shards of `encoded` as planned. A spare always gets a plain put.
+    pub(super) async fn put_all(&self, write: &StripeWrite, encoded: &Encoded, plan: Plan, route: Option<&Arc<Route>>) -> Round {
         let mut round = Round {
             acked: 0,
             homes: plan.homes,
@@ -123,18 +127,18 @@ impl Cluster {
             // A set of futures would only cost.
             let mut slot = Some(round.homes[0].clone());
             while let Some(to) = slot {
-                let (_, result) = put_on(to, self.shard_put(write, encoded, 0)).await;
+                let (_, result) = put_on(to, self.shard_put(write, encoded, 0), None).await;
                 slot = self.answer(&mut round, 0, result);
             }
             return round;
         }
         let puts: FuturesUnordered<_> = (0..encoded.code.n() as u8)
-            .map(|shard| put_on(round.homes[shard as usize].clone(), self.shard_put(write, encoded, shard)))
+            .map(|shard| put_on(round.homes[shard as usize].clone(), self.shard_put(write, encoded, shard), route.cloned()))
             .collect();
         if one_domain {
             exec::side_by_side(self.all_answers(write, encoded, &mut round, puts)).await;
         } else {
-            exec::side_by_side(Box::pin(self.quorum_of_answers(write, encoded, &mut round, puts))).await;
+            exec::side_by_side(Box::pin(self.quorum_of_answers(write, encoded, &mut round, puts, route))).await;
         }
         round
     }
@@ -149,7 +153,7 @@ impl Cluster {
         let mut again = FuturesUnordered::new();
         while let Some((shard, result)) = next_of(&mut puts, &mut again).await {
             if let Some(spare) = self.answer(round, shard, result) {
-                again.push(put_on(spare, self.shard_put(write, encoded, shard)));
+                again.push(put_on(spare, self.shard_put(write, encoded, shard), None));
             }
         }
     }
@@ -160,6 +164,7 @@ impl Cluster {
         encoded: &Encoded,
         round: &mut Round,
         mut puts: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
+        route: Option<&Arc<Route>>,
     ) {
         let mut hedge = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
         let transfer = Transfer { bytes: encoded.shards[0].0.len() as u64, is_put: true, is_background: crate::demand::is_maintenance() };
@@ -169,6 +174,12 @@ impl Cluster {
         loop {
             let enough = round.acked.count_ones() as usize >= round.needed(encoded.code);
             let asked = if enough { round.asked() } else { Asked::new() };
+            let due = async {
+                if let Some(route) = route {
+                    route.settled().await;
+                }
+                hedge.due(self, &asked, transfer).await
+            };
             tokio::select! {
                 biased;
                 answer = next_of(&mut puts, &mut again) => match answer {
@@ -177,10 +188,10 @@ impl Cluster {
                         return;
                     }
                     Some((shard, result)) => if let Some(spare) = self.answer(round, shard, result) {
-                        again.push(put_on(spare, self.shard_put(write, encoded, shard)));
+                        again.push(put_on(spare, self.shard_put(write, encoded, shard), None));
                     },
                 },
-                () = hedge.due(self, &asked, transfer), if enough => break,
+                () = due, if enough => break,
                 () = &mut look, if !enough => {
                     let hang = round.pending().all(|(_, home)| home.hangs());
                     if hang && self.can_go_round(write.id, encoded.code, encoded.len) {

@@ -71,6 +71,7 @@ pub(crate) struct Slots {
     pub crowded: bool,
     /// The host of all OSDs, unless there are several hosts.
     pub sole_host: Option<HostId>,
+    pub host_count: usize,
     /// The highest id in this layout or an earlier one.
     newest: Option<OsdId>,
 }
@@ -96,9 +97,10 @@ impl Slots {
         let devices: HashSet<Site> = list.iter().map(|s| s.site).collect();
         let hosts: HashSet<HostId> = list.iter().map(|s| s.site.host).collect();
         let crowded = [devices.len(), hosts.len()].iter().any(|domains| (2..list.len()).contains(domains));
+        let host_count = hosts.len();
         let sole_host = (hosts.len() <= 1).then(|| hosts.into_iter().next().unwrap_or_default());
         let newest = list.last().map(|s| s.osd).max(before.and_then(|b| b.newest));
-        Slots { list, one_domain, crowded, sole_host, newest }
+        Slots { list, one_domain, crowded, sole_host, host_count, newest }
     }
 
     /// The hosts of the OSDs that are not leaving, reachable or not. `None` on a single host.

@@ -116,7 +116,11 @@ impl Cluster {
                 Some(same) if same.code == plan.code => same,
                 _ => encoded::encode(plan.code, &write.data, len, &self.metrics).await,
             };
-            let done = self.put_all(write, &encoded, plan).await;
+            let done = {
+                // After a failed round, the nodes may still keep shards under the same keys.
+                let routed = if round == 0 { self.route(write, &encoded, &plan.homes) } else { None };
+                self.put_all(write, &encoded, plan, routed.as_ref().map(|(route, _)| route)).await
+            };
             if done.fenced() {
                 failpoint::reached("client.write_fenced");
                 return Err(Error::Fenced { stripe: write.id });

@@ -17,6 +17,8 @@ pub(crate) const BULK_BYTES_MIN: usize = 192 << 10;
 pub(super) enum Lane {
     Small,
     Bulk,
+    /// The calls for parity wait for other calls, so they must not take their window.
+    Parity,
 }
 
 #[derive(Default)]

@@ -1,5 +1,6 @@
 //! Fuzz targets for the decoding and validation of shard messages.
 
+use super::bandwidth::ZEROS;
 use super::ranges;
 use super::reports::Reports;
 use super::stub::verified;
@@ -9,9 +10,11 @@ use bytes::Bytes;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::cluster::{Term, TokenId};
+use holdfast_objstore_proto::parity::{ParityPut, ParitySource};
 use holdfast_objstore_proto::queue::{QueueReport, Transfer};
 use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRanges, Stamp};
+use holdfast_objstore_proto::stripe::shard_bytes;
 use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
 use holdfast_objstore_rpc::{Appended, Message};
 use serde::Serialize;
@@ -49,7 +52,15 @@ fn requests() -> Vec<Vec<u8>> {
     let (term, range) = (Some(Term { number: 3, leader: 1 }), StripeRange { first: KEY.stripe, count: 8 });
     let stripe = Arc::new(StripeMeta { osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) });
     let decode = ShardDecode { stripe, shards: 1, readable: 1, task: 2, shard: 0 };
+    let parity = |from| {
+        let head = ShardHead { codec: Codec::Gf8Cauchy, code: Code::new(2, 1), ..head().of_shard(2) };
+        Op::PutParity(ParityPut { head, crcs: [crc32c(BODY)].into(), from })
+    };
     let ops = [
+        parity(ParitySource::Data(vec![OsdId(2), OsdId(3)])),
+        parity(ParitySource::Encoder(OsdId(2))),
+        Op::TakeKept { writer: TokenId(4), head: head() },
+        Op::Echo { reply_bytes: 100 },
         Op::Put { head: head(), crcs: [crc32c(BODY)].into(), background: false },
         Op::Flush(vec![FlushToken { key: KEY, digest: 3 }]),
         Op::Get { key: KEY, offset: 0, len: 100 },
@@ -73,7 +84,7 @@ fn requests() -> Vec<Vec<u8>> {
         Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
     ];
     let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });
-    let sender = Some(Sender { bucket: BucketId(3), process: 7, may_decline: true });
+    let sender = Some(Sender { bucket: BucketId(3), process: 7, may_decline: true, is_source: true });
     calls.map(|call| encode(&(call, false, sender))).chain([encode(&Request::Probe { term: None, reports: reports() })]).collect()
 }
 
@@ -83,15 +94,24 @@ fn request(bytes: &[u8]) {
     assert_eq!(message(&encoded).value::<Request>().map(|again| encode(&again)), Ok(encoded));
     match request {
         Request::Probe { reports, .. } => Reports::default().add(reports),
-        Request::Call { op, .. } => {
-            if let (Ok(()), Op::GetRanges(wanted)) = (op.validate(&message(bytes)), &op) {
+        Request::Call { op, .. } => match (op.validate(&message(bytes)), &op) {
+            (Ok(()), Op::Put { crcs, .. }) => assert_eq!(crcs[..], [crc32c(BODY)]),
+            (Ok(()), Op::PutParity(put)) => check_parity(put),
+            (Ok(()), Op::Echo { reply_bytes }) => assert!(*reply_bytes as usize <= ZEROS.len()),
+            (Ok(()), Op::GetRanges(wanted)) => {
                 assert!(wanted.iter().map(ShardRanges::bytes).sum::<usize>() <= ranges::RANGE_SPAN_BYTES_MAX as usize);
             }
-            if let (Ok(()), Op::Put { crcs, .. }) = (op.validate(&message(bytes)), &op) {
-                assert_eq!(crcs[..], [crc32c(BODY)]);
-            }
-        }
+            _ => {}
+        },
     }
+}
+
+/// What the encoder relies on. The codec panics at any other shape.
+fn check_parity(ParityPut { head, crcs, from }: &ParityPut) {
+    let (code, bytes) = (head.code, shard_bytes(head.code, head.stripe_len));
+    assert!(code.to_string().parse() == Ok(code) && (usize::from(code.k)..code.n()).contains(&usize::from(head.key.shard)));
+    assert_eq!((shard_bytes(code, u32::from(code.k) * bytes), crcs.len() * BLOCK), (bytes, bytes as usize));
+    assert!(!matches!(from, ParitySource::Data(homes) if homes.len() != usize::from(code.k)));
 }
 
 fn replies() -> Vec<Vec<u8>> {

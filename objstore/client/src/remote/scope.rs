@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 /// A full cache is emptied, which costs each token one question per range in use.
 const CACHED_MAX: usize = 1 << 16;
+const READ_ONLY: &str = "the token is read-only";
 
 /// A node's knowledge of scoped tokens.
 pub trait ScopeSource: Send + Sync + 'static {
@@ -68,25 +69,13 @@ impl Limits {
 
     async fn check_and_execute(&self, osd: &dyn ShardService, gate: &Gate, op: Op, body: Bytes) -> Result<Executed, Error> {
         match op {
-            Op::Put { .. } | Op::Flush(_) | Op::Pace { .. } | Op::Reserve { .. } if self.scope.read_only => {
-                Err(Error::Refused("the token is read-only".into()))
-            }
-            Op::Put { head, .. } => {
-                if !self.covers(BucketId(head.hint.bucket)).await? {
-                    return Err(Error::Refused("the shard's bucket is outside the token's scope".into()));
-                }
-                // The ids of an ended session get this answer from every OSD.
-                if !self.was_granted(head.key.stripe).await? {
-                    return Ok(Err(shard::Error::Fenced { osd: osd.osd(), key: head.key }));
-                }
-                // An OSD lets a put replace a damaged shard, whose other blocks may still be needed.
-                if let Err(damaged @ shard::Error::Corrupt { .. }) = osd.look(head.key).await {
-                    return Ok(Err(damaged));
-                }
-                Ok(execute(osd, gate, None, op, body).await)
-            }
+            Op::Flush(_) | Op::Pace { .. } | Op::Reserve { .. } if self.scope.read_only => Err(Error::Refused(READ_ONLY.into())),
+            Op::Put { head, .. } => match self.check_put(osd, &head).await? {
+                Ok(()) => Ok(execute(osd, gate, None, op, body).await),
+                Err(refusal) => Ok(Err(refusal)),
+            },
             Op::Flush(tokens) => self.flush(osd, gate, tokens).await,
-            Op::Pace { .. } | Op::Reserve { .. } => Ok(execute(osd, gate, None, op, body).await),
+            Op::Pace { .. } | Op::Reserve { .. } | Op::Echo { .. } => Ok(execute(osd, gate, None, op, body).await),
             Op::Get { key, .. } | Op::Look(key) | Op::Verify(key) => {
                 let executed = execute(osd, gate, None, op, body).await;
                 let is_visible = match &executed {
@@ -111,6 +100,8 @@ impl Limits {
             | Op::Build(_)
             | Op::Pull(_)
             | Op::Decode(_)
+            | Op::PutParity(_)
+            | Op::TakeKept { .. }
             | Op::GetBlocks { .. }
             | Op::Fetch { .. } => Err(Error::Refused("a scoped token may only read, write and flush shards".into())),
         }
@@ -125,6 +116,27 @@ impl Limits {
             }
         }
         Ok(Ok(ranges::encode(wanted, spans)))
+    }
+
+    /// Whether the token may put this shard. The outer error is a refusal, and the inner one the OSD's answer.
+    pub async fn check_put(&self, osd: &dyn ShardService, head: &ShardHead) -> Result<shard::Result<()>, Error> {
+        if self.scope.read_only {
+            return Err(Error::Refused(READ_ONLY.into()));
+        }
+        if !self.covers(BucketId(head.hint.bucket)).await? {
+            return Err(Error::Refused("the shard's bucket is outside the token's scope".into()));
+        }
+
+        // The ids of an ended session get this answer from every OSD.
+        if !self.was_granted(head.key.stripe).await? {
+            return Ok(Err(shard::Error::Fenced { osd: osd.osd(), key: head.key }));
+        }
+
+        // An OSD lets a put replace a damaged shard, whose other blocks may still be needed.
+        match osd.look(head.key).await {
+            Err(damaged @ shard::Error::Corrupt { .. }) => Ok(Err(damaged)),
+            _ => Ok(Ok(())),
+        }
     }
 
     /// A flush confirms a digest, which would let a token test its guesses about other buckets' data.

@@ -1,6 +1,9 @@
 //! The handler that serves a node's OSDs.
 
+use super::BULK_BYTES_MIN;
+use super::bandwidth::ZEROS;
 use super::gate::Gate;
+use super::parity::NodeParity;
 use super::ranges;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
@@ -11,10 +14,11 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::origin::Origin;
-use holdfast_objstore_proto::cluster::{NodeId, Term};
+use holdfast_objstore_proto::cluster::{NodeId, Term, TokenId};
+use holdfast_objstore_proto::parity::ParityPut;
 use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::shard::{
-    self, FlushToken, ShardBlocks, ShardDecode, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
+    self, FlushToken, ShardBlocks, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
 };
 use holdfast_objstore_proto::{BucketId, OsdId};
 use holdfast_objstore_rpc::{Appended, Caller, Error, Handler, Message, Peer};
@@ -50,6 +54,7 @@ pub struct ShardServer {
     scopes: OnceLock<Arc<Scopes>>,
     report_checks: Arc<Semaphore>,
     put_bytes_max: OnceLock<u64>,
+    parity: NodeParity,
 }
 
 impl ShardServer {
@@ -64,12 +69,16 @@ impl ShardServer {
             scopes: OnceLock::new(),
             report_checks: Arc::new(Semaphore::new(REPORT_CHECKS_MAX)),
             put_bytes_max: OnceLock::new(),
+            parity: NodeParity::default(),
         })
     }
 
     /// Bounds the memory for the clients' puts that wait for a device. The OSDs divide it evenly. Only the first call has an effect.
+    ///
+    /// Computing parity for clients may take half as much again. Without this call, the node computes none.
     pub fn limit_puts(&self, bytes_max: u64) {
         self.put_bytes_max.get_or_init(|| bytes_max);
+        self.parity.limit_memory(bytes_max / 2);
     }
 
     /// Lets this node rebuild the shards that it receives, from shards that it reads through `cluster`.
@@ -129,15 +138,53 @@ impl ShardServer {
         tokio::time::timeout(BUILD_MAX, maintenance(cluster.build_here(build))).await.ok().flatten().map_or(Answer::Declined, Answer::Built)
     }
 
+    /// Keeps the bytes of a put for the encoder, unless the sender may not put them.
+    async fn keep_source(&self, peer: Peer, limits: Option<&Limits>, osd: &dyn ShardService, head: ShardHead, bytes: &Bytes) {
+        let Some(writer) = token_of(peer) else { return };
+        let is_allowed = match limits {
+            Some(limits) => matches!(limits.check_put(osd, &head).await, Ok(Ok(()))),
+            None => true,
+        };
+        if is_allowed {
+            self.parity.keep_source(writer, head, bytes);
+        }
+    }
+
+    /// The body that a client has left out of its put. `None` declines. The node does no work for a put that the scope forbids.
+    async fn obtain_parity(
+        &self,
+        peer: Peer,
+        osd: &dyn ShardService,
+        gate: &Gate,
+        put: &ParityPut,
+    ) -> Result<shard::Result<Option<Bytes>>, Error> {
+        if let Some(limits) = self.limits_of(peer)?
+            && let Err(refusal) = limits.check_put(osd, &put.head).await?
+        {
+            return Ok(Err(refusal));
+        }
+        let (Some(writer), Some(cluster)) = (token_of(peer), self.sources.get().and_then(Weak::upgrade)) else { return Ok(Ok(None)) };
+
+        let can_store = osd.failure().is_none() && !gate.memory.is_crowded();
+        let bytes = if can_store { self.parity.obtain(&cluster, writer, put).await } else { None };
+        if bytes.is_none() {
+            self.parity.decline(writer, put);
+            cluster.metrics().node_parity_declines.inc();
+        }
+        Ok(Ok(bytes))
+    }
+
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
         let (request, Appended(is_maintenance), Appended(sender)): Asking = message.value().map_err(|e| Error::Refused(e.to_string()))?;
         let (Request::Probe { term, .. } | Request::Call { term, .. }) = request;
         if term.is_some_and(|term| peer != Peer::Node(NodeId(term.leader))) {
             return Err(Error::Refused("the sender is not the leader of the term that it names".into()));
         }
-        let limits = self.limits_of(peer)?;
+        let mut limits = self.limits_of(peer)?;
         let (id, op) = match request {
             Request::Probe { reports, .. } => {
+                // The nodes probe each other all the time.
+                self.parity.kept.expire();
                 self.accept_reports(limits, reports);
                 let profiles: Profiles = (self.osds)().iter().map(|osd| (osd.osd(), osd.profile())).collect();
                 let runs: Runs = (self.osds)().iter().filter_map(|osd| Some((osd.osd(), osd.run()?))).collect();
@@ -150,15 +197,33 @@ impl ShardServer {
         if term.is_none() && op.needs_leader() {
             return Err(Error::Refused("only the leader may fence, retire, drop or write as a task".into()));
         }
-        if matches!(op, Op::Decode(_)) && !matches!(peer, Peer::Node(_)) {
-            return Err(Error::Refused("only a node may have shards decoded".into()));
+        if matches!(op, Op::Decode(_) | Op::TakeKept { .. }) && !matches!(peer, Peer::Node(_)) {
+            return Err(Error::Refused("only a node may have shards decoded, or take kept ones".into()));
         }
         op.validate(&message).map_err(|why| Error::Refused(format!("invalid shard request: {why}")))?;
-        // A paced writer waits for cleaning, and does not use the device meanwhile.
-        let is_demand =
-            term.is_none() && !is_maintenance && !matches!(op, Op::Pace { .. } | Op::Reserve { .. } | Op::Fetch { .. } | Op::Decode(_));
-        let (begun, received) = (Instant::now(), message.body.len());
         let (osd, gate) = self.osd_and_gate(id);
+
+        let (op, body) = match op {
+            Op::PutParity(put) => match Box::pin(self.obtain_parity(peer, &*osd, &gate, &put)).await? {
+                // From here on it is the client's own put. Its token may have ended during the wait.
+                Ok(Some(body)) => {
+                    limits = self.limits_of(peer)?;
+                    (Op::Put { head: put.head, crcs: put.crcs, background: false }, body)
+                }
+                Ok(None) => return self.reply(&*osd, &gate, Ok((Answer::Declined, Bytes::new()))),
+                Err(refusal) => return self.reply(&*osd, &gate, Err(refusal)),
+            },
+            Op::TakeKept { writer, head } => {
+                let kept = Box::pin(self.parity.kept.take(writer, head)).await;
+                return self.reply(&*osd, &gate, Ok(kept.map_or((Answer::Declined, Bytes::new()), |bytes| (Answer::Done, bytes))));
+            }
+            op => (op, message.body),
+        };
+
+        // A paced writer waits for cleaning, and does not use the device meanwhile.
+        let uses_device = !matches!(op, Op::Pace { .. } | Op::Reserve { .. } | Op::Echo { .. });
+        let is_demand = term.is_none() && !is_maintenance && uses_device && !matches!(op, Op::Fetch { .. } | Op::Decode(_));
+        let (begun, received) = (Instant::now(), body.len());
 
         let may_decline = sender.is_some_and(|sender| sender.may_decline);
         let memory = if let Op::Put { head, .. } = &op { Some(gate.memory.admit(head.key, received as u64, may_decline)) } else { None };
@@ -172,25 +237,39 @@ impl ShardServer {
         let client = if term.is_some() { 0 } else { client_number(sender) };
         let origin = Origin { bucket: bucket.0, client, is_maintenance: is_maintenance || matches!(op, Op::Fetch { .. }) };
 
+        if let (Op::Put { head, .. }, Some(Some(_)), true) = (&op, &memory, is_demand) {
+            if received >= BULK_BYTES_MIN {
+                self.parity.streams.note_put(client, received);
+            }
+            if sender.is_some_and(|sender| sender.is_source) {
+                Box::pin(self.keep_source(peer, limits.as_ref(), &*osd, *head, &body)).await;
+            }
+        }
+
         let executed = match (op, limits) {
             _ if matches!(memory, Some(None)) => Ok((Answer::Declined, Bytes::new())),
-            (op, Some(limits)) => Box::pin(origin.scope(limits.execute(&*osd, &gate, op, message.body))).await?,
+            (op, Some(limits)) => Box::pin(origin.scope(limits.execute(&*osd, &gate, op, body))).await?,
             (Op::Rebuild(rebuild), None) => Box::pin(self.pull(&*osd, &gate, term, as_pull(rebuild), REBUILD_MAX)).await,
             (Op::Pull(pull), None) => Box::pin(self.pull(&*osd, &gate, term, pull, BUILD_MAX)).await,
             (Op::Decode(decode), None) => Ok(Box::pin(self.decode(decode)).await.unwrap_or((Answer::Declined, Bytes::new()))),
             (Op::Build(build), None) => Ok((Box::pin(self.build(*build)).await, Bytes::new())),
-            (op, None) => origin.scope(execute(&*osd, &gate, term, op, message.body)).await,
+            (op, None) => origin.scope(execute(&*osd, &gate, term, op, body)).await,
         };
         drop(memory);
 
+        if is_demand {
+            gate.demand.record(begun, received + executed.as_ref().map_or(0, |(_, body)| body.len()));
+        }
+        self.reply(&*osd, &gate, executed)
+    }
+
+    fn reply(&self, osd: &dyn ShardService, gate: &Gate, executed: shard::Result<(Answer, Bytes)>) -> Result<Message, Error> {
         let (result, body) = match executed {
             Ok((answer, body)) => (Ok(answer), body),
             Err(e) => (Err(e), Bytes::new()),
         };
-        if is_demand {
-            gate.demand.record(begun, received + body.len());
-        }
-        let status = self.status(&*osd);
+
+        let status = self.status(osd);
         let is_crowded = Appended(gate.memory.is_crowded());
         Message::new(&CallReply { sure: Appended(status.space.sure), is_crowded, status, result }, body)
     }
@@ -234,6 +313,13 @@ impl ShardServer {
 impl Handler for ShardServer {
     fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
         Box::pin(self.serve(peer, request))
+    }
+}
+
+fn token_of(peer: Peer) -> Option<TokenId> {
+    match peer {
+        Peer::Client(token) | Peer::Scoped(token) => Some(token),
+        Peer::Node(_) => None,
     }
 }
 
@@ -281,7 +367,10 @@ pub(super) async fn execute(
             let ShardBlocks { head, data, crcs } = osd.get_blocks(key, offset, len).await?;
             return Ok((Answer::Blocks { head, crcs }, data));
         }
-        Op::Rebuild(_) | Op::Build(_) | Op::Pull(_) | Op::Decode(_) => unreachable!("the node executes these, not one OSD"),
+        Op::Rebuild(_) | Op::Build(_) | Op::Pull(_) | Op::Decode(_) | Op::PutParity(_) | Op::TakeKept { .. } => {
+            unreachable!("the node executes these, not one OSD")
+        }
+        Op::Echo { reply_bytes } => return Ok((Answer::Done, ZEROS.slice(..reply_bytes as usize))),
         Op::GetRanges(wanted) => return Ok(ranges::encode(&wanted, ranges::read_spans(osd, &wanted).await)),
         Op::Look(key) => Answer::Head(osd.look(key).await?),
         Op::Verify(key) => Answer::Head(osd.verify(key).await?),

@@ -10,6 +10,7 @@ use super::ranges;
 use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, Sender, is_whole_blocks};
 use super::{OsdLocation, Role};
 use crate::HANGS;
+use crate::cluster::PARITY_WAIT_MAX;
 use crate::demand::is_maintenance;
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
@@ -17,7 +18,8 @@ use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::latency::Latencies;
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_proto::StripeMeta;
-use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::cluster::{HostId, TokenId};
+use holdfast_objstore_proto::parity::ParityPut;
 use holdfast_objstore_proto::queue::{QueueSample, Transfer};
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
@@ -42,8 +44,24 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const QUEUED_MAX: Duration = Duration::from_secs(600);
 /// A reply that shows free memory lets large puts go without a reservation for this long. Mounts that start together thus ask first.
 const ROOM_TRUSTED: Duration = Duration::from_secs(1);
+/// On a slow link, an echo waits behind all others.
+const ECHO_TIMEOUT: Duration = Duration::from_secs(60);
 
 static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
+
+/// The fields of [`Sender`] that concern a put.
+#[derive(Clone, Copy, Default)]
+struct PutFlags {
+    may_decline: bool,
+    is_source: bool,
+}
+
+impl PutFlags {
+    fn sender(self) -> Option<Sender> {
+        let PutFlags { may_decline, is_source } = self;
+        Some(Sender { bucket: BucketId(Origin::current().bucket), process: *PROCESS, may_decline, is_source })
+    }
+}
 
 pub(super) struct RemoteOsd {
     osd: OsdId,
@@ -75,10 +93,10 @@ impl RemoteOsd {
     }
 
     async fn call(&self, op: Op, body: Bytes) -> Result<(Answer, Message)> {
-        self.call_as(op, body, false).await
+        self.call_as(op, body, PutFlags::default()).await
     }
 
-    async fn call_as(&self, op: Op, body: Bytes, may_decline: bool) -> Result<(Answer, Message)> {
+    async fn call_as(&self, op: Op, body: Bytes, flags: PutFlags) -> Result<(Answer, Message)> {
         let _in_use = self.link.activity.begin_call();
         let timed = match op {
             Op::Put { .. } => Some(Timed::Put),
@@ -88,12 +106,12 @@ impl RemoteOsd {
             _ => None,
         };
         let timer = timed.map(|timed| self.latencies.start(timed));
-        let result = self.exchange(op, body, may_decline).await;
+        let result = self.exchange(op, body, flags).await;
         timer.into_iter().for_each(|timer| timer.finish(result.as_ref().is_err_and(Error::is_failure)));
         result
     }
 
-    async fn exchange(&self, op: Op, body: Bytes, may_decline: bool) -> Result<(Answer, Message)> {
+    async fn exchange(&self, op: Op, body: Bytes, flags: PutFlags) -> Result<(Answer, Message)> {
         let bytes = match &op {
             Op::Get { len, .. } | Op::GetBlocks { len, .. } | Op::Fetch { len, .. } => *len as usize,
             Op::GetRanges(wanted) => wanted.iter().map(ShardRanges::bytes).sum(),
@@ -113,10 +131,9 @@ impl RemoteOsd {
         let origin = Origin::current();
         let is_put = matches!(op, Op::Put { .. } | Op::Reserve { .. });
         let transfer = Transfer { bytes: bytes as u64, is_put, is_background: origin.is_maintenance };
-        let sender = Some(Sender { bucket: BucketId(origin.bucket), process: *PROCESS, may_decline });
 
         // Releases before 0.5.0 ignore the flag, and count the call as client demand.
-        let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, origin.is_maintenance, sender);
+        let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, origin.is_maintenance, flags.sender());
         let request = Message::new(&request, body).map_err(|e| self.down(e))?;
         let (reply, message) = tokio::select! {
             biased;
@@ -137,7 +154,7 @@ impl RemoteOsd {
     }
 
     /// Sends a shard once the node has memory for it. The leader's work has bounds of its own.
-    async fn store(&self, put: ShardPut) -> Result<()> {
+    async fn store(&self, put: ShardPut, is_source: bool) -> Result<()> {
         let ShardPut { head, data, crcs, background } = put;
         let op = Op::Put { head, crcs, background };
         if self.link.role != Role::Client || self.queue().is_none() {
@@ -146,7 +163,7 @@ impl RemoteOsd {
 
         let has_room = self.had_room_at.lock().is_some_and(|at| at.elapsed() < ROOM_TRUSTED);
         if has_room || data.len() < BULK_BYTES_MIN {
-            match self.call_as(op.clone(), data.clone(), true).await?.0 {
+            match self.call_as(op.clone(), data.clone(), PutFlags { may_decline: true, is_source }).await?.0 {
                 Answer::Done => return Ok(()),
                 Answer::Declined => {}
                 _ => return self.unexpected(),
@@ -155,7 +172,31 @@ impl RemoteOsd {
 
         let in_bucket = Origin { bucket: head.hint.bucket, ..Origin::current() };
         Box::pin(in_bucket.scope(self.ask(Op::Reserve { key: head.key, bytes: data.len() as u32 }))).await?;
-        self.change(op, data).await
+        let (Answer::Done, _) = self.call_as(op, data, PutFlags { may_decline: false, is_source }).await? else { return self.unexpected() };
+        Ok(())
+    }
+
+    /// Returns the body of the answer `Done`. It neither resends the request nor concludes anything about the node from a failure.
+    async fn try_once(&self, op: Op, body: Bytes, lane: Lane, timeout: Duration) -> Option<Bytes> {
+        let _in_use = self.link.activity.begin_call();
+        let sender = PutFlags { may_decline: true, is_source: false }.sender();
+        let request = Message::new(&(Request::Call { term: None, osd: self.osd, op }, false, sender), body).ok()?;
+
+        let channel = self.link.channel(self.osd, lane);
+        let reply = tokio::select! {
+            biased;
+            _ = self.link.lost() => return None,
+            reply = channel.call(request, timeout) => reply,
+        };
+
+        let (reply, message) = reply.and_then(verified).ok()?;
+        self.link.heard(self.osd, reply.status);
+        matches!(reply.result, Ok(Answer::Done)).then_some(message.body)
+    }
+
+    pub async fn echo(&self, body: Bytes, reply_bytes: u32) -> Option<()> {
+        let reply = self.try_once(Op::Echo { reply_bytes }, body, Lane::Bulk, ECHO_TIMEOUT).await?;
+        (reply.len() == reply_bytes as usize).then_some(())
     }
 
     async fn send(
@@ -238,7 +279,19 @@ impl ShardService for RemoteOsd {
     }
 
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.store(put))
+        Box::pin(self.store(put, false))
+    }
+
+    fn put_source(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
+        Box::pin(self.store(put, true))
+    }
+
+    fn put_parity(&self, put: ParityPut) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.try_once(Op::PutParity(put), Bytes::new(), Lane::Parity, PARITY_WAIT_MAX).await.is_some() })
+    }
+
+    fn take_kept(&self, writer: TokenId, head: ShardHead) -> BoxFuture<'_, Option<Bytes>> {
+        Box::pin(self.try_once(Op::TakeKept { writer, head }, Bytes::new(), Lane::Parity, PARITY_WAIT_MAX))
     }
 
     fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {

@@ -2,7 +2,8 @@
 
 use crate::ShardFault;
 use holdfast_objstore_base::units::BLOCK;
-use holdfast_objstore_proto::cluster::Term;
+use holdfast_objstore_proto::cluster::{Term, TokenId};
+use holdfast_objstore_proto::parity::{ParityPut, ParitySource};
 use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
@@ -19,6 +20,11 @@ use std::sync::Arc;
 
 /// The longest list in a message. The live list of a retire is exempt, because it cannot be split.
 pub const ITEMS_MAX: usize = 4096;
+
+/// The longest body of an [`Op::Echo`], and of its reply.
+pub const ECHO_BYTES_MAX: u32 = 1 << 20;
+/// No bucket's code has more.
+const PARITY_SHARDS_MAX: u8 = 8;
 
 /// Only the leader's background work sets `term`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -97,6 +103,17 @@ pub enum Op {
     },
     /// The answer is `Ranges`. Needs format level 8.
     GetRanges(Vec<ShardRanges>),
+    /// A `Put` whose bytes the node obtains. The answer may be `Declined`. Needs format level 8.
+    PutParity(ParityPut),
+    /// Only a node may ask. The answer is `Done` with the shard as its body, or `Declined`. Needs format level 8.
+    TakeKept {
+        writer: TokenId,
+        head: ShardHead,
+    },
+    /// The node discards the body, and answers `Done` with this many zeros. Needs format level 8.
+    Echo {
+        reply_bytes: u32,
+    },
 }
 
 /// Follows a call and its flag for background work. Releases before 0.7.0 neither send nor read it.
@@ -108,6 +125,8 @@ pub struct Sender {
     pub process: u32,
     /// The node may answer a put with `Declined` if it lacks the memory.
     pub may_decline: bool,
+    /// The node should keep the bytes of this put for a [`Op::TakeKept`].
+    pub is_source: bool,
 }
 
 /// A shard's version is valid until the next put or drop of that shard, and only within one run of the OSD.
@@ -211,7 +230,7 @@ impl Report {
 impl Op {
     pub(super) fn needs_leader(&self) -> bool {
         match self {
-            Op::Put { head, .. } => head.session == TASK_SESSION,
+            Op::Put { head, .. } | Op::PutParity(ParityPut { head, .. }) => head.session == TASK_SESSION,
             op => {
                 matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_) | Op::Build(_) | Op::Pull(_))
             }
@@ -226,6 +245,11 @@ impl Op {
         let is_range = |range: &StripeRange| range.first.counter.checked_add(range.count).is_some();
         let items = match self {
             Op::Put { head, crcs, .. } => return validate_put(head, crcs, message),
+            Op::PutParity(put) => return validate_parity(put),
+            Op::Echo { reply_bytes } if message.body.len().max(*reply_bytes as usize) > ECHO_BYTES_MAX as usize => {
+                return Err("the echo is too long");
+            }
+            Op::Echo { .. } | Op::TakeKept { .. } => 0,
             Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
             Op::Pull(ShardPull { decode, .. }) | Op::Decode(decode) => return validate_decode(decode),
             Op::Build(build) => return validate_build(build),
@@ -257,6 +281,22 @@ fn validate_put(head: &ShardHead, crcs: &[u32], message: &Message) -> Result<(),
         return Err("the shard does not match its header");
     }
     if message.body_matches(crcs) { Ok(()) } else { Err("block checksum mismatch") }
+}
+
+fn validate_parity(ParityPut { head, crcs, from }: &ParityPut) -> Result<(), &'static str> {
+    let code = head.code;
+    let is_parity = is_shard(code, head.stripe_len, head.key.shard) && head.key.shard >= code.k && code.m <= PARITY_SHARDS_MAX;
+    if !is_parity || head.codec != Codec::for_code(code) {
+        return Err("the header is not that of a parity shard");
+    }
+    if crcs.len() * BLOCK != shard_bytes(code, head.stripe_len) as usize {
+        return Err("the checksums do not match the header");
+    }
+
+    match from {
+        ParitySource::Data(homes) if homes.len() != usize::from(code.k) => Err("the sources do not match the code"),
+        _ => Ok(()),
+    }
 }
 
 fn validate_rebuild(ShardRebuild { stripe, head, .. }: &ShardRebuild) -> Result<(), &'static str> {

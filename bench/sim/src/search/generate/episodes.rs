@@ -1,6 +1,6 @@
 //! Draws many short episodes for one running cluster. Each has two or three features, two small files, pauses, and a check at its end.
 
-use super::{Generator, pick};
+use super::{Generator, node_parity, pick};
 use crate::search::actions::{ACTIONS, Action, Mode};
 use crate::search::feature::Feature;
 use crate::search::mounts::MOUNTS;
@@ -38,6 +38,7 @@ impl Plan {
             ("jitter", pick(&mut rng, &[0, 3, 10])),
             ("small_mounts", u64::from(rng.below(3) == 0)),
             ("lease", 5),
+            ("node_parity", u64::from(hosts > 1) * node_parity(seed)),
         ]);
         let mut generator = Generator { rng, focus: [0; 3], is_small: true };
         let mut steps = Vec::new();

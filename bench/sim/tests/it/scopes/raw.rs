@@ -10,7 +10,7 @@ use holdfast_meta_client::{MetaError, MetaResult};
 use holdfast_objstore_client::remote::wire::{self, CallReply, Op, Report, Request};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term, TokenId};
 use holdfast_objstore_proto::meta::{Command, Reply};
-use holdfast_objstore_proto::{InodeId, OsdId, SessionId, shard};
+use holdfast_objstore_proto::{BucketId, InodeId, OsdId, SessionId, shard};
 use holdfast_objstore_rpc::{Channel, Error, Message, Network, Peer, Service, Target};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -58,7 +58,8 @@ impl Raw {
     async fn send(&self, address: &str, service: Service, message: Result<Message, Error>) -> Result<Message, Error> {
         let connect = || self.network.channel(Target { address: address.into(), node: None }, service);
         let channel = self.channels.borrow_mut().entry((address.into(), service)).or_insert_with(connect).clone();
-        channel.call(message.unwrap(), Duration::from_secs(5)).await
+        // A node waits for the sources of parity.
+        channel.call(message.unwrap(), Duration::from_secs(if service == Service::Shard { 60 } else { 5 })).await
     }
 
     async fn lease(&self, request: LeaseRequest) -> Message {
@@ -111,8 +112,18 @@ impl Raw {
     /// A put carries one block of zeroes.
     pub async fn shard(&self, osd: OsdId, op: Op) -> Result<shard::Result<wire::Answer>, Error> {
         let body = if matches!(op, Op::Put { .. }) { Bytes::from_static(&[0; 4096]) } else { Bytes::new() };
-        let (address, request) = (&self.map.nodes[&self.map.osds[&osd].node].address, Request::Call { term: None, osd, op });
-        Ok(self.send(address, Service::Shard, Message::new(&request, body)).await?.value::<CallReply>().unwrap().result)
+        self.call_osd(osd, Message::new(&Request::Call { term: None, osd, op }, body)).await
+    }
+
+    /// A put whose bytes the node should keep for an encoder.
+    pub async fn source(&self, osd: OsdId, op: Op, body: Bytes) -> Result<shard::Result<wire::Answer>, Error> {
+        let sender = wire::Sender { bucket: BucketId(0), process: 1, may_decline: false, is_source: true };
+        self.call_osd(osd, Message::new(&(Request::Call { term: None, osd, op }, false, Some(sender)), body)).await
+    }
+
+    async fn call_osd(&self, osd: OsdId, request: Result<Message, Error>) -> Result<shard::Result<wire::Answer>, Error> {
+        let address = &self.map.nodes[&self.map.osds[&osd].node].address;
+        Ok(self.send(address, Service::Shard, request).await?.value::<CallReply>().unwrap().result)
     }
 
     pub async fn report(&self, reports: Vec<Report>) {

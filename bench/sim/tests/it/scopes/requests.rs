@@ -13,6 +13,7 @@ use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, NodeId};
 use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::*;
+use holdfast_objstore_proto::parity::{ParityPut, ParitySource};
 use holdfast_objstore_proto::shard::{
     FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
 };
@@ -310,6 +311,8 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
         Op::Decode(decode.clone()),
         Op::Pull(ShardPull { decode, decoder: None, background: false }),
         Op::Fetch { key, offset: 0, len: 4096 },
+        Op::TakeKept { writer: holdfast_bench_sim::multinode::World::CLIENT_TOKEN, head },
+        Op::Echo { reply_bytes: 1 },
         Op::Build(Box::new(StripeBuild {
             id: home.unused.1,
             code: stripe.code,
@@ -326,6 +329,9 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
             let (key, hint) = (ShardKey { stripe, shard }, Hint { bucket, ..Hint::default() });
             let head = ShardHead { key, codec: Codec::Replica, code: Code::new(1, 1), stripe_len: 4096, hint, ..head };
             ops.push(Op::Put { head, crcs: [crc32c(&[0; 4096])].into(), background: false });
+            for from in [ParitySource::Data(vec![OsdId(0)]), ParitySource::Encoder(OsdId(0))] {
+                ops.push(Op::PutParity(ParityPut { head: head.of_shard(1), crcs: [crc32c(&[0; 4096])].into(), from }));
+            }
         }
     }
     ops

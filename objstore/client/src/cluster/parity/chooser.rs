@@ -1,0 +1,352 @@
+//! Chooses whether a client sends its parity or has the nodes compute it. Pure: the caller supplies the time.
+//!
+//! Nodes that compute parity relieve the client's link, and load their own links and processors. Only a measurement shows which is the
+//! limit. The client starts direct. While its stripes queue up, it tries the other way at random intervals, which grow while the verdict
+//! stays the same. The nodes' way needs a tenth more throughput than the direct one, both to be chosen and to be kept.
+//!
+//! Throughput is measured in *periods*. Only time with a backlog counts, so a light writer never starts a trial.
+
+use holdfast_objstore_base::rng::Rng;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const GAIN_MIN: f64 = 1.1;
+/// Shards are acknowledged in bursts, so a shorter period would mostly measure where its borders fall.
+const PERIOD_STRIPES: u64 = 4;
+const PERIOD_MIN: Duration = Duration::from_millis(100);
+/// The least periods between two trials. A trial lasts about two periods, at as little as half of the rate.
+const INTERVAL_MIN: u64 = 8;
+const INTERVAL_MAX: u64 = 128;
+/// A writer that is this many times as fast as its first stripes drain gets its first trial at once. Most copies are too short to wait
+/// for an interval. A writer that competes with the sending for the processor does not get so far ahead.
+const LEAD_MIN: u64 = 3;
+/// One refusal can come from a burst that filled a node's memory.
+const DECLINES_MAX: u32 = 2;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Way {
+    Direct,
+    Nodes,
+}
+
+/// What became of parity that was left to the nodes, from the best to the worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Outcome {
+    Stored,
+    Declined,
+    Late,
+}
+
+/// A stripe between [`Chooser::begin`] and [`Chooser::end`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Flight {
+    pub way: Way,
+    /// The number of trials that had begun before it.
+    trials: u64,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Period {
+    bytes: u64,
+    time: Duration,
+}
+
+impl Period {
+    fn rate(self) -> f64 {
+        self.bytes as f64 / self.time.as_secs_f64().max(1e-6)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Steady {
+        periods_left: u64,
+    },
+    /// New stripes take the other way, and `earlier` ones are still in flight. Without a baseline, their end gives it.
+    Changing {
+        earlier: u32,
+        baseline: Option<f64>,
+    },
+    Trial {
+        baseline: f64,
+    },
+}
+
+#[derive(Debug)]
+pub(super) struct Chooser {
+    rng: Rng,
+    /// The last verdict.
+    chosen: Way,
+    phase: Phase,
+    interval: u64,
+    trials: u64,
+    /// In a row.
+    declines: u32,
+    in_flight: u32,
+    /// Data bytes since the last moment without a stripe in flight.
+    begun_bytes: u64,
+    stored_bytes: u64,
+    /// The size of the largest recent stripes.
+    stripe_bytes: u64,
+    /// `None` without a backlog.
+    counted_until: Option<Instant>,
+    period: Period,
+    previous: Period,
+}
+
+impl Chooser {
+    pub fn new(seed: u64) -> Self {
+        let mut rng = Rng::new(seed);
+        Self {
+            chosen: Way::Direct,
+            phase: Phase::Steady { periods_left: INTERVAL_MIN + rng.below(INTERVAL_MIN) },
+            rng,
+            interval: INTERVAL_MIN,
+            trials: 0,
+            declines: 0,
+            in_flight: 0,
+            begun_bytes: 0,
+            stored_bytes: 0,
+            stripe_bytes: 0,
+            counted_until: None,
+            period: Period::default(),
+            previous: Period::default(),
+        }
+    }
+
+    /// The way of a stripe that begins behind others.
+    pub fn way(&self) -> Way {
+        match (self.phase, self.chosen) {
+            (Phase::Steady { .. }, chosen) => chosen,
+            (_, Way::Direct) => Way::Nodes,
+            (_, Way::Nodes) => Way::Direct,
+        }
+    }
+
+    /// A lone stripe goes direct, because that takes fewer steps and the link is free.
+    pub fn begin(&mut self, now: Instant, bytes: u64) -> Flight {
+        self.count_time(now);
+        if self.trials == 0 && self.in_flight >= 2 && LEAD_MIN * self.stored_bytes < self.begun_bytes {
+            self.begin_trial(None);
+        }
+
+        let is_alone = self.in_flight == 0;
+        if !is_alone {
+            self.counted_until = Some(now);
+        }
+        self.in_flight += 1;
+        self.begun_bytes += bytes;
+        self.stripe_bytes = bytes.max(self.stripe_bytes / 8 * 7);
+        Flight { way: if is_alone { Way::Direct } else { self.way() }, trials: self.trials }
+    }
+
+    /// A shard is stored. `bytes` is an equal part of its stripe's data, for data and parity shards alike.
+    pub fn progress(&mut self, now: Instant, bytes: u64) {
+        if self.in_flight > 0 {
+            self.stored_bytes += bytes;
+        }
+        if self.counted_until.is_none() {
+            return;
+        }
+
+        self.count_time(now);
+        self.period.bytes += bytes;
+        if self.period.bytes < PERIOD_STRIPES * self.stripe_bytes || self.period.time < PERIOD_MIN {
+            return;
+        }
+
+        match self.phase {
+            Phase::Changing { .. } => return,
+            Phase::Steady { periods_left: left @ 2.. } => self.phase = Phase::Steady { periods_left: left - 1 },
+            Phase::Steady { .. } => {
+                let both = Period { bytes: self.previous.bytes + self.period.bytes, time: self.previous.time + self.period.time };
+                self.begin_trial(Some(both.rate()));
+            }
+            Phase::Trial { baseline } => {
+                let tried = self.period.rate();
+                let (direct, nodes) = if self.chosen == Way::Direct { (baseline, tried) } else { (tried, baseline) };
+                self.choose(if nodes >= GAIN_MIN * direct { Way::Nodes } else { Way::Direct });
+            }
+        }
+        self.previous = std::mem::take(&mut self.period);
+    }
+
+    /// A delay has stalled the writer, so the first one ends the nodes' way.
+    pub fn note(&mut self, outcome: Outcome) {
+        if self.way() == Way::Direct {
+            return;
+        }
+
+        self.declines = if outcome == Outcome::Stored { 0 } else { self.declines + 1 };
+        if outcome == Outcome::Late || self.declines >= DECLINES_MAX {
+            self.choose(Way::Direct);
+        }
+    }
+
+    pub fn end(&mut self, now: Instant, flight: Flight) {
+        self.count_time(now);
+        self.in_flight -= 1;
+
+        match self.phase {
+            Phase::Changing { .. } if flight.trials == self.trials => {}
+            Phase::Changing { earlier: 1, baseline } => {
+                let so_far = std::mem::take(&mut self.period);
+                self.phase = Phase::Trial { baseline: baseline.unwrap_or(so_far.rate()) };
+            }
+            Phase::Changing { earlier, baseline } => self.phase = Phase::Changing { earlier: earlier - 1, baseline },
+            Phase::Steady { .. } | Phase::Trial { .. } => {}
+        }
+
+        if self.in_flight == 0 {
+            self.counted_until = None;
+            self.begun_bytes = 0;
+            self.stored_bytes = 0;
+        }
+    }
+
+    fn count_time(&mut self, now: Instant) {
+        if let Some(until) = &mut self.counted_until {
+            self.period.time += now.saturating_duration_since(*until);
+            *until = now;
+        }
+    }
+
+    fn begin_trial(&mut self, baseline: Option<f64>) {
+        debug_assert!(self.in_flight > 0, "only a backlog begins a trial");
+        self.trials += 1;
+        self.phase = Phase::Changing { earlier: self.in_flight, baseline };
+    }
+
+    /// The interval is random, so that the trials of several clients do not coincide.
+    fn choose(&mut self, way: Way) {
+        self.interval = if way == self.chosen { (2 * self.interval).min(INTERVAL_MAX) } else { INTERVAL_MIN };
+        self.chosen = way;
+        self.declines = 0;
+        self.phase = Phase::Steady { periods_left: self.interval + self.rng.below(self.interval) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::VecDeque;
+
+    const SHARDS: u64 = 6;
+    const SEEDS: u64 = 40;
+
+    /// A writer that keeps `window` stripes in flight, on a path that stores one shard at a time.
+    struct Writer {
+        chooser: Chooser,
+        rng: Rng,
+        now: Instant,
+        window: usize,
+        stripe_bytes: u64,
+        direct_bytes_per_second: f64,
+        flights: VecDeque<Flight>,
+    }
+
+    impl Writer {
+        fn new(seed: u64) -> Self {
+            let mut rng = Rng::new(!seed);
+            Self {
+                chooser: Chooser::new(seed),
+                now: Instant::now(),
+                window: 2 + rng.below(7) as usize,
+                stripe_bytes: 4 << (20 + rng.below(3)),
+                direct_bytes_per_second: (10_000_000 + rng.below(140_000_000)) as f64,
+                flights: VecDeque::new(),
+                rng,
+            }
+        }
+
+        /// The nodes' way has `gain` times the direct rate. Each shard's time varies by 15 %. Returns the part that took the nodes' way.
+        fn write(&mut self, stripes: u32, gain: f64, outcome: Outcome) -> f64 {
+            let mut on_nodes = 0;
+            for _ in 0..stripes {
+                while self.flights.len() < self.window {
+                    self.flights.push_back(self.chooser.begin(self.now, self.stripe_bytes));
+                }
+
+                let flight = self.flights.pop_front().unwrap();
+                let is_gaining = flight.way == Way::Nodes && outcome == Outcome::Stored;
+                let rate = self.direct_bytes_per_second * if is_gaining { gain } else { 1.0 };
+                for _ in 0..SHARDS {
+                    let jitter = 0.85 + self.rng.below(300) as f64 / 1000.0;
+                    self.now += Duration::from_secs_f64(jitter * (self.stripe_bytes / SHARDS) as f64 / rate);
+                    self.chooser.progress(self.now, self.stripe_bytes / SHARDS);
+                }
+
+                if flight.way == Way::Nodes {
+                    on_nodes += 1;
+                    self.chooser.note(outcome);
+                }
+                self.chooser.end(self.now, flight);
+            }
+            f64::from(on_nodes) / f64::from(stripes)
+        }
+    }
+
+    #[test]
+    fn a_stream_mostly_takes_the_faster_way_and_follows_a_change() {
+        for seed in 0..SEEDS {
+            let mut writer = Writer::new(seed);
+            for (gain, is_better) in [(1.5, true), (0.75, false), (1.3, true), (1.0, false)] {
+                // The longest interval passes first.
+                writer.write(1500, gain, Outcome::Stored);
+                let on_nodes = writer.write(2000, gain, Outcome::Stored);
+                assert!(if is_better { on_nodes > 0.9 } else { on_nodes < 0.1 }, "seed {seed}, gain {gain}: {on_nodes}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_writer_that_is_far_ahead_sends_the_parity_of_only_two_stripes() {
+        for seed in 0..SEEDS {
+            let mut writer = Writer { window: 4, ..Writer::new(seed) };
+            assert_eq!(writer.write(32, 1.5, Outcome::Stored), 30.0 / 32.0, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_writer_without_a_backlog_never_tries() {
+        for seed in 0..SEEDS {
+            let mut writer = Writer { window: 1, ..Writer::new(seed) };
+            assert_eq!((writer.write(2000, 1.5, Outcome::Stored), writer.chooser.trials), (0.0, 0), "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn trials_become_rare_while_the_nodes_fail_and_never_end() {
+        for (seed, outcome) in (0..SEEDS).flat_map(|seed| [(seed, Outcome::Declined), (seed, Outcome::Late)]) {
+            let mut writer = Writer::new(seed);
+            writer.write(100, 1.5, Outcome::Stored);
+            writer.write(2000, 1.5, outcome);
+
+            let on_nodes = writer.write(3000, 1.5, outcome);
+            assert!(on_nodes > 0.0 && on_nodes < 0.025, "seed {seed}, {outcome:?}: {on_nodes}");
+        }
+    }
+
+    #[test]
+    fn any_order_of_events_leaves_no_change_waiting_for_a_stripe_that_has_ended() {
+        for seed in 0..SEEDS {
+            let (mut rng, mut chooser) = (Rng::new(seed), Chooser::new(seed));
+            let (mut now, mut flights) = (Instant::now(), Vec::new());
+            for _ in 0..20_000 {
+                now += Duration::from_millis(rng.below(3) * rng.below(50));
+                match rng.below(40) {
+                    0 => chooser.note([Outcome::Stored, Outcome::Declined, Outcome::Late][rng.below(3) as usize]),
+                    1..=8 if flights.len() < 8 => flights.push(chooser.begin(now, 1 + rng.below(16 << 20))),
+                    9..=16 if !flights.is_empty() => chooser.end(now, flights.swap_remove(rng.below(flights.len() as u64) as usize)),
+                    _ => chooser.progress(now, rng.below(16 << 20)),
+                }
+
+                if let Phase::Changing { earlier, .. } = chooser.phase {
+                    assert_eq!(earlier as usize, flights.iter().filter(|flight| flight.trials < chooser.trials).count(), "seed {seed}");
+                    assert!(earlier > 0, "seed {seed}");
+                }
+            }
+            assert!(chooser.trials > 1, "seed {seed}");
+        }
+    }
+}
