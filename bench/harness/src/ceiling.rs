@@ -17,6 +17,7 @@ use crate::fio::Fio;
 use crate::hosts;
 use crate::job::{Job, Kind, add_settled_read};
 use crate::ladder::Ladder;
+use crate::link::MeasureLink;
 use crate::machine::{free_bytes, mount_of};
 use crate::options::{ClusterOptions, Common, FioOptions, Named, check_unique, values_of};
 use crate::place::{self, Scratch};
@@ -32,6 +33,9 @@ use rows::{is_raw, raw_name};
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+/// Unlike `/tmp`, it is seldom in memory.
+const LOCAL_DIR: &str = "/var/tmp";
 
 /// The cluster to measure. Lists of directories and devices are not empty, except `raw`.
 pub enum Subject {
@@ -67,6 +71,7 @@ pub struct CeilingOptions {
     pub peer_data: Vec<Named<PathBuf>>,
     /// All processes that serve a column. They replace those that the harness finds.
     pub pids: Vec<Named<u32>>,
+    pub measure_link: MeasureLink,
 }
 
 pub fn ceiling(common: Common, mut options: CeilingOptions) -> anyhow::Result<()> {
@@ -86,7 +91,7 @@ pub fn ceiling(common: Common, mut options: CeilingOptions) -> anyhow::Result<()
         emulated: Vec::new(),
         disks: Vec::new(),
     };
-    let run = Run { session: &mut session, ladder, peers, pids: &options.pids };
+    let run = Run { session: &mut session, ladder, peers, pids: &options.pids, measure_link: options.measure_link };
     let cells = match &options.subject {
         Subject::Running { data, mount, raw } => run.running(data, mount, raw)?,
         Subject::Directories { dirs, cluster } => run.directories(dirs, *cluster)?,
@@ -144,6 +149,7 @@ struct Run<'a> {
     ladder: Ladder<'a>,
     peers: Vec<Target>,
     pids: &'a [Named<u32>],
+    measure_link: MeasureLink,
 }
 
 impl Run<'_> {
@@ -172,7 +178,9 @@ impl Run<'_> {
         for device in osds.into_iter().flatten().filter(|osd| is_block_device(osd)) {
             self.session.environment.drives.push(drive::inspect(device)?);
         }
-        self.interleave(target, &[place::beside(data)?])
+        // A machine with only a remote mount has no data directory.
+        let dir = if status["connected"].is_boolean() { LOCAL_DIR.into() } else { place::beside(data)? };
+        self.interleave(target, &[dir])
     }
 
     fn directories(self, dirs: &[PathBuf], cluster: ClusterOptions) -> anyhow::Result<Vec<Cell>> {
@@ -264,7 +272,21 @@ impl Run<'_> {
         self.ladder.climb(self.session, cells, &targets)
     }
 
-    fn with_peers(self, mut cells: Vec<Cell>, mut targets: Vec<Target>) -> anyhow::Result<Vec<Cell>> {
+    /// A cluster that cannot measure it still gets its other figures.
+    fn measure_link(&mut self, mount: &Path) {
+        self.session.progress.label("measuring the link".into());
+        match (self.measure_link)(mount) {
+            Ok(link) => self.session.environment.link = Some(link),
+            Err(error) => self.session.note(&format!("The link to the nodes was not measured: {error:#}.")),
+        }
+    }
+
+    /// The last of `targets` is the mount.
+    fn with_peers(mut self, mut cells: Vec<Cell>, mut targets: Vec<Target>) -> anyhow::Result<Vec<Cell>> {
+        if let Some(mount) = targets.last().and_then(|mount| mount.daemon.as_ref()?.remote_mount()) {
+            self.measure_link(mount);
+        }
+
         targets.extend(self.peers);
         for target in &mut targets {
             target.servers = Some(values_of(self.pids, &target.name)).filter(|pids| !pids.is_empty()).or(target.servers.take());

@@ -82,6 +82,11 @@ impl Daemon {
         &self.processes[0].1
     }
 
+    /// The mount point, if a `holdfast mount` process serves it.
+    pub fn remote_mount(&self) -> Option<&Path> {
+        self.mount_status()["connected"].is_boolean().then_some(self.mount.as_path())
+    }
+
     pub fn cluster_status(&self) -> &Value {
         &self.processes[self.processes.len() - 1].1
     }

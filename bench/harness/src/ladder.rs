@@ -9,6 +9,7 @@ use crate::emulator;
 use crate::fio::{Call, Fio};
 use crate::job::{Job, Kind, count};
 use crate::jobfile::Section;
+use crate::link::Traffic;
 use crate::options::FioOptions;
 use crate::process::{PATIENCE, Stop};
 use crate::results::Row;
@@ -241,6 +242,8 @@ impl Ladder<'_> {
         if job.reads {
             target.drop_caches()?;
         }
+        let linked = target.daemon.as_ref().filter(|_| target.name == "mount" && session.environment.link.is_some());
+        let traffic_before = linked.and_then(Traffic::of);
         let seeks_before = emulator::seeks(&self.emulated);
         let before = transferred_bytes(&self.disks);
         let transferred = || transferred_bytes(&self.disks)?.checked_sub(before?);
@@ -253,6 +256,7 @@ impl Ladder<'_> {
         let total = sample.stream_mib_per_second.as_mut().unwrap_or(&mut sample.value);
         rates.chain([total]).for_each(|rate| *rate /= (1 + target.alike.len()) as f64);
         sample.device_bytes = transferred();
+        sample.traffic = linked.and_then(Traffic::of).and_then(|traffic| traffic.since(traffic_before?));
         sample.seeks = emulator::seeks(&self.emulated).and_then(|seeks| seeks.checked_sub(seeks_before?));
         // A reader can start compaction too. While a host is down, deletions do not end.
         if !job.is_degraded && target.settle(self.options.settle, session)? && job.writes {

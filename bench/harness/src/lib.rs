@@ -22,6 +22,7 @@ mod job;
 mod jobfile;
 mod ladder;
 mod limits;
+mod link;
 mod machine;
 mod meta;
 mod options;
@@ -50,7 +51,7 @@ pub use meta::{MetaOptions, meta};
 pub use options::{ClusterOptions, Common, FioOptions, Named};
 pub use process::Stop;
 pub use relay::start as start_relay;
-pub use results::{Buffer, Durability, Environment, Results, Row, Stats};
+pub use results::{Buffer, Durability, Environment, Link, Results, Row, Stats};
 pub use s3::{Address, Endpoint, Keys, S3Options, s3};
 pub use sharing::{SharingOptions, sharing};
 

@@ -73,6 +73,25 @@ pub struct Environment {
     /// The commit of the program that ran the benchmark. Empty if its build did not set `HOLDFAST_COMMIT`.
     #[serde(default)]
     pub commit: String,
+    /// Only `bench ceiling` on a remote mount sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<Link>,
+}
+
+/// What a remote mount can exchange with all nodes together, without their disks.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct Link {
+    pub send_mib_per_second: f64,
+    pub receive_mib_per_second: f64,
+}
+
+/// Percentages of a [`Link`], in the direction that a job uses more.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub struct LinkUse {
+    /// The job's own bytes.
+    pub percent: f64,
+    /// All bytes of the mount, with parity and read-ahead.
+    pub busy_percent: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -129,6 +148,8 @@ pub struct Row {
     pub limited_by: Option<String>,
     /// Of the mount's servers. Only `bench ceiling` sets it.
     pub busiest_thread: Option<BusiestThread>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<LinkUse>,
     /// The figures are the median latency of small requests beside a streaming writer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub under_load: bool,

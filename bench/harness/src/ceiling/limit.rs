@@ -43,7 +43,7 @@ impl Usage {
         })
     }
 
-    /// `parity` is the code's parity bytes per data byte. Without a percentage of raw, only the CPU can be recognised.
+    /// `parity` is the code's parity bytes per data byte. Without a percentage of raw, only the link and the CPU can be recognised.
     pub fn limit(self, row: &Row, parity: f64) -> Option<String> {
         let saturates = |percent: Option<f64>| percent.is_some_and(|percent| SATURATED_PERCENT.contains(&percent));
         // With several devices, raw already allows for parity.
@@ -51,6 +51,7 @@ impl Usage {
         let thread = row.busiest_thread.as_ref().zip(row.mount);
         let thread = thread.map(|(thread, rate)| (format!("the thread {}", thread.name), 100.0 * rate.median / thread.allows));
         Some(match thread {
+            _ if row.link.is_some_and(|link| link.busy_percent >= SATURATED_PERCENT.start) => "the link".into(),
             _ if saturates(row.percent) || saturates(with_parity) => "the devices".into(),
             _ if self.busy >= BUSY_MIN && self.is_disturbed => "the CPU, which other processes also used".into(),
             _ if self.busy >= BUSY_MIN => "the CPU".into(),
@@ -60,7 +61,9 @@ impl Usage {
             Some((name, percent)) if percent >= SATURATED_PERCENT.start && row.depth > 1 => name,
             _ => {
                 let devices = with_parity.or(row.percent).filter(|percent| *percent < SATURATED_PERCENT.end);
-                let used = [Some(("the CPU".into(), 100.0 * self.busy)), devices.map(|percent| ("the devices".into(), percent)), thread];
+                let link = row.link.map(|link| ("the link".into(), link.busy_percent));
+                let used =
+                    [Some(("the CPU".into(), 100.0 * self.busy)), devices.map(|percent| ("the devices".into(), percent)), link, thread];
                 let (name, percent) = used.into_iter().flatten().max_by(|a, b| a.1.total_cmp(&b.1))?;
                 format!("latency, with {name} at {:.0} %", percent.min(100.0))
             }
@@ -71,12 +74,13 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::results::Stats;
+    use crate::results::{LinkUse, Stats};
 
     #[test]
     fn the_limit_is_a_saturated_resource_or_names_the_busiest_one() {
         let row = |percent| Row { percent: Some(percent), depth: 8, mount: Stats::of(&[90.0]), ..Row::default() };
         let with_thread = |allows| Row { busiest_thread: Some(BusiestThread { name: "data".into(), allows }), ..row(10.0) };
+        let linked = |busy_percent, row| Row { link: Some(LinkUse { percent: 40.0, busy_percent }), ..row };
         let idle = Usage::default();
         let (busy, writing) = (Usage { busy: 0.9, ..idle }, Usage { written: 1.0, ..idle });
         for (usage, row, expected) in [
@@ -88,6 +92,8 @@ mod tests {
             (writing, Row { overhead: Some(1.5), ..row(64.0) }, Some("latency, with the devices at 64 %")),
             (idle, Row { percent_of_pass: Some(95.0), ..row(40.0) }, Some("FUSE")),
             (idle, Row::default(), None),
+            (busy, linked(99.0, Row::default()), Some("the link")),
+            (idle, linked(60.0, row(10.0)), Some("latency, with the link at 60 %")),
         ] {
             assert_eq!(usage.limit(&row, 0.5).as_deref(), expected);
         }

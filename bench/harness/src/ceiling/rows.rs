@@ -2,6 +2,7 @@
 
 use super::limit::{Usage, busiest_thread};
 use crate::cell::{Cell, Sample, Series};
+use crate::link;
 use crate::results::{Durability, Row, tenth};
 use crate::session::Session;
 
@@ -68,6 +69,7 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     let is_rate = !cell.row.under_load;
     let usage = Usage::of(&cell).filter(|_| is_rate);
     cell.row.busiest_thread = busiest_thread(&cell).filter(|_| is_rate);
+    cell.row.link = session.environment.link.filter(|_| is_rate).and_then(|measured| link::usage(&cell, measured));
     let mut row = cell.finish();
     for column in &mut row.columns {
         let on_one_of_several = devices > 1 && (is_raw(&column.name) || column.name == "pass");

@@ -26,8 +26,14 @@ const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// The start of each value of `limited_by`, and the resource that it names.
-const LIMITS: [(&str, &str); 5] =
-    [("the devices", "the disks"), ("the CPU", "the CPU"), ("FUSE", "FUSE"), ("the thread", "one thread"), ("latency", "latency")];
+const LIMITS: [(&str, &str); 6] = [
+    ("the link", "the link"),
+    ("the devices", "the disks"),
+    ("the CPU", "the CPU"),
+    ("FUSE", "FUSE"),
+    ("the thread", "one thread"),
+    ("latency", "latency"),
+];
 
 /// At most four figures. If all five were measured, the reads stand for streaming.
 pub fn leads(results: &Results) -> Vec<(&'static str, &Row)> {
@@ -53,16 +59,18 @@ pub fn result(row: &Row) -> String {
     row.mount.map_or("failed".into(), |stats| with_unit(row, stats))
 }
 
-/// The disk's rate, and the mount's share of it if the two are comparable.
+/// The disk's rate, and the mount's share of it if the two are comparable. A remote mount also has its share of the link.
 pub fn beside_disk(row: &Row) -> String {
     if row.under_load {
         return loaded::beside_disk(row);
     }
     let disk = format!("{} {}", median(&row.raw), row.unit);
-    match row.percent {
-        Some(percent) => format!("{} % of the disk's {disk}", number(percent)),
-        None if row.raw.is_some() => format!("not comparable with the disk's {disk}"),
-        None => "the disk has no figure".into(),
+    match (row.percent, row.link) {
+        (Some(percent), Some(link)) => format!("{} % of the disk's {disk}, and {} % of the link", number(percent), number(link.percent)),
+        (Some(percent), None) => format!("{} % of the disk's {disk}", number(percent)),
+        (None, Some(link)) => format!("{} % of the link", number(link.percent)),
+        (None, None) if row.raw.is_some() => format!("not comparable with the disk's {disk}"),
+        (None, None) => "the disk has no figure".into(),
     }
 }
 
@@ -94,6 +102,12 @@ pub fn main_limit(results: &Results) -> Option<String> {
     let (first, jobs) = counts.first()?;
     let second = counts.get(1).map(|(second, jobs)| format!(", and by {second} in {jobs}")).unwrap_or_default();
     Some(format!("On this machine, Holdfast is limited by {first} in {jobs} of {} jobs{second}.", counted(results).count()))
+}
+
+pub fn link(results: &Results) -> Option<String> {
+    let link = results.environment.link?;
+    let (send, receive) = (number(link.send_mib_per_second), number(link.receive_mib_per_second));
+    Some(format!("The mount's link carries {send} MiB/s to the nodes, and {receive} MiB/s from them."))
 }
 
 /// Reads are slow only until compaction has rewritten an overwritten file, so that figure never stands alone.

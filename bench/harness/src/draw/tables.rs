@@ -37,7 +37,7 @@ pub fn targets(results: &Results) -> Vec<&str> {
 
 /// The sentences that follow the leading figures.
 pub fn findings(results: &Results) -> Vec<String> {
-    let first = ceiling::main_limit(results).into_iter().chain(outcomes(results));
+    let first = ceiling::main_limit(results).into_iter().chain(ceiling::link(results)).chain(outcomes(results));
     first.chain(ceiling::recovery(results)).chain(code_limit(results)).collect()
 }
 

@@ -53,7 +53,11 @@ impl Rig {
         Rig::run_with_segments(fleet, 16 << 20, scenario)
     }
 
-    pub fn run_with_segments<T>(fleet: Fleet, segment_bytes: u64, scenario: impl AsyncFnOnce(&Rig) -> Result<T, Broken>) -> Result<T, Failure> {
+    pub fn run_with_segments<T>(
+        fleet: Fleet,
+        segment_bytes: u64,
+        scenario: impl AsyncFnOnce(&Rig) -> Result<T, Broken>,
+    ) -> Result<T, Failure> {
         let Fleet { seed, has_hard_disks, .. } = fleet;
         let setup = Setup {
             seed,

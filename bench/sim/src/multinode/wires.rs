@@ -137,7 +137,9 @@ impl Network for Wired<Arc<dyn Network>> {
 
     fn serve(&self, service: Service, inner: Arc<dyn Handler>) {
         match service {
-            Service::Shard => self.inner.serve(service, Arc::new(Wired { wires: self.wires.clone(), address: self.address.clone(), inner })),
+            Service::Shard => {
+                self.inner.serve(service, Arc::new(Wired { wires: self.wires.clone(), address: self.address.clone(), inner }))
+            }
             _ => self.inner.serve(service, inner),
         }
     }

@@ -91,7 +91,20 @@ impl World {
     pub(crate) fn new(setup: Setup, bug: Option<Bug>, clock: SimClock, trace: Arc<Trace>) -> World {
         let (network, rng) = (SimNetwork::new(setup.seed), Rng::new(!setup.seed).into());
         let (wires, parity, automatic_code, hosts, clients) = Default::default();
-        World { network, wires, parity, clock, trace, bug, automatic_code, mount_token: World::CLIENT_TOKEN.into(), setup, rng, hosts, clients }
+        World {
+            network,
+            wires,
+            parity,
+            clock,
+            trace,
+            bug,
+            automatic_code,
+            mount_token: World::CLIENT_TOKEN.into(),
+            setup,
+            rng,
+            hosts,
+            clients,
+        }
     }
 
     pub fn address(host: usize) -> String {

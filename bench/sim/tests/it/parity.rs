@@ -42,7 +42,8 @@ async fn save(mount: &Mounted, file: u64) {
     let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT, kill_suidgid: false };
     let created = mount.vfs.create(CALLER, CreateArgs { parent: ROOT, name: file.to_string().into(), mode: 0o644, open }).await.unwrap();
     let (node, handle, data) = (created.entry.attr.node, created.open.handle, contents(file));
-    let args = WriteArgs { node, handle, offset: 0, data, append: false, direct: false, sync: false, kill_suidgid: false, from_cache: false };
+    let args =
+        WriteArgs { node, handle, offset: 0, data, append: false, direct: false, sync: false, kill_suidgid: false, from_cache: false };
     mount.vfs.write(args).await.unwrap();
 
     mount.vfs.fsync(handle, false).await.unwrap();
@@ -249,7 +250,14 @@ fn four_writers_send_their_parity() {
 fn the_choice_is_never_much_slower_than_direct_writes() {
     let slow_nodes = Links { client_bytes_per_second: 10 * LINK, ..EQUAL };
     let degraded = Links { is_degraded: true, ..EQUAL };
-    let cases = [(1, 128, EQUAL, 1.3), (1, 128, degraded, 1.4), (1, 256, slow_nodes, 0.9), (2, 64, EQUAL, 0.95), (3, 48, EQUAL, 0.95), (4, 48, EQUAL, 0.95)];
+    let cases = [
+        (1, 128, EQUAL, 1.3),
+        (1, 128, degraded, 1.4),
+        (1, 256, slow_nodes, 0.9),
+        (2, 64, EQUAL, 0.95),
+        (3, 48, EQUAL, 0.95),
+        (4, 48, EQUAL, 0.95),
+    ];
 
     let gains = cases.map(|(mounts, file_mib, links, _)| {
         stream(mounts, file_mib, links).links_filled / stream(mounts, file_mib, Links { parity: Parity::Client, ..links }).links_filled

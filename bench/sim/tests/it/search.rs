@@ -58,7 +58,9 @@ fn an_exhausted_cluster_keeps_its_reservations_and_refuses_promptly() {
 #[test]
 fn nodes_that_spoil_parity_break_no_property() {
     let settings = "settings seed=2 hosts=3 disks=2 k=4 m=2 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5 node_parity=1";
-    let steps = (0..6).rev().map(|how| format!("spoil-parity host={} how={how} ms=3000 seconds=1\nstream path={how} kib=70 gap=30 direct=1\nidle seconds=5\n", how % 3));
+    let steps = (0..6).rev().map(|how| {
+        format!("spoil-parity host={} how={how} ms=3000 seconds=1\nstream path={how} kib=70 gap=30 direct=1\nidle seconds=5\n", how % 3)
+    });
     let report = pass(&format!("{settings}\n{}", String::from_iter(steps)).parse().unwrap());
 
     assert_eq!(report.coverage.count(Kind::Event, "faults while computing parity"), 6);

@@ -92,7 +92,8 @@ pub struct Temporary {
   holdfast bench ceiling /var/tmp --volume iops=1014,bps=254M --out report/
   holdfast bench ceiling /var/tmp --volume cloud --volumes 6 --hosts 3 --round-trip 1ms --size 512M
   holdfast bench ceiling /dev/sd{b,c,d} --meta /var/tmp --out report/
-  holdfast bench ceiling --data ./data --mount ./mnt --out report/")]
+  holdfast bench ceiling --data ./data --mount ./mnt --out report/
+  holdfast bench ceiling --mount /mnt/remote --out report/")]
 pub struct Ceiling {
     /// Directories or block devices for a temporary cluster. Files in the directories are not touched. Devices are overwritten
     #[arg(value_name = "DIR|DEVICE", required_unless_present = "mount")]
@@ -134,9 +135,9 @@ pub struct Ceiling {
     #[arg(long, value_name = "NAME=PID", value_parser = named::<u32>)]
     pub pid: Vec<Named<u32>>,
     /// Measure this mount of a running cluster instead of a temporary one
-    #[arg(long, value_name = "DIR", requires = "data", conflicts_with_all = ["places", "code", "memory", "meta", "volume", "format_devices"])]
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["places", "code", "memory", "meta", "volume", "format_devices"])]
     pub mount: Option<PathBuf>,
-    /// With --mount: any data directory of the cluster
+    /// With --mount: any data directory of the cluster, if this machine has one
     #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
     pub data: Option<PathBuf>,
     /// With --mount: measure raw in this directory; repeat it for each disk [default: beside the data directories]

@@ -6,6 +6,7 @@ mod serve;
 use crate::args::bench::{Bench, Ceiling, Compare, Fio, Meta, Run, S3, Sharing, Temporary};
 use anyhow::{Context, ensure};
 use holdfast_bench_harness::{self as harness, Stop, Subject};
+use holdfast_fs_daemon::admin::bandwidth::MeasureBandwidth;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::units::{GIB, MIB};
@@ -77,8 +78,9 @@ fn ceiling(args: Ceiling) -> anyhow::Result<()> {
         jobs.retain(harness::Job::is_quick);
     }
     jobs.extend(harness::degraded_jobs().into_iter().filter(|_| args.degraded));
-    let subject = match args.data.clone().zip(args.mount.clone()) {
-        Some((data, mount)) => {
+    let subject = match args.mount.clone() {
+        Some(mount) => {
+            let data = args.data.clone().unwrap_or_else(|| mount.clone());
             crate::alone(check_same_cluster(&data, &mount))?;
             Subject::Running { data: holdfast_fs_daemon::admin::client::data_directory(&data), mount, raw: args.raw }
         }
@@ -91,8 +93,18 @@ fn ceiling(args: Ceiling) -> anyhow::Result<()> {
         peers: args.peers,
         peer_data: args.peer_data,
         pids: args.pid,
+        measure_link,
     };
     harness::ceiling(args.run.start()?, options)
+}
+
+fn measure_link(mount: &Path) -> anyhow::Result<harness::Link> {
+    let measured = crate::alone(async { Client::by_mount(mount).await?.0.call(MeasureBandwidth {}).await })?;
+    let in_mib = |bytes_per_second: f64| (100.0 * bytes_per_second / MIB as f64).round() / 100.0;
+    Ok(harness::Link {
+        send_mib_per_second: in_mib(measured.send_bytes_per_second),
+        receive_mib_per_second: in_mib(measured.receive_bytes_per_second),
+    })
 }
 
 async fn check_same_cluster(data: &Path, mount: &Path) -> anyhow::Result<()> {

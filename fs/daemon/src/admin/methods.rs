@@ -67,6 +67,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     status::encryption::ReportEncryption,
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
     status::sign_in::GetRulesDigest,
+    super::bandwidth::MeasureBandwidth,
     webhooks::StoreWebhook, webhooks::GetWebhook, webhooks::GetHealthWebhooks,
 };
 

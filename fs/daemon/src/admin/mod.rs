@@ -6,6 +6,7 @@ mod access;
 pub mod activity;
 mod audit;
 pub mod backups;
+pub mod bandwidth;
 mod calls;
 pub mod client;
 pub(crate) mod cluster_port;

@@ -222,7 +222,9 @@ impl Opened {
         let Backend { meta, objects, budget, config, .. } = backend.clone();
         check_timeout(options, config.outage_timeout)?;
         if options.parity == Parity::Nodes && objects.parity() != Parity::Nodes {
-            bail!("parity=nodes needs a remote mount of a cluster with OSDs; a local mount has no link to relieve, and an S3 store has no parity");
+            bail!(
+                "parity=nodes needs a remote mount of a cluster with OSDs; a local mount has no link to relieve, and an S3 store has no parity"
+            );
         }
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());

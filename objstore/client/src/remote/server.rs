@@ -18,7 +18,8 @@ use holdfast_objstore_proto::cluster::{NodeId, Term, TokenId};
 use holdfast_objstore_proto::parity::ParityPut;
 use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::shard::{
-    self, FlushToken, ShardBlocks, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService, StripeBuild,
+    self, FlushToken, ShardBlocks, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService,
+    StripeBuild,
 };
 use holdfast_objstore_proto::{BucketId, OsdId};
 use holdfast_objstore_rpc::{Appended, Caller, Error, Handler, Message, Peer};

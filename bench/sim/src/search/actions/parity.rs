@@ -40,7 +40,11 @@ pub async fn spoil(run: &Run, step: &Values) -> Result<(), Broken> {
 
     if is_requested && fault == ParityFault::Watched {
         let seed = step.get("seed");
-        return faults::power_cut(run, &Values(vec![("host", host as u64), ("seconds", step.get("seconds")), ("kill", seed % 2), ("seed", seed)])).await;
+        return faults::power_cut(
+            run,
+            &Values(vec![("host", host as u64), ("seconds", step.get("seconds")), ("kill", seed % 2), ("seed", seed)]),
+        )
+        .await;
     }
 
     // A stalled request may still store its shard.
