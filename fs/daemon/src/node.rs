@@ -20,6 +20,7 @@ pub mod keys;
 mod limits;
 pub mod member;
 pub(crate) mod osds;
+mod owner_quotas;
 mod protection;
 pub mod quota;
 pub(crate) mod rates;

@@ -188,8 +188,8 @@ pub enum Scope {
     #[default]
     Unlimited,
     Unknown,
-    /// The bucket's quota, and that of this project.
-    Known(ProjectId),
+    /// The bucket's quota, that of this project, and with `counts_owners` those of each file's user and group.
+    Known { project: ProjectId, counts_owners: bool },
 }
 
 #[cfg(test)]

@@ -66,6 +66,8 @@ pub(crate) struct Tables {
     pub is_shut_down: AtomicBool,
     /// The leader has said so with a write delegation. The data of a removed file is then still needed.
     pub keeps_versions: AtomicBool,
+    /// A delegation has said that the bucket has quotas for users or groups. They may have been removed since.
+    pub has_met_owner_quotas: AtomicBool,
     /// The number of handles for writing that have been released.
     pub released_writers: AtomicU64,
     /// After an unmount, the mount may still have dirty data.
@@ -112,6 +114,7 @@ impl Tables {
             stopping: AtomicBool::new(false),
             is_shut_down: AtomicBool::new(false),
             keeps_versions: AtomicBool::new(false),
+            has_met_owner_quotas: AtomicBool::new(false),
             released_writers: AtomicU64::new(0),
             is_mounted: AtomicBool::new(true),
             peers,

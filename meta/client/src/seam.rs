@@ -26,7 +26,7 @@ use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
     Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection,
-    QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
+    AccountId, Owner, QuotaOwner, QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
@@ -56,11 +56,24 @@ pub struct Looked {
     pub grant: Grant,
 }
 
-/// How many mounts have recently asked for a window of the bucket's quota, and of the directory's. 0 if that is not known.
+/// How many mounts have recently asked for a window of each quota in a [`QuotaView`]. 0 if that is not known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuotaWriters {
     pub bucket: u32,
     pub directory: u32,
+    pub user: u32,
+    pub group: u32,
+}
+
+impl QuotaWriters {
+    pub fn of(&mut self, account: AccountId) -> &mut u32 {
+        match account {
+            AccountId::Bucket => &mut self.bucket,
+            AccountId::Directory(_) => &mut self.directory,
+            AccountId::Owner(QuotaOwner::Group(_)) => &mut self.group,
+            AccountId::Owner(_) => &mut self.user,
+        }
+    }
 }
 
 /// What a session declares when it acquires a file.
@@ -291,9 +304,13 @@ pub trait Meta: Send + Sync + 'static {
     fn quota(&self, _bucket: BucketId, _target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
+    /// The same with the quotas of a file's `owner`. For a key, `owner` is the one who puts it.
+    fn quota_for(&self, bucket: BucketId, target: QuotaTarget, _owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        self.quota(bucket, target)
+    }
     /// The same for a mount that is about to add usage without a command.
-    fn quota_window(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
-        Box::pin(async move { Ok((self.quota(bucket, target).await?, QuotaWriters::default())) })
+    fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
+        Box::pin(async move { Ok((self.quota_for(bucket, target, owner).await?, QuotaWriters::default())) })
     }
     /// A page of the bucket's event log. The caller counts as a listener. This call and the next need [`Feature::Events`].
     fn events(&self, _bucket: BucketId, _start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {

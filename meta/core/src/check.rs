@@ -17,6 +17,7 @@ mod events;
 mod inodes;
 mod jobs;
 mod names;
+mod owners;
 mod packs;
 mod protection;
 mod replication;

@@ -30,6 +30,9 @@ pub struct Config {
     pub stripe_grace: Duration,
     /// An inode that lost its last name can still be opened this long by who had found the name before.
     pub orphan_grace: Duration,
+    /// Rows that one step of a census of users and groups reads, and the pause after it.
+    pub owner_census_rows: u32,
+    pub owner_census_pause: Duration,
     /// No inode without a name is freed, because a mount between two processes may have it open.
     pub keeps_orphans: bool,
     /// Chunks one step of freeing an orphan takes.
@@ -101,6 +104,8 @@ impl Default for Config {
             sessions_max: 4096,
             stripe_grace: Duration::from_secs(2),
             orphan_grace: Duration::from_secs(2),
+            owner_census_rows: 2048,
+            owner_census_pause: Duration::ZERO,
             keeps_orphans: false,
             reap_chunks: 256,
             stripe_batch: 1024,

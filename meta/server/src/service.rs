@@ -34,6 +34,7 @@ mod opens;
 mod outage;
 mod prefetch;
 mod protection;
+mod owner_quotas;
 mod quota;
 mod reads;
 mod recall;

@@ -120,6 +120,8 @@ pub enum Feature {
     SharedQuotaWindows,
     /// Sealing keys have generations, and retired keys are kept.
     KeyRotation,
+    /// Quotas for users and groups.
+    OwnerQuotas,
     /// A versioned tree records the same events for S3's deletions as a flat bucket.
     UniformEvents,
     /// A directory that returns because S3 has removed a delete marker leaves again with its last key.
@@ -149,7 +151,7 @@ impl Feature {
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
             MapPages | RangeReads => FormatLevel::V8,
-            Downgrades | LeaseMarks | SharedQuotaWindows => FormatLevel::V8,
+            Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,
         }
     }
 }

@@ -163,6 +163,7 @@ pub struct BucketSettings {
     /// The hidden attributes of the root, which hold the S3 settings.
     pub attributes: Xattrs,
     pub lifecycle: Option<Lifecycle>,
+    /// By path. [`crate::meta::QuotaOwner::to_path`] gives the paths that stand for users and groups.
     pub quotas: Vec<(Name, Limits)>,
 }
 

@@ -33,8 +33,10 @@ pub(crate) async fn new_bucket_shape(door: &Inner) -> S3Result<Shape> {
 /// Refuses to delete a bucket that has something which a new bucket of that name would lack.
 pub(crate) async fn check_replaceable(door: &Inner, session: &Session, access: &Access) -> S3Result<()> {
     let bucket = access.bucket()?;
-    let has_quota = door.config.level.allows(FormatLevel::V3)
-        && session.meta.quota(bucket.id, QuotaTarget::Inode(bucket.root)).await.map_err(error::meta)?.bucket.limits.is_set();
+    let has_quota = door.config.level.allows(FormatLevel::V3) && {
+        let view = session.meta.quota_for(bucket.id, QuotaTarget::Inode(bucket.root), door.config.owner).await.map_err(error::meta)?;
+        view.bucket.limits.is_set() || view.owners.is_some()
+    };
     let reason = if has_quota {
         "has a quota"
     } else if access.would_escape_rules() {

@@ -14,7 +14,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
+    Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
@@ -111,7 +111,8 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn protection(bucket: BucketId) -> Protection;
         Lookup: fn version(bucket: BucketId, key: Name, id: Option<VersionId>) -> StoredObject;
         Lookup: fn quota(bucket: BucketId, target: QuotaTarget) -> QuotaView;
-        Lookup: fn quota_window(bucket: BucketId, target: QuotaTarget) -> (QuotaView, QuotaWriters);
+        Lookup: fn quota_for(bucket: BucketId, target: QuotaTarget, owner: Owner) -> QuotaView;
+        Lookup: fn quota_window(bucket: BucketId, target: QuotaTarget, owner: Owner) -> (QuotaView, QuotaWriters);
         Lookup: fn lookup_with_map(dir: InodeId, name: Name) -> (Looked, Option<Prefetched>);
         Delegation: fn flush(ino: InodeId) -> ();
         Delegation: fn opened(ino: InodeId) -> ();

@@ -66,7 +66,7 @@ changes! {
     EventChange: SetRules Keep Listen CreateWebhook SetWebhook DeleteWebhook Delivered Trim;
     HoldChange: Begin Seal Complete Release Purge GiveWay NameFile;
     ProtectionChange: EnableVersioning SuspendVersioning Lock Lifecycle;
-    QuotaChange: Set BeginCensus Count Counted;
+    QuotaChange: Set BeginCensus Count Counted SetOwners CountOwners;
     RepackChange: Split List Unlist SetPaused;
     ReplicationChange: Pin Unpin Attach Demote Configure RequestRound RequestVerification ReleaseHeld Begin RollBack Receive Advance
         Confirm Verified Promote Follow;

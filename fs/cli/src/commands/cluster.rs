@@ -54,7 +54,10 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
         Cluster::Import { file, from_minio, without_quotas, minio_root_user, dry_run, of } => {
             let mut given = if from_minio { transfer::read_minio(&file, minio_root_user.as_deref())? } else { transfer::read(&file)? };
             if without_quotas {
-                given.settings.buckets.iter_mut().for_each(|bucket| bucket.quotas.clear());
+                for bucket in &mut given.settings.buckets {
+                    bucket.quotas.clear();
+                    bucket.owner_quotas.clear();
+                }
             }
             transfer::import(of.connect().await?, given, dry_run).await
         }

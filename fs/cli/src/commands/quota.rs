@@ -1,5 +1,8 @@
 //! `holdfast quota …`: sets, lists and removes the limits of buckets and directory trees.
 
+mod owners;
+mod show;
+
 use crate::args::quota::{Place, Quota};
 use crate::bucket_path::{self, Target};
 use crate::output::human;
@@ -8,28 +11,58 @@ use crate::table::{or_dash, print_json, printable, render};
 use anyhow::ensure;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::api::directory;
+use holdfast_objstore_proto::meta::UNLIMITED;
 use std::time::Duration;
 
 const POLL: Duration = Duration::from_millis(200);
 
 pub async fn run(command: Quota) -> anyhow::Result<()> {
     match command {
-        Quota::Set { place, bytes, files } => set(&place, path_of(&place).await?, bytes, files).await,
+        Quota::Set { place, bytes, files } => match place.owner() {
+            Some(owner) => owners::set(&place, owner, bytes, files).await,
+            None => {
+                // A directory has no default to override.
+                let [bytes, files] = [bytes, files].map(|limit| limit.map(|limit| if limit == UNLIMITED { 0 } else { limit }));
+                set(&place, path_of(&place).await?, bytes, files).await
+            }
+        },
+        Quota::Show { path, json } => show::run(&path, json),
         Quota::Remove(place) => {
+            if let Some(owner) = place.owner() {
+                return owners::remove(&place, owner).await;
+            }
             let path = path_of(&place).await?;
             let get = api::GetQuotaRequest { bucket: place.of.bucket.clone(), path: path.clone() };
             let quota = place.of.cluster.connect().await?.call(get).await?.quota;
             ensure!(quota.is_some(), "{} has no quota; see `holdfast quota list`", name_of(&place, &path));
             set(&place, path, Some(0), Some(0)).await
         }
-        Quota::List { bucket, of, json } => {
-            let quotas = of.connect().await?.call(api::ListQuotasRequest { bucket }).await?.quotas;
+        Quota::List { bucket, of, owners: true, json } => {
+            let quotas = owners::list(&mut of.connect().await?, bucket).await?;
+            if json {
+                return print_json(&quotas);
+            }
+            print!("{}", owners::table(&quotas));
+            Ok(())
+        }
+        Quota::List { bucket, of, owners: false, json } => {
+            let mut client = of.connect().await?;
+            let quotas = client.call(api::ListQuotasRequest { bucket: bucket.clone() }).await?.quotas;
             if json {
                 return print_json(&quotas);
             }
             print!("{}", table(&quotas));
             for quota in &quotas {
                 quota.versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&quota.bucket, kept)));
+            }
+
+            let owners = match owners::list(&mut client, bucket).await {
+                // A node of an earlier release does not know the call, and its cluster has no such quotas.
+                Err(error) if error.downcast_ref::<api::Error>().is_some_and(|error| error.kind == api::Kind::Refused) => Vec::new(),
+                listed => listed?,
+            };
+            if !owners.is_empty() {
+                print!("\n{}", owners::table(&owners));
             }
             Ok(())
         }
@@ -55,12 +88,16 @@ async fn set(place: &Place, path: Vec<u8>, bytes: Option<u64>, files: Option<u64
         (false, None) => println!("{} has no quota now", name_of(place, &path)),
         (false, Some(quota)) => print!("{}", table([quota])),
     }
-    if let Some(api::Quota { bytes, files, quota: Some(limits), .. }) = reply.quota
-        && (limits.bytes.is_some_and(|limit| bytes > limit) || limits.files.is_some_and(|limit| files > limit))
-    {
-        eprintln!("warning: the usage is already above the quota; nothing is deleted, and nothing can be added");
+    if let Some(api::Quota { bytes, files, quota: Some(limits), .. }) = reply.quota {
+        warn_if_above(bytes, files, limits);
     }
     Ok(())
+}
+
+fn warn_if_above(bytes: u64, files: u64, limits: api::Limits) {
+    if limits.bytes.is_some_and(|limit| bytes > limit) || limits.files.is_some_and(|limit| files > limit) {
+        eprintln!("warning: the usage is already above the quota; nothing is deleted, and nothing can be added");
+    }
 }
 
 async fn path_of(place: &Place) -> anyhow::Result<Vec<u8>> {

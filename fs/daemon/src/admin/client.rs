@@ -183,7 +183,9 @@ impl Client {
             Err(status) if is_unknown(&status) => released::ask_process(channel, path, &message).await.map(Into::into),
             reply => reply,
         };
-        anyhow::ensure!(!reply.as_ref().is_err_and(is_unknown), "an older release is running; restart it with this release");
+        if reply.as_ref().is_err_and(is_unknown) {
+            return Err(api::Kind::Refused.because("an older release is running; restart it with this release").into());
+        }
         reply.map_err(said)
     }
 

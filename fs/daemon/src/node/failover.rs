@@ -9,7 +9,7 @@ use holdfast_meta_client::MetaError;
 use holdfast_meta_core::read;
 use holdfast_meta_core::replication::{self, Role};
 use holdfast_meta_server::Service;
-use holdfast_objstore_proto::meta::XATTR_BUCKET_POLICY;
+use holdfast_objstore_proto::meta::{QuotaOwner, XATTR_BUCKET_POLICY};
 use holdfast_objstore_s3::private_attributes;
 use serde::{Deserialize, Serialize};
 
@@ -77,8 +77,12 @@ async fn finish_promotion(r: FinishPromotion, service: &Service) -> Result<Vec<S
         return Ok(vec!["it was promoted without the source's settings, and keeps its own".into()]);
     }
     let present = service.quotas(Some(&bucket), usize::MAX)?;
-    let mut warnings = Vec::new();
-    for (path, limits) in settings.quotas {
+    let mut warnings = match service.adopt_owner_quotas(&bucket, &settings.quotas).await {
+        Ok(0) => Vec::new(),
+        Ok(count) => vec![format!("{count} of the source's quotas of users and groups were missing, and are set now")],
+        Err(warning) => vec![warning],
+    };
+    for (path, limits) in settings.quotas.into_iter().filter(|(path, _)| QuotaOwner::from_path(path).is_none()) {
         let shown = format!("/{}", text(&path));
         if present.iter().any(|quota| quota.path == shown) {
             continue;

@@ -16,8 +16,7 @@ const SERIES_MAX: usize = 100;
 
 call!(api::SetQuotaRequest, Metadata, set, |r| {
     r.path = api::directory(&r.path)?;
-    let limit = |limit: Option<u64>| limit.map_or("unchanged".into(), |limit| if limit == 0 { "none".into() } else { limit.to_string() });
-    let (place, bytes, files) = (quoted_path(&r.bucket, &r.path), limit(r.bytes), limit(r.files));
+    let (place, bytes, files) = (quoted_path(&r.bucket, &r.path), in_words(r.bytes), in_words(r.files));
     Need::change(&r.bucket).setting(format!("set the quota of {place}: bytes {bytes}, files {files}"))
 });
 async fn set(api::SetQuotaRequest { bucket, path, bytes, files }: api::SetQuotaRequest, service: &Arc<Service>) -> Result<api::QuotaReply> {
@@ -48,7 +47,12 @@ async fn list(r: api::ListQuotasRequest, service: &Service) -> Result<api::ListQ
     Ok(api::ListQuotasReply { quotas: quotas.iter().map(|quota| api::Quota { versions: versions(quota), ..describe(quota) }).collect() })
 }
 
-fn explain(error: MetaError, bucket: &str, path: &[u8]) -> api::Error {
+/// A limit of a request, for the audit log.
+pub(super) fn in_words(limit: Option<u64>) -> String {
+    limit.map_or("unchanged".into(), |limit| if limit == 0 { "none".into() } else { limit.to_string() })
+}
+
+pub(super) fn explain(error: MetaError, bucket: &str, path: &[u8]) -> api::Error {
     let path = String::from_utf8_lossy(path);
     let why = match &error {
         MetaError::NoSuchBucket => format!("there is no bucket {bucket}"),

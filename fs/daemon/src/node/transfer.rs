@@ -10,7 +10,7 @@ use super::buckets::{self, name, shape_name};
 use super::call::{Leader, Metadata, Need, call};
 use super::{LocalNode, check_name};
 use crate::api::{self, Kind, Result};
-use file::{BucketEntry, QuotaEntry, ScheduleEntry};
+use file::{BucketEntry, OwnerQuotaEntry, QuotaEntry, ScheduleEntry};
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaService, NoEvents};
 use holdfast_meta_core::{events, read, s3_settings};
@@ -18,7 +18,7 @@ use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::events::{EventChange, Rule};
-use holdfast_objstore_proto::meta::{self, Bucket, Command, Shape};
+use holdfast_objstore_proto::meta::{self, Bucket, Command, Limits, OWNER_QUOTAS_MAX, OwnerLimits, QuotaOwner, Shape};
 use holdfast_objstore_s3::{BucketSettings, SettingChange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,12 +35,14 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
         Err(MetaError::NeedsUpgrade) => Vec::new(),
         found => found?,
     };
+    let owner_entry = |(owner, Limits { bytes, files }): (QuotaOwner, Limits)| OwnerQuotaEntry { kind: owner.kind().into(), id: owner.id(), bytes, files };
     let (schedules, seconds) = (service.snapshot_schedules(&bucket.name)?, |ns: i64| ns.unsigned_abs() / 1_000_000_000);
     Ok(BucketEntry {
         name: buckets::text(&bucket.name),
         shape: Some(shape_name(bucket.shape).into()),
         code: Some(bucket.code.to_string()),
         quotas: quotas.into_iter().map(|q| QuotaEntry { path: q.path, bytes: q.usage.limits.bytes, files: q.usage.limits.files }).collect(),
+        owner_quotas: service.owner_limits(&bucket.name)?.into_iter().map(owner_entry).collect(),
         schedules: schedules
             .iter()
             .map(|s| ScheduleEntry { every_seconds: seconds(s.every_ns), keep_seconds: seconds(s.keep_ns) })
@@ -54,6 +56,7 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
 enum Step {
     Create(Shape, Code),
     Quota(QuotaEntry),
+    OwnerQuotas(Vec<OwnerLimits>),
     Schedule(ScheduleEntry),
     S3(&'static str, SettingChange),
     Notifications(Vec<Rule>),
@@ -130,6 +133,7 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
     }
     entry.check(shape).map_err(|why| Kind::Invalid.because(why))?;
     steps.extend(entry.quotas.iter().filter(|quota| !current.quotas.contains(quota)).cloned().map(Step::Quota));
+    steps.extend(plan_owner_quotas(service, entry, &current)?);
     steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));
     let changes = entry.s3.changes(&entry.name, &current.s3).map_err(|why| Kind::Invalid.because(format!("{why:.500}")))?;
     steps.extend(changes.into_iter().map(|(setting, change)| Step::S3(setting, change)));
@@ -143,11 +147,35 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
     Ok((steps, notes))
 }
 
+fn plan_owner_quotas(service: &Service, entry: &BucketEntry, current: &BucketEntry) -> Result<Option<Step>> {
+    let mut limits = current.owner_limits()?;
+    let mut changes = Vec::new();
+    for (owner, wanted) in entry.owner_limits()? {
+        let former = limits.insert(owner, wanted).unwrap_or_default();
+        if former != wanted {
+            changes.push(OwnerLimits::exactly(owner, wanted));
+        }
+    }
+    if changes.is_empty() {
+        return Ok(None);
+    }
+
+    service.format_level()?.require(Feature::OwnerQuotas)?;
+    if limits.values().filter(|limits| limits.is_set()).count() > OWNER_QUOTAS_MAX as usize {
+        return Err(Kind::Invalid.because(format!("a bucket has at most {OWNER_QUOTAS_MAX} quotas of users and groups")));
+    }
+    Ok(Some(Step::OwnerQuotas(changes)))
+}
+
 impl Step {
     fn phrase(&self) -> String {
         match self {
             Step::Create(_, code) => format!("create it with the code {code}"),
             Step::Quota(quota) => format!("set the quota of /{}", quota.names().join("/")),
+            Step::OwnerQuotas(changes) => match &changes[..] {
+                [only] => format!("set the quota of {}", only.owner),
+                _ => format!("set {} quotas of users and groups", changes.len()),
+            },
             Step::Schedule(schedule) => format!("take a snapshot every {} s", schedule.every_seconds),
             Step::Notifications(_) => "set notifications".into(),
             Step::KeepEvents { seconds } => format!("keep its events for {seconds} s"),
@@ -166,6 +194,11 @@ async fn apply(service: &Service, session: &Arc<dyn Meta>, bucket: &str, steps: 
             Step::Quota(quota) => {
                 create_directories(&**session, &ids, &service.bucket(&bucket)?, quota.names()).await?;
                 if !service.set_quota(&bucket, quota.names().join("/").into(), quota.bytes.or(Some(0)), quota.files.or(Some(0))).await? {
+                    return Err(Kind::Unavailable.because("its files are still being counted; try again later"));
+                }
+            }
+            Step::OwnerQuotas(changes) => {
+                if !service.set_owner_quotas(&bucket, changes).await? {
                     return Err(Kind::Unavailable.because("its files are still being counted; try again later"));
                 }
             }

@@ -29,6 +29,7 @@ use crate::op::{self, Op};
 use crate::reply::{Parts, Reply};
 use holdfast_fs_vfs::{self as fs, Caller, HandleId, NodeId, OpenFlags, ReadArgs, ReadKind, RenameArgs, Vfs, WriteArgs};
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::meta::XATTR_QUOTA;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -300,6 +301,7 @@ impl VfsAdapter {
             Op::Statx(o) => later(async move { reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, translate::statx) }),
             Op::Getxattr(o) if versions::is_request(&o.name) => later(self.exchange_versions(caller, o)),
             Op::Setxattr(o) if versions::is_request(&o.name) => Answer::Ready(self.allow_restore(caller, &o)),
+            Op::Getxattr(o) if o.name == XATTR_QUOTA => later(self.report_quotas(caller, o)),
             Op::Getxattr(o) => later(self.getxattr(o)),
             Op::Listxattr(o) => later(self.listxattr(caller, o)),
             Op::Setxattr(o) => later(async move { empty(self.setxattr(caller, o).await) }),

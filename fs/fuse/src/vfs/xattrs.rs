@@ -6,7 +6,7 @@ use crate::op;
 use crate::reply::Reply;
 use bytes::Bytes;
 use holdfast_fs_vfs::{Caller, Error, Result, SetXattrArgs};
-use holdfast_objstore_proto::meta::{XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
+use holdfast_objstore_proto::meta::{AccountId, Usage, XATTR_ACCESS_ACL, XATTR_DEFAULT_ACL, XattrCondition};
 
 /// A buffer size of 0 asks for the length.
 fn sized(value: Bytes, buffer: u32) -> Reply {
@@ -17,7 +17,27 @@ fn sized(value: Bytes, buffer: u32) -> Reply {
     }
 }
 
+/// One quota, with the field names of `holdfast quota list --owners --json`.
+fn quota_json(&(account, usage): &(AccountId, Usage)) -> String {
+    let (kind, id) = match account {
+        AccountId::Bucket => ("bucket", None),
+        AccountId::Directory(_) => ("directory", None),
+        AccountId::Owner(owner) => (owner.kind(), owner.id().map(u64::from)),
+    };
+    let [id, bytes_max, files_max] = [id, usage.limits.bytes, usage.limits.files].map(|n| n.map_or("null".into(), |n| n.to_string()));
+    let used = format!(r#""bytes":{},"files":{}"#, usage.used.bytes, usage.used.files);
+    format!(r#"{{"kind":"{kind}","id":{id},{used},"quota":{{"bytes":{bytes_max},"files":{files_max}}}}}"#)
+}
+
 impl VfsAdapter {
+    /// The value of `XATTR_QUOTA`. It depends on the caller, and is never listed.
+    pub(super) async fn report_quotas(&self, caller: Caller, o: op::Getxattr) -> Reply {
+        let groups = Credentials::of(caller).user(self.vfs.inode_number(node(o.ino))).groups;
+        reply(self.vfs.quotas_of(caller, &groups, node(o.ino)).await, |quotas| {
+            sized(format!("[{}]", Vec::from_iter(quotas.iter().map(quota_json)).join(",")).into(), o.size)
+        })
+    }
+
     pub(super) async fn getxattr(&self, o: op::Getxattr) -> Reply {
         reply(self.vfs.getxattr(node(o.ino), &o.name).await, |value| sized(value, o.size))
     }

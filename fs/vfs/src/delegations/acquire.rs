@@ -192,6 +192,10 @@ impl Delegations {
             self.tables.keeps_versions.store(true, std::sync::atomic::Ordering::Relaxed);
             attr.flags = attr.flags.without(InodeFlags::KEEPS_VERSIONS);
         }
+        if attr.flags.intersects(InodeFlags::OWNER_QUOTAS) {
+            self.tables.has_met_owner_quotas.store(true, std::sync::atomic::Ordering::Relaxed);
+            attr.flags = attr.flags.without(InodeFlags::OWNER_QUOTAS);
+        }
         let is_limited = attr.flags.intersects(InodeFlags::QUOTA);
         if is_limited {
             // Before the grant, so that no write can use it unchecked.

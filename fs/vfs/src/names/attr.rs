@@ -48,6 +48,11 @@ impl Names {
             self.delegations.hold(inode, if inode.kind == Kind::File { Use::Write } else { Use::Read }).await?,
             self.delegations.session().await?,
         );
+        let may_move_usage = self.may_move_usage(&inode.state.lock(), &change);
+        if may_move_usage && inode.kind == Kind::File {
+            // The new owner's quota must have room for the whole file. A failed write is reported to the file's handles.
+            let _ = Box::pin(self.commits.sync_unless_space_is_awaited(inode)).await?;
+        }
         let _changing = self.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
         if (change.uid.is_some() || change.gid.is_some()) && change.mode.is_none() && inode.kind != Kind::Dir {
@@ -62,6 +67,9 @@ impl Names {
             change.mode = Some(without_suid(known)).filter(|mode| *mode != known);
         }
         let attr = self.delegations.submit_attr(&s, Command::SetAttr { ino: inode.ino, change }).await?;
+        if may_move_usage {
+            self.quotas.expire_owner(super::quota::owner_of(&attr));
+        }
         self.delegations.learned(&s, inode, &attr);
         self.overrule(inode, &change);
         Ok(attr)

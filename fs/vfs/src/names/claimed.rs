@@ -83,7 +83,7 @@ impl Names {
         create: Change,
     ) -> Result<Option<(Arc<Inode>, Attr)>> {
         let Change::Create { name, ino, kind, mode, owner, rdev, target, .. } = create else { return Ok(None) };
-        let Some(_reserved) = self.reserve(dir, Amount::ONE_FILE).await? else { return Ok(None) };
+        let Some(_reserved) = self.reserve(dir, rules::new_owner(dir_attr, owner), Amount::ONE_FILE).await? else { return Ok(None) };
         self.delegations.await_lease().await?;
         let (is_queueing, now) = (self.commits.is_queueing(s), self.tables.now());
         let Ok(mut attr) = rules::new_attr(dir_attr, &New { ino, kind, mode, owner, rdev, target: &target }, now) else { return Ok(None) };

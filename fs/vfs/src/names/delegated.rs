@@ -17,7 +17,7 @@ use holdfast_meta_client::rules::{self, New};
 use holdfast_meta_client::{CREATOR_STAMP, Grant, MetaResult, Use};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, Change, InodeFlags, Kind, Step, TimeNs};
+use holdfast_objstore_proto::meta::{Attr, AttrChange, Change, InodeFlags, Kind, Step, TimeNs};
 use smallvec::SmallVec;
 use std::pin::pin;
 use std::sync::Arc;
@@ -157,7 +157,7 @@ impl Names {
         if !self.delegate_vacancy(s, dir, name).await? {
             return Box::pin(self.queue_claimed_create(s, dir, create)).await;
         }
-        let Some(_reserved) = self.reserve(dir, Amount::ONE_FILE).await? else { return Ok(None) };
+        let Some(_reserved) = self.reserve_entry(dir, owner).await? else { return Ok(None) };
         let (inode, now) = (self.tables.looked_up(ino, kind), self.tables.now());
         let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
         let new = New { ino, kind, mode, owner, rdev, target };
@@ -243,7 +243,7 @@ impl Names {
             return Ok(None);
         }
         let (mut st, now) = (inode.state.lock(), self.tables.now());
-        let Some(mut attr) = st.draft(s, now) else { return Ok(None) };
+        let Some(mut attr) = st.draft(s, now).filter(|_| !self.may_move_usage(&st, &change)) else { return Ok(None) };
         if change.uid.or(change.gid).is_some() && inode.kind != Kind::Dir {
             change.mode = change.mode.or(Some(without_suid(attr.mode)));
         }

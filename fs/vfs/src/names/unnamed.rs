@@ -11,7 +11,7 @@ use bytes::Bytes;
 use holdfast_meta_client::rules::{self, New};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Amount, Attr, Change, InodeFlags, Kind, Owner, Step};
+use holdfast_objstore_proto::meta::{Attr, Change, InodeFlags, Kind, Owner, Step};
 use std::sync::Arc;
 
 impl Names {
@@ -27,7 +27,7 @@ impl Names {
         if !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, dir).await? {
             return Ok(None);
         }
-        let Some(_reserved) = self.reserve(dir, Amount::ONE_FILE).await? else { return Ok(None) };
+        let Some(_reserved) = self.reserve_entry(dir, owner).await? else { return Ok(None) };
         let inode = self.tables.looked_up(ino, Kind::File);
         let now = self.tables.now();
         let mut parent = dir.state.lock();

@@ -11,7 +11,7 @@ use crate::vfs::Vfs;
 use bytes::Bytes;
 use holdfast_meta_client::Traffic;
 use holdfast_meta_client::locks::Lock;
-use holdfast_objstore_proto::meta::{Attr, Bucket, SnapshotTag};
+use holdfast_objstore_proto::meta::{AccountId, Attr, Bucket, SnapshotTag, Usage};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,6 +35,7 @@ impl Vfs {
             pub async fn rename_with_whiteout(&self, caller: Caller, a: RenameArgs) -> Result<()>;
             pub async fn statfs_at(&self, node: NodeId) -> StatFs;
             pub fn statfs(&self) -> StatFs;
+            pub async fn quotas_of(&self, caller: Caller, groups: &[u32], node: NodeId) -> Result<Vec<(AccountId, Usage)>>;
             pub async fn unlink(&self, parent: NodeId, name: Bytes) -> Result<()>;
             pub async fn rmdir(&self, parent: NodeId, name: Bytes) -> Result<()>;
             pub async fn getxattr(&self, node: NodeId, name: &[u8]) -> Result<Bytes>;

@@ -7,7 +7,7 @@ use crate::data::write::FILE_BYTES_MAX;
 use crate::delegations::acquire::Mode;
 use crate::handle::Handle;
 use crate::inode::Inode;
-use crate::names::quota::{Reservation, WINDOW_BYTES_MIN};
+use crate::names::quota::{Reservation, WINDOW_BYTES_MIN, owner_of};
 use crate::tables::session::unexpected;
 use crate::types::{CopyArgs, Error, HandleId, NodeId, Result};
 use crate::vfs::Vfs;
@@ -166,22 +166,26 @@ impl Vfs {
 
     /// Reserves the growth of a file to `end`, or without one by an append of `len`. `mode` is how the caller holds it for writing.
     pub(super) async fn reserve_growth(&self, inode: &Arc<Inode>, mode: &Mode, end: Option<u64>, len: u64) -> Result<Reservation<'_>> {
-        let size = match (inode.state.lock(), mode) {
+        let (size, owner) = match (inode.state.lock(), mode) {
             (st, _) if !st.namespace.has_quota() => return Ok(Reservation::default()),
-            (st, Mode::Held) => st.append_offset(),
-            (_, Mode::Through(attr)) => attr.size,
+            (st, Mode::Held) => (st.append_offset(), st.attr.as_ref().map(owner_of)),
+            (_, Mode::Through(attr)) => (attr.size, Some(owner_of(attr))),
+        };
+        let owner = match owner {
+            Some(owner) => owner,
+            None => owner_of(&Box::pin(self.delegations.current_attr(inode)).await?),
         };
         if len > 0 && end.is_some_and(|end| (1..=size).contains(&end)) {
             self.names.check_room_for_version(inode).await?;
         }
         // An append must not extend the file first, so it always has to fit a window.
         let growth = end.map_or(len.min(WINDOW_BYTES_MIN), |end| end.saturating_sub(size));
-        let mut reserved = self.names.reserve(inode, Amount::of_bytes(growth)).await;
+        let mut reserved = self.names.reserve(inode, owner, Amount::of_bytes(growth)).await;
         if matches!((&reserved, mode, end), (Err(Error::QuotaExceeded), Mode::Through(_), Some(_))) {
             // Another mount may have extended the file.
             let rest = (size + growth).saturating_sub(Box::pin(self.delegations.current_attr(inode)).await?.size);
             if rest < growth {
-                reserved = self.names.reserve(inode, Amount::of_bytes(rest)).await;
+                reserved = self.names.reserve(inode, owner, Amount::of_bytes(rest)).await;
             }
         }
         if let Some(reservation) = reserved? {

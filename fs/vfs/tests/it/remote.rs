@@ -10,6 +10,7 @@ mod map_pages;
 mod neighbours;
 mod order;
 mod overload;
+mod owner_quotas;
 mod quotas;
 mod readers;
 mod shares;

@@ -12,7 +12,7 @@ use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
+    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
@@ -239,11 +239,19 @@ impl Meta for Remote {
         call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => view)
     }
 
-    fn quota_window(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
+    fn quota_for(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        if !self.has(Feature::OwnerQuotas) {
+            return self.quota(bucket, target);
+        }
+        call!(self.0, Call::QuotaFor { bucket, target, owner }, Answer::QuotaFor(view, owners) => QuotaView { owners, ..view })
+    }
+
+    fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
         if !self.has(Feature::SharedQuotaWindows) {
             return call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => (view, QuotaWriters::default()));
         }
-        call!(self.0, Call::QuotaWindow { bucket, target }, Answer::QuotaWindow(view, writers) => (view, writers))
+        let ask = Call::QuotaWindow { bucket, target, owner };
+        call!(self.0, ask, Answer::QuotaWindow(view, owners, writers) => (QuotaView { owners, ..view }, writers))
     }
 
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {

@@ -12,7 +12,7 @@ use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Protection, QuotaTarget, QuotaView,
+    Attr, Bucket, CHUNK_BYTES, Command, DirEntry, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, OwnersView, Protection, QuotaTarget, QuotaView,
     Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
@@ -338,9 +338,10 @@ pub enum Call {
     NotificationRules(BucketId),
     History(Box<UserQuery>),
     FinishFile { ino: InodeId, number: u64 },
-    QuotaWindow { bucket: BucketId, target: QuotaTarget },
     MapPage(MapQuery),
     MovedChunks { ino: InodeId, after: Option<u64> },
+    QuotaWindow { bucket: BucketId, target: QuotaTarget, owner: Owner },
+    QuotaFor { bucket: BucketId, target: QuotaTarget, owner: Owner },
 }
 
 impl Call {
@@ -375,6 +376,7 @@ impl Call {
             Self::Locate(..) => Feature::WholeLookups.level(),
             Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
             Self::History(_) | Self::FinishFile { .. } => Feature::Undelete.level(),
+            Self::QuotaFor { .. } => Feature::OwnerQuotas.level(),
             Self::QuotaWindow { .. } => Feature::SharedQuotaWindows.level(),
             Self::MapPage(_) | Self::MovedChunks { .. } => Feature::MapPages.level(),
             _ => FormatLevel::V2,
@@ -422,9 +424,10 @@ pub enum Answer {
     NotificationRules(Vec<Rule>),
     History(HistoryPage),
     FileFinished,
-    QuotaWindow(QuotaView, QuotaWriters),
     MapPage(MapPage),
     MovedChunks(MovedChunks),
+    QuotaWindow(QuotaView, Option<OwnersView>, QuotaWriters),
+    QuotaFor(QuotaView, Option<OwnersView>),
 }
 
 impl Prefetched {

@@ -1,6 +1,6 @@
 //! Recounts the usage of every bucket and directory quota, and checks that the inodes of a limited tree carry a project id.
 
-use super::{Report, Rules, number};
+use super::{Report, Rules, number, owners};
 use crate::state::keys;
 use crate::state::record::{BucketRecord, Inode, UploadRecord};
 use crate::tracking::quota::links::{self, Links, Sweep};
@@ -14,7 +14,7 @@ use holdfast_objstore_proto::{BucketId, InodeId, UploadId};
 use std::collections::{BTreeMap, BTreeSet};
 
 type AccountId = (BucketId, ProjectId);
-type Accounts = BTreeMap<AccountId, Account>;
+pub(super) type Accounts = BTreeMap<AccountId, Account>;
 
 pub(super) struct Recount {
     rules: Rules,
@@ -22,6 +22,7 @@ pub(super) struct Recount {
     sums: BTreeMap<AccountId, Usage>,
     counted_below: u64,
     is_sweeping: bool,
+    owners: owners::Recount,
 }
 
 impl Recount {
@@ -29,12 +30,15 @@ impl Recount {
         let all = r.ok(quota::accounts(r.kv, None)).unwrap_or_default();
         let accounts = all.into_iter().map(|(bucket, project, account)| ((bucket, project), account)).collect();
         let (counted_below, is_sweeping) = (census::counted_below(r.kv).unwrap_or(0), links::is_sweeping(r.kv).unwrap_or(false));
-        Self { rules, accounts, sums: BTreeMap::new(), counted_below, is_sweeping }
+        Self { rules, accounts, sums: BTreeMap::new(), counted_below, is_sweeping, owners: owners::Recount::default() }
     }
 
     pub fn add(&mut self, ino: InodeId, inode: &Inode) {
         if let Some(charge) = Charge::of(inode) {
             self.charge(Some(ino), charge);
+            if let Some(whole) = self.accounts.get(&(charge.bucket, ProjectId::NONE)) {
+                self.owners.add(whole, ino, &charge);
+            }
         }
     }
 
@@ -82,6 +86,7 @@ impl Recount {
     pub fn finish(mut self, r: &mut Report) {
         rows(r, &self.accounts);
         self.add_uploads(r);
+        std::mem::take(&mut self.owners).finish(r, &self.accounts);
         for ((bucket, project), Account { usage, .. }) in &self.accounts {
             let counted = Usage { limits: usage.limits, ..self.sums.get(&(*bucket, *project)).copied().unwrap_or_default() };
             r.expect(*usage == counted, || format!("the usage of {project} in {bucket} is {usage:?}, but a recount gives {counted:?}"));

@@ -51,11 +51,11 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
     tx.request = crate::tracking::events::request_of(command);
-    let may_refuse = !ctx.is_queued && crate::tracking::quota::may_refuse(command);
+    let enforced = crate::tracking::quota::enforced(ctx, command);
     let settled = run(&mut tx, ctx, command).and_then(|reply| {
         crate::tracking::events::record_object_changes(&mut tx, ctx, command)?;
         crate::tracking::finished::settle(&mut tx, ctx)?;
-        crate::tracking::usage::settle(&mut tx, may_refuse).map(|()| reply)
+        crate::tracking::usage::settle(&mut tx, enforced).map(|()| reply)
     });
     let reply = match settled {
         Ok(reply) => reply,
@@ -109,7 +109,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
 
         C::Snapshot(change) => crate::tracking::snapshot::change(tx, ctx, change),
         C::Hold(change) => crate::storage::hold::change(tx, ctx, change.clone()),
-        C::Quota(change) => crate::tracking::quota::change(tx, change),
+        C::Quota(change) => crate::tracking::quota::change(tx, ctx, change),
         C::Restore(step) => crate::tracking::snapshot::restore(tx, ctx, step),
 
         C::CreateBucket { name, shape, code, owner, mode } => bucket::create(tx, ctx, name, *shape, *code, *owner, *mode),

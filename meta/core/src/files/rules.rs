@@ -52,6 +52,11 @@ pub fn check_not_removed(dir: &Attr) -> MetaResult<()> {
     if dir.nlink == 0 { Err(MetaError::NotFound) } else { Ok(()) }
 }
 
+/// The owner of an inode that `caller` makes in `dir`.
+pub fn new_owner(dir: &Attr, caller: Owner) -> Owner {
+    Owner { gid: if dir.mode & SGID == 0 { caller.gid } else { dir.gid }, ..caller }
+}
+
 /// The attributes of an inode made in `dir`, before a default ACL applies. A setgid directory passes on its group, and passes the
 /// bit to subdirectories.
 pub fn new_attr(dir: &Attr, new: &New, now: TimeNs) -> MetaResult<Attr> {
@@ -68,7 +73,7 @@ pub fn new_attr(dir: &Attr, new: &New, now: TimeNs) -> MetaResult<Attr> {
         kind: new.kind,
         mode: (new.mode & MODE_BITS) | if is_dir { sgid } else { 0 },
         uid: new.owner.uid,
-        gid: if sgid == 0 { new.owner.gid } else { dir.gid },
+        gid: new_owner(dir, new.owner).gid,
         rdev: if matches!(new.kind, Kind::CharDev | Kind::BlockDev) { new.rdev } else { 0 },
         nlink: if is_dir { 2 } else { 1 },
         size: new.target.len() as u64,

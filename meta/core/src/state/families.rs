@@ -18,7 +18,7 @@ use crate::state::{dump, record};
 use crate::storage::{hold, reencoding, repack, sharded, worn};
 use crate::tracking::{events, finished, quota, snapshot, usage, versions};
 use holdfast_objstore_proto as proto;
-use holdfast_objstore_proto::meta::{ProjectId, SnapshotTag, TimeNs};
+use holdfast_objstore_proto::meta::{ProjectId, QuotaOwner, SnapshotTag, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId, OsdId, SessionId, StripeId, UploadId};
 
 families! {
@@ -127,6 +127,9 @@ families! {
     0xb4 CENSUS "census" => usage::census::Census as "census";
     0xb5 QUOTA_LINKS "quota-links" quota_links(inode: InodeId, project: ProjectId) => quota::links::Links as "quota links";
     0xb6 QUOTA_SWEEP "quota-sweep" => quota::links::Sweep as "quota sweep";
+    0xb8 OWNER_QUOTAS "owner-quotas" owner_quotas(bucket: BucketId) => quota::owners::OwnerQuotas as "owner quotas";
+    0xb9 OWNER_LIMITS "owner-limits" owner_limits(bucket: BucketId, owner: QuotaOwner) => | of::<proto::meta::Limits>;
+    0xba OWNER_USAGE "owner-usage" owner_usage(bucket: BucketId, owner: QuotaOwner) => usage::owners::OwnerUsage as "owner usage";
 
     0xc0 NAME_OF "name-of" name_of(ino: InodeId, name: &[u8]) => | dump::saved;
     0xc1 NAME_PASS "name-pass" => paths::Pass as "pass over names";

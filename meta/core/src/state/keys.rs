@@ -6,7 +6,7 @@ pub(crate) use crate::state::families::*;
 
 use crate::state::limits::BLOCK_IDS;
 use crate::state::schema::{FileKey, Terminated};
-use holdfast_objstore_proto::meta::ProjectId;
+use holdfast_objstore_proto::meta::{ProjectId, QuotaOwner};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId, StripeId, UploadId};
 
 pub(crate) fn key(family: u8, parts: &[&[u8]]) -> Vec<u8> {
@@ -161,6 +161,24 @@ pub(crate) fn versions(bucket: BucketId, head: u64) -> Vec<u8> {
 }
 pub(crate) fn quota_walks(bucket: BucketId, project: ProjectId) -> Vec<u8> {
     key(QUOTA_WALK, &[&bucket.0.to_be_bytes(), &project.0.to_be_bytes()])
+}
+/// The owner at the end of a key.
+pub(crate) fn parse_owner(key: &[u8]) -> Option<QuotaOwner> {
+    let [kind, id @ ..] = *key.last_chunk::<5>()?;
+    match (kind, u32::from_be_bytes(id)) {
+        (0, 0) => Some(QuotaOwner::DefaultUser),
+        (1, id) => Some(QuotaOwner::User(id)),
+        (2, id) => Some(QuotaOwner::Group(id)),
+        _ => None,
+    }
+}
+/// The bucket that follows the family's byte.
+pub(crate) fn parse_bucket(key: &[u8]) -> Option<BucketId> {
+    Some(BucketId(u32::from_be_bytes(*key.get(1..)?.first_chunk()?)))
+}
+/// The end of one bucket's rows in a family.
+pub(crate) fn end_of_bucket(family: u8, bucket: BucketId) -> Vec<u8> {
+    end_of(&key(family, &[&bucket.0.to_be_bytes()]))
 }
 /// The last eight bytes of a key as a number.
 pub(crate) fn tail_u64(key: &[u8]) -> Option<u64> {

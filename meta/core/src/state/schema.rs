@@ -3,7 +3,7 @@
 use crate::state::keys::BlockId;
 use crate::state::record::{Record, decode};
 use holdfast_objstore_base::dump::Line;
-use holdfast_objstore_proto::meta::{ProjectId, SnapshotTag};
+use holdfast_objstore_proto::meta::{ProjectId, QuotaOwner, SnapshotTag};
 use holdfast_objstore_proto::{BucketId, InodeId, OsdId, SessionId, StripeId, UploadId};
 use std::ops::Deref;
 
@@ -77,6 +77,22 @@ impl KeyPart for BlockId {
 
     fn describe(line: Line, label: &'static str, rest: &mut &[u8]) -> Option<Line> {
         Some(line.with(label, format!("{:?}", BlockId::from_bytes(&take::<17>(rest)?)?)))
+    }
+}
+
+impl KeyPart for QuotaOwner {
+    fn encoded(&self) -> impl AsRef<[u8]> {
+        let kind = match self {
+            Self::DefaultUser => 0_u8,
+            Self::User(_) => 1,
+            Self::Group(_) => 2,
+        };
+        let [a, b, c, d] = self.id().unwrap_or(0).to_be_bytes();
+        [kind, a, b, c, d]
+    }
+
+    fn describe(line: Line, label: &'static str, rest: &mut &[u8]) -> Option<Line> {
+        Some(line.show(label, crate::state::keys::parse_owner(&take::<5>(rest)?)?))
     }
 }
 

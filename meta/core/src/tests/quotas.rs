@@ -1,5 +1,6 @@
 //! Usage and quotas, command by command. `check` recounts after each one.
 
+mod owners;
 mod random;
 
 use crate::check;
@@ -37,6 +38,7 @@ impl World {
             Some(Work::BeginCensus) => QuotaChange::BeginCensus,
             Some(Work::Count) => QuotaChange::Count,
             Some(Work::MarkCounted(bucket, project)) => QuotaChange::Counted { bucket, project },
+            Some(Work::CountOwners(bucket)) => QuotaChange::CountOwners { bucket, rows_max: 2 },
             None => return false,
         };
         assert!(!matches!(self.serve(Command::Quota(change)), Reply::Error(_)));

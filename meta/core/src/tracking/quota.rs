@@ -4,13 +4,14 @@
 //! stays in the inodes and means nothing from then on. Directory quotas do not nest.
 
 pub(crate) mod links;
+pub mod owners;
 mod paths;
 mod read;
 pub(crate) mod walk;
 
 pub use crate::tracking::usage::{Account, account};
 pub use paths::Paths;
-pub use read::{Work, accounts, demand, is_limited, project_at, view, work};
+pub use read::{Demand, Work, accounts, demand, flags, is_limited, project_at, view, view_for, work};
 
 use crate::commands::{bucket, object};
 use crate::files::dir;
@@ -18,9 +19,9 @@ use crate::sessions::ids;
 use crate::state::fail::{Done, Fail, invalid, split};
 use crate::state::limits::{PROJECTS_MAX, TARGET_BYTES_MAX};
 use crate::state::record::{Body, BucketRecord, Inode, encode};
-use crate::state::tx::Tx;
+use crate::state::tx::{Ctx, Tx};
 use crate::state::{keys, level};
-use crate::tracking::usage::{census, put_account};
+use crate::tracking::usage::{Enforced, census, put_account};
 use crate::{KvRead, StateError, format_level};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::WriteMode;
@@ -34,9 +35,19 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaPath(pub Name);
 
+/// The quotas that may refuse a command. A change of a file's owner adds nothing to its bucket that the caller has asked for.
+pub(crate) fn enforced(ctx: Ctx, command: &Command) -> Enforced {
+    if ctx.is_queued {
+        return Enforced::default();
+    }
+    let places = may_refuse(command);
+    let is_chown = matches!(command, Command::SetAttr { change, .. } if change.uid.or(change.gid).is_some());
+    Enforced { places, owners: places || is_chown }
+}
+
 /// Whether a quota may refuse the command when it is not a step of a batch. Its caller must still be waiting for the outcome.
 /// A mount checks its writes and truncations itself, before it acknowledges them. A whiteout is a deletion.
-pub(crate) fn may_refuse(command: &Command) -> bool {
+fn may_refuse(command: &Command) -> bool {
     use Command as C;
     matches!(command, C::Create { .. } | C::CreateUnnamed { .. } | C::ChangeRange(_) | C::PutObject(_) | C::PutObjectWithUmask(..))
         || matches!(command, C::Write(WriteMode::At | WriteMode::Append, _))
@@ -44,7 +55,7 @@ pub(crate) fn may_refuse(command: &Command) -> bool {
         || matches!(command, C::PutPart { .. } | C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. })
 }
 
-pub(crate) fn change(tx: &mut Tx, change: &QuotaChange) -> Done<Reply> {
+pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &QuotaChange) -> Done<Reply> {
     level::require_level_3(tx)?;
     match change {
         QuotaChange::Set { bucket, path, bytes, files } => set(tx, *bucket, path, (*bytes, *files))?,
@@ -58,6 +69,8 @@ pub(crate) fn change(tx: &mut Tx, change: &QuotaChange) -> Done<Reply> {
             return Ok(Reply::Reaped { done: !is_counting(tx)? });
         }
         QuotaChange::Counted { bucket, project } => mark_counted(tx, *bucket, *project)?,
+        QuotaChange::SetOwners { bucket, changes } => owners::set(tx, ctx, *bucket, changes)?,
+        QuotaChange::CountOwners { bucket, rows_max } => return owners::step(tx, *bucket, *rows_max),
     }
     Ok(Reply::Done)
 }
@@ -66,12 +79,15 @@ fn is_counting(kv: &dyn KvRead) -> Result<bool, StateError> {
     Ok(census::is_running(kv)? || walk::has_rows(kv, &[keys::QUOTA_WALK])? || links::is_sweeping(kv)?)
 }
 
+fn counted_account(tx: &Tx, bucket: BucketId) -> Done<Account> {
+    let whole = account(tx, bucket, ProjectId::NONE)?.filter(|account| account.is_counted);
+    Ok(whole.ok_or_else(|| MetaError::Retry("the files of the bucket are still being counted".into()))?)
+}
+
 fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>, Option<u64>)) -> Done<()> {
     let record = bucket::by_id(tx, bucket)?;
-    let whole = account(tx, bucket, ProjectId::NONE)?.filter(|account| account.is_counted);
-    let mut whole = whole.ok_or_else(|| MetaError::Retry("the files of the bucket are still being counted".into()))?;
-    let limit = |old: Option<u64>, new: Option<u64>| new.or(old).filter(|limit| *limit > 0);
-    let changed = |old: Limits| Limits { bytes: limit(old.bytes, bytes), files: limit(old.files, files) };
+    let mut whole = counted_account(tx, bucket)?;
+    let changed = |old: Limits| old.changed(bytes, files);
     let ino = directory_at(tx, &record, path)?;
     if ino == record.root {
         whole.usage.limits = changed(whole.usage.limits);
@@ -256,6 +272,7 @@ pub(crate) fn bucket_created(tx: &mut Tx, bucket: BucketId, root: InodeId) -> Do
 /// The bucket is empty, so it has no directory quotas.
 pub(crate) fn bucket_deleted(tx: &mut Tx, bucket: BucketId) -> Done<()> {
     if account(tx, bucket, ProjectId::NONE)?.is_some() {
+        owners::remove_all(tx, bucket)?;
         tx.delete(keys::account(bucket, ProjectId::NONE));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Counts the bytes and files of each bucket and of each directory quota.
+//! Counts the bytes and files of each bucket, of each directory quota, and of users and groups.
 //!
 //! Every write of an inode goes through `dir::put`, which notes the inode's old and new charge in the transaction's [`Ledger`]. An inode
 //! remembers the charge that it was decoded with, so this costs no read. [`settle`] then changes the accounts and checks their limits.
@@ -6,15 +6,16 @@
 //! The sums wrap, because 1,024 sparse files of the largest size exceed 64 bits. They are right again when those files are gone.
 
 pub(crate) mod census;
+pub(crate) mod owners;
 pub(crate) mod uploads;
 
 use crate::state::fail::Done;
 use crate::state::keys;
-use crate::state::record::{Inode, encode, load};
+use crate::state::record::{Inode, default_if_absent, encode, load};
 use crate::state::tx::Tx;
 use crate::tracking::quota::links;
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{Amount, Kind, MetaError, ProjectId, Usage};
+use holdfast_objstore_proto::meta::{Amount, Kind, MetaError, Owner, ProjectId, Usage};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -30,11 +31,14 @@ pub struct Account {
     pub is_counted: bool,
     /// Of a bucket: the number of its directory quotas.
     pub projects: u32,
+    /// Of a bucket with quotas for users or groups. Without one, the record ends before this field.
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "default_if_absent")]
+    pub owners: Option<owners::Progress>,
 }
 
 impl Account {
     pub(crate) fn new(root: InodeId, is_counted: bool) -> Self {
-        Self { root, usage: Usage::default(), is_counted, projects: 0 }
+        Self { root, usage: Usage::default(), is_counted, projects: 0, owners: None }
     }
 }
 
@@ -43,6 +47,8 @@ impl Account {
 pub(crate) struct Charge {
     pub bucket: BucketId,
     pub project: ProjectId,
+    /// `None` for what counts for no user or group: the old versions of a tree, and the parts of uploads.
+    pub owner: Option<Owner>,
     pub amount: Amount,
     pub is_unlinked: bool,
     /// Only versions keep the inode.
@@ -53,18 +59,20 @@ impl Charge {
     /// `None` once the reaper has begun with the inode.
     pub fn of(inode: &Inode) -> Option<Self> {
         let amount = Amount { bytes: if inode.kind() == Kind::File { inode.size } else { 0 }, files: 1 };
+        let is_old_version = inode.nlink == 0 && inode.is_linked();
         (!inode.reaping()).then_some(Self {
             bucket: inode.bucket,
             project: inode.project,
+            owner: (!is_old_version).then_some(Owner { uid: inode.uid, gid: inode.gid }),
             amount,
             is_unlinked: !inode.is_linked(),
-            is_old_version: inode.nlink == 0 && inode.is_linked(),
+            is_old_version,
         })
     }
 
     /// An old version whose inode is charged for something else.
     pub fn of_shared_version(bucket: BucketId) -> Self {
-        Self { bucket, project: ProjectId::NONE, amount: Amount::ONE_FILE, is_unlinked: false, is_old_version: true }
+        Self { bucket, project: ProjectId::NONE, owner: None, amount: Amount::ONE_FILE, is_unlinked: false, is_old_version: true }
     }
 
     pub fn projects(&self) -> impl Iterator<Item = ProjectId> + use<> {
@@ -173,8 +181,16 @@ impl Changed {
     }
 }
 
-/// Applies the ledger to the accounts. If `may_refuse`, fails when the transaction adds more than a quota has room for.
-pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
+/// The quotas that may refuse a transaction.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Enforced {
+    /// Those of the bucket and its directories.
+    pub places: bool,
+    pub owners: bool,
+}
+
+/// Applies the ledger to the accounts. Fails when the transaction adds more than an `enforced` quota has room for.
+pub(crate) fn settle(tx: &mut Tx, enforced: Enforced) -> Done<()> {
     links::settle(tx)?;
     let Ledger { inodes, uploads, shared_versions, .. } = std::mem::take(&mut tx.ledger);
     shared_versions.iter().try_for_each(|entry| count_shared_version(tx, entry))?;
@@ -182,6 +198,7 @@ pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
     let others = uploads.into_iter().chain(shared_versions).map(|entry| (None, entry));
     let entries = inodes.into_iter().map(|(ino, entry)| (Some(ino), entry)).chain(others);
     let mut accounts = SmallVec::<[Changed; 2]>::new();
+    let mut owners = owners::Changes::default();
     for (ino, (old, new)) in entries {
         let loses_name = old.is_some_and(|old| !old.is_unlinked) && new.is_some_and(|new| new.is_unlinked);
         for (charge, is_new) in [(old, false), (new, true)] {
@@ -203,16 +220,27 @@ pub(crate) fn settle(tx: &mut Tx, may_refuse: bool) -> Done<()> {
                 if is_new && loses_name {
                     changed.released = changed.released.zip(charge.amount, u64::saturating_add);
                 }
+
+                if let Some((ino, progress)) = ino.zip(stored.owners).filter(|(ino, progress)| progress.has_passed(*ino)) {
+                    debug_assert!(project.is_none(), "only a bucket counts the owner of {ino}");
+                    if is_new {
+                        owners.add(&charge, progress, loses_name);
+                    } else {
+                        owners.subtract(&charge, progress);
+                    }
+                }
             }
         }
     }
     for Changed { id, stored, usage, released, .. } in accounts {
         let Some(stored) = stored.filter(|stored| stored.usage != usage) else { continue };
         let growth = usage.used.zip(stored.usage.used, u64::saturating_sub).zip(released, u64::saturating_sub);
-        if may_refuse && !growth.fits_in(stored.usage.room()) {
+        if enforced.places && !growth.fits_in(stored.usage.room()) {
             return Err(MetaError::QuotaExceeded.into());
         }
         put_account(tx, id.0, id.1, &Account { usage, ..stored });
     }
-    Ok(())
+
+    owners.note_flat_versions(tx)?;
+    owners.apply(tx, enforced.owners)
 }

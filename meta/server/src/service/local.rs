@@ -17,7 +17,7 @@ use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Protection, QuotaTarget,
+    Attr, Bucket, Command, DirEntry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Owner, Protection, QuotaTarget,
     QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{HistoryPage, MapPage, MapQuery, MovedChunks, UserQuery};
@@ -173,10 +173,13 @@ impl Meta for Local {
         Box::pin(self.core.finish_file(&self.session, ino, number))
     }
     fn quota(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target) })
+        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target, None) })
     }
-    fn quota_window(&self, bucket: BucketId, target: QuotaTarget) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
-        Box::pin(async move { self.core.quota_window(&self.session, bucket, &target) })
+    fn quota_for(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
+        Box::pin(async move { self.core.quota_view(&self.session, bucket, &target, Some(owner)) })
+    }
+    fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
+        Box::pin(async move { self.core.quota_window(&self.session, bucket, &target, owner) })
     }
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
         Box::pin(self.core.events_for(&self.session, bucket, start))

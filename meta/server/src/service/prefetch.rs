@@ -9,7 +9,7 @@ use crate::state::Layers;
 use holdfast_meta_client::{Grant, Looked, MapPart, PREFETCH_MAX, Prefetched, Use};
 use holdfast_meta_core::{StateError, quota, read};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MappedExtent, MetaError, MetaResult, Name, SnapshotTag};
+use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, Kind, MappedExtent, MetaError, MetaResult, Name, SnapshotTag};
 use std::sync::Arc;
 
 /// The part of a file whose map is sent. A longer file is worth a request of its own.
@@ -75,9 +75,7 @@ impl Core {
             let mut attrs: Vec<Attr> = Vec::new();
             for &ino in inos.iter().filter(|ino| SnapshotTag::of_inode(**ino).is_none()) {
                 let Ok(mut attr) = read::getattr(kv, ino)? else { continue };
-                if quota::is_limited(kv, attr.bucket)? {
-                    attr.flags = attr.flags.with(InodeFlags::QUOTA);
-                }
+                attr.flags = attr.flags.with(quota::flags(kv, attr.bucket)?);
                 attrs.push(attr);
             }
             let mut rows = self.grants.lock();

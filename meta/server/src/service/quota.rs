@@ -8,10 +8,10 @@ use super::core::Core;
 use super::effects::Effect;
 use super::session::Session;
 use holdfast_meta_client::QuotaWriters;
-use holdfast_meta_core::quota::{self, Account, Paths};
+use holdfast_meta_core::quota::{self, Account, Demand, Paths};
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, Name, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
+use holdfast_objstore_proto::meta::{AccountId, Amount, Command, MetaResult, Name, Owner, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
 use holdfast_objstore_proto::{BucketId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,13 +35,13 @@ const ASKER_PERIOD_NS: u64 = 2_000_000_000;
 #[derive(Default)]
 pub(crate) struct Askers {
     period: u64,
-    current: BTreeMap<(BucketId, ProjectId), BTreeSet<SessionId>>,
-    previous: BTreeMap<(BucketId, ProjectId), BTreeSet<SessionId>>,
+    current: BTreeMap<(BucketId, AccountId), BTreeSet<SessionId>>,
+    previous: BTreeMap<(BucketId, AccountId), BTreeSet<SessionId>>,
 }
 
 impl Askers {
     /// Returns their number, with `session`.
-    fn count(&mut self, account: (BucketId, ProjectId), session: SessionId, now_ns: u64) -> u32 {
+    fn count(&mut self, account: (BucketId, AccountId), session: SessionId, now_ns: u64) -> u32 {
         let period = now_ns / ASKER_PERIOD_NS;
         if period > self.period {
             let ended = std::mem::take(&mut self.current);
@@ -78,10 +78,14 @@ impl Service {
     pub async fn set_quota(&self, bucket: &Name, path: Name, bytes: Option<u64>, files: Option<u64>) -> MetaResult<bool> {
         self.core.check_level_3()?;
         let bucket = self.core.bucket(bucket)?.id;
+        self.change_if_counted(bucket, QuotaChange::Set { bucket, path, bytes, files }).await
+    }
+
+    pub(super) async fn change_if_counted(&self, bucket: BucketId, change: QuotaChange) -> MetaResult<bool> {
         if !self.read(|kv| quota::account(kv, bucket, ProjectId::NONE))?.is_some_and(|account| account.is_counted) {
             return Ok(false);
         }
-        self.core.clone().change_quota(bucket, QuotaChange::Set { bucket, path, bytes, files }).await.map(|()| true)
+        self.core.clone().change_quota(bucket, change).await.map(|()| true)
     }
 
     /// The quota that is set on exactly this path.
@@ -143,19 +147,18 @@ impl Core {
     }
 
     /// It needs no read lease: what a mount can add on the strength of an old answer is bounded, and it must commit that to add more.
-    pub(super) fn quota_view(&self, session: &Session, bucket: BucketId, target: &QuotaTarget) -> MetaResult<QuotaView> {
+    pub(super) fn quota_view(&self, session: &Session, bucket: BucketId, target: &QuotaTarget, owner: Option<Owner>) -> MetaResult<QuotaView> {
         self.admits(session)?;
-        let view = self.view_applied(|kv| quota::view(kv, bucket, target).map(Ok))?;
+        let view = self.view_applied(|kv| quota::view_for(kv, bucket, target, owner).map(Ok))?;
         Ok(QuotaView { is_reaping: self.effects.orphans.queued() > 0, ..view })
     }
 
-    pub(super) fn quota_window(&self, session: &Session, bucket: BucketId, target: &QuotaTarget) -> MetaResult<(QuotaView, QuotaWriters)> {
-        let view = self.quota_view(session, bucket, target)?;
-        let count = |project| self.quota_askers.lock().count((bucket, project), session.id, self.now_ns());
-        let writers = QuotaWriters {
-            bucket: if view.bucket.limits.is_set() { count(ProjectId::NONE) } else { 0 },
-            directory: view.directory.map_or(0, |(project, _)| count(project)),
-        };
+    pub(super) fn quota_window(&self, session: &Session, bucket: BucketId, target: &QuotaTarget, owner: Owner) -> MetaResult<(QuotaView, QuotaWriters)> {
+        let view = self.quota_view(session, bucket, target, Some(owner))?;
+        let mut writers = QuotaWriters::default();
+        for (account, _) in view.accounts().filter(|(_, usage)| usage.limits.is_set()) {
+            *writers.of(account) = self.quota_askers.lock().count((bucket, account), session.id, self.now_ns());
+        }
         Ok((view, writers))
     }
 
@@ -164,11 +167,11 @@ impl Core {
         if self.effects.orphans.queued() == 0 {
             return Ok(());
         }
-        let Some((bucket, target, need)) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else { return Ok(()) };
+        let Some(Demand { bucket, target, owner, need }) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else { return Ok(()) };
         // An orphan may have to wait for the grace period of earlier ones, and then for its own.
         let wait_max = 2 * self.config.orphan_grace + Duration::from_secs(1);
         for _ in 0..wait_max.as_millis() / REAPER_POLL.as_millis() {
-            let view = self.quota_view(session, bucket, &target)?;
+            let view = self.quota_view(session, bucket, &target, owner)?;
             if !view.is_worth_waiting(need) || matches!(target, QuotaTarget::Key(_)) && replaces_cheaply(&view, need) {
                 break;
             }

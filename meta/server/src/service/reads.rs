@@ -183,9 +183,8 @@ impl Core {
             let mut found = read::getattr(kv, ino)?;
             if let Ok(attr) = &mut found
                 && using == Using::Write
-                && quota::is_limited(kv, attr.bucket)?
             {
-                attr.flags = attr.flags.with(InodeFlags::QUOTA);
+                attr.flags = attr.flags.with(quota::flags(kv, attr.bucket)?);
             }
             if let Ok(attr) = &mut found
                 && using == Using::Write

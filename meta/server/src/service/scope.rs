@@ -219,6 +219,7 @@ impl Check<'_> {
             | Call::Protection(bucket)
             | Call::Quota { bucket, .. }
             | Call::QuotaWindow { bucket, .. }
+            | Call::QuotaFor { bucket, .. }
             | Call::Version { bucket, .. }
             | Call::ListVersions { bucket, .. } => self.bucket(*bucket),
             Call::StripesLive(_) | Call::Locate(..) | Call::Events(..) | Call::NotificationRules(_) => require(false),

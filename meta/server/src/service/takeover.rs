@@ -12,7 +12,7 @@ use holdfast_meta_client::{CREATOR_STAMP, Use};
 use holdfast_meta_core::lease::{Hold, Using};
 use holdfast_meta_core::{quota, read};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_proto::meta::{Command, InodeFlags, MetaError, MetaResult};
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
 use std::sync::Arc;
 use std::time::Duration;
@@ -96,8 +96,8 @@ impl Core {
         for (ino, stamp, using) in wanted.into_iter().filter(|(_, _, using)| *using != Using::Share) {
             inherited.extend(self.view_applied(|kv| {
                 let Ok(mut attr) = read::getattr(kv, ino)? else { return Ok(Ok(None)) };
-                if using == Using::Write && quota::is_limited(kv, attr.bucket)? {
-                    attr.flags = attr.flags.with(InodeFlags::QUOTA);
+                if using == Using::Write {
+                    attr.flags = attr.flags.with(quota::flags(kv, attr.bucket)?);
                 }
                 let mut grants = self.grants.lock();
                 grants.release(&[ino], from);

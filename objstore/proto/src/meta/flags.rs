@@ -24,6 +24,8 @@ impl InodeFlags {
     pub const QUOTA: Self = Self(512);
     /// The same for a bucket with versioning. Only at format level 6.
     pub const KEEPS_VERSIONS: Self = Self(4096);
+    /// The same for a bucket with quotas for users or groups. Only at format level 8.
+    pub const OWNER_QUOTAS: Self = Self(8192);
 
     pub fn intersects(self, other: Self) -> bool {
         self.0 & other.0 != 0

@@ -1,6 +1,6 @@
 //! Usage and quotas. All of it needs format level 3. `docs/design/space.md` describes the protocol.
 
-use super::Name;
+use super::{Name, OwnerLimits, OwnersView, QuotaOwner};
 use crate::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -59,9 +59,15 @@ impl Limits {
     pub fn is_set(self) -> bool {
         self != Self::default()
     }
+
+    /// `None` keeps a limit, and `Some(0)` removes it.
+    pub fn changed(self, bytes: Option<u64>, files: Option<u64>) -> Self {
+        let limit = |old: Option<u64>, new: Option<u64>| new.or(old).filter(|limit| *limit > 0);
+        Self { bytes: limit(self.bytes, bytes), files: limit(self.files, files) }
+    }
 }
 
-/// The committed usage and the limits of a bucket or a directory tree.
+/// The committed usage and the limits of a bucket, a directory tree, a user or a group.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     pub used: Amount,
@@ -95,6 +101,18 @@ pub enum QuotaChange {
     Count,
     /// Marks a directory quota as counted, unless directories are left to count. Replies `Done`.
     Counted { bucket: BucketId, project: ProjectId },
+    /// Changes the limits of users and groups. A bucket's first such quota starts a census. Needs format level 8. Replies `Done`.
+    SetOwners { bucket: BucketId, changes: Vec<OwnerLimits> },
+    /// One step of that census, or of deleting its result after the last such quota. Needs format level 8. Replies `Reaped`.
+    CountOwners { bucket: BucketId, rows_max: u32 },
+}
+
+/// One of the counters of a bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AccountId {
+    Bucket,
+    Directory(ProjectId),
+    Owner(QuotaOwner),
 }
 
 /// A place in a bucket.
@@ -117,12 +135,24 @@ pub struct QuotaView {
     pub replaced_bytes: Option<u64>,
     /// The leader has unlinked inodes to free.
     pub is_reaping: bool,
+    /// Set if the question has named an owner, and the bucket has quotas for users or groups. It travels beside the view.
+    #[serde(skip)]
+    pub owners: Option<OwnersView>,
 }
 
 impl QuotaView {
-    /// The directory comes first.
-    pub fn accounts(&self) -> impl Iterator<Item = (ProjectId, Usage)> + use<> {
-        self.directory.into_iter().chain([(ProjectId::NONE, self.bucket)])
+    pub fn accounts(&self) -> impl Iterator<Item = (AccountId, Usage)> + use<> {
+        let owners = self.owners.into_iter().flat_map(OwnersView::accounts).map(|(owner, usage)| (AccountId::Owner(owner), usage));
+        let directory = self.directory.map(|(project, usage)| (AccountId::Directory(project), usage));
+        owners.chain(directory).chain([(AccountId::Bucket, self.bucket)])
+    }
+
+    /// What a PUT of the key takes off one account.
+    pub fn replaced_in(&self, account: AccountId) -> u64 {
+        match (account, self.owners) {
+            (AccountId::Owner(_), Some(owners)) => owners.replaced_bytes,
+            _ => self.replaced_bytes.unwrap_or(0),
+        }
     }
 
     pub fn has_room(&self, need: Amount) -> bool {

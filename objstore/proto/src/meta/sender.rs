@@ -62,6 +62,7 @@ impl Command {
             C::Restage { .. } | C::RaiseIncarnation { .. } => (Service, L::V1),
             C::RaiseFormatLevel { .. } | C::UpdateMap(_) | C::CreateAccessKey(_) | C::DeleteAccessKey { .. } => (Service, L::V2),
             C::ReapOrphans { .. } | C::SetRepairShare(_) | C::RecordScan(_) | C::ChangeCodes(_) | C::SetUnconfirmed(_) => (Service, L::V3),
+            C::Quota(super::QuotaChange::SetOwners { .. } | super::QuotaChange::CountOwners { .. }) => (Service, L::V8),
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
             C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),
             C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),

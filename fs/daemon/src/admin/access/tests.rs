@@ -111,6 +111,7 @@ fn outside_its_prefix_a_token_has_only_the_filtered_lists() {
     let rows = ["web", "k8s-a"].map(|bucket| json!([{ "bucket": bucket, "source": "k8s-a", "path": "k8s-a" }]));
     assert_eq!(rows.clone().map(|rows| visible::<api::ListBucketJobsRequest>("jobs", rows)), [0, 1]);
     assert_eq!(rows.map(|rows| visible::<api::ListQuotasRequest>("quotas", rows)), [0, 1]);
+    assert_eq!(["web", "k8s-a"].map(|name| visible::<api::ListOwnerQuotaBucketsRequest>("buckets", json!([name]))), [0, 1]);
     let tokens = [json!(null), json!({ "prefix": "k8s-" }), json!({ "buckets": ["k8s-a", "web"] }), json!({ "buckets": ["k8s-a"] })];
     assert_eq!(tokens.map(|scope| visible::<api::ListTokensRequest>("tokens", json!([{ "scope": scope }]))), [0, 0, 0, 1]);
 }

@@ -17,6 +17,8 @@ pub static METHODS: &[Method] = &[
     of::<api::CreateBucketRequest>(),
     of::<api::ListQuotasRequest>(),
     of::<api::SetQuotaRequest>(),
+    of::<api::ListOwnerQuotasRequest>(),
+    of::<api::SetOwnerQuotaRequest>(),
     of::<api::ListSnapshotsRequest>(),
     of::<api::CreateSnapshotRequest>(),
     of::<api::ListSnapshotFilesRequest>(),

@@ -4,15 +4,16 @@
 
 use crate::api;
 use crate::node::buckets;
+use crate::node::owner_quotas::INVALID_OWNER;
 use anyhow::{Context, ensure};
 use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
 use holdfast_objstore_base::units::parse_size;
-use holdfast_objstore_proto::meta::Shape;
+use holdfast_objstore_proto::meta::{Limits, QuotaOwner, Shape};
 use holdfast_objstore_s3::{BucketSettings, PolicyJson};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 pub const VERSION: u32 = 1;
 
@@ -51,6 +52,8 @@ pub struct BucketEntry {
     pub shape: Option<String>,
     pub code: Option<String>,
     pub quotas: Vec<QuotaEntry>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub owner_quotas: Vec<OwnerQuotaEntry>,
     pub schedules: Vec<ScheduleEntry>,
     pub s3: BucketSettings,
     /// S3's XML document.
@@ -64,6 +67,17 @@ pub struct BucketEntry {
 #[serde(deny_unknown_fields)]
 pub struct QuotaEntry {
     pub path: String,
+    #[serde(default, deserialize_with = "size")]
+    pub bytes: Option<u64>,
+    pub files: Option<u64>,
+}
+
+/// The fields are those of [`api::OwnerQuota`], with the owner's own limits.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct OwnerQuotaEntry {
+    pub kind: String,
+    pub id: Option<u32>,
     #[serde(default, deserialize_with = "size")]
     pub bytes: Option<u64>,
     pub files: Option<u64>,
@@ -126,6 +140,18 @@ impl SettingsFile {
 }
 
 impl BucketEntry {
+    pub(super) fn owner_limits(&self) -> Result<BTreeMap<QuotaOwner, Limits>, String> {
+        let mut found = BTreeMap::new();
+        for entry in &self.owner_quotas {
+            let owner = QuotaOwner::from_parts(&entry.kind, entry.id).ok_or(INVALID_OWNER)?;
+            let earlier = found.insert(owner, Limits::default().changed(entry.bytes, entry.files));
+            if earlier.is_some() {
+                return Err(format!("the quota of {owner} is listed twice"));
+            }
+        }
+        Ok(found)
+    }
+
     /// Finds what the metadata would refuse only in the middle of an import.
     pub fn check(&self, shape: Shape) -> Result<(), String> {
         let mut directories = Vec::from_iter(self.quotas.iter().map(QuotaEntry::names).filter(|names| !names.is_empty()));
@@ -138,6 +164,7 @@ impl BucketEntry {
         {
             return Err("the paths of quotas cannot be nested, or contain . or ..".into());
         }
+        self.owner_limits()?;
         if self.keep_events_seconds == Some(0) {
             return Err("events are kept for at least one second".into());
         }

@@ -208,6 +208,8 @@ fn become_replica(tx: &mut Tx, ctx: Ctx, bucket: BucketId, config: &ReplicaConfi
     if former.is_none() && replicas(tx)?.len() >= REPLICAS_MAX {
         return invalid(format!("the cluster already has {REPLICAS_MAX} replicas"));
     }
+    // The source's quotas return with a promotion. A round settles its usage twice, which the counting of owners does not allow.
+    quota::owners::remove_all(tx, bucket)?;
     versions::trusted_time::start(tx, ctx.now)?;
     let base = points::take(tx, ctx, bucket, id, role, ctx.now)?.snapshot.number;
     Site { id: site, shown: Some(base) }.store(tx, bucket);

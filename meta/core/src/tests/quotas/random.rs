@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 /// Every name below `dir`, by path.
-fn tree(w: &World, dir: InodeId, prefix: &str) -> Vec<(String, Attr)> {
+pub(super) fn tree(w: &World, dir: InodeId, prefix: &str) -> Vec<(String, Attr)> {
     let mut found = Vec::new();
     for (entry, attr) in read::readdir(&w.kv, dir, 0, usize::MAX).unwrap().unwrap() {
         let path = format!("{prefix}{}", String::from_utf8_lossy(&entry.name));
@@ -25,14 +25,14 @@ fn tree(w: &World, dir: InodeId, prefix: &str) -> Vec<(String, Attr)> {
     found
 }
 
-fn sum(names: &[(String, Attr)]) -> (u64, u64) {
+pub(super) fn sum(names: &[(String, Attr)]) -> (u64, u64) {
     let sizes: BTreeMap<InodeId, u64> =
         names.iter().map(|(_, attr)| (attr.ino, if attr.kind == Kind::File { attr.size } else { 0 })).collect();
     (sizes.values().sum(), sizes.len() as u64)
 }
 
 /// Hard links are left out unless `links`, because a file with names on both sides of a border belongs to only one.
-fn step(w: &mut World, rng: &mut Rng, uploads: &mut Vec<UploadId>, links: bool) -> Reply {
+pub(super) fn step(w: &mut World, rng: &mut Rng, uploads: &mut Vec<UploadId>, links: bool) -> Reply {
     let (bucket, all) = (w.tree.id, tree(w, w.tree.root, ""));
     let mut dirs = vec![(String::new(), w.tree.root)];
     dirs.extend(all.iter().filter(|(_, attr)| attr.kind == Kind::Dir).map(|(path, attr)| (path.clone(), attr.ino)));

@@ -1,14 +1,14 @@
 //! Reads of usage and quotas.
 
-use super::{Account, account, directory_at, enclosing, is_counting, project_of, project_of_key};
+use super::{Account, account, directory_at, enclosing, is_counting, owners, project_of, project_of_key};
 use crate::commands::bucket;
-use crate::files::dir;
+use crate::files::{dir, rules};
 use crate::state::fail::{broken, split};
 use crate::state::record::{Body, Inode, UploadRecord, decode, load};
 use crate::state::{keys, kv};
 use crate::tracking::usage::census;
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{Amount, Command, MetaResult, ProjectId, QuotaTarget, QuotaView, RangeContent};
+use holdfast_objstore_proto::meta::{Amount, Command, InodeFlags, MetaResult, Owner, ProjectId, QuotaTarget, QuotaView, RangeContent};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// What the leader has to do next.
@@ -18,6 +18,7 @@ pub enum Work {
     Count,
     /// All inodes of the tree have the id. Mounts may still have cached that some have none.
     MarkCounted(BucketId, ProjectId),
+    CountOwners(BucketId),
 }
 
 pub fn work(kv: &dyn KvRead) -> Result<Option<Work>, StateError> {
@@ -28,7 +29,10 @@ pub fn work(kv: &dyn KvRead) -> Result<Option<Work>, StateError> {
         return Ok(Some(Work::Count));
     }
     let uncounted = accounts(kv, None)?.into_iter().find(|(_, project, account)| !project.is_none() && !account.is_counted);
-    Ok(uncounted.map(|(bucket, project, _)| Work::MarkCounted(bucket, project)))
+    match uncounted {
+        Some((bucket, project, _)) => Ok(Some(Work::MarkCounted(bucket, project))),
+        None => Ok(owners::unfinished(kv)?.map(Work::CountOwners)),
+    }
 }
 
 /// The accounts of one bucket or of all. A bucket's own account comes before those of its directories.
@@ -43,9 +47,18 @@ pub fn accounts(kv: &dyn KvRead, bucket: Option<BucketId>) -> Result<Vec<(Bucket
     Ok(found)
 }
 
-/// Whether the bucket or any of its directories has a quota.
+/// Whether the bucket, or any of its directories, users or groups, has a quota.
 pub fn is_limited(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<bool, StateError> {
-    Ok(account(kv, bucket, ProjectId::NONE)?.is_some_and(|whole| whole.projects > 0 || whole.usage.limits.is_set()))
+    Ok(flags(kv, bucket)?.intersects(InodeFlags::QUOTA))
+}
+
+/// What a write delegation says about the quotas of its bucket.
+pub fn flags(kv: &(impl KvRead + ?Sized), bucket: BucketId) -> Result<InodeFlags, StateError> {
+    Ok(match account(kv, bucket, ProjectId::NONE)? {
+        Some(whole) if whole.owners.is_some() => InodeFlags::QUOTA.with(InodeFlags::OWNER_QUOTAS),
+        Some(whole) if whole.projects > 0 || whole.usage.limits.is_set() => InodeFlags::QUOTA,
+        _ => InodeFlags::NONE,
+    })
 }
 
 /// The id of the quota that is set on exactly this path, if there is one.
@@ -68,6 +81,11 @@ fn project_of_inode(kv: &dyn KvRead, ino: InodeId) -> Result<ProjectId, StateErr
 
 /// A target that does not exist in the bucket has only the bucket's quota.
 pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<QuotaView, StateError> {
+    view_for(kv, bucket, target, None)
+}
+
+/// The same with the quotas of a file's `owner`. For a key, `owner` is the one who puts it.
+pub fn view_for(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget, owner: Option<Owner>) -> Result<QuotaView, StateError> {
     let Some(whole) = account(kv, bucket, ProjectId::NONE)? else { return Ok(QuotaView::default()) };
     let (project, mut replaced_bytes) = match target {
         QuotaTarget::Key(key) => project_of_key(kv, bucket, key)?,
@@ -82,38 +100,59 @@ pub fn view(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget) -> Result<Q
         replaced_bytes = load::<Inode>(kv, &keys::inode(*ino))?.filter(is_kept).map(|inode| inode.size);
     }
     let directory = if project.is_none() { None } else { account(kv, bucket, project)?.map(|account| (project, account.usage)) };
-    Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false })
+    let owner = owner.filter(|_| whole.owners.is_some_and(|progress| progress.is_enforced()));
+    let owners = owner.map(|owner| owners::view(kv, bucket, target, owner)).transpose()?;
+    Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false, owners })
 }
 
-/// Where a command that a quota can refuse adds usage, and about how much. `None` for other commands and in a bucket without quotas.
-pub fn demand(kv: &dyn KvRead, command: &Command) -> Result<Option<(BucketId, QuotaTarget, Amount)>, StateError> {
+/// Where a command adds usage, for whom, and about how much.
+pub struct Demand {
+    pub bucket: BucketId,
+    pub target: QuotaTarget,
+    pub owner: Option<Owner>,
+    pub need: Amount,
+}
+
+/// `None` for a command that no quota can refuse, and in a bucket without quotas.
+pub fn demand(kv: &dyn KvRead, command: &Command) -> Result<Option<Demand>, StateError> {
     use Command as C;
     let inode = |ino| load::<Inode>(kv, &keys::inode(ino));
-    let in_upload = |id, need| -> Result<_, StateError> {
-        Ok(load::<UploadRecord>(kv, &keys::upload(id))?.map(|upload| (upload.bucket, QuotaTarget::Key(upload.key), need)))
+    let in_upload = |id, owner, need| -> Result<_, StateError> {
+        let upload = load::<UploadRecord>(kv, &keys::upload(id))?;
+        Ok(upload.map(|upload| Demand { bucket: upload.bucket, target: QuotaTarget::Key(upload.key), owner, need }))
     };
     let found = match command {
-        C::Create { dir, .. } | C::CreateUnnamed { dir, .. } => {
-            inode(*dir)?.map(|found| (found.bucket, QuotaTarget::Inode(*dir), Amount::ONE_FILE))
-        }
+        C::Create { dir, owner, .. } | C::CreateUnnamed { dir, owner, .. } => inode(*dir)?.map(|found| Demand {
+            bucket: found.bucket,
+            target: QuotaTarget::Inode(*dir),
+            owner: Some(rules::new_owner(&found.attr(*dir), *owner)),
+            need: Amount::ONE_FILE,
+        }),
         C::ChangeRange(range) if !range.keep_size => {
             let len = match range.content {
                 RangeContent::Copy { source, offset } => inode(source)?.map_or(range.len, |from| from.size.saturating_sub(offset)),
                 _ => range.len,
             };
-            let growth = |file: &Inode| Amount::of_bytes(range.offset.saturating_add(len.min(range.len)).saturating_sub(file.size));
-            inode(range.ino)?.map(|file| (file.bucket, QuotaTarget::Inode(range.ino), growth(&file)))
+            inode(range.ino)?.map(|file| Demand {
+                bucket: file.bucket,
+                target: QuotaTarget::Inode(range.ino),
+                owner: Some(Owner { uid: file.uid, gid: file.gid }),
+                need: Amount::of_bytes(range.offset.saturating_add(len.min(range.len)).saturating_sub(file.size)),
+            })
         }
         C::PutObject(put) | C::PutObjectWithUmask(put, _) => {
             let source = put.copy_from.map_or(Ok(None), |(source, _)| inode(source))?;
-            Some((put.bucket, QuotaTarget::Key(put.key.clone()), Amount { bytes: source.map_or(put.size, |source| source.size), files: 1 }))
+            let need = Amount { bytes: source.map_or(put.size, |source| source.size), files: 1 };
+            Some(Demand { bucket: put.bucket, target: QuotaTarget::Key(put.key.clone()), owner: Some(put.owner), need })
         }
-        C::PutPart { upload, size, .. } => in_upload(*upload, Amount::of_bytes(*size))?,
-        C::CompleteUpload { upload, .. } | C::CompleteUploadWithUmask { upload, .. } => in_upload(*upload, Amount::ONE_FILE)?,
+        C::PutPart { upload, size, .. } => in_upload(*upload, None, Amount::of_bytes(*size))?,
+        C::CompleteUpload { upload, owner, .. } | C::CompleteUploadWithUmask { upload, owner, .. } => {
+            in_upload(*upload, Some(*owner), Amount::ONE_FILE)?
+        }
         _ => None,
     };
     match found {
-        Some(found) if is_limited(kv, found.0)? => Ok(Some(found)),
+        Some(found) if is_limited(kv, found.bucket)? => Ok(Some(found)),
         _ => Ok(None),
     }
 }

@@ -22,7 +22,8 @@ pub(crate) struct UploadUsage {
 
 impl UploadUsage {
     pub fn charge(self, bucket: BucketId) -> Charge {
-        Charge { bucket, project: self.project, amount: Amount::of_bytes(self.bytes), is_unlinked: false, is_old_version: false }
+        let amount = Amount::of_bytes(self.bytes);
+        Charge { bucket, project: self.project, owner: None, amount, is_unlinked: false, is_old_version: false }
     }
 }
 

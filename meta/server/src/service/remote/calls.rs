@@ -84,9 +84,12 @@ impl Core {
             Call::ListVersions { bucket, query } => self.list_versions(s, bucket, query).await.map(Answer::Versions),
             Call::History(query) => Box::pin(self.history_for(s, *query)).await.map(Answer::History),
             Call::FinishFile { ino, number } => self.finish_file(s, ino, number).await.map(|()| Answer::FileFinished),
-            Call::Quota { bucket, target } => self.quota_view(s, bucket, &target).map(Answer::Quota),
-            Call::QuotaWindow { bucket, target } => {
-                self.quota_window(s, bucket, &target).map(|(view, writers)| Answer::QuotaWindow(view, writers))
+            Call::Quota { bucket, target } => self.quota_view(s, bucket, &target, None).map(Answer::Quota),
+            Call::QuotaFor { bucket, target, owner } => {
+                self.quota_view(s, bucket, &target, Some(owner)).map(|view| Answer::QuotaFor(view, view.owners))
+            }
+            Call::QuotaWindow { bucket, target, owner } => {
+                self.quota_window(s, bucket, &target, owner).map(|(view, writers)| Answer::QuotaWindow(view, view.owners, writers))
             }
             Call::Events(bucket, start) => Box::pin(self.events_for(s, bucket, start)).await.map(Answer::Events),
             Call::NotificationRules(bucket) => self.plain(s, |kv| events::rules(kv, bucket).map(Ok)).map(Answer::NotificationRules),

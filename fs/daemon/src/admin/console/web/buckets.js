@@ -4,9 +4,10 @@ import { change, read } from "./admin.js";
 import { ask } from "./dialogs.js";
 import { button, empty, field, h, heading, icon, input, notify, refresh, select, table } from "./dom.js";
 import { versionsSection } from "./keeping.js";
+import { ownersSection } from "./owners.js";
 import { mayChange, session } from "./session.js";
 import { bytes, counted, usageCells } from "./status.js";
-import { commandLine, dateOf, filesLink, number, parseBytes, parseCount, printable, snapshotLink } from "./values.js";
+import { commandLine, dateOf, exactSize, filesLink, number, parseBytes, parseCount, printable, snapshotLink } from "./values.js";
 
 /** @typedef {import("./status.js").Usage} Usage */
 /** @typedef {Usage & {name: string, code: string, shape: string, warning?: string}} Bucket */
@@ -71,13 +72,8 @@ export async function bucketsPage(root) {
 
 /** @type {(bucket: string, old?: Quota) => Promise<void>} */
 function setQuota(bucket, old) {
-  /** A limit in the largest unit that keeps it exact. @param {number} count */
-  const exact = (count, unit = 4) => {
-    while (count % 1024 ** unit) unit -= 1;
-    return `${count / 1024 ** unit}${["", "K", "M", "G", "T"][unit]}`;
-  };
   const path = input("path", { value: old?.path.replace(/^\//, "") ?? "", placeholder: "The whole bucket", readOnly: Boolean(old) });
-  const size = input("bytes", { value: old?.quota?.bytes ? exact(old.quota.bytes) : "", placeholder: "Such as 100G" });
+  const size = input("bytes", { value: old?.quota?.bytes ? exactSize(old.quota.bytes) : "", placeholder: "Such as 100G" });
   const files = input("files", { value: String(old?.quota?.files ?? ""), placeholder: "Such as 500k" });
   const folder = () => (old ? path.value : path.value.trim());
   // A field that was always empty leaves its limit alone, because the folder may have a quota that this form does not show.
@@ -183,6 +179,7 @@ export async function bucketPage(root, name) {
   const rowsOf = (list) => read(`List${list}`, { bucket: name });
   /** @type {[{quotas: Quota[]}, {snapshots: Snapshot[]}, {schedules: Schedule[]}]} */
   const [{ quotas }, { snapshots }, { schedules }] = await Promise.all([rowsOf("Quotas"), rowsOf("Snapshots"), rowsOf("Schedules")]);
+  const owners = await ownersSection(name);
 
   const facts = {
     Used: bucket.bytes === null ? "counting" : bytes(bucket.bytes),
@@ -224,6 +221,7 @@ export async function bucketPage(root, name) {
       quotaRows,
       "No quota. The bucket can grow until the cluster is full.",
     ),
+    owners,
     section(
       "Snapshot schedules",
       button("Add schedule", () => addSchedule(name)),

@@ -53,6 +53,12 @@ export function parseBytes(text) {
   return count;
 }
 
+/** A limit in the largest unit that keeps it exact. @param {number} count */
+export function exactSize(count, unit = 4) {
+  while (count % 1024 ** unit) unit -= 1;
+  return `${count / 1024 ** unit}${["", "K", "M", "G", "T"][unit]}`;
+}
+
 /** A limit such as `500,000` or `500k`. Zero is no limit. @param {string} text */
 export function parseCount(text) {
   if (isUnlimited(text)) return 0;

@@ -169,6 +169,28 @@ async fn a_full_target_or_quota_stops_the_round_and_still_allows_a_promotion() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_quotas_of_owners_wait_on_a_replica_and_return_with_the_source_s_settings() {
+    use holdfast_objstore_proto::meta::{Amount, OwnerLimits, QuotaOwner};
+
+    let (source, target) = pair(Shape::Tree, 0).await;
+    let file = source.file("file", 1000).await;
+    let user = QuotaOwner::User(source.client.meta.getattr(file).await.unwrap().0.uid);
+    let changes = Vec::from([QuotaOwner::DefaultUser, user, QuotaOwner::Group(9)].map(|owner| OwnerLimits { owner, bytes: Some(10), files: None }));
+    assert_eq!(source.service.set_owner_quotas(&n("home"), changes.clone()).await, Ok(true));
+    target.sync().await;
+    assert!(matches!(target.service.set_owner_quotas(&n("home"), changes).await, Err(MetaError::BucketState(_))));
+
+    let keep = |policy: &[u8], _: &[u8]| Ok(bytes::Bytes::copy_from_slice(policy));
+    let promotion = target.service.promote(&n("home"), None, Some(&keep)).await.unwrap();
+    assert!(!promotion.warnings.iter().any(|warning| warning.contains("quota")), "{:?}", promotion.warnings);
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(target.service.owner_limits(&n("home")), source.service.owner_limits(&n("home")));
+    let (quota, is_counting) = target.service.owner_quota(&n("home"), user).unwrap();
+    assert_eq!((quota.unwrap().usage.used, is_counting), (Amount { bytes: 1000, files: 1 }, false));
+    target.check();
+}
+
+#[tokio::test(start_paused = true)]
 async fn clients_change_neither_a_replica_nor_its_pins_and_a_deletion_leaves_no_rows() {
     let (source, target) = pair(Shape::Tree, 0).await;
     source.file("file", 100).await;

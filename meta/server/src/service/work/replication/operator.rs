@@ -10,7 +10,7 @@ use holdfast_meta_core::replication::{self, Goal, LockChange, Pins, Point, Repli
 use holdfast_meta_core::{KvRead, StateError, read, snapshot};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name, Shape, TimeNs, XATTR_BUCKET_POLICY, Xattrs};
+use holdfast_objstore_proto::meta::{QuotaOwner, Bucket, MetaError, MetaResult, Name, Shape, TimeNs, XATTR_BUCKET_POLICY, Xattrs};
 use holdfast_objstore_proto::replication::{BucketSettings, ReplicaConfig, ReplicationChange};
 use std::sync::Arc;
 use std::time::Duration;
@@ -145,7 +145,9 @@ impl Service {
         let Promoted { mut promotion, settings, needs_restore } = promoted?;
         self.ctx.publish(Effect::ExpiriesChanged);
         let restored = if needs_restore { self.restore_promoted(name, &mut promotion).await } else { Ok(()) };
-        for (path, limits) in settings.unwrap_or_default().quotas {
+        let quotas = settings.unwrap_or_default().quotas;
+        promotion.warnings.extend(self.adopt_owner_quotas(name, &quotas).await.err());
+        for (path, limits) in quotas.into_iter().filter(|(path, _)| QuotaOwner::from_path(path).is_none()) {
             let why = match self.set_quota(name, path.clone(), limits.bytes.or(Some(0)), limits.files.or(Some(0))).await {
                 Ok(true) => continue,
                 Ok(false) => "the bucket is still being counted".into(),

@@ -130,7 +130,9 @@ impl Service {
             return self.ctx.view(|kv| replication::received_settings(kv, &shown.snapshot));
         }
         let quotas = self.quotas(Some(&bucket.name), usize::MAX)?.into_iter();
-        let quotas = quotas.map(|quota| (Name::from(quota.path.trim_start_matches('/').to_string()), quota.usage.limits)).collect();
+        let quotas = quotas.map(|quota| (Name::from(quota.path.trim_start_matches('/').to_string()), quota.usage.limits));
+        let owners = self.owner_limits(&bucket.name)?.into_iter().map(|(owner, limits)| (owner.to_path(), limits));
+        let quotas = quotas.chain(owners).collect();
         Ok(BucketSettings { quotas, ..self.ctx.view(|kv| replication::own_settings(kv, bucket.id))? })
     }
 }
