@@ -81,6 +81,8 @@ impl Setup {
 
     pub fn meta_config(&self, base: MetaConfig) -> MetaConfig {
         let base = MetaConfig { lifecycle_day: self.day, session_lease: self.lease.unwrap_or(base.session_lease), ..base };
+        // There are few inodes here, so a census needs small steps to meet other work.
+        let base = MetaConfig { owner_census_rows: 3, owner_census_pause: Duration::from_millis(400), ..base };
         let Some(cold) = self.cold_after else { return base };
         MetaConfig {
             pack_idle: base.pack_idle.min(cold / 15),

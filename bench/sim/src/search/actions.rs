@@ -13,6 +13,7 @@ pub mod faults;
 mod files;
 mod objects;
 mod offline;
+pub mod owner_quotas;
 mod owners;
 mod parity;
 mod pauses;
@@ -190,6 +191,8 @@ actions! {
     Events 1 Call "neglect-events" events::neglect { place: Place, how: Below(4) }
     Quotas 3 Call "quota" settings::quota { place: Place, directory: Percent(50), kib: OneOf(&[0, 300, 4000, 100_000]) }
     Quotas 2 Call "exceed-quota" owners::exceed_quota { mount: MOUNT, pieces: OneOf(&[1, 3, 20]) }
+    Quotas 3 Call "owner-quota" owner_quotas::set { place: Place, again: Percent(50), owner: Below(4), kib: OneOf(&[0, 0, 0, 300, 4000, 100_000]) }
+    Quotas 4 Call "change-owners" owner_quotas::change_owners { mount: MOUNT, pieces: OneOf(&[1, 3, 20]) }
     Codes 2 Call "code" settings::code { place: Place }
     Replicas 4 Call "replicate" replicas::replicate { place: Place, slow: Percent(20) }
     Replicas 4 Call "sync-replica" replicas::sync { place: Place, how: OneOf(&[0, 0, 0, 0, 0, 1, 2, 3]) }

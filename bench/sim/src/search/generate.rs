@@ -140,6 +140,18 @@ impl Generator {
         self.step(actions::named(name).expect("the table has the action"))
     }
 
+    /// A census of owners that begins just before `next`, in its bucket if it names one.
+    fn census_for(&mut self, next: &mut Step) -> Step {
+        let mut census = self.named("owner-quota");
+        let has_place = next.action.arguments.iter().any(|(name, _)| *name == "place");
+        census.values.set("place", if has_place { next.values.get("place") } else { self.focus[0] % 2 });
+        census.values.set("again", u64::from(self.rng.below(4) > 0));
+        census.values.set("kib", 0);
+        census.values.set("overlap", 1);
+        next.values.set("pause", 300);
+        census
+    }
+
     /// A write that is under way when a fault or an operator's change begins.
     fn work_for(&mut self, fault: &mut Step) -> Step {
         let mut work = self.named("stream");
@@ -286,6 +298,10 @@ impl Plan {
         }
         for _ in 0..count {
             let mut step = generator.weighted(&weights);
+            let is_rare = matches!(step.action.name, "restore" | "clone" | "change-owners" | "power-cut" | "restart");
+            if has(Feature::Quotas) && is_rare && generator.rng.coin() {
+                steps.push(generator.census_for(&mut step));
+            }
             if (step.action.mode == Mode::Fault || step.action.feature == Feature::Operating) && generator.rng.coin() {
                 steps.push(generator.work_for(&mut step));
             }

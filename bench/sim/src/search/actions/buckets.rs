@@ -48,6 +48,7 @@ pub async fn clone(run: &Run, step: &Values) -> Result<(), Broken> {
             (tree.keeps_versions, tree.is_versioned) = (false, false);
             run.model.borrow_mut().buckets.insert(clone, Bucket { name: BUCKETS[clone].into(), is_flat, tree, ..Bucket::default() });
             [place, clone].into_iter().for_each(|place| run.effect(place, Feature::Clones));
+            super::owner_quotas::witness(run, place, "clones");
         }
     }
     Ok(())

@@ -118,6 +118,7 @@ impl<'a> Client<'a> {
         }
         let version = result.map_err(|error| self.fail(&error))?;
         run.effect(place, Feature::Objects);
+        super::owner_quotas::witness(run, place, "S3 writes");
         version.inspect(|_| run.effect(place, Feature::Versions));
         Ok(())
     }

@@ -20,26 +20,28 @@ use tokio::time::sleep;
 const OWNER: Caller = Caller { uid: 1000, gid: 1000, pid: 2 };
 const STRANGER: Caller = Caller { uid: 1001, gid: 1001, pid: 3 };
 const PIECE_CELLS: u32 = 8;
-const PIECE_BYTES: u64 = PIECE_CELLS as u64 * CELL as u64;
+pub(super) const PIECE_BYTES: u64 = PIECE_CELLS as u64 * CELL as u64;
 
-struct Home<'a> {
+pub(super) struct Home<'a> {
     user: &'a User<'a>,
     path: String,
-    node: NodeId,
+    pub node: NodeId,
+    /// Who creates the next files.
+    pub owner: Caller,
     /// The contents of all its files.
     id: WriteId,
 }
 
 impl<'a> Home<'a> {
-    async fn create(user: &'a User<'a>) -> Done<Home<'a>> {
+    pub async fn create(user: &'a User<'a>) -> Done<Home<'a>> {
         let path = format!("misc/u{}", user.run.clients.new_number());
         let (parent, last) = user.parent(&path).await?;
-        let mut home = Home { user, path: path.clone(), node: parent, id: user.run.recorder.write_id() };
+        let mut home = Home { user, path: path.clone(), node: parent, owner: OWNER, id: user.run.recorder.write_id() };
         home.node = home.mkdir(last, 0o777).await?;
         Ok(home)
     }
 
-    async fn call<T>(&self, what: &str, call: impl Future<Output = Result<T, Error>>) -> Done<T> {
+    pub async fn call<T>(&self, what: &str, call: impl Future<Output = Result<T, Error>>) -> Done<T> {
         self.user.call(Box::pin(call)).await.map_err(|error| self.user.fail(what, error))
     }
 
@@ -49,14 +51,14 @@ impl<'a> Home<'a> {
     }
 
     /// Returns the number of pieces that the quotas have admitted.
-    async fn write(&self, parent: NodeId, entry: &str, mode: u32, pieces: u32) -> Done<u32> {
+    pub async fn write(&self, parent: NodeId, entry: &str, mode: u32, pieces: u32) -> Done<u32> {
         let vfs = self.user.vfs();
         self.user.run.with(|model, _| {
             model.written[site_of(self.user.place)] += u64::from(pieces + 2) * PIECE_BYTES;
             model.unreferenced += u64::from(pieces) * PIECE_BYTES;
         });
         let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT, kill_suidgid: false };
-        let created = self.call("create", vfs.create(OWNER, CreateArgs { parent, name: name(entry), mode, open })).await?;
+        let created = self.call("create", vfs.create(self.owner, CreateArgs { parent, name: name(entry), mode, open })).await?;
         let node = created.entry.attr.node;
         let handle = created.open.handle;
         let write = async {
@@ -78,7 +80,7 @@ impl<'a> Home<'a> {
     }
 
     /// Ends the program without a verdict if a fault may have changed the outcome.
-    fn require(&self, holds: bool, promise: &'static str, why: &str) -> Done {
+    pub fn require(&self, holds: bool, promise: &'static str, why: &str) -> Done {
         let run = self.user.run;
         let site = site_of(self.user.place);
         if !run.site(site).is_whole.get() || run.excuses.cause_for(site, self.user.mount.number).is_some() {
@@ -115,7 +117,7 @@ impl<'a> Home<'a> {
     }
 
     /// The node, the owner and the permission bits.
-    async fn stat(&self, parent: NodeId, entry: &str) -> Done<Option<(NodeId, u32, u32)>> {
+    pub async fn stat(&self, parent: NodeId, entry: &str) -> Done<Option<(NodeId, u32, u32)>> {
         Ok(match self.call("lookup", self.user.vfs().lookup(CALLER, parent, name(entry))).await? {
             LookupReply::Found(found) => Some((found.attr.node, found.attr.uid, found.attr.mode & 0o777)),
             LookupReply::Absent { .. } => None,

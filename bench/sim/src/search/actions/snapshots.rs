@@ -65,6 +65,7 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     });
     if is_sure {
         run.count("snapshots restored");
+        super::owner_quotas::witness(run, place, "restores");
     }
     Ok(())
 }
