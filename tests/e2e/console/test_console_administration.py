@@ -260,3 +260,29 @@ def test_a_follower_serves_the_console_and_still_shows_the_status_without_a_lead
         assert not page.sign_in(console_url(third), token=token)
         page.go("status")
         page.sees("leader", "#reasons")
+
+
+def test_the_page_of_a_bucket_shows_and_limits_its_owners(a, page):
+    cli(a, "bucket", "create", "owned")
+    client(a, create_key(a, "--uid", "1001", "--gid", "77")).put_object(Bucket="owned", Key="file", Body=bytes(3072))
+    page.visit(link(a))
+    page.go("buckets", "owned")
+    page.click("Limit an owner")
+    for fields in [{"id": "alice", "bytes": "1G"}, {"id": "4294967295"}, {"id": "1001", "bytes": ""}, {"bytes": "unlimited"}]:
+        page.fill(**fields)
+        assert page.submit("Save").startswith("Give")
+    assert ask(a, "quota", "list", "owned", "--owners") == []
+
+    page.fill(kind="default", bytes="1G")
+    assert "quota set owned --default-user --bytes 1G" in page.text("dialog .copyable pre")
+    assert not page.submit("Save")
+    wait_for("the census", lambda: not ask(a, "quota", "list", "owned", "--owners")[0]["counting"])
+    page.go("buckets")
+    page.go("buckets", "owned")
+    for text in ["Each user", "User 1001", "Group 77", "3 KiB, 1 file"]:
+        page.sees(text)
+
+    page.click("Edit")
+    page.fill(bytes="")
+    assert not page.submit("Save")
+    assert ask(a, "quota", "list", "owned", "--owners") == []

@@ -66,6 +66,8 @@ def test_snapshots_and_quotas(work):
         reader.follow("start/quick-start.md", "Start a cluster")
         reader.follow("use/buckets.md", "Set a quota")
         reader.follow("use/buckets.md", "Change or remove a quota")
+        for heading in ["Limit users and groups", "See your own usage"]:
+            reader.follow("use/buckets.md", heading, figures_vary=True)
         assert "teams/ml" not in reader.shell("holdfast quota list --data ./data")
         for heading in ["Take a snapshot", "Get a deleted file back", "See what has changed", "Restore a directory or a bucket",
                         "Take snapshots on a schedule", "Space", "Backing up a snapshot"]:

@@ -25,7 +25,7 @@ ANY, READS_CLUSTER, CHANGES_PREFIX, ONLY_FULL, NOBODY = set(FLAGS), {FULL, READE
 BUCKET_READS = [
     "snapshot list {b}-data", "snapshot schedule {b}-data", "snapshot restore {b}-data base --dry-run", "quota list {b}-data",
     "bucket delete {b}-old{n} --dry-run", "bucket delete {b}-old{n} --recursive --dry-run", "snapshot diff {b}-data base",
-    "bucket info {b}-data", "events {b}-data", "versions list {b}-data:/",
+    "quota list {b}-data --owners", "bucket info {b}-data", "events {b}-data", "versions list {b}-data:/",
 ]
 BUCKET_CHANGES = [
     "bucket create {b}-new{n}", "bucket delete {b}-old{n}",
@@ -36,7 +36,7 @@ BUCKET_CHANGES = [
     "token create new{n} --client --bucket {b}-data", "cluster token --client --bucket k8s-data,{b}-data --expires 1h",
     "token revoke {{b}_token}", "bucket set {b}-data --keep-events {n}d",
     "bucket set {b}-data --keep-versions {n}d --yes", "versions restore {b}-data:/", "versions purge {b}-data:/ --yes",
-    "versions restore {b}-data:/ --last",
+    "versions restore {b}-data:/ --last", "quota set {b}-data --user 1001 --bytes {n}G",
 ]
 COMMANDS = [
     *((row.replace("{b}", b), allowed) for row in BUCKET_READS for b, allowed in [("k8s", ANY), ("web", READS_CLUSTER)]),
@@ -77,7 +77,7 @@ COMMANDS = [
 # The cluster may refuse these for its own reasons, such as a host that is down.
 MAY_BE_UNSAFE = ("node ok-to-stop", "node rebuild", "cluster voters", "meta snapshot", "replica", "disk")
 NEEDS_OWN_DISKS = {"up", "init", "join", "mount", "dump", "cluster recover", "admin sync", "admin restart", "disk add", "meta restore",
-                   "admin record-service", "disk encrypt", "disk unlock", "cluster rotate", "cache warm", "cache status"}
+                   "admin record-service", "disk encrypt", "disk unlock", "cluster rotate", "cache warm", "cache status", "quota show"}
 NEEDS_NO_CLUSTER = ("alias", "version", "bench", "csi", "generate", "token inspect", "oidc check")
 
 
@@ -127,6 +127,7 @@ def state(node):
         "draining": [osd["id"] for osd in status["osds"] if osd["state"].startswith("drain")],
         "snapshots": [[snapshot["name"] for snapshot in ask("snapshot", "list", b)] for b in ["k8s-data", "web-data"]],
         "schedules": [ask("snapshot", "schedule", b) for b in ["k8s-data", "web-data"]],
+        "owners": [(owner["bucket"], owner["own"]) for owner in ask("quota", "list", "--owners")],
         "holds": [hold["id"] for hold in ask("admin", "meta", "holds")],
         "sessions": gateway_sessions(node),
         **{what: ask(*what.split(), "list") for what in ["quota", "key", "cluster token", "webhook"]},
