@@ -189,7 +189,10 @@ pub enum Scope {
     Unlimited,
     Unknown,
     /// The bucket's quota, that of this project, and with `counts_owners` those of each file's user and group.
-    Known { project: ProjectId, counts_owners: bool },
+    Known {
+        project: ProjectId,
+        counts_owners: bool,
+    },
 }
 
 #[cfg(test)]

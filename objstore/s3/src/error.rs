@@ -40,7 +40,9 @@ pub fn meta(e: MetaError) -> S3Error {
         MetaError::NoObjectLock => S3ErrorCode::InvalidRequest,
         MetaError::BucketState(_) => S3ErrorCode::InvalidBucketState,
         MetaError::NoSpace => return no_space(),
-        MetaError::QuotaExceeded => return custom("QuotaExceeded", 403, "The quota of the bucket, directory, user or group is exceeded.".into()),
+        MetaError::QuotaExceeded => {
+            return custom("QuotaExceeded", 403, "The quota of the bucket, directory, user or group is exceeded.".into());
+        }
         MetaError::KeyConflict(why) => return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {why}")),
         MetaError::Exists | MetaError::NotDir | MetaError::IsDir | MetaError::NotEmpty | MetaError::TooManyLinks => {
             return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {e}"));

@@ -14,8 +14,8 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
-    Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget, QuotaView,
-    Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, Xattrs,
+    Attr, Bucket, Command, DirEntry, HistoryPage, ListPage, ListQuery, MappedExtent, Name, ObjectInfo, Owner, Protection, QuotaTarget,
+    QuotaView, Reply, StoredObject, Upload, UploadPart, UserQuery, VersionId, VersionPage, VersionQuery, Xattrs,
 };
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::space::SpaceLease;

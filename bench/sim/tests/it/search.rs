@@ -170,12 +170,14 @@ fn a_user_reaches_a_quota_and_undoes_deletions() {
 #[test]
 fn owners_are_counted_through_every_kind_of_change_during_a_census_and_after_it() {
     let census = "owner-quota again=1 overlap=1";
-    let changes = ["change-owners pieces=3", "put kib=1", "restore", "clone count=1 first=FIRST", "restart"].map(|step| format!("{step} pause=300"));
+    let changes =
+        ["change-owners pieces=3", "put kib=1", "restore", "clone count=1 first=FIRST", "restart"].map(|step| format!("{step} pause=300"));
     let during = changes.each_ref().map(|step| format!("{census}; {}", step.replace("FIRST", "0"))).join("; idle seconds=2; ");
     let after = changes.join("; ").replace("FIRST", "1");
     let report = pass(&on_one_disk(&format!("write kib=1; snapshot; {during}; idle seconds=20; owner-quota overlap=1; {after}")));
 
-    let events = Vec::from_iter(report.coverage.of(Kind::Event).filter(|(event, _)| event.contains("owners") || event.contains("of users")));
+    let events =
+        Vec::from_iter(report.coverage.of(Kind::Event).filter(|(event, _)| event.contains("owners") || event.contains("of users")));
     assert!(events.len() == 16 && events.iter().all(|(_, count)| *count > 0), "{events:?}");
 }
 

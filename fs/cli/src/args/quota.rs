@@ -151,6 +151,8 @@ mod tests {
     #[test]
     fn an_owner_is_an_id_or_a_known_name() {
         assert_eq!([user(" 1001 "), user("root"), group("root")], [Ok(1001), Ok(0), Ok(0)]);
-        assert!(["", "-1", "4294967295", "99999999999", "no such user", "a\0b"].iter().all(|text| user(text).is_err() && group(text).is_err()));
+        assert!(
+            ["", "-1", "4294967295", "99999999999", "no such user", "a\0b"].iter().all(|text| user(text).is_err() && group(text).is_err())
+        );
     }
 }

@@ -19,7 +19,10 @@ call!(api::SetOwnerQuotaRequest, Metadata, set, |r| {
     let limits = format!("bytes {}, files {}", in_words(r.bytes), in_words(r.files));
     Need::change(&r.bucket).setting(format!("set the quota of {whose} in {:?}: {limits}", r.bucket))
 });
-async fn set(api::SetOwnerQuotaRequest { bucket, kind, id, bytes, files }: api::SetOwnerQuotaRequest, service: &Arc<Service>) -> Result<api::OwnerQuotaReply> {
+async fn set(
+    api::SetOwnerQuotaRequest { bucket, kind, id, bytes, files }: api::SetOwnerQuotaRequest,
+    service: &Arc<Service>,
+) -> Result<api::OwnerQuotaReply> {
     service.format_level()?.require(Feature::OwnerQuotas)?;
     let change = OwnerLimits { owner: owner(&kind, id)?, bytes, files };
 
@@ -59,7 +62,8 @@ async fn list_buckets(_: api::ListOwnerQuotaBucketsRequest, service: &Service) -
     Ok(api::ListOwnerQuotaBucketsReply { buckets: service.buckets_with_owner_quotas()?.iter().map(|name| text(name)).collect() })
 }
 
-pub(super) const INVALID_OWNER: &str = "the kind of an owner is \"user\" or \"group\" with an id below 4294967295, or \"default\" without an id";
+pub(super) const INVALID_OWNER: &str =
+    "the kind of an owner is \"user\" or \"group\" with an id below 4294967295, or \"default\" without an id";
 
 fn owner(kind: &str, id: Option<u32>) -> Result<QuotaOwner> {
     QuotaOwner::from_parts(kind, id).ok_or_else(|| Kind::Invalid.because(INVALID_OWNER))

@@ -35,7 +35,12 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
         Err(MetaError::NeedsUpgrade) => Vec::new(),
         found => found?,
     };
-    let owner_entry = |(owner, Limits { bytes, files }): (QuotaOwner, Limits)| OwnerQuotaEntry { kind: owner.kind().into(), id: owner.id(), bytes, files };
+    let owner_entry = |(owner, Limits { bytes, files }): (QuotaOwner, Limits)| OwnerQuotaEntry {
+        kind: owner.kind().into(),
+        id: owner.id(),
+        bytes,
+        files,
+    };
     let (schedules, seconds) = (service.snapshot_schedules(&bucket.name)?, |ns: i64| ns.unsigned_abs() / 1_000_000_000);
     Ok(BucketEntry {
         name: buckets::text(&bucket.name),

@@ -136,9 +136,17 @@ impl Names {
     }
 
     /// Answers like [`Self::reserve`]. An error names the account about which the leader must be asked.
-    fn try_reserve(&self, scope: Scope, owner: Owner, need: Amount, now_ns: u64) -> std::result::Result<Option<Reservation<'_>>, AccountId> {
+    fn try_reserve(
+        &self,
+        scope: Scope,
+        owner: Owner,
+        need: Amount,
+        now_ns: u64,
+    ) -> std::result::Result<Option<Reservation<'_>>, AccountId> {
         let charged = match scope {
-            Scope::Known { project, counts_owners } if need != Amount::default() => Charged { project, owner: counts_owners.then_some(owner) },
+            Scope::Known { project, counts_owners } if need != Amount::default() => {
+                Charged { project, owner: counts_owners.then_some(owner) }
+            }
             Scope::Unknown if need != Amount::default() => return Err(AccountId::Bucket),
             _ => return Ok(Some(Reservation::default())),
         };

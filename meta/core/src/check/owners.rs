@@ -81,7 +81,8 @@ fn check_limits(r: &mut Report, counting: &BTreeMap<BucketId, Progress>) -> BTre
     });
 
     let rows = r.all::<OwnerQuotas>(keys::OWNER_QUOTAS);
-    let stated: BTreeMap<BucketId, u32> = rows.iter().filter(|(_, row)| row.count > 0).map(|(key, row)| (bucket_in(key), row.count)).collect();
+    let stated: BTreeMap<BucketId, u32> =
+        rows.iter().filter(|(_, row)| row.count > 0).map(|(key, row)| (bucket_in(key), row.count)).collect();
     r.expect(stated == found && stated.keys().eq(counting.keys()), || {
         format!("the quotas of users and groups number {found:?}, not {stated:?}, and owners are counted in {:?}", counting.keys())
     });

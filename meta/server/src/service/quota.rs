@@ -11,7 +11,9 @@ use holdfast_meta_client::QuotaWriters;
 use holdfast_meta_core::quota::{self, Account, Demand, Paths};
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_proto::meta::{AccountId, Amount, Command, MetaResult, Name, Owner, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
+use holdfast_objstore_proto::meta::{
+    AccountId, Amount, Command, MetaResult, Name, Owner, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage,
+};
 use holdfast_objstore_proto::{BucketId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -147,13 +149,25 @@ impl Core {
     }
 
     /// It needs no read lease: what a mount can add on the strength of an old answer is bounded, and it must commit that to add more.
-    pub(super) fn quota_view(&self, session: &Session, bucket: BucketId, target: &QuotaTarget, owner: Option<Owner>) -> MetaResult<QuotaView> {
+    pub(super) fn quota_view(
+        &self,
+        session: &Session,
+        bucket: BucketId,
+        target: &QuotaTarget,
+        owner: Option<Owner>,
+    ) -> MetaResult<QuotaView> {
         self.admits(session)?;
         let view = self.view_applied(|kv| quota::view_for(kv, bucket, target, owner).map(Ok))?;
         Ok(QuotaView { is_reaping: self.effects.orphans.queued() > 0, ..view })
     }
 
-    pub(super) fn quota_window(&self, session: &Session, bucket: BucketId, target: &QuotaTarget, owner: Owner) -> MetaResult<(QuotaView, QuotaWriters)> {
+    pub(super) fn quota_window(
+        &self,
+        session: &Session,
+        bucket: BucketId,
+        target: &QuotaTarget,
+        owner: Owner,
+    ) -> MetaResult<(QuotaView, QuotaWriters)> {
         let view = self.quota_view(session, bucket, target, Some(owner))?;
         let mut writers = QuotaWriters::default();
         for (account, _) in view.accounts().filter(|(_, usage)| usage.limits.is_set()) {
@@ -167,7 +181,9 @@ impl Core {
         if self.effects.orphans.queued() == 0 {
             return Ok(());
         }
-        let Some(Demand { bucket, target, owner, need }) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else { return Ok(()) };
+        let Some(Demand { bucket, target, owner, need }) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else {
+            return Ok(());
+        };
         // An orphan may have to wait for the grace period of earlier ones, and then for its own.
         let wait_max = 2 * self.config.orphan_grace + Duration::from_secs(1);
         for _ in 0..wait_max.as_millis() / REAPER_POLL.as_millis() {

@@ -141,7 +141,8 @@ pub async fn change_owners(run: &Run, step: &Values) -> Result<(), Broken> {
         if is_exact {
             home.require(admitted == pieces, "Told", &format!("a user's quota of {pieces} pieces has admitted {admitted}"))?;
             let (other, ..) = home.stat(home.node, "other").await?.ok_or(Stop::Skipped)?;
-            let is_refused = async { chown(other, uid).await.map(|_| false).or_else(|e| if e == Error::QuotaExceeded { Ok(true) } else { Err(e) }) };
+            let is_refused =
+                async { chown(other, uid).await.map(|_| false).or_else(|e| if e == Error::QuotaExceeded { Ok(true) } else { Err(e) }) };
             let is_refused = home.call("chown", is_refused).await?;
             home.require(is_refused, "Told", "a user at its limit was given another file")?;
 

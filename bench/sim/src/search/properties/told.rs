@@ -139,7 +139,8 @@ pub async fn forget_removed_quotas(run: &Run) -> Result<(), Broken> {
     for place in run.places().into_iter().filter(|place| run.model.borrow().buckets[place].has_quota) {
         let bucket = run.bucket_name(place);
         let quotas = run.query(site_of(place), |service| service.quotas(bucket.as_ref(), 1)).await?.map_err(crate::stuck)?;
-        let owners = run.query(site_of(place), |service| bucket.as_ref().map_or(Ok(Vec::new()), |bucket| service.owner_limits(bucket))).await?;
+        let owners =
+            run.query(site_of(place), |service| bucket.as_ref().map_or(Ok(Vec::new()), |bucket| service.owner_limits(bucket))).await?;
         if quotas.is_empty() && owners.map_err(crate::stuck)?.is_empty() && run.bucket_name(twin_of(place)).is_none() {
             run.model.borrow_mut().bucket(place).has_quota = false;
         }

@@ -116,7 +116,9 @@ impl Allowances {
     pub fn take(&self, charged: Charged, need: Amount, now_ns: u64) -> Taken<'_> {
         let mut table = self.0.lock();
         for id in charged.accounts() {
-            let Some(allowance) = table.allowances.get(&id).filter(|allowance| now_ns < allowance.expires_ns) else { return Taken::NotNow(id) };
+            let Some(allowance) = table.allowances.get(&id).filter(|allowance| now_ns < allowance.expires_ns) else {
+                return Taken::NotNow(id);
+            };
             if !need.fits_in(allowance.window) {
                 return Taken::Never;
             }
@@ -175,7 +177,8 @@ impl Allowances {
         let is_widened = matches!(id, AccountId::Directory(_)) && table.allowances.get(&AccountId::Bucket).is_some_and(is_limited);
         let covered = if is_widened { AccountId::Bucket } else { id };
 
-        let due = table.allowances.iter().filter(|(id, own)| [AccountId::Bucket, **id].contains(&covered) && own.acknowledged != own.committed);
+        let due =
+            table.allowances.iter().filter(|(id, own)| [AccountId::Bucket, **id].contains(&covered) && own.acknowledged != own.committed);
         (covered, due.map(|(id, own)| (*id, own.acknowledged)).collect())
     }
 
@@ -256,7 +259,10 @@ mod tests {
         let charged = Charged { project: ProjectId::NONE, owner: Some(owner) };
         let answer = |used| {
             let user = Usage { used: Amount::of_bytes(used), limits: Limits { bytes: Some(100), files: None }, ..Usage::default() };
-            QuotaView { owners: Some(OwnersView { owner, user, group: Usage::default(), replaced_bytes: 0, revision: 1 }), ..QuotaView::default() }
+            QuotaView {
+                owners: Some(OwnersView { owner, user, group: Usage::default(), replaced_bytes: 0, revision: 1 }),
+                ..QuotaView::default()
+            }
         };
         let allowances = Allowances::default();
         let takes = |bytes| matches!(allowances.take(charged, Amount::of_bytes(bytes), 0), Taken::Yes(..));

@@ -113,7 +113,11 @@ async fn chown_counts_buffered_data_and_a_setgid_directory_charges_its_group() {
     let team = m.mkdir(ROOT, "team").await;
     m.setattr(SUPERUSER, team, SetAttrArgs { gid: Some(9), mode: Some(0o2777), ..Default::default() }).await.unwrap();
     let mut count = 1;
-    while m.mknod(user(count % 3), MknodArgs { parent: team, name: name(&count.to_string()), kind: Kind::File, mode: 0o644, rdev: 0 }).await.is_ok() {
+    while m
+        .mknod(user(count % 3), MknodArgs { parent: team, name: name(&count.to_string()), kind: Kind::File, mode: 0o644, rdev: 0 })
+        .await
+        .is_ok()
+    {
         count += 1;
     }
     assert_eq!((count, c.used_by(Group(9)).files), (300, 300));

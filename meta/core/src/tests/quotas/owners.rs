@@ -141,7 +141,10 @@ fn only_a_bucket_with_such_a_quota_has_rows_and_they_leave_in_bounded_steps() {
     w.count_all();
     assert_eq!((w.owner_rows(), check(&w.kv)), (2 + 2 * count as usize, vec![]));
     let page = owners::list(&w.kv, bucket, User(count - 1), 2).unwrap();
-    assert_eq!(Vec::from_iter(page.iter().map(|quota| (quota.owner, quota.usage.limits.files))), [(User(count - 1), Some(1)), (Group(0), None)]);
+    assert_eq!(
+        Vec::from_iter(page.iter().map(|quota| (quota.owner, quota.usage.limits.files))),
+        [(User(count - 1), Some(1)), (Group(0), None)]
+    );
 }
 
 #[test]

@@ -78,7 +78,9 @@ pub(super) fn set(tx: &mut Tx, ctx: Ctx, bucket: BucketId, changes: &[OwnerLimit
         }
     }
     if quotas.count > OWNER_QUOTAS_MAX {
-        return invalid(format!("a bucket has at most {OWNER_QUOTAS_MAX} quotas of users and groups; the default covers any number of users"));
+        return invalid(format!(
+            "a bucket has at most {OWNER_QUOTAS_MAX} quotas of users and groups; the default covers any number of users"
+        ));
     }
     quotas.store(tx, bucket);
 
@@ -183,7 +185,8 @@ pub fn list(kv: &dyn KvRead, bucket: BucketId, from: QuotaOwner, max: usize) -> 
     }
 
     let default = own_limits(kv, bucket, QuotaOwner::DefaultUser)?;
-    let quotas = owners.into_iter().map(|(owner, (own, usage))| OwnerQuota { owner, usage: usage.under(owner.effective(own, default)), own });
+    let quotas =
+        owners.into_iter().map(|(owner, (own, usage))| OwnerQuota { owner, usage: usage.under(owner.effective(own, default)), own });
     Ok(quotas.take(max).collect())
 }
 

@@ -175,7 +175,8 @@ async fn the_quotas_of_owners_wait_on_a_replica_and_return_with_the_source_s_set
     let (source, target) = pair(Shape::Tree, 0).await;
     let file = source.file("file", 1000).await;
     let user = QuotaOwner::User(source.client.meta.getattr(file).await.unwrap().0.uid);
-    let changes = Vec::from([QuotaOwner::DefaultUser, user, QuotaOwner::Group(9)].map(|owner| OwnerLimits { owner, bytes: Some(10), files: None }));
+    let changes =
+        Vec::from([QuotaOwner::DefaultUser, user, QuotaOwner::Group(9)].map(|owner| OwnerLimits { owner, bytes: Some(10), files: None }));
     assert_eq!(source.service.set_owner_quotas(&n("home"), changes.clone()).await, Ok(true));
     target.sync().await;
     assert!(matches!(target.service.set_owner_quotas(&n("home"), changes).await, Err(MetaError::BucketState(_))));

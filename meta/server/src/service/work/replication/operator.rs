@@ -10,7 +10,7 @@ use holdfast_meta_core::replication::{self, Goal, LockChange, Pins, Point, Repli
 use holdfast_meta_core::{KvRead, StateError, read, snapshot};
 use holdfast_objstore_base::detach::Detach;
 use holdfast_objstore_proto::BucketId;
-use holdfast_objstore_proto::meta::{QuotaOwner, Bucket, MetaError, MetaResult, Name, Shape, TimeNs, XATTR_BUCKET_POLICY, Xattrs};
+use holdfast_objstore_proto::meta::{Bucket, MetaError, MetaResult, Name, QuotaOwner, Shape, TimeNs, XATTR_BUCKET_POLICY, Xattrs};
 use holdfast_objstore_proto::replication::{BucketSettings, ReplicaConfig, ReplicationChange};
 use std::sync::Arc;
 use std::time::Duration;
