@@ -138,6 +138,7 @@ impl Shared {
             match self.objects.discard(dead.clone()).await {
                 Ok(()) => {
                     self.metrics.dropped_shards.inc_by(dead.len() as u64);
+                    self.workers.cleanup.advance(0);
                 }
                 Err(e) => {
                     self.workers.cleanup.fail(&e);

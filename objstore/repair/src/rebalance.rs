@@ -70,7 +70,7 @@ impl Shared {
             } else {
                 let (begun, layout) = (Instant::now(), self.layout().digest);
                 settled = None;
-                match self.rebalance_pass(&osds, &weights).await {
+                match self.rebalance_pass(&osds, &weights).await.inspect(|_| self.workers.rebalance.advance(0)) {
                     Ok((0, 0)) => {
                         settled = Some((reported, Instant::now() + begun.elapsed() * REST_TIMES));
                         self.store_balance(Balance { layout, bytes: osds.iter().map(|u| (u.osd, u.space.live)).collect() }).await;

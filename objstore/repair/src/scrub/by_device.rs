@@ -100,7 +100,10 @@ impl Shared {
                 break;
             }
             match self.try_scrub_step(osd, step).await {
-                Ok(next) => return Some(next),
+                Ok(next) => {
+                    self.workers.scrub.advance(0);
+                    return Some(next);
+                }
                 Err(why) => self.workers.scrub.fail(format!("{osd}: {why}")),
             }
             sleep(RETRY_AFTER).await;

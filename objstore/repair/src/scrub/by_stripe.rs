@@ -67,6 +67,7 @@ impl Shared {
                     continue;
                 }
             };
+            self.workers.scrub.advance(0);
             page.stripes.retain(|stripe| there.has(stripe.id) && !stripe.is_bare());
             for job in page.lacking {
                 self.queue.push_in_time(job).await;
