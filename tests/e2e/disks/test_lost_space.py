@@ -114,9 +114,9 @@ def test_status_shows_the_wait_and_each_remedy_ends_it(rig, kind, remedy):
     assert "old" in run("ls", "-l", rig.point).stdout
 
     if remedy == "disk add":
-        # The command must rewrite the cluster file. These blocks are too few for the waiting data.
-        other = rig.device / "other"
-        os.truncate(other, other.stat().st_size - MIB // 4)
+        # The command must rewrite the cluster file, although no block is free.
+        rig.fill_filesystem()
+        assert os.statvfs(rig.device).f_bavail == 0
         cli(rig.node, "disk", "add", rig.work / "second")
     elif remedy == "stop":
         rig.server.process.send_signal(signal.SIGTERM)

@@ -3,6 +3,7 @@
 mod change;
 mod places;
 mod record;
+mod reserve;
 mod upgrade;
 
 pub use change::{settle, take_back};
@@ -40,6 +41,7 @@ pub struct OsdManager {
 impl OsdManager {
     /// `layout` is the layout at startup. Blocks.
     pub fn new(layout: &Layout, osds: Arc<OsdSet>, roots: Arc<Roots>, authority: Arc<dyn OsdAuthority>) -> Arc<OsdManager> {
+        reserve::keep(layout, osds.disk());
         let stale = snapshots::stale(layout, osds.disk());
         stale.iter().for_each(|dir| tracing::warn!("{}", snapshots::says_stale(layout, dir)));
         Arc::new(OsdManager { stale: Mutex::new(stale), metas_gone: Mutex::new(osds.metas_gone()), osds, roots, authority })

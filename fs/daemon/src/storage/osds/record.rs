@@ -3,6 +3,7 @@
 //! What always holds: the folder with the metadata's state has it when this is answered, and so has every other one whose device answers; one that hangs
 //! keeps nobody for long, and is not written to again before it has answered.
 
+use super::reserve;
 use holdfast_fs_node::osds::{ClusterFiles, Told};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, FILE, Layout, State};
@@ -34,10 +35,6 @@ impl ClusterFiles for Files {
     /// Blocks for [`HOME`] at most.
     fn record(&self, layout: &Layout, osds: &[Arc<OsdState>], told: Told) -> anyhow::Result<()> {
         let shared = Arc::new(layout.clone());
-        let write = move |layout: &Layout, disk: &_, index| match told {
-            Told::Changed => layout.write_to(disk, index, State::Ready),
-            Told::Renewed => layout.renew_in(disk, index),
-        };
         let (answer, answers) = mpsc::channel();
         let (mut home, mut open) = (None, Vec::new());
         let silent = |index: usize| format!("{} does not answer", layout.dirs[index].display());
@@ -55,7 +52,7 @@ impl ClusterFiles for Files {
             }
             let (layout, disk, writing, answer) = (shared.clone(), self.disk.clone(), self.writing.clone(), answer.clone());
             let thread = std::thread::Builder::new().name("cluster file".into()).spawn(move || {
-                let written = write(&layout, &*disk, index);
+                let written = write(&layout, &disk, index, told);
                 writing.lock().remove(&index);
                 // Nobody may wait any more.
                 let _ = answer.send((index, written));
@@ -84,6 +81,20 @@ impl ClusterFiles for Files {
         self.tell_devices(&shared, osds);
         Ok(())
     }
+}
+
+fn write(layout: &Layout, disk: &RealDisk, index: usize, told: Told) -> anyhow::Result<()> {
+    let is_home = layout.dirs[index] == layout.home();
+    match told {
+        Told::Changed if is_home => reserve::spend_on(layout, disk, || layout.write_to(disk, index, State::Ready))?,
+        Told::Changed => layout.write_to(disk, index, State::Ready)?,
+        Told::Renewed => layout.renew_in(disk, index)?,
+    }
+
+    if is_home {
+        reserve::keep(layout, disk);
+    }
+    Ok(())
 }
 
 impl Files {
