@@ -10,6 +10,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/base/src/real/probe.rs", &["device_marks"]),
     ("objstore/base/src/real/volume/header.rs", &["volume_header"]),
     ("objstore/base/src/real/volume/directory.rs", &["volume_directory"]),
+    ("objstore/proto/src/sentences.rs", &["cluster_message"]),
     ("objstore/rpc/src/api.rs", &["rpc_frame"]),
     ("objstore/rpc/src/tls/frame.rs", &["rpc_frame"]),
     ("objstore/rpc/src/tls/greeting.rs", &["rpc_frame"]),

@@ -9,6 +9,7 @@ use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::admin::on_mount::MountEntry;
 use holdfast_fs_daemon::frontends::mount::stopped::NOTICE;
 use holdfast_objstore_base::real::mounts;
+use holdfast_objstore_proto::sentences;
 use nix::errno::Errno;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -71,7 +72,7 @@ impl Helper {
             match client.sync(point.clone()).await.map_err(|e| format!("{e:#}")) {
                 Ok(()) => {}
                 // A stopped mount has nothing left to write.
-                Err(e) if e.contains(NOTICE) => eprintln!("umount.holdfast: {dir} {NOTICE}; its log names the files"),
+                Err(e) if sentences::is_stopped_mount(&e) => eprintln!("umount.holdfast: {dir} {NOTICE}; its log names the files"),
                 Err(e) => bail!("{dir} stays mounted: {e}; repeat the command, or unmount without waiting: umount -l {dir}"),
             }
         }

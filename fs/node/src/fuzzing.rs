@@ -7,7 +7,7 @@ use bytes::Bytes;
 use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_proto::cluster::{Roles, TokenId};
-use holdfast_objstore_proto::{Code, DeviceId, OsdId};
+use holdfast_objstore_proto::{Code, DeviceId, OsdId, sentences};
 use holdfast_objstore_rpc::Message;
 use serde::Serialize;
 
@@ -23,10 +23,11 @@ fn samples() -> Vec<Vec<u8>> {
     let member = Member { host: "a".into(), address: "a:7400".into(), roles: Roles { meta: true, osd: true } };
     let map = founding_map(&member, Code::new(1, 0), &[(OsdId(0), DeviceId(1), false)], 1).expect("a valid founder");
     let join = Join { token: TokenId(1), hash: [1; 32], key: [2; 32], member, osds: 2 };
-    let heartbeat = Heartbeat { osds: vec![OsdReport::default()], ..Heartbeat::default() };
+    let report = OsdReport { path: "/d/osd.0".into(), failure: Some(sentences::OSD_LOCKED.into()), ..OsdReport::default() };
+    let heartbeat = Heartbeat { osds: vec![report], replica_failure: Some("the disk of /d has failed".into()), ..Heartbeat::default() };
     let messages = [
         encode(&Request { known: map.version, call: Call::Manager(manager::Request::Join(join)) }),
-        encode(&Request { known: map.version, call: Call::Heartbeat(heartbeat) }),
+        Request { known: map.version, call: Call::Heartbeat(heartbeat) }.encode(Bytes::new()).expect("every message encodes"),
         encode(&Request { known: map.version, call: Call::LevelStep { step: crate::LevelStep::Announce, level: 3 } }),
         encode(&Response { leads: None, map: Some(map.into()), reply: Ok(Reply::Done) }),
         encode(&Request { known: Default::default(), call: Call::History(Testimony::Store(History::of(RUN))) }),
@@ -56,7 +57,14 @@ fn body(bytes: &[u8]) {
         let encoded = encode(&request);
         assert_eq!(encode(&encoded.value::<Request>().expect("an encoded request decodes")), encoded);
     }
-    if let Ok(Response { map: Some(map), .. }) = message.value()
+    if let Ok(Request { call: Call::Heartbeat(heartbeat), .. }) = Request::decode(&message) {
+        assert_eq!(heartbeat.facts().osds.len(), heartbeat.osds.len());
+    }
+    if let Ok(text) = str::from_utf8(bytes) {
+        assert!(sentences::subject(text).into_iter().chain(sentences::host(text)).all(|word| !word.contains(' ')));
+        assert!(!sentences::osd_failure(text, true).is_in_service() && text.starts_with(sentences::mechanism(text).0));
+    }
+    if let Ok(Response { map: Some(map), .. }) = Response::decode(&message)
         && map.validate().is_ok()
     {
         assert_eq!(ClusterStatus::without_leader(&map, &Default::default()).osds.len(), osd_locations(&map).len());

@@ -33,9 +33,10 @@ pub use collector::Collector;
 pub use guard::Guard;
 pub use history::History;
 pub use holdfast_meta_manager::{
-    Admission, Change, ClusterStatus, Condition, Config, DiskRecords, Error, Evidence, Finding, Health, HostOsd, HostRebuild, Join, Member,
-    NewScopedToken, NodeStatus, OSD_LOCKED, OsdStatus, Outage, Result, Sealed, Severity, Tolerance, Tolerances, Verdict, ZoneTolerance,
-    data_risks, data_tolerance, find_node, for_terminal, founding_map, label, layout, survival_of_new, tokens_warning, verify_admin,
+    Admission, Change, Circumstances, ClusterStatus, Condition, Config, Diagnosis, DiskRecords, Error, Evidence, Finding, Health, HostOsd,
+    HostRebuild, Join, Member, Named, NewScopedToken, NextStep, NodeStatus, OsdStatus, Outage, Remedy, Result, Sealed, Severity, Tolerance,
+    Tolerances, Verdict, ZoneTolerance, data_risks, data_tolerance, find_node, for_terminal, founding_map, label, layout, survival_of_new,
+    tokens_warning, verify_admin,
 };
 pub use holdfast_objstore_base::worker::Status as WorkerStatus;
 pub use holdfast_objstore_proto::meta::HOME;

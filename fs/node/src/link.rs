@@ -6,10 +6,7 @@
 //! While its leader answers, a link ignores nodes with a later incarnation. A restore on one node then cannot take over a running cluster.
 //! A node's link also ignores a restore after which its own cluster went on, so that an outage does not bring an abandoned restore back.
 
-use crate::wire::{
-    Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, decode_level, decode_topology,
-    encode_known_topology,
-};
+use crate::wire::{Call, Reply, Request, Response, Testimony, WATCH_WAIT, decode_level, decode_topology, encode_known_topology};
 use crate::{History, Witness};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -20,7 +17,8 @@ use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term};
-use holdfast_objstore_rpc::{self as rpc, Channel, Message, Network, Protocol, Release, Service, Target};
+use holdfast_objstore_proto::sentences;
+use holdfast_objstore_rpc::{self as rpc, Channel, Network, Protocol, Release, Service, Target};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -261,15 +259,15 @@ impl Link {
             }
         }
         let body = self.objects.as_ref().map_or_else(Bytes::new, |objects| encode_known_topology(objects.topology().version));
-        let request = Message::new(&Request { known: self.map.get().version, call }, body)?;
+        let request = Request { known: self.map.get().version, call }.encode(body)?;
         let response = channel.call(request, timeout).await;
         if let Err(rpc::Error::Refused(why)) = &response
-            && let Some(reason) = [NODE_REMOVED, TOKEN_REVOKED, TOKEN_EXPIRED].into_iter().find(|reason| why.contains(reason))
+            && let Some(reason) = sentences::expulsion(why)
         {
             self.expelled.tell(|expelled| *expelled = Some(reason));
         }
         let response = response?;
-        let Response { leads, map, reply } = response.value()?;
+        let Response { leads, map, reply } = Response::decode(&response)?;
         if map.as_ref().is_some_and(|map| self.ignores(map.version, |_, address| address == target.address)) {
             return Err(rpc::Error::Unreachable(OTHER_HISTORY.into()));
         }

@@ -5,8 +5,9 @@ use bytes::Bytes;
 use holdfast_meta_manager::{OsdReport, Sealed};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::{BoxFuture, disk};
+use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
-use holdfast_objstore_proto::disks::DiskReport;
+use holdfast_objstore_proto::disks::{DiskReport, Observation};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_repair::ScrubStore;
 use std::sync::Arc;
@@ -33,6 +34,11 @@ pub trait Machine: Send + Sync + 'static {
         String::new()
     }
 
+    /// The data directory with the metadata replica.
+    fn replica_dir(&self) -> Option<String> {
+        None
+    }
+
     /// The sealed S3 keys that this node last saw.
     fn s3_keys(&self) -> Option<Secret> {
         None
@@ -50,18 +56,24 @@ pub trait Machine: Send + Sync + 'static {
 pub struct LocalOsd {
     pub service: Arc<dyn ShardService>,
     pub path: String,
-    /// The OSD has failed for good, so its shards are rebuilt at once.
-    pub lost: bool,
     pub allocated_bytes: u64,
-    /// A fault of an OSD that still serves.
-    pub damage: Option<String>,
+    pub observation: Observation,
+    /// The sentence of its fault.
+    pub why: Option<String>,
 }
 
 impl LocalOsd {
+    /// `damage` is what the OSD lacks while it serves.
+    pub fn of(osd: &OsdState, damage: Option<String>) -> LocalOsd {
+        let (observation, why) = osd.observe(damage);
+        LocalOsd { service: osd.service(), path: osd.path.display().to_string(), allocated_bytes: osd.allocated_bytes(), observation, why }
+    }
+
     pub(crate) fn report(self) -> OsdReport {
-        let LocalOsd { service, path, lost, allocated_bytes, damage } = self;
-        let failure = service.failure();
-        let space = if failure.is_none() { service.space() } else { OsdSpace::default() };
-        OsdReport { id: service.osd(), device: service.device(), path, space, allocated_bytes, failure, lost, damage }
+        let LocalOsd { service, path, allocated_bytes, observation, why } = self;
+        let (space, failure, damage) =
+            if observation.is_in_service() { (service.space(), None, why) } else { (OsdSpace::default(), why, None) };
+        let (lost, observed) = (matches!(observation, Observation::Failed | Observation::Hung), Some(observation));
+        OsdReport { id: service.osd(), device: service.device(), path, space, allocated_bytes, failure, lost, damage, observed }
     }
 }

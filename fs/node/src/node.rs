@@ -19,9 +19,9 @@ pub(crate) use probes::fault_of;
 pub use upgrade::LevelStep;
 
 use crate::WorkerStatus;
-use crate::wire::{Call, NODE_REMOVED};
+use crate::wire::Call;
 use crate::{Client, ClientDeps, Guard, LocalOsd, Machine, Witness, rival};
-use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result, is_twin_refusal, knows_more};
+use holdfast_meta_manager::{Config, Error, Heartbeat, Request, Result, knows_more};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
@@ -29,6 +29,7 @@ use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::worker::Worker;
 use holdfast_objstore_client::remote::ShardServer;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, NodeState, Secrets};
+use holdfast_objstore_proto::sentences::{NODE_REMOVED, is_twin_refusal};
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_rpc::{Network, Service};
 use parking_lot::Mutex;
@@ -258,6 +259,7 @@ impl Node {
             address: self.address.clone(),
             osds: osds.into_iter().map(LocalOsd::report).collect(),
             replica_failure: self.replica_failure(),
+            failed_replica_dir: self.replica.as_ref().and_then(|replica| replica.failure()).and_then(|_| self.machine.replica_dir()),
         }
     }
 

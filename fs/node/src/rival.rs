@@ -9,13 +9,13 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeEntry, NodeId};
+use holdfast_objstore_proto::sentences::{STILL_LEADS, is_rival_refusal};
 use holdfast_objstore_rpc::{Message, Network, Service, Target};
 use std::sync::Arc;
 use std::time::Duration;
 
 const PROBE_WAIT: Duration = Duration::from_secs(3);
 const PROBES_AT_ONCE: usize = 256;
-const STILL_LEADS: &str = "still leads the cluster with the metadata from before this node's restore or recovery";
 
 struct Answer {
     node: NodeId,
@@ -90,7 +90,7 @@ pub async fn refuse_beside_leader(
     witness: &Witness,
 ) -> Result<(), String> {
     let Some(incarnation) = sole_incarnation(replica, own) else { return Ok(()) };
-    if let Some(earlier) = witness.earlier_refusal.as_ref().filter(|r| r.incarnation == incarnation && r.found.ends_with(STILL_LEADS)) {
+    if let Some(earlier) = witness.earlier_refusal.as_ref().filter(|r| r.incarnation == incarnation && is_rival_refusal(&r.found)) {
         return Err(explain(&format!("an earlier startup found that {}", earlier.found)));
     }
     match survey(network, own, map).await.into_iter().find(|answer| answer.leads && answer.map.version.incarnation <= incarnation) {

@@ -2,15 +2,19 @@
 //!
 //! From format level 3 on, the body of a response is the level as a little-endian u32.
 //! From level 5 on, the topology follows it, if that is newer than the version in the body of the request.
+//!
+//! From release 0.7.0 on, [`HeartbeatFacts`] follow a request with a heartbeat, and a list of [`Observation`]s follows `Reply::Reports`.
+//! Older nodes ignore those bytes.
 
 use crate::{History, LevelStep};
 use bytes::Bytes;
-use holdfast_meta_manager::{self as manager, Heartbeat, OsdReport};
+use holdfast_meta_manager::{self as manager, Heartbeat, HeartbeatFacts, OsdReport};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, Term, TokenId, TokenKind};
+use holdfast_objstore_proto::disks::Observation;
 use holdfast_objstore_proto::scope::{Permit, Question};
 use holdfast_objstore_proto::topology::Topology;
-use holdfast_objstore_rpc::{Message, Protocol};
+use holdfast_objstore_rpc::{self as rpc, Message, Protocol};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +22,30 @@ use std::time::Duration;
 /// How long a leader holds a `Call::Watch` while the map does not change.
 pub(crate) const WATCH_WAIT: Duration = Duration::from_secs(1);
 
-/// The refusals that end a process. A peer recognises them by their text.
-pub(crate) const NODE_REMOVED: &str = "this node was removed from the cluster; to join again, start with empty data directories";
-pub(crate) const TOKEN_REVOKED: &str = "this client's token was revoked";
-pub(crate) const TOKEN_EXPIRED: &str = "this client's token has expired";
-
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Request {
     /// The version of the sender's map.
     pub known: MapVersion,
     pub call: Call,
+}
+
+impl Request {
+    pub fn encode(&self, body: Bytes) -> Result<Message, rpc::Error> {
+        match &self.call {
+            Call::Heartbeat(heartbeat) | Call::Manager(manager::Request::Report(heartbeat)) => {
+                Message::new(&(self, heartbeat.facts()), body)
+            }
+            _ => Message::new(self, body),
+        }
+    }
+
+    pub fn decode(message: &Message) -> Result<Request, rpc::Error> {
+        let mut request: Request = message.value()?;
+        if let Call::Heartbeat(heartbeat) | Call::Manager(manager::Request::Report(heartbeat)) = &mut request.call {
+            heartbeat.complete(message.value::<(Request, HeartbeatFacts)>().ok().map(|(_, facts)| facts));
+        }
+        Ok(request)
+    }
 }
 
 /// A client may send only `Probe`, `Watch` and `Health`.
@@ -151,6 +169,25 @@ pub(crate) struct Response {
     pub reply: manager::Result<Reply>,
 }
 
+impl Response {
+    pub fn encode(&self, body: Bytes) -> Result<Message, rpc::Error> {
+        match &self.reply {
+            Ok(Reply::Reports(reports)) => Message::new(&(self, Vec::from_iter(reports.iter().map(OsdReport::observation))), body),
+            _ => Message::new(self, body),
+        }
+    }
+
+    pub fn decode(message: &Message) -> Result<Response, rpc::Error> {
+        let mut response: Response = message.value()?;
+        if let Ok(Reply::Reports(reports)) = &mut response.reply
+            && let Ok((_, observations)) = message.value::<(Response, Vec<Observation>)>()
+        {
+            OsdReport::complete(reports, observations);
+        }
+        Ok(response)
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(crate) enum Reply {
     Done,
@@ -162,4 +199,40 @@ pub(crate) enum Reply {
     /// The name of a [`manager::Health`].
     Health(String),
     StopClaim(StopClaim),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use holdfast_objstore_proto::sentences::OSD_LOCKED;
+
+    /// Its sentence contradicts its observation, which shows which of the two a receiver has used.
+    fn report() -> OsdReport {
+        OsdReport { path: "/d/osd.0".into(), failure: Some(OSD_LOCKED.into()), observed: Some(Observation::Late), ..OsdReport::default() }
+    }
+
+    #[test]
+    fn a_heartbeat_is_typed_between_new_nodes_and_parsed_from_an_older_one() {
+        let (replica_failure, failed_replica_dir) = (Some("the disk of /d has failed".into()), Some("/e".into()));
+        let heartbeat = Heartbeat { osds: vec![report()], replica_failure, failed_replica_dir, ..Heartbeat::default() };
+        let request = Request { known: MapVersion::default(), call: Call::Heartbeat(heartbeat) };
+        let (new, released) = (request.encode(Bytes::new()).unwrap(), Message::new(&request, Bytes::new()).unwrap());
+        assert!(new.head.starts_with(&released.head));
+
+        for (message, observation, dir) in [(new, Observation::Late, "/e"), (released, Observation::Locked, "/d")] {
+            let Call::Heartbeat(heard) = Request::decode(&message).unwrap().call else { panic!("another call") };
+            assert_eq!((heard.osds[0].observation(), heard.failed_replica_dir.as_deref()), (observation, Some(dir)));
+        }
+    }
+
+    #[test]
+    fn reports_are_typed_between_new_nodes_and_parsed_from_an_older_one() {
+        let response = Response { leads: None, map: None, reply: Ok(Reply::Reports(vec![report()])) };
+        let (new, released) = (response.encode(Bytes::new()).unwrap(), Message::new(&response, Bytes::new()).unwrap());
+
+        for (message, observation) in [(new, Observation::Late), (released, Observation::Locked)] {
+            let Ok(Reply::Reports(reports)) = Response::decode(&message).unwrap().reply else { panic!("another reply") };
+            assert_eq!(reports[0].observation(), observation);
+        }
+    }
 }

@@ -8,6 +8,7 @@
 //!
 //! Below format level 5 nothing of this is stored, so each leader starts the day again.
 
+use crate::about::Named;
 use crate::condition::Condition;
 use crate::manager::Manager;
 use crate::members::label;
@@ -120,7 +121,7 @@ impl Manager {
         let left = |at_ns: u64| format_duration(Duration::from_secs(at_ns.saturating_sub(now_ns).div_ceil(60_000_000_000) * 60));
         let expected = liveness.expected_back(&map);
         let note = |(id, absence): (&NodeId, &Absence)| {
-            let name = label(*id, map.nodes.get(id)?);
+            let name = Named::new(id, label(*id, map.nodes.get(id)?));
             if let Some(until_ns) = absence.maintenance_until_ns {
                 return Some(Condition::NodeInMaintenance(name, left(until_ns)));
             }

@@ -2,7 +2,9 @@
 //!
 //! Programs may compare the sentences of release 0.1.0, so those follow `or` and stay in `reasons`, `warnings` and `notes`.
 
+use crate::about::{About, Named};
 use crate::policy::Health;
+use crate::remedy::NextStep;
 use crate::wording::for_terminal;
 use holdfast_objstore_proto::{Code, OsdId};
 use serde::{Deserialize, Serialize};
@@ -37,17 +39,14 @@ macro_rules! conditions {
 }
 
 conditions! {
-    Degraded NodeDown(node: String) "{node} is down";
+    Degraded NodeDown(node: Named) "{node} is down";
     Degraded OsdUnreachable(osd: OsdId, host: String) "{osd} on {host} does not answer the leader";
     Degraded OsdUnreported(osd: OsdId, host: String) "{osd} on {host} has not reported to the leader yet"
         or "{osd} on {host}: its node has not reported it";
-    Degraded OsdOutOfService(osd: OsdId, host: String, why: String)
-        "{osd} on {host}: {why}; next step: reconnect its disk and restart, or run `holdfast disk replace {osd} NEW_DISK` there"
+    Degraded OsdOutOfService(osd: OsdId, host: String, why: String, step: NextStep) "{osd} on {host}: {why}; next step: {step}"
         or "{osd} on {host}: {why}";
-    Degraded OsdLost(osd: OsdId, why: String)
-        "{osd} is lost: {why}; next step: reconnect its disk and restart, or run `holdfast disk replace {osd} NEW_DISK`"
-        or "{osd} is lost: {why}";
-    Degraded UnusedOsdLost(osd: OsdId, why: String) "{osd} is lost, and no stored data needs it: {why}; next step: `holdfast disk remove {osd}`, or replace it"
+    Degraded OsdLost(osd: OsdId, why: String, step: NextStep) "{osd} is lost: {why}; next step: {step}" or "{osd} is lost: {why}";
+    Degraded UnusedOsdLost(osd: OsdId, why: String, step: NextStep) "{osd} is lost, and no stored data needs it: {why}; next step: {step}"
         or "{osd} is lost, and nothing that is stored needs it: {why}";
     Degraded OsdOffline(osd: OsdId) "{osd} is offline; next step: `holdfast disk online {osd}`, or replace it";
     Degraded OsdLocked(osd: OsdId) "{osd} is encrypted and locked; next step: restart its node with the right --disk-key-file";
@@ -74,10 +73,10 @@ conditions! {
 
     Failed NoLeader(detail: String) "no leader answers{detail}";
     Failed MetadataFailed(why: String) "metadata: {why}";
-    Degraded ReplicaStopped(node: String, why: String) "the metadata of {node} has stopped: {why}";
+    Degraded ReplicaStopped(node: Named, why: String, _dir: Option<String>) "the metadata of {node} has stopped: {why}";
     Degraded VotersMissing(now: usize, goal: usize, waiting: String, until: &'static str)
         "the metadata has {now} of {goal} voters; {waiting} cannot vote {until}";
-    Degraded LogCopyBehind(text: String) "{text}";
+    Degraded LogCopyBehind(text: String, _dir: String) "{text}";
     Degraded MetadataDirectoryMissing(dir: String)
         "{dir} is a metadata directory and is missing: bring it back, or restart with another --meta directory in its place"
         or "{dir} is not there, and is to keep the metadata: bring it back, or start anew with --meta and another folder in its place";
@@ -96,6 +95,8 @@ conditions! {
         "accepted writes wait for space in {session}; next step: keep that mount running, and free space or add disks";
     Degraded MountStopped(text: String) "{text}";
     Failed BackendOverdue(text: String) "{text}";
+    Degraded WorkerPanicked(name: String, why: String)
+        "the worker `{name}` has ended after an internal error ({why}); next step: restart this process, and report the error with its log";
 
     Warning Full(mib: u64) "full: {mib} MiB are free for data, writes are refused; deletes and reads still work"
         or "full: {mib} MiB are free for data, writes are refused; deletes and reads go on";
@@ -112,15 +113,15 @@ conditions! {
     Warning SpaceHeld(who: &'static str, mib: u64, how: &'static str) "{who} hold {mib} MiB, which {how} can free";
     Warning HeldInFormerCode(hold: u64)
         "backup hold {hold} keeps data in a former code until it ends; take a new backup, then run `holdfast meta release {hold}`";
-    Warning CorruptShards(osd: String, count: u64)
+    Warning CorruptShards(osd: Named, count: u64)
         "{osd} had {count} corrupt or unreadable shards since startup; replace the device if this continues"
         or "{osd} had {count} shards that were corrupt or could not be read since the start; replace the device if it goes on";
-    Warning SlowDisk(osd: String, times: u32) "{osd} is {times} times slower than the other disks, and new data avoids it; replace the disk if this continues";
-    Warning DefectiveDisk(osd: String) "{osd} has many read errors, so its shards move to other disks where possible; replace the disk";
-    Warning MissingShards(osd: String, count: u64)
+    Warning SlowDisk(osd: Named, times: u32) "{osd} is {times} times slower than the other disks, and new data avoids it; replace the disk if this continues";
+    Warning DefectiveDisk(osd: Named) "{osd} has many read errors, so its shards move to other disks where possible; replace the disk";
+    Warning MissingShards(osd: Named, count: u64)
         "{osd} was missing {count} shards that it had stored: it is a stale copy, or its device loses flushed writes"
         or "{osd} did not have {count} shards that it had stored: a copy of a former time was put there, or the device loses what it was told to keep";
-    Warning IdentityRestored(osd: String, times: usize)
+    Warning IdentityRestored(osd: Named, times: usize)
         "{osd} lost its identity records, which were restored ({times} times); check whether another program writes there, or replace the device"
         or "{osd} had lost what says which OSD it is, and has it again ({times} times); find out who writes there, or replace the device";
     Warning StaleDatabase(dir: String, used: String)
@@ -176,8 +177,8 @@ conditions! {
     Warning ReplicaTokenEnded(id: u64)
         "the replica token {id} has ended, but keeps its snapshots; run `holdfast token revoke {id}` once its replica has synced with a new token";
     Warning SignInImpaired(text: String) "sign-in: {text}";
-    Note NodeInMaintenance(node: String, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
-    Note NodeExpectedBack(node: String, left: String, id: u64)
+    Note NodeInMaintenance(node: Named, left: String) "{node} is in maintenance for another {left}: its absence starts no rebuild";
+    Note NodeExpectedBack(node: Named, left: String, id: u64)
         "{node} is expected back, so stripes get at most one spare shard; the rest is rebuilt in {left}, or by `holdfast node rebuild {id}`";
     Note SharedDevice(osds: String, codes: String) "{osds} share one device: data stored in {codes} would be lost with it"
         or "{osds} lie on one device: what is stored in {codes} would be lost with it";
@@ -195,6 +196,9 @@ pub struct Finding {
     pub code: String,
     pub severity: Severity,
     pub text: String,
+    /// Releases before 0.7.0 do not send it, so read it with [`Finding::about`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) about: Option<About>,
 }
 
 /// The health and its conditions. Older releases send only the lists of sentences.
@@ -211,7 +215,8 @@ pub struct Verdict {
 impl Verdict {
     /// `prefix` names the host that the conditions are about, if any. The health never improves.
     pub fn add(&mut self, prefix: &str, conditions: impl IntoIterator<Item = Condition>) {
-        for (code, severity, sentences) in conditions.into_iter().map(|condition| condition.describe()) {
+        for condition in conditions {
+            let (code, severity, sentences) = condition.describe();
             let (health, list) = match severity {
                 Severity::Ok => (Health::Ok, &mut self.reasons),
                 Severity::Degraded => (Health::Degraded, &mut self.reasons),
@@ -221,22 +226,31 @@ impl Verdict {
             };
             list.extend(sentences.last().map(|released| format!("{prefix}{released}")));
             self.health = self.health.max(health);
-            self.conditions.push(Finding { code: code.into(), severity, text: for_terminal(&format!("{prefix}{}", sentences[0])) });
+            let text = for_terminal(&format!("{prefix}{}", sentences[0]));
+            self.conditions.push(Finding { code: code.into(), severity, text, about: Some(condition.about()) });
+        }
+    }
+
+    /// Adds the conditions that a host has found in itself. A single process has no name.
+    pub fn add_of_host(&mut self, host: Option<&str>, conditions: impl IntoIterator<Item = Condition>) {
+        let known = self.conditions.len();
+        self.add(&host.map_or(String::new(), |host| format!("{host}: ")), conditions);
+        for about in self.conditions[known..].iter_mut().filter_map(|found| found.about.as_mut()) {
+            about.host = host.map(String::from);
         }
     }
 
     /// Takes the conditions that `node` has found while another node leads, and returns those that concern only itself.
     ///
     /// A failed replica only degrades such a cluster. It appears once and as the leader words it, even before the leader has heard of it.
-    pub fn merge_replica(&mut self, node: &str, mut own: Vec<Condition>) -> Vec<Condition> {
+    pub fn merge_replica(&mut self, node: Named, dir: String, mut own: Vec<Condition>) -> Vec<Condition> {
         let failure = own.iter().find_map(|found| if let Condition::MetadataFailed(why) = found { Some(why.clone()) } else { None });
         let Some(why) = failure else { return own };
         own.retain(|found| {
-            !matches!(found, Condition::MetadataFailed(_) | Condition::LogCopyBehind(_) | Condition::MetadataDeviceHangs(..))
+            !matches!(found, Condition::MetadataFailed(_) | Condition::LogCopyBehind(..) | Condition::MetadataDeviceHangs(..))
         });
-        let subject = Condition::ReplicaStopped(node.into(), String::new()).to_string();
-        if !self.reasons.iter().any(|reason| reason.starts_with(&subject)) {
-            self.add("", [Condition::ReplicaStopped(node.into(), why)]);
+        if !self.conditions.iter().any(|found| found.is_stopped_replica_of(node.id())) {
+            self.add("", [Condition::ReplicaStopped(node, why, Some(dir))]);
         }
         own
     }
@@ -246,7 +260,8 @@ impl Verdict {
         if self.conditions.is_empty() {
             let reason = [Severity::Ok, Severity::Degraded, Severity::Failed][self.health as usize];
             for (severity, list) in [(reason, &self.reasons), (Severity::Warning, &self.warnings), (Severity::Note, &self.notes)] {
-                self.conditions.extend(list.iter().map(|text| Finding { code: "Other".into(), severity, text: for_terminal(text) }));
+                let finding = |text: &String| Finding { code: "Other".into(), severity, text: for_terminal(text), about: None };
+                self.conditions.extend(list.iter().map(finding));
             }
         }
         self
@@ -261,8 +276,12 @@ mod tests {
     fn a_failed_replica_under_another_leader_is_one_reason_for_degraded() {
         let mut verdict = Verdict::default();
         for _ in 0..2 {
-            let own = vec![Condition::LogCopyBehind("lost".into()), Condition::MetadataFailed("EIO".into()), Condition::MetadataFull()];
-            assert_eq!(verdict.merge_replica("node.2", own), [Condition::MetadataFull()]);
+            let own = vec![
+                Condition::LogCopyBehind("lost".into(), "/d".into()),
+                Condition::MetadataFailed("EIO".into()),
+                Condition::MetadataFull(),
+            ];
+            assert_eq!(verdict.merge_replica(Named::new("node.2", "node.2".into()), "/d".into(), own), [Condition::MetadataFull()]);
             assert_eq!(verdict.health, Health::Degraded);
             assert_eq!(verdict.reasons, ["the metadata of node.2 has stopped: EIO"]);
         }

@@ -3,10 +3,12 @@
 //! A [`Manager`] lasts for one term. Every decision is a change of the cluster map, so the next leader continues any unfinished work.
 //! Every [`Request`] may be repeated. `fs/node` carries the requests over the network, and `objstore/repair` moves the shards.
 
+mod about;
 mod absence;
 mod census;
 mod codes;
 mod condition;
+mod diagnosis;
 mod disk_records;
 mod host_rebuild;
 mod liveness;
@@ -17,6 +19,7 @@ mod offline;
 mod policy;
 mod protocol;
 mod recovery;
+mod remedy;
 mod removal;
 mod restart;
 mod risk;
@@ -30,19 +33,22 @@ mod voters;
 mod wording;
 mod zones;
 
+pub use about::{About, Named};
 pub use absence::{MAINTENANCE_MAX, begin_outage_policy};
 pub use codes::{begin_automatic_codes, layout};
 pub use condition::{Condition, Finding, Severity, Verdict};
+pub use diagnosis::{Contact, Diagnosis, DiskFacts, DiskState, Drain, diagnose};
 pub use disk_records::DiskRecords;
 pub use host_rebuild::HostRebuild;
 pub use manager::{Config, Deps, Manager};
 pub use members::{find_node, founding_map, label};
 pub use offline::{REPAIR_WAIT, obstacle_for_unsynced_writes};
-pub use policy::{Health, OSD_LOCKED, Outage};
+pub use policy::{Health, Outage};
 pub use protocol::{
-    Admission, Answer, Change, Error, Heartbeat, Join, Member, NewScopedToken, OsdReport, Request, Result, is_twin_refusal, twin_refusal,
+    Admission, Answer, Change, Error, Heartbeat, HeartbeatFacts, Join, Member, NewScopedToken, OsdReport, Request, Result, twin_refusal,
 };
 pub use recovery::{knows_more, unconfirmed_refusal};
+pub use remedy::{Circumstances, NextStep, Remedy};
 pub use removal::{uncommitted_refusal, unsynced_refusal};
 pub use risk::{Evidence, HostOsd, data_risks};
 pub use rotation::{MISSED_ROTATION, Sealed};

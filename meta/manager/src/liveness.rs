@@ -3,10 +3,11 @@
 //! Silence is counted in the manager's ticks, so a stall of the leader itself marks nobody down. A new leader starts every count at zero.
 
 use crate::members::is_replaced;
-use crate::policy::{OSD_LOCKED, Outage};
+use crate::policy::Outage;
 use crate::protocol::{Heartbeat, OsdReport};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::disks::Observation;
 use holdfast_objstore_proto::outage::{Absence, OutagePolicy};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -58,7 +59,7 @@ impl Liveness {
     }
 
     fn is_locked(&self, node: NodeId, osd: OsdId) -> bool {
-        self.current(node).and(self.report(node, osd)).is_some_and(|report| report.failure.as_deref() == Some(OSD_LOCKED))
+        self.current(node).and(self.report(node, osd)).is_some_and(|report| report.observation() == Observation::Locked)
     }
 
     /// The number of heartbeats from the node in this term.

@@ -25,10 +25,6 @@ impl Health {
     }
 }
 
-/// The failure of an OSD whose disk answers, and whose node lacks its key. Its data is intact, so this is no [`Outage`].
-/// Nodes and the leader compare the text.
-pub const OSD_LOCKED: &str = "its directory is encrypted, and the node lacks its key";
-
 /// How an OSD is unavailable.
 #[derive(Debug, Clone, Copy)]
 pub enum Outage {

@@ -2,12 +2,14 @@
 
 use crate::ClusterStatus;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Roles, Secret, Secrets, TokenEntry, TokenId, TokenKind};
-use holdfast_objstore_proto::disks::DiskReport;
+use holdfast_objstore_proto::disks::{DiskReport, Observation};
 use holdfast_objstore_proto::meta::MetaError;
+use holdfast_objstore_proto::sentences::{self, TWIN};
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -28,15 +30,9 @@ pub(crate) fn refused<T>(why: impl Into<String>) -> Result<T> {
     Err(Error::Refused(why.into()))
 }
 
-const TWIN: &str = "these data directories are a copy of a running node";
-
 /// Why a second process of the node `id` must exit. The first one runs at `address`.
 pub fn twin_refusal(id: NodeId, address: &str) -> String {
     format!("{TWIN}: {id} answers at {address}. To move the node, stop it there first. To add a node, --join with empty directories")
-}
-
-pub fn is_twin_refusal(why: &str) -> bool {
-    why.starts_with(TWIN)
 }
 
 impl From<MetaError> for Error {
@@ -191,6 +187,34 @@ pub struct Heartbeat {
     pub osds: Vec<OsdReport>,
     /// Why the node has no working metadata replica.
     pub replica_failure: Option<String>,
+    /// The data directory in which that replica has failed. It travels in [`HeartbeatFacts`].
+    #[serde(skip)]
+    pub failed_replica_dir: Option<String>,
+}
+
+/// What the released encoding of a [`Heartbeat`] has no fields for. It follows the message, where older nodes ignore it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct HeartbeatFacts {
+    /// In the order of the heartbeat's OSDs.
+    pub osds: Vec<Observation>,
+    pub failed_replica_dir: Option<String>,
+}
+
+impl Heartbeat {
+    pub fn facts(&self) -> HeartbeatFacts {
+        HeartbeatFacts { osds: self.osds.iter().map(OsdReport::observation).collect(), failed_replica_dir: self.failed_replica_dir.clone() }
+    }
+
+    /// Completes a decoded heartbeat. A node before release 0.7.0 sends no facts.
+    pub fn complete(&mut self, facts: Option<HeartbeatFacts>) {
+        if let Some(facts) = facts {
+            OsdReport::complete(&mut self.osds, facts.osds);
+            self.failed_replica_dir = facts.failed_replica_dir;
+        } else if let Some(why) = &self.replica_failure {
+            let mut dirs = self.osds.iter().filter_map(|osd| Path::new(&osd.path).parent()?.to_str());
+            self.failed_replica_dir = dirs.find(|dir| sentences::names_directory(why, dir)).map(String::from);
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -206,4 +230,24 @@ pub struct OsdReport {
     pub lost: bool,
     /// A fault of an OSD that still serves.
     pub damage: Option<String>,
+    /// It travels beside the report, and not from a node before release 0.7.0. Read it with [`OsdReport::observation`].
+    #[serde(skip)]
+    pub observed: Option<Observation>,
+}
+
+impl OsdReport {
+    pub fn observation(&self) -> Observation {
+        self.observed.unwrap_or_else(|| match (&self.failure, &self.damage) {
+            (Some(why), _) => sentences::osd_failure(why, self.lost),
+            (None, Some(what)) => sentences::osd_damage(what),
+            (None, None) => Observation::Serving,
+        })
+    }
+
+    /// Gives decoded reports the observations that have followed them.
+    pub fn complete(reports: &mut [OsdReport], observations: Vec<Observation>) {
+        for (report, observation) in reports.iter_mut().zip(observations) {
+            report.observed = Some(observation);
+        }
+    }
 }

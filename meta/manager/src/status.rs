@@ -1,15 +1,17 @@
 //! The cluster's status: nodes, OSDs, health and fault tolerance.
 
+use crate::about::Named;
 use crate::census::Availability;
 use crate::condition::{Condition, Severity, Verdict};
+use crate::diagnosis::{Contact, Diagnosis, DiskFacts, Drain, diagnose};
 use crate::manager::Manager;
 use crate::members::{is_replaced, label};
-use crate::policy::{Health, OSD_LOCKED};
+use crate::policy::Health;
 use crate::protocol::OsdReport;
+use crate::remedy::Remedy;
 use crate::risk::{Evidence, data_risks};
 use holdfast_objstore_client::{Site, tolerance};
 use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
-use holdfast_objstore_proto::disks::OFFLINE;
 pub use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Census;
@@ -55,7 +57,7 @@ pub struct OsdStatus {
     pub node: NodeId,
     pub host: String,
     pub path: String,
-    /// `up`, `damaged`, `draining`, `drained`, `down`, `out`, `offline`, `failed`, `lost` or `unknown`.
+    /// The word of a [`DiskState`](crate::DiskState).
     pub state: String,
     pub why: Option<String>,
     pub used: u64,
@@ -67,6 +69,9 @@ pub struct OsdStatus {
     pub domain: u64,
     pub corrupt_met: u64,
     pub missing_met: u64,
+    /// Only the node that has diagnosed the OSD has it.
+    #[serde(skip)]
+    pub remedy: Option<Remedy>,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -107,7 +112,7 @@ impl ClusterStatus {
         let mut status = ClusterStatus::of_nodes(&map, None);
         for (id, osd) in map.osds.iter().filter(|(_, osd)| osd.state != OsdState::Reserved) {
             let report = reports.get(&osd.node).and_then(|reports| reports.iter().find(|report| report.id == *id));
-            status.osds.push(OsdStatus::new(&map, *id, osd, report));
+            status.osds.push(OsdStatus::new(&map, *id, osd, report, &diagnose(&disk_facts(&map, *id, osd, report, true))));
         }
         let voters = status.nodes.iter().filter(|node| node.voter);
         let (all, up) = (voters.clone().count(), voters.filter(|node| node.state != "down").count());
@@ -134,7 +139,7 @@ impl ClusterStatus {
             };
             // A replaced node or a stopped gateway costs no redundancy by itself.
             if node.state == NodeState::Down && (node.voter || (node.roles.osd && !is_replaced(map, id))) {
-                status.add(Condition::NodeDown(label(id, node)));
+                status.add(Condition::NodeDown(Named::new(id, label(id, node))));
             }
             let roles = [("meta", node.roles.meta), ("osd", node.roles.osd), ("gateway", !node.roles.meta && !node.roles.osd)];
             status.nodes.push(NodeStatus {
@@ -161,20 +166,28 @@ impl ClusterStatus {
     }
 }
 
+fn is_down(map: &ClusterMap, node: NodeId) -> bool {
+    map.nodes.get(&node).is_none_or(|node| node.state == NodeState::Down)
+}
+
+/// The facts that need no census.
+fn disk_facts<'a>(map: &'a ClusterMap, id: OsdId, osd: &OsdEntry, report: Option<&'a OsdReport>, answers_leader: bool) -> DiskFacts<'a> {
+    let contact = match report {
+        _ if is_down(map, osd.node) => Contact::NodeDown { is_out: osd.health == OsdHealth::Out },
+        None => Contact::Unreported,
+        Some(report) => {
+            let why = report.failure.as_deref().or(report.damage.as_deref());
+            Contact::Observed { observation: report.observation(), why, answers_leader }
+        }
+    };
+    let host = map.nodes.get(&osd.node).map_or("", |node| node.host.as_str());
+    let drain = if osd.state == OsdState::In { Drain::No } else { Drain::Moving };
+    DiskFacts { osd: id, host: Some(host), contact, drain, is_needed: true }
+}
+
 impl OsdStatus {
-    fn new(map: &ClusterMap, id: OsdId, osd: &OsdEntry, report: Option<&OsdReport>) -> OsdStatus {
-        let node = map.nodes.get(&osd.node);
-        let node_down = node.is_none_or(|node| node.state == NodeState::Down);
-        let (state, why) = match report {
-            _ if node_down && osd.health == OsdHealth::Out => ("out", Some("its node is down, and its shards are rebuilt elsewhere")),
-            _ if node_down => ("down", Some("its node is down")),
-            None => ("unknown", Some("its node has not reported it")),
-            Some(OsdReport { failure: Some(why), .. }) if why == OFFLINE => ("offline", Some(OFFLINE)),
-            Some(OsdReport { failure: Some(why), lost, .. }) => (if *lost { "failed" } else { "lost" }, Some(why.as_str())),
-            Some(_) if osd.state != OsdState::In => ("draining", Some("its shards are being moved to the others")),
-            Some(OsdReport { damage: Some(what), .. }) => ("damaged", Some(what.as_str())),
-            Some(_) => ("up", None),
-        };
+    fn new(map: &ClusterMap, id: OsdId, osd: &OsdEntry, report: Option<&OsdReport>, diagnosis: &Diagnosis) -> OsdStatus {
+        let (node, node_down) = (map.nodes.get(&osd.node), is_down(map, osd.node));
         let serving = report.filter(|report| !node_down && report.failure.is_none());
         let (space, allocated) = serving.map(|report| (report.space, report.allocated_bytes)).unwrap_or_default();
         OsdStatus {
@@ -182,8 +195,8 @@ impl OsdStatus {
             node: osd.node,
             host: node.map(|node| node.host.clone()).unwrap_or_default(),
             path: report.map(|report| report.path.clone()).unwrap_or_default(),
-            state: state.into(),
-            why: why.map(String::from),
+            state: diagnosis.state.word(true).into(),
+            why: diagnosis.why.clone(),
             used: space.used,
             live: space.live,
             free: space.free,
@@ -193,6 +206,7 @@ impl OsdStatus {
             domain: osd.device.0,
             corrupt_met: 0,
             missing_met: 0,
+            remedy: diagnosis.remedy(),
         }
     }
 }
@@ -217,24 +231,19 @@ impl Manager {
 
     fn describe_osds(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {
         for (id, osd) in map.osds.iter().filter(|(_, osd)| osd.state != OsdState::Reserved) {
-            let mut shown = OsdStatus::new(map, *id, osd, self.liveness.lock().report(osd.node, *id));
-            let harm = self.deps.repair.harm(*id);
-            (shown.corrupt_met, shown.missing_met) = (harm.corrupt, harm.missing);
-            match shown.state.as_str() {
-                "draining" if census.is_some_and(|census| !census.refers_to(*id)) => {
-                    (shown.state, shown.why) = ("drained".into(), Some("no stripe needs it: it may be removed".into()));
-                }
-                "up" if !osds.serving.contains_key(id) => {
-                    (shown.state, shown.why) = ("down".into(), Some("it does not answer the leader".into()));
-                    status.add(Condition::OsdUnreachable(*id, shown.host.clone()));
-                }
-                "lost" if shown.why.as_deref() == Some(OSD_LOCKED) => status.add(Condition::OsdLocked(*id)),
-                "offline" => status.add(Condition::OsdOffline(*id)),
-                "unknown" => status.add(Condition::OsdUnreported(*id, shown.host.clone())),
-                "failed" | "lost" => status.add(Condition::OsdOutOfService(*id, shown.host.clone(), shown.why.clone().unwrap_or_default())),
-                _ => {}
+            let report = self.liveness.lock().report(osd.node, *id).cloned();
+            let mut facts = disk_facts(map, *id, osd, report.as_ref(), osds.serving.contains_key(id));
+            facts.is_needed = self.deps.repair.may_name(*id);
+            if facts.drain == Drain::Moving && census.is_some_and(|census| !census.refers_to(*id)) {
+                facts.drain = Drain::Done;
             }
-            status.osds.push(shown);
+
+            let (diagnosis, harm) = (diagnose(&facts), self.deps.repair.harm(*id));
+            let shown = OsdStatus::new(map, *id, osd, report.as_ref(), &diagnosis);
+            status.osds.push(OsdStatus { corrupt_met: harm.corrupt, missing_met: harm.missing, ..shown });
+            if let Some(condition) = diagnosis.condition {
+                status.add(condition);
+            }
         }
     }
 
@@ -253,8 +262,9 @@ impl Manager {
     fn describe_metadata(&self, status: &mut ClusterStatus, map: &ClusterMap) -> (Vec<HostId>, usize) {
         let (mut working, external) = (Vec::new(), self.store.log.external().is_some());
         for (id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && node.state == NodeState::Up) {
-            match self.liveness.lock().current(*id).and_then(|heartbeat| heartbeat.replica_failure.as_ref()) {
-                Some(why) => status.add(Condition::ReplicaStopped(label(*id, node), why.clone())),
+            match self.liveness.lock().current(*id).and_then(|last| Some((last.replica_failure.clone()?, last.failed_replica_dir.clone())))
+            {
+                Some((why, dir)) => status.add(Condition::ReplicaStopped(Named::new(id, label(*id, node)), why, dir)),
                 // Voters on one host may share a disk.
                 None if node.voter || external => working.push((node.host_id, DeviceId(0))),
                 None => {}

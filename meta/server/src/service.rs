@@ -29,6 +29,7 @@ mod local;
 mod locate;
 mod locks;
 mod losses;
+mod notes;
 mod open;
 mod opens;
 mod outage;

@@ -3,6 +3,8 @@
 use futures::FutureExt;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use std::any::Any;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -48,9 +50,11 @@ pub struct Status {
     /// The last error is recent, and nothing has succeeded since.
     pub failing: bool,
     pub lagging: bool,
+    /// A panic has ended it. `last_error` has the message, if that is known.
+    pub panicked: bool,
 }
 
-/// The worker counts as stopped once this is dropped.
+/// The worker counts as stopped once this is dropped, and as panicked if a panic drops it.
 pub struct Running(Worker);
 
 impl Worker {
@@ -61,13 +65,20 @@ impl Worker {
 
     /// For work that runs within another task or thread.
     pub fn enter(&self) -> Running {
-        *self.0.lock().runs.get_or_insert(0) += 1;
+        let mut state = self.0.lock();
+        *state.runs.get_or_insert(0) += 1;
+        state.shown.panicked = false;
+        drop(state);
         Running(self.clone())
     }
 
     pub fn spawn(&self, runtime: &tokio::runtime::Handle, work: impl Future<Output = ()> + Send + 'static) {
         let running = self.enter();
-        let task = runtime.spawn(work.map(move |()| drop(running)));
+        let task = runtime.spawn(AssertUnwindSafe(work).catch_unwind().map(move |outcome| {
+            if let Err(panic) = outcome {
+                running.record_panic(message_of(&*panic));
+            }
+        }));
         self.0.lock().task = Some(task);
     }
 
@@ -91,6 +102,12 @@ impl Worker {
     pub fn fail(&self, error: impl ToString) {
         let state = &mut *self.0.lock();
         (state.shown.last_error, state.shown.failing, state.failed_at) = (Some(error.to_string()), true, Some(Instant::now()));
+    }
+
+    /// Unlike a failure, it stays until the worker is started again.
+    pub fn record_panic(&self, message: Option<&str>) {
+        self.fail(message.map_or("it panicked; the log has the message".into(), |message| format!("it panicked: {message}")));
+        self.0.lock().shown.panicked = true;
     }
 
     /// Also logs the error.
@@ -146,8 +163,15 @@ impl std::ops::Deref for Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.record_panic(None);
+        }
         self.0.0.lock().runs.iter_mut().for_each(|runs| *runs -= 1);
     }
+}
+
+fn message_of(panic: &(dyn Any + Send)) -> Option<&str> {
+    panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str))
 }
 
 /// Workers that count their own progress, by name. One that is started again continues its counts.
@@ -172,6 +196,28 @@ impl Workers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_panic_marks_a_worker_until_it_starts_again() {
+        let shown = |worker: &Worker| worker.status().map(|shown| (shown.state, shown.panicked)).unwrap();
+        let (runtime, worker) = (tokio::runtime::Handle::current(), Worker::new("reaper", "stripes"));
+        worker.spawn(&runtime, async { panic!("no such stripe") });
+        worker.join().await;
+        assert_eq!(shown(&worker), ("stopped".into(), true));
+        assert_eq!(worker.status().unwrap().last_error.as_deref(), Some("it panicked: no such stripe"));
+
+        worker.spawn(&runtime, async {});
+        worker.join().await;
+        assert_eq!(shown(&worker), ("stopped".into(), false));
+
+        let entered = worker.clone();
+        let task = runtime.spawn(async move {
+            let _running = entered.enter();
+            panic!("within another task")
+        });
+        assert!(task.await.is_err());
+        assert_eq!(shown(&worker), ("stopped".into(), true));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_worker_fails_until_it_succeeds_and_lags_until_its_backlog_shrinks() {

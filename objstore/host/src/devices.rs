@@ -12,7 +12,7 @@ use holdfast_objstore_base::real::{DEVICE_BYTES_MIN, DeviceError, RealDisk, rand
 use holdfast_objstore_osd::service::superblock::Superblock;
 use holdfast_objstore_osd::{Inspect, inspect};
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::disks::OFFLINE;
+use holdfast_objstore_proto::sentences::OSD_OFFLINE;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
@@ -225,7 +225,7 @@ fn find(disk: &RealDisk, named: &[PathBuf], mut places: Vec<OsdPlace>, cluster: 
             place.path = path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))?.to_string();
         }
         let opened = match found {
-            _ if place.life.is_offline() => Err(OFFLINE.to_string()),
+            _ if place.life.is_offline() => Err(OSD_OFFLINE.to_string()),
             None => Err("no device holds it".to_string()),
             Some(path) => match disk.attach_device(path) {
                 Ok(_) => Ok(()),

@@ -11,7 +11,7 @@ use crate::silent;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::probe::{Contents, contents};
-use holdfast_objstore_proto::disks::OFFLINE;
+use holdfast_objstore_proto::sentences::OSD_OFFLINE;
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -84,7 +84,7 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
     }
     let begun = Instant::now();
     let offline = layout.osds.iter().filter(|(id, _)| layout.is_offline(*id));
-    let mut opened: BTreeMap<_, _> = offline.map(|(id, _)| (*id, Err(OFFLINE.to_string()))).collect();
+    let mut opened: BTreeMap<_, _> = offline.map(|(id, _)| (*id, Err(OSD_OFFLINE.to_string()))).collect();
     while opened.len() < layout.osds.len() {
         let silent = |id: &OsdId| of[id].is_none();
         if layout.osds.iter().all(|(id, _)| opened.contains_key(id) || silent(id) || waiting.lock().contains_key(id)) {
@@ -112,8 +112,9 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
         let life = layout.place(*id).map(|p| p.life.clone()).unwrap_or_default();
         let state = match opened.remove(id) {
             Some(Ok(o)) => OsdState::open(*id, path.clone(), o, several, life.filling),
+            Some(Err(_)) if life.is_offline() => OsdState::offline(*id, path.clone()),
             Some(Err(why)) => OsdState::lost(*id, path.clone(), why),
-            None if let Some(why) = waiting.lock().remove(id) => OsdState::late(*id, path.clone(), why),
+            None if let Some(why) = waiting.lock().remove(id) => OsdState::awaiting_space(*id, path.clone(), why),
             None if of[id].is_none() => OsdState::late(
                 *id,
                 path.clone(),

@@ -13,7 +13,7 @@ use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_osd::log;
 use holdfast_objstore_osd::service::superblock::{LOG_DIR, Superblock};
 use holdfast_objstore_osd::{Config, FormatOptions, Inspect, OpenError, Osd, inspect, restore_superblock};
-use holdfast_objstore_proto::disks::OFFLINE;
+use holdfast_objstore_proto::sentences::OSD_OFFLINE;
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{DeviceId, OsdId};
@@ -108,7 +108,7 @@ pub async fn open_configured(
     config: Config,
 ) -> Result<Opened, Unopened> {
     if life.is_offline() {
-        return Err(OFFLINE.to_string().into());
+        return Err(OSD_OFFLINE.to_string().into());
     }
     let mut found = inspect(&**disk, path).map_err(OpenError::from)?;
     let damage = match &found {

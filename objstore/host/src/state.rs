@@ -3,15 +3,16 @@
 use crate::osd::Opened;
 use holdfast_objstore_client::{DownOsd, Watched};
 use holdfast_objstore_osd::Osd;
-use holdfast_objstore_proto::disks::{Drive, ErrorCounts, OFFLINE, Opening};
+use holdfast_objstore_proto::disks::{Drive, ErrorCounts, Observation, Opening};
+use holdfast_objstore_proto::sentences::{OSD_FILLING, OSD_LOCKED, OSD_OFFLINE};
 use holdfast_objstore_proto::shard::{OsdSpace, ShardService};
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use holdfast_objstore_repair::Begun;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -40,8 +41,10 @@ pub struct OsdState {
     pub back: Option<Instant>,
     /// How often something was made anew that it had lost beside its segments.
     pub mended: AtomicUsize,
-    /// The start went on while it was being opened.
-    late: bool,
+    /// Why it was not opened.
+    absence: Option<Observation>,
+    /// Why it could not rejoin after it had hung.
+    rejoin_failure: OnceLock<String>,
     /// As found at the opening, because a dead disk answers nothing.
     drives: Vec<Drive>,
 }
@@ -65,7 +68,8 @@ impl OsdState {
             given_up: AtomicBool::new(false),
             back: None,
             mended: AtomicUsize::new(0),
-            late: false,
+            absence: None,
+            rejoin_failure: OnceLock::new(),
             drives: opened.drives,
         }
     }
@@ -95,23 +99,66 @@ impl OsdState {
             given_up: no(),
             back: None,
             mended: AtomicUsize::new(0),
-            late: false,
+            absence: Some(Observation::Missing),
+            rejoin_failure: OnceLock::new(),
             drives: Vec::new(),
         }
     }
 
     /// One that is still being opened: the others do without it until then.
     pub fn late(id: OsdId, path: PathBuf, why: String) -> OsdState {
-        OsdState { late: true, ..Self::lost(id, path, why) }
+        OsdState { absence: Some(Observation::Late), ..Self::lost(id, path, why) }
+    }
+
+    /// Like [`OsdState::late`], for an OSD whose filesystem is full.
+    pub fn awaiting_space(id: OsdId, path: PathBuf, why: String) -> OsdState {
+        OsdState { absence: Some(Observation::AwaitsSpace), ..Self::lost(id, path, why) }
+    }
+
+    /// An OSD in an encrypted directory whose key the node lacks.
+    pub fn locked(id: OsdId, path: PathBuf) -> OsdState {
+        OsdState { absence: Some(Observation::Locked), ..Self::lost(id, path, OSD_LOCKED.into()) }
     }
 
     /// An OSD that the operator has taken offline.
     pub fn offline(id: OsdId, path: PathBuf) -> OsdState {
-        Self::lost(id, path, OFFLINE.into())
+        OsdState { absence: Some(Observation::Offline), ..Self::lost(id, path, OSD_OFFLINE.into()) }
     }
 
     pub fn is_offline(&self) -> bool {
-        !self.was_open() && self.failure().as_deref() == Some(OFFLINE)
+        self.absence == Some(Observation::Offline)
+    }
+
+    pub fn is_locked(&self) -> bool {
+        self.absence == Some(Observation::Locked)
+    }
+
+    /// Records that an OSD that hung will not return by itself.
+    pub fn fail_to_rejoin(&self, why: String) {
+        self.rejoin_failure.get_or_init(|| why);
+    }
+
+    /// What this host knows of the OSD, and the sentence of its fault. `damage` is what it lacks while it serves.
+    pub fn observe(&self, damage: Option<String>) -> (Observation, Option<String>) {
+        if let Some(why) = self.rejoin_failure.get() {
+            return (Observation::Failed, Some(why.clone()));
+        }
+        if let Some(why) = self.failure() {
+            let in_service = if self.service.may_return() { Observation::Hung } else { Observation::Failed };
+            return (self.absence.unwrap_or(in_service), Some(why));
+        }
+
+        match (damage, self.slow()) {
+            (Some(_), _) if self.rebuilding() => (Observation::Filling, Some(OSD_FILLING.into())),
+            (Some(what), _) => (Observation::Damaged, Some(what)),
+            (None, Some(took)) => (Observation::Slow { seconds: took.as_secs() }, None),
+            (None, None) => (Observation::Serving, None),
+        }
+    }
+
+    /// What it lacks by its own account, because it is new or its startup found damage.
+    pub fn lack(&self) -> Option<String> {
+        if self.rebuilding() { Some(OSD_FILLING.into()) } else { self.damage() }
     }
 
     /// The drives and the errors since the OSD was opened, even if it has failed since.
@@ -209,7 +256,7 @@ impl OsdState {
     }
     /// Whether it is still being opened.
     pub fn is_late(&self) -> bool {
-        self.late
+        matches!(self.absence, Some(Observation::Late | Observation::AwaitsSpace))
     }
     /// Whether it was opened.
     pub fn was_open(&self) -> bool {

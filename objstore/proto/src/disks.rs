@@ -1,11 +1,42 @@
-//! What the metadata keeps about the disk of each OSD, and what its host reports. Both need `Feature::DiskRecords`.
+//! What the metadata keeps about the disk of each OSD, and what its host reports. Records and their reports need `Feature::DiskRecords`.
 
 use crate::OsdId;
 pub use holdfast_objstore_base::real::drive::Drive;
 use serde::{Deserialize, Serialize};
 
-/// The failure of an OSD that the operator has taken offline. The leader recognises it in a heartbeat by this text.
-pub const OFFLINE: &str = "it was taken offline";
+/// What a host observes of one of its OSDs. It crosses the network in postcard encoding, so variants are only appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Observation {
+    Serving,
+    /// It serves, but has left a call unanswered for this long.
+    Slow {
+        seconds: u64,
+    },
+    /// It is new, and does not have its shards yet.
+    Filling,
+    /// It serves, but some of its shards are corrupt or missing.
+    Damaged,
+    /// The operator has closed it.
+    Offline,
+    /// Its disk answers, and its node lacks the key. Its data is intact, so it is never given up.
+    Locked,
+    /// The startup went on without it. It enters service once it is open.
+    Late,
+    /// It cannot be opened until its filesystem has free space.
+    AwaitsSpace,
+    /// It could not be opened.
+    Missing,
+    /// It left service because its disk did not answer. It rejoins when the disk does.
+    Hung,
+    /// It failed in service.
+    Failed,
+}
+
+impl Observation {
+    pub fn is_in_service(self) -> bool {
+        matches!(self, Self::Serving | Self::Slow { .. } | Self::Filling | Self::Damaged)
+    }
+}
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorCounts {

@@ -21,6 +21,7 @@ pub mod replication;
 pub mod scan;
 pub mod scope;
 pub mod scrub;
+pub mod sentences;
 pub mod shard;
 pub mod space;
 pub mod stripe;

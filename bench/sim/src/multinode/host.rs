@@ -136,6 +136,7 @@ impl Host {
         let (disk, path): (Arc<dyn Disk>, _) = (Arc::new(self.devices.clone()), osd_folder(device));
         match open_configured(CLUSTER, id, &path, &self.place(id).life, &disk, config).await {
             Ok(opened) => OsdState::open(id, path, opened, true, false),
+            Err(_) if self.place(id).life.is_offline() => OsdState::offline(id, path),
             Err(unopened) => OsdState::lost(id, path, unopened.why),
         }
     }
@@ -320,13 +321,7 @@ impl WitnessFiles for Files {
 
 impl Machine for Hardware {
     fn osds(&self) -> Vec<LocalOsd> {
-        let local = |osd: Arc<OsdState>| LocalOsd {
-            service: osd.service(),
-            path: osd.path.display().to_string(),
-            lost: osd.was_open() && osd.failure().is_some(),
-            allocated_bytes: 0,
-            damage: None,
-        };
+        let local = |osd: Arc<OsdState>| LocalOsd { allocated_bytes: 0, ..LocalOsd::of(&osd, None) };
         self.osds.list().into_iter().filter(|osd| !self.removed.lock().contains(&osd.id)).map(local).collect()
     }
 

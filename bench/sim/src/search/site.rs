@@ -239,7 +239,7 @@ impl Site {
     pub async fn status(&self, host: usize) -> Option<Shown> {
         if let Some(world) = self.world() {
             let status = world.running(host)?.status().await;
-            let up = status.osds.iter().filter(|osd| osd.state == "up").map(|osd| osd.id.clone()).collect();
+            let up = status.osds.iter().filter(|osd| matches!(osd.state.as_str(), "up" | "slow")).map(|osd| osd.id.clone()).collect();
             return Some(Shown { is_ok: status.health == "ok", reasons: status.reasons, tolerance: status.tolerance, up });
         }
         let running = self.process()?.running()?;

@@ -280,8 +280,7 @@ pub fn node_table(status: &Document) -> String {
     let rows = status.nodes.iter().map(|node| {
         let zone = has_zones.then(|| crate::table::or_dash(node.zone.clone()));
         let (release, node) = (version(node.release.release.as_deref(), node.release.commit.as_deref()), node.entry.clone());
-        let subject = format!("the metadata of {} ", node.id);
-        let has_stopped = status.verdict.conditions.iter().any(|found| found.code == "ReplicaStopped" && found.text.starts_with(&subject));
+        let has_stopped = status.verdict.conditions.iter().any(|found| found.is_stopped_replica_of(&node.id.to_string()));
         let vote = if node.voter && has_stopped {
             "stopped"
         } else if node.leader {
@@ -424,7 +423,7 @@ mod tests {
         let status = serde_json::json!({
             "nodes": [node(1), node(12)],
             "sessions": [session("mount"), session("s3"), session("mount")],
-            "osds": [{"id": "osd.1", "state": "damaged", "why": Osd::FILLING}, {"id": "osd.2", "state": "damaged", "why": "rot"}],
+            "osds": [{"id": "osd.1", "state": "damaged", "why": holdfast_objstore_proto::sentences::OSD_FILLING}, {"id": "osd.2", "state": "damaged", "why": "rot"}],
             "conditions": [{"code": "ReplicaStopped", "severity": "degraded", "text": "the metadata of node.12 (host h) has stopped: EIO"}],
         });
         let shown = table(&status, false).unwrap();

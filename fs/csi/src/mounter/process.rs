@@ -3,7 +3,7 @@
 use super::{remount, wire};
 use crate::Result;
 use holdfast_fs_daemon::admin::client::Client;
-use holdfast_fs_daemon::frontends::mount::stopped::NOTICE;
+use holdfast_objstore_proto::sentences;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::io;
@@ -144,7 +144,7 @@ async fn relay_log(volume_id: String, point: PathBuf, mut child: Child, log: pip
         let line = String::from_utf8_lossy(&line);
         // Nobody may be reading.
         let _ = io::Write::write_all(&mut io::stderr(), format!("{volume_id}: {line}\n").as_bytes());
-        if line.contains(NOTICE) {
+        if sentences::is_stopped_mount(&line) {
             stopped.notify_one();
         }
         let error = line.strip_prefix("holdfast: ").or(line.strip_prefix("error: "));

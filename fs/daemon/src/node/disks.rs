@@ -19,7 +19,8 @@ use holdfast_objstore_host::layout::{Layout, OsdPlace};
 use holdfast_objstore_host::osd::Opened;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{NodeId, NodeState};
-use holdfast_objstore_proto::disks::{ErrorCounts, OFFLINE};
+use holdfast_objstore_proto::disks::ErrorCounts;
+use holdfast_objstore_proto::sentences::OSD_OFFLINE;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -110,8 +111,8 @@ pub(super) fn add_status(status: &mut Status, node: &LocalNode) {
         osd.offline_until_ns = record.offline_until_ns;
         if let Some(until_ns) = record.offline_until_ns.filter(|_| osd.state == "offline") {
             osd.why = Some(match until_ns.saturating_sub(RealClock.wall_ns()).div_ceil(60_000_000_000) {
-                0 => format!("{OFFLINE}, and its time has run out: its shards are rebuilt elsewhere"),
-                minutes => format!("{OFFLINE}; its rebuild starts in {}", format_duration(Duration::from_secs(minutes * 60))),
+                0 => format!("{OSD_OFFLINE}, and its time has run out: its shards are rebuilt elsewhere"),
+                minutes => format!("{OSD_OFFLINE}; its rebuild starts in {}", format_duration(Duration::from_secs(minutes * 60))),
             });
         }
     }

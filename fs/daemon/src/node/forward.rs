@@ -9,6 +9,7 @@ use crate::api::{Result, Rpc, malformed};
 use bytes::Bytes;
 use holdfast_fs_node::To;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_proto::sentences;
 use std::sync::Arc;
 use tokio::runtime::Handle;
 use tonic::{Code, Status};
@@ -49,7 +50,7 @@ impl Member {
 
     async fn forward_encoded(&self, to: To, path: &str, message: Vec<u8>) -> Result<Bytes> {
         let reply = match self.node.forward(to, [path.as_bytes(), b"\n", &message].concat().into()).await {
-            Err(holdfast_fs_node::Error::Refused(why)) if why.starts_with(released::UNKNOWN_REQUEST) => {
+            Err(holdfast_fs_node::Error::Refused(why)) if sentences::is_unknown_node_request(&why) => {
                 return released::ask_node(self, to, path, &message).await.map(Bytes::from);
             }
             reply => reply?,

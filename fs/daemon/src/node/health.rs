@@ -9,7 +9,7 @@ use holdfast_meta_server::Status;
 /// The faults that this process finds itself.
 pub fn conditions(r: &LocalNode, meta: &Status) -> Vec<Condition> {
     let (mut found, layout) = (r.mode.redundancy(meta), r.storage.osds.layout());
-    found.extend(mirrors::reasons(&meta.mirrors).into_iter().map(Condition::LogCopyBehind));
+    found.extend(mirrors::reasons(&meta.mirrors));
     for dir in r.osds.metas_gone.lock().iter().filter_map(|place| layout.dirs.get(*place as usize)) {
         found.push(Condition::MetadataDirectoryMissing(dir.display().to_string()));
     }
@@ -24,6 +24,7 @@ pub fn conditions(r: &LocalNode, meta: &Status) -> Vec<Condition> {
         found.extend(log.outage.clone().map(if log.overdue { Condition::BackendOverdue } else { Condition::BackendUnavailable }));
     }
     found.extend(meta.failed.as_ref().map(|why| Condition::MetadataFailed(format!("{why}{}", remedy(r)))));
+    found.extend(super::status::workers::panics(r, meta));
     found
 }
 

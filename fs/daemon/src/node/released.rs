@@ -22,7 +22,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 /// How every release refuses a forwarded request that it cannot read.
-pub(crate) const UNKNOWN_REQUEST: &str = "the other node does not know this request";
+pub(crate) const UNKNOWN_REQUEST: &str = holdfast_objstore_proto::sentences::UNKNOWN_NODE_REQUEST;
 pub(crate) const NOT_A_NODE: &str =
     "a mount cannot administer the cluster; run this command on a node, or pass --cluster and the --token-file of an admin token";
 

@@ -9,7 +9,7 @@ mod reencoding;
 pub(super) mod rotation;
 pub(crate) mod sign_in;
 pub(super) mod weak_codes;
-mod workers;
+pub(super) mod workers;
 
 pub use holdfast_fs_node::osds::losses;
 pub use workers::watch_backlogs;
@@ -21,7 +21,7 @@ use super::{LocalNode, buckets, limits, quota};
 use crate::api;
 use crate::storage::{snapshots, store};
 use document::{LogCopy, Metadata, Packs, RawSpace, Release, Session, Space, Status};
-use holdfast_fs_node::{Background, Condition, Health, To, Verdict, WorkerStatus};
+use holdfast_fs_node::{Background, Condition, Health, Named, To, Verdict, WorkerStatus};
 use holdfast_meta_log::Mirror;
 use holdfast_meta_server::{SessionStatus, Status as MetaStatus};
 use holdfast_objstore_base::BoxFuture;
@@ -73,7 +73,8 @@ pub async fn document(r: &LocalNode) -> Status {
         Some(mut status) => {
             let mut own = conditions(r, &meta);
             if let Some(member) = r.mode.member() {
-                own = status.verdict.merge_replica(&member.label(), own);
+                let home = r.storage.osds.layout().home().display().to_string();
+                own = status.verdict.merge_replica(Named::new(member.node.id(), member.label()), home, own);
             }
             add_own_conditions(&mut status, r, &meta, own);
             status
@@ -171,7 +172,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
 fn add_impaired_disks(status: &mut Status, leading: &Background) {
     for (id, impairment) in leading.packs.objects.impaired() {
         let Some(osd) = status.osds.iter().find(|osd| osd.id == id.to_string()) else { continue };
-        let name = format!("{id} in {}{}", osd.host.as_ref().map_or(String::new(), |host| format!("{host}:")), osd.path);
+        let name = Named::new(id, format!("{id} in {}{}", osd.host.as_ref().map_or(String::new(), |host| format!("{host}:")), osd.path));
         let condition = match impairment {
             Impairment::Slow { times } => Condition::SlowDisk(name, times),
             Impairment::Defects => Condition::DefectiveDisk(name),
@@ -212,7 +213,7 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
     own.extend(crate::storage::service_record::conditions());
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {
-        let (harm, name) = (r.mode.harm(osd.id), format!("{} in {}", osd.id, osd.path.display()));
+        let (harm, name) = (r.mode.harm(osd.id), Named::new(osd.id, format!("{} in {}", osd.id, osd.path.display())));
         own.extend((harm.corrupt > 0).then(|| Condition::CorruptShards(name.clone(), harm.corrupt)));
         own.extend((harm.missing > 0).then(|| Condition::MissingShards(name.clone(), harm.missing)));
         own.extend((osd.mended() > 0).then(|| Condition::IdentityRestored(name, osd.mended())));
@@ -223,7 +224,7 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
     own.extend(holdfast_objstore_host::open_files::warning().map(Condition::LimitOutgrown));
     let is_set = |(variable, _): &(&str, &str)| std::env::var_os(variable).is_some();
     own.extend(DANGEROUS_SWITCHES.into_iter().filter(is_set).map(|(variable, effect)| Condition::TestSwitch(variable, effect)));
-    status.verdict.add(&r.mode.member().map_or(String::new(), |member| format!("{}: ", member.host)), own);
+    status.verdict.add_of_host(r.mode.member().map(|member| member.host.as_str()), own);
 }
 
 fn session(session: &SessionStatus) -> Session {

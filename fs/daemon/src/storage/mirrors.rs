@@ -4,6 +4,7 @@
 //! not there or not this cluster's.
 //! What it leaves out: which copies count (`meta/log`).
 
+use holdfast_fs_node::Condition;
 use holdfast_meta_log::raft::mirror::{Config, Folder, Place, Reached};
 use holdfast_meta_log::{Devices, Mirror};
 use holdfast_objstore_base::disk::Disk;
@@ -120,13 +121,14 @@ fn one_per_device<'a>(layout: &Layout, of: impl Iterator<Item = &'a Place>) -> V
 }
 
 /// One sentence for each thing that is not as it should be.
-pub fn reasons(mirrors: &[Mirror]) -> Vec<String> {
+pub fn reasons(mirrors: &[Mirror]) -> Vec<Condition> {
     mirrors
         .iter()
         .filter(|m| matches!(m.role, "lost" | "late" | "filling"))
         .map(|m| {
             let why = m.why.as_ref().map_or(String::new(), |why| format!(": {why}"));
-            format!("the copy of the metadata log in {} is {}{why}", m.dir.display(), m.role)
+            let text = format!("the copy of the metadata log in {} is {}{why}", m.dir.display(), m.role);
+            Condition::LogCopyBehind(text, m.dir.ancestors().nth(2).unwrap_or(&m.dir).display().to_string())
         })
         .collect()
 }
@@ -157,7 +159,7 @@ mod tests {
             why: why.map(str::to_string),
         };
         let all = [mirror("copy", None), mirror("spare", None), mirror("lost", Some("a flush failed")), mirror("filling", None)];
-        let said = reasons(&all);
+        let said = Vec::from_iter(reasons(&all).iter().map(ToString::to_string));
         assert_eq!(said.len(), 2);
         assert!(said[0].contains("/d/meta/wal") && said[0].contains("lost") && said[0].contains("a flush failed"), "{said:?}");
     }

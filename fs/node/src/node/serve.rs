@@ -3,12 +3,13 @@
 use super::Node;
 use super::upgrade::known_level;
 use crate::link::OTHER_HISTORY;
-use crate::wire::{Call, NODE_REMOVED, Reply, Request, Response, TOKEN_EXPIRED, TOKEN_REVOKED, Testimony, WATCH_WAIT, response_body};
+use crate::wire::{Call, Reply, Request, Response, Testimony, WATCH_WAIT, response_body};
 use crate::{History, LocalOsd};
 use holdfast_meta_manager::{self as manager, Error, Result};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_client::Upkeep;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId};
+use holdfast_objstore_proto::sentences::{NODE_REMOVED, TOKEN_EXPIRED, TOKEN_REVOKED};
 use holdfast_objstore_rpc::{self as rpc, Access, Authorizer, Handler, Message, Peer};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -52,12 +53,12 @@ impl Handler for Server {
         Box::pin(async move {
             let node = self.0.upgrade().filter(|node| !node.stopping.get());
             let node = node.ok_or_else(|| rpc::Error::Unreachable("the node is shutting down".into()))?;
-            let Request { known, call } = request.value().map_err(|e| rpc::Error::Refused(e.to_string()))?;
+            let Request { known, call } = Request::decode(&request).map_err(|e| rpc::Error::Refused(e.to_string()))?;
             let reply = node.reply(peer, known, call).await;
             let leads = node.leader().map(|leader| leader.background.service.term());
             let map = Some(node.client.map()).filter(|map| map.version > known).map(|map| map_for(peer, map));
             let objects = node.leader().map_or_else(|| node.client.objects(), |leader| leader.background.packs.objects.clone());
-            Message::new(&Response { leads, map, reply }, response_body(node.client.level().get(), &objects.topology(), &request.body))
+            Response { leads, map, reply }.encode(response_body(node.client.level().get(), &objects.topology(), &request.body))
         })
     }
 }

@@ -1,12 +1,12 @@
 //! The health of local OSDs, and the verdict of a single process, which has no manager to give one.
 
 use super::{OsdAuthority, OsdTable, Single};
-use crate::{Condition, Evidence, HostOsd, OSD_LOCKED, data_risks, data_tolerance, survival_of_new};
+use crate::{Condition, Diagnosis, Evidence, HostOsd, data_risks, data_tolerance, survival_of_new};
+use holdfast_meta_manager::{Contact, DiskFacts, Drain, diagnose};
 use holdfast_objstore_client::Site;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
-use std::sync::Arc;
 use std::time::Duration;
 
 /// `status` reports a device that takes this long for one call.
@@ -14,15 +14,19 @@ pub const STANDS: Duration = Duration::from_secs(3);
 
 /// Each OSD that does not hold what it should: out of service, or found damaged.
 pub fn losses(osds: &OsdTable, authority: &dyn OsdAuthority, is_needed: impl Fn(OsdId) -> bool) -> Vec<(OsdId, Condition)> {
-    let loss = |o: &Arc<OsdState>| match (o.failure(), authority.damage(o)) {
-        _ if o.is_offline() => Some(Condition::OsdOffline(o.id)),
-        (Some(why), _) if why == OSD_LOCKED => Some(Condition::OsdLocked(o.id)),
-        (Some(why), _) if !is_needed(o.id) => Some(Condition::UnusedOsdLost(o.id, why)),
-        (Some(why), _) => Some(Condition::OsdLost(o.id, why)),
-        (None, Some(what)) if o.rebuilding() => Some(Condition::OsdRebuilding(o.id, what)),
-        (None, what) => what.map(|what| Condition::OsdDamaged(o.id, what)),
+    osds.list().iter().filter_map(|osd| Some((osd.id, diagnose_local(osd, authority, is_needed(osd.id), false).condition?))).collect()
+}
+
+fn diagnose_local(osd: &OsdState, authority: &dyn OsdAuthority, is_needed: bool, is_settled: bool) -> Diagnosis {
+    let (observation, why) = osd.observe(authority.damage(osd));
+    // Repair may not have looked at a damaged OSD yet, so an empty queue does not prove that it is drained.
+    let drain = match osd.draining() {
+        true if is_settled && why.is_none() => Drain::Done,
+        true => Drain::Moving,
+        false => Drain::No,
     };
-    osds.list().iter().filter_map(|osd| Some((osd.id, loss(osd)?))).collect()
+    let contact = Contact::Observed { observation, why: why.as_deref(), answers_leader: true };
+    diagnose(&DiskFacts { osd: osd.id, host: None, contact, drain, is_needed })
 }
 
 /// How long an OSD in service has left a call unanswered, if that is long enough to report.
@@ -31,6 +35,11 @@ fn hangs(osd: &OsdState) -> Option<Duration> {
 }
 
 impl Single {
+    /// `is_settled`: repair has nothing left to move.
+    pub fn diagnose(&self, osd: &OsdState, is_settled: bool) -> Diagnosis {
+        diagnose_local(osd, self, self.background.repair.may_name(osd.id), is_settled)
+    }
+
     pub fn losses(&self) -> Vec<(OsdId, Condition)> {
         losses(&self.osds, self, |osd| self.background.repair.may_name(osd))
     }

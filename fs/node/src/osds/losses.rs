@@ -5,7 +5,7 @@
 //! A locked one waits for its key without limit.
 
 use super::{OsdAuthority, OsdTable};
-use crate::{OSD_LOCKED, Outage};
+use crate::Outage;
 use holdfast_objstore_client::HANGS;
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_proto::OsdId;
@@ -54,6 +54,6 @@ impl LossWatch {
             return !state.leaving();
         }
         let outage = if state.was_open() { Outage::Permanent } else { Outage::Missing(since.elapsed()) };
-        outage.is_out(settings) && state.failure().as_deref() != Some(OSD_LOCKED)
+        outage.is_out(settings) && !state.is_locked()
     }
 }

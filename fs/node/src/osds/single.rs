@@ -94,10 +94,7 @@ impl OsdAuthority for Single {
                 osd.reuse_lost();
             }
         }
-        if osd.rebuilding() {
-            return Some("it is new and is being filled from the others".into());
-        }
-        osd.damage().or_else(|| match repair.suspects(osd.id) {
+        osd.lack().or_else(|| match repair.suspects(osd.id) {
             0 => None,
             // The metadata names what it has long given back: that is not the OSD's fault.
             _ if self.unconfirmed.load(Ordering::Acquire) => None,

@@ -8,6 +8,7 @@ use super::grants::Grants;
 use super::handover::Handovers;
 use super::locks::FileLocks;
 use super::losses::Losses;
+use super::notes::Note;
 use super::opens::Opens;
 use super::protection::Pins;
 use super::remote::Credits;
@@ -67,7 +68,7 @@ pub(crate) struct Core {
     /// The last command that would have made metadata grow was refused for want of room.
     pub refusing: AtomicBool,
     /// What the start could not make sure of, a sentence each.
-    pub notes: Arc<Mutex<Vec<String>>>,
+    pub notes: Arc<Mutex<BTreeMap<Note, String>>>,
     /// The accepted data of some remote mount waited for space at the last tick of the leases.
     pub has_stalled_mount: AtomicBool,
     /// The only term in which this service commits. `None` in a single process.

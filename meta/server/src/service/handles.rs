@@ -7,6 +7,7 @@ use super::core::Core;
 use super::effects::{Effect, Effects};
 use super::freeze::Frozen;
 use super::local::Local;
+use super::notes::Note;
 use super::submit::ClaimedRoot;
 use super::unfinished::LocalLists;
 use crate::config::Config;
@@ -22,6 +23,7 @@ use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Name, QuotaChange, Reply, Request, SnapshotTag, TimeNs};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -66,7 +68,7 @@ impl Context {
     }
 
     /// The warnings that the status shows.
-    pub fn notes(&self) -> &Mutex<Vec<String>> {
+    pub fn notes(&self) -> &Mutex<BTreeMap<Note, String>> {
         &self.0.notes
     }
 }

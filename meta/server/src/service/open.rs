@@ -6,6 +6,7 @@
 
 use super::core::{Core, Kept};
 use super::effects::Effect;
+use super::notes::Note;
 use super::outage::overdue;
 use super::work::Supply;
 use super::{PackStore, Service, SnapshotStatus, SnapshotStore, StripeReaper};
@@ -244,7 +245,7 @@ impl Service {
             let note =
                 format!("{why}. Reading them fails with EIO; a start needs --accept-stale until their files are overwritten or deleted");
             tracing::error!("{note}");
-            core.notes.lock().push(note);
+            core.notes.lock().insert(Note::LostSmallWrites, note);
         }
         Ok(())
     }

@@ -150,7 +150,7 @@ impl Service {
                 .log
                 .notes()
                 .into_iter()
-                .chain(core.notes.lock().clone())
+                .chain(core.notes.lock().clone().into_values())
                 .chain(self.work.trimming_failure())
                 .chain(self.work.hold_warning())
                 .collect(),

@@ -329,6 +329,9 @@ struct Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.inner.cleaner.record_panic(None);
+        }
         if !self.ended {
             self.inner.state.lock().keeping.running = false;
         }

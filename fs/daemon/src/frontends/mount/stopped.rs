@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The log line of a stop contains this. The CSI mounter, which can be of an older release, looks for it.
-pub const NOTICE: &str = "has stopped after a loss";
+pub const NOTICE: &str = holdfast_objstore_proto::sentences::MOUNT_STOPPED;
 /// Programs get this long to fail on the stopped mount. The pause doubles after each refused restart.
 const REMOUNT_PAUSE: Duration = Duration::from_secs(5);
 const REMOUNT_PAUSE_MAX: Duration = Duration::from_secs(60);

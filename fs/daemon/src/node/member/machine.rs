@@ -3,7 +3,7 @@
 use crate::node::forward::Answerer;
 use crate::node::{LocalNode, health, upkeep};
 use crate::storage::files::{self, NodeFile};
-use crate::storage::osds::{OsdSet, OsdState};
+use crate::storage::osds::OsdSet;
 use crate::storage::{Storage, mirrors};
 use bytes::Bytes;
 use holdfast_fs_node::osds::Roots;
@@ -81,14 +81,7 @@ fn store_map(osds: &OsdSet, map: &ClusterMap) -> anyhow::Result<()> {
 
 impl Machine for LocalMachine {
     fn osds(&self) -> Vec<LocalOsd> {
-        let local = |osd: Arc<OsdState>| LocalOsd {
-            service: osd.service(),
-            path: osd.path.display().to_string(),
-            lost: osd.was_open() && osd.failure().is_some(),
-            allocated_bytes: osd.allocated_bytes(),
-            damage: osd.damage().or_else(|| osd.rebuilding().then(|| crate::node::Osd::FILLING.into())),
-        };
-        self.osds.list().into_iter().map(local).collect()
+        self.osds.list().iter().map(|osd| LocalOsd::of(osd, osd.lack())).collect()
     }
 
     fn disk_reports(&self) -> Vec<DiskReport> {
@@ -122,6 +115,10 @@ impl Machine for LocalMachine {
 
     fn replica_remedy(&self) -> String {
         self.node.get().and_then(Weak::upgrade).map(|node| health::remedy(&node)).unwrap_or_default()
+    }
+
+    fn replica_dir(&self) -> Option<String> {
+        Some(self.osds.layout().home().display().to_string())
     }
 
     fn s3_keys(&self) -> Option<Secret> {

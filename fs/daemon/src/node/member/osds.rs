@@ -29,7 +29,7 @@ impl OsdAuthority for Member {
         Box::pin(async { Ok(self.node.change(MapChange::ReleaseOsd(osd.id)).await.map(drop)?) })
     }
     fn damage(&self, osd: &OsdState) -> Option<String> {
-        osd.damage()
+        osd.lack()
     }
 }
 

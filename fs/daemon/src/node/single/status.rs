@@ -54,20 +54,11 @@ fn local_osds(r: &Single, meta: &Status, healthy: bool) -> document::Status {
 fn local_osd(r: &Single, o: &OsdState, settled: bool) -> Osd {
     // What is at its place now may be another's.
     let s = if o.failure().is_none() { o.space() } else { OsdSpace::default() };
-    let (state, why) = match (o.failure(), r.damage(o)) {
-        (why, _) if o.is_offline() => ("offline", why),
-        (Some(why), _) => (if o.was_open() { "failed" } else { "lost" }, Some(why)),
-        (None, Some(what)) => (if o.rebuilding() { "rebuilding" } else { "damaged" }, Some(what)),
-        (None, None) if o.draining() && settled => ("drained", Some("no stripe needs it: it may be removed".to_string())),
-        (None, None) if o.draining() => ("draining", Some("its shards are being moved to the others".to_string())),
-        (None, None) => match o.slow() {
-            Some(took) => ("slow", Some(format!("a call has taken {} s and is not answered", took.as_secs()))),
-            None => ("up", None),
-        },
-    };
+    let diagnosis = r.diagnose(o, settled);
+    let (state, remedy, why) = (diagnosis.state.word(false), diagnosis.remedy(), diagnosis.why);
     let harm = r.background.repair.harm(o.id);
     let (id, path, state, domain) = (o.id.to_string(), o.path.display().to_string(), state.into(), o.device().map(|device| device.0));
     let (space, free, debt) =
         (RawSpace { total: s.total, used: s.used, live: s.live, allocated: Some(o.allocated_bytes()) }, s.free, s.debt);
-    Osd { id, path, state, why, space, free, debt, domain, corrupt_met: harm.corrupt, missing_met: harm.missing, ..Osd::default() }
+    Osd { id, path, state, why, remedy, space, free, debt, domain, corrupt_met: harm.corrupt, missing_met: harm.missing, ..Osd::default() }
 }

@@ -7,7 +7,7 @@
 mod tests;
 
 use super::document::{Osd, Status};
-use holdfast_fs_node::{Finding, Severity};
+use holdfast_fs_node::{Circumstances, Finding, Remedy, Severity};
 use serde::Serialize;
 use std::path::Path;
 
@@ -42,20 +42,9 @@ pub enum Audience {
     Public,
 }
 
-#[derive(Clone, Copy, PartialEq)]
-enum Fault {
-    Lost,
-    LostAndUnused,
-    Offline,
-    Locked,
-    Rebuilding,
-    Damaged,
-    Unreachable,
-}
-
-/// The OSDs of one drive that have the same fault.
+/// The OSDs of one drive that have the same remedy.
 struct Disk<'a> {
-    fault: Fault,
+    remedy: Remedy,
     osds: Vec<&'a Osd>,
     findings: Vec<&'a Finding>,
 }
@@ -104,9 +93,8 @@ fn texts(findings: &[&Finding]) -> Vec<String> {
     findings.iter().map(|found| found.text.clone()).collect()
 }
 
-/// A condition of an OSD or a node begins with its id.
-fn subject(found: &Finding) -> &str {
-    found.text.split(' ').next().unwrap_or_default()
+fn subject(found: &Finding) -> String {
+    found.about().subject.unwrap_or_default()
 }
 
 fn risk(status: &Status) -> String {
@@ -142,23 +130,15 @@ fn down_node(found: &Finding, rest: &mut Vec<&Finding>, risk: &str, has_failed: 
 fn take_disks<'a>(rest: &mut Vec<&'a Finding>, status: &'a Status) -> Vec<Disk<'a>> {
     let mut disks: Vec<Disk<'a>> = Vec::new();
     rest.retain(|&found| {
-        let fault = match found.code.as_str() {
-            "OsdLost" | "OsdOutOfService" => Fault::Lost,
-            "UnusedOsdLost" => Fault::LostAndUnused,
-            "OsdOffline" => Fault::Offline,
-            "OsdLocked" => Fault::Locked,
-            "OsdRebuilding" => Fault::Rebuilding,
-            "OsdDamaged" => Fault::Damaged,
-            "OsdUnreachable" => Fault::Unreachable,
-            _ => return true,
-        };
-        let Some(osd) = status.osds.iter().find(|osd| osd.id == subject(found)) else { return true };
-        match disks.iter_mut().find(|disk| disk.fault == fault && disk.includes(osd)) {
+        let about = found.about();
+        let osd = status.osds.iter().find(|osd| about.subject.as_ref() == Some(&osd.id));
+        let (Some(remedy), Some(osd)) = (about.remedy, osd) else { return true };
+        match disks.iter_mut().find(|disk| disk.remedy == remedy && disk.includes(osd)) {
             Some(disk) => {
                 disk.osds.push(osd);
                 disk.findings.push(found);
             }
-            None => disks.push(Disk { fault, osds: vec![osd], findings: vec![found] }),
+            None => disks.push(Disk { remedy, osds: vec![osd], findings: vec![found] }),
         }
         false
     });
@@ -178,58 +158,39 @@ impl Disk<'_> {
     }
 
     fn explains(&self, found: &Finding) -> bool {
-        if !METADATA_COPIES.contains(&found.code.as_str()) || !matches!(self.fault, Fault::Lost | Fault::LostAndUnused | Fault::Locked) {
+        let is_gone = matches!(
+            self.remedy,
+            Remedy::ReconnectOrReplace | Remedy::ReplaceOrRemove | Remedy::AwaitDisk | Remedy::FreeSpace | Remedy::ProvideKey
+        );
+        if !METADATA_COPIES.contains(&found.code.as_str()) || !is_gone {
             return false;
         }
+
         // Hosts often have the same paths.
-        let is_same_node = match (self.osds[0].node, &self.osds[0].host) {
-            (Some(node), Some(host)) => {
-                found.text.starts_with(&format!("{host}: ")) || found.text.starts_with(&format!("the metadata of {node} "))
-            }
-            _ => true,
-        };
-        let text = format!(" {}", found.text);
-        let names = |dir: &str| text.contains(&format!(" {dir}/meta")) || text.contains(&format!(" {dir} "));
-        is_same_node && self.osds.iter().any(|osd| names(place(osd)))
+        let (about, first) = (found.about(), self.osds[0]);
+        let is_same_node = first.node.is_none_or(|node| about.host == first.host || about.subject == Some(node.to_string()));
+        is_same_node && self.osds.iter().any(|osd| found.is_about_directory(place(osd)))
     }
 
     fn describe(&self, risk: &str, has_failed: bool, audience: Audience) -> Cause {
         let first = self.osds[0];
         let ids = Vec::from_iter(self.osds.iter().map(|osd| osd.id.as_str())).join(", ");
         let host = first.host.as_ref().map_or(String::new(), |host| format!(" on {host}"));
-        let state = match self.fault {
-            Fault::Lost | Fault::LostAndUnused => "lost",
-            Fault::Offline => "offline",
-            Fault::Locked => "encrypted and locked",
-            Fault::Rebuilding => "rebuilding",
-            Fault::Damaged => "damaged",
-            Fault::Unreachable => "unreachable",
-        };
-        let summary = format!("{ids}{host} {} {state}", if self.osds.len() == 1 { "is" } else { "are" });
+        let summary = format!("{ids}{host} {} {}", if self.osds.len() == 1 { "is" } else { "are" }, self.remedy.fault());
         let mut places = Vec::from_iter(first.drives.iter().map(|drive| format!("drive {}", drive.name)));
         places.extend(self.osds.iter().map(|osd| place(osd).to_string()));
         places.dedup();
         let places = if audience == Audience::Operator { format!(" ({})", places.join(", ")) } else { String::new() };
-        let text = format!("{summary}{places}: {risk}; {}", self.remedy(has_failed));
+        let text = format!("{summary}{places}: {risk}; {}", self.advice(has_failed));
         Cause { severity: Severity::Degraded, summary, text, details: texts(&self.findings) }
     }
 
-    fn remedy(&self, has_failed: bool) -> String {
-        let (id, each) = if let [only] = self.osds[..] { (only.id.as_str(), "") } else { ("OSD", " for each") };
-        let there = if self.osds[0].host.is_some() { " there" } else { "" };
-        let has_replica = self.findings.iter().any(|found| found.code == "ReplicaStopped");
-        let restart = if has_replica { "restart the node, which copies its metadata back, and " } else { "" };
-        match self.fault {
-            Fault::Lost if has_failed => "reconnect the disk and restart, and do not erase it".into(),
-            Fault::Lost => format!("reconnect the disk and restart, or {restart}run `holdfast disk replace {id} NEW_DISK`{there}{each}"),
-            Fault::LostAndUnused => {
-                format!("no data needs the disk, so run `holdfast disk replace {id} NEW_DISK` or `holdfast disk remove {id}`{each}")
-            }
-            Fault::Offline => format!("run `holdfast disk online {id}`{each}, or replace the disk"),
-            Fault::Locked => "restart its node with the right `--disk-key-file`, and do not erase the disk".into(),
-            Fault::Rebuilding => "wait for the repair".into(),
-            Fault::Damaged => "wait for the repair, and replace the disk if this recurs".into(),
-            Fault::Unreachable => "check its node, and the network to the leader".into(),
-        }
+    fn advice(&self, has_failed: bool) -> String {
+        self.remedy.advice(Circumstances {
+            osd: if let [only] = self.osds[..] { Some(only.id.as_str()) } else { None },
+            names_host: self.osds[0].host.is_some(),
+            had_replica: self.findings.iter().any(|found| found.code == "ReplicaStopped"),
+            is_data_unreadable: has_failed,
+        })
     }
 }

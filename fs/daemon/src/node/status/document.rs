@@ -3,9 +3,10 @@
 use super::fullness::Fullness;
 use crate::api;
 use crate::node::Repacking;
-use holdfast_fs_node::{HostRebuild, NodeStatus, OsdStatus, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
+use holdfast_fs_node::{HostRebuild, NodeStatus, OsdStatus, Remedy, Tolerances, Verdict, WorkerStatus, ZoneTolerance};
 use holdfast_objstore_proto::cluster::{NodeId, Term};
-use holdfast_objstore_proto::disks::{Drive, ErrorCounts};
+use holdfast_objstore_proto::disks::{Drive, ErrorCounts, Observation};
+use holdfast_objstore_proto::sentences;
 use holdfast_objstore_repair::{Progress, ScrubStatus};
 use holdfast_objstore_rpc::{Protocol, Version};
 use serde::{Deserialize, Serialize};
@@ -186,6 +187,8 @@ pub struct Osd {
     pub path: String,
     pub state: String,
     pub why: Option<String>,
+    /// Releases before 0.7.0 do not report it.
+    pub remedy: Option<Remedy>,
     #[serde(flatten)]
     pub space: RawSpace,
     pub free: u64,
@@ -202,22 +205,39 @@ pub struct Osd {
 }
 
 impl Osd {
-    /// What a node reports as the damage of a new OSD.
-    pub const FILLING: &str = "it is new and is being filled from the others";
-
     /// The state for people. In the JSON of a networked cluster, a new OSD stays `damaged`.
     pub fn shown_state(&self) -> &str {
-        if self.state == "damaged" && self.why.as_deref() == Some(Self::FILLING) { "rebuilding" } else { &self.state }
+        let is_filling = match self.remedy {
+            Some(remedy) => remedy == Remedy::AwaitRebuild,
+            None => self.state == "damaged" && self.why.as_deref().map(sentences::osd_damage) == Some(Observation::Filling),
+        };
+        if is_filling { "rebuilding" } else { &self.state }
     }
 }
 
 impl From<OsdStatus> for Osd {
     fn from(osd: OsdStatus) -> Self {
-        let OsdStatus { id, node, host, path, state, why, used, live, free, total, debt, allocated, domain, corrupt_met, missing_met } =
-            osd;
+        let OsdStatus {
+            id,
+            node,
+            host,
+            path,
+            state,
+            why,
+            used,
+            live,
+            free,
+            total,
+            debt,
+            allocated,
+            domain,
+            corrupt_met,
+            missing_met,
+            remedy,
+        } = osd;
         let (node, host, domain) = (Some(node), Some(host), Some(domain));
         let space = RawSpace { total, used, live, allocated: Some(allocated) };
-        Self { id, node, host, path, state, why, space, free, debt, domain, corrupt_met, missing_met, ..Self::default() }
+        Self { id, node, host, path, state, why, remedy, space, free, debt, domain, corrupt_met, missing_met, ..Self::default() }
     }
 }
 

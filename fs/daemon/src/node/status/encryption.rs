@@ -14,15 +14,13 @@ use holdfast_fs_node::{Condition, To, Verdict};
 use holdfast_meta_server::Service;
 use holdfast_objstore_host::silent;
 use holdfast_objstore_proto::cluster::{NodeId, NodeState};
+use holdfast_objstore_proto::sentences::{self, BUFFERED};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// A disk that takes longer stays unverified, so that `status` answers while it hangs. Its node has twice as long.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// It follows the name of a mechanism in [`Probed`], which older releases must be able to decode.
-const BUFFERED: &str = ", buffered";
 
 const WITHOUT_KEY: &str = "it holds the cluster's secrets, and other nodes have a disk key; restart this node with --disk-key-file, \
     and convert it";
@@ -78,8 +76,8 @@ pub(super) async fn add_status(status: &mut Status, node: &LocalNode, leader: &S
 
         let listed = disks.into_iter().filter(|disk| is_declared || disk.mechanism.is_some());
         status.encryption.extend(listed.map(|Disk { path, mechanism, has_backups, .. }| {
-            let buffered = mechanism.as_ref().is_some_and(|name| name.ends_with(BUFFERED));
-            let mechanism = mechanism.map(|name| name.trim_end_matches(BUFFERED).into());
+            let buffered = mechanism.as_ref().is_some_and(|name| sentences::mechanism(name).1);
+            let mechanism = mechanism.map(|name| sentences::mechanism(&name).0.into());
             let state = if mechanism.is_some() { "verified" } else { "declared" }.into();
             DiskEncryption { host: host.clone(), path, state, mechanism, buffered, backups: has_backups }
         }));

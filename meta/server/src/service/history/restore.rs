@@ -8,11 +8,11 @@ use futures::{StreamExt, stream};
 use holdfast_meta_client::{Meta, NoEvents};
 use holdfast_meta_core::read::{self, Births, Deletions, HistoryQuery};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::meta::{
     Command, Fate, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, RestoreTarget, TimeNs, USER_GROUPS_MAX, UserQuery,
     VersionChange, VersionRestore,
 };
+use holdfast_objstore_proto::{SessionId, sentences};
 use std::sync::Arc;
 
 /// Files that are restored at once, so that they share their flushes.
@@ -132,7 +132,9 @@ async fn restore(meta: &Local, query: &HistoryQuery<'_>, entry: &mut HistoryEntr
     (entry.fate, entry.reason) = match meta.submit(command).await {
         Err(MetaError::Exists | MetaError::NoSuchVersion) => (Some(Fate::Blocked), None),
         // A conflict can name a path from the bucket's root.
-        Err(MetaError::KeyConflict(why)) => (Some(Fate::Skipped), Some(why).filter(|why| query.user.is_none() || !why.starts_with('\''))),
+        Err(MetaError::KeyConflict(why)) => {
+            (Some(Fate::Skipped), Some(why).filter(|why| query.user.is_none() || !sentences::conflict_names_path(why)))
+        }
         Err(error @ MetaError::QuotaExceeded) => (Some(Fate::Skipped), Some(error.to_string())),
         result => return result.map(drop),
     };

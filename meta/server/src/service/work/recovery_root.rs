@@ -8,6 +8,7 @@ use crate::image::stored::{Image, ImageId, RecoveryRoot, RecoveryStore, TRANSFER
 use crate::image::{Export, Parts};
 use crate::service::errors::state_error;
 use crate::service::handles::{Context, Holds};
+use crate::service::notes::Note;
 use crate::state::Change;
 use futures::future::try_join_all;
 use holdfast_meta_core::hold::{self, BackupHold};
@@ -86,11 +87,11 @@ async fn renew(roots: &Roots) {
         let started = Instant::now();
         let outcome = if age < RENEWAL { Ok(()) } else { roots.renew_recovery_root().await };
         pause = if age < RENEWAL { RENEWAL.saturating_sub(age) } else { (started.elapsed() * PAUSE_FACTOR).clamp(RENEWAL, PAUSE_MAX) };
-        roots.ctx.notes().lock().retain(|note| !note.starts_with(OUTDATED));
+        roots.ctx.notes().lock().remove(&Note::RecoveryRootOutdated);
         if let Err(error) = outcome {
             let note = format!("{OUTDATED}: {error}");
             tracing::warn!("{note}");
-            roots.ctx.notes().lock().push(note);
+            roots.ctx.notes().lock().insert(Note::RecoveryRootOutdated, note);
         }
     }
 }

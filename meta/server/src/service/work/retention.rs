@@ -5,6 +5,7 @@ use super::runner::{Fault, Next, Report, Task, Worker};
 use super::space::Space;
 use crate::service::effects::{Effect, Subscription};
 use crate::service::handles::Context;
+use crate::service::notes::Note;
 use crate::service::store::PackStore;
 use holdfast_meta_core::hold::{self, BackupHold};
 use holdfast_meta_core::{format_level, read, snapshot};
@@ -170,7 +171,7 @@ impl Purger {
             let note = warning(oldest);
             tracing::warn!("{note}");
             forget_warning(ctx);
-            ctx.notes().lock().extend((!is_stored).then_some(note));
+            ctx.notes().lock().extend((!is_stored).then_some((Note::HoldGaveWay, note)));
         }
         let expiry = held.iter().map(|hold| pause_of(hold.expires.saturating_sub(time))).min();
         Ok(expiry.map(|expiry| if oldest.is_some() { expiry.min(SPACE_CHECK) } else { expiry }))
@@ -205,5 +206,5 @@ fn warning(hold: &BackupHold) -> String {
 
 /// Below format level 4 the warning is only in memory.
 fn forget_warning(ctx: &Context) {
-    ctx.notes().lock().retain(|note| !note.starts_with(GAVE_WAY));
+    ctx.notes().lock().remove(&Note::HoldGaveWay);
 }

@@ -167,7 +167,9 @@ impl Runner {
     /// In the order of their starts.
     pub fn statuses(&self) -> Vec<Status> {
         let all = self.started.lock().clone();
-        all.iter().filter_map(|started| (started.report)(&started.task)).collect()
+        let status =
+            |Started { task, report, .. }: &Started| report(task).or_else(|| task.progress.status().filter(|shown| shown.panicked));
+        all.iter().filter_map(|started| status(started)).collect()
     }
 
     pub async fn join(&self) {

@@ -12,7 +12,7 @@ pub const CHANGE_MIN: Duration = Duration::from_secs(30);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     code: String,
-    /// The first OSD or node that the sentence names.
+    /// The OSD or node that it is about.
     subject: Option<String>,
     /// Tells apart conditions that agree in the other fields.
     ordinal: usize,
@@ -54,9 +54,8 @@ impl Lasting {
 fn with_keys(found: Vec<Finding>) -> Conditions {
     let mut conditions = Conditions::new();
     for finding in found {
-        let mut words = finding.text.split(|c: char| !c.is_ascii_alphanumeric() && c != '.');
-        let subject = words.find(|word| word.starts_with("osd.") || word.starts_with("node.")).filter(|_| finding.code != super::NO_LEADER);
-        let mut key = Key { code: finding.code.clone(), subject: subject.map(Into::into), ordinal: 0 };
+        let mut key =
+            Key { code: finding.code.clone(), subject: finding.about().subject.filter(|_| finding.code != super::NO_LEADER), ordinal: 0 };
         while conditions.contains_key(&key) {
             key.ordinal += 1;
         }

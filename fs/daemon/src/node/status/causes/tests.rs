@@ -1,7 +1,7 @@
 //! Which conditions share a line, and what that line advises.
 
 use super::*;
-use holdfast_fs_node::Condition;
+use holdfast_fs_node::{Condition, Named, NextStep};
 use holdfast_objstore_proto::OsdId;
 use serde_json::{Value, json};
 
@@ -12,8 +12,20 @@ fn status(osds: Value, conditions: Vec<Condition>) -> Status {
     status
 }
 
-/// Each line with the number of its details. It also checks that no condition is dropped.
+/// Each line with the number of its details. The sentences alone, as an older node sends them, must give the same lines.
 fn lines(status: &Status) -> Vec<(String, usize)> {
+    let mut older = serde_json::to_value(status).unwrap();
+    for found in older["conditions"].as_array_mut().unwrap() {
+        found.as_object_mut().unwrap().remove("about").unwrap();
+    }
+
+    let lines = checked_lines(status);
+    assert_eq!(checked_lines(&serde_json::from_value(older).unwrap()), lines);
+    lines
+}
+
+/// Checks that no condition is dropped.
+fn checked_lines(status: &Status) -> Vec<(String, usize)> {
     let causes = causes(&status.verdict.conditions, status, Audience::Operator);
     for found in &status.verdict.conditions {
         assert!(causes.iter().any(|cause| cause.text.starts_with(&found.text) || cause.details.contains(&found.text)), "{found:?}");
@@ -21,13 +33,31 @@ fn lines(status: &Status) -> Vec<(String, usize)> {
     causes.into_iter().map(|cause| (cause.text, cause.details.len())).collect()
 }
 
+fn step(id: u16, remedy: Remedy) -> NextStep {
+    NextStep { remedy, osd: OsdId(id), names_host: false }
+}
+
 fn lost(id: u16) -> Condition {
-    Condition::OsdLost(OsdId(id), "EIO".into())
+    Condition::OsdLost(OsdId(id), "EIO".into(), step(id, Remedy::ReconnectOrReplace))
+}
+
+fn node(id: &str) -> Named {
+    Named::new(id, id.into())
+}
+
+#[test]
+fn a_hung_disk_is_awaited() {
+    let why = "a call was not answered for 30 s; it is taken back when it answers";
+    let osds = json!([{ "id": "osd.1", "node": 2, "host": "b", "path": "/d/osd.1" }]);
+    let status = status(osds, vec![Condition::OsdOutOfService(OsdId(1), "b".into(), why.into(), step(1, Remedy::AwaitDisk))]);
+    let line = "osd.1 on b is unresponsive (/d): the cluster survives 1 more disk failure; wait, because the disk rejoins with its data \
+        when it responds; if it never does, run `holdfast disk replace osd.1 NEW_DISK` there";
+    assert_eq!(lines(&status), [(line.into(), 1)]);
 }
 
 #[test]
 fn a_dead_disk_is_one_line_and_hides_no_other_disk() {
-    let log = |dir: &str| Condition::LogCopyBehind(format!("the copy of the metadata log in {dir}/meta/wal is lost"));
+    let log = |dir: &str| Condition::LogCopyBehind(format!("the copy of the metadata log in {dir}/meta/wal is lost"), dir.into());
     let osds = json!([{ "id": "osd.1", "path": "/d1/osd.1", "drives": [{ "name": "ata-SERIAL" }] }]);
     let status = status(osds, vec![log("/d10"), lost(1), Condition::StripesWithoutTarget(5), log("/d1")]);
     let line = "osd.1 is lost (drive ata-SERIAL, /d1): the cluster survives 1 more disk failure; \
@@ -57,18 +87,18 @@ fn unreadable_data_comes_first_and_no_line_then_advises_a_replacement() {
 
 #[test]
 fn a_stopped_replica_folds_only_below_a_disk_of_its_own_node() {
-    let stopped = |node: &str| Condition::ReplicaStopped(node.into(), "the disk of /d has failed".into());
+    let stopped = |id: &str| Condition::ReplicaStopped(node(id), "the disk of /d has failed".into(), Some("/d".into()));
     let osds = json!([{ "id": "osd.1", "node": 2, "host": "b", "path": "/d/osd.1" }]);
-    let lines =
-        lines(&status(osds, vec![Condition::OsdOutOfService(OsdId(1), "b".into(), "EIO".into()), stopped("node.2"), stopped("node.21")]));
+    let failed = Condition::OsdOutOfService(OsdId(1), "b".into(), "EIO".into(), step(1, Remedy::ReconnectOrReplace));
+    let lines = lines(&status(osds, vec![failed, stopped("node.2"), stopped("node.21")]));
     assert!(lines[0].0.contains("copies its metadata back"), "{lines:?}");
     assert_eq!(lines[1..], [(stopped("node.21").to_string(), 0)]);
 }
 
 #[test]
 fn a_down_node_is_one_line_and_is_not_to_be_removed_without_a_leader() {
-    let note = Condition::NodeExpectedBack("node.3".into(), "1d".into(), 3);
-    let mut status = status(json!([]), vec![Condition::NodeDown("node.3".into()), Condition::RedundancyUnchecked(), note]);
+    let note = Condition::NodeExpectedBack(node("node.3"), "1d".into(), 3);
+    let mut status = status(json!([]), vec![Condition::NodeDown(node("node.3")), Condition::RedundancyUnchecked(), note]);
     let line = "node.3 is down: the remaining redundancy is not known yet; start it, or join a new host and run `holdfast node remove 3`";
     assert_eq!(lines(&status), [(line.into(), 2)]);
     status.verdict.add("", [Condition::NoLeader(String::new())]);

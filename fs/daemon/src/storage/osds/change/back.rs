@@ -6,11 +6,11 @@
 use super::{STOPPING, answers};
 use crate::storage::osds::{OsdManager, OsdState};
 use anyhow::{Context, ensure};
-use holdfast_fs_node::OSD_LOCKED;
 use holdfast_fs_node::osds::steps;
 use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_host::opening::Late;
 use holdfast_objstore_host::osd::Opened;
+use holdfast_objstore_proto::sentences::OSD_LOCKED;
 use holdfast_objstore_repair::Begun;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -40,7 +40,10 @@ pub async fn take_back(manager: Weak<OsdManager>, state: Arc<OsdState>) {
     let silent = |_| Err(anyhow::anyhow!("it has stopped answering again"));
     match tokio::time::timeout(OPENING_MAX, manager.reopen(&state)).await.unwrap_or_else(silent) {
         Ok(()) => tracing::warn!("{} answers again and has rejoined with its data", state.id),
-        Err(e) => tracing::error!("{} answers again but cannot rejoin: {e:#}; replace it, or restart Holdfast", state.id),
+        Err(e) => {
+            tracing::error!("{} answers again but cannot rejoin: {e:#}; replace it, or restart Holdfast", state.id);
+            state.fail_to_rejoin(format!("it hung, and cannot rejoin: {e:#}"));
+        }
     }
 }
 
@@ -54,6 +57,7 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
             Some(state) => manager.lacks_key(state).await,
             None => false,
         };
+        let is_locked = is_locked && opened.is_err();
         let why = match (&state, opened) {
             (Some(state), Ok(opened)) => {
                 let osd = opened.osd.clone();
@@ -84,7 +88,7 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
         };
         if let (Some(state), Some(why)) = (state, why) {
             tracing::error!("{id} is lost: {why}");
-            let lost = OsdState::lost(id, path.clone(), why);
+            let lost = if is_locked { OsdState::locked(id, path.clone()) } else { OsdState::lost(id, path.clone(), why) };
             lost.drain(state.draining());
             set.put(lost);
             steps::share(&*manager);

@@ -6,11 +6,10 @@ use holdfast_meta_core::read;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::gather::gather;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, MappedExtent, MetaError, MetaResult};
+use holdfast_objstore_proto::sentences::FILE_UNREADABLE;
 use std::ops::Range;
 
 pub(super) const WHOLE_CHUNK: Range<u32> = 0..CHUNK_BYTES as u32;
-/// A target finds these words in the error of a source of any release.
-pub(super) const UNREADABLE: &str = "a file is unreadable";
 const READS_MAX: usize = 16;
 /// Compaction or packing can move the bytes between the lookup and the read.
 const ATTEMPTS: usize = 3;
@@ -61,10 +60,10 @@ async fn read_once(site: &Site, wanted: &[Ranges]) -> MetaResult<Vec<MetaResult<
     let mut results = gather(&slices, READS_MAX, |stripe, range| store.read(stripe, range)).await.into_iter();
     let mut take = |part: &MappedExtent| match &part.inline {
         _ if !part.stripe.is_bare() => {
-            results.next().expect("one result per slice").map_err(|why| MetaError::Invalid(format!("{UNREADABLE}: {why}")))
+            results.next().expect("one result per slice").map_err(|why| MetaError::Invalid(format!("{FILE_UNREADABLE}: {why}")))
         }
         Some(bytes) => Ok(vec![bytes.slice(part.stripe_offset as usize..(part.stripe_offset + part.len) as usize)]),
-        None => stopped(format!("{UNREADABLE}: its inline data was lost")),
+        None => stopped(format!("{FILE_UNREADABLE}: its inline data was lost")),
     };
     let join = |parts: Vec<MetaResult<Vec<Bytes>>>| parts.into_iter().collect::<MetaResult<Vec<_>>>().map(|parts| parts.concat());
     Ok(maps.iter().map(|map| join(map.iter().map(&mut take).collect())).collect())

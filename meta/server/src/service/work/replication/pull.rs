@@ -17,16 +17,28 @@ use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId, StripeId};
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 /// Pages that wait behind the one that is being committed, for all replicas together. An interruption resends at most these and that one.
 const PAGES_AHEAD: usize = 5;
-pub(super) const NOT_STORED: &str = "the data cannot be stored";
 
 /// A task that fetches and stores the data of one page. Dropping the set ends it.
-type Fetching = JoinSet<MetaResult<ReceivedPage>>;
+type Fetching = JoinSet<Result<ReceivedPage, FetchError>>;
+
+enum FetchError {
+    /// This cluster could not write the page's data.
+    NotStored(String),
+    Other(MetaError),
+}
+
+impl From<MetaError> for FetchError {
+    fn from(error: MetaError) -> Self {
+        FetchError::Other(error)
+    }
+}
 
 impl Turn {
     /// Returns at the end of the records or of the turn. `Stale` if the source no longer has the points.
@@ -36,7 +48,14 @@ impl Turn {
         let commit = async {
             let mut paid_until = tokio::time::Instant::now();
             while let Some(mut fetching) = fetched.recv().await {
-                let page = fetching.join_next().await.and_then(Result::ok).ok_or(MetaError::NotLeader)??;
+                let page = match fetching.join_next().await.and_then(Result::ok).ok_or(MetaError::NotLeader)? {
+                    Ok(page) => page,
+                    Err(FetchError::Other(error)) => return Err(error),
+                    Err(FetchError::NotStored(why)) => {
+                        self.has_failed_write.store(true, Ordering::Relaxed);
+                        return stopped(format!("the data cannot be stored: {why}"));
+                    }
+                };
                 if !self.site.ctx.may_grow() {
                     return Err(MetaError::NoSpace);
                 }
@@ -179,17 +198,17 @@ struct Fetch {
 }
 
 impl Fetch {
-    async fn run(self, mut page: ReceivedPage) -> MetaResult<ReceivedPage> {
+    async fn run(self, mut page: ReceivedPage) -> Result<ReceivedPage, FetchError> {
         let (wanted, own) = self.wanted(&page.records).await?;
         let likes = Appended(self.likes.iter().map(|like| like.map(|(_, ino)| ino)).collect());
         let Answer { reply, data, wire_bytes } = ask(&*self.source, &Request::Read(self.points, wanted, likes)).await?;
         let (patches, mut shared) = match reply {
             Reply::Read(patches) => (patches, Vec::new().into_iter()),
             Reply::ReadShared(patches, shared) => (patches, shared.into_iter()),
-            _ => return malformed(),
+            _ => return malformed().map_err(FetchError::Other),
         };
         if patches.len() != own.len() || data.len() > STRIPE_BYTES_MAX as usize {
-            return malformed();
+            return malformed().map_err(FetchError::Other);
         }
         for (index, (patch, own)) in patches.into_iter().zip(own).enumerate() {
             let ranges = shared.next().unwrap_or_default();
@@ -197,7 +216,7 @@ impl Fetch {
                 (None, Some(own), _) => Content::Shared(own),
                 (Some(patch), ..) if ranges.is_empty() => Content::Patch(patch),
                 (Some(patch), _, Some(&Some((like, _)))) => Content::Derived { patch, like, ranges },
-                _ => return malformed(),
+                _ => return malformed().map_err(FetchError::Other),
             });
         }
         page.wire_bytes += wire_bytes;
@@ -209,10 +228,10 @@ impl Fetch {
         // Background writes may use the space that is kept from users, which a replica must leave to compaction.
         let room = store.room_for(code);
         if room.total > 0 && room.free < data.len() as u64 {
-            return Err(MetaError::NoSpace);
+            return Err(MetaError::NoSpace.into());
         }
         let written = store.write(PackWrite { id, bucket, code: Some(code), data: vec![data], session, epoch, frees: false }).await;
-        Ok(ReceivedPage { stripe: Some(written.or_else(|why| stopped(format!("{NOT_STORED}: {why}")))?), ..page })
+        Ok(ReceivedPage { stripe: Some(written.map_err(|why| FetchError::NotStored(why.to_string()))?), ..page })
     }
 
     /// For a chunk that comes whole, the newest point may have the same data already. The second list has its inode there.

@@ -1,8 +1,6 @@
 //! One turn of a replica. Each step follows from the stored rows, so a turn continues wherever an earlier one has ended.
 
 use super::super::writer::Writer;
-use super::data::UNREADABLE;
-use super::pull::NOT_STORED;
 use super::roles::TOKEN_IN_USE;
 use super::source::BASES_MAX;
 use super::wire::{Answer, Begin, CALL_TIMEOUT, OfferNotes, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
@@ -15,7 +13,8 @@ use holdfast_objstore_proto::access::S3Change;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use holdfast_objstore_proto::replication::{Asked, Content, PointId, ReceivedPage, Record, ReplicationChange};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use holdfast_objstore_proto::{BucketId, SessionEpoch, SessionId, StripeId};
+use holdfast_objstore_proto::{BucketId, SessionEpoch, SessionId, StripeId, sentences};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, OnceCell};
@@ -40,6 +39,8 @@ pub(super) struct Turn {
     writer: Mutex<Option<Writer>>,
     /// When the turn abandoned a round.
     restarted: OnceLock<Instant>,
+    /// The last pull ended because this cluster could not write a page.
+    pub has_failed_write: AtomicBool,
 }
 
 /// A paused replica still runs the rounds that an operator asks for.
@@ -61,6 +62,7 @@ impl Turn {
             source: OnceCell::new(),
             writer: Mutex::default(),
             restarted: OnceLock::new(),
+            has_failed_write: AtomicBool::new(false),
         }
     }
 
@@ -153,8 +155,8 @@ impl Turn {
         let Goal::Pull { point, contents, asked, .. } = round.goal else { return Ok(false) };
         let lacks_space = match error {
             MetaError::NoSpace | MetaError::QuotaExceeded => true,
-            MetaError::Invalid(why) if why.starts_with(NOT_STORED) => true,
-            MetaError::Invalid(why) if why.contains(UNREADABLE) => false,
+            MetaError::Invalid(_) if self.has_failed_write.swap(false, Ordering::Relaxed) => true,
+            MetaError::Invalid(why) if sentences::is_unreadable_file(why) => false,
             _ => return Ok(false),
         };
         let is_requested = replica.has_request() && replica.requests > asked.request;

@@ -15,9 +15,9 @@ use bytes::Bytes;
 use holdfast_meta_client::Appended;
 use holdfast_meta_core::replication::{Page, Promotions};
 use holdfast_objstore_base::checksum::crc32c;
-use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Amount, MetaError, MetaResult, Shape, TimeNs};
 use holdfast_objstore_proto::replication::{Offer, Patch, PointId, Position};
+use holdfast_objstore_proto::{InodeId, sentences};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 use std::ops::Range;
@@ -27,8 +27,6 @@ use std::time::Duration;
 const REPLY_BYTES_MAX: usize = 8 << 20;
 /// A source may wait for a dead mount, and a slow link needs minutes for the pages in flight.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(900);
-/// Every release refuses a request that it does not know with these words.
-const UNKNOWN_REQUEST: &str = "the request is malformed, or comes from a newer release";
 const TAKES_TREE_VERSIONS: &[u8] = &[1];
 
 /// SHA-256.
@@ -153,7 +151,7 @@ impl Request {
     }
 
     pub fn decode(bytes: &[u8]) -> MetaResult<Request> {
-        postcard::from_bytes(bytes).or_else(|_| stopped(UNKNOWN_REQUEST))
+        postcard::from_bytes(bytes).or_else(|_| stopped(sentences::UNKNOWN_REPLICATION_REQUEST))
     }
 }
 
@@ -203,7 +201,7 @@ pub(super) async fn inspect(source: &dyn Source, points: Vec<PointId>) -> MetaRe
     match ask(source, &Request::Inspect(points)).await.map(|answer| answer.reply) {
         Ok(Reply::Standing(standing)) => Ok(Some(standing)),
         Ok(_) => malformed(),
-        Err(MetaError::Invalid(why)) if why.contains(UNKNOWN_REQUEST) => Ok(None),
+        Err(MetaError::Invalid(why)) if sentences::is_unknown_replication_request(&why) => Ok(None),
         Err(error) => Err(error),
     }
 }
