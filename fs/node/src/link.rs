@@ -6,16 +6,17 @@
 //! While its leader answers, a link ignores nodes with a later incarnation. A restore on one node then cannot take over a running cluster.
 //! A node's link also ignores a restore after which its own cluster went on, so that an outage does not bring an abandoned restore back.
 
-use crate::wire::{Call, Reply, Request, Response, Testimony, WATCH_WAIT, decode_level, decode_topology, encode_known_topology};
+use crate::wire::{Call, LONG_WATCH_WAIT, Reply, Request, Response, Testimony, WATCH_WAIT, decode_level, decode_topology, encode_known_topology};
 use crate::{History, Witness};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_client::retry::jitter;
 use holdfast_meta_log::raft::generation;
 use holdfast_meta_manager::{Error, MapObserver, Result};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_base::told::Told;
-use holdfast_objstore_client::{Cluster, Upkeep};
+use holdfast_objstore_client::{Cluster, Objects, Upkeep};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeId, Term};
 use holdfast_objstore_proto::sentences;
 use holdfast_objstore_rpc::{self as rpc, Channel, Network, Protocol, Release, Service, Target};
@@ -138,7 +139,7 @@ impl Link {
         let mut rng = Rng::new(seed);
         let (mut probes, mut probing) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut search_at, mut recheck_at) = (Instant::now(), Instant::now());
-        let (mut leader_heard, mut searches) = (Instant::now(), 0usize);
+        let (mut leader_heard, mut watch_wait, mut searches) = (Instant::now(), WATCH_WAIT, 0usize);
         loop {
             let (leader, now) = (self.leader.get().address, Instant::now());
             let mut due: Vec<String> = leader.iter().cloned().collect();
@@ -146,7 +147,7 @@ impl Link {
                 let client_pause = (now.saturating_duration_since(leader_heard) / 10).clamp(SEARCH_EVERY, CLIENT_SEARCH_MAX);
                 search_at = now + if self.witness.is_some() { SEARCH_EVERY } else { jitter(&mut rng, client_pause) };
                 // A late watch starts the search, long before it times out.
-                if leader.is_none() || now >= recheck_at || now > leader_heard + WATCH_WAIT + SEARCH_EVERY {
+                if leader.is_none() || now >= recheck_at || now > leader_heard + watch_wait + SEARCH_EVERY {
                     recheck_at = now + RECHECK_EVERY;
                     due.extend(self.map.get().nodes.values().filter(|node| node.roles.meta).map(|node| node.address.clone()));
                     due.extend_from_slice(&self.seeds);
@@ -161,7 +162,11 @@ impl Link {
                 }
             }
             for address in due.into_iter().filter(|address| probing.insert(address.clone())) {
-                let call = if leader.as_ref() == Some(&address) { Call::Watch } else { Call::Probe };
+                let mut call = Call::Probe;
+                if leader.as_ref() == Some(&address) {
+                    call = if self.rest().is_some() { Call::LongWatch } else { Call::Watch };
+                    watch_wait = call.wait();
+                }
                 probes.push(self.probe(address, call));
             }
             tokio::select! {
@@ -177,10 +182,32 @@ impl Link {
         }
     }
 
+    /// For an idle mount: completes when it is used again.
+    fn rest(&self) -> Option<impl Future<Output = ()> + Send + '_> {
+        self.objects.as_ref().filter(|_| self.network.level().allows(FormatLevel::V8))?.admission().rest()
+    }
+
+    /// Gives way to a probe when the mount is used again, because only a response brings the current topology.
+    async fn watch_at_rest(&self, target: Target) -> Result<Result<Reply>, rpc::Error> {
+        if let Some(awake) = self.rest() {
+            tokio::select! {
+                biased;
+                reply = self.call(target.clone(), Call::LongWatch, LONG_WATCH_WAIT + PROBE_TIMEOUT) => return reply,
+                () = awake => {}
+            }
+        }
+
+        self.call(target, Call::Probe, PROBE_TIMEOUT).await
+    }
+
     async fn probe(&self, address: String, call: Call) -> String {
         // A starting client has no other node to turn to, and busy nodes are slow to accept its connections.
         let timeout = if self.map.get().nodes.is_empty() { LEADER_WAIT / 3 } else { PROBE_TIMEOUT };
-        let outcome = self.call(Target { address: address.clone(), node: None }, call, timeout).await;
+        let target = Target { address: address.clone(), node: None };
+        let outcome = match call {
+            Call::LongWatch => self.watch_at_rest(target).await,
+            call => self.call(target, call, timeout).await,
+        };
         match &outcome {
             Err(rpc::Error::Refused(why)) => self.refusals.lock().insert(address.clone(), why.clone()),
             _ => self.refusals.lock().remove(&address),

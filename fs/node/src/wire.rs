@@ -21,6 +21,8 @@ use std::time::Duration;
 
 /// How long a leader holds a `Call::Watch` while the map does not change.
 pub(crate) const WATCH_WAIT: Duration = Duration::from_secs(1);
+/// The same for `Call::LongWatch`. It is shorter than the time for which a link trusts its leader.
+pub(crate) const LONG_WATCH_WAIT: Duration = Duration::from_secs(4);
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Request {
@@ -48,7 +50,7 @@ impl Request {
     }
 }
 
-/// A client may send only `Probe`, `Watch` and `Health`.
+/// A client may send only `Probe`, `Watch`, `LongWatch` and `Health`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Call {
     Probe,
@@ -89,6 +91,8 @@ pub(crate) enum Call {
     StoreMap,
     /// Has the receiver read from each of its disks. Answers with `Obstacles`, one for each disk in service that fails.
     ProbeDisks,
+    /// An idle mount's `Watch`.
+    LongWatch,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +127,17 @@ impl Call {
             Call::Manager(manager::Request::Change(manager::Change::ReleaseMountToken(_))) => Protocol::V4,
             Call::ProbeDisks => Protocol::V5,
             Call::Manager(manager::Request::CheckOffline(_) | manager::Request::ReportDisks { .. }) => Protocol::V5,
+            Call::LongWatch => Protocol::V7,
             _ => Protocol::V1,
+        }
+    }
+
+    /// How long a leader holds the call while the map does not change.
+    pub fn wait(&self) -> Duration {
+        match self {
+            Call::Watch => WATCH_WAIT,
+            Call::LongWatch => LONG_WATCH_WAIT,
+            _ => Duration::ZERO,
         }
     }
 }

@@ -18,7 +18,7 @@ fn check_day(fleet: Fleet) {
 
     assert_eq!((day.lone_save.shard_bytes_sent, day.lone_save.hedges), (1.0, 0));
     // The nodes' own messages count too.
-    assert!(day.idle_requests_per_mount_and_second <= 4.0 + 100.0 / fleet.mounts as f64);
+    assert!(day.idle_requests_per_mount_and_second <= 2.0 + 100.0 / fleet.mounts as f64);
 }
 
 #[test]

@@ -95,13 +95,13 @@ impl Node {
         match (call, peer) {
             (Call::Probe, _) => Ok(Reply::Done),
             (_, Peer::Node(from)) if self.client.link.ignores(known, |id, _| id == from) => Err(Error::Unavailable(OTHER_HISTORY.into())),
-            (Call::Watch, _) => {
+            (watch @ (Call::Watch | Call::LongWatch), _) => {
                 let service = leader?.background.service.clone();
                 tokio::select! {
                     biased;
                     () = self.client.link.map.until(|map| (map.version > known).then_some(())) => {}
                     () = service.deposed() => {}
-                    () = tokio::time::sleep(WATCH_WAIT) => {}
+                    () = tokio::time::sleep(watch.wait()) => {}
                 }
                 Ok(Reply::Done)
             }

@@ -5,12 +5,13 @@
 use super::discovery::Discovery;
 use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, RESEND_PAUSE_MAX, SLOW_REPLY_MAX, Session, TIMEOUT_MIN};
-use super::wire::{Callback, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate};
+use super::wire::{Callback, LONG_POLL_WAIT, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate};
 use crate::losses::ContactAges;
 use crate::retry::overlapping;
 use crate::{Appended, Glimpsed, MetaError, MetaResult, Recall};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -23,6 +24,9 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 const SUSPECT_AFTER: Duration = Duration::from_millis(300);
 /// The shortest time between two lists of the files being written. Locks and notices can cause thousands of heartbeats a second.
 const FILES_INTERVAL_MIN: Duration = Duration::from_millis(500);
+
+/// [`Renewal::newest_recall`] of one leader.
+type NewestRecall = Told<Option<u64>>;
 
 impl Session {
     pub async fn run(self: Arc<Self>, discovery: Discovery, leader: Leader) {
@@ -67,10 +71,11 @@ impl Session {
                 state.round_trip = Duration::ZERO;
                 state.holdings.reclaim(&state.commands.changing());
             }
+            let newest_recall = NewestRecall::default();
             let next = tokio::select! {
                 biased;
-                next = self.send_updates(discovery, &leader) => next,
-                never = self.receive_recalls(&leader) => match never {},
+                next = self.send_updates(discovery, &leader, &newest_recall) => next,
+                never = self.receive_recalls(&leader, &newest_recall) => match never {},
                 never = discovery.prefer_direct(&leader) => match never {},
                 never = self.send_reports(&leader) => match never {},
             };
@@ -84,7 +89,7 @@ impl Session {
     }
 
     /// Returns the leader's successor.
-    async fn send_updates(&self, discovery: &Discovery, leader: &Leader) -> MetaResult<Leader> {
+    async fn send_updates(&self, discovery: &Discovery, leader: &Leader, newest_recall: &NewestRecall) -> MetaResult<Leader> {
         let mut number = 0;
         let mut files_due = Instant::now();
         loop {
@@ -118,11 +123,12 @@ impl Session {
                 tokio::time::sleep(suspect_after).await;
                 discovery.find(Some(leader)).await
             };
-            tokio::select! {
+            let newest = tokio::select! {
                 biased;
                 sent = self.send_update(leader, update, space.asked) => sent?,
                 next = successor => return next,
-            }
+            };
+            newest_recall.tell(|known| *known = newest);
             if leader.is_relayed() {
                 *discovery.relayed_at.lock() = Some(Instant::now());
             }
@@ -139,7 +145,8 @@ impl Session {
         self.space.get().terms.credit.own_bytes.max(self.events.buffered_bytes())
     }
 
-    async fn send_update(&self, leader: &Leader, update: Update, asked: u64) -> MetaResult<()> {
+    /// Returns [`Renewal::newest_recall`].
+    async fn send_update(&self, leader: &Leader, update: Update, asked: u64) -> MetaResult<Option<u64>> {
         let request = LeaseRequest::Update(self.key(leader), update.clone());
         let interval = TIMEOUT_MIN.min(self.lease() / 2).max(self.slow_round_trip());
         let attempt = || async { (self.clock.boot_ns(), leader.ask::<Renewal>(&request, SLOW_REPLY_MAX.min(self.lease())).await) };
@@ -172,7 +179,7 @@ impl Session {
         if update.notices.iter().any(|notice| matches!(notice, Notice::Reclaimed { .. })) {
             self.set_link(Link::Ready(leader.clone()));
         }
-        Ok(())
+        Ok(renewal.newest_recall.0)
     }
 
     fn learn_about_peers(&self, news: PeerNews, contacts: &ContactAges) {
@@ -185,21 +192,37 @@ impl Session {
         }
     }
 
-    async fn receive_recalls(self: &Arc<Self>, leader: &Leader) -> Infallible {
+    /// A long poll gives way to a short one when a heartbeat shows a recall that it has not brought.
+    async fn poll(&self, leader: &Leader, after: u64, is_long: bool, newest_recall: &NewestRecall) -> MetaResult<Polled> {
+        let request = |is_long| LeaseRequest::Poll { key: self.key(leader), after, is_long: Appended(is_long) };
+        let margin = POLL_WAIT + self.slow_round_trip();
+
+        if is_long && newest_recall.get().is_some() {
+            let long = request(true);
+            tokio::select! {
+                biased;
+                polled = leader.ask::<Polled>(&long, LONG_POLL_WAIT + margin) => return polled,
+                _ = newest_recall.until(|newest| newest.filter(|newest| *newest > after)) => {}
+            }
+        }
+
+        leader.ask::<Polled>(&request(false), POLL_WAIT + margin).await
+    }
+
+    async fn receive_recalls(self: &Arc<Self>, leader: &Leader, newest_recall: &NewestRecall) -> Infallible {
         if self.deadline.is_some() {
             // A gateway holds no grants.
             return std::future::pending().await;
         }
         let mut after = 0;
-        let mut backoff = None;
+        let (mut backoff, mut was_empty) = (None, false);
         loop {
-            let timeout = 2 * POLL_WAIT + self.slow_round_trip();
-            let Ok(polled) = leader.ask::<Polled>(&LeaseRequest::Poll { key: self.key(leader), after }, timeout).await else {
+            let Ok(polled) = self.poll(leader, after, std::mem::take(&mut was_empty), newest_recall).await else {
                 self.beat.notify_one();
                 tokio::time::sleep(backoff.get_or_insert_with(|| self.backoff(2 * RESEND_PAUSE, RESEND_PAUSE_MAX)).pause()).await;
                 continue;
             };
-            backoff = None;
+            (backoff, was_empty) = (None, polled.recalls.is_empty());
             for (number, callback) in polled.recalls {
                 after = number;
                 match callback {

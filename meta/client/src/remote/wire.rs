@@ -32,6 +32,8 @@ pub const UPLOADS_MAX: usize = 256;
 pub const PAGE_BYTES: usize = 8 << 20;
 /// How long the leader holds a poll when there is no recall.
 pub const POLL_WAIT: Duration = Duration::from_secs(1);
+/// The same for a poll that follows an empty one.
+pub const LONG_POLL_WAIT: Duration = Duration::from_secs(5);
 
 /// Identifies one leader's in-memory session tables. A later leader has a greater tenure.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -75,7 +77,7 @@ pub enum LeaseRequest {
     /// The heartbeat. Replies [`Renewal`].
     Update(SessionKey, Update),
     /// Replies [`Polled`]: the recalls with numbers above `after`.
-    Poll { key: SessionKey, after: u64 },
+    Poll { key: SessionKey, after: u64, is_long: Appended<bool> },
     /// Replies `()`. The flag says that the session has dropped uncommitted writes.
     Close(SessionKey, Appended<bool>),
     /// From format level 3 on. Replies `()`, and does not renew the lease.
@@ -247,6 +249,8 @@ pub struct Renewal {
     pub has_stalled_mount: Appended<bool>,
     /// For [`PeerNews::lost`].
     pub contacts: Appended<ContactAges>,
+    /// The number of the newest unanswered recall, or 0. It tells a mount that its long poll was lost. Releases before 0.7.0 lack it.
+    pub newest_recall: Appended<Option<u64>>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

@@ -16,7 +16,7 @@ use super::core::Core;
 use super::replica::Role;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
-use holdfast_meta_client::remote::wire::{Call, LeaseRequest, MetaRequest, POLL_WAIT, Polled};
+use holdfast_meta_client::remote::wire::{Call, LONG_POLL_WAIT, LeaseRequest, MetaRequest, POLL_WAIT, Polled};
 use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_base::{BoxFuture, request};
@@ -77,9 +77,14 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
             let (session, lease) = core.leased(peer, key)?;
             success(core.renew(&session, &lease, &update)?)
         }
-        LeaseRequest::Poll { key, after } => {
+        LeaseRequest::Poll { key, after, is_long: Appended(is_long) } => {
             let (_, lease) = core.leased(peer, key)?;
-            success(Polled::new(tokio::time::timeout(POLL_WAIT, lease.recalls.after(after)).await.unwrap_or_default()))
+            tokio::select! {
+                biased;
+                recalls = lease.recalls.after(after) => success(Polled::new(recalls)),
+                () = tokio::time::sleep(if is_long { LONG_POLL_WAIT } else { POLL_WAIT }) => success(Polled::new(Vec::new())),
+                () = core.until_deposed() => Err(MetaError::NotLeader),
+            }
         }
         LeaseRequest::Report(key, report) => {
             core.leased(peer, key)?.1.keep_report(report);

@@ -68,6 +68,15 @@ impl Activity {
         self.changed.until(|()| (!self.is_idle()).then_some(())).await
     }
 
+    /// Whether the process is idle and has stopped probing some node.
+    pub fn is_resting(&self) -> bool {
+        self.is_idle() && self.pauses.load(SeqCst) > 0
+    }
+
+    pub async fn until_awake(&self) {
+        self.changed.until(|()| (!self.is_resting()).then_some(())).await
+    }
+
     /// Resumes the probes, and waits until the reports are current. Returns whether it had to wait.
     pub async fn resume(&self) -> bool {
         self.note_use();

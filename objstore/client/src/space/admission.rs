@@ -121,6 +121,11 @@ impl Admission {
         let _ = self.activity.set(activity);
     }
 
+    /// While an idle mount does not probe the OSDs, returns a future that completes when it starts again.
+    pub fn rest(&self) -> Option<impl Future<Output = ()> + Send + '_> {
+        self.activity.get().filter(|activity| activity.is_resting()).map(|activity| activity.until_awake())
+    }
+
     /// An idle mount gets no reports from the OSDs. This waits briefly for new ones, and returns whether it had to.
     pub async fn await_reports(&self) -> bool {
         let Some(activity) = self.activity.get() else { return false };

@@ -146,7 +146,7 @@ impl Raw {
         let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
         let requests = [
             LeaseRequest::Update(key, update),
-            LeaseRequest::Poll { key, after: 0 },
+            LeaseRequest::Poll { key, after: 0, is_long: Default::default() },
             LeaseRequest::Close(key, Default::default()),
             LeaseRequest::Report(key, report),
         ];

@@ -54,6 +54,25 @@ async fn the_next_leader_does_not_continue_a_session_that_a_read_has_passed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_heartbeat_replaces_a_lost_long_poll() {
+    let c = Cluster::new(1).await;
+    let (holder, reader) = (c.mount("holder").await, c.mount("reader").await);
+    let file = holder.file("file").await;
+    holder.put(file, 0, "unsynced").await;
+
+    let (lost, mut losses) = tokio::sync::mpsc::unbounded_channel();
+    c.net.intercept(move |e| match e.request.value() {
+        Ok(LeaseRequest::Poll { is_long, .. }) if e.service == Service::Lease && is_long.0 && lost.send(()).is_ok() => Verdict::Drop,
+        _ => Verdict::Deliver,
+    });
+    for _mount in 0..2 {
+        losses.recv().await.unwrap();
+    }
+
+    assert_eq!(timeout(3 * SECOND, load(&reader, ROOT, "file")).await.unwrap(), b"unsynced");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_mount_reads_past_a_loss_only_after_it_has_heard_of_it() {
     let c = Cluster::new(1).await;
     let (writer, deaf) = (c.mount("writer").await, c.mount("deaf").await);

@@ -366,6 +366,7 @@ impl Core {
             has_lost_mount: Appended(!session.caching && self.has_lost_mount()),
             has_stalled_mount: Appended(self.has_stalled_mount.load(Ordering::Relaxed)),
             contacts: Appended(ContactAges::of(&updates.peers.lost)),
+            newest_recall: Appended(Some(lease.recalls.newest())),
         })
     }
 

@@ -47,6 +47,11 @@ impl RecallQueue {
         recalls
     }
 
+    /// The number of the newest unanswered recall, or 0.
+    pub fn newest(&self) -> u64 {
+        self.queue.tell(|queue| queue.by_number.last_key_value().map_or(0, |(number, _)| *number))
+    }
+
     pub fn take_received_losses(&self) -> Vec<InodeId> {
         std::mem::take(&mut self.received_losses.lock())
     }
