@@ -104,9 +104,10 @@ impl Attempt<'_> {
         self.glimpse(dir, part, Some(wanted));
     }
 
-    /// POSIX leaves it open whether a listing shows changes after its start, so only its first page disturbs busy writers.
+    /// POSIX leaves it open whether a listing shows changes after its start, so only its first page disturbs writers.
+    /// If each page made a writer commit, each would bring new names, and the listing would never reach the end.
     pub fn listing(&mut self, dir: InodeId, after: u64) {
-        if after <= LISTING_START || !self.inspect(dir, |row| row.is_shared() || row.has_busy_writer(self.asker.session)) {
+        if after <= LISTING_START || !self.inspect(dir, |row| row.is_shared() || row.has_current_writer(self.asker.session)) {
             self.names(dir, Part::All);
         }
     }

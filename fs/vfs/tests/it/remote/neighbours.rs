@@ -3,10 +3,10 @@
 use super::{Cluster, SECOND};
 use crate::rig::*;
 use bytes::Bytes;
-use holdfast_fs_vfs::{Config, NodeId, ROOT, RenameArgs, SetAttrArgs};
+use holdfast_fs_vfs::{Config, DirItem, NodeId, ROOT, RenameArgs, SetAttrArgs};
 use holdfast_objstore_client::fake::Point;
 use std::pin::pin;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const MIB: u64 = 1 << 20;
 
@@ -87,6 +87,55 @@ async fn a_stat_of_a_large_closed_file_waits_for_its_attribute_changes_and_not_f
     drop(devices);
     assert_eq!(looking.await.unwrap().attr.uid, 7);
     assert!(reader.all(files[1].0).await == vec![7; MIB as usize]);
+}
+
+/// Like the kernel, it asks until a reply is empty.
+async fn list_to_the_end(mount: &Mount, dir: NodeId) -> Vec<String> {
+    let (mut names, mut after) = (Vec::new(), 0);
+    loop {
+        let start = after;
+        let mut fill = |item: &DirItem| {
+            names.push(String::from_utf8(item.name.to_vec()).unwrap());
+            after = item.next;
+            true
+        };
+        mount.readdir(dir, start, &mut fill).await.unwrap();
+        if after == start {
+            return names;
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_listing_beside_a_copy_waits_for_one_backlog() {
+    let c = Cluster::new(1).await;
+    c.fake.set_write_rate(16 * MIB);
+    let (writer, reader) = (c.mount("writer").await, c.mount("reader").await);
+    let dir = writer.mkdir(ROOT, "dir").await;
+    let streams = futures::future::join_all((0..7).map(async |stream| {
+        for number in 0..u32::MAX {
+            copy(&writer, dir, &format!("{stream}-{number}"), 3 * MIB).await;
+        }
+    }));
+
+    let listings = async {
+        sleep(3 * SECOND).await;
+        let dir = reader.find(ROOT, "dir").await.unwrap().attr.node;
+        for _ in 0..4 {
+            let began = Instant::now();
+            let names = list_to_the_end(&reader, dir).await.split_off(2);
+            for name in &names {
+                reader.getattr(dir, None).await.unwrap();
+                reader.find(dir, name).await.unwrap();
+            }
+            assert!(names.len() >= 7 && began.elapsed() <= 2 * SECOND, "{} names in {:?}", names.len(), began.elapsed());
+            sleep(SECOND / 3).await;
+        }
+    };
+    tokio::select! {
+        _ = streams => unreachable!(),
+        listed = timeout(60 * SECOND, listings) => listed.unwrap(),
+    }
 }
 
 #[tokio::test(start_paused = true)]

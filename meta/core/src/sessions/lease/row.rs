@@ -99,6 +99,11 @@ impl Row {
         self.holds.iter().find(|hold| hold.using == Using::Write).map(|hold| hold.session)
     }
 
+    /// Whether another session holds the inode for writing, and is not lagging.
+    pub fn has_current_writer(&self, besides: SessionId) -> bool {
+        self.holds.iter().any(|hold| hold.using == Using::Write && !hold.lagging && hold.session != besides)
+    }
+
     pub fn has_busy_writer(&self, besides: SessionId) -> bool {
         self.holds.iter().any(|hold| hold.busy && hold.using == Using::Write && !hold.lagging && hold.session != besides)
     }
