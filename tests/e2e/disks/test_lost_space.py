@@ -120,7 +120,9 @@ def test_status_shows_the_wait_and_each_remedy_ends_it(rig, kind, remedy):
         cli(rig.node, "disk", "add", rig.work / "second")
     elif remedy == "stop":
         rig.server.process.send_signal(signal.SIGTERM)
-        wait_for("the stop", lambda: "stopping" in rig.server.output)
+        # This outlasts the limits of a stop in an outage.
+        wait_for("the stop's reminders", lambda: rig.server.output.count("the stop waits for space") > 8, 180)
+        assert "old" in run("ls", rig.point).stdout
         rig.free_filesystem()
         assert rig.server.process.wait(90) == 0
         rig.server.start()

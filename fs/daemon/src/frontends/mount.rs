@@ -402,12 +402,17 @@ impl Server {
         let runtime = self.mount.runtime.clone();
         let stopping = runtime.spawn(async move {
             let Some(cluster) = self.cluster.clone() else { return self.drain().await };
-            let vfs = self.mount.vfs.clone();
+            let (vfs, mut waits) = (self.mount.vfs.clone(), 0);
+            // Waiting for space counts as progress.
+            let remaining = || {
+                waits += u64::from(vfs.stop_awaits_space());
+                u64::MAX - vfs.metrics().write_progress() - waits
+            };
             tokio::select! {
                 why = cluster.expelled() => self.abandon(&why).await,
                 drained = self.drain() => drained,
                 () = leaderless(&cluster, &vfs) => self.abandon(UNAVAILABLE).await,
-                () = stalled(vfs.stop_timeout() + 2 * DETACHED_MAX, Duration::from_secs(1), || u64::MAX - vfs.metrics().write_progress()) => self.abandon(UNAVAILABLE).await,
+                () = stalled(vfs.stop_timeout() + 2 * DETACHED_MAX, Duration::from_secs(1), remaining) => self.abandon(UNAVAILABLE).await,
             }
         });
         stopping.await.context("the data thread ended")?

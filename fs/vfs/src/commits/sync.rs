@@ -65,6 +65,11 @@ impl Commits {
         self.tables.config.outage_timeout.unwrap_or(STALLED)
     }
 
+    /// Whether a stop has no limit, because accepted data waits for space. An outage timeout is the operator's own limit, and still applies.
+    pub fn stop_awaits_space(&self) -> bool {
+        self.tables.config.outage_timeout.is_none() && self.tables.awaits_space()
+    }
+
     /// Whether data or changes still have to be committed.
     pub fn has_unsynced(&self) -> bool {
         let s = self.tables.current_session();
@@ -100,7 +105,8 @@ impl Commits {
         loop {
             let synced = tokio::time::timeout(STALL_CHECK, &mut all).await;
             let now = self.tables.metrics().write_progress();
-            idle = if std::mem::replace(&mut before, now) == now { idle + STALL_CHECK } else { Duration::ZERO };
+            let is_idle = std::mem::replace(&mut before, now) == now && !self.stop_awaits_space();
+            idle = if is_idle { idle + STALL_CHECK } else { Duration::ZERO };
             match synced {
                 Ok(results) => {
                     let before = self.losses.unheard_before();

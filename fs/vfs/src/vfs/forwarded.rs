@@ -55,6 +55,7 @@ impl Vfs {
             pub async fn sync_for_user(&self, uid: u32) -> Result<()>;
             pub async fn sync_all(&self) -> Result<()>;
             pub fn stop_timeout(&self) -> Duration;
+            pub fn stop_awaits_space(&self) -> bool;
             pub fn has_unsynced(&self) -> bool;
             pub fn unsynced_bytes(&self) -> u64;
             pub fn forget(&self, nodes: &[(NodeId, u64)]);

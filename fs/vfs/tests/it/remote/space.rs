@@ -122,7 +122,7 @@ async fn a_recall_and_a_stop_wait_for_space_without_an_eviction() {
         a.sync_all().await
     };
     let relief = async {
-        sleep(12 * LEASE).await;
+        sleep(10 * LEASE + 5 * a.stop_timeout()).await;
         c.fake.set_bytes_max(PLENTY);
     };
     let (reader, stopped, ()) = tokio::join!(open(&b, "open"), stop, relief);
