@@ -4,9 +4,13 @@ use crate::notify;
 use crate::signals::Signals;
 use holdfast_fs_daemon::for_terminal;
 use holdfast_fs_daemon::process::Foreground;
+use std::convert::Infallible;
 use std::io::Write;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Foreground for Signals {
     fn take_signals() -> std::io::Result<Self> {
@@ -39,6 +43,7 @@ impl Foreground for Signals {
         &mut self,
         outcome: anyhow::Result<()>,
         mounts: &[PathBuf],
+        awaits_space: impl Fn() -> bool,
         drain: impl Future<Output = anyhow::Result<()>>,
     ) -> anyhow::Result<()> {
         notify::send("STOPPING=1");
@@ -49,10 +54,25 @@ impl Foreground for Signals {
         let drained = tokio::select! {
                 drained = drain => drained,
                 () = self.interrupt() => end_at_once(mounts),
+                never = report_waits_for_space(awaits_space) => match never {},
         };
         match (outcome, drained) {
             (Err(why), Err(e)) => anyhow::bail!("{why:#}; {e:#}"),
             (outcome, drained) => outcome.and(drained),
+        }
+    }
+}
+
+/// systemd would otherwise kill the process at `TimeoutStopSec`, with the only copy of the data.
+async fn report_waits_for_space(awaits_space: impl Fn() -> bool) -> Infallible {
+    loop {
+        tokio::time::sleep(REMINDER_INTERVAL).await;
+
+        if awaits_space() {
+            let why = "the stop waits for space for accepted writes; delete files or add a disk. Killing this process loses those writes";
+            tracing::warn!("{why}");
+            notify::status(why);
+            notify::extend_timeout();
         }
     }
 }

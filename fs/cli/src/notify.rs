@@ -1,7 +1,7 @@
 //! Tells systemd (or whoever set NOTIFY_SOCKET) that the cluster is ready or stopping, or what it waits for; see sd_notify(3).
 
 use holdfast_fs_daemon::for_terminal;
-use holdfast_fs_daemon::supervision::Supervisor;
+use holdfast_fs_daemon::supervision::{EXTEND_TIMEOUT, Supervisor};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::{Arc, OnceLock};
@@ -24,6 +24,14 @@ pub fn status(text: &str) {
     match SUPERVISOR.get() {
         Some(supervisor) => supervisor.report_status(line),
         None => send(&format!("STATUS={line}")),
+    }
+}
+
+/// Asks for another two minutes before the service manager ends the current step.
+pub fn extend_timeout() {
+    match SUPERVISOR.get() {
+        Some(supervisor) => supervisor.extend_timeout(),
+        None => send(EXTEND_TIMEOUT),
     }
 }
 

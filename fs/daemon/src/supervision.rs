@@ -17,6 +17,9 @@ pub(crate) use memory::SharedMemory;
 pub use parent::supervise;
 pub use request::{is_listening, request_restart, socket_of};
 
+/// The sd_notify(3) state that asks for another two minutes.
+pub const EXTEND_TIMEOUT: &str = "EXTEND_TIMEOUT_USEC=120000000";
+
 /// Names the child's end of the channel.
 const CHANNEL_VARIABLE: &str = "HOLDFAST_SUPERVISOR_FD";
 /// Whether the child only checks that it could take over: `1` or `0`.

@@ -6,7 +6,9 @@
 //! While its leader answers, a link ignores nodes with a later incarnation. A restore on one node then cannot take over a running cluster.
 //! A node's link also ignores a restore after which its own cluster went on, so that an outage does not bring an abandoned restore back.
 
-use crate::wire::{Call, LONG_WATCH_WAIT, Reply, Request, Response, Testimony, WATCH_WAIT, decode_level, decode_topology, encode_known_topology};
+use crate::wire::{
+    Call, LONG_WATCH_WAIT, Reply, Request, Response, Testimony, WATCH_WAIT, decode_level, decode_topology, encode_known_topology,
+};
 use crate::{History, Witness};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};

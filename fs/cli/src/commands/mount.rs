@@ -129,7 +129,7 @@ async fn serve_remote(options: Options, supervisor: Option<Arc<Supervisor>>, par
         mounted.serve_until_restart().await
     };
     let outcome = signals.serve(serving).await;
-    let stopped = signals.stop(outcome, std::slice::from_ref(&point), mounted.stop()).await;
+    let stopped = signals.stop(outcome, std::slice::from_ref(&point), mounted.watch_stop(), mounted.stop()).await;
     if in_background && let Err(e) = &stopped {
         tracing::error!("{}: {e:#}", point.display());
     }
@@ -151,7 +151,7 @@ async fn add_to_process(data: &Path, new: NewMount, background: bool) -> anyhow:
     if has_ended {
         return Ok(());
     }
-    signals.stop(Ok(()), &[point], async { client.call(MountCommand::Remove(added.id)).await.map(drop) }).await
+    signals.stop(Ok(()), &[point], || false, async { client.call(MountCommand::Remove(added.id)).await.map(drop) }).await
 }
 
 /// The mount keeps its id when the supervisor with this socket replaces the process.

@@ -467,6 +467,12 @@ impl Server {
     }
 }
 
+/// Returns a function that tells whether the stop of one of these mounts waits for space. It keeps no mount alive.
+pub(crate) fn watch_stops(mounts: &[Mount]) -> impl Fn() -> bool + use<> {
+    let mounts = Vec::from_iter(mounts.iter().map(|mount| Arc::downgrade(&mount.vfs)));
+    move || mounts.iter().filter_map(std::sync::Weak::upgrade).any(|vfs| vfs.stop_awaits_space())
+}
+
 /// Explains a failed final sync. That sync also reports earlier losses of which no program has heard.
 fn describe_lost_writes(vfs: &Vfs) -> String {
     match vfs.last_loss_age().filter(|_| !vfs.has_unsynced()) {

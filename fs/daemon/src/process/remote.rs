@@ -350,6 +350,11 @@ impl RemoteMount {
         }
     }
 
+    /// Returns a function that tells whether [`Self::stop`] waits for space.
+    pub fn watch_stop(&self) -> impl Fn() -> bool + use<> {
+        mount::watch_stops(std::slice::from_ref(&self.server.mount))
+    }
+
     pub async fn stop(self) -> anyhow::Result<()> {
         self.backend.supervisor.iter().for_each(|link| link.stopping());
         self.monitor.set_serving(false);

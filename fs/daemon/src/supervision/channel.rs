@@ -31,6 +31,8 @@ pub(super) enum FromChild {
     HandedOver,
     /// One line for the service manager, on what the child waits for or why it has failed.
     Status(String),
+    /// The child's stop needs more time than the service manager would give it.
+    ExtendTimeout,
 }
 
 #[derive(Serialize, Deserialize)]

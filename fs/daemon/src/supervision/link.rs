@@ -111,6 +111,10 @@ impl Supervisor {
         self.tell(&FromChild::Status(line));
     }
 
+    pub fn extend_timeout(&self) {
+        self.tell(&FromChild::ExtendTimeout);
+    }
+
     /// Lets the program that this process is about to execute connect again.
     pub fn keep_across_exec(&self) {
         let _ = fcntl(&self.channel.0, FcntlArg::F_SETFD(FdFlag::empty()));

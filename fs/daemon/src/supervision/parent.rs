@@ -254,6 +254,7 @@ impl<A: FnMut(&str)> Parent<A> {
             }
             FromChild::Refused(why) => self.refuse_restart(&why),
             FromChild::HandedOver => run.has_handed_over = true,
+            FromChild::ExtendTimeout => (self.announce)(super::EXTEND_TIMEOUT),
             FromChild::Status(line) => (self.announce)(&format!("STATUS={line}")),
         }
     }

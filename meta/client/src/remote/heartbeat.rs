@@ -5,7 +5,9 @@
 use super::discovery::Discovery;
 use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, RESEND_PAUSE_MAX, SLOW_REPLY_MAX, Session, TIMEOUT_MIN};
-use super::wire::{Callback, LONG_POLL_WAIT, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate};
+use super::wire::{
+    Callback, LONG_POLL_WAIT, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate,
+};
 use crate::losses::ContactAges;
 use crate::retry::overlapping;
 use crate::{Appended, Glimpsed, MetaError, MetaResult, Recall};
