@@ -123,7 +123,7 @@ def check_owner(node, root):
     assert listed_for(CAROL, "list", root) == listed_for(ALICE, "list", root / "closed") == []
     assert relative(listed_for(ALICE, "restore", root, "--last", "--overwrite")) == {
         "shared/own": "restored", "shared/own/tool": "restored",
-        **dict.fromkeys(["shared/own/foreign", "shared/replaced", "closed", "fixed/file", ".", "gone/file"], "skipped")}
+        **dict.fromkeys(["shared/own/foreign", "shared/replaced", "closed", "fixed/file", "gone", "gone/file"], "skipped")}
     tool = (root / "shared/own/tool").stat()
     assert (tool.st_uid, tool.st_mode & 0o7777, (root / "shared/replaced").read_text()) == (ALICE, 0o755, "second")
     assert os.listdir(root / "shared/own") == ["tool"]
