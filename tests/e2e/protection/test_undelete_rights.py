@@ -187,6 +187,19 @@ def test_a_member_of_a_team_hears_what_does_not_return_and_root_restores_the_res
         assert database.execute("select count(*) from t").fetchone() == (3,)
 
 
+def test_a_directory_that_is_opened_to_a_team_shows_only_the_names_that_it_has_had_since(home, top):
+    make(top / "opened", BOB, 0o700)
+    make(top / "opened/secret", BOB, 0o660, "secret", group=TEAM)
+    finish(home)
+    run_as(BOB, "bash", "-ec", f"cd {top}/opened; rm secret; chgrp {TEAM} .; chmod 2770 .; echo agenda > agenda")
+    finish(home)
+    (top / "opened/agenda").unlink()
+
+    result = versions_as(ALICE, "restore", top / "opened", "--all", check=False)
+    skipped = [line.split()[1].partition("/opened")[2] for line in result.stdout.splitlines() if line.startswith("skipped")]
+    assert (result.returncode, skipped) == (1, ["/agenda", "/"])
+
+
 def test_root_undoes_a_colleague_s_edit_and_an_owner_restores_a_directory_of_another_group(home, top):
     top.chmod(0o777)
     make(top / "team", ALICE, 0o2770, group=TEAM)

@@ -86,7 +86,8 @@ async fn each_version(
 }
 
 fn path_of(version: &FileVersion) -> String {
-    escaped(version.raw_path.as_deref().unwrap_or(version.path.as_bytes())) + if version.kind == "directory" { "/" } else { "" }
+    let path = escaped(version.raw_path.as_deref().unwrap_or(version.path.as_bytes()));
+    if version.kind == "directory" && !path.ends_with('/') { path + "/" } else { path }
 }
 
 /// A JSON array that is printed one element at a time, so that its length does not matter.
