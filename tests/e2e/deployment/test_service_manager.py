@@ -1,7 +1,5 @@
 """What a process does for its service manager: priorities, the status line, and the start of a mount before its nodes."""
-import contextlib
 import os
-import socket
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -10,22 +8,7 @@ import pytest
 
 from cluster import HOLDFAST, filesystem, run, wait_for
 from support.loopback import Site
-
-
-@contextlib.contextmanager
-def manager(work):
-    """Yields the environment of a service, and a function that returns the messages so far."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as listener:
-        listener.bind(f"{work}/notify")
-        seen = []
-
-        def messages():
-            with contextlib.suppress(BlockingIOError):
-                while True:
-                    seen.append(listener.recv(4096).decode())
-            return seen
-
-        yield {"NOTIFY_SOCKET": f"{work}/notify", "HOLDFAST_SERVICE_RECORD": f"{work}/record.json"}, messages
+from support.service_manager import manager
 
 
 def test_lines_in_the_journal_carry_their_priority(work):

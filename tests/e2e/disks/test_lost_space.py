@@ -11,6 +11,7 @@ from cluster import HOLDFAST, Cluster, filesystem, run, wait_for
 from support.loopback import Site, cli
 from support.losses import Program
 from support.multihost import unmount_below
+from support.service_manager import manager
 from support.tiers import full
 
 pytestmark = pytest.mark.root
@@ -105,6 +106,8 @@ def test_status_shows_the_wait_and_each_remedy_ends_it(rig, kind, remedy):
     if kind == "remote":
         rig.node.stop()
         rig.node.start()
+    env, messages = rig.enter_context(manager(rig.work))
+    rig.server.env["NOTIFY_SOCKET"] = env["NOTIFY_SOCKET"]
     rig.server.start()
 
     writer = rig.stall()
@@ -121,7 +124,8 @@ def test_status_shows_the_wait_and_each_remedy_ends_it(rig, kind, remedy):
     elif remedy == "stop":
         rig.server.process.send_signal(signal.SIGTERM)
         # This outlasts the limits of a stop in an outage.
-        wait_for("the stop's reminders", lambda: rig.server.output.count("the stop waits for space") > 8, 180)
+        wait_for("the stop's reminders", lambda: messages().count("EXTEND_TIMEOUT_USEC=120000000") > 8, 180)
+        assert "the stop waits for space" in rig.server.output
         assert "old" in run("ls", rig.point).stdout
         rig.free_filesystem()
         assert rig.server.process.wait(90) == 0

@@ -89,9 +89,9 @@ async fn a_stat_of_a_large_closed_file_waits_for_its_attribute_changes_and_not_f
     assert!(reader.all(files[1].0).await == vec![7; MIB as usize]);
 }
 
-/// Like the kernel, it asks until a reply is empty.
-async fn list_to_the_end(mount: &Mount, dir: NodeId) -> Vec<String> {
-    let (mut names, mut after) = (Vec::new(), 0);
+/// Like the kernel, it asks until a reply is empty. Also returns when the first reply came.
+async fn list_to_the_end(mount: &Mount, dir: NodeId) -> (Vec<String>, Instant) {
+    let (mut names, mut after, mut first_reply) = (Vec::new(), 0, None);
     loop {
         let start = after;
         let mut fill = |item: &DirItem| {
@@ -100,14 +100,16 @@ async fn list_to_the_end(mount: &Mount, dir: NodeId) -> Vec<String> {
             true
         };
         mount.readdir(dir, start, &mut fill).await.unwrap();
+
+        let first_reply = *first_reply.get_or_insert_with(Instant::now);
         if after == start {
-            return names;
+            return (names.split_off(2), first_reply);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_listing_beside_a_copy_waits_for_one_backlog() {
+async fn a_long_listing_beside_a_copy_waits_only_for_its_first_page() {
     let c = Cluster::new(1).await;
     c.fake.set_write_rate(16 * MIB);
     let (writer, reader) = (c.mount("writer").await, c.mount("reader").await);
@@ -122,13 +124,12 @@ async fn a_long_listing_beside_a_copy_waits_for_one_backlog() {
         sleep(3 * SECOND).await;
         let dir = reader.find(ROOT, "dir").await.unwrap().attr.node;
         for _ in 0..4 {
-            let began = Instant::now();
-            let names = list_to_the_end(&reader, dir).await.split_off(2);
+            let (names, first_reply) = list_to_the_end(&reader, dir).await;
             for name in &names {
                 reader.getattr(dir, None).await.unwrap();
                 reader.find(dir, name).await.unwrap();
             }
-            assert!(names.len() >= 7 && began.elapsed() <= 2 * SECOND, "{} names in {:?}", names.len(), began.elapsed());
+            assert!(names.len() >= 7 && first_reply.elapsed() <= SECOND / 2, "{} names in {:?}", names.len(), first_reply.elapsed());
             sleep(SECOND / 3).await;
         }
     };
