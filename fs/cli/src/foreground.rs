@@ -100,5 +100,5 @@ pub fn say(line: &str) {
     }
     let mut out = std::io::stdout().lock();
     // Nobody may be reading.
-    let _ = writeln!(out, "{}", for_terminal(line)).and_then(|()| out.flush());
+    let _ = writeln!(out, "{}{}", crate::log::startup_prefix(line), for_terminal(line)).and_then(|()| out.flush());
 }

@@ -4,6 +4,7 @@ use anyhow::Context;
 use holdfast_fs_daemon::for_terminal;
 use std::fs::File;
 use std::io::{self, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::{LazyLock, OnceLock};
@@ -30,11 +31,19 @@ pub fn redirect(file: Option<&Path>, background: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Whether standard error leads to the journal. A child with another standard error inherits the variable too.
-static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| {
-    let stream = nix::sys::stat::fstat(io::stderr()).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
+static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| leads_to_journal(io::stderr()));
+
+/// A child with other streams inherits the variable too.
+fn leads_to_journal(stream: impl AsFd) -> bool {
+    let stream = nix::sys::stat::fstat(stream).map(|file| format!("{}:{}", file.st_dev, file.st_ino));
     stream.is_ok_and(|stream| std::env::var("JOURNAL_STREAM") == Ok(stream))
-});
+}
+
+/// What goes before a startup line on standard output, so that the journal shows a problem as a warning.
+pub fn startup_prefix(line: &str) -> &'static str {
+    let is_problem = matches!(line.split_once(": "), Some(("degraded" | "rebuilt" | "warning", _)));
+    if is_problem && leads_to_journal(io::stdout()) { "<4>" } else { "" }
+}
 
 /// Prints why the process fails.
 pub fn print_error(text: &str) {
