@@ -136,7 +136,7 @@ def test_upgrading(work):
         reader = Reader(cluster.work, "data", "mnt")
         (cluster.root / "backup").mkdir()
         cluster.start()
-        reader.follow("operate/upgrade.md", "Install the new release")
+        reader.follow("operate/upgrade.md", "Without the package")
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
         cluster.restart().assert_level(6)
         reader.follow("operate/upgrade.md", "Raise the format level")
@@ -158,7 +158,8 @@ def test_restoring_a_backup(six_disks):
     output = six_disks.follow("recover/the-metadata.md", "Restoring a backup", figures_vary=True)
     assert f"  S3 key {deleted} contractor: read-write, all buckets\n" in output
     six_disks.expect("recover/the-metadata.md", "Removed rights return", output)
-    assert f"deleted the key {deleted}" in six_disks.enter(blocks("recover/the-metadata.md", "Removed rights return", "sh"))
+    with six_disks.selecting_as_on("recover/the-metadata.md"):
+        assert f"deleted the key {deleted}" in six_disks.enter(blocks("recover/the-metadata.md", "Removed rights return", "sh"))
     six_disks.follow("recover/the-metadata.md", "Checking and confirming")
     assert os.listdir(six_disks.mnt) == ["kept"]
     assert six_disks.kept_file().read_bytes() == CONTENT

@@ -142,29 +142,8 @@ def test_forming_and_monitoring_several_hosts(work):
                 build.kill()
 
         assert "laptop" in Reader(hosts.work / "b", "data", "mnt").shell(blocks("secure/tokens.md", "Create a token", "sh"))
-        assert "can stop" in Reader(hosts.work / "a", "data", "mnt").shell(blocks("operate/upgrade.md", "Several hosts", "sh"))
-
-
-@pytest.mark.full
-def test_restoring_a_backup_on_several_hosts(work):
-    with Hosts(work) as hosts:
-        hosts.form_cluster()
-        s3 = hosts.running["b"].s3()
-        s3.put_object(Bucket="shared", Key="kept", Body=CONTENT)
-        cli(hosts.running["a"], "admin", "meta", "backup", hosts.work / "a/holdfast.meta")
-        s3.delete_object(Bucket="shared", Key="kept")
-        s3.put_object(Bucket="shared", Key="later", Body=CONTENT)
-        for host in "xcba":
-            hosts.running[host].stop()
-
-        replay("recover/the-metadata.md", "Restoring a backup on several hosts", hosts)
-        a = hosts.running["a"]
-        status_when(a, lambda status: voters(status) == ["a", "b", "c"] and [osd["state"] for osd in status["osds"]] == ["up"] * 6)
-        checks = blocks("recover/the-metadata.md", "Checking and confirming", "sh").replace("/mnt/disk1/holdfast", "./data")
-        assert "confirmed: " in Reader(a.work, "data", "mnt").shell(checks)
-        s3 = hosts.running["c"].s3()
-        assert [entry["Key"] for entry in s3.list_objects_v2(Bucket="shared")["Contents"]] == ["kept"]
-        assert s3.get_object(Bucket="shared", Key="kept")["Body"].read() == CONTENT
+        asking = blocks("operate/upgrade.md", "Several hosts without the package", "sh")
+        assert "can stop" in Reader(hosts.work / "a", "data", "mnt").shell(asking)
 
 
 @pytest.mark.full

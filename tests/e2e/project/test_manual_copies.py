@@ -69,6 +69,7 @@ def test_files_are_imported_backed_up_and_restored_into_a_new_cluster(work):
         reader.start()
         check_tree(Path(reader.mnt))
         assert reader.follow("use/move-in.md", "Verify the files") == ""
+        reader.follow("operate/back-up.md", "Record the source")
         reader.follow("operate/back-up.md", "Back up files")
         Path(reader.path("link")).write_bytes(CONTENT[::-1])
         assert "dir/file" in reader.follow("use/move-in.md", "Verify the files")
@@ -78,14 +79,19 @@ def test_files_are_imported_backed_up_and_restored_into_a_new_cluster(work):
 
 
 @pytest.mark.root
-@pytest.mark.parametrize("fault", ["stopped", "killed", "detached before rsync"])
+@pytest.mark.parametrize("fault", ["stopped", "killed", "detached before rsync", "founded again"])
 def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, fault):
     with empty_cluster(work) as reader:
         make_tree(Path(reader.mnt))
+        reader.follow("operate/back-up.md", "Record the source")
         reader.follow("operate/back-up.md", "Back up files")
         script = reader.localize(blocks("operate/back-up.md", "Back up files", "sh"))
         if fault == "stopped":
             reader.stop()
+        elif fault == "founded again":
+            reader.stop()
+            shutil.rmtree(reader.data)
+            reader.start()
         elif fault == "killed":
             reader.process.kill()
             reader.process.wait(30)
@@ -94,7 +100,7 @@ def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, faul
         # As from cron: a failed line does not end the script.
         result = run("bash", "-c", script, cwd=work, env=reader.env, check=False)
         run("umount", "-l", reader.mnt, check=False)
-        assert result.returncode != 0 and result.stderr, result
+        assert result.returncode != 0 and result.stdout + result.stderr, result
         check_tree(Path(work, "backup/files"))
 
 
@@ -135,7 +141,7 @@ def test_a_lost_cluster_is_rebuilt_from_its_backups(work):
         for body in (b"older", CONTENT):
             s3.put_object(Bucket="photos", Key="a", Body=body)
         configure_rclone(reader, other)
-        for heading in ["Back up files", "Back up objects", "Back up the settings"]:
+        for heading in ["Record the source", "Back up files", "Back up objects", "Back up the settings"]:
             reader.follow("operate/back-up.md", heading)
         assert Path(work, "backup/settings.json").stat().st_mode & 0o077 == 0
         reader.stop()

@@ -66,8 +66,10 @@ def back_up(host):
     wait_for("the hourly backup", lambda: list(hourly.glob("*.meta")))
     assert ATTRIBUTE in os.listxattr(hourly)
 
-    for heading in ["Back up files", "Back up the settings", "Back up the metadata", "Back up the keys", "Back up the disk key"]:
-        host.enter(blocks(BACK_UP, heading, "sh"))
+    host.follow(BACK_UP, "Record the source")
+    with host.selecting_as_on(BACK_UP):
+        for heading in ["Back up files", "Back up the settings", "Back up the metadata", "Back up the keys", "Back up the disk key"]:
+            host.enter(blocks(BACK_UP, heading, "sh"))
     assert host.key_warnings() == []
 
 

@@ -10,6 +10,9 @@ from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
 from support.transcripts import TIME, blocks, missing
 
 CONTENT = bytes(range(256)) * 4096
+# The lines that start or stop Holdfast. A reader keeps the process itself, in place of the service.
+CONTROL = r"^((?:target/release/)?holdfast up .*|holdfast init .*|systemctl (?:stop|start|enable --now) holdfast)$"
+CONFIGURED = "holdfast up --config /etc/holdfast/node.toml"
 
 
 @contextlib.contextmanager
@@ -44,20 +47,32 @@ class Reader(Cluster):
         return text.replace("http://127.0.0.1:9000", str(self.endpoint))
 
     def shell(self, script):
+        assert not re.search(r"\b(systemctl|apt|holdfast (init|join)) ", script), "an example would change this machine"
         with confirming_terminal() as terminal:
             return run("bash", "-ec", script, cwd=self.work, env=self.env, stdin=terminal).stdout
 
     def enter(self, script):
         """Runs commands in order. `holdfast up` keeps running."""
         output = ""
-        for part in re.split(r"^((?:target/release/)?holdfast up .*)$", self.localize(script), flags=re.M):
-            if part.removeprefix("target/release/").startswith("holdfast up "):
-                with confirming_terminal() as terminal:
-                    self.up = f"{part} < {os.ttyname(terminal)}"
-                    output += self.start().output + "\n"
-                self.up = part
-            else:
-                output += self.shell(part)
+        for number, part in enumerate(re.split(CONTROL, self.localize(script), flags=re.M)):
+            output += self.control(part) if number % 2 else self.shell(part)
+        return output
+
+    def control(self, line):
+        if line.startswith("holdfast init "):
+            os.makedirs(self.mnt, exist_ok=True)
+            self.up = line.replace("init", "up", 1)
+            return ""
+        if line.startswith("systemctl stop "):
+            if self.process and self.process.poll() is None:
+                self.stop()
+            return ""
+
+        command = self.up if line.startswith("systemctl ") else line.replace(CONFIGURED, self.up or "")
+        with confirming_terminal() as terminal:
+            self.up = f"{command} < {os.ttyname(terminal)}"
+            output = self.start().output + "\n"
+        self.up = command
         return output
 
     def follow(self, page, heading, figures_vary=False):

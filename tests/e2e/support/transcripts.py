@@ -22,8 +22,10 @@ VARIABLE = re.compile("|".join([
 
 
 def blocks(page, heading, language):
-    """The fenced blocks of one language in a section of a page."""
-    section = (REPO / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+    """The fenced blocks of one language in a section or a subsection of a page."""
+    text = (REPO / "docs" / page).read_text()
+    marks = "##" if f"\n## {heading}\n" in text else "###"
+    section = text.split(f"\n{marks} {heading}\n")[1].split("\n## ")[0].split(f"\n{marks} ")[0]
     return "".join(map(textwrap.dedent, re.findall(rf"^ *```{language}\n(.*?)^ *```", section, re.S | re.M)))
 
 
