@@ -17,12 +17,13 @@
 #   qemu-img           QEMU's tools for disk images
 #   kernel             QEMU and cryptsetup
 #   arm64              QEMU, a cross compiler, and the kernel and programs of an arm64 guest
+#   systemd            a Debian root with systemd, if this user is root
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
 #   full               all of them
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|databases|minio|mpi|qemu-img|kernel|arm64|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|databases|minio|mpi|qemu-img|kernel|arm64|systemd|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -129,6 +130,26 @@ unpack_arm64() (
   unpack_tree arm64/guest busybox-static fio python3
 )
 
+# Installs this machine's release of Debian into a directory, from the mirror that apt uses.
+bootstrap_root() {
+  local root=$venv/debian-root release mirror
+  local packages=systemd,systemd-sysv,dbus,fuse3,openssh-server,openssh-client,sudo,rsync,acl,xfsprogs
+  [ "$(cat "$root/.holdfast" 2>/dev/null)" != "$packages" ] || return 0
+  release=$(. /etc/os-release && echo "$VERSION_CODENAME")
+  # shellcheck disable=SC2016
+  mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' "Release: $release" | sed -n 1p)
+  [ -n "$mirror" ] || { echo "apt has no source for $release: the systemd tests will be skipped" >&2; return 0; }
+  echo "installing into $root: Debian $release"
+  rm -rf --one-file-system "$root" "$root.new"
+  # Its mounts, and any process that a package starts, end with these namespaces.
+  unshare --mount --uts --ipc --pid --fork --mount-proc \
+    debootstrap --variant=minbase --include="$packages" "$release" "$root.new" "$mirror" >/dev/null
+  # The machines reach no mirror, and apt would spend seconds on its lists.
+  rm -f "$root.new"/var/cache/apt/archives/*.deb "$root.new"/var/lib/apt/lists/*_* "$root.new/etc/apt/sources.list"
+  echo "$packages" > "$root.new/.holdfast"
+  mv "$root.new" "$root"
+}
+
 if wants book clients; then
   conda_install mdbook mdbook mdbook=0.5.2
   [ "$set" != book ] || exit 0
@@ -154,7 +175,7 @@ if [ "$set" = sanitizers ]; then
   fi
   exit
 fi
-! wants dist clients || need dpkg-shlibdeps dpkg-dev
+! wants dist clients systemd || need dpkg-shlibdeps dpkg-dev
 if wants image dist kubernetes kubernetes-tests clients kernel arm64; then
   need busybox busybox-static
   need strip binutils
@@ -222,6 +243,11 @@ if wants arm64; then
   need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
   [ -e /usr/aarch64-linux-gnu/include/stdio.h ] || missing+=(libc6-dev-arm64-cross)
 fi
+if wants systemd; then
+  need debootstrap debootstrap
+  need ssh-keygen openssh-client
+  need strip binutils
+fi
 if ! apt_install; then
   [[ $set != quickstart && $(id -u) != 0 ]] || exit 1
   echo "continuing without root: tests that run these programs will be skipped" >&2
@@ -251,6 +277,9 @@ if wants clients; then
 fi
 if wants arm64; then
   unpack_arm64
+fi
+if wants systemd && [ "$(id -u)" = 0 ]; then
+  bootstrap_root
 fi
 if wants databases; then
   unpack_tree databases mariadb-server-core mariadb-client-core postgresql-15 postgresql-client-15 || [ "$(id -u)" != 0 ]

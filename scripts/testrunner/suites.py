@@ -67,10 +67,12 @@ LONG = [
     Suite("install-cargo", e2e("package.py::test_cargo_install"), workers=1),
     Suite("clients-tools", e2e("exports prometheus status_page package image config snapshot"), workers=2, tools=("clients",)),
     Suite("clients-console", e2e("console"), workers=2, tools=("clients",)),
-    Suite("clients-manual", e2e("book services"), workers=1, tools=("clients",)),
+    Suite("clients-manual", e2e("book"), workers=1, tools=("clients",)),
     Suite("clients-mpi", e2e("mpi"), workers=1, tools=("mpi",)),
     Suite("clients-qemu", e2e("disk_images"), workers=1, tools=("qemu-img",)),
     Suite("benchmarks", e2e("bench cluster_scripts protection_costs"), workers=2, tools=("minio",)),
+    Suite("systemd-upgrade", e2e("systemd_upgrade"), workers=1, tools=("systemd",)),
+    Suite("systemd-hosts", e2e("systemd"), workers=2, tools=("systemd",)),
     Suite("kubernetes-driver", e2e("csi helm"), workers=2, tools=("kubernetes-tests",)),
     Suite("kubernetes-demo", e2e("kubernetes.py::test_the_demo"), workers=1, tools=("kubernetes-tests",)),
     Suite("kubernetes-cluster", e2e("kubernetes"), workers=1, tools=("kubernetes-tests",)),
@@ -131,7 +133,7 @@ class Test:
 
     def suites(self) -> list[Suite]:
         suite = matching(self.name)
-        if self.runs_release and suite != ROLLING and "kubernetes-tests" not in suite.tools:
+        if self.runs_release and suite != ROLLING and not {"kubernetes-tests", "systemd"} & set(suite.tools):
             suite = BINARIES
         if self.is_long:
             return [suite]
