@@ -8,18 +8,22 @@ use crate::{Broken, Failure, stuck};
 use bytes::Bytes;
 use holdfast_fs_vfs::{Caller, Config, CreateArgs, HandleId, LookupReply, NodeId, OpenFlags, ROOT, ReadArgs, WriteArgs};
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_rpc::Peer;
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 const CALLER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
 const BLOCK_BYTES: usize = 4096;
 const CALL_BYTES: usize = 1 << 20;
 /// As many as a database's concurrent writes put into one stripe.
 const BLOCKS_PER_SYNC: usize = 22;
-const READ_INTERVAL: Duration = Duration::from_millis(50);
-/// Longer than compaction waits on a busy cluster, and the deletion after it.
-const READING: Duration = Duration::from_secs(60);
+/// One read loads at least this much of the map.
+const MAPPED_BYTES: usize = 256 << 10;
+const READ_INTERVAL: Duration = Duration::from_millis(200);
+const COMPACTING_MAX: Duration = Duration::from_secs(300);
+/// They outlast the deletion of the old stripes.
+const READS_AFTER_COMPACTION: u32 = 50;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Updated {
@@ -39,8 +43,7 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    async fn open(rig: &Rig, address: &str, config: Config, contents: &'a [u8]) -> Result<Self, Broken> {
-        let mount = rig.world.mount_with(Peer::Client(World::CLIENT_TOKEN), address, "home", config).await?;
+    async fn open(mount: Mounted, contents: &'a [u8]) -> Result<Self, Broken> {
         let LookupReply::Found(entry) = mount.vfs.lookup(CALLER, ROOT, name("file")).await.map_err(stuck)? else {
             return Err(stuck("the file is missing"));
         };
@@ -69,20 +72,38 @@ impl Fleet {
     pub fn updated_file(self) -> Result<Updated, Failure> {
         Rig::run(self, async |rig| {
             let mut rng = Rng::new(self.seed);
+            // Read-ahead would keep so small a file in memory.
+            let random = Config { readahead_bytes_max: 0, ..Config::default() };
+            let scanner = mount(rig, "scanner", Config::default()).await?;
+            let following = mount(rig, "following", random.clone()).await?;
+            let other = mount(rig, "other", Config { large_map_chunks: usize::MAX, ..random }).await?;
             let contents = Box::pin(write_and_update(rig, &mut rng)).await?;
             let blocks = contents.len() / BLOCK_BYTES;
 
-            let scanner = Reader::open(rig, "scanner", Config::default(), &contents).await?;
+            let (following, other) = (Reader::open(following, &contents).await?, Reader::open(other, &contents).await?);
+            for offset in (0..contents.len()).step_by(MAPPED_BYTES) {
+                following.check(offset, BLOCK_BYTES).await?;
+                other.check(offset, BLOCK_BYTES).await?;
+            }
+
+            let scanner = Reader::open(scanner, &contents).await?;
             scanner.scan().await?;
             let scanned = scanner.mount.client.objects().metrics().clone();
 
-            let following = Reader::open(rig, "following", Config::default(), &contents).await?;
-            let other = Reader::open(rig, "other", Config { large_map_chunks: usize::MAX, ..Config::default() }, &contents).await?;
-            for _ in 0..READING.as_millis() / READ_INTERVAL.as_millis() {
+            let leader = rig.world.node(rig.world.leader().await?).leader().ok_or_else(|| stuck("the leader has changed"))?;
+            let compacted = || leader.background.service.metrics().compacted_chunks.get();
+            let (deadline, mut reads_left) = (Instant::now() + COMPACTING_MAX, READS_AFTER_COMPACTION);
+            while reads_left > 0 {
                 let offset = rng.below(blocks as u64) as usize * BLOCK_BYTES;
                 following.check(offset, BLOCK_BYTES).await?;
                 other.check(offset, BLOCK_BYTES).await?;
                 sleep(READ_INTERVAL).await;
+
+                if compacted() >= contents.len() as u64 / CHUNK_BYTES {
+                    reads_left -= 1;
+                } else if Instant::now() > deadline {
+                    return Err(stuck(format!("only {} chunks were compacted", compacted())));
+                }
             }
 
             Ok(Updated {
@@ -98,7 +119,7 @@ impl Fleet {
     pub fn updated_file_without_a_host(self) -> Result<(), Failure> {
         Rig::run(self, async |rig| {
             let contents = Box::pin(write_and_update(rig, &mut Rng::new(self.seed))).await?;
-            let scanner = Reader::open(rig, "scanner", Config::default(), &contents).await?;
+            let scanner = Reader::open(mount(rig, "scanner", Config::default()).await?, &contents).await?;
             for offset in [0, CALL_BYTES] {
                 scanner.check(offset, CALL_BYTES).await?;
             }
@@ -110,6 +131,10 @@ impl Fleet {
             Ok(())
         })
     }
+}
+
+async fn mount(rig: &Rig, address: &str, config: Config) -> Result<Mounted, Broken> {
+    Box::pin(rig.world.mount_with(Peer::Client(World::CLIENT_TOKEN), address, "home", config)).await
 }
 
 /// Returns the contents of the file.
