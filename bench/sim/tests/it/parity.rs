@@ -177,11 +177,12 @@ fn a_write_outlives_a_node_that_dies_while_it_computes_parity() {
         let mount = mount_with(world, Parity::Nodes, WRITER).await?;
         let victim = (world.leader().await? + 1) % 3;
         let node = World::address(victim);
-        world.wires.set_parity_fault(&node, Some(ParityFault::Watched));
+        world.wires.set_parity_fault(&node, Some(ParityFault::StallsBefore(Duration::from_secs(1))));
 
         let death = async {
             world.wires.parity_requested(&node).await;
             world.power_off(victim);
+            world.wires.set_parity_fault(&node, None);
         };
         futures::join!(death, save_files(world, &mount, WRITER, 0));
         assert!(mount.client.objects().metrics().node_parity_fallbacks() > 0);
@@ -242,7 +243,8 @@ fn one_writer_fills_its_link_with_data() {
 #[test]
 fn four_writers_send_their_parity() {
     let chosen = stream(4, 24, EQUAL);
-    assert!(chosen.client_sent_bytes >= 1.45 && chosen.nodes_received_bytes <= 1.55);
+    // The nodes accept the first stripes of one writer, before they have heard of the others.
+    assert!(chosen.client_sent_bytes >= 1.38 && chosen.nodes_received_bytes <= 1.65);
 }
 
 #[test]

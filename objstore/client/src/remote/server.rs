@@ -14,6 +14,7 @@ use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::origin::Origin;
+use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::{NodeId, Term, TokenId};
 use holdfast_objstore_proto::parity::ParityPut;
 use holdfast_objstore_proto::queue::QueueReport;
@@ -155,6 +156,7 @@ impl ShardServer {
     async fn obtain_parity(
         &self,
         peer: Peer,
+        client: u64,
         osd: &dyn ShardService,
         gate: &Gate,
         put: &ParityPut,
@@ -165,6 +167,12 @@ impl ShardServer {
             return Ok(Err(refusal));
         }
         let (Some(writer), Some(cluster)) = (token_of(peer), self.sources.get().and_then(Weak::upgrade)) else { return Ok(Ok(None)) };
+
+        // Clients that start together ask for parity long before their first shards arrive.
+        let announced_bytes = put.crcs.len() * BLOCK;
+        if announced_bytes >= BULK_BYTES_MIN {
+            self.parity.streams.note_put(client, announced_bytes);
+        }
 
         let can_store = osd.failure().is_none() && !gate.memory.is_crowded();
         let bytes = if can_store { self.parity.obtain(&cluster, writer, put).await } else { None };
@@ -205,7 +213,7 @@ impl ShardServer {
         let (osd, gate) = self.osd_and_gate(id);
 
         let (op, body) = match op {
-            Op::PutParity(put) => match Box::pin(self.obtain_parity(peer, &*osd, &gate, &put)).await? {
+            Op::PutParity(put) => match Box::pin(self.obtain_parity(peer, client_number(sender), &*osd, &gate, &put)).await? {
                 // From here on it is the client's own put. Its token may have ended during the wait.
                 Ok(Some(body)) => {
                     limits = self.limits_of(peer)?;

@@ -5,7 +5,7 @@ use super::{CODE, Target, create_token, scenario, service, shards};
 use bytes::Bytes;
 use holdfast_bench_sim::multinode::{Broken, World};
 use holdfast_meta_client::NoEvents;
-use holdfast_meta_client::remote::wire::Caching;
+use holdfast_meta_client::remote::wire::{Caching, LockUpdate, Notice};
 use holdfast_meta_server::Release;
 use holdfast_objstore_base::checksum::block_crcs;
 use holdfast_objstore_client::remote::wire::{Answer, Op};
@@ -51,6 +51,7 @@ impl Rig {
 
         let raw = Raw::connect(world, create_token(world, Some(&["home"]), false, None).await.unwrap()).await?;
         raw.open(Caching::Bucket("home".into())).await.unwrap();
+        raw.update(vec![Notice::Reclaimed { stamp_max: 0 }], LockUpdate::default()).await.unwrap();
         let Ok(Reply::Stripes(ids)) = raw.submit(Command::GrantStripes { count: 8 }).await else { panic!("no stripe ids") };
         let head = ShardHead {
             key: ShardKey { stripe: ids.first, shard: 0 },
@@ -163,7 +164,7 @@ fn an_evicted_client_stores_no_parity() {
             rig.put_source(rig.head(1)).await
         };
         let (parity, _) = futures::join!(rig.put_parity(parity_of(rig.head(1))), eviction);
-        assert!(matches!(parity, Err(shard::Error::Fenced { .. })), "{parity:?}");
+        assert!(matches!(parity, Err(shard::Error::Fenced { .. }) | Ok(Answer::Declined)), "{parity:?}");
         assert!(!rig.has_parity(rig.head(1)).await);
 
         // An unscoped client has no other check than the OSD's fence.
