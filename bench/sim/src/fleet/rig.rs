@@ -39,6 +39,12 @@ pub struct Rig {
     shard_bytes_sent: Arc<AtomicU64>,
 }
 
+pub struct Sizes {
+    pub segment_bytes: u64,
+    /// Of each process.
+    pub budget_bytes: u64,
+}
+
 /// Counts since the start.
 pub struct Totals {
     pub disk_bytes: u64,
@@ -50,12 +56,12 @@ pub struct Totals {
 
 impl Rig {
     pub fn run<T>(fleet: Fleet, scenario: impl AsyncFnOnce(&Rig) -> Result<T, Broken>) -> Result<T, Failure> {
-        Rig::run_with_segments(fleet, 16 << 20, scenario)
+        Rig::run_sized(fleet, Sizes { segment_bytes: 16 << 20, budget_bytes: 128 << 20 }, scenario)
     }
 
-    pub fn run_with_segments<T>(
+    pub fn run_sized<T>(
         fleet: Fleet,
-        segment_bytes: u64,
+        Sizes { segment_bytes, budget_bytes }: Sizes,
         scenario: impl AsyncFnOnce(&Rig) -> Result<T, Broken>,
     ) -> Result<T, Failure> {
         let Fleet { seed, has_hard_disks, .. } = fleet;
@@ -65,7 +71,7 @@ impl Rig {
             segment_bytes,
             capacity_bytes: 4 << 30,
             log_segment_bytes: 1 << 20,
-            budget_bytes: 128 << 20,
+            budget_bytes,
             has_shipped_limits: true,
             ..Setup::default()
         };

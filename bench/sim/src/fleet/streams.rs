@@ -1,7 +1,7 @@
 //! Mounts that each copy one large file, over links of a limited rate and onto fast disks.
 
 use super::Fleet;
-use super::rig::{HOSTS, Rig};
+use super::rig::{HOSTS, Rig, Sizes};
 use crate::Failure;
 use crate::multinode::World;
 use futures::future::try_join_all;
@@ -11,6 +11,8 @@ use tokio::time::{Instant, sleep};
 
 /// It gives stripes of 4 MiB, a quarter of the real size.
 const SEGMENT_BYTES: u64 = 8 << 20;
+/// A quarter of what the default memory gives.
+const BUDGET_BYTES: u64 = 128 << 20;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Links {
@@ -33,7 +35,9 @@ pub struct Streamed {
 
 impl Fleet {
     pub fn stream(self, links: Links) -> Result<Streamed, Failure> {
-        Rig::run_with_segments(self, SEGMENT_BYTES, async |rig| {
+        // Real stripes of 2+2 have half the size, but these are at the minimum already. The same number must fit into the memory.
+        let budget_bytes = if links.is_degraded { 2 * BUDGET_BYTES } else { BUDGET_BYTES };
+        Rig::run_sized(self, Sizes { segment_bytes: SEGMENT_BYTES, budget_bytes }, async |rig| {
             let world = &rig.world;
             if links.is_degraded {
                 world.power_off((world.leader().await? + 1) % HOSTS);

@@ -20,8 +20,8 @@ const INTERVAL_MAX: u64 = 128;
 /// A writer that is this many times as fast as its first stripes drain gets its first trial at once. Most copies are too short to wait
 /// for an interval. A writer that competes with the sending for the processor does not get so far ahead.
 const LEAD_MIN: u64 = 3;
-/// One refusal can come from a burst that filled a node's memory.
-const DECLINES_MAX: u32 = 2;
+/// The end of a burst can exceed a node's memory, and is declined before the accepted stripes are stored.
+const DECLINES_MAX: u32 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Way {
