@@ -243,8 +243,7 @@ fn one_writer_fills_its_link_with_data() {
 #[test]
 fn four_writers_send_their_parity() {
     let chosen = stream(4, 24, EQUAL);
-    // The nodes accept the first stripes of one writer, before they have heard of the others.
-    assert!(chosen.client_sent_bytes >= 1.38 && chosen.nodes_received_bytes <= 1.65);
+    assert!(chosen.client_sent_bytes >= 1.45 && chosen.nodes_received_bytes <= 1.55);
 }
 
 #[test]

@@ -68,6 +68,11 @@ impl NodeParity {
         self.memory.get().filter(|memory| bytes <= memory.bytes_max())?.try_charge(bytes)
     }
 
+    /// This way, the nodes receive about two bytes for each byte of a stream. More streams would fill their links.
+    pub fn has_many_streams(&self, cluster: &Cluster) -> bool {
+        self.streams.count() > (cluster.host_count() / 2).max(1)
+    }
+
     /// Keeps a data shard for the encoder. The caller has checked that `writer` may put it.
     pub fn keep_source(&self, writer: TokenId, head: ShardHead, bytes: &Bytes) {
         let charge = self.try_charge(bytes.len() as u64);
@@ -102,8 +107,7 @@ impl NodeParity {
 
     /// Returns the shard of `head`, and keeps the other parity shards for their homes.
     async fn encode(&self, cluster: &Cluster, writer: TokenId, head: ShardHead, homes: &[OsdId]) -> Option<Bytes> {
-        // This way, the nodes receive about two bytes for each byte of a stream. More streams would fill their links.
-        if self.streams.count() > (cluster.host_count() / 2).max(1) {
+        if self.has_many_streams(cluster) {
             return None;
         }
 

@@ -147,8 +147,14 @@ impl ShardServer {
             Some(limits) => matches!(limits.check_put(osd, &head).await, Ok(Ok(()))),
             None => true,
         };
-        if is_allowed {
-            self.parity.keep_source(writer, head, bytes);
+        if !is_allowed {
+            return;
+        }
+
+        // The encoder may have agreed before the other streams began.
+        match self.sources.get().and_then(Weak::upgrade) {
+            Some(cluster) if self.parity.has_many_streams(&cluster) => self.parity.kept.insert(writer, head, None),
+            _ => self.parity.keep_source(writer, head, bytes),
         }
     }
 
