@@ -517,6 +517,7 @@ def test_on_etcd_an_old_node_exits_when_it_wins_and_a_lost_node_returns_with_the
         assert "keys were rotated" in etcd_servers.refusal(b)
 
         shutil.rmtree(b.data)
+        b.options[b.options.index("--join"):] = []
         assert_readable(client(b.start(120), key))
         assert generation(b.data) == 2
 
