@@ -104,7 +104,7 @@ class IsolatedCluster(Cluster):
 
 @pytest.mark.root
 @pytest.mark.parametrize("mode,command", [(0o700, "status --data data"), (0o755, "status --data data"), (0o700, "admin sync mnt")])
-def test_another_user_gets_a_permission_error_and_contacts_no_other_cluster(work, mode, command):
+def test_another_user_may_only_sync_and_contacts_no_other_cluster(work, mode, command):
     cluster = IsolatedCluster(work, osds=1, s3=False)
     try:
         cluster.start()
@@ -114,6 +114,9 @@ def test_another_user_gets_a_permission_error_and_contacts_no_other_cluster(work
         result = run(*enter, sys.executable, "-c", AS_NOBODY, HOLDFAST, *command.split(), cwd=work)
         code, message, contacted = json.loads(result.stdout)
         assert not contacted
-        assert code == 1 and "the user who runs" in message
+        if command.startswith("admin sync"):
+            assert code == 0, message
+        else:
+            assert code == 1 and "the user who runs" in message
     finally:
         cluster.destroy()

@@ -54,5 +54,6 @@ def installed(lab, names):
               sed 's|@PREFIX@|/usr|' {REPO}/packaging/$unit.service > /usr/lib/systemd/system/$unit.service
               install -D -m 644 {REPO}/packaging/service-record.conf /usr/lib/systemd/system/$unit.service.d/record.conf
             done
+            install -D -m 644 {REPO}/packaging/holdfast.sysusers /usr/lib/sysusers.d/holdfast.conf
             id holdfast || useradd --system --user-group holdfast""")
     return machines
