@@ -3,7 +3,9 @@
 use anyhow::ensure;
 use holdfast_objstore_host::layout;
 use nix::unistd::User;
-use std::os::unix::fs::MetadataExt;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -24,7 +26,7 @@ impl Drop for ReturnToOwner {
     fn drop(&mut self) {
         for (dir, uid, gid) in &self.0 {
             if let Err(error) = give(dir, *uid, *gid) {
-                tracing::warn!("user {uid} cannot open the new files in {0}: {error:#}; run `chown -R {uid}:{gid} {0}`", dir.display());
+                tracing::warn!("the files that root has written in {} were not given to user {uid}: {error:#}", dir.display());
             }
         }
     }
@@ -39,9 +41,15 @@ fn owner_of(dir: &Path) -> Option<(u32, u32)> {
     by_file.or_else(by_directory).map(|found| (found.uid(), found.gid()))
 }
 
+/// The user can name any path in the cluster file, and can replace it with a link at any time. So the opened directory must be the user's.
 /// chown(1) follows no link inside the directory, even one that appears while it runs.
 fn give(dir: &Path, uid: u32, gid: u32) -> anyhow::Result<()> {
-    let status = Command::new("chown").args(["-R", "-h", &format!("+{uid}:+{gid}")]).arg(dir.canonicalize()?).status()?;
+    let opened = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
+    ensure!(opened.metadata()?.uid() == uid, "the directory itself belongs to another user");
+
+    let mut chown = Command::new("chown");
+    chown.args(["-R", "-h", &format!("+{uid}:+{gid}"), "."]).current_dir(format!("/proc/self/fd/{}", opened.as_raw_fd()));
+    let status = chown.status()?;
     ensure!(status.success(), "chown ended with {status}");
     Ok(())
 }
