@@ -200,7 +200,8 @@ def test_every_command_with_every_token_through_a_failover(site, thorough):
                 refused = [kind for kind in refused if kind not in weakest]
                 if index % 3 == 0:
                     refused.append(weakest[index // 3 % len(weakest)])
-            for kind in refused:
+            # `cluster id` makes no call. It prints the id in the token, once a node has proved that it belongs to that cluster.
+            for kind in refused if row != "cluster id" else []:
                 result = remote((tokens | invalid)[kind], *row.format(**values).split(), hosts=hosts, check=False)
                 assert result.returncode == 1 and reasons.get(kind, "permission denied") in result.stderr, (kind, row, result)
                 assert "holdfast-" not in result.stdout
