@@ -115,7 +115,9 @@ fn run<F: Foreground>(
 
     // 1. Check everything that can be refused. Only the access log is written.
     let record = Record::of_process();
-    record.iter().filter(|_| !is_successor).try_for_each(|record| record.require_a_disk(&options))?;
+    // The operator passes --accept-stale by hand while disks of the service are missing, and must not get a new cluster.
+    let borrowed = options.accept_stale.then(Record::packaged);
+    record.iter().chain(&borrowed).filter(|_| !is_successor).try_for_each(|record| record.require_a_disk(&options))?;
     open_files::require((options.dirs.len() + options.meta.len()) as u64)?;
     store::check_flags(&options)?;
     buckets::check(&options.new_buckets)?;

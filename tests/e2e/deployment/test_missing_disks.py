@@ -35,6 +35,7 @@ def test_a_host_without_its_disks_founds_nothing_and_takes_in_a_late_disk(machin
 
     why = machines.refusal("a", f"{DOWN}; unplug {POINTS}; {UP}")
     assert cluster in why and "/mnt/disk1, /mnt/disk2, /mnt/disk3 are not mounted" in why and f"`rm {RECORD}`" in why
+    assert "are not mounted" in machines.refusal("a", "timeout 60 holdfast up --config /etc/holdfast/node.toml --accept-stale")
     assert written_below(machines, POINTS) == ""
     assert "journalctl -u holdfast`" in machines.refusal("a", "holdfast status")
 
