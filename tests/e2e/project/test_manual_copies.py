@@ -103,6 +103,11 @@ def test_the_backup_of_a_mount_that_is_down_fails_and_deletes_nothing(work, faul
         assert result.returncode != 0 and result.stdout + result.stderr, result
         check_tree(Path(work, "backup/files"))
 
+        # An empty record would match the empty output of a source that is down.
+        record = reader.localize(blocks("operate/back-up.md", "Record the source", "sh"))
+        run("bash", "-c", record, cwd=work, env=reader.env, check=False)
+        assert len(Path(work, "backup/cluster-id").read_text().strip()) == 32
+
 
 @pytest.mark.root
 def test_objects_are_imported_and_backed_up(work):
@@ -114,6 +119,7 @@ def test_objects_are_imported_and_backed_up(work):
         for key in keys:
             source.put_object(Bucket="photos", Key=key, Body=key.encode(), ContentType="image/png", Metadata={"camera": "x1"})
         reader.follow("use/move-in.md", "From another S3 service")
+        reader.follow("operate/back-up.md", "Record the source")
         reader.follow("operate/back-up.md", "Back up objects")
         for s3, bucket in [(target, "photos"), (source, "photos-backup")]:
             for key in keys:
