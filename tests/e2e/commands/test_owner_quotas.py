@@ -104,6 +104,25 @@ def test_a_user_reaches_the_limit_sees_why_and_deletes(cluster, cli):
     as_user(ALICE, c.mnt, "head -c 2M /dev/zero > exempt")
 
 
+def test_a_user_restores_as_much_as_the_quota_holds(cluster, cli, work):
+    # The command resolves the whole path.
+    os.chmod(work, 0o755)
+    cli("bucket", "set", "home", "--keep-versions", "7d")
+    cli("quota", "set", "home", "--user", ALICE, "--bytes", "8M", "--files", "5")
+    as_user(ALICE, cluster.mnt, "mkdir tree; for n in 1 2 3 4; do head -c 2M /dev/urandom > tree/$n; done; sync tree/*")
+    tree = Path(cluster.path("tree"))
+    contents = {path.name: path.read_bytes() for path in tree.iterdir()}
+    wait_for("a version of each file", lambda: cli("versions", "list", tree).stdout.count(" current ") == 4)
+
+    as_user(ALICE, cluster.mnt, "rm -r tree; $holdfast versions restore tree --last")
+    assert {path.name: path.read_bytes() for path in tree.iterdir()} == contents
+    wait_for("the deleted inodes to be freed", lambda: usage(cli, "home") == recount(cluster.mnt))
+
+    as_user(ALICE, cluster.mnt, "rm tree/1; head -c 1M /dev/zero > other; sync other")
+    assert "the quota is exceeded" in as_user(ALICE, cluster.mnt, "$holdfast versions restore tree/1", check=False).stdout
+    cli("meta", "check")
+
+
 def test_clones_and_exports_and_bad_input(cluster, cli, work):
     as_user(ALICE, cluster.mnt, "mkdir d; echo text > d/file")
     cli("quota", "set", "home", "--user", "root", "--files", "5k")

@@ -42,7 +42,8 @@ pub(crate) fn enforced(ctx: Ctx, command: &Command) -> Enforced {
     }
     let places = may_refuse(command);
     let is_chown = matches!(command, Command::SetAttr { change, .. } if change.uid.or(change.gid).is_some());
-    Enforced { places, owners: places || is_chown }
+    let is_restore = matches!(command, Command::ChangeVersion { .. });
+    Enforced { places, owners: places || is_chown, ignores_unlinked: is_restore }
 }
 
 /// Whether a quota may refuse the command when it is not a step of a batch. Its caller must still be waiting for the outcome.

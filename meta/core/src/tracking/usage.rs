@@ -187,6 +187,8 @@ pub(crate) struct Enforced {
     /// Those of the bucket and its directories.
     pub places: bool,
     pub owners: bool,
+    /// The unlinked files of an owner take no room. A restore leaves each deleted inode behind as one, and links a copy.
+    pub ignores_unlinked: bool,
 }
 
 /// Applies the ledger to the accounts. Fails when the transaction adds more than an `enforced` quota has room for.
@@ -242,5 +244,5 @@ pub(crate) fn settle(tx: &mut Tx, enforced: Enforced) -> Done<()> {
     }
 
     owners.note_flat_versions(tx)?;
-    owners.apply(tx, enforced.owners)
+    owners.apply(tx, enforced)
 }

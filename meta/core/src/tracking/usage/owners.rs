@@ -6,7 +6,7 @@
 //! Old versions count for no owner. In a tree their inodes show that. In a flat bucket only the row of a version does, so each such
 //! row takes its inode's charge off again. The census passes over these rows last.
 
-use super::{Account, Charge, account, put_account};
+use super::{Account, Charge, Enforced, account, put_account};
 use crate::state::fail::{Done, broken};
 use crate::state::record::{Inode, decode, encode, load};
 use crate::state::tx::Tx;
@@ -152,15 +152,17 @@ impl Changes {
         Ok(())
     }
 
-    /// If `may_refuse`, fails when an owner gets more than its quota has room for.
-    pub fn apply(self, tx: &mut Tx, may_refuse: bool) -> Done<()> {
+    /// Fails when an owner gets more than an `enforced` quota has room for.
+    pub fn apply(self, tx: &mut Tx, enforced: Enforced) -> Done<()> {
         for ((bucket, owner), change) in self.0.into_iter().filter(|(_, change)| change.sum != OwnerUsage::default()) {
             let old = OwnerUsage::load(tx, bucket, owner)?;
             let new = old.zip(change.sum, u64::wrapping_add);
 
             let growth = new.used.zip(old.used, u64::saturating_sub).zip(change.released, u64::saturating_sub);
-            let is_checked = may_refuse && change.is_enforced && growth != Amount::default();
-            if is_checked && !growth.fits_in(old.under(quota::owners::effective_limits(tx, bucket, owner)?).room()) {
+            let is_checked = enforced.owners && change.is_enforced && growth != Amount::default();
+            let ignored = if enforced.ignores_unlinked { old.unlinked } else { Amount::default() };
+            let taken = OwnerUsage { used: old.used.zip(ignored, u64::saturating_sub), ..old };
+            if is_checked && !growth.fits_in(taken.under(quota::owners::effective_limits(tx, bucket, owner)?).room()) {
                 return Err(MetaError::QuotaExceeded.into());
             }
 
@@ -204,7 +206,7 @@ pub(crate) fn count(tx: &mut Tx, bucket: BucketId, rows_max: usize) -> Done<bool
         progress.next_version = Some(rows.get(rows_max).map_or(Some(AFTER_VERSIONS), |(key, _)| version_place(key)).ok_or_else(cut_short)?);
     }
 
-    changes.apply(tx, false)?;
+    changes.apply(tx, Enforced::default())?;
     put_account(tx, bucket, ProjectId::NONE, &Account { owners: Some(progress), ..whole });
     Ok(progress.is_complete())
 }
