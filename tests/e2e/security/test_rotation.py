@@ -556,6 +556,24 @@ def test_an_encrypted_recovery_root_gets_the_new_keys(work):
 
 
 @pytest.mark.full
+def test_the_warning_returns_with_a_backup_of_the_former_root_key(site):
+    a = site.node("a", "--init").start()
+    b = site.joiner("b", site.token(a)).start()
+    credentials = Path(b.data, "credentials")
+    backup = credentials.read_bytes()
+    rotate("cluster.keys", a, b)
+    new_secret(a, "--root")
+    assert warnings(a) == []
+
+    b.stop()
+    credentials.write_bytes(backup)
+    b.start()
+    wait_for("the warning", lambda: "the root key" in str(warnings(a)))
+    new_secret(a, "--root")
+    assert warnings(a) == []
+
+
+@pytest.mark.full
 def test_a_reload_neither_rotates_nor_needs_the_file(work):
     with gateway(Path(work, "a")) as c:
         file = new_keys(c, "cluster.keys")

@@ -190,8 +190,10 @@ impl Member {
         Ok(())
     }
 
+    /// A root key from before a rotation can return with a backup of the `credentials` file. Its warning then returns too.
     pub async fn publish_keys(&self, keys: &Credentials) -> anyhow::Result<()> {
-        self.node.change(holdfast_fs_node::Change::SetS3Keys(files::seal(&self.sealing.current, keys)?)).await?;
+        let sealed = files::seal(self.machine.file.lock().sealing.for_root(keys), keys)?;
+        self.node.change(holdfast_fs_node::Change::SetS3Keys(sealed)).await?;
         Ok(())
     }
 

@@ -30,11 +30,13 @@ impl Rotated {
 pub(super) fn add_status(status: &mut Status, node: &LocalNode, service: &Service) {
     let Some(Rotated { keys, clean_in }) = &node.rotated else { return };
     status.more["key_generation"] = keys.generation.into();
-    if *clean_in.lock() == Some(service.term()) {
+    // An edit of any node's `credentials` file can bring the former root key back within a term.
+    let accepts_exposed_root = keys.exposed_root == Some(node.root.accepted.fingerprint());
+    if !accepts_exposed_root && *clean_in.lock() == Some(service.term()) {
         return;
     }
 
-    let is_exposed_alone = node.mode.member().is_none() && keys.exposed_root == Some(node.root.accepted.fingerprint());
+    let is_exposed_alone = node.mode.member().is_none() && accepts_exposed_root;
     // Other conditions report metadata that does not answer.
     let Ok(mut found) = service.read(|kv| find_all(kv, keys, is_exposed_alone)) else { return };
     if found.is_empty() {
