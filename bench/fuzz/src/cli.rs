@@ -194,6 +194,7 @@ fn admin_request(bytes: &[u8]) {
     console::json::METHODS.iter().for_each(|method| drop((method.request)(bytes)));
     drop(serde_json::from_slice::<code_flow::Begin>(bytes));
     drop(serde_json::from_slice::<code_flow::Finish>(bytes));
+    drop(serde_json::from_slice::<Vec<holdfast_fs_daemon::api::OwnerQuota>>(bytes));
     if let Ok((_, data)) = forward::split_line(bytes) {
         assert!(bytes.ends_with(data));
     }
