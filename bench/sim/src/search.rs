@@ -30,4 +30,4 @@ pub use run::{Report, run};
 pub use shrink::shrink;
 
 /// The directories of a bucket that belong to the search: the reference state's files, ballast, and files that no model tracks.
-pub(crate) const OWN_DIRECTORIES: [&str; 4] = ["m", "ballast", "misc", "attic"];
+pub(crate) const OWN_DIRECTORIES: [&str; 5] = ["m", "ballast", "misc", "attic", "spare"];

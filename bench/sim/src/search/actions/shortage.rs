@@ -68,7 +68,7 @@ pub async fn refuse_stripes(run: &Run, step: &Values) -> Result<(), Broken> {
 
 /// Returns a directory that no other step uses. It has the committed file `spare`.
 async fn make_spare(user: &User<'_>, step: &Values) -> Done<NodeId> {
-    let parent = user.parent(&format!("spare-{}/", step.get("seed"))).await?.0;
+    let parent = user.parent(&format!("spare/{}/", step.get("seed"))).await?.0;
     let make = async {
         let made = user.vfs().mknod(CALLER, MknodArgs { parent, name: name("spare"), kind: Kind::File, mode: 0o644, rdev: 0 }).await?;
         user.vfs().forget(&[(made.attr.node, 1)]);
