@@ -9,6 +9,7 @@ pub use streams::{Links, Streamed};
 use crate::multinode::Mounted;
 use crate::{Broken, Failure, stuck};
 use futures::future::try_join_all;
+use holdfast_objstore_client::Objects;
 use rig::{Rig, Totals};
 use std::cell::Cell;
 use std::time::Duration;
@@ -126,8 +127,15 @@ impl Fleet {
             let end = Instant::now() + SETTLING;
             let read_until_end = async |file: usize| {
                 while Instant::now() < end {
-                    rig.load(&mounts[file / readers], file).await?;
-                    reads[file / readers].update(|count| count + f64::from(Instant::now() < end));
+                    let (mount, began) = (&mounts[file / readers], Instant::now());
+                    rig.load(mount, file).await?;
+
+                    // A file that the mount has read ahead stays in its cache, and costs the disks nothing.
+                    if began.elapsed().is_zero() {
+                        mount.client.objects().drop_caches();
+                    } else {
+                        reads[file / readers].update(|count| count + f64::from(Instant::now() < end));
+                    }
                 }
                 Ok::<_, Broken>(())
             };
