@@ -1,4 +1,5 @@
 """Lists the names that programs depend on: commands, flags, mount options, JSON fields, metrics and exit codes."""
+import contextlib
 import fcntl
 import functools
 import json
@@ -10,7 +11,7 @@ from typing import Any
 from cluster import HOLDFAST, run, wait_for
 from support.loopback import Site, address, cli
 from support.releases.backend_fixtures import ThreeNodes, cache_flags, external, three_nodes
-from support.releases.fixtures import FSCRYPT, FixtureCluster, attached
+from support.releases.fixtures import FIXTURES, FSCRYPT, FixtureCluster, attached
 from support.releases.protections import TEN_YEARS, ProtectedDataset
 from support.s3.access import client
 from support.s3.event_consumers import Receiver, put_rules, rule
@@ -98,10 +99,30 @@ def observe(c: FixtureCluster, mount_options: str = MOUNT_OPTIONS) -> set[str]:
     return names
 
 
+def observe_status(kind: str, run: Callable[..., Any], data: str) -> set[str]:
+    """Background work fills some fields after startup, so this waits for the released ones. The caller reports those that never come."""
+    path, names = f"{kind}: status $", set[str]()
+    lines = (line for file in FIXTURES.parent.glob("level*/interface-*.txt") for line in file.read_text().splitlines())
+    released = {line for line in lines if line.startswith(f"json {path}")}
+
+    def is_complete() -> bool:
+        answer = run(HOLDFAST, "status", "--data", data, "--json")
+        names.update(json_fields(path, json.loads(answer.stdout)))
+        return released <= names
+
+    if not is_complete():
+        with contextlib.suppress(AssertionError):
+            wait_for("the released fields of the status", is_complete)
+    return names
+
+
 def observe_process(kind: str, run: Callable[..., Any], data: str, *commands: str) -> set[str]:
     """The metrics of a running process and the JSON of its `commands`."""
     names = {f"{kind}: {name}" for name in metrics(run(HOLDFAST, "admin", "metrics", "--data", data).stdout)}
     for command in commands:
+        if command == "status":
+            names |= observe_status(kind, run, data)
+            continue
         names.update(json_fields(f"{kind}: {command} $", json.loads(run(HOLDFAST, *command.split(), "--data", data, "--json").stdout)))
     return names
 
