@@ -11,6 +11,7 @@
 #   sanitizers   the source of Rust's standard library
 # The long suites use these sets. Each includes `test`.
 #   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha, mdBook and more S3 clients
+#   cluster-peers      CephFS and GlusterFS, for the benchmark on limited links
 #   databases          MariaDB and PostgreSQL
 #   minio              MinIO
 #   mpi                MPICH
@@ -23,7 +24,7 @@
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|databases|minio|mpi|qemu-img|kernel|arm64|systemd|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|cluster-peers|databases|minio|mpi|qemu-img|kernel|arm64|systemd|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -280,6 +281,10 @@ if wants arm64; then
 fi
 if wants systemd && [ "$(id -u)" = 0 ]; then
   bootstrap_root
+fi
+if wants cluster-peers; then
+  # Ceph's telemetry is a module of its manager, which the benchmark never starts. GlusterFS has none.
+  unpack_tree cluster-peers ceph-{base,common,fuse,mds,mon,osd} glusterfs-{cli,client,common,server} || [ "$(id -u)" != 0 ]
 fi
 if wants databases; then
   unpack_tree databases mariadb-server-core mariadb-client-core postgresql-15 postgresql-client-15 || [ "$(id -u)" != 0 ]

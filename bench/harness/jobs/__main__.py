@@ -15,6 +15,7 @@ from pathlib import Path
 # Each is a module with `flags(parser)` and `measure(work, args)`. That returns the report, or `None` if it has printed its own.
 JOBS = "files rebuild hosts voter store cache sustained overwrite checkpoints snapshots quotas restarts counts datapath layouts".split()
 JOBS += ["cliffs", "harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing", "replica", "everyday", "serial", "owners"]
+JOBS += ["network", "fleet"]
 
 
 def main() -> None:
@@ -41,6 +42,8 @@ def main() -> None:
         return
     for output in filter(None, [sys.stdout, args.json]):
         print(json.dumps(report, indent=2), file=output, flush=True)
+    if "failed_systems" in report:
+        sys.exit(f"failed: {', '.join(report['failed_systems'])}")
 
 
 if __name__ == "__main__":

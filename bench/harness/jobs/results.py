@@ -12,10 +12,13 @@ from typing import TextIO
 
 from cluster import HOLDFAST, run
 
+from . import machine
 from .common import Report
 
 # The figure of each round, by column and job.
 Rounds = dict[str, dict[str, list[float]]]
+# The same with several named figures in each round.
+Samples = dict[str, dict[str, list[dict[str, float]]]]
 
 
 def run_bench(work: Path, *arguments: str | Path, tables: TextIO = sys.stderr) -> None:
@@ -38,8 +41,8 @@ def results(jobs: dict[str, tuple[str, str]], rounds: Rounds, notes: list[str], 
     """`jobs` has the title and the unit of each job."""
 
     def column(name: str, job: str) -> Report:
-        values = [round(value, 1) for value in rounds[name][job]]
-        return {"name": name, "stats": {"median": statistics.median(values), "min": min(values), "max": max(values)}}
+        values = [rounded(value) for value in rounds[name][job]]
+        return {"name": name, "stats": {"median": statistics.median(values), "min": min(values), "max": max(values)} if values else None}
 
     environment = {
         "date": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
@@ -55,3 +58,20 @@ def results(jobs: dict[str, tuple[str, str]], rounds: Rounds, notes: list[str], 
         {"job": job, "title": title, "unit": unit, "columns": [column(name, job) for name in rounds]} for job, (title, unit) in jobs.items()
     ]
     return {"environment": environment, "rows": rows}
+
+
+def detailed_results(jobs: dict[str, tuple[str, str]], samples: Samples, notes: list[str], file_bytes: int = 0, **settings: str) -> Report:
+    """The figure `value` becomes the statistics of a cell. The median of each other figure becomes a field."""
+    rounds = {name: {job: [turn["value"] for turn in turns] for job, turns in by_job.items()} for name, by_job in samples.items()}
+    report = results(jobs, rounds, notes, file_bytes, **settings)
+    report["environment"] |= machine.description()
+
+    for row in report["rows"]:
+        for cell in row["columns"]:
+            if turns := samples[cell["name"]][row["job"]]:
+                cell |= {key: rounded(statistics.median(turn[key] for turn in turns)) for key in turns[0] if key != "value"}
+    return report
+
+
+def rounded(value: float) -> float:
+    return round(value, 1 if value >= 10 else 3)

@@ -189,7 +189,7 @@ def on_loopback(
 
 
 @contextlib.contextmanager
-def gateway_of(servers: Servers, work: Path, *flags: str) -> Iterator[Holdfast]:
+def gateway_of(servers: Servers, work: Path, *flags: str, host: str = "gateway") -> Iterator[Holdfast]:
     """A further node of a cluster on loopback. It only serves S3."""
     first, token = servers.nodes[0], work / "token"
     work.mkdir()
@@ -197,7 +197,7 @@ def gateway_of(servers: Servers, work: Path, *flags: str) -> Iterator[Holdfast]:
     token.write_text(first.cli("cluster", "token").stdout)
     address = next(flag for flag in first.options if flag.startswith("--advertise=")).partition("=")[2]
     with contextlib.ExitStack() as stack:
-        own = ["--roles=gateway", "--host=gateway", f"--listen=127.0.0.1:{peers.free_port(stack)}", *flags]
+        own = ["--roles=gateway", f"--host={host}", f"--listen=127.0.0.1:{peers.free_port(stack)}", *flags]
         yield stack.enter_context(Holdfast(work, None, f"--join={address}", f"--token-file={token}", *own, mount=False, s3=True))
 
 
