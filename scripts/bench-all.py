@@ -5,7 +5,10 @@ Run it as root with .venv/bin/python, after `make deps build` and `scripts/bench
 A part that fails does not stop the others, and --resume measures only the parts that are left.
 scripts/bench-docs.py turns the results into the tables of the manual.
 
-The performance page leads with these three. Each runs the job of that name on raw storage, Holdfast and JuiceFS:
+network  Holdfast, CephFS and GlusterFS on gigabit links; it needs `scripts/deps.sh .venv cluster-peers`
+fleet    many mounts that write and read at once, on six emulated slow disks
+
+Each of these three runs the job of that name on raw storage, Holdfast and JuiceFS:
 
 harddisks  many streams and small files on six emulated hard disks; it needs 9 GiB of memory
 updated    a file of 10 GiB, before and after random updates; it needs 30 GiB in DIR
@@ -47,7 +50,7 @@ from types import ModuleType
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from jobs import cache, harddisks, hosts, layouts, published, serial, sharing, store, updated
+from jobs import cache, fleet, harddisks, hosts, layouts, network, published, serial, sharing, store, updated
 from jobs.common import MIB, Holdfast, Report
 from jobs.peers import CodedMinio, find_program, measured_round_trip, program
 from jobs.results import read_results, run_bench
@@ -63,6 +66,8 @@ PRESETS = ["full", "short", "tiny"]
 SETTLE = {"settle": "600s 15s 100ms"}
 FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 1s 100ms", "sustain": "60s 6s 300ms"} | SETTLE
 FLAGS = {
+    "network": {"rounds": "3 1 1", "mib": "512 512 4", "seconds": "6 3 1", "mbit": "1000 1000 1000", "outage": "12 12 1"},
+    "fleet": {"rounds": "3 1 1", "mib": "8 8 1", "clients": "32 32 3"},
     "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
     "updated": {"rounds": "3 2 1", "mib": "10240 10240 8", "runtime": "5s 3s 100ms", "sustain": "30s 30s 300ms"},
     "sharing": {"rounds": "3 3 1", "size": "4G 2G 2M", "runtime": "5s 2s 100ms", "settle": "60s 10s 100ms"},
@@ -139,6 +144,19 @@ class Part:
         systems = ",".join(system for system, column in columns.items() if column not in self.args.without)
         flags = [f"--{flag}={value}" for flag, value in settings.items()]
         return module.measure(self.work, parser.parse_args([f"--systems={systems}", *flags] if columns else flags))
+
+    def selection(self) -> dict[str, str]:
+        return {"jobs": self.args.jobs} if self.args.jobs else {}
+
+    def network(self) -> None:
+        """The results are kept even if one system failed."""
+        report = self.job(network, network.COLUMNS, self.settings() | self.selection())
+        self.save(report)
+        if "failed_systems" in report:
+            raise SystemExit(f"failed: {', '.join(report['failed_systems'])}")
+
+    def fleet(self) -> None:
+        self.save(self.job(fleet, {}, self.settings() | self.selection()))
 
     def harddisks(self) -> None:
         settings = self.settings() | {"jobs": f"^({'|'.join(published.HARD_DISK_JOBS)})$"}
@@ -269,8 +287,8 @@ def arguments() -> argparse.Namespace:
     for flag in sorted({flag for flags in FLAGS.values() for flag in flags}):
         parser.add_argument(f"--{flag}", help="replaces the preset's value")
     parser.add_argument("--resume", action="store_true", help="keep the parts that were completed with the same binaries and options")
-    parser.add_argument("--jobs", help="the jobs to run, separated by commas; only for the parts from mount to everyday, and disks")
-    optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "remote"]
+    parser.add_argument("--jobs", help="the jobs to run, separated by commas; only for network, fleet, disks, and mount to everyday")
+    optional = ["4+2", "baseline-1+0", "baseline-4+2", *FILESYSTEMS, "CephFS", "GlusterFS", "remote"]
     parser.add_argument("--without", choices=optional, action="append", default=[], help="leave out a column")
     parser.add_argument("--baseline", metavar="[NAME=]BINARY", help="an earlier holdfast binary, and its description in the results")
     parser.add_argument("--baseline-name", metavar="TEXT", help="the same as NAME (default: its --version)")

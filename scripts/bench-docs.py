@@ -16,11 +16,15 @@ from bench_charts import Bar, Panel, chart, number
 
 # These parts have markers of their own on the performance page.
 WORKLOADS = ("harddisks", "updated", "sharing", "everyday")
+# These have markers too, which include their headings and stay empty without results.
+CLUSTERS = ("network", "fleet")
 # These parts have targets, and costs per operation.
 TARGETED = ("mount", "ram", "volume", "hosts", "s3", "meta")
 # These parts appear only on the developer pages.
 DEVELOPER_PARTS = ("ram", "volume", "serial")
 PARTS = {
+    "network": "Limited links",
+    "fleet": "Many mounts",
     "harddisks": "Hard disks",
     "updated": "A large file",
     "sharing": "Several mounts",
@@ -49,10 +53,12 @@ README_JOBS = {
     "randwrite-qd1-fdatasync": "Durable 4 KiB writes",
     "loaded-randread": "A 4 KiB read beside a streaming writer",
 }
+# The chart of the part `network`. The table below it has all jobs.
+NETWORK_JOBS = "write read read-updated copy-photos copy-sources read-sources randread randwrite-sync degraded-write".split()
 LOADED_JOBS = {"loaded-randread": "Read", "loaded-randwrite-sync": "Durable write"}
 # A single round has no range, so it counts as this much to either side.
 SINGLE_ROUND_MARGIN = 0.1
-PEERS = ["JuiceFS", "SeaweedFS", "MinIO"]
+PEERS = ["JuiceFS", "SeaweedFS", "MinIO", "CephFS", "GlusterFS"]
 CHARTS = {name: f"{name}.svg" for name in ("sharing", "everyday", "layouts", "mount", "hosts", "s3", "store")} | {"meta": "metadata.svg"}
 # The targets that an earlier build defines, and the notes that contain these words, appear only on the page of targets.
 BASELINE = "baseline"
@@ -281,6 +287,75 @@ class Disks:
         )
 
 
+def network_chart(part: Part) -> str:
+    rows = [part.rows[job] for job in NETWORK_JOBS if job in part.rows]
+    rates = [row for row in part.rows.values() if row["unit"] != "ms"]
+    charted = Part(part.name, {"environment": part.environment, "rows": rows or rates or list(part.rows.values())})
+
+    mbit = int(part.environment["settings"]["mbit"])
+    return charted.chart("A mount of three hosts at 4+2, on " + (f"links of {mbit:,} Mbit/s" if mbit else "unlimited links"))
+
+
+def network_table(part: Part) -> str:
+    def entry(cell: Json, unit: str) -> str:
+        if not cell["stats"]:
+            return "failed"
+
+        details = [f"link {cell['link_percent']:.0f} %"] if unit == "MiB/s" and "link_percent" in cell else []
+        details += [f"stream {number(cell['stream_mib_s'])} MiB/s"] if "stream_mib_s" in cell else []
+        details += [f"CPU {cell['cpu_percent']:.0f} %"]
+        return f"{figure(cell['stats'])}<br><sub>{'; '.join(details)}</sub>"
+
+    rows = [[row["title"], row["unit"], *(entry(cell, row["unit"]) for cell in row["columns"])] for row in part.rows.values()]
+    return table(["Job", "Unit", *part.columns], rows)
+
+
+def network_losses(part: Part) -> list[Contest]:
+    """A full link leaves little room between systems, so these include the ties in which Holdfast is behind."""
+    return sorted((contest for contest in peer_contests([part]) if contest.speed < 1), key=lambda contest: contest.speed)
+
+
+def network_section(part: Part) -> list[str]:
+    losses = [[c.title, c.rival, f"{c.speed:.2f}×" + (" (a tie)" if c.is_tie else "")] for c in network_losses(part)]
+    return [
+        f"## {PARTS[part.name]}",
+        f"![{', '.join(part.columns)}: the main jobs as bars](../charts/network.svg)",
+        part.method(),
+        f"All servers and clients share {part.machine()}.\n"
+        "Below each figure is the load of those cores. Near 100 %, they limit the job, and separate hosts would be faster.",
+        network_table(part),
+        *(["A peer is ahead in these jobs:", table(["Job", "Peer", "Holdfast's speed"], losses)] if losses else []),
+    ]
+
+
+def network_summary(part: Part) -> list[str]:
+    compared, lost = ({contest.title for contest in contests} for contests in (peer_contests([part]), network_losses(part)))
+    link = f"[{len(lost)} of {len(compared)} jobs](docs/reference/performance.md#limited-links)"
+    caveat = "The peers are untuned and mounted through FUSE, and the shared cores limit some jobs."
+    return [
+        f"![{', '.join(part.columns)} on limited links](docs/charts/network.svg)",
+        f"A peer is ahead in {link}.\n{caveat}" if compared else "",
+    ]
+
+
+def fleet_section(part: Part) -> list[str]:
+    fields = {
+        "ideal_s": "Ideal seconds",
+        "disk_bytes_per_byte": "Disk bytes per byte",
+        "ideal_bytes_per_byte": "Ideal bytes",
+        "cpu_percent": "CPU, %",
+    }
+    cells = {row["title"]: part.cell(job, "Holdfast") for job, row in part.rows.items()}
+    rows = [[title, figure(cell["stats"]), *(number(cell[field]) for field in fields)] for title, cell in cells.items()]
+    return [
+        f"## {PARTS[part.name]}",
+        "All clients start at once, and the time ends when the last has finished. Ideally, the disks move each needed byte once.\n"
+        "A write includes its parity and its `fsync`.",
+        table(["Job", "Seconds", *fields.values()], rows),
+        f"{part.method()}\nThe ideal time ignores the processor. All processes share {part.machine()}.",
+    ]
+
+
 def latency_table(parts: list[Part], disks: Disks) -> str:
     setups = []
     for part in parts:
@@ -433,10 +508,18 @@ def generate(root: Path) -> dict[Path, str]:
     charts = {root / "docs/charts" / CHARTS[part.name]: part.chart(PARTS[part.name]) for part in parts if part.name in CHARTS}
     public = [part for part in parts if part.name not in DEVELOPER_PARTS]
     method = methods(public)
-    sections = {part.name: [part.figures(), method[part.name]] for part in public}
+    sections = {part.name: [part.figures(), method[part.name]] for part in public if part.name not in CLUSTERS}
     manual = [block for name, blocks in sections.items() if name not in WORKLOADS for block in (f"## {PARTS[name]}", *blocks)]
-    readme = {"": [leading_table(public), worst_share(public)]}
+    readme = {"": [leading_table(public), worst_share(public)], "network": []}
     runs = [(PARTS[part.name], part) for part in parts]
+
+    clusters: dict[str, list[str]] = {name: [] for name in CLUSTERS}
+    if network := next((part for part in parts if part.name == "network"), None):
+        charts[root / "docs/charts/network.svg"] = network_chart(network)
+        clusters["network"], readme["network"] = network_section(network), network_summary(network)
+    if fleet := next((part for part in parts if part.name == "fleet"), None):
+        clusters["fleet"] = fleet_section(fleet)
+
     if harddisks := next((part for part in parts if part.name == "harddisks"), None):
         title = "Share of the speed of six emulated hard disks"
         charts[root / "docs/charts/harddisks.svg"] = harddisks.chart(title)
@@ -450,6 +533,7 @@ def generate(root: Path) -> dict[Path, str]:
     wanted = tomllib.loads((results / "targets.toml").read_text())
     pages = {
         root / "docs/reference/performance.md": {"": manual, "latency": [latency_table(public, disks)], "runs": provenance(runs)}
+        | clusters
         | {name: blocks for name, blocks in sections.items() if name in WORKLOADS},
         root / "bench/results/targets.md": {"": targets_page([part for part in parts if part.name in TARGETED], wanted)},
         root / "docs/dev/BENCHMARKS.md": {part.name: [part.rates(), part.method()] for part in parts if part.name == "serial"},
