@@ -19,6 +19,7 @@ mod reports;
 mod scope;
 mod server;
 mod stub;
+mod transit;
 pub mod wire;
 
 pub(crate) use activity::Activity;
@@ -42,6 +43,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use stub::RemoteOsd;
 use tokio::runtime::Handle;
+use transit::Transit;
 
 /// What a user of the OSDs may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,6 +83,7 @@ pub struct RemoteCluster {
     objects: Arc<Cluster>,
     reports: Arc<Reports>,
     activity: Arc<Activity>,
+    transit: Arc<Transit>,
     members: Mutex<Members>,
     /// The calls to all OSDs, with the network and with resending.
     pub latencies: Latencies<Timed>,
@@ -115,6 +118,7 @@ impl RemoteCluster {
             objects,
             reports,
             activity,
+            transit: Arc::default(),
             members: Mutex::default(),
             latencies: Latencies::default(),
         })
@@ -136,7 +140,7 @@ impl RemoteCluster {
                 .osds
                 .remove(&at.osd)
                 .filter(|osd| osd.is_at(at))
-                .unwrap_or_else(|| RemoteOsd::new(at, link.clone(), self.latencies.clone()));
+                .unwrap_or_else(|| RemoteOsd::new(at, link.clone(), self.transit.clone(), self.latencies.clone()));
             members.osds.insert(at.osd, osd);
         }
         for link in members.links.values() {

@@ -88,8 +88,8 @@ def test_bench_ceiling_reports_the_link_and_names_it_as_the_limit(lab):
     environment, rows, summary = ceiling(mount, "--size", "16M", "--job", "first-write")
     link, row = environment["link"], rows["first-write"]
     assert 0 < link["send_mib_per_second"] <= 32e6 / 8 / MIB and link["receive_mib_per_second"] > 0
-    # The parity counts for the link only. So does a put that was repeated because it took seconds.
-    assert row["link"]["busy_percent"] / row["link"]["percent"] >= 1.49
+    # The parity counts for the link only. A put takes seconds here, and must not be repeated.
+    assert row["link"]["busy_percent"] / row["link"]["percent"] == pytest.approx(1.5, abs=0.1)
     assert (row["limited_by"] == "the link") == (row["link"]["busy_percent"] >= 85)
     assert "% of the link" in summary and "The mount's link carries" in summary
     print(summary)

@@ -241,6 +241,14 @@ fn one_writer_fills_its_link_with_data() {
 }
 
 #[test]
+fn a_backlog_crosses_a_slow_link_once() {
+    for parity in [Parity::Client, Parity::Auto] {
+        let slow = stream(1, 24, Links { client_bytes_per_second: 1_250_000, parity, ..EQUAL });
+        assert!(slow.client_sent_bytes <= 1.5);
+    }
+}
+
+#[test]
 fn four_writers_send_their_parity() {
     let chosen = stream(4, 24, EQUAL);
     assert!(chosen.client_sent_bytes >= 1.45 && chosen.nodes_received_bytes <= 1.55);

@@ -1,12 +1,13 @@
 //! One remote OSD as a `ShardService`.
 //!
 //! Every request is safe to repeat, so a call resends it until the node replies or counts as unreachable.
-//! A request that waits in a queue that moves is not resent.
+//! A request that waits in a queue that moves, or that may still be crossing a slow link, is not resent.
 //! `Down` therefore leaves the outcome unknown: the request may have run, or may still run.
 
 use super::channels::{BULK_BYTES_MIN, Lane};
 use super::link::Link;
 use super::ranges;
+use super::transit::{InTransit, Transit};
 use super::wire::{Answer, CallReply, ITEMS_MAX, Op, Request, Sender, is_whole_blocks};
 use super::{OsdLocation, Role};
 use crate::HANGS;
@@ -68,6 +69,7 @@ pub(super) struct RemoteOsd {
     host: HostId,
     device: DeviceId,
     link: Arc<Link>,
+    transit: Arc<Transit>,
     latencies: Latencies<Timed>,
     /// The duration of the last answered bulk attempt, in seconds. A request that only waits in a long queue must not be sent again.
     bulk_took_s: AtomicU64,
@@ -76,12 +78,13 @@ pub(super) struct RemoteOsd {
 }
 
 impl RemoteOsd {
-    pub fn new(at: &OsdLocation, link: Arc<Link>, latencies: Latencies<Timed>) -> Arc<Self> {
+    pub fn new(at: &OsdLocation, link: Arc<Link>, transit: Arc<Transit>, latencies: Latencies<Timed>) -> Arc<Self> {
         Arc::new(Self {
             osd: at.osd,
             host: at.host,
             device: at.device,
             link,
+            transit,
             latencies,
             bulk_took_s: AtomicU64::new(0),
             had_room_at: Mutex::default(),
@@ -153,6 +156,10 @@ impl RemoteOsd {
         waited < QUEUED_MAX && self.queue().is_some_and(|sample| is_moving(&sample) && sample.explains(transfer, waited))
     }
 
+    fn is_crossing(&self, call: &InTransit<'_>, waited: Duration) -> bool {
+        waited < QUEUED_MAX && self.waits() < HANGS && call.explains(waited)
+    }
+
     /// Sends a shard once the node has memory for it. The leader's work has bounds of its own.
     async fn store(&self, put: ShardPut, is_source: bool) -> Result<()> {
         let ShardPut { head, data, crcs, background } = put;
@@ -206,8 +213,11 @@ impl RemoteOsd {
         lane: Lane,
         mut attempt: usize,
     ) -> std::result::Result<(CallReply, Message), rpc::Error> {
-        let is_queued = |waited| self.is_queued(transfer, waited);
         loop {
+            let in_transit = (lane == Lane::Bulk).then(|| self.transit.begin(transfer.bytes));
+            let is_crossing = |waited: Duration| in_transit.as_ref().is_some_and(|call| self.is_crossing(call, waited));
+            let is_queued = |waited: Duration| is_crossing(waited) || self.is_queued(transfer, waited);
+
             let bulk_begun = (lane == Lane::Bulk).then(Instant::now);
             let usual_s = if lane == Lane::Bulk { self.bulk_took_s.load(Relaxed) } else { 0 };
             let timeout_s = (4 * usual_s).clamp(TIMEOUTS_S[attempt], TIMEOUTS_S[TIMEOUTS_S.len() - 1]);
