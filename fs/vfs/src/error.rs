@@ -1,6 +1,6 @@
 //! From the seams' errors to [`Error`]. What is not the caller's doing is logged here, once, with its reason.
 
-use crate::types::Error;
+use crate::types::{ConnectError, Error};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_client as objects;
 
@@ -25,6 +25,13 @@ pub fn from_meta(e: MetaError) -> Error {
             tracing::warn!(error = %other, "metadata");
             Error::Io
         }
+    }
+}
+
+pub fn from_connect(e: MetaError) -> ConnectError {
+    match e {
+        MetaError::Retry(why) => ConnectError::NoSession(why),
+        other => ConnectError::Failed(from_meta(other)),
     }
 }
 

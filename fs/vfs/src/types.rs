@@ -97,6 +97,16 @@ pub enum Error {
 
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// Why a mount could not start.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ConnectError {
+    /// The service opens no session now, for a reason that no errno can carry.
+    #[error("{0}")]
+    NoSession(String),
+    #[error(transparent)]
+    Failed(#[from] Error),
+}
+
 /// `struct stat` without padding.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileAttr {
@@ -449,6 +459,8 @@ pub struct Config {
     pub large_map_chunks: usize,
     /// Bytes kept with those maps because no OSD has them yet.
     pub inline_cache_bytes_max: usize,
+    /// The data of small files that one batch carries. Further ones are written to stripes.
+    pub batch_inline_bytes_max: usize,
     /// The store charges per request, so write-back hands it few, large batches.
     pub batch_writeback: bool,
     /// A large direct write is answered before the devices have it.
@@ -500,6 +512,7 @@ impl Default for Config {
             map_cache_bytes: 64 << 20,
             large_map_chunks: 4,
             inline_cache_bytes_max: 4 << 20,
+            batch_inline_bytes_max: 2 << 20,
             batch_writeback: false,
             write_behind: true,
             cache_rw: false,

@@ -29,7 +29,7 @@ use crate::names::Names;
 use crate::recalls::Recalls;
 use crate::tables::session::Session;
 use crate::tables::{Start, Tables};
-use crate::types::{Config, Error, KernelNotify, Result};
+use crate::types::{Config, ConnectError, Error, KernelNotify, Result};
 use events::Events;
 use group::MountGroup;
 use holdfast_meta_client::MetaService;
@@ -66,7 +66,7 @@ impl Vfs {
     /// that is to do background work.
     ///
     /// Errors: `NotFound` without such a bucket, `Stale` without such a snapshot, `NotDir` without such a subdirectory,
-    /// `Io` when the service does not answer.
+    /// `NoSession` when the service does not answer or has too many sessions.
     pub async fn connect(
         service: Arc<dyn MetaService>,
         objects: Arc<dyn Objects>,
@@ -75,10 +75,10 @@ impl Vfs {
         budget: Budget,
         clock: Arc<dyn Clock>,
         config: Config,
-    ) -> Result<Arc<Vfs>> {
+    ) -> std::result::Result<Arc<Vfs>, ConnectError> {
         let legacy = config.legacy.clone();
         let events = Arc::new(Events::default());
-        let meta = reconnect::connect(&*service, &config, bucket.clone(), events.clone()).await.map_err(crate::error::from_meta)?;
+        let meta = reconnect::connect(&*service, &config, bucket.clone(), events.clone()).await.map_err(crate::error::from_connect)?;
         let session = Arc::new(Session::new(meta, 0));
         let bucket = session.meta.bucket(bucket).await.map_err(crate::error::from_meta)?;
         let group = config.group.clone().unwrap_or_else(|| MountGroup::new(budget.clone()));

@@ -17,7 +17,7 @@ use holdfast_fs_fuse::{
 };
 use holdfast_fs_node::Client;
 use holdfast_fs_vfs::ledger::Ledger;
-use holdfast_fs_vfs::{Config, Error as VfsError, FlatView, Legacy, Loss, Vfs};
+use holdfast_fs_vfs::{Config, ConnectError, Error as VfsError, FlatView, Legacy, Loss, Vfs};
 use holdfast_objstore_base::real::{RealClock, RealDisk};
 use holdfast_objstore_host::layout::Layout;
 use holdfast_objstore_proto::meta::Shape;
@@ -249,17 +249,17 @@ impl Opened {
         };
         let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
-            VfsError::NotFound => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
-            VfsError::NotPermitted => {
+            ConnectError::Failed(VfsError::NotFound) => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
+            ConnectError::Failed(VfsError::NotPermitted) => {
                 anyhow!("the token does not allow the bucket {bucket}; a token never covers a bucket that was created again")
             }
-            VfsError::Stale if let Some(name) = &options.snapshot => {
+            ConnectError::Failed(VfsError::Stale) if let Some(name) = &options.snapshot => {
                 anyhow!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`")
             }
-            VfsError::NotDir => {
+            ConnectError::Failed(VfsError::NotDir) => {
                 anyhow!("there is no directory {} in the bucket {bucket}; symbolic links are not followed", options.subdir.join("/"))
             }
-            VfsError::NotSupported if !options.subdir.is_empty() => {
+            ConnectError::Failed(VfsError::NotSupported) if !options.subdir.is_empty() => {
                 anyhow!("{bucket} is a flat bucket, which has no subdirectories to mount")
             }
             other => anyhow!("cannot open the bucket {bucket}: {other}"),

@@ -7,7 +7,7 @@ use crate::data::Writer;
 use crate::data::extent::Place;
 use crate::data::inline::Keeper;
 use crate::data::publish::Snapshot;
-use crate::data::writeback::{BATCH_INLINE_BYTES_MAX, Departed};
+use crate::data::writeback::Departed;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use bytes::Bytes;
@@ -66,7 +66,7 @@ impl State {
 
 /// The small files for which the batch has no room. On its own, each would be stored as whole copies.
 /// Empty if all of them together would be, too.
-fn inline_overflow(s: &Session, files: &[Arc<Inode>]) -> BTreeSet<InodeId> {
+fn inline_overflow(s: &Session, files: &[Arc<Inode>], inline_bytes_max: usize) -> BTreeSet<InodeId> {
     let (mut seen, mut overflow) = (BTreeSet::new(), BTreeSet::new());
     let (mut inline_bytes, mut overflow_bytes) = (0, 0);
     for file in files.iter().filter(|file| seen.insert(file.ino)) {
@@ -77,7 +77,7 @@ fn inline_overflow(s: &Session, files: &[Arc<Inode>]) -> BTreeSet<InodeId> {
         if bytes > INLINE_BYTES_MAX {
             continue;
         }
-        if inline_bytes + bytes <= BATCH_INLINE_BYTES_MAX && s.meta.inline_room(inline_bytes + bytes) {
+        if inline_bytes + bytes <= inline_bytes_max && s.meta.inline_room(inline_bytes + bytes) {
             inline_bytes += bytes;
         } else if may_be_member {
             overflow.insert(file.ino);
@@ -179,7 +179,8 @@ impl Writer {
 
     /// Writes and flushes shared stripes for those `files` that can have one. The files are in the order of their Publishes.
     pub(crate) async fn write_shared(&self, s: &Session, mut files: Vec<Arc<Inode>>) -> Shared {
-        let overflow = if self.tables.stripe_bytes().is_some() { inline_overflow(s, &files) } else { BTreeSet::new() };
+        let inline_bytes_max = self.tables.config.batch_inline_bytes_max;
+        let overflow = if self.tables.stripe_bytes().is_some() { inline_overflow(s, &files, inline_bytes_max) } else { BTreeSet::new() };
         files.retain(|file| overflow.contains(&file.ino) || file.state.lock().may_share_stripe());
         let Some(stripe_bytes) = self.tables.stripe_bytes().filter(|_| files.iter().any(|file| file.ino != files[0].ino)) else {
             return Shared::default();

@@ -42,8 +42,6 @@ const SPREAD_BYTES_MIN: usize = 256 << 10;
 const OWN_STRIPE_BYTES: usize = 1 << 20;
 /// Runs in one stripe: bounds the extents one landing brings.
 const PACK_RUNS_MAX: usize = 1024;
-/// Further small files of a batch are written to stripes.
-pub(super) const BATCH_INLINE_BYTES_MAX: usize = 2 << 20;
 
 /// A stripe that has departed and is to be written. Dropped before it landed, wherever that is, its flight ends as failed: nobody waits for it for
 /// ever, and lost data that a write has acknowledged is an error of the handles. Not to be dropped under the inode's lock.
@@ -411,7 +409,7 @@ impl Writer {
             }
             let runs = st.data.pages.take_all();
             let bytes = runs.iter().map(|run| run.data.len()).sum();
-            let inline = inline_bytes + bytes <= BATCH_INLINE_BYTES_MAX
+            let inline = inline_bytes + bytes <= self.tables.config.batch_inline_bytes_max
                 && self.may_inline(s, &st, bytes)
                 && s.meta.inline_room(inline_bytes + bytes);
             inline_bytes += if inline { bytes } else { 0 };

@@ -167,6 +167,20 @@ pub async fn open(mount: &Mount, name: &str) -> (NodeId, HandleId) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_mount_beyond_the_limit_is_told_the_limit() {
+    let c = Cluster::configured(1, |config| config.sessions_max = 2).await;
+    let (a, _b) = (c.mount("a").await, c.mount("b").await);
+
+    let (kernel, budget) = (Arc::new(Kernel::default()), Budget::new(1 << 20));
+    let third = Vfs::connect(c.remote("c"), c.fake.clone(), name("home"), kernel, budget, c.clock.clone(), Config::default());
+    let refusal = third.await.map(drop).unwrap_err();
+    assert_eq!(refusal.to_string(), "the cluster has reached its limit of 2 mounts and gateways; end one first");
+
+    a.shutdown().await.unwrap();
+    c.mount("d").await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_outage_longer_than_the_lease_blocks_a_mount_and_loses_nothing() {
     let mut c = Cluster::new(1).await;
     let a = c.mount("a").await;
