@@ -107,6 +107,11 @@ impl Setup {
             // Few files have several chunks here.
             shipped.large_map_chunks = 0;
         }
+        if self.seed % 4 != 2 && !self.has_shipped_limits {
+            // No batch has enough small files for the shipped limit.
+            shipped.batch_inline_bytes_max = 48 << 10;
+        }
+
         match self.cold_after {
             _ if self.has_small_mounts => holdfast_fs_vfs::Config {
                 map_cache_bytes: 4 << 10,

@@ -1,12 +1,14 @@
 """Threads that share files through the real kernel read what has been written. docs/design/kernel.md describes the search."""
+import itertools
 import os
 import tempfile
 from pathlib import Path
 
 import pytest
 
+from cluster import wait_for
 from support.search_programs import build_programs
-from support.workloads.kernel_search import PLANS_PER_SETUP, Mounts, Setup, first_seed, race, search
+from support.workloads.kernel_search import IDLE_PLAN, PLANS_PER_SETUP, Mounts, Setup, first_seed, race, search
 
 pytestmark = pytest.mark.root
 
@@ -66,6 +68,20 @@ def test_fixed_seeds_pass(programs, memory, seed):
         for plan_seed in range(seed, seed + PLANS_PER_SETUP):
             fault = mounts.race(plan_seed, 400)
             assert not fault, fault
+
+
+def test_the_pause_of_a_plan_lets_the_mounts_downgrade(programs, memory):
+    seeds = itertools.count(IDLE_PLAN, PLANS_PER_SETUP)
+    with Mounts(programs, Setup(is_remote=True, mounts=2, is_remounted=True), memory / "mounts") as mounts:
+
+        def has_downgraded():
+            before = mounts.total("vfs_downgrades")
+            fault = mounts.race(next(seeds), 400, "--plan", "moves w-move w-move-and-recreate r-read n-rename")
+            assert not fault, fault
+            return mounts.total("vfs_downgrades") > before
+
+        # A reader may have recalled every write delegation before the pause.
+        wait_for("a mount downgrades during a plan", has_downgraded, 240)
 
 
 @pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.full)])

@@ -1,4 +1,4 @@
-//! What lies in front of each node's shard service: links with a limited rate, counts of their bytes, and faults in computing parity.
+//! What lies in front of each node's shard service: links with a limited rate, counts of their bytes, and faults in parity and ranges.
 //!
 //! Each process has one full-duplex link. The messages between two processes cross in order, and share the links with others piece by piece.
 //! Only the bodies of shard messages count.
@@ -55,6 +55,7 @@ pub struct Wires {
     faults: Mutex<BTreeMap<String, ParityFault>>,
     /// The requests that have met a fault at each node.
     hits: Told<BTreeMap<String, u64>>,
+    range_misses_left: Mutex<u64>,
 }
 
 /// Reserves the next free time of one direction, and returns its end.
@@ -83,6 +84,22 @@ impl Wires {
     pub async fn parity_requested(&self, node: &str) {
         let before = self.hits.get().get(node).copied();
         self.hits.until(|hits| (hits.get(node).copied() != before).then_some(())).await
+    }
+
+    /// The next requests for ranges each miss their first shard, as after a read error that does not repeat.
+    pub fn miss_ranges(&self, requests: u64) {
+        *self.range_misses_left.lock() = requests;
+    }
+
+    /// `None` if the request stays as it is.
+    fn with_missing_shard(&self, request: &Message) -> Option<Message> {
+        let mut misses_left = self.range_misses_left.lock();
+        let fewer = misses_left.checked_sub(1)?;
+        let Ok(Request::Call { term, osd, op: Op::GetRanges(mut wanted) }) = request.value() else { return None };
+
+        *misses_left = fewer;
+        wanted.first_mut()?.key.stripe.counter = u32::MAX.into();
+        Message::new(&Request::Call { term, osd, op: Op::GetRanges(wanted) }, Bytes::new()).ok()
     }
 
     /// The network of the node at `address`.
@@ -156,6 +173,7 @@ impl Handler for Wired<Arc<dyn Handler>> {
             let from = caller.address.as_deref().unwrap_or(&self.address);
             self.wires.carry(from, &self.address, request.body.len()).await;
 
+            let request = self.wires.with_missing_shard(&request).unwrap_or(request);
             let fault = self.wires.faults.lock().get(&self.address).copied();
             let reply = match fault {
                 Some(fault) => self.misbehave(fault, peer, request).await?,

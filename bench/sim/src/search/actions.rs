@@ -124,7 +124,9 @@ actions! {
     Files 2 Call "stream" files::stream { mount: MOUNT, path: Path, kib: Kib, gap: OneOf(&[30, 300, 1200]), direct: Percent(70) }
     Files 1 Call "log" files::log { mount: MOUNT, path: Path, count: OneOf(&[2, 4]) }
     Files 6 Call "update" files::update { mount: MOUNT, path: Path, count: OneOf(&[1, 3, 12]), sync: Percent(30) }
-    Files 2 Call "scan" files::scan { mount: MOUNT, path: Path, kib: OneOf(&[70, 300]), count: OneOf(&[12, 24]), gap: OneOf(&[0, 600, 1500]) }
+    Files 2 Call "scan" files::scan {
+        mount: MOUNT, path: Path, kib: OneOf(&[70, 300]), count: OneOf(&[12, 24]), gap: OneOf(&[0, 600, 1500]), misses: OneOf(&[0, 1, 4])
+    }
     Files 4 Call "save" files::save { mount: MOUNT, path: Path, kib: Kib, far: Percent(30) }
     Files 2 Call "write-unnamed" files::write_unnamed { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 0, 1, 5]), link: Percent(60) }
     Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }
@@ -157,7 +159,7 @@ actions! {
     Mappings 12 Call "store" shared::store { mount: MOUNT, file: Shared, cell: Below(16), path: Path }
     Copies 5 Call "copy" files::copy { mount: MOUNT, path: Path, to: Path, count: OneOf(&[1, 1, 9]), whole: Percent(70), kib: LargeKib }
     Copies 2 Call "punch" files::punch { mount: MOUNT, path: Path, clusters: OneOf(&[0, 1, 4]) }
-    Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 20, 80, 400, 400]), sync: Percent(50) }
+    Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 8, 20, 80, 400, 400, 400]), sync: Percent(50) }
     Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(3), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
     Full 4 Call "fill" bulk::fill { mount: MOUNT, percent: OneOf(&[74, 90, 100, 100]) }
     Files 3 Call "write-sparse" bulk::write_sparse { mount: MOUNT, mib: OneOf(&[12, 100, 100, 4096]) }

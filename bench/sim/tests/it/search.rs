@@ -70,6 +70,26 @@ fn nodes_that_spoil_parity_break_no_property() {
 }
 
 #[test]
+fn ordinary_steps_reach_the_paths_of_idle_mounts_small_files_and_updated_files() {
+    let settings = "settings seed=1 hosts=3 disks=1 k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5";
+    let cases: [(&str, &[&str]); 3] = [
+        (
+            "cold_ms=0; write mount=1 kib=1; make-many count=30 kib=8; idle seconds=7; walk mount=1 dir=3",
+            &["meta.writes_allowed", "vfs.inline_overflow", "vfs.downgraded"],
+        ),
+        ("cold_ms=300; scan kib=300 count=24 gap=1500", &["vfs.chunks_moved"]),
+        ("cold_ms=0; scan kib=300 count=24 misses=1", &["client.ranges_missed"]),
+    ];
+
+    let mut unreached: Vec<&str> = Vec::new();
+    for (rest, marks) in cases {
+        let report = pass(&format!("{settings} {}", rest.replace(';', "\n")).parse().unwrap());
+        unreached.extend(marks.iter().copied().filter(|mark| report.coverage.count(Kind::Mark, mark) == 0));
+    }
+    assert!(unreached.is_empty(), "{unreached:?}");
+}
+
+#[test]
 fn fixed_seeds_keep_every_property() {
     let outcome = Campaign { first: 1, seeds: 3, threads: 1, ..Campaign::default() }.run(&|_| {});
     assert!(outcome.plans == 3 && outcome.failures.is_empty(), "{outcome}");

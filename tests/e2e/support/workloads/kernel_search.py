@@ -106,6 +106,11 @@ class Mounts(contextlib.ExitStack):
     def holdfast(self, *arguments):
         return subprocess.run([self.programs.holdfast, *map(str, arguments)], check=True, capture_output=True).stdout
 
+    def total(self, counter):
+        """The sum over all mounts, which must be remote."""
+        texts = [self.holdfast("admin", "metrics", "--data", point).decode() for point in self.points]
+        return sum(int(count) for text in texts for count in re.findall(rf"^holdfast_{counter}_total\S* (\d+)", text, re.MULTILINE))
+
     def start(self):
         self.work.mkdir()
         self.callback(shutil.rmtree, self.work)

@@ -8,6 +8,7 @@ use crate::search::plan::Values;
 use crate::search::properties::kept;
 use crate::search::run::Run;
 use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
+use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::meta::{Kind, XattrCondition};
 use std::time::Duration;
 
@@ -155,9 +156,15 @@ pub async fn scan(run: &Run, step: &Values) -> Result<(), Broken> {
         }
         user.fsync(&open).await?;
 
+        if let Some(world) = run.site(0).world() {
+            world.wires.miss_ranges(step.get("misses"));
+        }
+
         // Short reads start the read-ahead within a small file.
         let piece_cells = (user.sizes(&open).1 / 12).clamp(8, 256);
         for _ in 0..3 {
+            // A file of a real size would not stay in the cache.
+            user.mount.access.objects.drop_caches();
             user.reread_in_pieces(&open, piece_cells).await?;
             tokio::time::sleep(Duration::from_millis(step.get("gap"))).await;
         }
