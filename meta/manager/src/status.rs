@@ -12,6 +12,7 @@ use crate::remedy::Remedy;
 use crate::risk::{Evidence, data_risks};
 use holdfast_objstore_client::{Site, tolerance};
 use holdfast_objstore_proto::cluster::{ClusterMap, HostId, NodeId, NodeState, OsdEntry, OsdHealth, OsdState};
+use holdfast_objstore_proto::disks::Observation;
 pub use holdfast_objstore_proto::scan::Tolerance;
 use holdfast_objstore_proto::{Code, DeviceId, OsdId};
 use holdfast_objstore_repair::Census;
@@ -232,10 +233,16 @@ impl Manager {
     fn describe_osds(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {
         for (id, osd) in map.osds.iter().filter(|(_, osd)| osd.state != OsdState::Reserved) {
             let report = self.liveness.lock().report(osd.node, *id).cloned();
+            let damage = self.unrepaired_damage(*id);
             let mut facts = disk_facts(map, *id, osd, report.as_ref(), osds.serving.contains_key(id));
             facts.is_needed = self.deps.repair.may_name(*id);
             if facts.drain == Drain::Moving && census.is_some_and(|census| !census.refers_to(*id)) {
                 facts.drain = Drain::Done;
+            }
+            if let (Contact::Observed { observation, why, .. }, Some(damage)) = (&mut facts.contact, &damage)
+                && matches!(observation, Observation::Serving | Observation::Slow { .. })
+            {
+                (*observation, *why) = (Observation::Damaged, Some(damage.as_str()));
             }
 
             let (diagnosis, harm) = (diagnose(&facts), self.deps.repair.harm(*id));
@@ -245,6 +252,18 @@ impl Manager {
                 status.add(condition);
             }
         }
+    }
+
+    /// Only the leader knows what reads and scrubs have found since the OSD was opened.
+    fn unrepaired_damage(&self, osd: OsdId) -> Option<String> {
+        // A disk is not at fault for the shards that it missed while its node was down, or that restored metadata still names.
+        let harm = self.deps.repair.harm(osd);
+        if harm.corrupt + harm.missing == 0 || self.deps.unconfirmed.load(Ordering::Acquire) {
+            return None;
+        }
+
+        let count = self.deps.repair.suspects(osd);
+        (count > 0).then(|| format!("{count} of its shards are corrupt or missing and wait for repair"))
     }
 
     fn describe_data(&self, status: &mut ClusterStatus, map: &ClusterMap, osds: &Availability, census: Option<&Census>) {

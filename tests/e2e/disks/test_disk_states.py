@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import pytest
 
-from cluster import delete_folder, filesystem, run, wait_for
+from cluster import delete_folder, filesystem, run, wait_for, write_directly
 from support.loopback import Site, address, cli, status_when
 from support.tiers import full
 
@@ -28,6 +28,7 @@ SLOW = Shown("slow")
 OFFLINE = Shown("offline", "bring_online", "offline", "run `holdfast disk online osd.2`")
 HUNG = Shown("failed", "await_disk", "unresponsive", "wait, because the disk rejoins with its data")
 FAILED = Shown("failed", "reconnect_or_replace", "lost", "reconnect the disk and restart, or run `holdfast disk replace osd.2")
+DAMAGED = Shown("damaged", "await_repair", "damaged", "wait for the repair")
 MISSING = FAILED._replace(state="lost")
 
 
@@ -83,6 +84,25 @@ def test_an_offline_a_failed_and_a_missing_disk(host, mode):
     host.shows(MISSING)
 
     cli(node, "disk", "replace", 2, Path(node.work, "new"), "--yes")
+    host.shows(UP)
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_a_disk_that_rots_in_service_is_damaged_until_it_is_repaired(host, mode):
+    node, block = host.serve(mode), os.urandom(4096)
+    # With so many stripes, the disk has more than parity.
+    for number in range(16):
+        node.s3().put_object(Bucket="home", Key=f"rots-{number}", Body=block * 256)
+
+    # Repair has to wait for the offline disk.
+    wait_for("the disk to go offline", lambda: cli(node, "disk", "offline", 1, check=False).returncode == 0)
+    segments = Path(node.work, "2", "osd.2").rglob("*.segment")
+    segment, offset = next((path, at) for path in segments if (at := path.read_bytes().find(block)) >= 0)
+    write_directly(segment, offset, bytes(len(block)))
+    cli(node, "scrub", "--deep", check=False)
+    host.shows(DAMAGED)
+
+    cli(node, "disk", "online", 1)
     host.shows(UP)
 
 
