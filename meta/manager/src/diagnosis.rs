@@ -119,6 +119,7 @@ pub fn diagnose(facts: &DiskFacts<'_>) -> Diagnosis {
         Observation::Locked => Diagnosis::of(DiskState::Lost, why, Some(Condition::OsdLocked(osd))),
         Observation::Late => loss(DiskState::Lost, Remedy::AwaitDisk),
         Observation::AwaitsSpace => loss(DiskState::Lost, Remedy::FreeSpace),
+        Observation::Absent => loss(DiskState::Lost, Remedy::ConnectOrReplace),
         Observation::Missing => loss(DiskState::Lost, replacement),
         Observation::Hung => loss(DiskState::Failed, Remedy::AwaitDisk),
         Observation::Failed => loss(DiskState::Failed, replacement),

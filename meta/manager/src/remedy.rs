@@ -18,6 +18,8 @@ pub enum Remedy {
     AwaitRebuild,
     AwaitRepair,
     CheckNetwork,
+    /// The OSD rejoins by itself when its disk is connected or mounted.
+    ConnectOrReplace,
     /// A remedy of a later release.
     #[serde(other)]
     Other,
@@ -40,7 +42,7 @@ impl Remedy {
     /// What a disk with this remedy is, after "osd.1 is".
     pub fn fault(self) -> &'static str {
         match self {
-            Self::ReconnectOrReplace | Self::ReplaceOrRemove => "lost",
+            Self::ReconnectOrReplace | Self::ConnectOrReplace | Self::ReplaceOrRemove => "lost",
             Self::AwaitDisk => "unresponsive",
             Self::FreeSpace => "out of space",
             Self::BringOnline => "offline",
@@ -61,6 +63,8 @@ impl Remedy {
         match self {
             Self::ReconnectOrReplace if given.is_data_unreadable => "reconnect the disk and restart, and do not erase it".into(),
             Self::ReconnectOrReplace => format!("reconnect the disk and restart, or {replace}{each}"),
+            Self::ConnectOrReplace if given.is_data_unreadable => "connect or mount the disk, and do not erase it".into(),
+            Self::ConnectOrReplace => format!("connect or mount the disk, and it rejoins by itself; if it is dead, {replace}{each}"),
             Self::ReplaceOrRemove => format!("no data needs the disk, so {replace} or `holdfast disk remove {id}`{each}"),
             Self::AwaitDisk if given.is_data_unreadable => "wait until the disk responds, and do not erase it".into(),
             Self::AwaitDisk => format!("wait, because the disk rejoins with its data when it responds; if it never does, {replace}{each}"),

@@ -43,6 +43,8 @@ pub struct OsdState {
     pub mended: AtomicUsize,
     /// Why it was not opened.
     absence: Option<Observation>,
+    /// Its disk is not there, and this process takes it in when it appears.
+    awaited: AtomicBool,
     /// Why it could not rejoin after it had hung.
     rejoin_failure: OnceLock<String>,
     /// As found at the opening, because a dead disk answers nothing.
@@ -69,6 +71,7 @@ impl OsdState {
             back: None,
             mended: AtomicUsize::new(0),
             absence: None,
+            awaited: AtomicBool::new(false),
             rejoin_failure: OnceLock::new(),
             drives: opened.drives,
         }
@@ -100,6 +103,7 @@ impl OsdState {
             back: None,
             mended: AtomicUsize::new(0),
             absence: Some(Observation::Missing),
+            awaited: no(),
             rejoin_failure: OnceLock::new(),
             drives: Vec::new(),
         }
@@ -125,6 +129,17 @@ impl OsdState {
         OsdState { absence: Some(Observation::Offline), ..Self::lost(id, path, OSD_OFFLINE.into()) }
     }
 
+    /// This missing OSD under another path.
+    pub fn missing_at(&self, path: PathBuf) -> OsdState {
+        let [draining, given_up, awaited] =
+            [&self.draining, &self.given_up, &self.awaited].map(|flag| AtomicBool::new(flag.load(Ordering::Relaxed)));
+        OsdState { draining, given_up, awaited, ..Self::lost(self.id, path, self.failure().unwrap_or_default()) }
+    }
+
+    pub fn set_awaited(&self, is_awaited: bool) {
+        self.awaited.store(is_awaited, Ordering::Relaxed);
+    }
+
     pub fn is_offline(&self) -> bool {
         self.absence == Some(Observation::Offline)
     }
@@ -142,6 +157,9 @@ impl OsdState {
     pub fn observe(&self, damage: Option<String>) -> (Observation, Option<String>) {
         if let Some(why) = self.rejoin_failure.get() {
             return (Observation::Failed, Some(why.clone()));
+        }
+        if self.absence == Some(Observation::Missing) && self.awaited.load(Ordering::Relaxed) {
+            return (Observation::Absent, self.failure());
         }
         if let Some(why) = self.failure() {
             let in_service = if self.service.may_return() { Observation::Hung } else { Observation::Failed };

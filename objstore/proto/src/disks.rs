@@ -30,6 +30,8 @@ pub enum Observation {
     Hung,
     /// It failed in service.
     Failed,
+    /// Its disk was not there at the startup. The service takes it in when it appears.
+    Absent,
 }
 
 impl Observation {

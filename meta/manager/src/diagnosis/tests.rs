@@ -32,6 +32,8 @@ fn every_fault_has_the_same_state_and_remedy_in_both_modes() {
         (O::AwaitsSpace, Drain::No, true, ["lost"; 2], Some(Remedy::FreeSpace), lost),
         (O::Missing, Drain::No, true, ["lost"; 2], Some(Remedy::ReconnectOrReplace), lost),
         (O::Missing, Drain::No, false, ["lost"; 2], Some(Remedy::ReplaceOrRemove), unused),
+        (O::Absent, Drain::No, true, ["lost"; 2], Some(Remedy::ConnectOrReplace), lost),
+        (O::Absent, Drain::No, false, ["lost"; 2], Some(Remedy::ConnectOrReplace), unused),
         (O::Hung, Drain::No, true, ["failed"; 2], Some(Remedy::AwaitDisk), lost),
         (O::Hung, Drain::No, false, ["failed"; 2], Some(Remedy::AwaitDisk), unused),
         (O::Failed, Drain::No, true, ["failed"; 2], Some(Remedy::ReconnectOrReplace), lost),

@@ -160,7 +160,12 @@ impl Disk<'_> {
     fn explains(&self, found: &Finding) -> bool {
         let is_gone = matches!(
             self.remedy,
-            Remedy::ReconnectOrReplace | Remedy::ReplaceOrRemove | Remedy::AwaitDisk | Remedy::FreeSpace | Remedy::ProvideKey
+            Remedy::ReconnectOrReplace
+                | Remedy::ConnectOrReplace
+                | Remedy::ReplaceOrRemove
+                | Remedy::AwaitDisk
+                | Remedy::FreeSpace
+                | Remedy::ProvideKey
         );
         if !METADATA_COPIES.contains(&found.code.as_str()) || !is_gone {
             return false;

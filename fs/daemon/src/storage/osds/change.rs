@@ -4,6 +4,7 @@
 
 mod answers;
 mod back;
+mod connected;
 mod device;
 mod lost;
 mod mounted;
