@@ -8,7 +8,7 @@ mod restart;
 mod startup;
 mod waiting;
 
-pub use check::{check, check_restart, usable_mount_point};
+pub use check::{check, check_as_service, check_restart, usable_mount_point};
 
 use crate::admin::control::Control;
 use crate::admin::monitor::{self, Monitor};
@@ -24,7 +24,7 @@ use crate::node::{LocalNode, Mode};
 use crate::settings::{LossOptions, Options, Shares, secrets};
 use crate::sign_in::SignIn;
 use crate::storage::encryption::Encryption;
-use crate::storage::ownership::ReturnToOwner;
+use crate::storage::ownership;
 use crate::storage::rotation::KeyFile;
 use crate::storage::sealing::SealingKeys;
 use crate::storage::service_record::{Paths, Record};
@@ -134,6 +134,14 @@ fn run<F: Foreground>(
     let encryption = Encryption::new(&options.disk_keys, is_successor)?;
     encryption.watch_store_key(&options.store);
     let key_file = options.rotate_to.as_deref().map(KeyFile::read).transpose()?;
+    // Root may start the node of a stopped service by hand, as for --accept-stale.
+    let is_by_hand = record.is_none() && !is_successor;
+    let may_mount = options.mount.is_some() || supervisor.is_some();
+    if is_by_hand && !may_mount {
+        ownership::enter_service(&options)?;
+    }
+    options.gateway.access_log.as_deref().filter(|_| is_by_hand).map(ownership::trusted_path).transpose()?;
+    record.iter().filter(|_| !is_successor).try_for_each(|record| startup::require_database_disk(record, &options, &encryption))?;
     // `--recover` fills an empty directory, which the remaining steps open like any other.
     let recovery_report = recovery::Plan::examine(&options, &encryption, key_file.as_ref())?.map(recovery::Plan::run).transpose()?;
     let examined = waiting::until::<F, _>(|| {
@@ -169,10 +177,8 @@ fn run<F: Foreground>(
 
     // 3. Lock the directories, then format them or finish interrupted changes. A signal must not leave one half formatted.
     let mut foreground = runtime.block_on(async { F::take_signals() })?;
+    let _owner = (is_by_hand && !first).then(|| startup::enter_as_owner(&options, &layout, &disk, may_mount)).transpose()?;
     let locks = startup::lock(&mut layout, &disk)?;
-    // Root may start the node of a stopped service by hand, as for --accept-stale.
-    let is_by_hand = !first && record.is_none() && supervisor.is_none();
-    let _owner = is_by_hand.then(|| ReturnToOwner::of(&layout.present_dirs(&disk)));
     *opening = (!first).then(|| layout.home().to_path_buf());
     let cache = match inherited.is_empty() {
         true => cache::Plan::claim(options.cache.clone(), &encryption)?,

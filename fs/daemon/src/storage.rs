@@ -17,7 +17,7 @@ pub(crate) mod mirrors;
 pub mod offline;
 mod open;
 pub(crate) mod osds;
-pub(crate) mod ownership;
+pub mod ownership;
 pub(crate) mod recovery;
 pub(crate) mod relocation;
 pub mod rotation;

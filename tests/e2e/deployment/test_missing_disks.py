@@ -11,6 +11,7 @@ pytestmark = pytest.mark.root
 
 RECORD = "/var/lib/holdfast-service/record.json"
 POINTS, DISKS = "/mnt/disk{1,2,3}", "/mnt/disk{1,2,3}/holdfast"
+CHECK = "holdfast up --config /etc/holdfast/node.toml --check"
 UP, DOWN = "systemctl start holdfast", "systemctl stop holdfast"
 
 
@@ -36,17 +37,36 @@ def test_a_host_without_its_disks_founds_nothing_and_takes_in_a_late_disk(machin
     why = machines.refusal("a", f"{DOWN}; unplug {POINTS}; {UP}")
     assert cluster in why and "/mnt/disk1, /mnt/disk2, /mnt/disk3 are not mounted" in why and f"`rm {RECORD}`" in why
     assert "are not mounted" in machines.refusal("a", "timeout 60 holdfast up --config /etc/holdfast/node.toml --accept-stale")
+    assert "are not mounted" in machines.refusal("a", CHECK)
     assert written_below(machines, POINTS) == ""
     assert "journalctl -u holdfast`" in machines.refusal("a", "holdfast status")
 
     machines("a", f"plug /mnt/disk2 /mnt/disk3; {UP}; echo later > /srv/files/later; sync /srv/files/later")
     assert status(machines)["health"] == "degraded"
+    wait_for("the advice", lambda: status(machines)["osds"][0]["remedy"] == "connect_or_replace", PATIENCE)
+    assert "mount the disk, and it rejoins by itself" in machines("a", "holdfast status || true")
     machines("a", "plug /mnt/disk1")
     wait_for("the late disk", lambda: status(machines)["health"] == "ok", PATIENCE)
     assert machines("a", f"{DOWN}; unplug /mnt/disk2; {UP}; cat /srv/files/file /srv/files/later") == "kept\nlater\n"
 
     machines("a", f"{DOWN}; unplug /mnt/disk1 /mnt/disk3; rm {RECORD}; {UP}")
     assert status(machines)["cluster"] != cluster
+
+
+def test_a_service_waits_for_the_disk_of_its_database_until_it_is_given_up(machines):
+    def home():
+        return json.loads(machines("a", "cat /mnt/disk1/holdfast/holdfast.json")).get("home", 0)
+
+    machines("a", f"new_disk /mnt/ssd; holdfast init {DISKS} --meta /mnt/ssd/holdfast --mount /srv/files")
+    machines("a", f"{UP}; echo kept > /srv/files/file; {DOWN}; unplug /mnt/ssd")
+    for command in (UP, CHECK):
+        why = machines.refusal("a", command)
+        assert "/mnt/ssd is not mounted" in why and f"`rm {RECORD}`" in why
+    assert machines("a", f"plug /mnt/ssd; {UP}; cat /srv/files/file") == "kept\n" and home() == 0
+
+    assert machines("a", f"{DOWN}; unplug /mnt/ssd; rm {RECORD}; {UP}; cat /srv/files/file") == "kept\n" and home() != 0
+    machines("a", f"{DOWN}; {UP}")
+    assert written_below(machines, "/mnt/ssd") == ""
 
 
 def test_an_upgrade_guards_a_service_with_arguments_against_a_stray_cluster(machines):

@@ -243,3 +243,21 @@ def test_a_host_on_block_devices_founds_nothing_without_them(site):
     wait_until_healthy(b)
     verify(b, FILES)
     assert b.on_system_disk("/mnt") == []
+
+
+def test_late_devices_and_metadata_disks_return_without_a_command(site):
+    b = site["b"]
+    b.reboot(missing=["meta1", "meta3", "sdc", "sdf"])
+    b.wait_for_a_retry("holdfast")
+    assert "/mnt/meta1/holdfast has the metadata database" in b.journal("holdfast", "--priority err")
+
+    b.plug("meta1")
+    b.wait_until_active("holdfast")
+    before = b.status_when("the advice", lambda status: [osd["remedy"] for osd in status["osds"]].count("connect_or_replace") == 2)
+    verify(b, FILES)
+
+    b.connect("sdf")
+    b.connect("sdc")
+    b.plug("meta3")
+    assert wait_until_healthy(b)["pid"] == before["pid"]
+    verify(b, FILES)

@@ -21,6 +21,7 @@ use holdfast_fs_daemon::settings::DiskKeyOptions;
 use holdfast_fs_daemon::storage::backup::{Backup, Source};
 use holdfast_fs_daemon::storage::encryption::Encryption;
 use holdfast_fs_daemon::storage::offline::{check_stopped, log_config, refuse_beside_voters, stopped};
+use holdfast_fs_daemon::storage::ownership::trusted_path;
 use holdfast_fs_daemon::storage::{files, snapshots};
 use holdfast_meta_server::image::{self, BackupHold};
 use holdfast_objstore_base::clock::Clock;
@@ -61,7 +62,7 @@ async fn backup(file: &Path, keep: Option<Period>, removal: Removal, cluster: Ta
         return backup_to_stdout(keep, removal, cluster).await;
     }
     // A link is followed, and what is no file is not replaced by one.
-    let file = &std::fs::canonicalize(file).unwrap_or_else(|_| file.to_path_buf());
+    let file = &Some(trusted_path(file)?).filter(|real| real.exists()).unwrap_or_else(|| file.to_path_buf());
     ensure!(!file.exists() || file.is_file(), "{} is not a regular file; pass a file name for the backup", file.display());
     let mut client = cluster.connect().await?;
     let dir = std::path::absolute(file)?.parent().map(Path::to_path_buf).unwrap_or_default();
@@ -210,8 +211,9 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     let empty = !disk.exists(data) || disk.list(data)?.iter().all(|n| n == "lost+found");
     let Some(bytes) = disk.read_small(kept)?.filter(|_| empty) else { return Ok(()) };
     layout::decode(&bytes, kept)?;
+    let real = trusted_path(data)?;
     if nix::unistd::geteuid().is_root() && Service::of_directory(data).is_some_and(|service| service.unit == Unit::Node) {
-        Account::of_service(false)?.take_directory(data)?;
+        Account::of_service(false)?.take_directory(&real)?;
     }
     disk.create_data_dir(data)?;
     disk.write_small(&data.join(layout::FILE), &bytes, 0o644)?;

@@ -11,6 +11,7 @@ use holdfast_fs_daemon::for_terminal;
 use holdfast_fs_daemon::node::{Osd, Status};
 use holdfast_fs_daemon::settings::DiskKeyOptions;
 use holdfast_fs_daemon::storage::encryption::{Encryption, Found};
+use holdfast_fs_daemon::storage::ownership::trusted_path;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
@@ -70,6 +71,7 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
 
 fn encrypt(dir: &Path, keys: &DiskKeyOptions) -> anyhow::Result<()> {
     let encryption = Encryption::new(keys, false)?;
+    trusted_path(dir)?;
     encryption.check_new(dir)?;
     let disk = encryption.disk();
     anyhow::ensure!(!layout::is_in_use(&disk, dir), "{} is not empty; nothing was changed", dir.display());
@@ -149,7 +151,9 @@ fn directory_of(change: Change, dir: Option<&Path>, status: &Status) -> Option<P
     match (change, dir) {
         (_, Some(dir)) => Some(dir.into()),
         (Change::Replace(osd), None) => {
-            new_place::directories(status).into_iter().find(|(name, _)| *name == format!("osd.{osd}")).map(|(_, dir)| dir)
+            // The process could report any path, and would become its owner. Only root can write the settings.
+            let (_, dir) = new_place::directories(status).into_iter().find(|(name, _)| *name == format!("osd.{osd}"))?;
+            crate::args::service::Service::of_directory(&dir).map(|_| dir)
         }
         _ => None,
     }

@@ -4,12 +4,14 @@ use super::token::make_output_private;
 use anyhow::Context;
 use holdfast_fs_daemon::admin::client::data_directory;
 use holdfast_fs_daemon::storage::files;
+use holdfast_fs_daemon::storage::ownership::read_as_owner;
 use holdfast_fs_daemon::storage::rotation::KeyFile;
 use std::io::Write;
 use std::path::Path;
 
 pub fn run(data: &Path) -> anyhow::Result<()> {
-    let file = KeyFile::for_directory(&data_directory(data))?;
+    let data = data_directory(data);
+    let file = read_as_owner(&data, || KeyFile::for_directory(&data))?;
     let mut bytes = files::encode(&file)?;
     bytes.push(b'\n');
 

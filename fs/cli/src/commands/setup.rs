@@ -16,6 +16,7 @@ use anyhow::{Context, bail, ensure};
 use holdfast_fs_daemon::node::read_any_token;
 use holdfast_fs_daemon::process;
 use holdfast_fs_daemon::settings::{AfterLoss, DiskKeyOptions, Options};
+use holdfast_fs_daemon::storage::ownership::trusted_path;
 use holdfast_fs_daemon::storage::service_record::{Paths, Record};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
@@ -47,7 +48,7 @@ pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> 
     let token = if seeds.is_some() { read_any_token(args.network.token_file.as_deref())? } else { None };
     let options = super::up::options(args, Asking::Never)?;
     let mut settings = stored_settings(arguments)?;
-    let places = Places::of(&options);
+    let places = Places::of(&options)?;
     let paths = Paths::of(&options);
 
     let named = paths_in(&settings)?;
@@ -155,15 +156,17 @@ struct Places {
 }
 
 impl Places {
-    fn of(options: &Options) -> Places {
-        let (devices, data): (Vec<_>, Vec<_>) =
-            options.meta.iter().chain(&options.dirs).map(|dir| resolved(dir)).partition(|path| path.starts_with("/dev"));
-        let mut other = Vec::from_iter(options.backups.iter().map(|backups| resolved(&backups.dir)));
-        other.extend(options.cache.iter().map(|cache| resolved(&cache.dir)));
-        let logs = options.gateway.access_log.as_ref().and_then(|file| resolved(file).parent().map(PathBuf::from));
+    fn of(options: &Options) -> anyhow::Result<Places> {
+        let named = options.meta.iter().chain(&options.dirs).map(|dir| trusted_path(dir)).collect::<anyhow::Result<Vec<_>>>()?;
+        let (devices, data): (Vec<_>, Vec<_>) = named.into_iter().partition(|path| path.starts_with("/dev"));
+
+        let other = options.backups.iter().map(|backups| &backups.dir).chain(options.cache.iter().map(|cache| &cache.dir));
+        let other = other.map(|dir| trusted_path(dir)).collect::<anyhow::Result<_>>()?;
+        let logs = options.gateway.access_log.as_deref().map(trusted_path).transpose()?.and_then(|file| file.parent().map(PathBuf::from));
+
         let new_mount_point = options.mount.clone().filter(|point| point.try_exists().is_ok_and(|exists| !exists));
         // The directories of a member record its devices.
-        Places { data, other, logs, new_mount_point, has_devices: !devices.is_empty() || options.dirs.is_empty() }
+        Ok(Places { data, other, logs, new_mount_point, has_devices: !devices.is_empty() || options.dirs.is_empty() })
     }
 
     fn is_formed(&self) -> bool {

@@ -40,7 +40,7 @@ pub fn run(args: Up) -> anyhow::Result<()> {
 
 pub fn check(args: Up, arguments: &[std::ffi::OsString]) -> anyhow::Result<()> {
     // The settings are printed only if they are valid, because a refused one may hold a secret.
-    let verdict = process::check(&options(args, Asking::Never)?)?;
+    let verdict = process::check_as_service(&options(args, Asking::Never)?)?;
     print!("{}", super::check::settings(arguments)?);
     eprintln!("{verdict}");
     Ok(())

@@ -136,6 +136,8 @@ pub fn copy_cluster_file(data: &Path, backup: &Path) -> anyhow::Result<bool> {
     if layout::read(&disk, data)?.is_some_and(|file| file.osds.iter().any(|osd| osd.device.is_some()))
         && let Some(bytes) = disk.read_small(&data.join(layout::FILE))?
     {
+        // The owner of the directory may have put a link to a secret there since the first read.
+        layout::decode(&bytes, &data.join(layout::FILE))?;
         disk.write_small(&cluster_file(backup), &bytes, 0o644)?;
         return Ok(true);
     }

@@ -5,6 +5,7 @@ use crate::frontends::{gateway, mount};
 use crate::settings::{Options, secrets};
 use crate::storage::encryption::Encryption;
 use crate::storage::rotation::KeyFile;
+use crate::storage::service_record::Record;
 use crate::storage::{cache, store};
 use anyhow::{Context, ensure};
 use holdfast_objstore_host::lock;
@@ -12,6 +13,16 @@ use std::path::{Path, PathBuf};
 
 /// Writes nothing. Returns a sentence on what a startup would find.
 pub fn check(options: &Options) -> anyhow::Result<String> {
+    check_with(None, options)
+}
+
+/// Like [`check`]. For the directories of a service, it also refuses what that service would refuse.
+pub fn check_as_service(options: &Options) -> anyhow::Result<String> {
+    check_with(Record::about(options).as_ref(), options)
+}
+
+fn check_with(record: Option<&Record>, options: &Options) -> anyhow::Result<String> {
+    record.iter().try_for_each(|record| record.require_a_disk(options))?;
     cache::check(options.cache.as_ref(), options.mount.as_deref())?;
     check_flags_and_files(options)?;
     let encryption = Encryption::new(&options.disk_keys, false)?;
@@ -26,13 +37,14 @@ pub fn check(options: &Options) -> anyhow::Result<String> {
             dir.display()
         ));
     }
+    record.iter().try_for_each(|record| startup::require_database_disk(record, options, &encryption))?;
     if let Some(plan) = recovery::Plan::examine(options, &encryption, key_file.as_ref())? {
         return Ok(format!("a startup would recover {}", plan.describe()));
     }
     if startup::homeless(options, &encryption).is_some() {
         return Ok("the --meta directory is missing or empty; a startup would restore it from the devices and the other nodes".into());
     }
-    let (layout, _, etcd, candidate) = startup::examine(options, None, &encryption, &disk)?;
+    let (layout, _, etcd, candidate) = startup::examine_as_service(record, options, None, &encryption, &disk)?;
     startup::check_key_file(key_file.as_ref(), &layout, etcd.as_ref(), candidate.as_ref(), &disk)?;
     if let Some(point) = options.mount.as_deref().map(usable_mount_point).transpose()?.flatten() {
         mount::keep_apart(&point, &layout, &disk)?;

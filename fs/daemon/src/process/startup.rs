@@ -5,6 +5,7 @@ use crate::node::member::Candidate;
 use crate::settings::{NetworkOptions, Options};
 use crate::storage::device_identity::Homeless;
 use crate::storage::encryption::Encryption;
+use crate::storage::ownership::{self, Needs, ReturnToOwner};
 use crate::storage::rotation::KeyFile;
 use crate::storage::service_record::{Paths, Record};
 use crate::storage::{self, backends, etcd, files, format, sealing, store};
@@ -31,6 +32,46 @@ pub fn homeless<'a>(args: &'a Options, encryption: &Arc<Encryption>) -> Option<(
 pub fn unlock(args: &Options, encryption: &Arc<Encryption>, disk: &RealDisk) -> anyhow::Result<()> {
     let backups = args.backups.as_ref().map(|backups| backups.dir.as_path());
     encryption.unlock_with_backups(disk, &[&args.meta[..], &args.dirs[..]].concat(), backups).map(drop)
+}
+
+/// Refuses a service whose database is in a `--meta` directory that is not mounted. A startup would rebuild it elsewhere for good.
+/// Call it before [`examine`], so that a disk that arrives in between is not taken for a lost one. Writes nothing.
+pub fn require_database_disk(record: &Record, args: &Options, encryption: &Arc<Encryption>) -> anyhow::Result<()> {
+    let metas = Paths::new(&args.meta, None).directories;
+    let absent = Vec::from_iter(metas.iter().filter_map(|dir| Some((dir, record.absent_disks(std::slice::from_ref(dir))?))));
+    if absent.is_empty() {
+        return Ok(());
+    }
+
+    let read = |disk: &RealDisk, dir: &Path| layout::read(disk, dir).ok().flatten();
+    let (dirs, files): (Vec<_>, Vec<_>) = silent::ask(&encryption.disk(), &Paths::of(args).directories, silent::PATIENCE, read)
+        .into_iter()
+        .filter(|(_, file)| file.is_some())
+        .unzip();
+    // A directory that has its cluster file has arrived, or was moved below the mount point on purpose.
+    let home = layout::newest(&files).and_then(|file| file.dirs.get(file.home).cloned()).filter(|home| !dirs.contains(home));
+    let Some((home, finding)) = absent.iter().find(|(dir, _)| home.as_ref() == Some(*dir)) else { return Ok(()) };
+
+    bail!(
+        "{finding}, and {} has the metadata database. This service starts once that disk is mounted. If it is lost for good, run `rm {}` \
+         while the other disks are mounted, to rebuild the database on one of them; nothing was changed",
+        home.display(),
+        record.file.display()
+    )
+}
+
+/// See [`ownership::enter`].
+pub fn enter_as_owner(args: &Options, layout: &Layout, disk: &RealDisk, may_mount: bool) -> anyhow::Result<Option<ReturnToOwner>> {
+    let is_usable = |dir: &&Path| layout::is_in_use(disk, dir) && !layout.is_foreign(disk, dir);
+    let dirs = Vec::from_iter(layout.dirs.iter().map(PathBuf::as_path).filter(is_usable));
+    let named = Vec::from_iter(
+        args.meta.iter().chain(&args.dirs).filter_map(|dir| layout::absolute(dir).ok()).filter(|dir| disk.silent(dir).is_none()),
+    );
+
+    let mut others = args.cache.iter().map(|cache| &cache.dir).chain(args.backups.iter().map(|backups| &backups.dir));
+    let is_roots = |dir: &PathBuf| dir.ancestors().find_map(|part| part.symlink_metadata().ok()).is_some_and(|found| found.uid() == 0);
+    let needs = || if may_mount || others.any(is_roots) { Needs::Root } else { Needs::Nothing };
+    ownership::enter(layout, &named, &dirs, needs)
 }
 
 /// Like [`examine`]. A service also refuses any cluster but its own, and names its missing disks in other refusals.

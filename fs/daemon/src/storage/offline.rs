@@ -1,7 +1,7 @@
 //! Operations on the directories of a stopped process.
 
 use crate::api::CheckMetadataReply;
-use crate::storage::ownership::ReturnToOwner;
+use crate::storage::ownership::{self, Needs, ReturnToOwner};
 use crate::storage::{self, files, mirrors};
 use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
@@ -19,11 +19,11 @@ use std::sync::Arc;
 
 /// The directories of a stopped process. Their files return to their owner before the locks end.
 pub struct Held {
-    _owner: ReturnToOwner,
+    _owner: Option<ReturnToOwner>,
     _locks: Vec<lock::Lock>,
 }
 
-/// The cluster of a data folder that no process serves, with its folders locked.
+/// The cluster of a data folder that no process serves, with its folders locked. Root continues as their owner.
 pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
     let file = layout::read(disk, data)?
         .with_context(|| format!("{} is not a Holdfast data directory (it has no {})", data.display(), layout::FILE))?;
@@ -50,9 +50,9 @@ pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
 
     let is_usable = |dir: &&Path| layout::is_in_use(disk, dir) && !layout.is_foreign(disk, dir) && !layout::takes_no_writes(dir);
     let dirs = Vec::from_iter(layout.dirs.iter().map(PathBuf::as_path).filter(is_usable));
+    let _owner = ownership::enter(&layout, &[data.into()], &dirs, || Needs::Nothing)?;
     let _locks = dirs.iter().map(|dir| lock::take(dir)).collect::<anyhow::Result<_>>()?;
-    let held = Held { _owner: ReturnToOwner::of(&dirs), _locks };
-    Ok((layout, held))
+    Ok((layout, Held { _owner, _locks }))
 }
 
 /// Refuses to replace the metadata of a member while another voter runs. Blocks.

@@ -1,55 +1,104 @@
-//! Gives the files that root has written in another user's data directories to that user, whose service could not open them otherwise.
+//! Root's work in the data directories of another user. That user chooses every link and path in them, so root writes there as that user.
+//!
+//! Root first opens what only it can read, such as keys, backups and block devices. It keeps its rights only if it mounts, or if the
+//! owner cannot reach the directories, as with the volume of a container. It then refuses the links that it finds.
 
-use anyhow::ensure;
-use holdfast_objstore_host::layout;
-use nix::unistd::User;
-use std::fs::File;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+mod handover;
+mod owner;
+mod paths;
 
-/// Changes the owners when it is dropped, also after a failure. It does nothing unless root works on another user's cluster.
-pub struct ReturnToOwner(Vec<(PathBuf, u32, u32)>);
+pub use handover::ReturnToOwner;
+pub use paths::{create_directory, path_of, trusted_path};
 
-impl ReturnToOwner {
-    /// Call it before anything is written to `dirs`.
-    pub fn of(dirs: &[&Path]) -> ReturnToOwner {
-        if crate::owner().uid != 0 {
-            return ReturnToOwner(Vec::new());
-        }
-        ReturnToOwner(dirs.iter().filter_map(|dir| owner_of(dir).map(|(uid, gid)| (dir.to_path_buf(), uid, gid))).collect())
+use crate::settings::Options;
+use anyhow::{Context, ensure};
+use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_host::layout::{self, Layout};
+use holdfast_objstore_host::silent;
+use nix::unistd::geteuid;
+use owner::{Owner, service_uid};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Component, Path, PathBuf};
+use std::time::Duration;
+
+/// A disk that has not answered by then is left to [`enter`].
+const DISK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a command does besides working in the directories.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Needs {
+    Nothing,
+    Root,
+}
+
+/// Call it before the first write to `dirs`. `named` are the paths that the operator has given. The whole process changes its user, for good.
+pub(crate) fn enter(
+    layout: &Layout,
+    named: &[PathBuf],
+    dirs: &[&Path],
+    needs: impl FnOnce() -> Needs,
+) -> anyhow::Result<Option<ReturnToOwner>> {
+    if !geteuid().is_root() {
+        return Ok(None);
+    }
+    let by_name = named.iter().find_map(|dir| Some((Owner::of(dir)?, Some(dir))));
+    let Some((owner, named)) = by_name.or_else(|| Some((dirs.iter().find_map(|dir| Owner::of(dir))?, None))) else { return Ok(None) };
+
+    // The owner could list an unreachable directory in the cluster file, so only a named one counts.
+    if needs() == Needs::Nothing && named.is_none_or(|dir| owner.can_reach(dir)) {
+        handover::give_unused(dirs, &owner);
+        return owner.assume().map(|()| None);
+    }
+
+    refuse_exits(layout, dirs, &owner).with_context(|| format!("root does not follow the links and paths of user {}", owner.uid))?;
+    Ok(Some(ReturnToOwner::new(dirs, owner)))
+}
+
+/// Makes root's startup of the packaged node that of its user from the beginning, because the node's log and cache are that user's too.
+pub(crate) fn enter_service(options: &Options) -> anyhow::Result<()> {
+    let Some(service) = service_uid().filter(|_| geteuid().is_root()) else { return Ok(()) };
+
+    let named = [&options.meta[..], &options.dirs[..]].concat();
+    let answers = silent::ask(&RealDisk::new(), &named, DISK_TIMEOUT, |_, dir| Owner::of(dir));
+    let found = Vec::from_iter(answers.iter().filter_map(|(dir, owner)| Some((dir.as_path(), owner.as_ref()?))));
+    let Some((_, owner)) = found.iter().find(|(dir, owner)| owner.uid == service && owner.can_reach(dir)) else { return Ok(()) };
+
+    handover::give_unused(&Vec::from_iter(found.iter().map(|(dir, _)| *dir)), owner);
+    owner.assume()
+}
+
+/// Runs `read` with the rights of the owner of `dir`, for a command that passes on what it reads there.
+pub fn read_as_owner<T: Send>(dir: &Path, read: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+    let is_run_by_root = dir.join(layout::FILE).symlink_metadata().is_ok_and(|file| file.is_file() && file.uid() == 0);
+    let owner = (geteuid().is_root() && !is_run_by_root).then(|| Owner::of(dir)).flatten();
+
+    match owner.filter(|owner| owner.can_reach(dir)) {
+        Some(owner) => owner.on_own_thread(read)?,
+        None => read(),
     }
 }
 
-impl Drop for ReturnToOwner {
-    fn drop(&mut self) {
-        for (dir, uid, gid) in &self.0 {
-            if let Err(error) = give(dir, *uid, *gid) {
-                tracing::warn!("the files that root has written in {} were not given to user {uid}: {error:#}", dir.display());
-            }
+/// Refuses whatever leads out of the owner's directories. A process of the owner that is still running could add a link afterwards.
+fn refuse_exits(layout: &Layout, dirs: &[&Path], owner: &Owner) -> anyhow::Result<()> {
+    for place in layout.places.iter().filter(|place| place.device.is_none()) {
+        let is_inside = Path::new(&place.path).components().all(|part| matches!(part, Component::Normal(_)));
+        ensure!(is_inside, "{} puts osd.{} outside its directory; nothing was changed", layout::FILE, place.id);
+    }
+    dirs.iter().try_for_each(|dir| refuse_links(&trusted_path(dir)?, owner))
+}
+
+fn refuse_links(dir: &Path, owner: &Owner) -> anyhow::Result<()> {
+    // A startup goes on without a disk that cannot be read.
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let (path, Ok(found)) = (entry.path(), entry.metadata()) else { continue };
+        ensure!(
+            !found.is_symlink() || found.uid() != owner.uid.as_raw(),
+            "{} is a link; if it is intended, give it to root with `chown -h root`; nothing was changed",
+            path.display()
+        );
+        if found.is_dir() {
+            refuse_links(&path, owner)?;
         }
     }
-}
-
-/// The owner of the cluster file. A user who has only created the directory for root's cluster must not get its secrets.
-/// The directory counts for the packaged service, so that a new directory and the files of an interrupted command reach it too.
-fn owner_of(dir: &Path) -> Option<(u32, u32)> {
-    let service = User::from_name("holdfast").ok().flatten().map(|user| user.uid.as_raw());
-    let by_file = dir.join(layout::FILE).symlink_metadata().ok().filter(|file| file.uid() != 0);
-    let by_directory = || dir.metadata().ok().filter(|found| Some(found.uid()) == service);
-    by_file.or_else(by_directory).map(|found| (found.uid(), found.gid()))
-}
-
-/// The user can name any path in the cluster file, and can replace it with a link at any time. So the opened directory must be the user's.
-/// chown(1) follows no link inside the directory, even one that appears while it runs.
-fn give(dir: &Path, uid: u32, gid: u32) -> anyhow::Result<()> {
-    let opened = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
-    ensure!(opened.metadata()?.uid() == uid, "the directory itself belongs to another user");
-
-    let mut chown = Command::new("chown");
-    chown.args(["-R", "-h", &format!("+{uid}:+{gid}"), "."]).current_dir(format!("/proc/self/fd/{}", opened.as_raw_fd()));
-    let status = chown.status()?;
-    ensure!(status.success(), "chown ended with {status}");
     Ok(())
 }

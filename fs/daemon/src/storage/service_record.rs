@@ -95,6 +95,13 @@ impl Record {
         Record { file: PACKAGED.into() }
     }
 
+    /// The record of this process, or else that of the packaged service if it has one of these directories.
+    pub(crate) fn about(options: &Options) -> Option<Record> {
+        let dirs = Paths::of(options).directories;
+        let has_one = |contents: Contents| dirs.iter().any(|dir| contents.directories.contains_key(dir));
+        Record::of_process().or_else(|| Some(Record::packaged()).filter(|record| record.read().is_some_and(has_one)))
+    }
+
     fn read(&self) -> Option<Contents> {
         match std::fs::read(&self.file) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,

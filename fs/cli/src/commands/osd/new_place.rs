@@ -5,13 +5,14 @@ use crate::commands::setup::sandbox;
 use anyhow::{Context, bail};
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::node::Status;
+use holdfast_fs_daemon::storage::ownership::{create_directory, path_of, trusted_path};
 use holdfast_objstore_base::real::{RealDisk, mounts};
 use holdfast_objstore_host::mounts::{filesystem_point, resolved};
 use holdfast_objstore_host::{layout, silent};
 use nix::sys::stat::{Mode, umask};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use std::fs::Metadata;
-use std::os::unix::fs::{MetadataExt, chown};
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -56,8 +57,9 @@ impl Prepared {
         let Some((account, peer)) = account.zip(client.peer()).filter(|(account, peer)| account.uid.as_raw() == peer.uid()) else {
             return Ok(None);
         };
-        let look = |_: &RealDisk, dir: &Path| is_unused(dir).then(|| resolved(dir));
+        let look = |_: &RealDisk, dir: &Path| is_unused(dir).then(|| trusted_path(dir));
         let Some((_, Some(dir))) = silent::ask(&RealDisk::new(), &[dir.into()], DISK_TIMEOUT, look).pop() else { return Ok(None) };
+        let dir = dir?;
 
         let created = dir.ancestors().take_while(|part| !part.exists()).map(PathBuf::from).collect();
         let prepared = Prepared { former: dir.metadata().ok(), dir, created };
@@ -70,9 +72,12 @@ impl Prepared {
 
     /// Call it after a refusal. It leaves a directory that the node has written to.
     pub fn undo(&self) {
-        if let Some(former) = self.former.as_ref().filter(|_| is_unused(&self.dir)) {
-            let _ = chown(&self.dir, Some(former.uid()), Some(former.gid()));
-            let _ = std::fs::set_permissions(&self.dir, former.permissions());
+        if let Some(former) = &self.former
+            && let Ok(dir) = create_directory(&self.dir)
+            && is_unused(&path_of(&dir))
+        {
+            let _ = fchown(&dir, Some(former.uid()), Some(former.gid()));
+            let _ = dir.set_permissions(former.permissions());
         }
         for dir in &self.created {
             let _ = std::fs::remove_dir(dir);

@@ -1,6 +1,7 @@
 //! The user of the unit `holdfast-node`, and the directories that it gets.
 
 use anyhow::{Context, ensure};
+use holdfast_fs_daemon::storage::ownership::{create_directory, path_of};
 use holdfast_objstore_host::layout;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 use std::fs::Permissions;
@@ -47,6 +48,7 @@ impl Account {
     }
 
     /// Takes a directory that is missing or empty, or that holds a node. Any other one may be shared, and keeps its owner.
+    /// The path must have no links.
     pub fn take_directory(&self, dir: &Path) -> anyhow::Result<()> {
         self.take(dir).with_context(|| format!("cannot give {} to the user holdfast", dir.display()))
     }
@@ -60,18 +62,20 @@ impl Account {
         Ok(())
     }
 
-    fn take(&self, dir: &Path) -> anyhow::Result<()> {
-        std::fs::create_dir_all(dir)?;
+    fn take(&self, path: &Path) -> anyhow::Result<()> {
+        let opened = create_directory(path)?;
+        let dir = &path_of(&opened);
+
         if dir.join(layout::FILE).exists() {
             // The disk may come from a system with other ids. chown(1) follows no link, even one that appears while it runs.
             let owner = format!("+{}:+{}", self.uid, self.gid);
-            let status = Command::new("chown").args(["-R", "-h", &owner]).arg(dir).status()?;
+            let status = Command::new("chown").args(["-R", "-h", &owner, "."]).current_dir(dir).status()?;
             ensure!(status.success(), "chown ended with {status}");
         } else if std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
             chown(dir, Some(self.uid.as_raw()), Some(self.gid.as_raw()))?;
             std::fs::set_permissions(dir, Permissions::from_mode(0o700))?;
         } else if dir.metadata()?.uid() != self.uid.as_raw() {
-            eprintln!("warning: {} is not empty, so it keeps its owner; the user holdfast must be able to write there", dir.display());
+            eprintln!("warning: {} is not empty, so it keeps its owner; the user holdfast must be able to write there", path.display());
         }
         Ok(())
     }
