@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, run
+from cluster import HOLDFAST, Cluster, run, wait_for
 from support.workloads.kernel_cases import opened
 
 NOBODY = 65534
@@ -36,13 +36,18 @@ class Disk:
     def unmount(self):
         run("umount", self.point)
 
-    def lock(self):
+    def close(self):
+        """Another test's mount namespace may have a copy of the mount, which keeps the filesystem and its keys alive."""
         self.unmount()
+        wait_for("the filesystem to close", lambda: not run("losetup", "--associated", self.image).stdout, 300)
+
+    def lock(self):
+        self.close()
         self.mount()
 
     def reveals(self, markers):
         """The markers that a thief would find. It leaves the disk locked."""
-        self.unmount()
+        self.close()
         with open(self.image, "rb") as image, mmap.mmap(image.fileno(), 0, prot=mmap.PROT_READ) as content:
             found = {marker for marker in markers if content.find(marker.encode()) >= 0}
         self.mount()
