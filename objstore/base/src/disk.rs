@@ -196,6 +196,19 @@ pub trait File: Send + Sync + 'static {
     }
     /// Identifies the flush domain: two files of one domain share one flush.
     fn domain(&self) -> DomainId;
+    /// Identifies the queue in which this file's transfers wait.
+    fn queue(&self) -> QueueId {
+        QueueId::Domain(self.domain())
+    }
+}
+
+/// The queue of a device. The transfers of all its files delay each other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum QueueId {
+    /// As `st_dev`.
+    Device(u64),
+    /// The device has exactly one flush domain.
+    Domain(DomainId),
 }
 
 /// A flush domain, numbered within one process.

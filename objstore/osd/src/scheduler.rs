@@ -1,20 +1,25 @@
 //! Orders the transfers of one OSD, so that a small request never waits behind a long queue in the device.
 //!
 //! The device gets as much work as it completes in a few tens of milliseconds. The rest waits here, where [`policy`] orders it.
+//! While small requests wait in the device, [`window`] lowers that amount.
 //! A request that finds space in its window starts on its caller's task, without a hand-off. docs/design/data-path.md has the design.
 
+mod device;
 mod history;
 mod pieces;
 mod policy;
 #[cfg(test)]
 mod tests;
+mod window;
 
+pub(crate) use device::DeviceShare;
 pub use policy::Class;
 pub(crate) use policy::Direction;
 
 use crate::DeviceKind;
 use history::History;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::disk::QueueId;
 use holdfast_objstore_base::drain::Drain;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::latency::{Latencies, Started};
@@ -54,6 +59,8 @@ impl std::fmt::Debug for Scheduler {
 struct State {
     policy: Policy,
     drain: Drain,
+    /// `None` until the log is open.
+    device: Option<DeviceShare>,
     last_number: u64,
     /// The requests that did not start whole on arrival.
     waiters: BTreeMap<u64, UnboundedSender<u64>>,
@@ -62,6 +69,8 @@ struct State {
     at_device: BTreeMap<u64, AtDevice>,
     history: History,
     small_at: Option<Instant>,
+    /// When a large transfer last completed.
+    large_at: Option<Instant>,
     /// When a request last left this queue, or moved up in that of the device.
     moved_at: Option<Instant>,
 }
@@ -100,6 +109,20 @@ impl State {
         self.at_device.get_mut(&grant.number).expect("the request has entered the device").bytes += grant.bytes;
     }
 
+    /// Tells the device's window that `bytes` of the transfer `number` have completed.
+    fn note_for_window(&mut self, number: u64, bytes: u64, now: Instant) {
+        let Some(device) = self.device.as_ref().filter(|_| bytes > 0) else { return };
+        let AtDevice { class, started_at, .. } = self.at_device[&number];
+
+        // Without large transfers, the OSDs of a device need not meet at its lock.
+        if class != Class::Small {
+            self.large_at = Some(now);
+            device.note_large(bytes);
+        } else if self.large_at.is_some_and(|at| now < at + window::IDLE) {
+            device.note_small(now - started_at);
+        }
+    }
+
     /// The device has completed the transfer `number`, or a piece of it.
     fn note_completion(&mut self, number: u64, is_last: bool, now: Instant) {
         let AtDevice { class, queued, started_at, .. } = self.at_device[&number];
@@ -131,15 +154,21 @@ impl Scheduler {
         let state = State {
             policy: Policy::default(),
             drain: Drain::new(kind.tuning().queue.time, ASSUMED_BYTES_PER_SECOND),
+            device: None,
             last_number: 0,
             waiters: BTreeMap::new(),
             queued: Default::default(),
             at_device: BTreeMap::new(),
             history: History::default(),
             small_at: None,
+            large_at: None,
             moved_at: None,
         };
         Arc::new(Self { kind, window_bytes_max, latencies: Latencies::default(), state: Mutex::new(state) })
+    }
+
+    pub(crate) fn join_device(&self, queue: QueueId) {
+        self.state.lock().device = Some(DeviceShare::for_osd(queue));
     }
 
     /// Waits until the transfer may start, for the current [`Origin`]. A flush has no bytes, and never waits. Cancel-safe.
@@ -200,7 +229,11 @@ impl Scheduler {
         let queue = &self.kind.tuning().queue;
         let has_small = state.small_at.is_some_and(|at| now < at + SMALL_MEMORY);
         let time = if has_small { queue.time } else { queue.time_without_small };
-        Limits { window_bytes: state.drain.window(time).max(queue.window_bytes_min).min(self.window_bytes_max), seeks: queue.seeks }
+        Limits {
+            window_bytes: state.drain.window(time).max(queue.window_bytes_min).min(self.window_bytes_max),
+            narrow_bytes: state.device.as_ref().and_then(DeviceShare::limit_bytes),
+            seeks: queue.seeks,
+        }
     }
 
     fn dispatch(&self, state: &mut State, now: Instant) {
@@ -285,6 +318,7 @@ impl Turn {
         transfer.bytes -= bytes;
 
         state.note_completion(self.number, false, now);
+        state.note_for_window(self.number, bytes, now);
         state.drain.end(now, bytes);
         state.policy.complete(self.number, bytes);
         self.scheduler.dispatch(&mut state, now);
@@ -299,7 +333,9 @@ impl Drop for Turn {
         let now = Instant::now();
         let mut state = self.scheduler.state.lock();
         if self.is_finished {
+            let bytes = state.at_device[&self.number].bytes;
             state.note_completion(self.number, true, now);
+            state.note_for_window(self.number, bytes, now);
         }
 
         match state.at_device.remove(&self.number) {

@@ -13,7 +13,7 @@ use super::sys;
 use super::warmth::Warmth;
 use crate::BoxFuture;
 use crate::buf::{AlignedBuf, is_aligned};
-use crate::disk::{DiskError, DomainId, File, Result};
+use crate::disk::{DiskError, DomainId, File, QueueId, Result};
 use crate::exec::{self, Policy};
 use crate::flush::{FlushGroup, Running, Turn};
 use crate::metrics::Metrics;
@@ -513,5 +513,9 @@ impl File for RealFile {
 
     fn domain(&self) -> DomainId {
         self.0.group.id()
+    }
+
+    fn queue(&self) -> QueueId {
+        QueueId::Device(self.0.device)
     }
 }

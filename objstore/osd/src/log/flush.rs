@@ -60,12 +60,14 @@ impl Log {
             }
             (if last_life == u32::MAX { st.prefix() } else { target }, files)
         };
+        let began = tokio::time::Instant::now();
         // Concurrent flushes share one journal commit of the host filesystem.
         if let Err(e) = futures::future::try_join_all(files.iter().map(|segment| segment.flush())).await {
             failpoint::reached("osd.log.flush_failed");
             return Err(shared.fail_write(format!("a flush failed: {e}")));
         }
         shared.counters.flushes.inc();
+        shared.note_commit(began);
         let mut st = shared.state.lock();
         st.alive()?;
         st.made_stable(prefix);

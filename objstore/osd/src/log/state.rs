@@ -35,6 +35,8 @@ pub(super) struct Shared {
     /// The one the log was opened in: background work goes on there, whichever runtime began it.
     pub runtime: tokio::runtime::Handle,
     pub domain: std::sync::OnceLock<DomainId>,
+    /// Set for an open write-ahead log. Slow commits narrow the window of the OSDs on its device.
+    pub commits: std::sync::OnceLock<crate::scheduler::DeviceShare>,
     pub state: Mutex<State>,
     /// Rung when the prefix advances, a segment becomes ready, background work ends or the log fails.
     pub changed: Notify,
@@ -251,6 +253,13 @@ impl Shared {
     /// Whether startup has finished.
     pub fn is_open(&self) -> bool {
         self.domain.get().is_some()
+    }
+
+    /// Reports the duration of a call that has made records stable.
+    pub fn note_commit(&self, began: tokio::time::Instant) {
+        if let Some(device) = self.commits.get() {
+            device.note_small(began.elapsed());
+        }
     }
 
     /// Takes the log out of service for a fault; the first reason stays.

@@ -390,7 +390,10 @@ impl Place {
         let (file, is_through) = (&self.segment.file, turn.is_none() && self.may_write_through());
         let written = match turn {
             Some(turn) if turn.is_cut() => Box::pin(turn.write(&**file, offset, &parts)).await,
-            None if is_through => file.write_through_at(offset, parts.clone()).await,
+            None if is_through => {
+                let began = tokio::time::Instant::now();
+                file.write_through_at(offset, parts.clone()).await.inspect(|()| self.shared.note_commit(began))
+            }
             turn => Turn::make_whole(turn, file.write_at(offset, parts.clone())).await,
         };
         if !lacks_space(&written) {

@@ -11,7 +11,7 @@ use holdfast_objstore_proto::gather::slice;
 use std::ops::Range;
 
 impl Turn {
-    /// Fills `buf`. Only a slow device gets pieces, so their copies cost little beside its time.
+    /// Fills `buf`. Pieces cost a copy, but only a slow device or a narrow window has them.
     pub async fn read(self, file: &dyn File, offset: u64, mut buf: AlignedBuf) -> Result<AlignedBuf> {
         let read = |piece: Range<usize>| file.read_at(offset + piece.start as u64, AlignedBuf::for_overwrite(piece.len()));
         exec::background(self.transfer(buf.len(), read, |piece, data| buf[piece].copy_from_slice(&data))).await?;

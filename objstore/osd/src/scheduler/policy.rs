@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 pub(super) const BULK_WEIGHT: i64 = 3;
 /// With three pieces in a window, the device stays busy when a completion is handled late.
 const PIECES: u64 = 3;
+/// Cloud volumes count a request of up to this size as one.
+const NARROW_PIECE_BYTES_MIN: u64 = 256 << 10;
 /// On a hard disk, a change of direction costs a seek, which is 4 % of such a run.
 pub(super) const RUN_BYTES: u64 = 32 << 20;
 
@@ -37,18 +39,30 @@ pub(super) struct Request {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
     pub window_bytes: u64,
+    /// A lower limit for large transfers, while they delay small requests.
+    pub narrow_bytes: Option<u64>,
     /// The device serves the nearest request first. Transfers then stay whole, and reads and writes take turns in runs.
     pub seeks: bool,
 }
 
 impl Limits {
+    /// The window of large transfers on a device that does not seek. It has at least one piece.
+    fn large_bytes(self) -> u64 {
+        self.narrow_bytes.map_or(self.window_bytes, |narrow| narrow.max(NARROW_PIECE_BYTES_MIN).min(self.window_bytes))
+    }
+
+    /// The bytes of [`PIECES`] pieces. A narrow window has fewer pieces instead of tiny ones.
+    fn pieces_bytes(self) -> u64 {
+        self.large_bytes().max(PIECES * NARROW_PIECE_BYTES_MIN).min(self.window_bytes)
+    }
+
     fn piece_bytes(self) -> u64 {
-        (self.window_bytes / PIECES).next_multiple_of(BLOCK as u64)
+        (self.pieces_bytes() / PIECES).next_multiple_of(BLOCK as u64)
     }
 
     /// How much of a large transfer starts at once. No piece is tiny, because a volume may charge for each request.
     fn next_bytes(self, left: u64) -> u64 {
-        if self.seeks || left <= self.window_bytes / 2 { left } else { self.piece_bytes() }
+        if self.seeks || left <= self.pieces_bytes() / 2 { left } else { self.piece_bytes() }
     }
 }
 
@@ -168,7 +182,7 @@ impl Policy {
 
     fn admits_large(&self, limits: Limits) -> bool {
         if !limits.seeks {
-            return self.large_bytes + limits.piece_bytes() / 2 < limits.window_bytes;
+            return self.large_bytes + limits.piece_bytes() / 2 < limits.large_bytes();
         }
         // The drive would prefer a stream of appends to a distant request for as long as the stream lasts.
         let overtaking = self.overtaken.first_key_value().map_or(0, |(began_at, _)| self.granted_bytes - began_at);

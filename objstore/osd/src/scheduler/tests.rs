@@ -4,6 +4,7 @@ use super::policy::{BULK_WEIGHT, RUN_BYTES};
 use super::*;
 use Direction::{Read, Write};
 use futures::FutureExt;
+use holdfast_objstore_base::disk::DomainId;
 use holdfast_objstore_base::rng::Rng;
 use std::collections::VecDeque;
 
@@ -22,7 +23,7 @@ struct Model {
 
 impl Model {
     fn new(rng: &mut Rng) -> Self {
-        let limits = Limits { window_bytes: (384 << 10) + rng.below(12 << 20), seeks: rng.coin() };
+        let limits = Limits { window_bytes: (384 << 10) + rng.below(12 << 20), narrow_bytes: None, seeks: rng.coin() };
         Self { policy: Policy::default(), limits, requests: Vec::new(), left: BTreeMap::new(), device: VecDeque::new() }
     }
 
@@ -98,6 +99,7 @@ fn any_sequence_keeps_the_windows_cuts_one_request_at_a_time_and_ends() {
         for _ in 0..200 {
             let class = [Class::Small, Class::Bulk, Class::Background][rng.below(3) as usize];
             let bytes = 4096 * if class == Class::Small { rng.below(33) } else { 1 + rng.below(1024) };
+            model.limits.narrow_bytes = rng.coin().then(|| rng.below(2 << 20));
             match rng.below(8) {
                 0 => model.remove(rng.below(model.requests.len() as u64 + 1)),
                 1..4 => {
@@ -157,7 +159,7 @@ fn a_flood_of_small_requests_starves_neither_bulk_nor_background_work() {
 
 #[test]
 fn a_hard_disk_gets_reads_and_writes_in_runs() {
-    let mut model = Model { limits: Limits { window_bytes: 3 * SHARD, seeks: true }, ..Model::new(&mut Rng::new(0)) };
+    let mut model = Model { limits: Limits { window_bytes: 3 * SHARD, narrow_bytes: None, seeks: true }, ..Model::new(&mut Rng::new(0)) };
     (0..34).for_each(|n| model.submit(request(Class::Bulk, [Read, Write][n % 2], SHARD)));
     let order = Vec::from_iter(std::iter::from_fn(|| model.step()).map(|request| request.direction));
     assert_eq!(Vec::from_iter(order.chunk_by(|a, b| a == b).map(<[_]>::len)), [1, 1, 8, 8, 8, 8]);
@@ -240,4 +242,26 @@ async fn a_report_shows_the_queue_and_takes_no_abandoned_transfer_for_progress()
     drop(abandoned);
     let _next = scheduler.turn(Read, SHARD).await;
     assert_eq!(times(), [0, 0, 100, 700]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_commits_narrow_the_window_of_each_flash_osd_on_their_device() {
+    let [device, other_device] = [0, 1].map(|number| QueueId::Domain(DomainId(u64::MAX - number)));
+    let osds = [(device, false), (device, false), (device, true), (other_device, false)].map(|(queue, is_hard_disk)| {
+        let scheduler = Scheduler::new(DeviceKind::new(is_hard_disk), u64::MAX);
+        scheduler.join_device(queue);
+        scheduler
+    });
+    let admitted = |osd: &Arc<Scheduler>, bytes| Vec::from_iter((0..3).filter_map(|_| osd.turn(Write, bytes).now_or_never())).len();
+
+    let commits = DeviceShare::for_commits(device);
+    for _ in 0..2000 {
+        let turn = osds[0].turn(Write, 256 << 10).await;
+        tokio::time::advance(Duration::from_millis(1)).await;
+        turn.finish();
+        commits.note_small(Duration::from_millis(20));
+    }
+
+    assert_eq!(osds.each_ref().map(|osd| admitted(osd, 1 << 20)), [1, 1, 3, 3]);
+    assert_eq!(admitted(&osds[0], SMALL_MAX), 3, "small transfers keep their window");
 }

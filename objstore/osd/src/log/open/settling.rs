@@ -109,6 +109,7 @@ pub(super) fn assemble(
         config,
         runtime: tokio::runtime::Handle::current(),
         domain: std::sync::OnceLock::new(),
+        commits: std::sync::OnceLock::new(),
         state: Mutex::new(state),
         changed: Notify::new(),
         turnstile: Semaphore::new(1),
@@ -170,6 +171,10 @@ pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Reco
     // Not a single segment file: there is nothing to serve and no room to begin.
     let file = file.ok_or(Error::Full)?;
     shared.domain.get_or_init(|| file.domain());
+    match &shared.config.scheduler {
+        Some(scheduler) => scheduler.join_device(file.queue()),
+        None => _ = shared.commits.set(crate::scheduler::DeviceShare::for_commits(file.queue())),
+    }
     recovery.last_seq = shared.state.lock().seq_next - 1;
     Ok(())
 }
