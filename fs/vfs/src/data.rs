@@ -370,3 +370,10 @@ impl FileData {
         self.unpublished.clear()
     }
 }
+
+/// A program waits for the devices to move this much. A short transfer makes the thread cut its bulk work into steps.
+pub(crate) fn note_awaited_transfer(bytes: usize) {
+    if bytes <= batch::BATCHED_WRITE_BYTES_MAX {
+        holdfast_objstore_base::exec::note_small_request();
+    }
+}

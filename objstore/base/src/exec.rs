@@ -4,8 +4,10 @@
 //! [`Load`]. A request is therefore alone only if no other thread of its frontend has one. Real disks follow the resulting [`Policy`].
 //! Threads without an owner, such as the simulator's, count their own requests and keep all work.
 
+mod steps;
 mod threads;
 
+pub use steps::{STEP_BYTES, bulk_step, note_small_request};
 pub use threads::{SPREAD_CORES_MIN, ThreadSet};
 
 use std::cell::{Cell, RefCell};

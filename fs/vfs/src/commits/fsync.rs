@@ -23,6 +23,7 @@ impl Commits {
         self.tables.metrics().vfs_ops.inc();
         let handle = self.tables.handle(id)?;
         handle.synced();
+        holdfast_objstore_base::exec::note_small_request();
         let synced = self.sync_for(&handle).await;
         let synced = synced.and(self.delegations.flush_other_writers(&handle.inode).await);
         // A handle that has lost its lock fails anyway, so its error says nothing about the data.

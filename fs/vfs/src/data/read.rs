@@ -88,6 +88,7 @@ impl Reader {
     pub async fn read_for(&self, a: ReadArgs, kind: ReadKind) -> Result<Vec<Bytes>> {
         let fills_cache = kind == ReadKind::Fill;
         self.tables.metrics().vfs_ops.inc();
+        super::note_awaited_transfer(a.len as usize);
         // SQLite reads its mapped index before it asks for a lock. A failed fault would kill the program, which an error does not.
         let faulting = if fills_cache { self.delegations.detached_handle(a.handle).filter(|handle| !handle.is_paged()) } else { None };
         let handle = faulting.map_or_else(|| self.tables.handle(a.handle), Ok)?;

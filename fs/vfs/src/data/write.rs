@@ -11,6 +11,7 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::ordering::ChangeId;
 use crate::types::{Error, Result, WriteArgs};
+use holdfast_objstore_base::exec;
 use holdfast_objstore_client::space::{Reservation, buffered_cost};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -130,7 +131,7 @@ impl Writer {
         );
         // The write is accepted. In a stall, the next one is refused.
         let _ = s.stall.cancels(pin!(inode.until(|st| (st.data.unpublished.flights_before(mark) <= window).then_some(())))).await;
-        write.handle.iter().for_each(|handle| handle.behind.lock().waited(write.len, self.tables.clock.boot_ns().saturating_sub(began)));
+        write.handle.iter().for_each(|handle| handle.behind.lock().waited(write.len, began..self.tables.clock.boot_ns()));
         Ok(true)
     }
 
@@ -144,6 +145,10 @@ impl Writer {
         loop {
             if !a.from_cache {
                 self.bound_dirty(inode).await;
+            }
+            // Many direct writes can end their wait together.
+            if a.direct && !a.from_cache && charged == 0 {
+                exec::bulk_step().await;
             }
             let s = self.tables.current_session();
             let need = {

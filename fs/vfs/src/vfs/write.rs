@@ -29,6 +29,9 @@ impl Vfs {
         if a.from_cache {
             return Box::pin(self.write_back_pages(a)).await;
         }
+        if a.direct || a.sync {
+            crate::data::note_awaited_transfer(a.data.len());
+        }
         let handle = self.tables.handle(a.handle)?;
         let change = self.kernel.begin_write(&handle, &a, thread);
         // The kernel sends the parts of an asynchronous append together.

@@ -8,6 +8,7 @@ use crate::Metrics;
 use bytes::Bytes;
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::block_crcs_in;
+use holdfast_objstore_base::exec::{self, STEP_BYTES};
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_ec as ec;
 use holdfast_objstore_proto::gather::slice;
@@ -29,16 +30,24 @@ pub(crate) struct Encoded {
     pub shards: SmallVec<[(Bytes, Arc<[u32]>); 6]>,
 }
 
-/// The thread also feeds the devices and serves small requests, so it yields after this much work on a large stripe.
+/// The thread also feeds the devices, so it yields after this much work on a large stripe. Small requests shorten the turns.
 const TURN_BYTES: usize = 2 << 20;
 
 struct Turns {
     is_large: bool,
     bytes: usize,
+    is_bulk: bool,
+    step_bytes_left: usize,
 }
 
 impl Turns {
     async fn spend(&mut self, bytes: usize) {
+        if self.is_bulk && self.step_bytes_left < bytes {
+            self.step_bytes_left = STEP_BYTES;
+            exec::bulk_step().await;
+        }
+        self.step_bytes_left = self.step_bytes_left.saturating_sub(bytes);
+
         self.bytes += bytes;
         if self.is_large && self.bytes >= TURN_BYTES {
             self.bytes = 0;
@@ -51,11 +60,12 @@ impl Turns {
 pub(crate) async fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metrics) -> Encoded {
     let codec = Codec::for_code(code);
     let bytes = shard_bytes(code, len) as usize;
-    let mut turns = Turns { is_large: len > STRIPE_BYTES_MAX, bytes: 0 };
+    let mut turns = Turns { is_large: len > STRIPE_BYTES_MAX, bytes: 0, is_bulk: len as usize >= STEP_BYTES, step_bytes_left: 0 };
     let data = split(data, len as usize, code.k as usize, bytes, metrics, &mut turns).await;
     let shards: SmallVec<[(Bytes, Arc<[u32]>); 6]> = match codec {
         Codec::Replica => {
             let copy = data.into_iter().next().expect("k is 1");
+            turns.spend(copy.len()).await;
             let crcs: Arc<[u32]> = block_crcs_in(&copy, 0..copy.len()).collect();
             (0..code.n()).map(|_| (copy.clone(), crcs.clone())).collect()
         }
@@ -79,7 +89,7 @@ async fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Met
             [whole] if whole.len() == bytes && (whole.as_ptr() as usize).is_multiple_of(BLOCK) => whole.clone(),
             pieces => {
                 let (mut joined, mut at) = (AlignedBuf::for_overwrite(bytes), 0);
-                for piece in pieces {
+                for piece in Vec::from_iter(pieces.iter().flat_map(|piece| piece.chunks(STEP_BYTES))) {
                     joined[at..at + piece.len()].copy_from_slice(piece);
                     at += piece.len();
                     turns.spend(piece.len()).await;

@@ -12,6 +12,7 @@ use crate::{Error, MESSAGE_BYTES_MAX, Message, Protocol, Release, Service};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::{GROUP_BYTES, block_crcs_in};
+use holdfast_objstore_base::exec::{self, STEP_BYTES};
 use holdfast_objstore_base::request::RequestId;
 use holdfast_objstore_base::units::BLOCK;
 use prometheus_client::metrics::counter::Counter;
@@ -28,7 +29,7 @@ pub const HEADER_BYTES: usize = 20;
 const SERVICES: [Service; 7] =
     [Service::Raft, Service::Lease, Service::Meta, Service::Shard, Service::Cluster, Service::Relay, Service::Entries];
 /// From this size, a message is worth a turn of the scheduler.
-const BULK_BYTES_MIN: usize = 128 << 10;
+pub const BULK_BYTES_MIN: usize = 128 << 10;
 
 pub fn greeting(service: Service) -> Vec<u8> {
     let number = SERVICES.iter().position(|s| *s == service).expect("every service is listed") as u16;
@@ -139,6 +140,9 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), frames: &mut Vec<Fram
             0 => return Err(io::ErrorKind::WriteZero.into()),
             written => IoSlice::advance_slices(&mut rest, written),
         }
+        if !rest.is_empty() {
+            exec::bulk_step().await;
+        }
     }
     stream.flush().await?;
     Ok(frames.drain(..).map(|frame| (HEADER_BYTES + dispatch::size(&frame.message)) as u64).sum())
@@ -210,6 +214,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         // The checksums of one piece prefetch the place of a later one. Copy and checksum together take less time than the copy alone.
         let mut crcs = Vec::with_capacity(len.div_ceil(BLOCK));
         for start in (0..len).step_by(GROUP_BYTES) {
+            if start > 0 && start % STEP_BYTES < GROUP_BYTES && len - start >= BULK_BYTES_MIN {
+                exec::bulk_step().await;
+            }
             let piece = start..len.min(start + GROUP_BYTES);
             self.fill(&mut body[piece.clone()], piece.len()).await?;
             crcs.extend(block_crcs_in(&body, piece));

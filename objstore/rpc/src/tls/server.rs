@@ -9,7 +9,7 @@ use crate::dispatch::{self, Route};
 use crate::{Caller, Error, Message, Peer, Service};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::request;
+use holdfast_objstore_base::{exec, request};
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::io;
@@ -57,6 +57,9 @@ impl Connection {
             let header = reader.header().await?;
             if header.kind != Kind::Request {
                 return Err(frame::violation(format!("expected a request, got a {:?} frame", header.kind)));
+            }
+            if header.payload_bytes() < frame::BULK_BYTES_MIN {
+                exec::note_small_request();
             }
             // A caller that does not read its replies gets no more requests started. This wait depends on no handler.
             let Ok(slot) = self.replies.reserve().await else { return Ok(()) };
