@@ -9,7 +9,7 @@ use super::recent::Recent;
 use super::slot::Slot;
 use crate::demand::is_maintenance;
 use crate::remote::BULK_BYTES_MIN;
-use holdfast_objstore_proto::queue::Transfer;
+use holdfast_objstore_proto::queue::{QueueReport, Transfer};
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -171,8 +171,8 @@ pub(super) struct Hedge {
     begun: Instant,
     /// `None` on hard disks, whose times must not delay the hedges of other devices.
     times: Option<Arc<Recent>>,
-    /// `None` until the quorum has answered.
-    checks: Option<Checks>,
+    /// With the time that the quorum took. `None` until it has answered.
+    checks: Option<(Checks, Duration)>,
 }
 
 impl Cluster {
@@ -198,12 +198,14 @@ impl Hedge {
     pub async fn due(&mut self, cluster: &Cluster, asked: &Asked, transfer: Transfer) {
         let (begun, delay) = (self.begun, self.delay);
         let first_at = || (begun + delay).max(Instant::now() + begun.elapsed().min(GRACE_MAX));
-        let checks = self.checks.get_or_insert_with(|| Checks::new(begun, first_at(), delay));
+        let (checks, quorum_took) = self.checks.get_or_insert_with(|| (Checks::new(begun, first_at(), delay), begun.elapsed()));
 
         let osds: SmallVec<[OsdId; 16]> = asked.iter().map(|(osd, _)| *osd).collect();
         loop {
             let waited = checks.next(cluster, &osds).await;
-            if cluster.judge_delay(asked, transfer, waited) != Delay::Queued {
+            let mut late = asked.iter().filter(|(_, is_late)| *is_late).filter_map(|(osd, _)| cluster.slot(*osd)?.service.queue());
+            let has_stopped = late.any(|sample| has_stopped_beside_quorum(&sample.report, *quorum_took));
+            if has_stopped || cluster.judge_delay(asked, transfer, waited) != Delay::Queued {
                 return;
             }
         }
@@ -217,9 +219,23 @@ impl Hedge {
     }
 }
 
+/// Whether a device has completed nothing for twice as long as its peers needed for the whole request.
+/// The peers' own reports would excuse a longer silence, for seconds after one large transfer.
+fn has_stopped_beside_quorum(report: &QueueReport, quorum_took: Duration) -> bool {
+    Duration::from_millis(report.silent_ms.into()) >= STOPPED.max(2 * quorum_took)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_silent_device_is_skipped_unless_the_quorum_was_slow_too() {
+        let verdicts = [(499, 10), (500, 10), (1500, 800), (1600, 800)].map(|(silent_ms, quorum_ms)| {
+            has_stopped_beside_quorum(&QueueReport { silent_ms, ..Default::default() }, Duration::from_millis(quorum_ms))
+        });
+        assert_eq!(verdicts, [false, true, false, true]);
+    }
 
     #[test]
     fn repeats_are_a_burst_and_then_a_small_share_of_the_bytes() {
