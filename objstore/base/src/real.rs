@@ -22,6 +22,7 @@ mod rotation;
 pub mod runtime;
 mod split;
 mod sys;
+pub mod tcp;
 pub(crate) mod volume;
 mod warmth;
 

@@ -24,7 +24,7 @@ const ATTEMPTS_MAX: usize = 8;
 pub async fn dial(address: &str, cluster: u128, config: Arc<ClientConfig>, is_buffered: bool) -> io::Result<Stream> {
     let addresses = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(address)).await??.collect();
     let tcp = step(connect_any(addresses)).await?;
-    tcp.set_nodelay(true)?;
+    super::socket::configure(&tcp)?;
     let name = ServerName::try_from(pki::server_name(cluster)).map_err(io::Error::other)?;
     let mut stream = step(TlsConnector::from(config).connect(name, Socket::new(tcp, is_buffered))).await?;
     stream.get_mut().1.set_buffer_limit(Some(TRANSFER_BYTES));

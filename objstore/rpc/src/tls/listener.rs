@@ -78,7 +78,7 @@ fn evict(connections: &mut Vec<(IpAddr, AbortHandle)>) -> bool {
 /// Returns when the connection is authenticated or closed.
 async fn accept(shared: &Arc<Shared>, tcp: TcpStream, remote: SocketAddr, grpc: mpsc::Sender<GrpcStream>) -> io::Result<()> {
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
-    tcp.set_nodelay(true)?;
+    super::socket::configure(&tcp)?;
     SockRef::from(&tcp).set_tcp_user_timeout(Some(DEAD_CALLER_TIMEOUT))?;
     SockRef::from(&tcp).set_tcp_keepalive(&TcpKeepalive::new().with_time(DEAD_CALLER_TIMEOUT).with_interval(Duration::from_secs(5)))?;
     // The socket has no buffer yet, so `move_to` loses no bytes.

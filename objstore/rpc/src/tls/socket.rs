@@ -4,13 +4,26 @@
 //! while that holds unread bytes, so idle connections take no memory, and a thread reuses one buffer that stays in its cache.
 
 use holdfast_objstore_base::buf::AlignedBuf;
+use holdfast_objstore_base::real::tcp::set_retransmission_timeout_min;
 use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
+
+/// Several nodes that answer at once can overflow a switch's port. After a lost tail, the kernel's 200 ms would outlast the read-ahead,
+/// and leave the link idle.
+const RETRANSMISSION_TIMEOUT_MIN: Duration = Duration::from_millis(20);
+
+/// For both ends of a connection.
+pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
+    // An older kernel keeps its default.
+    let _ = set_retransmission_timeout_min(tcp, RETRANSMISSION_TIMEOUT_MIN);
+    tcp.set_nodelay(true)
+}
 
 thread_local! {
     static SPARE: Cell<Option<AlignedBuf>> = const { Cell::new(None) };
