@@ -61,10 +61,21 @@ impl Writer {
 
     /// Waits until `bytes` fit into the backlog. They count there until the result is dropped.
     async fn enter_backlog(&self, bytes: u64) -> Admitted {
+        self.enter_backlog_beside(bytes, 0).await
+    }
+
+    /// The same, if the backlog may exceed its bound by `spare_bytes`.
+    async fn enter_backlog_beside(&self, bytes: u64, spare_bytes: u64) -> Admitted {
         let backlog = &self.pacing.backlog;
         let _turn = backlog.turn.lock().await;
-        self.wait_for_backlog(|bound| bound - bytes.min(bound / 2)).await;
+        self.wait_for_backlog(|bound| bound + spare_bytes - bytes.min(bound / 2)).await;
         backlog.admit(bytes)
+    }
+
+    /// Closed files count while they wait to fill a stripe, and while that is copied together. Parity on the nodes needs the whole
+    /// bound in flight, so it gets space for these two stripes beyond the bound.
+    fn gathering_bytes(&self) -> u64 {
+        self.tables.objects.stripes_in_flight_min().saturating_sub(2) * self.tables.stripe_bytes().map_or(0, u64::from)
     }
 
     async fn wait_for_backlog(&self, bytes_max: impl Fn(u64) -> u64) {
@@ -138,7 +149,7 @@ impl Writer {
         queue();
         if bytes > LIGHT_BYTES_MAX && self.pacing.medium_bytes.fetch_add(bytes, Relaxed) % TURN_BYTES + bytes >= TURN_BYTES {
             // Their batch needs a flush more than a stream's, so they leave it a part of the time.
-            Box::pin(self.enter_backlog(self.backlog_bytes_max() / 8)).await;
+            Box::pin(self.enter_backlog_beside(self.backlog_bytes_max() / 8, self.gathering_bytes())).await;
         } else {
             Box::pin(self.wait_for_backlog(|bound| 2 * bound)).await;
         }

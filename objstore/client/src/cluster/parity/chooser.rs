@@ -17,9 +17,11 @@ const PERIOD_MIN: Duration = Duration::from_millis(100);
 /// The least periods between two trials. A trial lasts about two periods, at as little as half of the rate.
 const INTERVAL_MIN: u64 = 8;
 const INTERVAL_MAX: u64 = 128;
-/// A writer that is this many times as fast as its first stripes drain gets its first trial at once. Most copies are too short to wait
-/// for an interval. A writer that competes with the sending for the processor does not get so far ahead.
-const LEAD_MIN: u64 = 3;
+/// The first backlog gets a trial at once, because most copies over a slow link end before an interval does. Its baseline includes the
+/// time to connect. Above this rate, that error decides the verdict, and an interval passes quickly. The trial is then dropped.
+const EARLY_BYTES_PER_SECOND_MAX: f64 = 160e6;
+/// The best direct rate counts this much less after each period.
+const BEST_RATE_KEPT: f64 = 0.97;
 /// The end of a burst can exceed a node's memory, and is declined before the accepted stripes are stored.
 const DECLINES_MAX: u32 = 4;
 
@@ -83,9 +85,10 @@ pub(super) struct Chooser {
     /// In a row.
     declines: u32,
     in_flight: u32,
-    /// Data bytes since the last moment without a stripe in flight.
-    begun_bytes: u64,
-    stored_bytes: u64,
+    /// The running trial has not waited for an interval.
+    is_early: bool,
+    /// Of the recent periods since the last verdict. A stall of a disk must not make the direct way look limited.
+    best_rate: f64,
     /// The size of the largest recent stripes.
     stripe_bytes: u64,
     /// `None` without a backlog.
@@ -105,8 +108,8 @@ impl Chooser {
             trials: 0,
             declines: 0,
             in_flight: 0,
-            begun_bytes: 0,
-            stored_bytes: 0,
+            is_early: false,
+            best_rate: 0.0,
             stripe_bytes: 0,
             counted_until: None,
             period: Period::default(),
@@ -126,7 +129,7 @@ impl Chooser {
     /// A lone stripe goes direct, because that takes fewer steps and the link is free.
     pub fn begin(&mut self, now: Instant, bytes: u64) -> Flight {
         self.count_time(now);
-        if self.trials == 0 && self.in_flight >= 2 && LEAD_MIN * self.stored_bytes < self.begun_bytes {
+        if self.trials == 0 && self.in_flight >= 2 {
             self.begin_trial(None);
         }
 
@@ -135,16 +138,12 @@ impl Chooser {
             self.counted_until = Some(now);
         }
         self.in_flight += 1;
-        self.begun_bytes += bytes;
         self.stripe_bytes = bytes.max(self.stripe_bytes / 8 * 7);
         Flight { way: if is_alone { Way::Direct } else { self.way() }, trials: self.trials }
     }
 
     /// A shard is stored. `bytes` is an equal part of its stripe's data, for data and parity shards alike.
     pub fn progress(&mut self, now: Instant, bytes: u64) {
-        if self.in_flight > 0 {
-            self.stored_bytes += bytes;
-        }
         if self.counted_until.is_none() {
             return;
         }
@@ -155,13 +154,15 @@ impl Chooser {
             return;
         }
 
+        self.best_rate = self.period.rate().max(BEST_RATE_KEPT * self.best_rate);
         match self.phase {
             Phase::Changing { .. } => return,
             Phase::Steady { periods_left: left @ 2.. } => self.phase = Phase::Steady { periods_left: left - 1 },
             Phase::Steady { .. } => {
                 let both = Period { bytes: self.previous.bytes + self.period.bytes, time: self.previous.time + self.period.time };
-                self.begin_trial(Some(both.rate()));
+                self.begin_trial(Some(if self.chosen == Way::Direct { self.best_rate } else { both.rate() }));
             }
+            Phase::Trial { .. } if self.is_too_fast_to_judge() => self.begin_interval(),
             Phase::Trial { baseline } => {
                 let tried = self.period.rate();
                 let (direct, nodes) = if self.chosen == Way::Direct { (baseline, tried) } else { (tried, baseline) };
@@ -189,6 +190,7 @@ impl Chooser {
 
         match self.phase {
             Phase::Changing { .. } if flight.trials == self.trials => {}
+            Phase::Changing { earlier: 1, .. } if self.is_too_fast_to_judge() => self.begin_interval(),
             Phase::Changing { earlier: 1, baseline } => {
                 let so_far = std::mem::take(&mut self.period);
                 self.phase = Phase::Trial { baseline: baseline.unwrap_or(so_far.rate()) };
@@ -199,8 +201,6 @@ impl Chooser {
 
         if self.in_flight == 0 {
             self.counted_until = None;
-            self.begun_bytes = 0;
-            self.stored_bytes = 0;
         }
     }
 
@@ -214,14 +214,24 @@ impl Chooser {
     fn begin_trial(&mut self, baseline: Option<f64>) {
         debug_assert!(self.in_flight > 0, "only a backlog begins a trial");
         self.trials += 1;
+        self.is_early = baseline.is_none();
         self.phase = Phase::Changing { earlier: self.in_flight, baseline };
     }
 
-    /// The interval is random, so that the trials of several clients do not coincide.
+    fn is_too_fast_to_judge(&self) -> bool {
+        self.is_early && self.period.rate() > EARLY_BYTES_PER_SECOND_MAX
+    }
+
     fn choose(&mut self, way: Way) {
         self.interval = if way == self.chosen { (2 * self.interval).min(INTERVAL_MAX) } else { INTERVAL_MIN };
         self.chosen = way;
+        self.begin_interval();
+    }
+
+    /// The interval is random, so that the trials of several clients do not coincide.
+    fn begin_interval(&mut self) {
         self.declines = 0;
+        self.best_rate = 0.0;
         self.phase = Phase::Steady { periods_left: self.interval + self.rng.below(self.interval) };
     }
 }
@@ -300,9 +310,18 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_is_far_ahead_sends_the_parity_of_only_two_stripes() {
+    fn a_fast_path_drops_the_early_trial_and_gets_a_later_one() {
         for seed in 0..SEEDS {
-            let mut writer = Writer { window: 4, ..Writer::new(seed) };
+            let mut writer = Writer { window: 4, direct_bytes_per_second: 800e6, ..Writer::new(seed) };
+            assert_eq!(writer.write(32, 1.5, Outcome::Stored), 3.0 / 32.0, "seed {seed}");
+            assert!(writer.write(2000, 1.5, Outcome::Stored) > 0.8, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_copy_over_a_gigabit_link_sends_the_parity_of_only_two_stripes() {
+        for seed in 0..SEEDS {
+            let mut writer = Writer { window: 4, direct_bytes_per_second: 80e6, ..Writer::new(seed) };
             assert_eq!(writer.write(32, 1.5, Outcome::Stored), 30.0 / 32.0, "seed {seed}");
         }
     }
