@@ -3,6 +3,7 @@
 //! What always holds: a waiter holds no lock, and no charge either, so that writeback, which frees charges, never waits for one.
 //! What it leaves out: read caches, which the object cluster's client charges itself.
 
+use futures::future::Either;
 use holdfast_objstore_base::budget::{Budget, Charge};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +18,7 @@ pub struct DirtyBudget {
     whole: Budget,
     dirty: Budget,
     /// The parity and the copies of the large stripes in flight.
-    pub encoding: Budget,
+    encoding: Budget,
     /// Writers that wait for the budget.
     pub waiters: Gauge,
 }
@@ -70,6 +71,20 @@ impl DirtyBudget {
         Some(DirtyCharge { dirty: self.dirty.try_charge(bytes)?, whole: self.whole.try_charge(bytes)? })
     }
 
+    /// Memory for encoding a stripe. Beyond its own share, it takes what dirty data does not need, or else waits.
+    /// The share holds only two stripes that are copied together, which is too few for parity on the nodes.
+    pub async fn charge_encoding(&self, bytes: u64) -> Either<Charge, DirtyCharge> {
+        if let Some(own) = self.encoding.try_charge(bytes) {
+            return Either::Left(own);
+        }
+
+        let has_spare = self.waiters.get() == 0 && self.bytes_used() + bytes <= self.bytes_max() / 4 * 3;
+        match has_spare.then(|| self.try_charge(bytes)).flatten() {
+            Some(borrowed) => Either::Right(borrowed),
+            None => Either::Left(self.encoding.charge(bytes).await),
+        }
+    }
+
     /// Waits for room. `pressed` is called when only others than dirty data stand in the way, and again every second.
     pub async fn charge(&self, bytes: u64, pressed: impl Fn()) -> DirtyCharge {
         let bytes = bytes.min(self.bytes_max());
@@ -110,6 +125,18 @@ impl DirtyCharge {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn encoding_borrows_spare_memory_and_leaves_writers_a_quarter() {
+        let budget = DirtyBudget::new(Budget::new(32 << 20));
+        let _dirty = budget.try_charge(8 << 20).unwrap();
+
+        let charges = Vec::from_iter(std::iter::from_fn(|| futures::FutureExt::now_or_never(budget.charge_encoding(1 << 20))));
+        assert_eq!((charges.len(), budget.bytes_used()), (8, 12 << 20));
+
+        drop(charges);
+        assert_eq!(budget.bytes_used(), 8 << 20);
+    }
 
     #[test]
     fn dirty_data_gets_half_of_the_budget_and_gives_it_back() {

@@ -17,6 +17,7 @@ use crate::losses::LossCounter;
 use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use bytes::Bytes;
+use futures::future::Either;
 use futures::stream::{self, StreamExt};
 use holdfast_meta_client::MetaError;
 use holdfast_objstore_base::backlog::InFlight;
@@ -321,14 +322,14 @@ impl Writer {
     }
 
     /// Waits for the memory that a large stripe needs beside its data: its parity, and a copy unless each shard lies within a piece.
-    pub(super) async fn reserve_encoding(&self, s: &Session, ino: InodeId, data: &[Bytes]) -> Option<Charge> {
+    pub(super) async fn reserve_encoding(&self, s: &Session, ino: InodeId, data: &[Bytes]) -> Option<Either<Charge, DirtyCharge>> {
         let (len, code) = (data.iter().map(Bytes::len).sum::<usize>() as u32, self.tables.code());
         if len <= STRIPE_BYTES_MAX {
             return None;
         }
         let shard = shard_bytes(code, len) as usize;
         let shards = if data.iter().all(|piece| piece.len().is_multiple_of(shard)) { code.m.into() } else { code.n() };
-        Some(s.telling(ino, self.tables.budget.encoding.charge((shards * shard) as u64)).await)
+        Some(s.telling(ino, self.tables.budget.charge_encoding((shards * shard) as u64)).await)
     }
 
     /// The same without waiting for a turn.
