@@ -146,9 +146,10 @@ impl Writer {
             if !a.from_cache {
                 self.bound_dirty(inode).await;
             }
-            // Many direct writes can end their wait together.
+            // Many direct writes can end their wait together. Those that go first may use up the inode's limit.
             if a.direct && !a.from_cache && charged == 0 {
                 exec::bulk_step().await;
+                self.bound_dirty(inode).await;
             }
             let s = self.tables.current_session();
             let need = {
