@@ -1,4 +1,4 @@
-# Prometheus alert rules. docs/deploy/install.md shows how to collect the metrics. Give each cluster a job of its own.
+# Prometheus alert rules. docs/operate/monitor.md shows how to collect the metrics. Give each cluster a job of its own.
 groups:
   - name: holdfast
     rules:
