@@ -100,6 +100,7 @@ pub struct Cluster {
     builds: AtomicUsize,
     delegation: delegate::Delegation,
     choice: parity::Choice,
+    early_flush: parity::EarlyFlush,
     /// The source shards of large degraded reads.
     decode_memory: Budget,
     /// The size of the budget.
@@ -157,6 +158,7 @@ impl Cluster {
             builds: AtomicUsize::new(0),
             delegation: Default::default(),
             choice: Default::default(),
+            early_flush: Default::default(),
             decode_memory: Budget::new(memory_bytes / 4),
             memory_bytes,
             profile: Default::default(),

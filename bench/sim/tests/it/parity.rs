@@ -236,6 +236,7 @@ fn stream(mounts: usize, file_mib: usize, links: Links) -> Streamed {
 
 #[test]
 fn one_writer_fills_its_link_with_data() {
+    let _reached = must_reach(&["client.flushed_early"]);
     let chosen = stream(1, 128, EQUAL);
     assert!(chosen.client_sent_bytes <= 1.05 && chosen.links_filled >= 0.9);
 }

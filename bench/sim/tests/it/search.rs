@@ -64,7 +64,7 @@ fn nodes_that_spoil_parity_break_no_property() {
     let report = pass(&format!("{settings}\n{}", String::from_iter(steps)).parse().unwrap());
 
     assert_eq!(report.coverage.count(Kind::Event, "faults while computing parity"), 6);
-    for mark in ["client.parity_declined", "client.parity_late", "client.parity_wrong"] {
+    for mark in ["client.parity_declined", "client.parity_late", "client.parity_wrong", "client.flushed_early"] {
         assert!(report.coverage.count(Kind::Mark, mark) > 0, "{mark}");
     }
 }

@@ -5,13 +5,15 @@
 //! answer to that put says anything about the OSD.
 
 mod chooser;
+mod early_flush;
 
 use super::encoded::Encoded;
 use super::slot::Slot;
 use super::{Cluster, Config};
 use crate::StripeWrite;
 use crate::demand::is_maintenance;
-use chooser::{Chooser, Flight, Outcome, Way};
+use chooser::{Chooser, Flight, Outcome, Progress, Way};
+pub(super) use early_flush::EarlyFlush;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
@@ -122,10 +124,11 @@ impl Cluster {
 impl Route {
     /// Has the result of a plain put of the shard.
     pub async fn put(&self, home: &Slot, put: ShardPut) -> shard::Result<()> {
-        let head = put.head;
+        let (head, bytes) = (put.head, put.data.len() as u64);
+        let is_data = head.key.shard < head.code.k;
         let result = match self.way {
             Way::Direct => home.service.put(put).await,
-            Way::Nodes if head.key.shard < head.code.k => home.service.put_source(put).await,
+            Way::Nodes if is_data => home.service.put_source(put).await,
             Way::Nodes => self.put_parity(home, put).await,
         };
 
@@ -136,7 +139,8 @@ impl Route {
             Err(_) => state.is_abandoned = true,
         });
         if let (Ok(()), Some(chooser)) = (&result, self.cluster.choice.0.get()) {
-            chooser.lock().progress(now, u64::from(head.stripe_len) / head.code.n() as u64);
+            let sent_bytes = if is_data || self.way == Way::Direct { bytes } else { 0 };
+            chooser.lock().progress(now, Progress { bytes: u64::from(head.stripe_len) / head.code.n() as u64, sent_bytes });
         }
         result
     }
@@ -168,6 +172,12 @@ impl Route {
         });
         if let (0, Some(chooser)) = (state.waiting, self.cluster.choice.0.get()) {
             chooser.lock().note(state.worst);
+        }
+
+        // During a trial, the disks may still be the limit. With `parity=nodes`, there is no chooser.
+        let is_link_full = self.cluster.choice.0.get().is_none_or(|chooser| chooser.lock().chosen() == Way::Nodes);
+        if is_link_full && (state.waiting, state.worst) == (0, Outcome::Stored) {
+            self.cluster.flush_early(&self.homes);
         }
 
         let metrics = &self.cluster.metrics;

@@ -7,6 +7,7 @@
 //! Throughput is measured in *periods*. Only time with a backlog counts, so a light writer never starts a trial.
 
 use holdfast_objstore_base::rng::Rng;
+use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -20,6 +21,8 @@ const INTERVAL_MAX: u64 = 128;
 /// The first backlog gets a trial at once, because most copies over a slow link end before an interval does. Its baseline includes the
 /// time to connect. Above this rate, that error decides the verdict, and an interval passes quickly. The trial is then dropped.
 const EARLY_BYTES_PER_SECOND_MAX: f64 = 160e6;
+/// The stripes whose end gives the early trial its baseline.
+const BASELINE_STRIPES: u32 = 2;
 /// The best direct rate counts this much less after each period.
 const BEST_RATE_KEPT: f64 = 0.97;
 /// The end of a burst can exceed a node's memory, and is declined before the accepted stripes are stored.
@@ -43,19 +46,34 @@ pub(super) enum Outcome {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Flight {
     pub way: Way,
-    /// The number of trials that had begun before it.
+    /// The number of trials that had begun before it, without one whose baseline it belongs to.
     trials: u64,
+}
+
+/// A shard that has been stored.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Progress {
+    /// An equal part of its stripe's data, for data and parity shards alike.
+    pub bytes: u64,
+    /// What the client has sent of it.
+    pub sent_bytes: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Period {
     bytes: u64,
+    sent_bytes: u64,
     time: Duration,
 }
 
 impl Period {
+    fn plus(self, other: Period) -> Period {
+        Period { bytes: self.bytes + other.bytes, sent_bytes: self.sent_bytes + other.sent_bytes, time: self.time + other.time }
+    }
+
+    /// Nodes that catch up with the parity of earlier stripes must not make the path look faster than the link.
     fn rate(self) -> f64 {
-        self.bytes as f64 / self.time.as_secs_f64().max(1e-6)
+        self.bytes.min(self.sent_bytes) as f64 / self.time.as_secs_f64().max(1e-6)
     }
 }
 
@@ -117,6 +135,10 @@ impl Chooser {
         }
     }
 
+    pub fn chosen(&self) -> Way {
+        self.chosen
+    }
+
     /// The way of a stripe that begins behind others.
     pub fn way(&self) -> Way {
         match (self.phase, self.chosen) {
@@ -129,27 +151,32 @@ impl Chooser {
     /// A lone stripe goes direct, because that takes fewer steps and the link is free.
     pub fn begin(&mut self, now: Instant, bytes: u64) -> Flight {
         self.count_time(now);
-        if self.trials == 0 && self.in_flight >= 2 {
-            self.begin_trial(None);
+        let is_alone = self.in_flight == 0;
+
+        // Two full stripes show a stream. The second then takes the nodes' way, and still counts for the baseline.
+        let is_backlog = self.in_flight >= BASELINE_STRIPES || !is_alone && bytes >= STRIPE_BYTES_MAX.into();
+        let mut trials = self.trials;
+        if self.trials == 0 && is_backlog {
+            self.begin_trial(self.in_flight.max(BASELINE_STRIPES), None);
+            trials += u64::from(self.in_flight >= BASELINE_STRIPES);
         }
 
-        let is_alone = self.in_flight == 0;
         if !is_alone {
             self.counted_until = Some(now);
         }
         self.in_flight += 1;
         self.stripe_bytes = bytes.max(self.stripe_bytes / 8 * 7);
-        Flight { way: if is_alone { Way::Direct } else { self.way() }, trials: self.trials }
+        Flight { way: if is_alone { Way::Direct } else { self.way() }, trials }
     }
 
-    /// A shard is stored. `bytes` is an equal part of its stripe's data, for data and parity shards alike.
-    pub fn progress(&mut self, now: Instant, bytes: u64) {
+    pub fn progress(&mut self, now: Instant, Progress { bytes, sent_bytes }: Progress) {
         if self.counted_until.is_none() {
             return;
         }
 
         self.count_time(now);
         self.period.bytes += bytes;
+        self.period.sent_bytes += sent_bytes;
         if self.period.bytes < PERIOD_STRIPES * self.stripe_bytes || self.period.time < PERIOD_MIN {
             return;
         }
@@ -159,8 +186,8 @@ impl Chooser {
             Phase::Changing { .. } => return,
             Phase::Steady { periods_left: left @ 2.. } => self.phase = Phase::Steady { periods_left: left - 1 },
             Phase::Steady { .. } => {
-                let both = Period { bytes: self.previous.bytes + self.period.bytes, time: self.previous.time + self.period.time };
-                self.begin_trial(Some(if self.chosen == Way::Direct { self.best_rate } else { both.rate() }));
+                let baseline = if self.chosen == Way::Direct { self.best_rate } else { self.previous.plus(self.period).rate() };
+                self.begin_trial(self.in_flight, Some(baseline));
             }
             Phase::Trial { .. } if self.is_too_fast_to_judge() => self.begin_interval(),
             Phase::Trial { baseline } => {
@@ -211,11 +238,11 @@ impl Chooser {
         }
     }
 
-    fn begin_trial(&mut self, baseline: Option<f64>) {
+    fn begin_trial(&mut self, earlier: u32, baseline: Option<f64>) {
         debug_assert!(self.in_flight > 0, "only a backlog begins a trial");
         self.trials += 1;
         self.is_early = baseline.is_none();
-        self.phase = Phase::Changing { earlier: self.in_flight, baseline };
+        self.phase = Phase::Changing { earlier, baseline };
     }
 
     fn is_too_fast_to_judge(&self) -> bool {
@@ -242,7 +269,12 @@ mod tests {
     use std::collections::VecDeque;
 
     const SHARDS: u64 = 6;
+    const DATA_SHARDS: u64 = 4;
     const SEEDS: u64 = 40;
+
+    fn stored(stripe_bytes: u64, is_sent: bool) -> Progress {
+        Progress { bytes: stripe_bytes.div_ceil(SHARDS), sent_bytes: if is_sent { stripe_bytes / DATA_SHARDS } else { 0 } }
+    }
 
     /// A writer that keeps `window` stripes in flight, on a path that stores one shard at a time.
     struct Writer {
@@ -280,10 +312,10 @@ mod tests {
                 let flight = self.flights.pop_front().unwrap();
                 let is_gaining = flight.way == Way::Nodes && outcome == Outcome::Stored;
                 let rate = self.direct_bytes_per_second * if is_gaining { gain } else { 1.0 };
-                for _ in 0..SHARDS {
+                for shard in 0..SHARDS {
                     let jitter = 0.85 + self.rng.below(300) as f64 / 1000.0;
                     self.now += Duration::from_secs_f64(jitter * (self.stripe_bytes / SHARDS) as f64 / rate);
-                    self.chooser.progress(self.now, self.stripe_bytes / SHARDS);
+                    self.chooser.progress(self.now, stored(self.stripe_bytes, shard < DATA_SHARDS || !is_gaining));
                 }
 
                 if flight.way == Way::Nodes {
@@ -313,17 +345,41 @@ mod tests {
     fn a_fast_path_drops_the_early_trial_and_gets_a_later_one() {
         for seed in 0..SEEDS {
             let mut writer = Writer { window: 4, direct_bytes_per_second: 800e6, ..Writer::new(seed) };
-            assert_eq!(writer.write(32, 1.5, Outcome::Stored), 3.0 / 32.0, "seed {seed}");
+            assert_eq!(writer.write(32, 1.5, Outcome::Stored), 4.0 / 32.0, "seed {seed}");
             assert!(writer.write(2000, 1.5, Outcome::Stored) > 0.8, "seed {seed}");
         }
     }
 
     #[test]
-    fn a_copy_over_a_gigabit_link_sends_the_parity_of_only_two_stripes() {
+    fn a_copy_over_a_gigabit_link_sends_the_parity_of_only_one_stripe() {
         for seed in 0..SEEDS {
             let mut writer = Writer { window: 4, direct_bytes_per_second: 80e6, ..Writer::new(seed) };
-            assert_eq!(writer.write(32, 1.5, Outcome::Stored), 30.0 / 32.0, "seed {seed}");
+            assert_eq!(writer.write(32, 1.5, Outcome::Stored), 31.0 / 32.0, "seed {seed}");
         }
+    }
+
+    #[test]
+    fn nodes_that_catch_up_do_not_make_a_gigabit_link_look_fast() {
+        let (stripe_bytes, shard_time) = (16 << 20, Duration::from_millis(35));
+        let (mut chooser, mut now) = (Chooser::new(1), Instant::now());
+        let flights = [(); 8].map(|()| chooser.begin(now, stripe_bytes));
+        let mut send = |chooser: &mut Chooser, shards: u32| {
+            for _ in 0..shards {
+                now += shard_time;
+                chooser.progress(now, stored(stripe_bytes, true));
+            }
+            now
+        };
+
+        // The link carries five stripes before the first two have ended.
+        let baseline_end = send(&mut chooser, 22);
+        flights[..2].iter().for_each(|flight| chooser.end(baseline_end, *flight));
+
+        // The parity of those stripes makes the trial's 24 shards take only 0.4 s, which would be 167 MB/s.
+        let trial_end = send(&mut chooser, 11);
+        (0..12).for_each(|_| chooser.progress(trial_end, stored(stripe_bytes, false)));
+        chooser.progress(trial_end + shard_time / 2, stored(stripe_bytes, true));
+        assert_eq!(chooser.chosen, Way::Nodes);
     }
 
     #[test]
@@ -357,7 +413,7 @@ mod tests {
                     0 => chooser.note([Outcome::Stored, Outcome::Declined, Outcome::Late][rng.below(3) as usize]),
                     1..=8 if flights.len() < 8 => flights.push(chooser.begin(now, 1 + rng.below(16 << 20))),
                     9..=16 if !flights.is_empty() => chooser.end(now, flights.swap_remove(rng.below(flights.len() as u64) as usize)),
-                    _ => chooser.progress(now, rng.below(16 << 20)),
+                    _ => chooser.progress(now, stored(rng.below(16 << 20), rng.below(3) > 0)),
                 }
 
                 if let Phase::Changing { earlier, .. } = chooser.phase {
