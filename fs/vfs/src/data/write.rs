@@ -11,7 +11,6 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::ordering::ChangeId;
 use crate::types::{Error, Result, WriteArgs};
-use holdfast_objstore_base::exec;
 use holdfast_objstore_client::space::{Reservation, buffered_cost};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -144,11 +143,6 @@ impl Writer {
         let (stripe_bytes, code) = (self.tables.stripe_bytes().unwrap_or(0), self.tables.code());
         loop {
             if !a.from_cache {
-                self.bound_dirty(inode).await;
-            }
-            // Many direct writes can end their wait together. Those that go first may use up the inode's limit.
-            if a.direct && !a.from_cache && charged == 0 {
-                exec::bulk_step().await;
                 self.bound_dirty(inode).await;
             }
             let s = self.tables.current_session();
