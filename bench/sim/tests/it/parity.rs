@@ -250,6 +250,16 @@ fn a_backlog_crosses_a_slow_link_once() {
 }
 
 #[test]
+fn nodes_whose_disks_are_the_limit_decline_parity() {
+    let fleet = Fleet { seed: 1, mounts: 1, file_bytes: 96 << 20, disk_bytes_per_second: LINK / 4, has_hard_disks: false };
+    let fast = Links { client_bytes_per_second: 10 * LINK, node_bytes_per_second: 10 * LINK, parity: Parity::Nodes, ..EQUAL };
+    let streamed = fleet.stream(fast).unwrap_or_else(|failure| panic!("{failure}"));
+
+    // The mount asks for all parity, so it would send 1.0 without declines. The first requests precede any backlog.
+    assert!(streamed.client_sent_bytes >= 1.2 && streamed.missing_shards == 0, "{streamed:?}");
+}
+
+#[test]
 fn four_writers_send_their_parity() {
     let chosen = stream(4, 24, EQUAL);
     assert!(chosen.client_sent_bytes >= 1.45 && chosen.nodes_received_bytes <= 1.55);

@@ -145,6 +145,10 @@ impl PutMemory {
         state.used_bytes > state.bytes_max / 2
     }
 
+    pub fn used_bytes(&self) -> u64 {
+        self.0.lock().used_bytes
+    }
+
     /// The longest wait among the puts that have not ended.
     pub fn longest_wait(&self) -> Duration {
         let mut state = self.0.lock();

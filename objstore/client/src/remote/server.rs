@@ -40,6 +40,8 @@ const REBUILD_MAX: Duration = Duration::from_secs(7);
 const BUILD_MAX: Duration = Duration::from_secs(30);
 /// A client that has waited this long for memory sends its put anyway.
 const RESERVE_MAX: Duration = Duration::from_secs(600);
+/// A device with more waiting puts than it stores in this time is the limit, and not the client's link.
+const PARITY_BACKLOG_MAX: Duration = Duration::from_millis(200);
 /// Probes of scoped tokens whose reports are being checked. Further reports are dropped.
 const REPORT_CHECKS_MAX: usize = 64;
 
@@ -180,7 +182,7 @@ impl ShardServer {
             self.parity.streams.note_put(client, announced_bytes);
         }
 
-        let can_store = osd.failure().is_none() && !gate.memory.is_crowded();
+        let can_store = osd.failure().is_none() && !gate.memory.is_crowded() && !is_behind(osd, gate);
         let bytes = if can_store { self.parity.obtain(&cluster, writer, put).await } else { None };
         if bytes.is_none() {
             self.parity.decline(writer, put);
@@ -329,6 +331,12 @@ impl Handler for ShardServer {
     fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
         Box::pin(self.serve(peer, request))
     }
+}
+
+/// Parity from the nodes would then gain nothing, and its longer backlog would delay the mount's other programs.
+fn is_behind(osd: &dyn ShardService, gate: &Gate) -> bool {
+    let stores_bytes = |bytes_per_second: u64| (bytes_per_second as f64 * PARITY_BACKLOG_MAX.as_secs_f64()) as u64;
+    osd.queue().is_some_and(|sample| gate.memory.used_bytes() > stores_bytes(sample.report.bytes_per_second))
 }
 
 fn token_of(peer: Peer) -> Option<TokenId> {
