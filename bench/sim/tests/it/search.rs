@@ -61,7 +61,8 @@ fn nodes_that_spoil_parity_break_no_property() {
     let steps = (0..6).rev().map(|how| {
         format!("spoil-parity host={} how={how} ms=3000 seconds=1\nstream path={how} kib=70 gap=30 direct=1\nidle seconds=5\n", how % 3)
     });
-    let report = pass(&format!("{settings}\n{}", String::from_iter(steps)).parse().unwrap());
+    let unspoiled = "stream path=1 kib=70 gap=30 direct=1\n";
+    let report = pass(&format!("{settings}\n{}{unspoiled}", String::from_iter(steps)).parse().unwrap());
 
     assert_eq!(report.coverage.count(Kind::Event, "faults while computing parity"), 6);
     for mark in ["client.parity_declined", "client.parity_late", "client.parity_wrong", "client.flushed_early"] {
