@@ -52,6 +52,8 @@ pub struct Handle {
     habit: Mutex<Habit>,
     /// Fair. It keeps the parts of a direct append in order, which the kernel can send together.
     pub append_turn: tokio::sync::Mutex<()>,
+    /// Fair. It keeps the writes of a direct stream in order while they are gathered.
+    pub gather_turn: tokio::sync::Mutex<()>,
     pub traffic: crate::tables::traffic::Meter,
     note: Note,
 }
@@ -87,6 +89,7 @@ impl Handle {
             has_skipped: AtomicBool::new(false),
             habit: Mutex::default(),
             append_turn: Default::default(),
+            gather_turn: Default::default(),
             traffic: Default::default(),
             note: Note::default(),
         }

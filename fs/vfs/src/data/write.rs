@@ -11,6 +11,7 @@ use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::ordering::ChangeId;
 use crate::types::{Error, Result, WriteArgs};
+use holdfast_objstore_base::exec;
 use holdfast_objstore_client::space::{Reservation, buffered_cost};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -132,6 +133,19 @@ impl Writer {
         let _ = s.stall.cancels(pin!(inode.until(|st| (st.data.unpublished.flights_before(mark) <= window).then_some(())))).await;
         write.handle.iter().for_each(|handle| handle.behind.lock().waited(write.len, began..self.tables.clock.boot_ns()));
         Ok(true)
+    }
+
+    /// [`Writer::write_buffered`] for a direct stream, which has many writes in flight.
+    ///
+    /// A write that passed a waiting one would start a run of its own. Such runs are copied again, and end their stripe early.
+    pub(crate) async fn write_gathered(&self, write: &Admitted<'_>, space: &mut Reservation) -> Result<bool> {
+        let _turn = match write.handle {
+            Some(handle) => Some(tokio::task::unconstrained(handle.gather_turn.lock()).await),
+            None => None,
+        };
+
+        exec::bulk_step().await;
+        self.write_buffered(write, space).await
     }
 
     /// Into dirty pages. False: the grant went away or the count of `errors` has changed, begin again.

@@ -13,7 +13,6 @@ use crate::recalls::claims::RangeClaim;
 use crate::types::{Error, Result, WriteArgs};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
-use holdfast_objstore_base::exec;
 use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use std::pin::pin;
 use std::sync::Arc;
@@ -182,6 +181,10 @@ impl Vfs {
                 }
                 return Ok(is_written);
             }
+            Route::Buffered if gathers => {
+                let s = self.tables.current_session();
+                s.stall.cancels(Box::pin(self.writer.write_gathered(write, &mut reservation)).as_mut()).await??
+            }
             Route::Buffered => {
                 let s = self.tables.current_session();
                 s.stall.cancels(pin!(self.writer.write_buffered(write, &mut reservation))).await??
@@ -192,10 +195,6 @@ impl Vfs {
         };
         drop(reservation);
         if is_taken {
-            // A step before the copy would reorder a stream's writes. Its runs would then be fragments, which are copied again.
-            if gathers {
-                exec::bulk_step().await;
-            }
             self.complete(write).await?;
         } else if self.tables.is_stopping() && self.tables.current_session().is_over() {
             // A shutdown leaves the delegations in place, and no session follows it.

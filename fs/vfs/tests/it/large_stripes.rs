@@ -1,7 +1,9 @@
 //! Which stripes a mount writes for streams and for small files.
 
 use crate::rig::*;
-use holdfast_fs_vfs::{Config, NodeId, ROOT};
+use futures::{StreamExt, stream};
+use holdfast_fs_vfs::{Config, NodeId, ROOT, WriteArgs};
+use holdfast_objstore_base::exec;
 use holdfast_objstore_client::Error;
 use holdfast_objstore_client::fake::Point;
 
@@ -64,6 +66,30 @@ async fn streams_fill_stripes_unless_the_osds_refuse_them_and_fsync_takes_the_re
         assert_eq!(found, expected);
         assert!(read_elsewhere(&rig, "f").await == data);
     }
+}
+
+#[tokio::test]
+async fn a_deep_direct_stream_that_waits_beside_small_requests_is_copied_once_into_full_stripes() {
+    let rig = rig().await;
+    let m = rig.mount_with(512 << 20, Config::default()).await;
+    let f = m.file("f").await;
+    let write = async |mib: u64| {
+        exec::note_small_request();
+        m.write(WriteArgs { direct: true, ..m.args(f, mib << 20, vec![mib as u8; MIB]) }).await.unwrap();
+    };
+
+    let busy = rig.fake.hold(Point::Write);
+    let resume = async {
+        while m.metrics().vfs_backlog_waits.get() + m.metrics().vfs_inode_waits.get() == 0 {
+            tokio::task::yield_now().await;
+        }
+        drop(busy);
+    };
+    soon(async { futures::join!(stream::iter(0..160).map(write).buffered(16).count(), resume) }).await;
+    soon(m.fsync(f.1, false)).await.unwrap();
+
+    assert_eq!(mebibytes(&rig), [16; 10]);
+    assert_eq!(m.metrics().vfs_copied.get(), 161 << 20, "only the first run grows");
 }
 
 #[tokio::test]
