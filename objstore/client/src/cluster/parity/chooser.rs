@@ -19,7 +19,7 @@ const PERIOD_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MIN: u64 = 8;
 const INTERVAL_MAX: u64 = 128;
 /// The first backlog gets a trial at once, because most copies over a slow link end before an interval does. Its baseline includes the
-/// time to connect. Above this rate, that error decides the verdict, and an interval passes quickly. The trial is then dropped.
+/// time to connect. On a link above this rate, that error decides the verdict, and an interval passes quickly. The trial is then dropped.
 const EARLY_BYTES_PER_SECOND_MAX: f64 = 160e6;
 /// The stripes whose end gives the early trial its baseline.
 const BASELINE_STRIPES: u32 = 2;
@@ -113,6 +113,8 @@ pub(super) struct Chooser {
     counted_until: Option<Instant>,
     period: Period,
     previous: Period,
+    /// When stripes last began to be in flight, and the bytes that were sent and stored since. The link is at least that fast.
+    burst: Option<(Instant, u64)>,
 }
 
 impl Chooser {
@@ -132,6 +134,7 @@ impl Chooser {
             counted_until: None,
             period: Period::default(),
             previous: Period::default(),
+            burst: None,
         }
     }
 
@@ -161,7 +164,9 @@ impl Chooser {
             trials += u64::from(self.in_flight >= BASELINE_STRIPES);
         }
 
-        if !is_alone {
+        if is_alone {
+            self.burst = Some((now, 0));
+        } else {
             self.counted_until = Some(now);
         }
         self.in_flight += 1;
@@ -170,6 +175,10 @@ impl Chooser {
     }
 
     pub fn progress(&mut self, now: Instant, Progress { bytes, sent_bytes }: Progress) {
+        self.burst.iter_mut().for_each(|(_, sent)| *sent += sent_bytes);
+        if self.is_too_fast_to_judge(now) {
+            self.begin_interval();
+        }
         if self.counted_until.is_none() {
             return;
         }
@@ -189,7 +198,6 @@ impl Chooser {
                 let baseline = if self.chosen == Way::Direct { self.best_rate } else { self.previous.plus(self.period).rate() };
                 self.begin_trial(self.in_flight, Some(baseline));
             }
-            Phase::Trial { .. } if self.is_too_fast_to_judge() => self.begin_interval(),
             Phase::Trial { baseline } => {
                 let tried = self.period.rate();
                 let (direct, nodes) = if self.chosen == Way::Direct { (baseline, tried) } else { (tried, baseline) };
@@ -217,7 +225,6 @@ impl Chooser {
 
         match self.phase {
             Phase::Changing { .. } if flight.trials == self.trials => {}
-            Phase::Changing { earlier: 1, .. } if self.is_too_fast_to_judge() => self.begin_interval(),
             Phase::Changing { earlier: 1, baseline } => {
                 let so_far = std::mem::take(&mut self.period);
                 self.phase = Phase::Trial { baseline: baseline.unwrap_or(so_far.rate()) };
@@ -245,8 +252,10 @@ impl Chooser {
         self.phase = Phase::Changing { earlier, baseline };
     }
 
-    fn is_too_fast_to_judge(&self) -> bool {
-        self.is_early && self.period.rate() > EARLY_BYTES_PER_SECOND_MAX
+    /// A stripe can end before its last shards, so the first bytes of a burst may have been sent before it.
+    fn is_too_fast_to_judge(&self, now: Instant) -> bool {
+        let Some((since, sent)) = self.burst.filter(|(_, sent)| self.is_early && *sent >= 2 * self.stripe_bytes) else { return false };
+        sent as f64 > EARLY_BYTES_PER_SECOND_MAX * now.saturating_duration_since(since).as_secs_f64()
     }
 
     fn choose(&mut self, way: Way) {
@@ -257,6 +266,7 @@ impl Chooser {
 
     /// The interval is random, so that the trials of several clients do not coincide.
     fn begin_interval(&mut self) {
+        self.is_early = false;
         self.declines = 0;
         self.best_rate = 0.0;
         self.phase = Phase::Steady { periods_left: self.interval + self.rng.below(self.interval) };
@@ -347,6 +357,15 @@ mod tests {
             let mut writer = Writer { window: 4, direct_bytes_per_second: 800e6, ..Writer::new(seed) };
             assert_eq!(writer.write(32, 1.5, Outcome::Stored), 4.0 / 32.0, "seed {seed}");
             assert!(writer.write(2000, 1.5, Outcome::Stored) > 0.8, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn the_bytes_on_the_link_end_the_early_trial_although_the_data_is_slower() {
+        for seed in 0..SEEDS {
+            let mut writer = Writer { window: 4, direct_bytes_per_second: 150e6, ..Writer::new(seed) };
+            assert_eq!(writer.write(32, 1.0, Outcome::Declined), 4.0 / 32.0, "seed {seed}");
+            assert_eq!(writer.chooser.interval, INTERVAL_MIN, "seed {seed}: the trial has had no verdict");
         }
     }
 
