@@ -50,12 +50,17 @@ struct Chunk {
     spans: Vec<Span>,
     /// Ties it to its entry in the order of eviction.
     ticket: u64,
-    was_read: Cell<bool>,
+    /// Hits less misses since its last turn in that order.
+    net_hits: Cell<i16>,
     /// The leader has seen a sequential reader ask for these spans.
     is_reported: bool,
 }
 
 impl Chunk {
+    fn count_hits(&self, hits: i16) {
+        self.net_hits.set(self.net_hits.get().saturating_add(hits));
+    }
+
     /// The positions of the spans that overlap a range, which is not empty.
     fn positions(&self, range: &Range<u32>) -> Range<usize> {
         let first = self.spans.partition_point(|span| span.start <= range.start) - 1;
@@ -199,7 +204,7 @@ impl MapCache {
                     Chunk {
                         spans: vec![Span { start: 0, slot: UNKNOWN, stripe_offset: 0 }],
                         ticket: enqueue(index),
-                        was_read: false.into(),
+                        net_hits: 0.into(),
                         is_reported: false,
                     }
                 });
@@ -220,6 +225,11 @@ impl MapCache {
     pub fn set_reported(&mut self, index: u32, is_reported: bool) -> bool {
         let chunk = self.known.as_mut().and_then(|known| known.chunks.get_mut(&index));
         chunk.is_some_and(|chunk| std::mem::replace(&mut chunk.is_reported, is_reported))
+    }
+
+    /// A read has not found its part of a cached chunk. That read looks again, and then counts as a hit.
+    fn count_miss(&self, index: u32) {
+        self.chunk(index).into_iter().for_each(|chunk| chunk.count_hits(-2));
     }
 
     fn cached_chunks(&self) -> usize {
@@ -267,7 +277,7 @@ impl MapCache {
     /// The known extents within `range`, clipped to it, in order.
     pub fn overlaps(&self, range: Range<u64>) -> impl Iterator<Item = (u64, Place)> {
         by_chunk(range).filter_map(|(index, part)| Some((index, part, self.chunk(index)?))).flat_map(move |(index, part, chunk)| {
-            chunk.was_read.set(true);
+            chunk.count_hits(1);
             chunk.positions(&part).filter_map(move |at| {
                 let span = chunk.spans[at].starting_at(chunk.spans[at].start.max(part.start));
                 let place =

@@ -108,3 +108,24 @@ async fn a_new_mount_loads_a_large_map_in_pages_as_far_as_it_fits() {
     let (misses, pages, ..) = read(rig.mount_slow().await.0).await;
     assert!(misses + pages <= 40, "{misses} misses, {pages} pages");
 }
+
+#[tokio::test]
+async fn random_reads_of_a_map_that_exceeds_the_cache_keep_its_complete_chunks() {
+    let rig = Rig::new().await;
+    let file = Scattered::write(&rig.mount().await).await;
+    let last_misses = async |m: Mount| {
+        let node = m.find(ROOT, "f").await.unwrap().attr.node;
+        let f = (node, m.open_as(node, libc::O_RDONLY).await);
+        let peak = file.read_at_random(&m, f, 20_000).await;
+
+        let before = m.metrics().vfs_map_reads.get();
+        file.read_at_random(&m, f, 2000).await;
+        m.shutdown().await.unwrap();
+        (m.metrics().vfs_map_reads.get() - before, peak)
+    };
+
+    let (_, whole) = last_misses(rig.mount().await).await;
+    let map_cache_bytes = whole / 4 * 3;
+    let (misses, peak) = last_misses(rig.mount_with(256 << 20, Config { map_cache_bytes, ..Config::default() }).await).await;
+    assert!(misses < 1000 && peak <= map_cache_bytes / 8 * 9, "{misses} misses, {peak} of {map_cache_bytes} bytes");
+}

@@ -80,7 +80,7 @@ impl Reader {
     pub(super) async fn load_page(&self, inode: &Inode, range: Range<u64>, paging: &mut Paging) -> Option<u64> {
         // Extents and chunks together take half of the free memory at most.
         let items_max = self.free_map_bytes() / 4 / ITEM_BYTES;
-        if items_max == 0 || !self.has_map_room() || self.tables.is_stopping() {
+        if items_max == 0 || !self.has_room_for_pages() || self.tables.is_stopping() {
             return None;
         }
         let range = range.start..range.end.min(range.start + MapQuery::CHUNKS_MAX.min(items_max as u64) * CHUNK_BYTES);

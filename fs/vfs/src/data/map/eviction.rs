@@ -1,6 +1,7 @@
 //! Loads extent maps, and bounds the memory that the mounts of a process spend on them.
 //!
-//! Chunks leave in the order in which they came, but one that was read since its last turn gets another round.
+//! Chunks leave in the order in which they came, but one that had more hits than misses since its last turn gets another round.
+//! Random reads of a map that exceeds the cache thus keep its complete chunks, which need the least memory for each hit.
 
 use crate::data::Reader;
 use crate::data::extent::ExtentTree;
@@ -88,7 +89,7 @@ impl CachedMaps {
             let Some(inode) = oldest.mount.upgrade().and_then(|mount| mount.cached_inode(oldest.ino)) else { continue };
             let map = &mut inode.state.lock().data.map;
             let Some(chunk) = map.chunk(oldest.chunk).filter(|chunk| chunk.ticket == oldest.ticket) else { continue };
-            if !is_full || spared < SPARED_MAX && chunk.was_read.take() {
+            if !is_full || spared < SPARED_MAX && chunk.net_hits.take() > 0 {
                 spared += 1;
                 self.order.lock().push_back(oldest);
             } else {
@@ -108,7 +109,7 @@ impl Reader {
         }
         let has_room = self.has_map_room();
         // On hard disks, each stripe record of a fragmented chunk can cost a seek.
-        let may_load_more = has_room && !self.tables.objects.has_hard_disks(None);
+        let may_load_more = self.has_room_for_pages() && !self.tables.objects.has_hard_disks(None);
         let is_short = MapPart::within_chunk(&range).is_some();
         let is_large;
         let begun = {
@@ -119,10 +120,10 @@ impl Reader {
             let map = &mut st.data.map;
             is_large = may_load_more && map.cached_chunks() >= self.tables.config.large_map_chunks;
             let unit = match is_large {
+                _ if !has_room => 1,
                 true if is_short => 1,
                 true => CHUNK_BYTES,
-                false if has_room => WARMING_BYTES,
-                false => 1,
+                false => WARMING_BYTES,
             };
             let mut range = range.start / unit * unit..range.end.next_multiple_of(unit);
             // A window of read-ahead begins within the previous one's last chunk.
@@ -146,6 +147,9 @@ impl Reader {
         let published = st.data.map.loads.end(load);
         if st.data.map.epoch == epoch && st.lease.is_held() && !s.is_over() {
             let chunks = chunks_of(&part.range);
+            if is_short {
+                st.data.map.count_miss(chunks.start);
+            }
             self.keep_map(inode.ino, &mut st, part, &published);
             if chunks.len() > 1 {
                 chunks.for_each(|index| _ = st.data.map.set_reported(index, true));
@@ -157,8 +161,13 @@ impl Reader {
     }
 
     /// Whether the cache may take more than reads ask for.
-    pub(super) fn has_map_room(&self) -> bool {
+    fn has_map_room(&self) -> bool {
         self.maps.bytes() < self.tables.config.map_cache_bytes / 4 * 3
+    }
+
+    /// A page is sized for the free memory, so pages can fill more of the cache than a read's request.
+    pub(super) fn has_room_for_pages(&self) -> bool {
+        self.maps.bytes() < self.tables.config.map_cache_bytes / 16 * 15
     }
 
     pub(super) fn keep_map(&self, ino: InodeId, st: &mut State, part: MapPart, published: &ExtentTree) {
