@@ -58,6 +58,8 @@ FIO_OPTIONS = ["--thread", "--randrepeat=0"]
 STREAM_LEAD_SECONDS = 1
 # A multiple of the time of a job. The peers would need minutes for the updates, and overwrite in place anyway.
 UPDATE_TIMES = 3
+# Before each job. For this long, Holdfast's nodes still count the previous job's client as a second writer.
+PAUSE_SECONDS = 1
 
 
 class Load:
@@ -99,6 +101,7 @@ class Load:
         for directory in self.system.cached:
             evict(directory)
         self._mount(self.args.writers if name == "writers" else 2)
+        time.sleep(PAUSE_SECONDS)
 
     def run(self, name: str) -> tuple[Done, Done | None]:
         """Returns what the job did, and what the stream beside it did."""
