@@ -304,7 +304,7 @@ def network_table(part: Part) -> str:
         details = [f"link {cell['link_percent']:.0f} %"] if unit == "MiB/s" and "link_percent" in cell else []
         details += [f"stream {number(cell['stream_mib_s'])} MiB/s"] if "stream_mib_s" in cell else []
         details += [f"CPU {cell['cpu_percent']:.0f} %"]
-        return f"{figure(cell['stats'])}<br><sub>{'; '.join(details)}</sub>"
+        return f"{figure(cell['stats'])}<br><sub>{'<br>'.join(details)}</sub>"
 
     rows = [[row["title"], row["unit"], *(entry(cell, row["unit"]) for cell in row["columns"])] for row in part.rows.values()]
     return table(["Job", "Unit", *part.columns], rows)
@@ -375,7 +375,7 @@ def peer_contests(parts: list[Part]) -> list[Contest]:
 
 
 def provenance(runs: list[tuple[str, Part]]) -> list[str]:
-    """The commit and the machine once, and the sizes of each section's runs."""
+    """The commit and the processor once, and the kernel and the sizes of each section's runs."""
 
     def sections(key: Callable[[Part], Any]) -> dict[Any, str]:
         groups: dict[Any, list[str]] = {}
@@ -385,9 +385,12 @@ def provenance(runs: list[tuple[str, Part]]) -> list[str]:
 
     commits = sections(lambda part: part.environment.get("commit"))
     builds = " and ".join(f"`{commit}`" + (f" ({titles})" if len(commits) > 1 else "") for commit, titles in commits.items())
-    machines = " and ".join(sections(lambda part: part.environment.get("cpu") and part.machine()))
+    processors = " and ".join(sections(lambda part: part.environment.get("cpu") and "{cores} cores ({cpu})".format(**part.environment)))
+    # `holdfast bench` records the release between the system and the architecture, and the jobs record it alone.
+    kernels = sections(lambda part: part.environment.get("kernel", "").removeprefix("Linux ").partition(" ")[0])
     return [
-        f"Measured with the release build of commit {builds}, on {machines}." if commits else "",
+        f"Measured with the release build of commit {builds}, on {processors}." if commits else "",
+        table(["Section", "Linux"], [[titles, kernel] for kernel, titles in kernels.items()]) if kernels else "",
         table(["Section", "Rounds", "File", "A timed job"], [[titles, *sizes] for sizes, titles in sections(Part.sizes).items()]),
     ]
 

@@ -62,7 +62,7 @@ def test_limited_links_get_a_chart_and_a_list_of_every_loss(root):
 
     assert "| wait | GlusterFS | 0.25× |\n| write | CephFS | 0.50× |\n| read | GlusterFS | 0.95× (a tie) |\n\n" in page
     assert "| Limited links | write | CephFS | 0.5× |" in page and "wins 4, ties 1" in page
-    assert "| 10<br><sub>link 29 %; CPU 40 %</sub> |" in page and "stream 30 MiB/s" in page and "| failed |" in page
+    assert "| 10<br><sub>link 29 %<br>CPU 40 %</sub> |" in page and "stream 30 MiB/s" in page and "| failed |" in page
     assert "CephFS 1.2 has these settings." in page and "## Many mounts" not in page
     assert "[3 of 4 jobs]" in readme and "docs/charts/network.svg" in readme and "../charts/network.svg" in page
 
