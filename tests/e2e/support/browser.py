@@ -16,6 +16,10 @@ FLAGS = ["--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--d
          *(["--no-sandbox"] if IS_ROOT else [])]
 
 
+class Navigated(Exception):
+    """The page was replaced during a call, for example by a redirect."""
+
+
 class Browser:
     def __init__(self, work):
         run("chromium", "--version")
@@ -42,6 +46,8 @@ class Browser:
                 self.received += more
             message, _, self.received = self.received.partition(b"\0")
             if (reply := json.loads(message)).get("id") == number:
+                if reply.get("error", {}).get("message") == "Inspected target navigated or closed":
+                    raise Navigated(reply)
                 assert "error" not in reply, reply
                 return reply["result"]
 
@@ -57,7 +63,13 @@ class Browser:
         return self.evaluate(f"document.querySelector({json.dumps(selector)})?.innerText") or ""
 
     def wait_for_text(self, selector, text):
-        wait_for(f"{text!r} in {selector}", lambda: text in self.text(selector))
+        def is_shown():
+            try:
+                return text in self.text(selector)
+            except Navigated:
+                return False
+
+        wait_for(f"{text!r} in {selector}", is_shown)
 
     def screenshot(self, name, width=1240, height=1000, scheme="light"):
         """Saves it in HOLDFAST_SCREENSHOTS, if that is set."""
