@@ -167,6 +167,7 @@ class Part:
         notes = [note for note in self.environment["notes"] if not any(word in note for word in omitted)]
         if "create-fsync" not in self.rows:
             notes = ["No job waits for durability." if note.startswith("Only create-fsync") else note for note in notes]
+        notes = [re.sub(r"^remote ", f'"{self.full_label("remote")}" ', note) for note in notes]
         return [shown(note).replace("On dir,", f"On {self.label('dir')},") for note in notes]
 
     def setup(self, omitted: tuple[str, ...]) -> str:
