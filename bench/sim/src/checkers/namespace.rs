@@ -119,6 +119,7 @@ pub fn check(life: &Life, after: &Audit) -> Result<(), String> {
                 s
             })
             .collect();
+        states = without_redundant(states, life);
         under_way.remove(&n);
         if states.is_empty() {
             let waiting: Vec<_> = under_way.iter().map(|n| &life.events[*n].op).collect();
@@ -138,6 +139,22 @@ pub fn check(life: &Life, after: &Audit) -> Result<(), String> {
         return Err(format!("after {:?} the names are {:?}; they may be {:?}", life.end, after.names, shown(&ends)));
     }
     Ok(())
+}
+
+/// An unanswered call need never take effect. A state is therefore redundant beside an equal one that has used up fewer such calls.
+fn without_redundant(states: BTreeSet<State>, life: &Life) -> BTreeSet<State> {
+    let mut used_by_state: BTreeMap<State, Vec<BTreeSet<usize>>> = BTreeMap::new();
+    for mut state in states {
+        let used = state.done.extract_if(.., |n| life.events[*n].over() == Ticket::MAX).collect();
+        used_by_state.entry(state).or_default().push(used);
+    }
+
+    let mut needed = BTreeSet::new();
+    for (state, sets) in &used_by_state {
+        let minimal = sets.iter().filter(|used| !sets.iter().any(|other| other.len() < used.len() && other.is_subset(used)));
+        needed.extend(minimal.map(|used| State { done: &state.done | used, ..state.clone() }));
+    }
+    needed
 }
 
 fn shown(states: &BTreeSet<State>) -> Vec<String> {
@@ -197,8 +214,15 @@ fn spread(
     while let Some(state) = fresh.pop() {
         let losers = state.queued.keys().filter(|mount| at_end || life.evicted.contains(mount));
         let mut successors: Vec<State> = losers.flat_map(|mount| state.losses(*mount)).collect();
+        let mut unanswered_creates = BTreeSet::new();
         for n in under_way.iter().filter(|n| !state.done.contains(n)) {
             let event = &life.events[*n];
+            // One client's unanswered creates of a path are interchangeable, so trying the oldest covers them all.
+            if let (Op::Create { path }, Ticket::MAX) = (&event.op, event.over())
+                && !unanswered_creates.insert((event.client, *path))
+            {
+                continue;
+            }
             let Some(names) = effect(&state.names, *n, event, heard) else { continue };
             let mut next = state.clone();
             next.advance(event, names, life.end != End::Stopped || life.evicted.contains(&event.client));
@@ -292,6 +316,7 @@ fn effect(names: &Names, number: usize, event: &Event, heard: &BTreeSet<u64>) ->
 mod tests {
     use super::*;
     use holdfast_objstore_proto::InodeId;
+    use std::iter::repeat_n;
 
     /// Mount 0 creates paths 0 to 2, `last` follows, and only `survivors` outlast a power cut.
     fn allows(last: Option<(usize, Op, Answer)>, survivors: &[usize]) -> bool {
@@ -304,6 +329,36 @@ mod tests {
         });
         let life = Life { begin: Audit::default(), events: events.collect(), end: End::PowerCut, evicted: Vec::new() };
         check(&life, &Audit { names: survivors.iter().map(|path| (*path, InodeId(*path as u64))).collect(), ..Audit::default() }).is_ok()
+    }
+
+    /// One client makes the calls in turn, and no name is left at the end.
+    fn check_calls(calls: impl Iterator<Item = (Op, Answer)>) -> Result<(), String> {
+        let events = calls.zip(0..).map(|((op, answer), n)| Event { client: 0, called: 2 * n, answered: Some((2 * n + 1, answer)), op });
+        check(&Life { begin: Audit::default(), events: events.collect(), end: End::Stopped, evicted: Vec::new() }, &Audit::default())
+    }
+
+    #[test]
+    fn each_failed_create_explains_at_most_one_file() {
+        let allows = |creates: usize, unlinks: usize| {
+            let create = (Op::Create { path: 0 }, Answer::Unsure("no space".into()));
+            check_calls(repeat_n(create, creates).chain(repeat_n((Op::Unlink { path: 0 }, Answer::Done), unlinks)))
+        };
+
+        assert_eq!(allows(30, 0).and(allows(30, 15)).and(allows(30, 30)), Ok(()));
+        assert!(allows(30, 31).unwrap_err().contains("cannot be answered"));
+    }
+
+    #[test]
+    fn failed_creates_that_are_overwritten_do_not_multiply_the_states() {
+        let ino = |round: usize, path: usize| InodeId((round * PATHS.len() + path) as u64);
+        let calls = (0..8).flat_map(|round| (0..PATHS.len()).map(move |path| (round, path))).flat_map(|(round, path)| {
+            [
+                (Op::Create { path }, Answer::Unsure("no space".into())),
+                (Op::Put { path, ino: ino(round, path), cells: 1, id: 1 }, Answer::Done),
+                (Op::Unlink { path }, Answer::Done),
+            ]
+        });
+        assert_eq!(check_calls(calls), Ok(()));
     }
 
     #[test]

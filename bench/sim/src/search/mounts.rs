@@ -10,6 +10,7 @@ use crate::clients::{Hung, Tap, Tapped};
 use crate::clock::SimClock;
 use crate::{Broken, stuck};
 use holdfast_fs_vfs::{Config, Vfs};
+use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_s3::Door;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,8 @@ pub struct Mount {
     pub is_shut_down: Cell<bool>,
     /// Its last sync has failed, so it may have lost changes when it was shut down.
     pub has_failed_sync: Cell<bool>,
+    /// The session whose invalidation the kernel is holding up.
+    pub stalled_session: Cell<Option<SessionId>>,
     /// Its count of dropped writes at the last look.
     dropped: Cell<u64>,
 }
@@ -143,8 +146,22 @@ impl Run {
         let (dying, runtime) = (Arc::downgrade(&vfs), tokio::runtime::Handle::current());
         access.power.on_cut(move || drop(dying.upgrade().map(|vfs| runtime.spawn(async move { vfs.shutdown().await }))));
         self.note(format_args!("client{number} mounts place {place} as {}", vfs.session_id()));
-        let (address, (kept, is_shut_down, has_failed_sync, dropped)) = (format!("client{number}"), Default::default());
-        Some(Rc::new(Mount { number, place, address, vfs, access, kernel, objects, tap, kept, is_shut_down, has_failed_sync, dropped }))
+        let (address, (kept, is_shut_down, has_failed_sync, stalled_session, dropped)) = (format!("client{number}"), Default::default());
+        Some(Rc::new(Mount {
+            number,
+            place,
+            address,
+            vfs,
+            access,
+            kernel,
+            objects,
+            tap,
+            kept,
+            is_shut_down,
+            has_failed_sync,
+            stalled_session,
+            dropped,
+        }))
     }
 
     /// A program on a mount. `None` if the mount cannot start now, or a command is replacing its bucket.

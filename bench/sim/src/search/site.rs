@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 /// Longer than every timeout and grace in the product.
 pub const PATIENCE: Duration = Duration::from_secs(600);
 /// The default of `--outage-timeout` for S3.
-const REQUEST_WAIT: Duration = Duration::from_secs(30);
+pub const REQUEST_WAIT: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(200);
 const STOP_CHECK_WAIT: Duration = Duration::from_secs(60);
 

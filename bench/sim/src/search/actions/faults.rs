@@ -207,12 +207,14 @@ pub async fn stall_kernel(run: &Run, step: &Values) -> Result<(), Broken> {
     }
     strike(run, step.index("mount"));
     run.count("invalidations stalled");
+    mount.stalled_session.set(Some(mount.vfs.session_id()));
     if step.is("evict") {
         evict(run, &Values(vec![("mount", step.get("mount"))])).await?;
     }
     sleep(seconds(step)).await;
     // The mount may have begun another session, which the same invalidation holds up.
     strike(run, step.index("mount"));
+    mount.stalled_session.set(None);
     drop(end);
     Ok(())
 }

@@ -6,17 +6,20 @@ use crate::content::{self, CELL};
 use crate::search::feature::Feature;
 use crate::search::files::{Done, Stop};
 use crate::search::model::{Cells, Change, EXPIRING, FileId, Outcome, Place, Targets, Version, site_of};
-use crate::search::mounts::{Claim, Claimed, Gateway};
+use crate::search::mounts::{Claim, Claimed, Gateway, Mount};
 use crate::search::plan::Values;
 use crate::search::properties::kept::{get_object, get_version, receive};
 use crate::search::properties::told::{self, Failed, Refusal, Reports};
 use crate::search::run::Run;
+use crate::search::site::REQUEST_WAIT;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_s3::request;
 use s3s::dto::*;
 use s3s::{S3, S3Error, S3ErrorCode, S3Result};
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
+use tokio::time::Instant;
 
 const FLAT: Place = 2;
 const RETENTION: Duration = Duration::from_secs(30);
@@ -26,6 +29,7 @@ struct Client<'a> {
     gateway: Rc<Gateway>,
     place: Place,
     bucket: String,
+    request_began: Cell<Instant>,
 }
 
 /// Runs requests on a bucket that takes writes, until they end or the gateway dies.
@@ -34,7 +38,7 @@ async fn on_bucket(run: &Run, place: Place, requests: impl AsyncFnOnce(&Client) 
         return Ok(());
     };
     let Some(gateway) = run.gateway(site_of(place)).await else { return Ok(()) };
-    let client = Client { run, gateway, place, bucket: String::from_utf8_lossy(&bucket).into() };
+    let client = Client { run, gateway, place, bucket: String::from_utf8_lossy(&bucket).into(), request_began: Cell::new(Instant::now()) };
     match client.gateway.access.power.during(Box::pin(requests(&client))).await {
         Some(Err(Stop::Broken((promise, why)))) => Err((promise, format!("S3 on place {place}: {why}"))),
         _ => Ok(()),
@@ -51,6 +55,7 @@ fn body(id: u32, cells: std::ops::Range<usize>) -> Option<StreamingBlob> {
 
 impl<'a> Client<'a> {
     async fn call<T>(&self, call: impl Future<Output = S3Result<T>>) -> S3Result<T> {
+        self.request_began.set(Instant::now());
         let result = call.await;
         if self.gateway.access.power.is_off() { std::future::pending().await } else { result }
     }
@@ -58,8 +63,19 @@ impl<'a> Client<'a> {
     fn fail(&self, error: &S3Error) -> Stop {
         let what = format!("{}: {}", error.code().as_str(), error.message().unwrap_or_default());
         self.run.note(format_args!("S3 on place {}: {what}", self.place));
+        if *error.code() == S3ErrorCode::ServiceUnavailable && self.has_waited_for_stalled_mount() {
+            self.run.note(format_args!("the cause: the request has reached its limit beside a stalled mount"));
+            return Stop::Skipped;
+        }
+
         let call = Failed { place: self.place, process: self.gateway.number, reports: Reports::Nothing };
         told::explain(self.run, call, Refusal::of_s3(error), &what).map_or_else(Stop::Broken, |()| Stop::Skipped)
+    }
+
+    /// A mount that goes on committing is not evicted, so one stalled invalidation can outlast a request.
+    fn has_waited_for_stalled_mount(&self) -> bool {
+        let is_stalled = |mount: &Rc<Mount>| mount.place == self.place && mount.stalled_session.get() == Some(mount.vfs.session_id());
+        self.request_began.get().elapsed() >= REQUEST_WAIT && self.run.clients.all().iter().any(is_stalled)
     }
 
     /// Claims a key and each file that it may lead to.
