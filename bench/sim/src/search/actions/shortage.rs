@@ -2,6 +2,7 @@
 
 use super::disks::choose;
 use crate::cluster::name;
+use crate::search::excuses::Victim;
 use crate::search::files::{CALLER, Done, Stop, User};
 use crate::search::model::site_of;
 use crate::search::plan::Values;
@@ -60,7 +61,9 @@ pub async fn refuse_stripes(run: &Run, step: &Values) -> Result<(), Broken> {
         Err(_) => return Err(stuck(format!("{} frees no space while its writes wait for space", user.mount.address))),
     }
 
-    while mounts.iter().any(|mount| !mount.access.power.is_off() && mount.vfs.awaits_space()) {
+    // Without enough OSDs the writes need a new disk, which comes only after the faults. `settle` then awaits them.
+    let needs_disk = || run.excuses.cause(Victim::Site(0)).is_some() && !run.site(0).hurt.borrow().is_empty();
+    while !needs_disk() && mounts.iter().any(|mount| !mount.access.power.is_off() && mount.vfs.awaits_space()) {
         sleep(Duration::from_millis(500)).await;
     }
     Ok(())
