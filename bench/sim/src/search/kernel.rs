@@ -21,8 +21,6 @@ struct Inner {
     /// An invalidation of pages takes up to this long.
     delay_ms_max: u64,
     vfs: OnceLock<Weak<Vfs>>,
-    /// Held during a write-back, for which an invalidation waits.
-    writing: tokio::sync::Mutex<()>,
     state: Mutex<State>,
 }
 
@@ -30,6 +28,8 @@ struct Inner {
 struct State {
     dirty: BTreeMap<(NodeId, usize), Page>,
     invalidations: BTreeMap<NodeId, u64>,
+    /// Held during a file's write-back, for which an invalidation of that file waits.
+    writing: BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>,
     /// The stores that were written back, each with whether that succeeded.
     written: Vec<(WriteId, bool)>,
     stall: Option<(oneshot::Sender<()>, oneshot::Receiver<()>)>,
@@ -74,7 +74,8 @@ impl Kernel {
     }
 
     pub async fn write_back(&self, node: NodeId) {
-        let _writing = self.0.writing.lock().await;
+        let writing = self.0.state.lock().writing.entry(node).or_default().clone();
+        let _writing = writing.lock().await;
         let pages = Vec::from_iter(self.0.state.lock().dirty.extract_if((node, 0)..=(node, usize::MAX), |_, _| true));
         for ((_, page), Page { handle, bytes, stores }) in pages {
             let Some(vfs) = self.0.vfs.get().and_then(Weak::upgrade) else { return };

@@ -45,6 +45,20 @@ fn long_saved_plans_keep_every_property() {
 }
 
 #[test]
+fn a_mapped_page_that_waits_for_osds_costs_no_eviction_at_another_recall() {
+    let plan = "settings seed=990684230365 hosts=3 disks=1 k=1 m=1 segment_kib=17408 segments=24 hard_disks=1 pace=10 checkpoint_kib=256 \
+                day=20 place=1 jitter=10
+                change-disk how=2 pause=300 seed=5405
+                store file=2 path=2 seed=2850
+                stream kib=20 gap=300 overlap=1 seed=5876
+                hurt-disk disk=5 pause=15 seed=2681
+                share file=2 mounts=7 calls=30 pause=1500 seed=9274
+                appends mounts=2 count=6 cells=40 calls=30 direct=100 reopens=40 gap=100 pause=1500 seed=9315
+                idle seconds=25";
+    assert_eq!(pass(&plan.parse().unwrap()).coverage.count(Kind::Mark, "meta.recall_unanswered"), 0);
+}
+
+#[test]
 fn an_exhausted_cluster_keeps_its_reservations_and_refuses_promptly() {
     for layout in ["hosts=1 disks=3", "hosts=3 disks=1"] {
         let settings = format!("settings seed=1 {layout} k=1 m=1 segment_kib=4352 segments=12 pace=10 checkpoint_kib=256 day=5");
