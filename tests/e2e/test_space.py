@@ -349,8 +349,12 @@ def test_room_that_others_gave_back_takes_data_again_without_a_delete(small, dev
             assert e.errno == errno.ENOSPC, e
             return False
 
-    taken = next(n for n in range(100) if not takes(n))
-    os.unlink(other)
+    with ThreadPoolExecutor(1) as pool:
+        # A write that was accepted before the OSD saw the other file is not refused. Its fsync waits.
+        refused = pool.submit(next, (n for n in range(100) if not (os.path.exists(other) and takes(n))))
+        wait_for("a refusal or a wait for space", lambda: refused.done() or small.status()["awaiting_space"])
+        os.unlink(other)
+        taken = refused.result(60)
     wait_for("data is taken again", lambda: takes(taken), 60)
 
 

@@ -209,6 +209,8 @@ def test_one_user_on_eight_mounts_is_stopped_through_a_failover_and_the_others_g
         assert as_user(BOB + number, mount.mnt, work.format(f"later{number}")).stderr == ""
 
     as_user(ALICE, mounts[0].mnt, "rm more m?")
+    # No deleted file is freed until the lease of the dead leader's gateway has ended.
+    wait_for("the deleted files to be freed", lambda: ("user", ALICE) not in usage(cli, "shared"))
     assert fill(ALICE, mounts[0].mnt, "again") == limit
     wait_for("the usage to equal a recount", lambda: usage(cli, "shared") == recount(mounts[1].mnt))
     cli("meta", "check")
