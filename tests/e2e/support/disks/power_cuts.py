@@ -6,6 +6,7 @@ import subprocess
 import time
 
 from cluster import REPO, Cluster, run, wait_for
+from support.disks.filesystems import unmount
 
 FAULTDISK = os.environ.get("FAULTDISK", str(REPO / "target/release/faultdisk"))
 CUTS = int(os.environ.get("HOLDFAST_CUTS", "20"))
@@ -36,9 +37,13 @@ class RecordingDisk:
         self.ctl.write(f"mark {text}\n".encode())
 
     def close(self):
-        subprocess.run(["umount", self.point], capture_output=True)
+        # The files of a killed process can stay open for a moment.
+        if os.path.ismount(self.point):
+            unmount(self.point)
         for d in filter(None, (self.loop, self.device)):
             subprocess.run(["losetup", "-d", d], capture_output=True)
+        # The server is killed if another test's mount namespace keeps it busy.
+        self.ctl.write(b"sync-log\n")
         self.ctl.close()
         end = time.monotonic() + 10
         while subprocess.run(["umount", self.dir], capture_output=True).returncode != 0 and time.monotonic() < end:
