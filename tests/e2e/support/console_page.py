@@ -8,7 +8,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import quote, urlsplit
 
 from cluster import wait_for
-from support.browser import Browser
+from support.browser import Browser, Navigated
 from support.s3.access import command
 
 DEADLINE = 60
@@ -63,12 +63,8 @@ class Page(Browser):
 
     def until(self, expression):
         def value():
-            try:
+            with contextlib.suppress(Navigated):
                 return self.evaluate(expression)
-            except AssertionError as error:
-                # A new document has replaced the one that was asked.
-                if "navigated" not in str(error):
-                    raise
 
         try:
             return wait_for(expression, value, DEADLINE)
