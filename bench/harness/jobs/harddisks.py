@@ -40,6 +40,8 @@ BYTES_PER_SECOND = 180_000_000
 SEEK_SECONDS = 0.008
 PHOTO_BYTES = 300_000
 PHOTO_THREADS = 32
+# An OSD keeps blocks for this long once two clients have read them. A restarted mount is another client.
+SHARED_BLOCK_SECONDS = 10
 # In running order, each with the job that writes its files. The lost host does not return.
 JOBS = {
     "write": None,
@@ -97,6 +99,8 @@ class System:
     def empty_caches(self) -> None:
         if isinstance(self.filesystem, Servers):
             self.filesystem.client.restart()
+            if self.name == "hosts":
+                time.sleep(SHARED_BLOCK_SECONDS)
         else:
             self.filesystem.settle()
             self.filesystem.drop_caches()
