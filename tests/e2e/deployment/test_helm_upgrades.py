@@ -175,4 +175,5 @@ def test_a_service_account_signs_in_by_the_charts_rules_and_another_one_is_refus
             Path(work, "id.jwt").write_text(server.kubectl("create", "token", account, "--audience", audience))
             results.append(run_sdk(c, Path(work, "id.jwt"), "app"))
             assert not (problem := warnings(c)), problem
-    assert results[0].stdout == "2\n" and "AccessDenied" in results[1].stderr and "another audience" in results[2].stderr, results
+    assert results[0].stdout == "2\n" and "AccessDenied" in results[1].stderr, results
+    assert f'its audience is ["https://{HOST}"], not "holdfast"' in results[2].stderr, results
