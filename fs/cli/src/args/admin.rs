@@ -17,7 +17,7 @@ pub enum Admin {
     /// A mount that has stopped after a loss is mounted afresh.
     #[command(after_help = "Example:\n  holdfast admin restart ./mnt")]
     Restart(Restart),
-    /// Empty Holdfast's read caches in memory. The disk cache and the kernel's page cache are not affected
+    /// Empty the in-memory read cache. The disk cache, the OSDs' caches and the kernel's page cache are not affected
     #[command(after_help = "Example:\n  holdfast admin drop-caches --data ./data")]
     DropCaches {
         #[command(flatten)]
