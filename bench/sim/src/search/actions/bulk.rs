@@ -1,6 +1,6 @@
 //! Steps that write or delete hundreds of files, and that fill the cluster.
 
-use super::files::{on_mount, tolerate, write_file};
+use super::files::{on_mount, tolerate, until_timeout, write_file};
 use crate::cluster::name;
 use crate::content::{self, CELL};
 use crate::search::feature::Feature;
@@ -27,7 +27,7 @@ fn member(step: &Values, number: u64) -> String {
 
 pub async fn make(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
-        for number in 0..step.get("count").min(SET_KIB_MAX / step.get("kib").max(1)) {
+        for number in until_timeout(0..step.get("count").min(SET_KIB_MAX / step.get("kib").max(1))) {
             tolerate(write_file(user, &member(step, number), step.index("kib"), 0, step.is("sync")).await)?;
         }
         run.effect(user.place, Feature::Bulk);
@@ -42,7 +42,7 @@ pub async fn thin(run: &Run, step: &Values) -> Result<(), Broken> {
         let prefix = if step.get("set") == 2 { "m/k".into() } else { format!("m/k{}/", step.get("set")) };
         let mut rng = step.rng();
         let paths = Vec::from_iter(run.model.borrow_mut().tree(user.place).names.keys().filter(|path| path.starts_with(&prefix)).cloned());
-        for path in paths.iter().filter(|_| rng.below(100) < step.get("percent")) {
+        for path in until_timeout(paths.iter().filter(|_| rng.below(100) < step.get("percent"))) {
             let change = async {
                 if step.get("how") == 0 {
                     return user.unlink(path).await;

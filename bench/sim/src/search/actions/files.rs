@@ -11,6 +11,10 @@ use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::meta::{Kind, XattrCondition};
 use std::time::Duration;
+use tokio::time::Instant;
+
+/// In an outage, each call may fail only after 30 s. A program that tried hundreds of files would look like a hang.
+const PROGRAM_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Runs a program on the mount that the step names.
 pub async fn on_mount(run: &Run, step: &Values, program: impl AsyncFnOnce(&User) -> Done) -> Result<(), Broken> {
@@ -21,6 +25,12 @@ pub async fn on_mount(run: &Run, step: &Values, program: impl AsyncFnOnce(&User)
 /// Goes on after a call that was skipped, or has failed for a cause in the plan.
 pub fn tolerate<T>(done: Done<T>) -> Done {
     if let Err(Stop::Broken(broken)) = done { Err(Stop::Broken(broken)) } else { Ok(()) }
+}
+
+/// The files that a program begins to work on before its time is over.
+pub fn until_timeout<T>(files: impl Iterator<Item = T>) -> impl Iterator<Item = T> {
+    let began = Instant::now();
+    files.take_while(move |_| began.elapsed() < PROGRAM_TIME_MAX)
 }
 
 pub async fn write_file(user: &User<'_>, path: &str, kib: usize, flags: i32, syncs: bool) -> Done {

@@ -1,6 +1,6 @@
 //! Programs that go through a whole directory, so that the mount guesses what they will use next.
 
-use super::files::{on_mount, tolerate};
+use super::files::{on_mount, tolerate, until_timeout};
 use crate::Broken;
 use crate::search::files::{CALLER, Done, Stop, User, find};
 use crate::search::plan::Values;
@@ -21,7 +21,7 @@ pub async fn walk(run: &Run, step: &Values) -> Result<(), Broken> {
         if step.get("how") != 3 {
             check_listing(user, dir, prefix, &paths).await?;
         }
-        for path in paths.iter().take(FILES_MAX) {
+        for path in until_timeout(paths.iter().take(FILES_MAX)) {
             match step.get("how") {
                 0 | 3 => tolerate(user.read(path).await)?,
                 1 => tolerate(change_mode(user, dir, &path[prefix.len()..]).await)?,
