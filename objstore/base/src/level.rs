@@ -28,8 +28,10 @@ impl FormatLevel {
     pub const V7: FormatLevel = FormatLevel(7);
     /// The formats and messages of release 0.7.0. No process of release 0.6.0 is connected.
     pub const V8: FormatLevel = FormatLevel(8);
+    /// The formats and messages of release 0.8.0. No process of release 0.7.0 is connected.
+    pub const V9: FormatLevel = FormatLevel(9);
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V8;
+    pub const NEWEST: FormatLevel = FormatLevel::V9;
 }
 
 /// What the levels from 5 on allow. Check for a feature, not for a number. `docs/dev/formats/levels.md` describes the formats.
@@ -130,6 +132,8 @@ pub enum Feature {
     MapPages,
     /// One message reads ranges of many shards.
     RangeReads,
+    /// The session of a silent mount outlives its lease, until another client needs what it holds.
+    Lingering,
 }
 
 impl Feature {
@@ -152,6 +156,7 @@ impl Feature {
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
             MapPages | RangeReads => FormatLevel::V8,
             Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,
+            Lingering => FormatLevel::V9,
         }
     }
 }

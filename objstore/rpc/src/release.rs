@@ -27,7 +27,9 @@ impl Protocol {
     pub const V6: Protocol = Protocol(6);
     /// The messages of release 0.7.0. Format level 8 guarantees this version.
     pub const V7: Protocol = Protocol(7);
-    pub const NEWEST: Protocol = Protocol::V7;
+    /// The messages of release 0.8.0. Format level 9 guarantees this version.
+    pub const V8: Protocol = Protocol(8);
+    pub const NEWEST: Protocol = Protocol::V8;
 }
 
 /// A build of Holdfast, as it introduces itself. A later release may append fields, which this one ignores.
