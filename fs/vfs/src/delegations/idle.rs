@@ -1,6 +1,6 @@
 //! Finds the write delegations that the mount has stopped using. `recalls::downgrade` turns them into read delegations.
 //!
-//! Only a mount with peers keeps this list. A lone mount would pay for the next upgrade, and spare no other mount a wait.
+//! Every remote mount keeps this list, also a lone one: an S3 request or a later mount would otherwise need its answer.
 
 use crate::delegations::Delegations;
 use crate::inode::{Inode, State};
@@ -46,7 +46,7 @@ impl Delegations {
 
     /// The inodes whose write delegation is idle. One that keeps it is returned again later.
     pub(crate) fn idle_writers(&self, s: &Session) -> Vec<Arc<Inode>> {
-        let is_wanted = s.meta.has_peers() && s.meta.has(Feature::Downgrades);
+        let is_wanted = self.tables.leased && s.meta.has(Feature::Downgrades);
         let was_kept = self.write_holds.is_kept.swap(is_wanted, Ordering::SeqCst);
         if is_wanted && !was_kept {
             self.tables.inodes.iter().for_each(|inode| self.note_write_use(inode.ino, &mut inode.state.lock()));

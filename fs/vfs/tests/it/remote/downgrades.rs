@@ -66,18 +66,14 @@ async fn a_dead_mount_delays_no_read_of_what_it_has_finished() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mount_downgrades_only_with_peers_and_at_level_8() {
-    for (level, expected) in [(FormatLevel::V8, 2), (FormatLevel::V7, 0)] {
+async fn a_lone_mount_downgrades_files_and_directories_from_level_8_on() {
+    for (level, expected) in [(FormatLevel::V8, 3), (FormatLevel::V7, 0)] {
         let c = Cluster::new(1).await;
         c.net.start_at_level(level);
         let a = c.mount("a").await;
-        save(&a, ROOT, "f", "text").await;
-        sleep(10 * SECOND).await;
-        assert_eq!(downgrades(&a), 0);
-
-        let _b = c.mount("b").await;
+        save(&a, a.mkdir(ROOT, "job").await, "f", "text").await;
         sleep(6 * SECOND).await;
-        assert_eq!(downgrades(&a), expected);
+        assert_eq!(downgrades(&a), expected, "the root, the directory and the file");
     }
 }
 
