@@ -7,7 +7,7 @@ from pathlib import Path
 from . import CARGO, REPO
 from .processes import Processes
 
-COMMITS = ["40e203f", "1b00535", "2f2fba71", "40f9d604", "6709e4d5", "9c8a9cfa", "6f7944fa"]
+COMMITS = ["40e203f", "1b00535", "2f2fba71", "40f9d604", "6709e4d5", "9c8a9cfa", "6f7944fa", "92ac6178"]
 # The releases share the dependencies that are compiled here.
 WORK = REPO / "target/release-builds"
 

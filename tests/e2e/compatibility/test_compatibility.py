@@ -13,13 +13,14 @@ import pytest
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.netns import CLONE_NEWNET, LIBC, in_new_thread
 from support.releases import definitions, interface
-from support.releases.backend_fixtures import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture
+from support.releases.backend_fixtures import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture, rotate
 from support.releases.dataset import digest
 from support.releases.fixtures import (
-    FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FSCRYPT, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract, level_of,
-    unpacked, write_key,
+    FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8, FSCRYPT, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract,
+    level_of, unpacked, write_key,
 )
 from support.releases.protections import LIFECYCLE, VERSIONED, ask
+from support.releases.rotated import NEXT_KEYS, OWNER_QUOTAS, owners, predating_secrets
 from support.releases.undeleted import BEARER_TOKEN, NOTIFIED, STANDARD_WEBHOOK
 from support.releases.versioned import WEBHOOK, WEBHOOK_PORT, events
 from support.s3.event_consumers import Receiver, summary
@@ -29,8 +30,9 @@ pytestmark = pytest.mark.root
 
 
 @pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
-                                  "nodes", *map(full, ["protected", "cloned"]), "repacked", full("versions"), "undeleted", full(FSCRYPT),
-                                  *map(full, ["nodes3", "nodes4", "nodes5", "nodes6", "nodes7", "external", "reencoding", *ENCRYPTED])])
+                                  "nodes", *map(full, ["protected", "cloned"]), "repacked", *map(full, ["versions", "undeleted"]),
+                                  "rotated", *map(full, [FSCRYPT, "nodes3", "nodes4", "nodes5", "nodes6", "nodes7", "nodes8"]),
+                                  *map(full, ["external", "reencoding", *ENCRYPTED])])
 def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
     level = level_of(name)
     with fixture(work, name) as c:
@@ -53,7 +55,7 @@ def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
 
 
 @pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked"]),
-                                  *map(full, ["versions", "undeleted"])])
+                                  *map(full, ["versions", "undeleted", "rotated"])])
 def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
     with unpacked(work, name) as c:
         c.admin("upgrade")
@@ -103,7 +105,7 @@ def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, 
 
 
 @pytest.mark.parametrize("upgraded", [full(False), True])
-@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions", "undeleted"])])
+@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions", "undeleted", "rotated"])])
 def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
     with unpacked(work, name) as c:
         backed_up = copy.deepcopy(c.dataset)
@@ -197,11 +199,11 @@ def contents(s3, bucket):
 
 
 def regular(files):
-    return {name: value for name, value in files.items() if name != "symlink"}
+    return {name: value for name, value in files.items() if name not in ("symlink", "team/project/link")}
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["nodes5", "nodes6", "nodes7"])
+@pytest.mark.parametrize("name", ["nodes5", "nodes6", "nodes7", "nodes8"])
 def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
     with fixture(work, name) as c:
         c.start()
@@ -225,13 +227,38 @@ def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["nodes6", "nodes7"])
+@pytest.mark.parametrize("name", ["nodes6", "nodes7", "nodes8"])
 def test_a_released_replica_is_promoted_with_its_versions_and_keys(work, name):
     with fixture(work, name) as c:
         target = c.second_site().start()
         target.cli("replica", "promote", REPLICA, VERSIONED, "--with-keys")
         assert c.dataset.read_versions(target.s3(), REPLICA) == c.dataset.kept
         c.dataset.verify_changed_key(target)
+
+
+@pytest.mark.full
+def test_a_released_replica_keeps_the_quotas_of_owners_and_its_list_of_exposed_keys(work):
+    with fixture(work, "nodes8") as c:
+        target = c.second_site().start()
+        assert c.dataset.changed_key[0] in str(predating_secrets(target))
+
+        target.cli("replica", "promote", REPLICA, "--with-settings")
+        found = owners(target, REPLICA)
+        assert {owner: found[owner]["quota"] for owner in OWNER_QUOTAS} == OWNER_QUOTAS
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["rotated", "nodes8", "vault8"])
+def test_a_released_key_file_rotates_a_released_cluster_again(work, name):
+    with fixture(work, name) as c:
+        c.start()
+        assert c.dataset.owner_key[0] not in str(predating_secrets(c))
+
+        rotate(c, c.root / NEXT_KEYS)
+        assert c.dataset.owner_key[0] in str(predating_secrets(c)) and c.status()["key_generation"] == 3
+        c.dataset.verify_changed_key(c)
+        c.dataset.verify_owners(c)
+        c.stop()
 
 
 class FixtureReceiver(Receiver):
@@ -256,7 +283,7 @@ def assert_signed(headers, body, key):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["versions", "nodes6", "vault6", "undeleted", "nodes7", "vault7"])
+@pytest.mark.parametrize("name", ["versions", "nodes6", "vault6", "undeleted", "nodes7", "vault7", "rotated", "nodes8", "vault8"])
 def test_a_released_webhook_and_cursor_continue(work, name):
     def delivered():
         return {key for receiver in receivers for _, key in summary(receiver.records())}
@@ -283,8 +310,9 @@ def test_a_released_webhook_and_cursor_continue(work, name):
 
 
 @pytest.mark.full
-def test_a_released_webhook_keeps_its_standard_secret_its_token_and_the_details_of_a_waiting_event(work):
-    with fixture(work, "nodes7") as c, contextlib.ExitStack() as stack:
+@pytest.mark.parametrize("name", ["nodes7", "nodes8"])
+def test_a_released_webhook_keeps_its_standard_secret_its_token_and_the_details_of_a_waiting_event(work, name):
+    with fixture(work, name) as c, contextlib.ExitStack() as stack:
         c.start()
         c.admin("upgrade")
         receivers = receivers_beside(c.nodes, stack)
@@ -299,7 +327,7 @@ def test_a_released_webhook_keeps_its_standard_secret_its_token_and_the_details_
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["vault", "vault6", "vault7"])
+@pytest.mark.parametrize("name", ["vault", "vault6", "vault7", "vault8"])
 def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
     with fixture(work, name) as c:
         shutil.rmtree(c.data)
@@ -315,7 +343,7 @@ def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["repacked", "versions", "undeleted"])
+@pytest.mark.parametrize("name", ["repacked", "versions", "undeleted", "rotated"])
 def test_a_released_export_is_imported(work, name):
     root, dataset = extract(work, name)
     with attached(Path(work), name) as c:
@@ -331,7 +359,7 @@ def test_a_released_export_is_imported(work, name):
         assert c.s3().get_bucket_lifecycle_configuration(Bucket=VERSIONED)["Rules"] == LIFECYCLE
 
 
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8], ids=lambda directory: directory.name)
 def test_released_grpc_definitions_and_chart_values_remain(directory):
     released = set((directory / "definitions.txt").read_text().splitlines())
     assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
@@ -371,7 +399,7 @@ def test_released_flags_json_fields_and_metric_names_remain(work):
 @pytest.mark.parametrize("part", interface.PARTS)
 def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
     files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
-    earlier = [interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5, interface.PARTS_6]
+    earlier = [interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5, interface.PARTS_6, interface.PARTS_7]
     assert len(files) == 1 + sum(part in parts for parts in earlier)
     if part == "single":
         files.append(FIXTURES / "interface.txt")

@@ -7,11 +7,11 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from support.lifetimes import Supervised, local
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, require_release
+from support.releases.fixtures import NEWEST_LEVEL, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, require_release
 from support.workloads.restart_load import Load
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
-LEVELS = {RELEASE_4: 4, RELEASE_5: 5, RELEASE_6: 6, RELEASE_7: 7}
+LEVELS = {RELEASE_4: 4, RELEASE_5: 5, RELEASE_6: 6, RELEASE_7: 7, RELEASE_8: 8}
 
 
 def install(path, binary):

@@ -7,8 +7,10 @@ import pytest
 
 from cluster import HOLDFAST, run
 from support.loopback import Site, address
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_5, RELEASE_6, RELEASE_7, require_release
+from support.releases.fixtures import NEWEST_LEVEL, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, require_release
 from support.replicas import objects
+
+LEVELS = {RELEASE_5: 5, RELEASE_6: 6, RELEASE_7: 7, RELEASE_8: 8}
 
 
 class Peer:
@@ -40,7 +42,7 @@ class Peer:
 
 @pytest.mark.full
 @pytest.mark.parametrize("first", ["released", "new"])
-@pytest.mark.parametrize(("commit", "level"), [(RELEASE_5, 5), (RELEASE_6, 6), (RELEASE_7, 7)], ids=[RELEASE_5, RELEASE_6, RELEASE_7])
+@pytest.mark.parametrize(("commit", "level"), LEVELS.items(), ids=list(LEVELS))
 def test_sites_of_two_releases_replicate_switch_and_fail_back(work, commit, level, first):
     binaries = [require_release(commit), HOLDFAST]
     with Site(work) as site:

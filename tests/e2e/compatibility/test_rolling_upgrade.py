@@ -8,9 +8,9 @@ from typing import NamedTuple
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from support.releases.backend_fixtures import NAMES_2, NAMES_3, NAMES_4, NAMES_5, NAMES_6, NAMES_7, assert_level, fixture
+from support.releases.backend_fixtures import NAMES_2, NAMES_3, NAMES_4, NAMES_5, NAMES_6, NAMES_7, NAMES_8, assert_level, fixture
 from support.releases.fixtures import (
-    NEWEST_LEVEL, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, fingerprint, level_of, require_release,
+    NEWEST_LEVEL, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, fingerprint, level_of, require_release,
 )
 from support.servers.etcd_servers import PREFIX, Site
 
@@ -37,6 +37,7 @@ RELEASES = [
     Release(RELEASE_5, "0.4.0", "0.4.0", 5, "repacked"),
     Release(RELEASE_6, "0.5.0", "0.5.0", 6, "versions"),
     Release(RELEASE_7, "0.6.0", "0.6.0", 7, "undeleted"),
+    Release(RELEASE_8, "0.7.0", "0.7.0", 8, "rotated"),
 ]
 
 
@@ -244,7 +245,7 @@ def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab, release):
 
 
 @pytest.mark.parametrize("leader_is_old", [True, False])
-@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7])
+@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8])
 def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, commit, leader_is_old):
     lab.binary = old = require_release(commit)
     leader = lab.node("a").init()
@@ -273,6 +274,31 @@ def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, commit, 
     for command in ["bucket list", "snapshot schedule kept3", "quota list", "key list", "cluster token list", "admin meta holds"]:
         released, *others = (json.loads(ask(*route, f"{command} --json").stdout) for route in routes)
         assert released and all(extends(reply, released) for reply in others), (command, released, others)
+
+
+@pytest.mark.parametrize("commit", [RELEASE_8])
+def test_nodes_of_two_releases_compute_the_parity_for_mounts_of_either(lab, commit):
+    def has_left_parity_to_nodes(mount):
+        Path(mount.path(mount.name)).write_bytes(data)
+        mount.run(HOLDFAST, "admin", "sync", mount.mnt)
+        lines = mount.run(HOLDFAST, "admin", "metrics", "--data", mount.mnt).stdout.splitlines()
+        return any(line.startswith("holdfast_objects_node_parity_shards_total ") and line.split()[1] != "0" for line in lines)
+
+    lab.binary = old = require_release(commit)
+    a, _, c = lab.cluster()
+    a.binary = HOLDFAST
+    a.restart()
+
+    data = os.urandom(16 << 20)
+    for name, binary in [("old", old), ("new", HOLDFAST)]:
+        lab.binary = binary
+        mount = lab.mount(name, options=["-o", "parity=nodes"])
+        wait_for("parity from the nodes", lambda mount=mount: has_left_parity_to_nodes(mount), 240)
+        mount.stop()
+
+    reader = lab.mount("reader")
+    c.stop()
+    assert Path(reader.path("old")).read_bytes() == Path(reader.path("new")).read_bytes() == data
 
 
 def extends(new, old):
@@ -318,7 +344,7 @@ def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, ol
         assert {name: Path(b.path(name)).read_bytes() for name in files} == files
 
 
-@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3, *NAMES_4, *NAMES_5, *NAMES_6, *NAMES_7],
+@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3, *NAMES_4, *NAMES_5, *NAMES_6, *NAMES_7, *NAMES_8],
                          ids=lambda name: f"{maker_of(name).commit}-{name}")
 def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, name):
     release = maker_of(name)

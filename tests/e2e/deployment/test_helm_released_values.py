@@ -6,13 +6,13 @@ import yaml
 
 from cluster import run
 from support.k8s_tools import k8s_cluster, tool
-from support.releases.fixtures import FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7
+from support.releases.fixtures import FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8
 
 pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("reused", [False, True])
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7], ids=lambda directory: directory.name)
+@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8], ids=lambda directory: directory.name)
 def test_the_chart_renders_with_the_released_values(tmp_path, directory, reused):
     chart, values = shutil.copytree(k8s_cluster.CHART, tmp_path / "holdfast"), directory / "values.yaml"
     if reused:

@@ -58,6 +58,8 @@ fn an_upgrade_waits_for_every_node_and_mount_and_then_reaches_them_all() {
     upgrade_from(&fifth, "0.5.0 (9c8a9cfa)");
     let sixth = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V6, newest_level: 7, name: "0.6.0+6f7944fa".into() };
     upgrade_from(&sixth, "0.6.0 (6f7944fa)");
+    let seventh = Release { oldest_protocol: Protocol::V1, newest_protocol: Protocol::V7, newest_level: 8, name: "0.7.0+92ac6178".into() };
+    upgrade_from(&seventh, "0.7.0 (92ac6178)");
 }
 
 fn upgrade_from(release: &Release, name: &str) {

@@ -13,7 +13,9 @@ from typing import Any
 from cluster import HOLDFAST, run
 from support.multihost import Lab
 from support.releases.dataset import Dataset
-from support.releases.fixtures import SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, SHAPES_6, SHAPES_7, FixtureCluster, attached, extract
+from support.releases.fixtures import (
+    SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, SHAPES_6, SHAPES_7, SHAPES_8, FixtureCluster, attached, extract,
+)
 from support.servers.etcd_servers import PREFIX, Site
 
 NAMES_2 = [*SHAPES_2, "nodes", "external"]
@@ -22,8 +24,9 @@ NAMES_4 = [*SHAPES_4, "nodes4", "cached"]
 NAMES_5 = [*SHAPES_5, "nodes5", "vault"]
 NAMES_6 = [*SHAPES_6, "nodes6", "vault6"]
 NAMES_7 = [*SHAPES_7, "nodes7", "vault7"]
+NAMES_8 = [*SHAPES_8, "nodes8", "vault8"]
 # These are on etcd and an encrypted store.
-ENCRYPTED = ("encrypted", "cached", "vault", "vault6", "vault7")
+ENCRYPTED = ("encrypted", "cached", "vault", "vault6", "vault7", "vault8")
 # The zones of the nodes from level 5 on.
 ZONES = ["east", "middle", "west"]
 # The replica in each vault, and that of `home` at the second site of those nodes.
@@ -95,6 +98,23 @@ class ThreeNodes:
 
     def assert_level(self, level: int) -> None:
         assert_level(self.nodes, level)
+
+
+def rotate(c: Any, file: Path) -> None:
+    """Restarts a running cluster with the keys in `file`. A remote mount gets a new token."""
+    c.stop()
+    if not isinstance(c, ThreeNodes):
+        c.options += ["--rotate-to", str(file)]
+        c.start()
+        del c.options[-2:]
+        return
+
+    for node in c.nodes:
+        node.start("--rotate-to", file, wait=False)
+    for node in c.nodes:
+        node.wait_ready()
+    Path(c.nodes[0].token("--client")).rename(c.token)
+    c.mount.start()
 
 
 def assert_level(nodes: list[Any], level: int) -> None:

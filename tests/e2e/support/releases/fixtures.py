@@ -20,6 +20,7 @@ from support.releases.clones import ClonedDataset
 from support.releases.dataset import Dataset
 from support.releases.protections import ProtectedDataset
 from support.releases.repacked import RepackedDataset
+from support.releases.rotated import RotatedDataset
 from support.releases.undeleted import UndeletedDataset
 from support.releases.versioned import VersionedDataset
 
@@ -27,7 +28,7 @@ sys.path.append(str(REPO / "scripts"))
 
 from testrunner import releases  # noqa: E402
 
-RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7 = releases.COMMITS
+RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8 = releases.COMMITS
 NEWEST_LEVEL = 9
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
@@ -68,7 +69,12 @@ SHAPES_7: dict[str, dict[str, Any]] = {
     FSCRYPT: {"dirs": ["disk0/holdfast", "disk1/holdfast"], "code": "1+1", "env": SEPARATE},
 }
 FIXTURES_7 = REPO / "tests/fixtures/level7"
-DATASETS = {1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset, 7: UndeletedDataset}
+SHAPES_8: dict[str, dict[str, Any]] = {"rotated": SHAPES_5["repacked"]}
+FIXTURES_8 = REPO / "tests/fixtures/level8"
+DATASETS = {
+    1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset, 7: UndeletedDataset,
+    8: RotatedDataset,
+}
 EXTERNAL = {"dirs": ["data"], "osds": None}
 
 
@@ -85,7 +91,7 @@ class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | SHAPES_7 | {"external": EXTERNAL})[name]
+        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | SHAPES_7 | SHAPES_8 | {"external": EXTERNAL})[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"

@@ -10,7 +10,7 @@ from typing import Any
 
 from cluster import HOLDFAST, run, wait_for
 from support.loopback import Site, address, cli
-from support.releases.backend_fixtures import ThreeNodes, cache_flags, external, three_nodes
+from support.releases.backend_fixtures import ThreeNodes, cache_flags, external, rotate, three_nodes
 from support.releases.fixtures import FIXTURES, FSCRYPT, FixtureCluster, attached
 from support.releases.protections import TEN_YEARS, ProtectedDataset
 from support.s3.access import client
@@ -27,12 +27,14 @@ MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
 MOUNT_OPTIONS_4 = "nowrite_behind,write_behind,nocolocate,colocate"
 MOUNT_OPTIONS_5 = "on_loss=continue,on-loss=stop,x-holdfast.containers"
 MOUNT_OPTIONS_7 = "cache_rw,nocache_rw"
+MOUNT_OPTIONS_8 = "parity=client,parity=nodes,parity=auto"
 PARTS_2 = ("single", "nodes", "external")
 PARTS_3 = (*PARTS_2, "protection")
 PARTS_4 = (*PARTS_3, "administration")
 PARTS_5 = (*PARTS_4, "replication")
 PARTS_6 = (*PARTS_5, "history")
-PARTS = (*PARTS_6, "security")
+PARTS_7 = (*PARTS_6, "security")
+PARTS = (*PARTS_7, "owners")
 # Released commands that the help of their parent does not list.
 UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
@@ -288,7 +290,37 @@ def observe_security(c: FixtureCluster, provider: Provider) -> set[str]:
     return names
 
 
+def observe_owners(c: ThreeNodes) -> set[str]:
+    """The interface that release 0.7.0 added: quotas of users and groups, rotation of the keys, and parity. One node is enough."""
+    node, mount = c.nodes[0].init(), c.mount
+    Path(node.token("--client")).rename(c.token)
+    c.nodes = mount.seeds = [node]
+    mount.options += ["-o", MOUNT_OPTIONS_8]
+    mount.start()
+    c.dataset.write(c, "file", 3000)
+
+    names = set[str]()
+    for command in ("quota set home --user 0 --bytes 1G --files 100", "quota set home --group 0 --bytes 1G --files 100",
+                    "quota set home --default-user --bytes 1G", "quota remove home --default-user", "quota set missing --user 1 --files 1",
+                    "cluster id", "cluster rotate"):
+        names.add(f"owners: exit {command}: {node.cli(*command.split(), check=False).returncode}")
+    names |= observe_process("owners", run, node.data, "quota list home --owners")
+    names.update(json_fields("owners: cluster export $", json.loads(node.cli("cluster", "export").stdout)))
+    names.update(json_fields("quota show $", json.loads(mount.run(HOLDFAST, "quota", "show", mount.mnt, "--json").stdout)))
+
+    keys = c.root / "cluster.keys"
+    keys.touch(0o600)
+    keys.write_text(node.cli("cluster", "rotate").stdout)
+    rotate(c, keys)
+    names |= observe_process("rotated", run, node.data, "status", "key set --root --new-secret")
+    mount.stop()
+    return names
+
+
 def observe_part(part: str, root: Path) -> set[str]:
+    if part == "owners":
+        with three_nodes(root) as nodes:
+            return observe_owners(nodes)
     if part == "security":
         with Provider() as provider, attached(root, FSCRYPT) as c:
             return observe_security(c, provider)

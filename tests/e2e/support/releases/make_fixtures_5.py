@@ -47,13 +47,15 @@ def ten_years_ahead(c: Any, *options: str) -> Iterator[Callable[..., list[str]]]
             yield sts
 
 
-def replicate_to_second_site(c: Any, flags: tuple[str, ...]) -> None:
+def replicate_to_second_site(c: Any, flags: tuple[str, ...], between_syncs: Callable[[Any], None] | None) -> None:
     target = c.second_site().init()
     token = c.nodes[0].token("create", "site-d", "--replica", "--bucket", f"home,{VERSIONED}", *flags)
     for name, bucket in [(REPLICA, "home"), (VERSIONED, VERSIONED)]:
         target.cli("replica", "create", name, "--from", f"{c.nodes[0].address}/{bucket}", "--token-file", token, *SCHEDULE)
         target.cli("replica", "sync", name)
     c.dataset.points.append(dict(c.dataset.files))
+    if between_syncs:
+        between_syncs(target)
     c.dataset.write(c, "second-round", 3000)
     target.cli("replica", "sync", REPLICA)
     c.dataset.points.append(dict(c.dataset.files))
@@ -88,13 +90,13 @@ def populate_level_5(c: Any, name: str) -> None:
         c.dataset.populate_stripes(c)
 
 
-def finish(c: Any, name: str, replica_flags: tuple[str, ...] = ()) -> None:
+def finish(c: Any, name: str, replica_flags: tuple[str, ...] = (), between_syncs: Callable[[Any], None] | None = None) -> None:
     """Adds what only this shape of cluster has, and kills it."""
     settle(c, name)
     c.dataset.queue_changes(c)
     c.dataset.verify(c)
     if isinstance(c, ThreeNodes):
-        replicate_to_second_site(c, replica_flags)
+        replicate_to_second_site(c, replica_flags, between_syncs)
         c.kill()
     elif name in ENCRYPTED:
         replicate_from_lost_site(c)

@@ -50,6 +50,15 @@ def fill_encrypted_disks(c: Any) -> None:
         run("fstrim", f"{directory}/..")
 
 
+def populate_level_7(c: Any) -> None:
+    c.dataset.populate_level_7(c)
+    if isinstance(c, ThreeNodes):
+        # This event waits too.
+        c.s3().put_object(Bucket=NOTIFIED, Key="waiting.jpg", Metadata={"note": "fixture"})
+    else:
+        c.dataset.promote_replica(c)
+
+
 def fill(c: Any, name: str) -> None:
     start(c)
     assert c.status()["newest_format_level"] == 7, "HOLDFAST must name the binary of release 0.6.0"
@@ -60,12 +69,7 @@ def fill(c: Any, name: str) -> None:
     c.dataset = UndeletedDataset()
     populate_level_5(c, name)
     populate_level_6(c)
-    c.dataset.populate_level_7(c)
-    if isinstance(c, ThreeNodes):
-        # This event waits too.
-        c.s3().put_object(Bucket=NOTIFIED, Key="waiting.jpg", Metadata={"note": "fixture"})
-    else:
-        c.dataset.promote_replica(c)
+    populate_level_7(c)
 
     finish(c, name, replica_flags=("--with-keys",))
     if name in SHAPES_7:
@@ -74,10 +78,10 @@ def fill(c: Any, name: str) -> None:
 
 def main(names: list[str]) -> None:
     FIXTURES_7.mkdir(exist_ok=True)
-    for name in names or [*NAMES_7, *interface.PARTS, "definitions"]:
+    for name in names or [*NAMES_7, *interface.PARTS_7, "definitions"]:
         if name == "definitions":
             save_definitions(FIXTURES_7, RELEASE_7)
-        elif name in interface.PARTS:
+        elif name in interface.PARTS_7:
             save_interface(FIXTURES_7, name)
         else:
             make_archive(FIXTURES_7, name, fill, mib=8192)
