@@ -96,6 +96,7 @@ pub struct NetworkOptions {
     pub zone: Option<String>,
     pub roles: Option<Roles>,
     pub lease: Option<Duration>,
+    pub linger: Option<Duration>,
 }
 
 #[derive(Clone)]

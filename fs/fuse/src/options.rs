@@ -50,6 +50,8 @@ pub struct MountOptions {
     pub local_lock: bool,
     /// Each change of a directory is durable when it returns.
     pub dirsync: bool,
+    /// A process that has written to a file syncs it at `close`. It is set together with `dirsync`.
+    pub syncclose: bool,
     /// The name of the directory of snapshots at the root, if the mount has one.
     pub snapdir: Option<String>,
     /// The names that lead from the bucket's root to the directory to mount.
@@ -102,6 +104,7 @@ impl Default for MountOptions {
             allow_other: false,
             local_lock: false,
             dirsync: false,
+            syncclose: false,
             snapdir: Some(".snapshots".into()),
             subdir: Vec::new(),
             snapshot: None,
@@ -195,6 +198,7 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "allow_other" => o.allow_other = true,
         "default_permissions" => o.default_permissions = true,
         "dirsync" => o.dirsync = true,
+        "syncclose" => (o.syncclose, o.dirsync) = (true, true),
         "write_behind" => o.write_behind = true,
         "nowrite_behind" => o.write_behind = false,
         "cache_rw" => o.cache_rw = true,

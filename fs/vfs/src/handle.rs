@@ -7,8 +7,9 @@ use crate::data::readahead::Readahead;
 use crate::inode::Inode;
 use crate::ledger::record::Record;
 use crate::ledger::{Ledger, Note};
-use crate::types::{Error, Result};
+use crate::types::{Error, KernelNotify, Result};
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -50,12 +51,37 @@ pub struct Handle {
     /// See [`Self::skip_errors`].
     has_skipped: AtomicBool,
     habit: Mutex<Habit>,
+    pub writers: Writers,
     /// Fair. It keeps the parts of a direct append in order, which the kernel can send together.
     pub append_turn: tokio::sync::Mutex<()>,
     /// Fair. It keeps the writes of a direct stream in order while they are gathered.
     pub gather_turn: tokio::sync::Mutex<()>,
     pub traffic: crate::tables::traffic::Meter,
     note: Note,
+}
+
+/// The threads that have written through a handle. Children inherit a descriptor, and close it without having used it.
+#[derive(Default)]
+pub struct Writers(Mutex<SmallVec<[u32; 4]>>);
+
+impl Writers {
+    /// Beyond this many threads, every process counts as a writer.
+    const THREADS_MAX: usize = 64;
+
+    pub fn note(&self, thread: u32) {
+        let mut threads = self.0.lock();
+        if threads.len() < Self::THREADS_MAX && !threads.contains(&thread) {
+            threads.push(thread);
+        }
+    }
+
+    /// Whether the process of `thread` may be among them. The id 0 stands for a thread that is not known.
+    pub fn may_include(&self, thread: u32, kernel: &dyn KernelNotify) -> bool {
+        let threads = self.0.lock().clone();
+        threads.len() == Self::THREADS_MAX
+            || threads.contains(&thread)
+            || threads.iter().any(|writer| *writer == 0 || thread == 0 || kernel.may_share_process(thread, *writer))
+    }
 }
 
 /// How writes and syncs follow each other on a handle.
@@ -88,6 +114,7 @@ impl Handle {
             in_doubt: AtomicBool::new(false),
             has_skipped: AtomicBool::new(false),
             habit: Mutex::default(),
+            writers: Writers::default(),
             append_turn: Default::default(),
             gather_turn: Default::default(),
             traffic: Default::default(),
@@ -103,6 +130,7 @@ impl Handle {
     pub fn adopt(inode: Arc<Inode>, flags: i32, state: u64) -> Self {
         let handle = Self { seen: Mutex::new(state >> SEEN_SHIFT), ..Self::new(inode, flags) };
         handle.marks().into_iter().for_each(|(mark, bit)| mark.store(state & bit != 0, Ordering::Release));
+        handle.writers.note(0);
         handle
     }
 

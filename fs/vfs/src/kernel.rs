@@ -80,6 +80,8 @@ pub(crate) struct KernelCache {
     void_pages: Option<u64>,
     /// The session from which the kernel may still have pages although it is over: whoever opens the file has them dropped.
     old_pages: Option<u64>,
+    /// The revoked delegations whose pages the kernel has yet to drop.
+    revocations: u16,
     /// Names in this directory that the kernel may have cached.
     names: Option<Box<CachedNames>>,
     /// The kernel may have cached the directory's listing.
@@ -165,7 +167,7 @@ impl KernelCache {
     }
 
     pub fn has_pages_of_earlier_session(&self) -> bool {
-        self.old_pages.is_some() || self.pages.is_inherited
+        self.old_pages.is_some() || self.pages.is_inherited || self.revocations > 0
     }
 
     pub fn note_paged_write(&mut self) {
@@ -195,7 +197,7 @@ impl KernelCache {
     }
 
     pub fn awaits_invalidation(&self) -> bool {
-        self.old_pages.is_some() || !self.invalidations.is_empty()
+        self.old_pages.is_some() || !self.invalidations.is_empty() || self.revocations > 0
     }
 
     /// The kernel has dropped the pages that it had from the session `generation`.
@@ -229,6 +231,14 @@ impl KernelCache {
 
     pub fn forget_size_and_listing(&mut self) {
         (self.size, self.listing_is_stale) = (KernelSize::Unknown, true);
+    }
+
+    /// Call [`Kernel::drop_revoked`] next.
+    pub fn revoked(&mut self) {
+        self.forget_size_and_listing();
+        self.forget_sizes_before_writes();
+        self.read_meanwhile = None;
+        self.revocations = self.revocations.saturating_add(1);
     }
 
     pub fn session_ended(&mut self, generation: u64) {
@@ -309,6 +319,19 @@ impl Kernel {
             biased;
             () = arrived => {}
             () = inode.until(|st| (!st.lease.may_buffer()).then_some(())) => {}
+        }
+    }
+
+    /// Drops what the kernel has kept under a revoked delegation. It can wait for a request that waits for the lease.
+    pub(crate) async fn drop_revoked(&self, inode: &Arc<Inode>) {
+        self.drop_pages(inode, 0..u64::MAX).await;
+        {
+            let kernel = &mut inode.state.lock().kernel;
+            kernel.revocations = kernel.revocations.saturating_sub(1);
+        }
+
+        if inode.kind == Kind::Dir {
+            self.expire_names(inode, None).await;
         }
     }
 

@@ -42,6 +42,7 @@ mod vfs;
 
 pub use delegations::locks;
 pub use loss::{Cause, Loss};
+pub use losses::paths::LostPaths;
 pub use metrics::Metrics;
 pub use types::*;
 pub use vfs::Vfs;

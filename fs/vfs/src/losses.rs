@@ -4,6 +4,7 @@ mod authors;
 mod directory_losses;
 mod foreign_losses;
 mod incomplete;
+pub(crate) mod paths;
 mod stop;
 mod successors;
 mod unreadable;
@@ -33,6 +34,7 @@ pub(crate) struct Losses {
     directory_losses: Mutex<directory_losses::DirectoryLosses>,
     foreign_losses: foreign_losses::ForeignLosses,
     successors: successors::Successors,
+    lost_paths: Mutex<paths::LostPaths>,
     /// The mount that this one has replaced lost changes, and no administrator has heard of that.
     pub has_crash_report: AtomicBool,
 }
@@ -48,6 +50,7 @@ impl Losses {
             directory_losses: Mutex::default(),
             foreign_losses: Default::default(),
             successors: Default::default(),
+            lost_paths: Mutex::default(),
             has_crash_report: AtomicBool::new(false),
         })
     }

@@ -237,6 +237,11 @@ impl InodeNames {
 }
 
 impl State {
+    /// The cached entries of a directory.
+    pub(crate) fn cached_entries(&self) -> impl Iterator<Item = (&bytes::Bytes, holdfast_objstore_proto::InodeId)> {
+        self.namespace.entries.iter().flat_map(|entries| entries.present())
+    }
+
     /// Whether every write so far has its place in the queue.
     pub(crate) fn is_data_queued(&self) -> bool {
         self.namespace.queued > 0 && self.namespace.queued_writes == self.data.attr_changes()

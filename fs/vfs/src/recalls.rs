@@ -5,6 +5,7 @@ mod downgrade;
 mod glimpse;
 mod peek;
 mod recall;
+mod revocation;
 mod sweep;
 
 use crate::commits::Commits;

@@ -331,6 +331,11 @@ pub trait KernelNotify: Send + Sync + 'static {
         Box::pin(std::future::ready(Vec::new()))
     }
 
+    /// False only if the two threads surely belong to different processes. It does not wait, even while one executes a program.
+    fn may_share_process(&self, thread: u32, other: u32) -> bool {
+        thread == other
+    }
+
     /// FUSE_NOTIFY_INVAL_INODE. `offset < 0`: attributes only. Otherwise also pages of `[offset, offset + len)`, `len` 0: to the end;
     /// dirty mapped pages come back as WRITEs before it completes.
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()>;
@@ -469,6 +474,8 @@ pub struct Config {
     pub cache_rw: bool,
     /// Every change of names and attributes is committed before it returns.
     pub dirsync: bool,
+    /// A process that has written through a descriptor syncs the file when it closes that.
+    pub syncclose: bool,
     /// The name of the directory of snapshots at the root, if the mount has one.
     pub snapdir: Option<Bytes>,
     /// The path from the bucket's root to the mount's root. A mount of a subdirectory has no directory of snapshots.
@@ -517,6 +524,7 @@ impl Default for Config {
             write_behind: true,
             cache_rw: false,
             dirsync: false,
+            syncclose: false,
             snapdir: Some(Bytes::from_static(b".snapshots")),
             subdir: Vec::new(),
             snapshot: None,

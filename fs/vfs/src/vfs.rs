@@ -77,7 +77,7 @@ impl Vfs {
         config: Config,
     ) -> std::result::Result<Arc<Vfs>, ConnectError> {
         let legacy = config.legacy.clone();
-        let events = Arc::new(Events::default());
+        let events = Events::new(&config);
         let meta = reconnect::connect(&*service, &config, bucket.clone(), events.clone()).await.map_err(crate::error::from_connect)?;
         let session = Arc::new(Session::new(meta, 0));
         let bucket = session.meta.bucket(bucket).await.map_err(crate::error::from_meta)?;
@@ -115,6 +115,7 @@ impl Vfs {
         self.tables.runtime.spawn(write_back_periodically(self.me.clone()));
         if self.tables.leased {
             self.tables.runtime.spawn(downgrade_periodically(self.me.clone()));
+            self.tables.runtime.spawn(pin_periodically(self.me.clone()));
         }
     }
 
@@ -181,6 +182,16 @@ async fn downgrade_periodically(vfs: Weak<Vfs>) {
         tokio::time::sleep(TICK).await;
         let Some(vfs) = vfs.upgrade().filter(|vfs| !vfs.tables.is_stopping()) else { return };
         vfs.recalls.downgrade_idle();
+    }
+}
+
+/// It has a task of its own, because a pin waits for the leader.
+async fn pin_periodically(vfs: Weak<Vfs>) {
+    let mut open = Default::default();
+    loop {
+        tokio::time::sleep(TICK).await;
+        let Some(delegations) = vfs.upgrade().filter(|vfs| !vfs.tables.is_stopping()).map(|vfs| vfs.delegations.clone()) else { return };
+        open = delegations.pin_lasting_reads(&open).await;
     }
 }
 

@@ -9,6 +9,7 @@ mod discovery;
 mod heartbeat;
 mod holdings;
 mod locks;
+mod pauses;
 mod report;
 mod route;
 mod session;

@@ -31,7 +31,7 @@ use holdfast_objstore_proto::meta::{
 use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::space::SpaceLease;
-use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, UploadId};
+use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
@@ -163,6 +163,16 @@ pub trait SessionEvents: Send + Sync + 'static {
     fn evicted(&self);
     /// The lease ran out before it was renewed. Grants may not be used until it is renewed, but dirty data stays.
     fn lease_lapsed(&self) {}
+    /// Whether the session may outlive its lease. The client must then implement [`Self::resume`].
+    fn may_linger(&self) -> bool {
+        false
+    }
+    /// The session has lingered, and its lease is still lapsed. The client stops using the `revoked` read delegations at once.
+    /// The future must not wait for the lease. Its result is false if the session has to end, as when one of the stripes is lost
+    /// that unsent commands name.
+    fn resume(&self, _revoked: &[(InodeId, u64)], _unsent: Vec<Arc<StripeMeta>>) -> BoxFuture<'static, bool> {
+        Box::pin(std::future::ready(false))
+    }
     /// The bytes of file data that the client has moved so far.
     fn traffic(&self) -> crate::Traffic {
         crate::Traffic::default()
@@ -206,6 +216,10 @@ pub trait Meta: Send + Sync + 'static {
     /// Waits while the lease is lapsed.
     fn lease_renewed(&self) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+    /// While a heartbeat is overdue: a future that completes when the leader has answered, or the session has ended. Cheap.
+    fn overdue_heartbeat(&self) -> Option<BoxFuture<'_, ()>> {
+        None
     }
     /// `None` for a session without a lease. Cheap.
     fn space_lease(&self) -> Option<Arc<dyn SpaceLease>> {

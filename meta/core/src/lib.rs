@@ -36,7 +36,7 @@ pub use tracking::{events, finished, quota, snapshot};
 pub use check::check;
 pub use commands::apply::{apply, apply_with};
 pub use sessions::incarnation::{incarnation, is_unconfirmed, raise_incarnation};
-pub use sessions::session::{FENCED_EPOCH, SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, stored_reply};
+pub use sessions::session::{FENCED_EPOCH, SERVICE_EPOCH, SERVICE_SESSION, leased_sessions, lingering_mark, stored_reply};
 pub use sessions::touch::{Touch, TouchKind, touches};
 pub use sessions::trace::{Traversal, traced};
 pub use settings::access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy, key_rows};

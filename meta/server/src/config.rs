@@ -24,6 +24,8 @@ pub struct Config {
     pub holder_wait_max: Option<Duration>,
     /// The lease of new remote sessions.
     pub session_lease: Duration,
+    /// How long the session of a silent mount outlives its lease if nobody needs what it holds.
+    pub linger: Duration,
     /// Sessions at once.
     pub sessions_max: usize,
     /// Retired stripes are deleted this long after they were retired, many at a time; sooner where space is short.
@@ -101,6 +103,7 @@ impl Default for Config {
             recall_total: None,
             holder_wait_max: None,
             session_lease: Duration::from_secs(15),
+            linger: Duration::from_secs(24 * 3600),
             sessions_max: 4096,
             stripe_grace: Duration::from_secs(2),
             orphan_grace: Duration::from_secs(2),

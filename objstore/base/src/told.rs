@@ -34,6 +34,11 @@ impl<T> Told<T> {
         self.value.lock().clone()
     }
 
+    /// Reads a part of the value, and wakes nobody.
+    pub fn look<R>(&self, look: impl FnOnce(&T) -> R) -> R {
+        look(&self.value.lock())
+    }
+
     /// Completes with the next change after this call. Take it first, then look, then wait.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()

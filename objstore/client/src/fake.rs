@@ -164,7 +164,7 @@ impl Fake {
         self.state.lock().missing.push_back(shards);
     }
 
-    /// Reads of this stripe fail with `Lost` from now on.
+    /// Reads and flushes of this stripe fail with `Lost` from now on.
     pub fn lose(&self, stripe: StripeId) {
         if let Some(s) = self.state.lock().stripes.get_mut(&stripe) {
             s.lost = true;
@@ -302,6 +302,7 @@ impl Objects for Fake {
                 // A stripe that is not there was lost in a crash since it was written: its shards are on no device.
                 let up = s.up;
                 match s.stripes.get_mut(&meta.id) {
+                    Some(stored) if stored.lost => return Err(Error::Lost { stripe: meta.id, why: "the test lost it".into() }),
                     Some(stored) => stored.flushed = true,
                     None => return Err(Error::Unavailable { up, need: meta.code.n() }),
                 }

@@ -128,6 +128,7 @@ impl Meta for Tapped<dyn Meta> {
         fn lease_left() -> Option<Duration>;
         fn ends_in_outage() -> bool;
         fn lease_renewed() -> BoxFuture<'_, MetaResult<()>>;
+        fn overdue_heartbeat() -> Option<BoxFuture<'_, ()>>;
         fn space_lease() -> Option<Arc<dyn SpaceLease>>;
         fn readlink(ino: InodeId) -> BoxFuture<'_, MetaResult<Bytes>>;
         fn parent(dir: InodeId) -> BoxFuture<'_, MetaResult<InodeId>>;

@@ -40,9 +40,12 @@ pub struct Network {
     /// What this node stores, separated by commas. `gateway` alone stores nothing [default for a new node: meta,osd]
     #[arg(long, value_name = "ROLES", requires = "listen", value_delimiter = ',', value_parser = role)]
     roles: Vec<Role>,
-    /// How long an unreachable mount keeps its cached and unwritten data, from 1s to 1h. Use one value on all nodes [default: 15s]
+    /// How long other clients wait for an unreachable mount, from 1s to 1h. Use one value on all nodes [default: 15s]
     #[arg(long, value_name = "DURATION", requires = "listen", value_parser = lease)]
     pub lease: Option<Duration>,
+    /// How long after its lease an unreachable mount keeps its locks and unwritten data, unless another client needs them. 0 evicts it at once [default: 24h]
+    #[arg(long, value_name = "DURATION", requires = "listen", value_parser = linger)]
+    pub linger: Option<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -75,6 +78,11 @@ fn advertised_address(text: &str) -> Result<String, String> {
 
 fn lease(text: &str) -> Result<Duration, String> {
     Some(duration(text)?).filter(|lease| (1..=3600).contains(&lease.as_secs())).ok_or_else(|| "a lease lasts from 1s to 1h".into())
+}
+
+fn linger(text: &str) -> Result<Duration, String> {
+    let is_off = ["0", "0s", "0m", "0h", "0d", "off", "no"].iter().any(|word| text.trim().eq_ignore_ascii_case(word));
+    if is_off { Ok(Duration::ZERO) } else { duration_with_unit(text).map_err(|why| format!("{why}, or write 0")) }
 }
 
 /// Accepts `30`, `30%` and `0.3`.

@@ -38,7 +38,11 @@ async fn clients(mut process: Client, as_json: bool) -> anyhow::Result<()> {
     let rows = clients.into_iter().map(|c| {
         let release = crate::output::version(c.release.as_deref(), c.commit.as_deref());
         let token = c.token_name.filter(|name| !name.is_empty()).unwrap_or_else(|| or_dash(c.token));
-        let contact = if c.state == "ending" { "evicted".into() } else { seconds(c.last_contact_ms) };
+        let contact = match c.state.as_str() {
+            "ending" => "evicted".into(),
+            "lingering" => format!("{}, lingering", seconds(c.last_contact_ms)),
+            _ => seconds(c.last_contact_ms),
+        };
         let (read, written, scope) = (rate(c.read_bytes_per_s), rate(c.written_bytes_per_s), or_dash(c.scope.map(|scope| scope.summary)));
         let [host, address, bucket] = [c.host, c.address, c.bucket].map(or_dash);
         let (locks, calls) = (c.locks.to_string(), c.calls_per_s.to_string());
@@ -91,7 +95,7 @@ fn consequences(client: &api::Client, now: bool) -> Vec<String> {
         "it gives up its locks ({}) and delegations ({}); programs that held a lock or lose writes get EIO",
         client.locks, client.delegations
     ));
-    if let Some((lease, silence)) = client.lease_ms.zip(client.last_contact_ms) {
+    if let Some((lease, silence)) = client.lease_ms.zip(client.last_contact_ms).filter(|_| client.state != "lingering") {
         let left = lease.saturating_sub(silence).div_ceil(1000);
         lines.push(match now {
             true => {

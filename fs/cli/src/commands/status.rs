@@ -206,7 +206,11 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
     lines.extend(s["address"].as_str().map(|url| ("s3", url.into())));
     lines.extend(s["mounts"][0].is_string().then(|| ("mounts", Vec::from_iter(items(&s["mounts"]).map(text)).join(" "))));
     let mounts = status.sessions.iter().filter(|session| session.client == "mount").count();
-    lines.extend((has_hosts && mounts > 0).then(|| ("clients", format!("{} in the cluster", counted(mounts as u64, "mount")))));
+    let lingering = match status.sessions.iter().filter(|session| session.lingering).count() {
+        0 => String::new(),
+        count => format!(", {count} silent and lingering; see `holdfast client list`"),
+    };
+    lines.extend((has_hosts && mounts > 0).then(|| ("clients", format!("{} in the cluster{lingering}", counted(mounts as u64, "mount")))));
     lines
 }
 
@@ -240,10 +244,21 @@ fn dropped_writes(status: &Value) -> impl Iterator<Item = String> {
         let unreadable = entry["unreadable_files"].as_u64().filter(|files| *files > 0);
         let advice = unreadable.map(|files| format!("; files that refuse reads until `sync FILE` has reported their loss: {files}"));
         format!(
-            "{mount} dropped writes that were not synced (write errors: {errors}); the log lists the inodes{}",
-            advice.unwrap_or_default()
+            "{mount} dropped writes that were not synced (write errors: {errors}); the log lists the inodes{}{}",
+            advice.unwrap_or_default(),
+            lost_paths(entry).unwrap_or_default()
         )
     })
+}
+
+fn lost_paths(entry: &Value) -> Option<String> {
+    const SHOWN_MAX: usize = 10;
+    let count = entry["lost_count"].as_u64().filter(|count| *count > 0)?;
+    let paths = Vec::from_iter(items(&entry["lost_paths"]).take(SHOWN_MAX).filter_map(Value::as_str).map(printable));
+
+    let further = count.saturating_sub(paths.len() as u64);
+    let rest = if further > 0 { format!(" and {further} more") } else { String::new() };
+    Some(format!("; its last eviction lost changes of {}{rest}", paths.join(", ")))
 }
 
 fn awaiting_space(status: &Value) -> impl Iterator<Item = String> {

@@ -61,8 +61,8 @@ pub(super) fn options(mut args: Up, asking: Asking) -> anyhow::Result<Options> {
     let new_buckets = NewBuckets { names, nodes: args.create_bucket_nodes };
     let Up { dirs, meta, osds, code, mount, bucket, options, s3, memory, capacity, accept_stale, metrics, network, store, etcd, .. } = args;
     let (roles, store) = (network.roles(), store.options());
-    let Network { listen, init, join, token_file, advertise, host, zone, lease, .. } = network;
-    let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, zone, roles, lease });
+    let Network { listen, init, join, token_file, advertise, host, zone, lease, linger, .. } = network;
+    let network = listen.map(|listen| NetworkOptions { listen, init, join, token_file, advertise, host, zone, roles, lease, linger });
     Ok(Options {
         dirs,
         meta,

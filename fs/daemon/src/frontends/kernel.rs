@@ -44,6 +44,12 @@ fn when_done(what: &'static str, sent: Option<BoxFuture<'static, Result<(), Noti
 }
 
 impl KernelNotify for Kernel {
+    fn may_share_process(&self, thread: u32, other: u32) -> bool {
+        // A thread that has ended may have belonged to any process.
+        let exists = |path: String| std::path::Path::new(&path).exists();
+        exists(format!("/proc/{thread}/task/{other}")) || !exists(format!("/proc/{other}")) || !exists(format!("/proc/{thread}"))
+    }
+
     fn inval_inode(&self, node: NodeId, offset: i64, len: i64) -> BoxFuture<'static, ()> {
         let sent = self.0.get().map(|(n, _)| n.inval_inode(holdfast_fs_fuse::NodeId(node.0), offset, len));
         when_done("invalidating an inode", sent)

@@ -163,9 +163,16 @@ impl Mount {
     /// How often this mount has discarded data after `write` had accepted it. `None` if it never has.
     pub fn dropped_writes(&self) -> Option<Value> {
         let errors = self.vfs.dropped_writes();
-        (errors > 0 && !self.vfs.is_stopped()).then(
-            || json!({ "mount": self.point.display().to_string(), "errors": errors, "unreadable_files": self.vfs.unreadable_files() }),
-        )
+        (errors > 0 && !self.vfs.is_stopped()).then(|| {
+            let lost = self.vfs.lost_paths();
+            json!({
+                "mount": self.point.display().to_string(),
+                "errors": errors,
+                "unreadable_files": self.vfs.unreadable_files(),
+                "lost_count": lost.count,
+                "lost_paths": lost.paths,
+            })
+        })
     }
 
     /// `None` unless accepted writes wait for space.
@@ -238,6 +245,7 @@ impl Opened {
             reports_to_authors: on_loss.is_none(),
             starts_read_only: options.read_only || options.snapshot.is_some(),
             dirsync: options.dirsync,
+            syncclose: options.syncclose,
             write_behind: options.write_behind,
             cache_rw: options.cache_rw,
             snapdir,

@@ -121,6 +121,7 @@ impl Member {
             (deps.log.node, deps.log.address) = (id.0, address.clone());
             deps.log.group = Some(Group { heartbeats: control.handle.clone(), ..Group::new(raft.clone()) });
             deps.config.session_lease = options.lease.unwrap_or(deps.config.session_lease);
+            deps.config.linger = options.linger.unwrap_or(deps.config.linger);
             meta.handle.spawn(Replica::open(deps)).await.map_err(|e| OpenError::Refused(e.to_string()))?
         };
         let replica = if roles.meta { Some(storage.open_metadata(log, registry, open).await?) } else { None };

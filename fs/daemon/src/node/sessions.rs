@@ -61,7 +61,12 @@ pub(super) fn describe(node: &LocalNode, client: &ClientStatus) -> api::Client {
         protocol: release.map(|release| release.newest_protocol.0.into()),
         kind: session.client.clone(),
         caching: session.caching,
-        state: if client.is_ending { "ending" } else { "active" }.into(),
+        state: match (client.is_ending, session.is_lingering) {
+            (true, _) => "ending",
+            (false, true) => "lingering",
+            (false, false) => "active",
+        }
+        .into(),
         bucket: client.bucket.as_deref().map(text),
         last_contact_ms: client.silence.map(|(silence, _)| milliseconds(silence)),
         lease_ms: client.silence.map(|(_, length)| milliseconds(length)),

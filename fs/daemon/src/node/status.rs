@@ -228,9 +228,9 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
 }
 
 fn session(session: &SessionStatus) -> Session {
-    let SessionStatus { id, epoch, client, caching, grants, open, caller, .. } = session.clone();
+    let SessionStatus { id, epoch, client, caching, grants, open, caller, is_lingering, .. } = session.clone();
     let (address, release) = caller.map(|caller| (caller.address.clone(), Release::of(&caller.release))).unwrap_or_default();
-    Session { id: id.to_string(), client, epoch: epoch.0, caching, grants, open, address, release }
+    Session { id: id.to_string(), client, epoch: epoch.0, caching, grants, open, lingering: is_lingering, address, release }
 }
 
 fn log_copy(Mirror { dir, role, lag_records, lag_bytes, why }: Mirror) -> LogCopy {

@@ -38,6 +38,7 @@ impl Delegations {
         let mut inodes: Vec<_> = self.tables.inodes.iter().map(|i| i.clone()).collect();
         // In an order that does not depend on the table's.
         inodes.sort_unstable_by_key(|i| i.ino);
+        self.losses.record_lost_paths(&inodes);
         for inode in inodes {
             let lost = !inode.state.lock().is_clean();
             if lost {

@@ -23,7 +23,23 @@ impl Delegations {
         Ok(())
     }
 
-    /// The same for a write, which also fails if an eviction has dropped data of its file.
+    /// The same, and also waits while a heartbeat is overdue. A mount that may be cut off promises no more than it must.
+    pub(crate) async fn await_contact(&self) -> Result<()> {
+        if self.tables.leased {
+            let s = self.tables.current_session();
+            if let Some(answered) = s.meta.overdue_heartbeat() {
+                answered.await;
+            }
+        }
+        self.await_lease().await
+    }
+
+    /// The owner of a mount that stops after a loss uses the lease as a fence.
+    pub(crate) fn may_linger(&self) -> bool {
+        !self.tables.config.stops_after_eviction && !self.losses.is_stopped()
+    }
+
+    /// Like [`Self::await_lease`] for a write, which also fails if an eviction has dropped data of its file.
     pub(crate) async fn await_write_lease(&self, handle: Option<&Handle>) -> Result<()> {
         self.await_lease().await?;
         handle.filter(|_| self.tables.leased).map_or(Ok(()), Handle::check)

@@ -5,6 +5,8 @@
 //! What it leaves out: what a recall has to wait for (recall), and asking for grants (acquire).
 
 #[cfg(test)]
+mod linger_model;
+#[cfg(test)]
 mod model;
 #[cfg(test)]
 mod share_model;
@@ -239,6 +241,15 @@ impl Lease {
             self.recalled = self.recalled.max(stamp);
             self.held = None;
         }
+    }
+
+    /// The service has ended the delegation with this stamp, without a recall. False if it is not held.
+    pub fn revoke(&mut self, stamp: u64) -> bool {
+        let is_held = self.recall(stamp);
+        if is_held {
+            self.yielded();
+        }
+        is_held
     }
 
     /// Gives the grant back of our own accord; answers its stamp if there was one.

@@ -2,16 +2,18 @@
 //!
 //! No other client can unlink a file that this mount holds. Its open is therefore reported only before the delegation is returned,
 //! or before this mount commits a change that may leave the file without a name.
+//! The leader can revoke the read delegation of a silent mount, so a file that stays open under one is reported within a second.
 
 use crate::delegations::Delegations;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use crate::types::Result;
 use futures::future::join_all;
-use holdfast_meta_client::MetaResult;
+use holdfast_meta_client::{MetaError, MetaResult};
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Locked after an inode.
@@ -80,6 +82,32 @@ impl Delegations {
             s.meta.closed(inode.ino);
         }
         Ok(())
+    }
+
+    /// A file that is gone is not tried again. Its handles get `Stale`.
+    pub(crate) async fn pin_all(&self, s: &Arc<Session>, inodes: Vec<Arc<Inode>>) {
+        let pin = async |inode: Arc<Inode>| {
+            if inode.state.lock().needs_pin() && self.report_open(s, &inode).await == Err(MetaError::Stale) {
+                self.pins.lock().deferred.remove(&inode.ino);
+            }
+        };
+        join_all(inodes.into_iter().map(pin)).await;
+    }
+
+    /// Pins the files that are open under a read delegation, and were `earlier` too. Returns the others, for the next call.
+    pub(crate) async fn pin_lasting_reads(&self, earlier: &BTreeSet<InodeId>) -> BTreeSet<InodeId> {
+        let s = self.tables.current_session();
+        if s.is_over() || !self.may_linger() || !s.meta.has(Feature::Lingering) {
+            return BTreeSet::new();
+        }
+
+        let mut deferred = Vec::from_iter(self.pins.lock().deferred.values().cloned());
+        deferred.retain(|inode| !inode.state.lock().lease.may_buffer());
+        let (lasting, recent): (Vec<_>, Vec<_>) = deferred.into_iter().partition(|inode| earlier.contains(&inode.ino));
+        let recent = recent.into_iter().map(|inode| inode.ino).collect();
+
+        self.pin_all(&s, lasting).await;
+        recent
     }
 
     /// Pins the open files that a batch may leave without a name. Call it before the batch is submitted.

@@ -84,7 +84,7 @@ impl Names {
     ) -> Result<Option<(Arc<Inode>, Attr)>> {
         let Change::Create { name, ino, kind, mode, owner, rdev, target, .. } = create else { return Ok(None) };
         let Some(_reserved) = self.reserve(dir, rules::new_owner(dir_attr, owner), Amount::ONE_FILE).await? else { return Ok(None) };
-        self.delegations.await_lease().await?;
+        self.delegations.await_contact().await?;
         let (is_queueing, now) = (self.commits.is_queueing(s), self.tables.now());
         let Ok(mut attr) = rules::new_attr(dir_attr, &New { ino, kind, mode, owner, rdev, target: &target }, now) else { return Ok(None) };
         attr.flags = dir_attr.flags.inherited(kind);
@@ -132,7 +132,7 @@ impl Names {
             None => Change::UnlinkClaimed { dir: dir.ino, name, dir_time: dir_attr.mtime },
         };
         let is_queued =
-            self.delegations.await_lease().await.is_ok() && self.queue_removal_under_claim(s, (dir, stamp), &found.inode, change);
+            self.delegations.await_contact().await.is_ok() && self.queue_removal_under_claim(s, (dir, stamp), &found.inode, change);
         drop(creating);
         if !is_queued {
             self.recalls.return_share(s, dir, stamp).await;

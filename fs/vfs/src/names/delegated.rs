@@ -128,6 +128,9 @@ impl Names {
         if s.stall.cancels(pin!(inode.until(|st| (!st.lease.is_glimpsed()).then(|| must_ask(st))))).await? {
             self.delegations.request_write(s, inode).await?;
         }
+        if inode.kind == Kind::Dir {
+            self.delegations.await_contact().await?;
+        }
         self.delegations.await_lease().await?;
         // The waits above can outlast the leader's term.
         Ok(self.commits.is_queueing(s) && inode.state.lock().may_queue(s))

@@ -119,6 +119,11 @@ impl DirCache {
         self.set(to, Slot::Present(inode.ino), || to.clone());
     }
 
+    /// The names that are known to exist, in no order.
+    pub fn present(&self) -> impl Iterator<Item = (&Bytes, InodeId)> {
+        self.names.iter().filter_map(|(name, slot)| if let Slot::Present(ino) = slot { Some((name, *ino)) } else { None })
+    }
+
     pub fn parent(&self) -> Option<InodeId> {
         self.listing.as_ref().map(|listing| listing.parent)
     }

@@ -8,7 +8,7 @@ use holdfast_meta_client::losses::LostWrites;
 use holdfast_meta_client::remote::wire::NO_INODE;
 use holdfast_meta_client::{Glimpsed, Recall, SessionEvents, Traffic, Wanted};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::{InodeId, StripeMeta};
 use parking_lot::Mutex;
 use std::future::ready;
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,9 +19,15 @@ pub struct Events {
     vfs: OnceLock<(Weak<Vfs>, u64)>,
     session: OnceLock<Weak<Session>>,
     early_losses: Mutex<Vec<LostWrites>>,
+    /// For the heartbeats before the mount exists.
+    stops_after_eviction: bool,
 }
 
 impl Events {
+    pub fn new(config: &crate::types::Config) -> Arc<Self> {
+        Arc::new(Self { stops_after_eviction: config.stops_after_eviction, ..Self::default() })
+    }
+
     pub fn attach(&self, vfs: &Vfs, session: &Arc<Session>) {
         vfs.tables.objects.admission().add_session(session.id, session.meta.space_lease());
         let mut early_losses = self.early_losses.lock();
@@ -113,6 +119,20 @@ impl SessionEvents for Events {
     fn lease_lapsed(&self) {
         if let Some((vfs, _)) = self.vfs() {
             vfs.delegations.lease_lapsed();
+        }
+    }
+
+    fn may_linger(&self) -> bool {
+        match self.vfs.get() {
+            Some(_) => self.live().is_some_and(|(vfs, _)| vfs.delegations.may_linger()),
+            None => !self.stops_after_eviction,
+        }
+    }
+
+    fn resume(&self, revoked: &[(InodeId, u64)], unsent: Vec<Arc<StripeMeta>>) -> BoxFuture<'static, bool> {
+        match self.live() {
+            Some((vfs, s)) => Arc::clone(&vfs.recalls).resume(&s, revoked, unsent),
+            None => Box::pin(ready(false)),
         }
     }
 

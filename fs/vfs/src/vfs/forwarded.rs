@@ -98,6 +98,7 @@ impl Vfs {
             pub fn last_loss_age(&self) -> Option<Duration>;
             pub fn unreadable_files(&self) -> usize;
             pub fn is_stopped(&self) -> bool;
+            pub fn lost_paths(&self) -> crate::LostPaths;
             pub fn loss(&self) -> Option<Loss>;
             pub async fn stopped(&self) -> Loss;
         }

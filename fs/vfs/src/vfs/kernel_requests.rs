@@ -1,5 +1,6 @@
 //! The forms of operations that know which thread of which program the kernel is serving.
 
+use crate::handle::Handle;
 use crate::kernel::refresh::{Outdated, Waiter};
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, OpenFlags, OpenReply, Result};
 use crate::vfs::Vfs;
@@ -29,8 +30,30 @@ impl Vfs {
             return self.commits.flush(id).await;
         }
         handle.inode.state.lock().set_author(thread);
-        self.commits.flush(id).await.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
+        let flushed = async {
+            self.secure_at_close(thread, id, &handle).await?;
+            self.commits.flush(id).await
+        };
+        flushed.await.inspect_err(|error| self.losses.author_has_heard(thread, *error))?;
         self.losses.report_to_author(thread).await
+    }
+
+    /// The close of a process that has written syncs the file under `syncclose`, and otherwise waits while the leader is silent.
+    async fn secure_at_close(&self, thread: u32, id: HandleId, handle: &Handle) -> Result<()> {
+        let syncs = self.tables.config.syncclose;
+        if !syncs && self.tables.current_session().meta.overdue_heartbeat().is_none() {
+            return Ok(());
+        }
+
+        let (is_clean, is_mapped) = {
+            let st = handle.inode.state.lock();
+            (st.is_clean(), st.data.has_mapped_stores())
+        };
+        if is_clean || !is_mapped && !handle.writers.may_include(thread, &*self.tables.notify) {
+            return Ok(());
+        }
+
+        if syncs { Box::pin(self.fsync(id, false)).await } else { self.delegations.await_contact().await }
     }
 
     /// [`Vfs::getattr`] for a request of the kernel, which may go on to check permissions or to use the size.

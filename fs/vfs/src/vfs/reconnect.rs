@@ -60,7 +60,7 @@ impl Vfs {
         let _ = tokio::time::timeout(CACHES_GO, dropped).await;
         let mut backoff = Backoff::new(RECONNECT, RECONNECT_MAX, self.tables.session_id().0);
         let session = loop {
-            let events = Arc::new(Events::default());
+            let events = Events::new(&self.tables.config);
             match self.open_session(events.clone()).await {
                 Ok(meta) => {
                     self.delegations.set_refused(false);

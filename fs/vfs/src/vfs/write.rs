@@ -33,6 +33,7 @@ impl Vfs {
             crate::data::note_awaited_transfer(a.data.len());
         }
         let handle = self.tables.handle(a.handle)?;
+        handle.writers.note(thread);
         let change = self.kernel.begin_write(&handle, &a, thread);
         // The kernel sends the parts of an asynchronous append together.
         let _turn = if a.append && change.bypasses_cache() {

@@ -4,6 +4,7 @@ mod delegated_locks;
 mod downgrades;
 mod everyday;
 mod fences;
+mod lingering;
 mod locks;
 mod losses;
 mod map_pages;
@@ -97,6 +98,11 @@ fn log_config() -> raft::Config {
 impl Cluster {
     pub async fn new(seed: u64) -> Self {
         Self::configured(seed, |_| ()).await
+    }
+
+    /// A silent mount is evicted at the end of its lease, whether or not another client needs that.
+    pub async fn without_lingering(seed: u64) -> Self {
+        Self::configured(seed, |config| config.linger = Duration::ZERO).await
     }
 
     pub async fn configured(seed: u64, change: impl FnOnce(&mut holdfast_meta_server::Config)) -> Self {
@@ -221,7 +227,7 @@ async fn an_expired_mount_changes_nothing_reports_its_loss_once_and_goes_on() {
 
 #[tokio::test(start_paused = true)]
 async fn a_file_that_lost_its_data_in_an_eviction_replaces_nothing() {
-    let c = Cluster::new(1).await;
+    let c = Cluster::without_lingering(1).await;
     let a = c.mount("a").await;
     let (old, new) = (a.file("config").await, a.file("config.new").await);
     a.put(old, 0, "old").await;
@@ -337,7 +343,7 @@ async fn dirty_data_outlasts_a_long_osd_outage_while_another_mount_asks_for_it()
 
 #[tokio::test(start_paused = true)]
 async fn an_evicted_mount_waits_for_its_next_session_without_limit() {
-    let mut c = Cluster::new(1).await;
+    let mut c = Cluster::without_lingering(1).await;
     let a = c.mount("a").await;
     c.net.isolate("a");
     sleep(2 * LEASE).await;

@@ -342,6 +342,10 @@ impl Meta for Remote {
         Some(self.0.lease_left())
     }
 
+    fn overdue_heartbeat(&self) -> Option<BoxFuture<'_, ()>> {
+        self.0.is_heartbeat_overdue().then(|| Box::pin(self.0.heartbeat_answered()) as BoxFuture<'_, ()>)
+    }
+
     fn ends_in_outage(&self) -> bool {
         self.0.opened.outage_deadline_s.is_some()
     }

@@ -2,10 +2,11 @@
 
 use super::wire::Sequence;
 use holdfast_meta_core::limits::REPLIES_MAX;
-use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Command;
 use holdfast_objstore_proto::meta::WriteMode;
+use holdfast_objstore_proto::{InodeId, StripeMeta};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(super) struct Commands {
@@ -14,6 +15,8 @@ pub(super) struct Commands {
     unanswered: BTreeMap<u64, Option<[InodeId; 2]>>,
     /// Those for which [`may_outdate_cache`] holds.
     outdating: BTreeSet<u64>,
+    /// The new stripes of those that have any.
+    stripes: BTreeMap<u64, Vec<Arc<StripeMeta>>>,
 }
 
 impl Commands {
@@ -36,6 +39,10 @@ impl Commands {
         if may_outdate_cache(command) {
             self.outdating.insert(self.last);
         }
+        let stripes = Vec::from_iter(command.publishes().flat_map(|publish| publish.stripes.iter().cloned()));
+        if !stripes.is_empty() {
+            self.stripes.insert(self.last, stripes);
+        }
         Some(self.last)
     }
 
@@ -47,6 +54,12 @@ impl Commands {
     pub fn finish(&mut self, seq: u64) {
         self.unanswered.remove(&seq);
         self.outdating.remove(&seq);
+        self.stripes.remove(&seq);
+    }
+
+    /// The new stripes of the unanswered commands with numbers above `seq`.
+    pub fn stripes_after(&self, seq: u64) -> Vec<Arc<StripeMeta>> {
+        self.stripes.range(seq.saturating_add(1)..).flat_map(|(_, stripes)| stripes.iter().cloned()).collect()
     }
 
     /// Whether a cached inode may lack the result of an unanswered command. Only the leader knows the victim of an unlink or a rename.

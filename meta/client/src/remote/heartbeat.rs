@@ -6,7 +6,7 @@ use super::discovery::Discovery;
 use super::route::Leader;
 use super::session::{Link, RESEND_PAUSE, RESEND_PAUSE_MAX, SLOW_REPLY_MAX, Session, TIMEOUT_MIN};
 use super::wire::{
-    Callback, LONG_POLL_WAIT, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Renewal, Tenure, Update, WriteUpdate,
+    Callback, LONG_POLL_WAIT, LeaseRequest, NO_INODE, Notice, POLL_WAIT, PeerNews, Polled, Presence, Renewal, Tenure, Update, WriteUpdate,
 };
 use crate::losses::ContactAges;
 use crate::retry::overlapping;
@@ -42,8 +42,12 @@ impl Session {
         self.end();
     }
 
-    fn lease(&self) -> Duration {
+    pub fn lease(&self) -> Duration {
         Duration::from_millis(self.opened.lease_ms.into())
+    }
+
+    pub fn heartbeat_interval(&self) -> Duration {
+        (self.lease() / 6).min(INTERVAL_MAX)
     }
 
     /// Returns when a lapse outlasts the cluster's outage deadline.
@@ -99,6 +103,7 @@ impl Session {
             let space = self.space.get();
             let reserved_bytes = self.reserved_bytes();
             let awaits_space = self.events.awaits_space();
+            let presence = Presence { may_linger: self.events.may_linger(), resumes: 0 };
             let mut files = None;
             if Instant::now() >= files_due {
                 files = self.events.files_being_written();
@@ -118,6 +123,7 @@ impl Session {
                     delegated_locks: Appended(delegated),
                     is_refused: Appended(space.asked > space.answered),
                     awaits_space: Appended(awaits_space),
+                    presence: Appended(presence),
                 }
             };
             let suspect_after = self.slow_round_trip().max(SUSPECT_AFTER);
@@ -134,7 +140,10 @@ impl Session {
             if leader.is_relayed() {
                 *discovery.relayed_at.lock() = Some(Instant::now());
             }
-            let _ = tokio::time::timeout((self.lease() / 6).min(INTERVAL_MAX), self.beat.notified()).await;
+            // The answer to an old heartbeat does not end the wait of the programs.
+            if !self.is_heartbeat_overdue() {
+                let _ = tokio::time::timeout(self.heartbeat_interval(), self.beat.notified()).await;
+            }
         }
     }
 
@@ -147,17 +156,28 @@ impl Session {
         self.space.get().terms.credit.own_bytes.max(self.events.buffered_bytes())
     }
 
-    /// Returns [`Renewal::newest_recall`].
-    async fn send_update(&self, leader: &Leader, update: Update, asked: u64) -> MetaResult<Option<u64>> {
+    /// Sends the update until the leader answers. Also returns the boot time at which the answered copy was sent.
+    async fn exchange(&self, leader: &Leader, update: &Update) -> MetaResult<(u64, Renewal)> {
         let request = LeaseRequest::Update(self.key(leader), update.clone());
         let interval = TIMEOUT_MIN.min(self.lease() / 2).max(self.slow_round_trip());
         let attempt = || async { (self.clock.boot_ns(), leader.ask::<Renewal>(&request, SLOW_REPLY_MAX.min(self.lease())).await) };
+
         let mut backoff = self.backoff(2 * RESEND_PAUSE, RESEND_PAUSE_MAX.min(self.lease() / 12));
-        let (sent_ns, mut renewal) = loop {
+        loop {
             match overlapping(interval, attempt).await {
                 (_, Err(MetaError::NotLeader)) => tokio::time::sleep(backoff.pause()).await,
-                (sent_ns, renewal) => break (sent_ns, renewal?),
+                (sent_ns, renewal) => return Ok((sent_ns, renewal?)),
             }
+        }
+    }
+
+    /// Returns [`Renewal::newest_recall`].
+    async fn send_update(&self, leader: &Leader, mut update: Update, asked: u64) -> MetaResult<Option<u64>> {
+        let (sent_ns, mut renewal) = loop {
+            let (sent_ns, mut renewal) = self.exchange(leader, &update).await?;
+            let Some(missed) = renewal.missed.0.take() else { break (sent_ns, renewal) };
+            update.presence.0.resumes = missed.pause;
+            self.catch_up(leader, missed, &renewal.contacts.0).await?;
         };
 
         {
@@ -175,6 +195,9 @@ impl Session {
             self.beat.notify_one();
         }
         self.learn_about_peers(std::mem::take(&mut renewal.peers.0), &renewal.contacts.0);
+        if update.number > 1 && self.lease_left() < self.lease() / 2 && !self.is_leader_slow() {
+            self.reconnected.notify_waiters();
+        }
         // The leader counts from its receipt, which is later.
         self.lease_end_ns.tell(|end| *end = sent_ns + self.lease().as_nanos() as u64);
         self.confirm_locks(&renewal);

@@ -79,6 +79,8 @@ pub(super) struct Session {
     /// Asks for the next heartbeat now.
     pub beat: Notify,
     pub command_finished: Notify,
+    /// The leader has answered after a long silence, so the calls in flight were probably lost.
+    pub reconnected: Notify,
     pub closing: AtomicBool,
     pub renumber_retries: bool,
     pub level: CurrentLevel,
@@ -124,6 +126,7 @@ impl Session {
             lease_end_ns: Told::new(0),
             beat: Notify::new(),
             command_finished: Notify::new(),
+            reconnected: Notify::new(),
             closing: AtomicBool::new(false),
             renumber_retries: false,
             level,
@@ -265,6 +268,10 @@ impl Session {
             let result = tokio::select! {
                 biased;
                 () = &mut replaced => continue,
+                () = self.reconnected.notified() => {
+                    timeout = TIMEOUT_MIN;
+                    continue;
+                }
                 result = self.attempt(&leader, &call, seq, timeout) => result,
             };
             match result {

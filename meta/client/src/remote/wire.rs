@@ -170,6 +170,28 @@ pub struct Update {
     pub is_refused: Appended<bool>,
     /// See [`SessionEvents::awaits_space`](crate::SessionEvents::awaits_space).
     pub awaits_space: Appended<bool>,
+    pub presence: Appended<Presence>,
+}
+
+/// The part of an update that concerns pauses. Releases before 0.8.0 lack it.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Presence {
+    /// See [`SessionEvents::may_linger`](crate::SessionEvents::may_linger).
+    pub may_linger: bool,
+    /// The [`Missed::pause`] whose news the mount has applied, or 0.
+    pub resumes: u64,
+}
+
+/// What has happened while a session lingered. The reply that carries it renews nothing, and the leader has not applied the update.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Missed {
+    /// Counts the session's pauses in this tenure, from 1.
+    pub pause: u64,
+    /// The read delegations that have ended, with their stamps.
+    pub revoked: Vec<(InodeId, u64)>,
+    pub lost: Vec<LostWrites>,
+    /// The session's commands with higher numbers have not reached the leader.
+    pub last_command: u64,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -247,10 +269,12 @@ pub struct Renewal {
     pub has_lost_mount: Appended<bool>,
     /// Some mount has sent [`Update::awaits_space`], so its credit does not return by itself.
     pub has_stalled_mount: Appended<bool>,
-    /// For [`PeerNews::lost`].
+    /// For [`PeerNews::lost`] and [`Missed::lost`].
     pub contacts: Appended<ContactAges>,
     /// The number of the newest unanswered recall, or 0. It tells a mount that its long poll was lost. Releases before 0.7.0 lack it.
     pub newest_recall: Appended<Option<u64>>,
+    /// Only for a mount that has sent [`Presence::may_linger`]. No other field but `contacts` then has a meaning.
+    pub missed: Appended<Option<Missed>>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

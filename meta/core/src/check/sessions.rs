@@ -5,7 +5,7 @@ use crate::sessions::session::SERVICE_SESSION;
 use crate::state::keys::{self, BlockId};
 use crate::state::record::{Block, BucketRecord, Counters, Session, load};
 use holdfast_objstore_proto::SessionId;
-use holdfast_objstore_proto::meta::SessionLease;
+use holdfast_objstore_proto::meta::{Lingering, SessionLease};
 use std::collections::BTreeMap;
 
 pub(super) fn check(r: &mut Report) {
@@ -18,6 +18,11 @@ pub(super) fn check(r: &mut Report) {
     for (key, _) in r.all::<SessionLease>(keys::LEASE) {
         let session = SessionId(number(&key, 0));
         r.expect(sessions.contains_key(&session), || format!("{session} has ended but still has a lease"));
+    }
+    for (key, _) in r.all::<Lingering>(keys::LINGERING) {
+        let session = SessionId(number(&key, 0));
+        let has_lease = r.has(&keys::lease(session));
+        r.expect(has_lease, || format!("{session} lingers without a lease"));
     }
     let owned = r.each_raw(keys::OWNED, |_, _, _| {});
     let mut held: BTreeMap<(SessionId, bool), u32> = BTreeMap::new();

@@ -84,7 +84,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::OpenSession { .. } | C::OpenLeasedSession { .. } | C::Batch(_) | C::ReapOrphans { .. } => Err(MetaError::NotPermitted.into()),
         C::CloseSession => session::end(tx, ctx.session),
         C::Evict { session } => session::end(tx, *session),
-        C::ChangeLease { session, change } => session::change_lease(tx, *session, *change),
+        C::ChangeLease { session, change } => session::change_lease(tx, *session, change),
         C::GrantStripes { count } => Ok(Reply::Stripes(ids::grant_stripes(tx, ctx.session, ctx.now, *count)?)),
         C::GrantInodes { count } => Ok(Reply::Inodes(ids::grant_inodes(tx, ctx.session, ctx.now, *count)?)),
 

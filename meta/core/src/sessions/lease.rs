@@ -143,6 +143,12 @@ impl Table {
         self.held.get(&session).map_or(0, HashSet::len)
     }
 
+    /// Whether the session has a write delegation or a share. It visits all that the session holds.
+    pub fn has_writes_of(&self, session: SessionId) -> bool {
+        let mut holds = self.held.get(&session).into_iter().flatten().filter_map(|ino| self.rows.get(ino)?.hold(session));
+        holds.any(|hold| hold.using != Using::Read)
+    }
+
     /// Whether another session holds the inode in a way that a read must know of.
     pub fn hides(&self, ino: InodeId, from: SessionId) -> bool {
         self.rows.get(&ino).is_some_and(|row| row.hides(from))

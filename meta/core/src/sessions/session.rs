@@ -10,7 +10,7 @@ use crate::state::limits::{CLIENT_NAME_BYTES_MAX, REPLIES_MAX, REPLIES_TRIM, SES
 use crate::state::record::{Session, decode, encode, load};
 use crate::state::tx::Tx;
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{LeaseChange, MetaError, Reply, Request, SessionLease, TimeNs};
+use holdfast_objstore_proto::meta::{LeaseChange, Lingering, MetaError, Reply, Request, SessionLease, TimeNs};
 use holdfast_objstore_proto::{SessionEpoch, SessionId};
 use std::ops::ControlFlow;
 
@@ -55,7 +55,7 @@ pub(crate) fn open_leased(tx: &mut Tx, now: TimeNs, client: &str, lease: &Sessio
     Ok(reply)
 }
 
-pub(crate) fn change_lease(tx: &mut Tx, session: SessionId, change: LeaseChange) -> Done<Reply> {
+pub(crate) fn change_lease(tx: &mut Tx, session: SessionId, change: &LeaseChange) -> Done<Reply> {
     let Some(lease) = load::<SessionLease>(tx, &keys::lease(session))? else { return Ok(Reply::Done) };
     match change {
         LeaseChange::AllowWrites => tx.put(keys::lease(session), encode(&SessionLease { scope: lease.scope.writable(), ..lease })),
@@ -63,8 +63,21 @@ pub(crate) fn change_lease(tx: &mut Tx, session: SessionId, change: LeaseChange)
             let record: Session = load(tx, &keys::session(session))?.ok_or_else(|| broken("a lease has no session"))?;
             tx.put(keys::session(session), encode(&Session { epoch: FENCED_EPOCH, ..record }));
         }
+        LeaseChange::Linger(mark) => tx.put(keys::lingering(session), encode(mark)),
+        LeaseChange::Resume => end_lingering(tx, session)?,
     }
     Ok(Reply::Done)
+}
+
+fn end_lingering(tx: &mut Tx, session: SessionId) -> Result<(), StateError> {
+    if tx.get(&keys::lingering(session))?.is_some() {
+        tx.delete(keys::lingering(session));
+    }
+    Ok(())
+}
+
+pub fn lingering_mark(kv: &dyn KvRead, session: SessionId) -> Result<Option<Lingering>, StateError> {
+    load(kv, &keys::lingering(session))
 }
 
 /// The remote sessions, in order of ids.
@@ -94,6 +107,7 @@ pub(crate) fn end(tx: &mut Tx, session: SessionId) -> Done<Reply> {
     tx.delete(keys::session(session));
     if tx.get(&keys::lease(session))?.is_some() {
         tx.delete(keys::lease(session));
+        end_lingering(tx, session)?;
     }
     let from = keys::replies(session);
     let mut replies = Vec::new();

@@ -72,6 +72,7 @@ families! {
     0x52 BLOCK "id-block" block(block: BlockId) => record::Block as "id block";
     0x53 OWNED "owned-block" owned(session: SessionId, block: BlockId) => record::Owned as "owned block" | dump::owned;
     0x54 LEASE "session-lease" lease(session: SessionId) => proto::meta::SessionLease as "session lease";
+    0x55 LINGERING "lingering-session" lingering(session: SessionId) => proto::meta::Lingering as "lingering session";
 
     0x60 UPLOAD "upload" upload(upload: UploadId) => record::UploadRecord as "upload";
     0x61 UPLOAD_KEY "upload-key" upload_key_row(bucket: BucketId, name: Terminated<'_>, upload: UploadId) => | dump::empty;

@@ -50,6 +50,7 @@ pub fn requests() -> Vec<Vec<u8>> {
                 locks,
                 writes,
                 delegated_locks,
+                presence: Appended(holdfast_meta_client::remote::wire::Presence { may_linger: true, resumes: 2 }),
                 is_refused: Appended(true),
                 awaits_space: Appended(true),
             },

@@ -172,6 +172,7 @@ impl Service {
             found => found?,
         };
         let locks_checked_at = core.check_deletion(&bucket).await?;
+        core.vacate_root(bucket.root).await;
         let start = async move {
             let _unmounted = core.claim_root(bucket.root)?;
             core.change_bucket(BucketChange::Delete { bucket: bucket.id, locks_checked_at, keep_keys }).await.map(|_| bucket.id)
@@ -197,6 +198,7 @@ impl Service {
             None => None,
         };
         core.pass_grace(None, Subject::Bucket(bucket.id)).await?;
+        core.vacate_root(bucket.root).await;
         let rename = async move {
             let _unmounted = core.claim_root(bucket.root)?;
             let allow_keys = keys == ListedKeys::Allow;
@@ -280,7 +282,7 @@ impl Core {
     async fn check_deletion(&self, bucket: &Bucket) -> MetaResult<u64> {
         // The mounts of an earlier leader have not reported their open roots before that.
         self.pass_grace(None, Subject::Bucket(bucket.id)).await?;
-        if !self.opens.holders(bucket.root).is_empty() {
+        if self.opens.holders(bucket.root).into_iter().any(|holder| !self.lingers(holder)) {
             return Err(MetaError::BucketInUse);
         }
         self.view(|kv| deletion::check_deletable(kv, bucket.id))?;

@@ -38,6 +38,7 @@ impl Core {
     }
 
     pub(super) async fn connect(self: &Arc<Self>, client: &str, caching: bool, events: Arc<dyn SessionEvents>) -> MetaResult<Arc<Session>> {
+        self.make_room_for_session().await;
         self.check_session_limit()?;
         // The one request that belongs to no session.
         let request = Request {

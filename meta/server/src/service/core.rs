@@ -28,7 +28,7 @@ use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply, Request, TimeNs};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
@@ -78,6 +78,8 @@ pub(crate) struct Core {
     pub first_command: OnceLock<u64>,
     pub deposed: Told<bool>,
     pub grace: Grace,
+    /// The sessions that have outlived their lease, until they have resumed or their end is committed.
+    pub lingering: Told<BTreeSet<SessionId>>,
     pub credits: Mutex<Credits>,
     pub reclaimer: Mutex<super::reclaimer::Progress>,
     /// An older release holds it shared to open a session. An upgrade holds it exclusively.
@@ -153,6 +155,7 @@ impl Core {
             tenure: OnceLock::new(),
             deposed: Told::new(false),
             grace: Grace::default(),
+            lingering: Told::default(),
             credits: Mutex::default(),
             reclaimer: Mutex::default(),
             older_sessions: Arc::default(),

@@ -92,6 +92,7 @@ impl Core {
             lease.recalls.clear();
             self.credits.lock().release(session.id);
             self.grace.settle(session.id);
+            self.lingering.tell(|sessions| sessions.remove(&session.id));
         }
     }
 

@@ -22,6 +22,14 @@ const PAGE: usize = 1024;
 /// A mount holds the directories that it creates, so it can stay ahead of the recalls. After this many rounds it may not queue changes.
 const ROUNDS_WITH_QUEUES: usize = 3;
 
+/// What becomes of a lingering mount that has write delegations in the bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lingerers {
+    Evict,
+    /// The work uses the committed state. Nobody waits for a schedule, so it must not cost a mount its changes.
+    Pass,
+}
+
 /// The bucket thaws when this is dropped.
 pub(super) struct Frozen<'a> {
     core: &'a Core,
@@ -42,14 +50,19 @@ impl Drop for Frozen<'_> {
 impl Core {
     /// Returns when the bucket has no write delegation.
     pub(super) async fn freeze(self: &Arc<Self>, bucket: BucketId) -> MetaResult<Frozen<'_>> {
+        self.freeze_beside(bucket, Lingerers::Evict).await
+    }
+
+    pub(super) async fn freeze_beside(self: &Arc<Self>, bucket: BucketId, lingerers: Lingerers) -> MetaResult<Frozen<'_>> {
         self.pass_grace(None, Subject::Bucket(bucket)).await?;
         let mut elsewhere = HashSet::new();
         // A glimpse turns an idle writer into a reader that keeps its caches. A dead mount is waited for here, before the freeze.
-        self.call_holders(self.writers(bucket, &mut elsewhere).await?, Ask::Glimpse).await;
+        self.call_holders_beside(self.writers(bucket, &mut elsewhere).await?, Ask::Glimpse, lingerers).await;
         self.grants.lock().frozen.push(bucket);
         let (mut frozen, mut rounds) = (Frozen { core: self, bucket, stops_queues: false }, 0);
         loop {
-            let writers = self.writers(bucket, &mut elsewhere).await?;
+            let mut writers = self.writers(bucket, &mut elsewhere).await?;
+            writers.retain(|ino| lingerers == Lingerers::Evict || !self.has_only_lingering_writers(*ino));
             if writers.is_empty() {
                 return Ok(frozen);
             }
@@ -58,7 +71,7 @@ impl Core {
                 self.grants.lock().queue_stops += 1;
                 frozen.stops_queues = true;
             }
-            self.call_holders(writers, Ask::Look).await;
+            self.call_holders_beside(writers, Ask::Look, lingerers).await;
         }
     }
 
@@ -85,10 +98,20 @@ impl Core {
     }
 
     pub(super) async fn call_holders(self: &Arc<Self>, inos: Vec<InodeId>, ask: Ask) {
+        self.call_holders_beside(inos, ask, Lingerers::Evict).await;
+    }
+
+    pub(super) async fn call_holders_beside(self: &Arc<Self>, inos: Vec<InodeId>, ask: Ask, lingerers: Lingerers) {
         let call = |ino| async move {
+            if lingerers == Lingerers::Pass && self.has_only_lingering_writers(ino) {
+                return;
+            }
+
             let asked = self.grants.lock().ask(ino, SERVICE, ask, self.now_ns());
-            if let Err(blocked) = asked {
-                self.unblock(blocked).await;
+            match (asked, lingerers) {
+                (Ok(_), _) => {}
+                (Err(blocked), Lingerers::Evict) => self.unblock(blocked).await,
+                (Err(blocked), Lingerers::Pass) => self.unblock_unless(blocked, || self.has_only_lingering_writers(ino)).await,
             }
         };
         stream::iter(inos).for_each_concurrent(CALLBACKS_MAX, call).await;

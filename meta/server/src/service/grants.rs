@@ -15,8 +15,13 @@ use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use tokio::sync::oneshot;
 
-/// Waiting for a row; ends (either way) when it changed.
-pub(crate) type Waiting = oneshot::Receiver<()>;
+/// A request that waits for a row.
+pub(crate) struct Waiting {
+    pub ino: InodeId,
+    pub requester: SessionId,
+    /// Completes, with or without an error, when the row has changed.
+    pub changed: oneshot::Receiver<()>,
+}
 
 /// Why a use cannot go on yet.
 pub(crate) enum Blocked {
@@ -35,6 +40,13 @@ pub(crate) enum Blocked {
         waiting: Waiting,
     },
     Wait(Waiting),
+}
+
+impl Blocked {
+    pub fn waiting(&self) -> &Waiting {
+        let (Self::Recall { waiting, .. } | Self::Glimpse { waiting, .. } | Self::Wait(waiting)) = self;
+        waiting
+    }
 }
 
 /// What a change touches: inodes in ascending order, and the names it goes by.
@@ -118,8 +130,9 @@ impl Rows {
         self.metrics.grants_held.set(self.table.held() as i64);
     }
 
-    fn wait(&mut self, ino: InodeId) -> Waiting {
-        let (wake, waiting) = oneshot::channel();
+    fn wait(&mut self, ino: InodeId, requester: SessionId) -> Waiting {
+        let (wake, changed) = oneshot::channel();
+        let waiting = Waiting { ino, requester, changed };
         if self.stopped {
             return waiting;
         }
@@ -149,14 +162,14 @@ impl Rows {
     }
 
     fn ask_for(&mut self, ino: InodeId, asker: Asker, ask: Ask, name: Option<Name>, now_ns: u64) -> Result<Grant, Blocked> {
-        self.carry_out(ino, name, |table| table.ask(ino, asker, ask, now_ns))
+        self.carry_out(ino, asker.session, name, |table| table.ask(ino, asker, ask, now_ns))
     }
 
     pub(crate) fn claim(&mut self, ino: InodeId, session: SessionId, claim: &Claim, now_ns: u64) -> Result<Grant, Blocked> {
         if claim.names().any(|name| self.names.contains(&(ino, name.clone()))) {
             return Ok(Grant::Through);
         }
-        self.carry_out(ino, None, |table| table.claim(ino, session, claim, now_ns))
+        self.carry_out(ino, session, None, |table| table.claim(ino, session, claim, now_ns))
     }
 
     /// For a decision that grants nothing.
@@ -167,7 +180,7 @@ impl Rows {
         now_ns: u64,
         decision: impl FnOnce(&mut Row) -> Answer,
     ) -> Option<Blocked> {
-        self.carry_out(ino, None, |table| table.decide(ino, session, now_ns, decision)).err()
+        self.carry_out(ino, session, None, |table| table.decide(ino, session, now_ns, decision)).err()
     }
 
     /// For a change that adds and removes no hold.
@@ -175,7 +188,13 @@ impl Rows {
         self.table.change(ino, change)
     }
 
-    fn carry_out(&mut self, ino: InodeId, name: Option<Name>, decide: impl FnOnce(&mut Table) -> Answer) -> Result<Grant, Blocked> {
+    fn carry_out(
+        &mut self,
+        ino: InodeId,
+        requester: SessionId,
+        name: Option<Name>,
+        decide: impl FnOnce(&mut Table) -> Answer,
+    ) -> Result<Grant, Blocked> {
         let before = self.table.held();
         match decide(&mut self.table) {
             Answer::Granted { stamp } => {
@@ -186,9 +205,9 @@ impl Rows {
                 Ok(Grant::Excl { stamp })
             }
             Answer::Through => Ok(Grant::Through),
-            Answer::Glimpse(hold) => Err(Blocked::Glimpse { ino, hold, wanted: None, waiting: self.wait(ino) }),
-            Answer::Recall(holds) => Err(Blocked::Recall { ino, holds, name, waiting: self.wait(ino) }),
-            Answer::Wait => Err(Blocked::Wait(self.wait(ino))),
+            Answer::Glimpse(hold) => Err(Blocked::Glimpse { ino, hold, wanted: None, waiting: self.wait(ino, requester) }),
+            Answer::Recall(holds) => Err(Blocked::Recall { ino, holds, name, waiting: self.wait(ino, requester) }),
+            Answer::Wait => Err(Blocked::Wait(self.wait(ino, requester))),
         }
     }
 
@@ -249,7 +268,7 @@ impl Rows {
         }
         // Last, since it is short: the other change is in the log.
         let busy = plan.names.iter().chain(&plan.path.names).find(|n| self.names.contains(*n)).map(|(dir, _)| *dir)?;
-        Some(Blocked::Wait(self.wait(busy)))
+        Some(Blocked::Wait(self.wait(busy, asker.session)))
     }
 
     /// A change that waited is given up or looked at afresh. Those who found its inodes pending went on without a grant: nobody waits.

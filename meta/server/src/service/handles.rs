@@ -253,6 +253,11 @@ impl Clients {
         self.0.opens.end_free(ino);
     }
 
+    /// Ends the bucket's mounts if all of them linger.
+    pub async fn vacate_root(&self, root: InodeId) {
+        self.0.vacate_root(root).await;
+    }
+
     /// `BucketInUse` if the bucket is mounted.
     pub fn claim_root(&self, root: InodeId) -> MetaResult<ClaimedRoot<'_>> {
         self.0.claim_root(root)
@@ -282,6 +287,11 @@ impl Clients {
 
     pub async fn freeze(&self, bucket: BucketId) -> MetaResult<Frozen<'_>> {
         self.0.freeze(bucket).await
+    }
+
+    /// The same for periodic work, which takes the committed state of a lingering mount's files.
+    pub async fn freeze_beside_lingering(&self, bucket: BucketId) -> MetaResult<Frozen<'_>> {
+        self.0.freeze_beside(bucket, super::freeze::Lingerers::Pass).await
     }
 
     pub async fn change_quota(&self, bucket: BucketId, change: QuotaChange) -> MetaResult<()> {

@@ -122,12 +122,13 @@ impl Core {
             if holders.is_empty() {
                 return Ok(());
             }
-            holders.into_iter().for_each(|holder| self.start_commit(holder));
+            holders.iter().for_each(|holder| self.start_commit(*holder));
             tokio::select! {
                 biased;
                 () = committed => {}
                 () = session.ended() => {}
                 () = self.until_deposed() => {}
+                never = self.keep_displacing(session.id, || holders.iter().copied().collect()) => match never {},
             }
         }
     }

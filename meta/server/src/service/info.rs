@@ -119,7 +119,13 @@ impl Survey<'_> {
     }
 
     async fn ask_holders(&mut self, ino: InodeId, ask: Ask) {
-        if self.info.silent.is_empty() && tokio::time::timeout(RECALL_WAIT, self.core.call_holders(vec![ino], ask)).await.is_err() {
+        if !self.info.silent.is_empty() {
+            return;
+        }
+
+        // An operator's question must not cost a lingering mount its changes.
+        let asked = self.core.call_holders_beside(vec![ino], ask, super::freeze::Lingerers::Pass);
+        if tokio::time::timeout(RECALL_WAIT, asked).await.is_err() || self.core.has_lingering_writer(ino) {
             self.info.silent = self.core.grants.lock().table().row(ino).holds.iter().map(|hold| hold.session).collect();
         }
     }

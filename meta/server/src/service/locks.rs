@@ -120,6 +120,21 @@ impl FileLocks {
         &self.lowered[lock.owner.ino.0 as usize % self.lowered.len()]
     }
 
+    pub fn wake_waiters(&self) {
+        self.lowered.iter().for_each(Notify::notify_waiters);
+    }
+
+    /// Whether the session holds a lock on the file, or decides its locks.
+    pub fn is_locked_by(&self, session: SessionId, ino: InodeId) -> bool {
+        let table = self.table.lock();
+        table.holders(ino).any(|(_, holder)| holder == session) || self.delegates.lock().delegate_of(ino) == Some(session)
+    }
+
+    /// The same for any file.
+    pub fn has_any(&self, session: SessionId) -> bool {
+        self.count(session) > 0 || self.delegates.lock().sessions().contains(&session)
+    }
+
     /// Only once the session's end is committed.
     pub fn end_session(&self, session: SessionId) {
         self.table.lock().end_session(session);
@@ -227,10 +242,23 @@ impl Core {
             return Ok(LockOutcome::Grace);
         }
         let outcome = self.locks.raise(session, lock)?;
+        if outcome == LockOutcome::Conflict && !self.lingering_rivals(session, lock).is_empty() {
+            // The mount tests the lock next, which evicts them.
+            return Ok(LockOutcome::Grace);
+        }
         let is_handover = outcome == LockOutcome::Applied
             && self.handovers.is_needed(session.id, bucket, lock)
             && Caller::current().release.protocol() >= Protocol::V5;
         Ok(if is_handover { LockOutcome::Handover } else { outcome })
+    }
+
+    /// The holders of the conflicting locks, if all of them linger.
+    fn lingering_rivals(&self, session: &Session, lock: Lock) -> BTreeSet<SessionId> {
+        if !self.has_lingering() {
+            return BTreeSet::new();
+        }
+        let rivals = BTreeSet::from_iter(self.locks.table.lock().conflicts(session.id, lock).map(|(rival, _)| rival));
+        if rivals.iter().all(|rival| self.lingers(*rival)) { rivals } else { BTreeSet::new() }
     }
 
     fn reclaim_lock(self: &Arc<Self>, session: &Session, lock: Lock) -> bool {
@@ -280,6 +308,12 @@ impl Core {
             let conflict = self.locks.conflict(session, test.lock)?;
             if test.wait {
                 self.locks.waiters.lock().note(session.id, test.lock, conflict.is_some());
+            }
+            let ending = self.lingering_rivals(session, test.lock).into_iter().filter(|rival| self.displace(*rival, session.id)).count();
+            if ending > 0 {
+                // Their loss reports can take a lease, and a request that does not wait must not fail for that.
+                let _ = timeout_at(Instant::now() + WAIT, lowered).await;
+                continue;
             }
             if conflict.is_none() || !may_wait || timeout_at(deadline, lowered).await.is_err() {
                 return Ok(conflict);

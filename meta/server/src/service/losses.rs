@@ -86,7 +86,7 @@ impl RecentWrites {
         self.0.lock().as_ref().map_or(0, |recent| recent.changes)
     }
 
-    fn all(&self) -> BTreeSet<InodeId> {
+    pub fn all(&self) -> BTreeSet<InodeId> {
         self.0.lock().iter().flat_map(|recent| recent.listed.iter().chain(&recent.newer).chain(&recent.older)).copied().collect()
     }
 }
@@ -211,6 +211,10 @@ impl Core {
         if !self.may_write(ended) {
             return;
         }
+        if let Some(files) = ended.lease.as_ref().and_then(|lease| lease.marked_files.get()) {
+            self.mark_incomplete(|ino, row| row.writer == ended.id && files.contains(&ino)).await;
+            return self.report_loss(ended, files.clone(), Afterwards::Freed).await;
+        }
         if ended.lease.as_ref().is_some_and(|lease| lease.is_adopted && !lease.has_reclaimed()) {
             failpoint::reached("meta.loss_unknown");
             self.mark_incomplete(|_, row| row.writer == ended.id).await;
@@ -218,6 +222,12 @@ impl Core {
         }
         let recent = ended.writes.all();
         self.mark_incomplete(|ino, row| row.writer == ended.id && recent.contains(&ino)).await;
+        self.report_loss(ended, self.files_at_risk(ended), Afterwards::Freed).await;
+    }
+
+    /// The inodes that may lack writes if the session ends now.
+    pub(super) fn files_at_risk(&self, ended: &Session) -> Vec<InodeId> {
+        let recent = ended.writes.all();
         let mut shared = Vec::new();
         let mut delegated = Vec::new();
         {
@@ -229,7 +239,7 @@ impl Core {
         // The list may be outdated: a mount announces no file until it has learnt of its peers.
         let is_open_elsewhere = |ino| self.opens.holders(ino).iter().any(|holder| *holder != ended.id);
         delegated.retain(|ino| recent.contains(ino) || is_open_elsewhere(*ino));
-        self.report_loss(ended, shared.into_iter().chain(delegated).collect(), Afterwards::Freed).await;
+        shared.into_iter().chain(delegated).collect()
     }
 
     /// Ignores the `inodes` that are no files, or that the session could not write.

@@ -90,6 +90,10 @@ impl Opens {
         self.0.lock().counts.range((ino, SessionId(0))..=(ino, SessionId(u64::MAX))).map(|((_, session), _)| *session).collect()
     }
 
+    pub(crate) fn of_session(&self, session: SessionId) -> Vec<InodeId> {
+        self.0.lock().by_session.get(&session).into_iter().flatten().copied().collect()
+    }
+
     pub(crate) fn open_by(&self, session: SessionId) -> usize {
         self.0.lock().by_session.get(&session).map_or(0, BTreeSet::len)
     }

@@ -2,6 +2,7 @@
 
 use super::core::Core;
 use super::effects::Effect;
+use super::freeze::Lingerers;
 use super::{OpenError, OverdueSchedule, Service};
 use crate::image::Export;
 use crate::superblock::ClusterId;
@@ -275,7 +276,8 @@ impl Core {
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let runtime = self.runtime.clone();
         let create = async move {
-            let _frozen = self.freeze(bucket).await?;
+            let is_scheduled = matches!(create, SnapshotChange::Create { scheduled: Some(_), .. });
+            let _frozen = self.freeze_beside(bucket, if is_scheduled { Lingerers::Pass } else { Lingerers::Evict }).await?;
             self.protect(Command::Snapshot(create)).await?;
             self.view_applied(|kv| Ok(snapshot::by_name(kv, bucket, &name)?.ok_or(MetaError::NotFound)))
         };

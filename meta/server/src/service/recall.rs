@@ -6,7 +6,8 @@
 //! What it leaves out: who is recalled when (`meta/core`'s `lease`).
 
 use super::core::Core;
-use super::grants::Blocked;
+use super::grants::{Blocked, Waiting};
+use super::remote::loss_of;
 use super::session::Session;
 use futures::FutureExt;
 use holdfast_meta_client::remote::wire::{Callback, NO_INODE};
@@ -27,8 +28,38 @@ impl Core {
         let _ = self.begin(blocked).await;
     }
 
+    /// The same for work that evicts no lingering mount. It also returns once `is_passed` holds, which it asks when a mount begins to linger.
+    pub(crate) async fn unblock_unless(self: &Arc<Self>, blocked: Blocked, is_passed: impl Fn() -> bool) {
+        let mut answer = std::pin::pin!(self.start_callbacks(blocked));
+        loop {
+            let changed = self.lingering.changed();
+            if is_passed() {
+                return;
+            }
+
+            tokio::select! {
+                biased;
+                _ = &mut answer => return,
+                () = changed => {}
+            }
+        }
+    }
+
     /// Starts the callbacks in `blocked`. The future ends when it is worth asking again, with the answer if it was a glimpse.
+    /// While it is awaited, it evicts a lingering writer.
     pub(crate) fn begin(self: &Arc<Self>, blocked: Blocked) -> impl Future<Output = Option<Glimpsed>> + use<> {
+        let &Waiting { ino, requester, .. } = blocked.waiting();
+        let (core, answer) = (self.clone(), self.start_callbacks(blocked));
+        async move {
+            tokio::select! {
+                biased;
+                answer = answer => answer,
+                never = core.keep_displacing(requester, || core.called_writers(ino)) => match never {},
+            }
+        }
+    }
+
+    fn start_callbacks(self: &Arc<Self>, blocked: Blocked) -> impl Future<Output = Option<Glimpsed>> + use<> {
         let (waiting, glimpse) = match blocked {
             Blocked::Wait(waiting) => (waiting, None),
             Blocked::Recall { ino, holds, name, waiting } => {
@@ -46,7 +77,7 @@ impl Core {
             }
         };
         async move {
-            waiting.await.ok()?;
+            waiting.changed.await.ok()?;
             glimpse?.await.ok()?
         }
     }
@@ -85,6 +116,7 @@ impl Core {
     async fn ask_holder(self: &Arc<Self>, session: Arc<Session>, ino: InodeId, stamp: u64, callback: Callback) -> Option<Glimpsed> {
         let _timer = self.metrics.waits.start(crate::metrics::Wait::Recall);
         session.recall_begins(ino, stamp);
+        let loss = loss_of(&callback);
         let answer = match callback {
             Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),
             Callback::Glimpse { .. } => session.events.glimpse(ino, stamp),
@@ -95,6 +127,7 @@ impl Core {
             biased;
             () = self.until_deposed() => return None,
             answer = self.until_it_stands_still(&session, ino, stamp, answer) => answer,
+            never = self.stand_in(&session, (ino, stamp), loss) => match never {},
         };
         session.recall_ends(ino, stamp);
         if answer.is_none() {

@@ -72,7 +72,8 @@ impl Reclaimer for Service {
             copied: metrics.worn_copied_bytes.get() + metrics.repacked_bytes.get() + metrics.packs_rewritten.get(),
             failed_rounds: metrics.pack_failures.get(),
         };
-        let is_freeing = self.core.reclaimer.lock().is_freeing(shortage, counts, Instant::now());
+        let is_displacing = shortage == Shortage::Write && self.core.displace_for_space();
+        let is_freeing = self.core.reclaimer.lock().is_freeing(shortage, counts, Instant::now()) || is_displacing;
         tracing::debug!(?shortage, ?counts, is_freeing, "a writer lacks space");
         if is_freeing {
             self.hurry_returning();

@@ -3,13 +3,16 @@
 mod calls;
 mod commands;
 mod credits;
+mod displace;
 mod leases;
+mod lingering;
 mod marks;
 mod recalls;
 mod relay;
 
 pub(super) use credits::Credits;
 pub(super) use leases::Lease;
+pub(super) use lingering::loss_of;
 pub(super) use relay::Relay;
 
 use super::core::Core;
@@ -75,7 +78,10 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
         LeaseRequest::Open { client, nonce, caching } => success(core.open_leased(peer, client, nonce, caching).await?),
         LeaseRequest::Update(key, update) => {
             let (session, lease) = core.leased(peer, key)?;
-            success(core.renew(&session, &lease, &update)?)
+            match core.note_contact(&session, &lease, update.presence.0).await? {
+                Some(news) => success(news),
+                None => success(core.renew(&session, &lease, &update)?),
+            }
         }
         LeaseRequest::Poll { key, after, is_long: Appended(is_long) } => {
             let (_, lease) = core.leased(peer, key)?;
@@ -122,11 +128,14 @@ async fn answer_meta(core: &Arc<Core>, peer: Peer, request: MetaRequest) -> Meta
     session.count_call();
     let timer = Timed::of(&request.call).map(|timed| core.metrics.latencies.start(timed));
     let answer = async {
+        lease.resumed(&session).await?;
         if lease.is_read_only() && request.call.may_write() {
             Box::pin(core.allow_writes(&session)).await?;
         }
         let answer = core.answer(&session, &lease, Arc::unwrap_or_clone(request.call), request.sequence).await;
         lease.informed().await;
+        // The mount would take a new delegation for the continuation of a revoked one.
+        lease.resumed(&session).await?;
         answer
     };
     let answer = tokio::time::timeout(wait, answer).await.map_err(|_| MetaError::NotLeader)?;

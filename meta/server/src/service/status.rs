@@ -26,6 +26,8 @@ pub struct SessionStatus {
     pub open: usize,
     /// Its accepted writes wait for space.
     pub awaits_space: bool,
+    /// Its lease has ended, and it stays until another client needs what it holds.
+    pub is_lingering: bool,
     /// `None` for a session within this process.
     pub owner: Option<Peer>,
     /// `None` until the session has reached this leader.
@@ -94,6 +96,7 @@ impl Service {
                 grants: rows.held_by(s.id),
                 open: core.opens.open_by(s.id),
                 awaits_space: s.awaits_space(),
+                is_lingering: !s.is_over() && s.lease.as_ref().is_some_and(|lease| lease.is_lingering()),
                 owner: s.lease.as_ref().map(|lease| lease.peer()),
                 caller: s.lease.as_ref().map_or_else(|| Some(Caller::local()), |lease| lease.caller.lock().clone()),
             })

@@ -133,6 +133,9 @@ impl Core {
         self.await_reaper(&session, &command).await?;
         let _preloaded = self.preload_writes(&command).await;
         if let Command::DeleteBucket { name } = &command {
+            if let Ok(bucket) = self.view_applied(|kv| read::bucket(kv, name)) {
+                Box::pin(self.vacate_root(bucket.root)).await;
+            }
             Box::pin(self.remove_leftover_directories(name)).await?;
         }
         let _frozen = self.prepare_history(&session, &command).await?;
@@ -142,6 +145,9 @@ impl Core {
         let marked = loop {
             self.admits(&session)?;
             self.state.room().await.map_err(state_error)?;
+            if let Command::Expire(step) = &mut command {
+                self.spare_lingering(step)?;
+            }
             let mut mark = || self.admits(&session).and_then(|()| self.mark(&session, &command, class, &mut pending));
             // A mount's commands must keep their order, and follow lookups of the same rows. Those that name a key do neither.
             let admitted = if class.by_path { self.when_cached(Rows::Touched(&command), mark).await } else { mark() };
@@ -153,6 +159,12 @@ impl Core {
                 Err(blocked) if number.is_some() && pending.meets_own_share => {
                     let waited = tokio::time::timeout(OWN_SHARE_WAIT, self.unblock(blocked)).await;
                     waited.map_err(|_| MetaError::Retry("the mount is still writing back its share".into()))?;
+                }
+                Err(blocked) if matches!(command, Command::Expire(_)) => {
+                    let ino = blocked.waiting().ino;
+                    let spares = || self.has_lingering_writer(ino);
+                    self.limit_holder_wait(&session, Box::pin(self.unblock_unless(blocked, spares))).await?;
+                    tokio::task::yield_now().await;
                 }
                 Err(blocked) => self.limit_holder_wait(&session, self.unblock(blocked)).await?,
             }

@@ -55,6 +55,10 @@ impl Core {
         }
         let is_unreclaimed = its_lease.is_adopted && !its_lease.has_reclaimed();
         let claims = if is_unreclaimed { self.safe_claims(&predecessor, bucket, &takeover.inodes).await? } else { Vec::new() };
+        if its_lease.has_missed_news() {
+            // The kernel may have kept what was revoked.
+            self.evict_in_background(predecessor.clone());
+        }
         if !predecessor.end() {
             return Err(MetaError::Stale);
         }

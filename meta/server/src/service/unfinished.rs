@@ -48,6 +48,8 @@ impl Core {
         match session.filter(|session| self.may_write(session)) {
             None => true,
             Some(session) if session.is_over() => false,
+            // It makes no further list, and can write only under a delegation that it has.
+            Some(_) if self.lingers(id) && !self.has_lingering_writer(ino) => true,
             Some(session) if session.lease.is_some() => session.writes.has_closed(ino, since),
             Some(session) => {
                 let list = local_lists.entry(id).or_insert_with(|| session.events.files_being_written());

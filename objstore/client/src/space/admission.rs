@@ -24,6 +24,8 @@ const LOOK_AGE_MAX: Duration = Duration::from_millis(100);
 const LOOK_PARTS: u64 = 64;
 /// Background work has other jobs, and tries again later.
 const COPY_WAIT: Duration = Duration::from_secs(3);
+/// A live mount confirms a lower credit within two heartbeats. A longer wait may be for a mount that lingers.
+const CREDIT_WAIT: Duration = Duration::from_secs(3);
 /// How long a refused write waits for a leader to answer.
 const LEADER_WAIT: Duration = Duration::from_secs(30);
 
@@ -226,8 +228,21 @@ impl Admission {
             if self.has_stalled_mount(need.session) {
                 return Err(Error::Full);
             }
+            if began.elapsed() > CREDIT_WAIT && limit > COPY_WAIT {
+                self.report_shortage(need.session);
+            }
         }
         Err(Error::Unavailable { up: 0, need: 1 })
+    }
+
+    /// Tells the leader that a client's write lacks space, without waiting for its answer.
+    fn report_shortage(&self, session: SessionId) {
+        let lease = self.state.lock().lease(session);
+        match (self.reclaimer.get(), lease) {
+            (Some(reclaimer), _) => _ = reclaimer.is_freeing(Shortage::Write),
+            (None, Some(lease)) => drop(lease.is_freeing()),
+            (None, None) => {}
+        }
     }
 
     fn has_stalled_mount(&self, session: SessionId) -> bool {

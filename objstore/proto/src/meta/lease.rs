@@ -34,11 +34,22 @@ pub enum CacheScope {
 }
 
 /// Idempotent. It has no effect on a session that has ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LeaseChange {
     AllowWrites,
     /// The lease has expired. Raises the session's epoch, so that its commands fail and no later leader continues it.
     Fence,
+    /// The lease has expired, and this leader may revoke read delegations. A later leader ends the session. Needs format level 9.
+    Linger(Lingering),
+    /// The mount has dropped all that was revoked. Needs format level 9.
+    Resume,
+}
+
+/// The stored mark of a session that outlives its lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Lingering {
+    /// The files that lose writes if the session ends.
+    pub files: Vec<crate::InodeId>,
 }
 
 impl CacheScope {

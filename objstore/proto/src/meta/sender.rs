@@ -53,6 +53,7 @@ impl Command {
 
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
             C::OpenLeasedSession { lease, .. } if lease.scope.is_read_only() => (ServiceForSession, L::V8),
+            C::ChangeLease { change: super::LeaseChange::Linger(_) | super::LeaseChange::Resume, .. } => (Service, L::V9),
             C::ChangeLease { .. } => (Service, L::V8),
             C::OpenLeasedSession { .. } => (ServiceForSession, L::V2),
             C::Replication(_, change) if change.needs_level_7() => (ServiceForSession, L::V7),

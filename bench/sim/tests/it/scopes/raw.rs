@@ -89,6 +89,7 @@ impl Raw {
             delegated_locks: Default::default(),
             is_refused: Default::default(),
             awaits_space: Default::default(),
+            presence: Default::default(),
         };
         self.lease(LeaseRequest::Update(self.key.get(), update)).await.value().unwrap()
     }
@@ -142,6 +143,7 @@ impl Raw {
             delegated_locks: Default::default(),
             is_refused: Default::default(),
             awaits_space: Default::default(),
+            presence: Default::default(),
         };
         let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
         let requests = [

@@ -90,6 +90,9 @@ pub struct Session {
     pub caching: bool,
     pub grants: usize,
     pub open: usize,
+    /// Releases before 0.8.0 do not report it.
+    #[serde(default)]
+    pub lingering: bool,
     pub address: Option<String>,
     #[serde(flatten)]
     pub release: Release,

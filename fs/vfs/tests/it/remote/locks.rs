@@ -154,7 +154,7 @@ async fn a_release_behind_read_ahead_is_awaited_after_a_recall_or_a_stall() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_that_outlasts_its_lock_fails() {
-    let c = Cluster::new(1).await;
+    let c = Cluster::without_lingering(1).await;
     let a = c.mount("a").await;
     let f = a.file("f").await;
     let args = LockArgs { handle: f.1, class: LockClass::Record, owner: 1, start: 0, end: 9, mode: Shared, pid: 1, wait: false };

@@ -34,7 +34,9 @@ impl Service {
     pub async fn refresh_locks(&self, wait: Duration) {
         let delegates = self.core.locks.delegates.lock().sessions();
         let ask = |id| {
-            let session = self.core.sessions.lock().get(&id).cloned()?;
+            let session = self.core.sessions.lock().get(&id).cloned();
+            // The requests would pile up for as long as it lingers.
+            let session = session.filter(|_| !self.core.lingers(id))?;
             let ticket = session.next_ticket();
             Some(session.lease.as_ref()?.recalls.push((NO_INODE, ticket), Callback::ReportLocks { ticket, recalled: None }))
         };
@@ -138,6 +140,8 @@ impl Core {
             if let Some(delegation) = recalled {
                 self.send_lock_recall(ino, delegation);
             }
+            let delegate = self.locks.delegates.lock().delegate_of(ino);
+            delegate.into_iter().for_each(|delegate| _ = self.displace(delegate, session.id));
             self.check_term()?;
             self.locks.waiters.lock().note(session.id, test.lock, true);
             has_waited = true;

@@ -30,6 +30,11 @@ struct Table {
 }
 
 impl Commands {
+    /// The highest number that has reached this leader.
+    pub fn last(&self) -> u64 {
+        self.0.look(|table| table.started.last_key_value().map_or(table.acked, |(seq, _)| *seq))
+    }
+
     /// Cancel-safe: a command that has started runs to its end.
     pub async fn run_once(&self, core: &Arc<Core>, session: &Arc<Session>, sequence: Sequence, command: Command) -> MetaResult<Reply> {
         let Sequence { seq, acked, after } = sequence;

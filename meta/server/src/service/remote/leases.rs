@@ -4,6 +4,7 @@
 //! from its majority therefore evicts nobody for that time. Ticks are never early, so the count never runs ahead of real time.
 
 use super::commands::Commands;
+use super::lingering::Pause;
 use super::marks::Marks;
 use super::recalls::RecallQueue;
 use crate::service::Service;
@@ -17,7 +18,7 @@ use holdfast_meta_client::remote::wire::{
 };
 use holdfast_meta_client::{Appended, Glimpsed};
 use holdfast_meta_core::lease::{Hold, Using};
-use holdfast_meta_core::{FENCED_EPOCH, incarnation, leased_sessions, read};
+use holdfast_meta_core::{FENCED_EPOCH, incarnation, leased_sessions, lingering_mark, read};
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{CacheScope, Command, MetaError, MetaResult, Reply, Request, SessionLease, SessionOwner};
@@ -31,12 +32,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const TICK: Duration = Duration::from_millis(200);
+pub(super) const TICK: Duration = Duration::from_millis(200);
 const CODES_EVERY_TICKS: u32 = 10;
 /// A tick that takes longer means that this process was stalled.
 const STALL: Duration = Duration::from_secs(1);
 /// A mount that has missed two heartbeats may be dead.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
+pub(super) const SILENT_AFTER: Duration = Duration::from_secs(2);
 /// Service managers kill a process that takes much longer to stop.
 const STOP_WAIT_MAX: Duration = Duration::from_secs(20);
 /// A mount without a call for this long returns its delegations first.
@@ -49,7 +50,11 @@ pub(crate) struct Lease {
     pub(super) marks: Marks,
     /// An earlier leader opened the session, so it may have grants to reclaim.
     pub is_adopted: bool,
-    silence: Told<Duration>,
+    pub(super) silence: Told<Duration>,
+    /// Locked before `silence`.
+    pub(super) pause: Told<Pause>,
+    /// The files in the mark that an earlier leader has stored for a lingering session.
+    pub marked_files: OnceLock<Vec<InodeId>>,
     /// The last heartbeat, or the time at which this leader has learnt of the session.
     pub contact: Mutex<Instant>,
     updates: Mutex<Updates>,
@@ -90,7 +95,7 @@ impl Lease {
     }
 
     /// The margin covers the partial first tick, clock drift, and the client's invalidation of its kernel caches.
-    fn is_expired(&self, silence: Duration) -> bool {
+    pub(super) fn is_expired(&self, silence: Duration) -> bool {
         silence >= self.length() + self.length() / 16 + 2 * TICK
     }
 
@@ -157,7 +162,7 @@ impl Service {
         let is_awaited = |(session, lease): (Arc<Session>, Arc<Lease>)| {
             let is_lost = session.is_over() || lease.silence() >= SILENT_AFTER.min(lease.length() / 3);
             let expires_in_time = lease.is_expired(lease.silence() + deadline.saturating_duration_since(Instant::now()));
-            session.caching && is_lost && expires_in_time
+            session.caching && is_lost && expires_in_time && (session.is_over() || !lease.is_lingering())
         };
 
         let mut has_waited = false;
@@ -175,8 +180,14 @@ impl Core {
         self.tenure.get().copied().ok_or(MetaError::NotLeader)
     }
 
-    fn all_leased(&self) -> Vec<(Arc<Session>, Arc<Lease>)> {
+    pub(super) fn all_leased(&self) -> Vec<(Arc<Session>, Arc<Lease>)> {
         self.sessions.lock().values().filter_map(|session| Some((session.clone(), session.lease.clone()?))).collect()
+    }
+
+    pub(super) fn leased_by_id(&self, id: SessionId) -> Option<(Arc<Session>, Arc<Lease>)> {
+        let session = self.sessions.lock().get(&id).cloned()?;
+        let lease = session.lease.clone()?;
+        Some((session, lease))
     }
 
     /// The live session that `key` names, if it belongs to `peer`.
@@ -219,6 +230,8 @@ impl Core {
                 marks: Marks::default(),
                 is_adopted,
                 silence: Told::default(),
+                pause: Told::default(),
+                marked_files: OnceLock::new(),
                 contact: Mutex::new(Instant::now()),
                 updates: Mutex::default(),
                 recalls,
@@ -245,7 +258,12 @@ impl Core {
         for (session, epoch, client, _) in self.view_applied(|kv| read::sessions(kv))? {
             match leases.get(&session).filter(|_| self.term.is_some()) {
                 Some(record) => {
-                    self.register(session, epoch, &client, *record, true);
+                    // This leader does not know what a lingering session has missed, so it ends it like a fenced one.
+                    let mark = self.view_applied(|kv| lingering_mark(kv, session).map(Ok))?;
+                    self.register(session, if mark.is_some() { FENCED_EPOCH } else { epoch }, &client, *record, true);
+                    if let Some((mark, (_, lease))) = mark.zip(self.leased_by_id(session)) {
+                        lease.marked_files.get_or_init(|| mark.files);
+                    }
                     self.grace.wait_for(session, record.scope);
                 }
                 None => evictions.push(async move {
@@ -264,7 +282,7 @@ impl Core {
         Ok(())
     }
 
-    pub(super) async fn open_leased(&self, peer: Peer, client: String, nonce: u64, caching: Caching) -> MetaResult<Opened> {
+    pub(super) async fn open_leased(self: &Arc<Self>, peer: Peer, client: String, nonce: u64, caching: Caching) -> MetaResult<Opened> {
         let release = Caller::current().release.clone();
         let _no_upgrade = if release.supports(FormatLevel::NEWEST) { None } else { Some(self.older_sessions.read().await) };
         if !release.supports(self.config.level.get()) {
@@ -290,6 +308,7 @@ impl Core {
             return self.reply_to_open(session.id, session.epoch, lease.record.length_ms);
         }
 
+        self.make_room_for_session().await;
         self.check_session_limit()?;
         let scope = match caching {
             Caching::Nothing => CacheScope::Nothing,
@@ -346,6 +365,7 @@ impl Core {
             let in_use = (may_write && session.caching && !session.is_over()).then_some(update.reserved_bytes);
             (credits.renew(session.id, in_use), credits.lender())
         };
+        self.displace_for_writer(session, lease, credit.own_bytes, update);
         // A new leader cannot tell before its background work has started.
         let is_freeing = may_write && update.is_refused.0 && lender.is_none_or(|lender| lender.is_freeing());
         let space = Appended(Some(SpaceNews { sessions: self.sessions.lock().len() as u32, is_freeing }));
@@ -367,12 +387,14 @@ impl Core {
             has_stalled_mount: Appended(self.has_stalled_mount.load(Ordering::Relaxed)),
             contacts: Appended(ContactAges::of(&updates.peers.lost)),
             newest_recall: Appended(Some(lease.recalls.newest())),
+            missed: Appended(None),
         })
     }
 
     fn has_lost_mount(&self) -> bool {
-        let is_silent = |session: &Session| session.lease.as_ref().is_some_and(|lease| lease.silence.get() > lease.length() / 5);
-        self.sessions.lock().values().any(|session| session.caching && (session.is_over() || is_silent(session)))
+        let is_silent = |lease: &Arc<Lease>| lease.silence.get() > lease.length() / 5 && !lease.is_lingering();
+        let mounts = Vec::from_iter(self.sessions.lock().values().filter(|session| session.caching).cloned());
+        mounts.iter().any(|session| session.is_over() || session.lease.as_ref().is_some_and(is_silent))
     }
 
     /// False if the session claims something that it cannot have.
@@ -449,11 +471,10 @@ impl Core {
                     continue;
                 }
                 lease.silence.tell(|silence| *silence += TICK);
-                if lease.is_expired(lease.silence.get()) && !session.is_over() {
-                    tracing::warn!(session = %session.id, client = %session.client, "lease expired");
-                    self.evict_in_background(session);
-                }
+                self.judge_silence(&session, &lease);
             }
+            self.relieve_table_of_delegations();
+            self.displace_for_local_writers();
         }
     }
 }

@@ -89,6 +89,7 @@ impl Site {
 
     /// `BucketInUse` if the bucket is mounted, because that mount would show the working tree.
     async fn make_replica(self: Arc<Self>, bucket: Bucket, change: ReplicationChange) -> MetaResult<()> {
+        self.clients.vacate_root(bucket.root).await;
         let _frozen = self.clients.freeze(bucket.id).await?;
         let _unmounted = self.clients.claim_root(bucket.root)?;
         self.between_turns(bucket.id, self.change_replication(bucket.id, change)).await?;

@@ -93,7 +93,7 @@ impl Service {
         let pin = ReplicationChange::Pin { token, base: base.as_ref().map(|base| base.snapshot.number), point: begin.point, is_forced };
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let pinning = async move {
-            let _frozen = site.clients.freeze(id).await?;
+            let _frozen = site.clients.freeze_beside_lingering(id).await?;
             site.change_replication(id, pin).await
         };
         Detach::begin(self.ctx.runtime(), pinning).await?;
