@@ -41,7 +41,7 @@ LONG = [
     Suite("faults-lost-disks", e2e("lost_disks dead_disks disk_records offline_disks")),
     Suite("faults-nodes", e2e("nodes multihost_data cluster_voters ok_to_stop operating remote_administration")),
     Suite("faults-zones", e2e("zones"), workers=2),
-    Suite("faults-failover", e2e("failover outages clocks locks delegated_locks delegations mounting"), workers=2),
+    Suite("faults-failover", e2e("failover outages pauses clocks locks delegated_locks delegations mounting"), workers=2),
     Suite("faults-recovery", e2e("restore backup_holds stale_metadata snapshot_restores manual")),
     Suite("faults-restarts-local", e2e("restarts.py::*local"), workers=2),
     Suite("faults-restarts-remote", e2e("restarts"), workers=2),

@@ -122,7 +122,7 @@ def test_an_unusable_outage_timeout_is_refused(work, flags, message):
 
 
 def test_queries_that_wait_through_an_eviction_are_repeated(lab):
-    [node] = lab.cluster(hosts="a", osds=1, code="1+0", options=["--lease", "3s"])
+    [node] = lab.cluster(hosts="a", osds=1, code="1+0", options=["--lease", "3s", "--linger", "0"])
     for key in ("read", "stat", "dir/entry"):
         node.s3().put_object(Bucket="shared", Key=key, Body=b"content")
     x = lab.mount("x")

@@ -89,7 +89,7 @@ def test_a_lost_lock_or_mapped_page_stops_a_mount_that_can_then_be_unmounted(rig
 
 @pytest.mark.full
 def test_a_crash_that_outlasts_the_lease_of_a_lock_stops_the_mount(rig):
-    rig.storage = rig.node("a", "--init", "--osds", 1, "--lease", "3s").start()
+    rig.storage = rig.node("a", "--init", "--osds", 1, "--lease", "3s", "--linger", "0").start()
     program = rig.serve("remote").program().do("fd = os.open('f', os.O_RDWR | os.O_CREAT); os.fsync(fd); fcntl.flock(fd, fcntl.LOCK_EX)")
     with paused(rig.server.process.pid):
         os.kill(rig.pid, signal.SIGKILL)

@@ -214,7 +214,7 @@ def test_a_loss_is_reported_once_also_after_further_restarts(work):
 
 @pytest.mark.full
 def test_a_lock_that_outlives_its_lease_fails_its_descriptor(lab):
-    (node,) = lab.cluster(hosts="a", code="1+1", options=["--lease", "3s"])
+    (node,) = lab.cluster(hosts="a", code="1+1", options=["--lease", "3s", "--linger", "0"])
     host = lab.mount("x", options=["--supervise", *CONTINUE])
     served = Supervised(host.mnt, host.mnt, host.run, host.process)
     pid = served.status()["pid"]

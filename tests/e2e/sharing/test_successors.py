@@ -147,4 +147,4 @@ def test_a_database_starts_at_the_first_attempt_with_every_commit(site, kind, mo
         committed |= set(client.stdout.read().split())
         mount.kill()
         if moment == "after the lease":
-            wait_for("the eviction", lambda: sum(session["caching"] for session in node.status()["sessions"]) == 1)
+            wait_for("the end of the lease", lambda: sum(s["caching"] and not s["lingering"] for s in node.status()["sessions"]) == 1)

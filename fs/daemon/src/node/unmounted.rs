@@ -1,7 +1,7 @@
 //! `umount` returns before the mount has closed its session. A call that needs an unmounted bucket waits briefly before it refuses.
 
 use holdfast_meta_client::MetaError;
-use holdfast_meta_server::Service;
+use holdfast_meta_server::{ClientStatus, Service};
 use holdfast_objstore_proto::meta::MetaResult;
 use std::time::Duration;
 
@@ -26,6 +26,9 @@ pub(super) async fn wait(service: &Service, bucket: &str) {
 
 /// Fails with `BucketInUse` if the bucket stays mounted.
 pub(super) async fn check(service: &Service, bucket: &str) -> MetaResult<()> {
-    let is_mounted = || service.clients().iter().any(|client| client.bucket.as_ref().is_some_and(|mounted| mounted == bucket));
+    // The service evicts a lingering mount when it makes the change.
+    let is_live = |client: &&ClientStatus| !client.session.is_lingering;
+    let is_mounted =
+        || service.clients().iter().filter(is_live).any(|client| client.bucket.as_ref().is_some_and(|mounted| mounted == bucket));
     retry(|| std::future::ready(if is_mounted() { Err(MetaError::BucketInUse) } else { Ok(()) })).await
 }
