@@ -129,6 +129,7 @@ def test_the_whole_cluster_is_shut_down_and_started_and_no_backup_shrinks(site, 
     site.replay(MAINTAIN, "Shut down the whole cluster")
     assert [machine.unit(NODE, "Result") for machine in site.each("abc")] == ["success"] * 3
     v.refuses("systemctl start backup-shared")
+    assert v.unit("backup-shared", "Result") == "exit-code"
     assert contents(v, "/backup/shared") == saved
     v.power_off()
 
