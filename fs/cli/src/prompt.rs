@@ -4,7 +4,7 @@ mod ambiguity;
 mod removal;
 
 pub use ambiguity::Asking;
-pub use removal::DRY_RUN_ENDED;
+pub use removal::{DRY_RUN_ENDED, ask_despite};
 
 use anyhow::ensure;
 use holdfast_objstore_base::real::device::{self, DeviceFacts};

@@ -9,6 +9,7 @@ mod startup;
 mod waiting;
 
 pub use check::{check, check_as_service, check_restart, usable_mount_point};
+pub use startup::unmounted_disks;
 
 use crate::admin::control::Control;
 use crate::admin::monitor::{self, Monitor};
@@ -165,6 +166,9 @@ fn run<F: Foreground>(
     let s3 = options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref(), is_successor)).transpose()?;
     let first = layout.fresh;
     let preset_keys = if first { secrets::root_key()? } else { None };
+    if first {
+        unmounted_disks(&options).iter().for_each(|doubt| tracing::warn!("{doubt}"));
+    }
     if first && layout.is_on_devices() {
         confirm_format(&layout)?;
     }
@@ -216,7 +220,8 @@ fn run<F: Foreground>(
 
     // 4. Load the node's identity and the sealing key, and give etcd what a recovery needs.
     let sealing = if layout.member.is_none() { sealing::recover(&layout, &disk, etcd.as_ref())? } else { None };
-    let member = candidate.map(|candidate| candidate.into_plan(&mut layout, &disk, &keys)).transpose()?;
+    let mut member = candidate.map(|candidate| candidate.into_plan(&mut layout, &disk, &keys)).transpose()?;
+    member.iter_mut().for_each(|plan| plan.is_forced = key_file.as_ref().is_some_and(|file| file.forced));
     let stored = member.as_ref().and_then(|plan| plan.stored(&layout));
     let root_key_writer = etcd.as_ref().and_then(|plan| plan.root_key_writer(&layout, sealing.clone()));
     let external = etcd.map(|plan| plan.finish(&layout, &keys, sealing.clone(), stored)).transpose()?;

@@ -9,7 +9,7 @@ use crate::wire::{Call, Testimony};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_manager::twin_refusal;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId};
-use holdfast_objstore_rpc::{Network, Target};
+use holdfast_objstore_rpc::{Network, Occupant, Target};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,10 @@ pub async fn announce(network: Arc<dyn Network>, id: NodeId, address: &str, map:
     };
     match link.call(Target { address: known.clone(), node: Some(id) }, Call::Probe, TWIN_WAIT).await {
         Ok(_) => Err(twin_refusal(id, &known)),
+        Err(_) if link.network.occupant(known.clone(), TWIN_WAIT).await == Occupant::OtherKeys => Err(format!(
+            "a node with other keys of this cluster runs at {known}, the former address of {id}, and these directories may be a copy of \
+             it; stop that node, or give both the same file with --rotate-to"
+        )),
         Err(_) => Ok(()),
     }
 }

@@ -67,7 +67,7 @@ fn body(bytes: &[u8]) {
     if let Ok(Response { map: Some(map), .. }) = Response::decode(&message)
         && map.validate().is_ok()
     {
-        assert_eq!(ClusterStatus::without_leader(&map, &Default::default()).osds.len(), osd_locations(&map).len());
+        assert_eq!(ClusterStatus::without_leader(&map, &Default::default(), &Default::default()).osds.len(), osd_locations(&map).len());
         assert!(find_node(&map, "a").ok().is_none_or(|id| map.nodes.contains_key(&id)));
     }
 }

@@ -282,6 +282,7 @@ impl Node {
             () = self.store_levels() => {}
             () = self.announce_address() => {}
             () = self.watch_for_rival() => {}
+            () = self.watch_for_other_keys() => {}
         }
     }
 
@@ -299,6 +300,24 @@ impl Node {
                 _ => tracing::warn!("{leader} still leads with metadata from before a restore or recovery; stop the former voters"),
             }
             sleep(RIVAL_PAUSE).await;
+        }
+    }
+
+    /// Ends an unconfirmed restore when former voters with other keys start after it. They cannot follow it.
+    async fn watch_for_other_keys(&self) {
+        let link = &self.client.link;
+        loop {
+            sleep(RIVAL_PAUSE).await;
+            if !self.machine.unconfirmed().load(Ordering::Acquire) || link.refusals.lock().is_empty() {
+                continue;
+            }
+
+            let (restored, own) = (self.replica.clone(), self.id);
+            if let Ok(Some(_)) = self.data.spawn(async move { rival::sole_incarnation(&*restored?, own) }).await
+                && let Err(why) = rival::refuse_beside_other_keys(&*link.network, own, &link.map.get()).await
+            {
+                self.witness.refuse(why);
+            }
         }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! Three checks apply in turn: the offline command looks for [`running_voters`], the restored node looks for another leader at startup and
 //! until it is confirmed, and every process ignores a later incarnation while it hears from its own leader (see `Link`).
+//!
+//! A node that refuses a probe is not absent. It may vote, and one with other keys never learns of the later incarnation.
 
 use crate::wire::{Call, Request, Response};
 use crate::{Refusal, Witness};
@@ -10,7 +12,7 @@ use futures::{StreamExt, stream};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_proto::cluster::{ClusterMap, MapVersion, NodeEntry, NodeId};
 use holdfast_objstore_proto::sentences::{STILL_LEADS, is_rival_refusal};
-use holdfast_objstore_rpc::{Message, Network, Service, Target};
+use holdfast_objstore_rpc::{Message, Network, Occupant, Peer, Service, Target};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -55,10 +57,51 @@ fn label(map: &ClusterMap, id: NodeId) -> String {
     map.nodes.get(&id).map_or(id.to_string(), |node| format!("{} ({})", node.host, node.address))
 }
 
-/// The host and address of each voter other than `own` that answers.
+/// What is found at the addresses of the metadata nodes other than `own`. Any of them may have become a voter since `map`.
+async fn occupants(network: &dyn Network, own: NodeId, map: &ClusterMap) -> Vec<(NodeId, Occupant)> {
+    let others = map.nodes.iter().filter(|(id, node)| **id != own && node.roles.meta);
+    let handshakes = Vec::from_iter(others.map(|(id, node)| occupant(network, *id, node.address.clone())));
+    stream::iter(handshakes).buffered(PROBES_AT_ONCE).collect().await
+}
+
+async fn occupant(network: &dyn Network, id: NodeId, address: String) -> (NodeId, Occupant) {
+    (id, network.occupant(address, PROBE_WAIT).await)
+}
+
+/// The host and address of each voter other than `own` that answers, and of each process that may be one.
 pub async fn running_voters(network: &dyn Network, own: NodeId, map: &ClusterMap) -> Vec<String> {
     let votes = |answer: &&Answer| answer.leads || answer.map.nodes.get(&answer.node).is_some_and(|node| node.voter);
-    survey(network, own, map).await.iter().filter(votes).map(|answer| label(&answer.map, answer.node)).collect()
+    let answers = survey(network, own, map).await;
+    let mut running = Vec::from_iter(answers.iter().filter(votes).map(|answer| label(&answer.map, answer.node)));
+
+    let newest = answers.iter().map(|answer| &*answer.map).chain([map]).max_by_key(|map| map.version).unwrap_or(map);
+    let may_vote = |id: NodeId| newest.nodes.get(&id).is_none_or(|node| node.roles.meta) && answers.iter().all(|answer| answer.node != id);
+    for (id, occupant) in occupants(network, own, newest).await {
+        let finding = match occupant {
+            Occupant::OtherKeys => "has the keys from before or after a rotation",
+            Occupant::Peer(Peer::Node(found)) if may_vote(found) => "runs but does not serve this node",
+            Occupant::Unidentified => "refuses the TLS handshake",
+            Occupant::Peer(_) | Occupant::Nobody => continue,
+        };
+        running.push(format!("{}, which {finding}", label(newest, id)));
+    }
+    running
+}
+
+/// Fails with the explanation if the nodes that have other keys could elect a leader of their own.
+pub(crate) async fn refuse_beside_other_keys(network: &dyn Network, own: NodeId, map: &ClusterMap) -> Result<(), String> {
+    let found = occupants(network, own, map).await.into_iter().filter(|(_, occupant)| *occupant == Occupant::OtherKeys);
+    let found = Vec::from_iter(found.map(|(id, _)| id));
+    let voters = Vec::from_iter(map.nodes.iter().filter(|(_, node)| node.voter).map(|(id, _)| *id));
+    if found.is_empty() || found.len() == 1 && found != voters {
+        return Ok(());
+    }
+
+    Err(format!(
+        "other keys of this cluster are in use on {}, where the metadata from before this node's restore or recovery may still be served. \
+         Stop those nodes, give all nodes the same file with --rotate-to, and start this node first",
+        Vec::from_iter(found.iter().map(|id| label(map, *id))).join(", ")
+    ))
 }
 
 /// Whether another node leads with a quorum. `own` is not running, so that quorum does not need its replica.
@@ -93,9 +136,10 @@ pub async fn refuse_beside_leader(
     if let Some(earlier) = witness.earlier_refusal.as_ref().filter(|r| r.incarnation == incarnation && is_rival_refusal(&r.found)) {
         return Err(explain(&format!("an earlier startup found that {}", earlier.found)));
     }
-    match survey(network, own, map).await.into_iter().find(|answer| answer.leads && answer.map.version.incarnation <= incarnation) {
+    let (answers, beside_other_keys) = futures::join!(survey(network, own, map), refuse_beside_other_keys(network, own, map));
+    match answers.into_iter().find(|answer| answer.leads && answer.map.version.incarnation <= incarnation) {
         Some(leader) => Err(give_way(&leader.map, leader.node, incarnation, witness).await),
-        None => Ok(()),
+        None => beside_other_keys,
     }
 }
 

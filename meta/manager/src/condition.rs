@@ -63,6 +63,8 @@ conditions! {
     Failed StripesUnreadable(count: u64) "{count} stripes have too few available shards to be read"
         or "{count} stripes have lost more than their code can replace";
     Degraded TooFewOsds(code: Code, needed: usize, writable: usize) "the code {code} needs {needed} OSDs, and {writable} accept writes";
+    Degraded SingleCopy(osd: OsdId) "writes continue with one copy: {osd} alone has the data, and all of it is lost if that disk fails too";
+    Degraded WritesRefused(osd: OsdId, step: String) "writes wait and then fail, because only {osd} is in service; next step: {step}";
     Degraded RedundancyUnchecked() "the redundancy of the stored data is being checked";
     Degraded StripesIncomplete(count: usize) "{count} stripes wait for a missing shard";
     Degraded StripesDegraded(count: u64) "{count} stripes lack a shard";
@@ -139,6 +141,8 @@ conditions! {
         "no current backup of the metadata is known, and no file can be read without the metadata; start with --meta-backup-dir DIR";
     Warning SingleMetadataCopy(code: Code, dir: String)
         "the metadata has one copy, in {dir}, because the cluster was founded with the code {code}, and added disks do not change that; join two more hosts, or copy the buckets into a cluster that is founded on all disks; until then, start with --meta-backup-dir DIR";
+    Warning StoredInMemory(what: String, path: String, remedy: &'static str)
+        "{what} in {path} is stored in memory, and is lost at the next boot; {remedy}";
     Warning FilesystemAbsent(text: String) "{text}";
     Warning AdminTokenExpiring(id: u64, time: String)
         "the admin token {id} expires at {time}; replace it with `holdfast token create --admin` on a node, then revoke it";

@@ -10,12 +10,17 @@ pub enum Sealed {
     WithRetiredKey {
         replacement: Secret,
     },
+    /// The operator has declared the key lost. `replacement` is the same as for a retired key.
+    WithLostKey {
+        replacement: Secret,
+    },
     /// The node has missed a rotation, so it must not lead.
     WithUnknownKey,
 }
 
 pub const MISSED_ROTATION: &str = "the cluster's keys were rotated, and this node lacks the new ones; start it with --rotate-to and the \
-    newest file of `holdfast cluster rotate`";
+    newest file of `holdfast cluster rotate`. If every copy of those keys is lost, create that file with `holdfast cluster rotate \
+    --force`";
 
 /// Whoever had the former keys may have created tokens, and a node token would fetch the new keys.
 ///

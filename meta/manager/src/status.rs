@@ -105,7 +105,12 @@ pub(crate) fn list<T: Display>(items: impl IntoIterator<Item = T>) -> String {
 
 impl ClusterStatus {
     /// The status from one node's last map. `reports` holds the OSD reports of the nodes that answered it.
-    pub fn without_leader(map: &ClusterMap, reports: &BTreeMap<NodeId, Vec<OsdReport>>) -> ClusterStatus {
+    /// `refusals` holds the reasons of the nodes that refused it.
+    pub fn without_leader(
+        map: &ClusterMap,
+        reports: &BTreeMap<NodeId, Vec<OsdReport>>,
+        refusals: &BTreeMap<NodeId, String>,
+    ) -> ClusterStatus {
         let mut map = map.clone();
         for (id, node) in map.nodes.iter_mut().filter(|(_, node)| node.state != NodeState::Joining) {
             node.state = if reports.contains_key(id) { NodeState::Up } else { NodeState::Down };
@@ -117,12 +122,13 @@ impl ClusterStatus {
         }
         let voters = status.nodes.iter().filter(|node| node.voter);
         let (all, up) = (voters.clone().count(), voters.filter(|node| node.state != "down").count());
-        let advice = match up > all / 2 {
-            true => "an election may be in progress",
-            false => {
-                "start the others. If their addresses have changed, restart this node with --join and the new addresses. Only if they \
-                 are lost for good, run holdfast cluster recover, which can lose data"
-            }
+        let refusal = refusals.iter().find(|(id, _)| map.nodes.get(id).is_some_and(|node| node.roles.meta));
+        let advice = match refusal {
+            _ if up > all / 2 => "an election may be in progress".into(),
+            Some((_, why)) => format!("other nodes are running but refuse this one, and may have a leader: {why}"),
+            None => "start the others. If their addresses have changed, restart this node with --join and the new addresses. Only if they \
+                     are lost for good, run holdfast cluster recover, which can lose data"
+                .into(),
         };
         status.add(Condition::NoLeader(format!(": {up} of {all} voters are reachable, and {} are needed; {advice}", all / 2 + 1)));
         status

@@ -55,6 +55,11 @@ impl MapStore {
         let new_authority = match examine_authority(&secrets.authority) {
             Sealed::WithCurrentKey => None,
             Sealed::WithRetiredKey { replacement } => Some(replacement),
+            Sealed::WithLostKey { replacement } => {
+                tracing::warn!("the keys of the metadata are lost: this node's CA and root key replace the stored ones");
+                secrets.s3_keys = known_keys.clone().unwrap_or(secrets.s3_keys);
+                Some(replacement)
+            }
             Sealed::WithUnknownKey => return refused(MISSED_ROTATION),
         };
 

@@ -264,7 +264,7 @@ fn a_restored_backup_keeps_later_s3_keys() {
 fn status_without_a_leader_shows_which_nodes_answer() {
     let mut map = Rig::new(&["b", "c"]).map;
     map.nodes.values_mut().for_each(|node| node.voter = true);
-    let status = ClusterStatus::without_leader(&map, &[(NodeId(1), vec![OsdReport::default()])].into());
+    let status = ClusterStatus::without_leader(&map, &[(NodeId(1), vec![OsdReport::default()])].into(), &Default::default());
     assert!(status.health == "failed" && status.reasons[0].contains("1 of 3 voters"), "{status:?}");
     assert_eq!(status.nodes.iter().map(|node| &node.state).collect::<Vec<_>>(), ["up", "down", "down"]);
     assert_eq!(status.osds.iter().map(|osd| &osd.state).collect::<Vec<_>>(), ["up", "down", "down"]);

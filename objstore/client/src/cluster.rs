@@ -36,6 +36,7 @@ mod readers;
 mod rebuild;
 mod recent;
 mod reencode;
+mod roll_call;
 mod salvage;
 mod scattered;
 mod sizes;
@@ -43,6 +44,7 @@ mod slot;
 mod space;
 mod spread;
 mod stream;
+mod survivor;
 mod topology;
 mod upkeep;
 mod write;
@@ -335,6 +337,10 @@ impl Objects for Cluster {
 
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
         Box::pin(self.neighbours_of(stripes))
+    }
+
+    fn has_sole_survivor(&self) -> bool {
+        self.slots().survivor().is_some()
     }
 
     fn osds(&self) -> Vec<(OsdId, Option<String>)> {

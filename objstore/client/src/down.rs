@@ -12,6 +12,8 @@ pub struct DownOsd {
     pub osd: OsdId,
     /// One sentence for `status`.
     pub why: String,
+    /// See [`ShardService::is_written_off`].
+    pub is_written_off: bool,
 }
 
 impl DownOsd {
@@ -54,6 +56,9 @@ impl ShardService for DownOsd {
     }
     fn space(&self) -> OsdSpace {
         OsdSpace::default()
+    }
+    fn is_written_off(&self) -> bool {
+        self.is_written_off
     }
     fn failure(&self) -> Option<String> {
         Some(self.why.clone())

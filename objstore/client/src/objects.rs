@@ -162,6 +162,11 @@ pub trait Objects: Send + Sync + 'static {
         Box::pin(std::future::ready(vec![None; stripes.len()]))
     }
 
+    /// Whether one of two OSDs takes writes alone, with one copy.
+    fn has_sole_survivor(&self) -> bool {
+        false
+    }
+
     /// OSDs in service, and out of it with the reason.
     fn osds(&self) -> Vec<(OsdId, Option<String>)>;
 }

@@ -312,6 +312,9 @@ impl ShardService for Watched {
     fn may_return(&self) -> bool {
         self.hung.load(Ordering::Relaxed)
     }
+    fn is_written_off(&self) -> bool {
+        self.inner.is_written_off()
+    }
     fn failure(&self) -> Option<String> {
         self.given_up.get().cloned().or_else(|| self.inner.failure())
     }

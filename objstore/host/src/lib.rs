@@ -14,4 +14,6 @@ pub mod pattern;
 pub mod room;
 pub mod silent;
 pub mod state;
+pub mod unmounted;
 pub mod upgrade;
+pub mod volatile;

@@ -123,7 +123,7 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
             None => OsdState::late(*id, path.clone(), format!("{} is slow and still being opened: it is taken in then", path.display())),
         };
         state.drain(life.state == Standing::Draining);
-        state
+        state.written_off_if(life.failed)
     };
     Ok((layout.osds.iter().map(state).collect(), late))
 }

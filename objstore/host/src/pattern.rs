@@ -6,6 +6,7 @@ use anyhow::bail;
 use std::path::Path;
 
 /// Checks a directory that is about to become part of a cluster. Directories that already are keep their names.
+/// It also refuses a missing path below `/dev`.
 pub fn refuse(dir: &Path) -> anyhow::Result<()> {
     for path in dir.ancestors() {
         let Some(name) = path.file_name().map(|name| name.to_string_lossy()) else { continue };
@@ -23,7 +24,7 @@ pub fn refuse(dir: &Path) -> anyhow::Result<()> {
             dir.display()
         );
     }
-    Ok(())
+    crate::volatile::refuse_missing_device(dir)
 }
 
 /// `{1..6}`, `{1...6}` and `{a,b}`, but not `{name}`.

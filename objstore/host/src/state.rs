@@ -86,7 +86,7 @@ impl OsdState {
 
     /// `why`: one sentence.
     pub fn lost(id: OsdId, path: PathBuf, why: String) -> OsdState {
-        let service = Arc::new(DownOsd { osd: id, why });
+        let service = Arc::new(DownOsd { osd: id, why, is_written_off: false });
         let (faults, no) = (AtomicUsize::new(0), || AtomicBool::new(false));
         let came = AtomicU64::new(Begun::NEVER.0);
         OsdState {
@@ -126,7 +126,19 @@ impl OsdState {
 
     /// An OSD that the operator has taken offline.
     pub fn offline(id: OsdId, path: PathBuf) -> OsdState {
-        OsdState { absence: Some(Observation::Offline), ..Self::lost(id, path, OSD_OFFLINE.into()) }
+        OsdState { absence: Some(Observation::Offline), ..Self::lost(id, path, OSD_OFFLINE.into()) }.written_off_if(true)
+    }
+
+    /// Lets an OSD that is not open inherit the verdict on its disk. See [`ShardService::is_written_off`].
+    pub fn written_off_if(self, is_written_off: bool) -> OsdState {
+        match self.failure().filter(|_| is_written_off && !self.was_open()) {
+            Some(why) => OsdState { service: Arc::new(DownOsd { osd: self.id, why, is_written_off }), ..self },
+            None => self,
+        }
+    }
+
+    pub fn is_written_off(&self) -> bool {
+        self.service.is_written_off()
     }
 
     /// This missing OSD under another path.
@@ -134,6 +146,7 @@ impl OsdState {
         let [draining, given_up, awaited] =
             [&self.draining, &self.given_up, &self.awaited].map(|flag| AtomicBool::new(flag.load(Ordering::Relaxed)));
         OsdState { draining, given_up, awaited, ..Self::lost(self.id, path, self.failure().unwrap_or_default()) }
+            .written_off_if(self.is_written_off())
     }
 
     pub fn set_awaited(&self, is_awaited: bool) {

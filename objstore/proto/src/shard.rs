@@ -473,6 +473,11 @@ pub trait ShardService: Send + Sync + 'static {
     fn may_return(&self) -> bool {
         false
     }
+    /// Whether a local OSD is out of service because its disk has failed a call, or by the operator's order.
+    /// An OSD that is only missing, hung, locked or full is not.
+    fn is_written_off(&self) -> bool {
+        false
+    }
     /// Why the OSD is out of service, if it is.
     fn failure(&self) -> Option<String>;
     /// OSDs with the same number share one device flush (see `base::disk`).

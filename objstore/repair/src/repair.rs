@@ -371,7 +371,13 @@ impl Repair {
 
     /// Whether enough shards of a stripe are left to read it, as far as is known without asking the OSDs.
     pub fn is_readable(&self, stripe: &StripeMeta) -> bool {
-        let (standing, gone) = (self.shared.objects.standing(), stripe.missing | self.suspects_of(stripe.id));
+        self.is_readable_without(stripe, &BTreeSet::new())
+    }
+
+    /// Like [`Repair::is_readable`], if the OSDs in `absent` are out of service too.
+    pub fn is_readable_without(&self, stripe: &StripeMeta, absent: &BTreeSet<OsdId>) -> bool {
+        let (mut standing, gone) = (self.shared.objects.standing(), stripe.missing | self.suspects_of(stripe.id));
+        standing.retain(|standing| !absent.contains(&standing.osd));
         let there = |(shard, osd): &(usize, &OsdId)| gone >> shard & 1 == 0 && standing.iter().any(|s| s.osd == **osd && s.up);
         stripe.osds.iter().enumerate().filter(there).count() >= stripe.code.k as usize
     }

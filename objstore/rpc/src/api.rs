@@ -165,10 +165,26 @@ pub trait Handler: Send + Sync + 'static {
     fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>>;
 }
 
+/// What a TLS handshake finds at an address. It does not depend on whether the process there would serve the caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occupant {
+    /// Nothing answers, or a process that is not of this cluster.
+    Nobody,
+    Peer(Peer),
+    /// A node of this cluster from the other side of a rotation of the keys.
+    OtherKeys,
+    /// A server that ends the handshake before it shows a certificate. It may be another release.
+    Unidentified,
+}
+
 /// One process's access to the cluster network.
 pub trait Network: Send + Sync + 'static {
     /// Each channel has its own connection. The connection runs on the runtime of the call that opens it.
     fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel>;
+    /// A guard asks this before it takes a failed call for an absent node. Only the real network can tell.
+    fn occupant(&self, _address: String, _timeout: Duration) -> BoxFuture<'_, Occupant> {
+        Box::pin(std::future::ready(Occupant::Nobody))
+    }
     /// Threads without a frontend, for work that moves much data over the network.
     fn threads(&self) -> Vec<Handle> {
         Vec::new()

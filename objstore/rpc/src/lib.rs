@@ -19,7 +19,8 @@ pub mod token;
 mod version;
 
 pub use api::{
-    Access, Authorizer, Channel, Error, Handler, IsQueued, MESSAGE_BYTES_MAX, Message, Network, Peer, SIBLINGS_MAX, Service, Target,
+    Access, Authorizer, Channel, Error, Handler, IsQueued, MESSAGE_BYTES_MAX, Message, Network, Occupant, Peer, SIBLINGS_MAX, Service,
+    Target,
 };
 pub use appended::Appended;
 pub use release::{Caller, Protocol, Release};

@@ -21,8 +21,9 @@ pub use metrics::Metrics;
 
 use crate::dispatch::{Outcome, Route, Router};
 use crate::pki::{self, Identity};
-use crate::{Access, Authorizer, Caller, Channel, Error, Handler, Message, Network, Peer, Service, Target};
+use crate::{Access, Authorizer, Caller, Channel, Error, Handler, Message, Network, Occupant, Peer, Service, Target};
 use futures::FutureExt;
+use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use parking_lot::Mutex;
 use socket::Socket;
@@ -152,6 +153,13 @@ impl TlsNetwork {
 impl Network for TlsNetwork {
     fn channel(&self, target: Target, service: Service) -> Arc<dyn Channel> {
         Arc::new(channel::TlsChannel::new(self.0.clone(), target, service))
+    }
+
+    fn occupant(&self, address: String, timeout: Duration) -> BoxFuture<'_, Occupant> {
+        Box::pin(async move {
+            let found = dial::occupant(&address, self.0.cluster, self.0.client_config.clone());
+            tokio::time::timeout(timeout, found).await.unwrap_or(Occupant::Nobody)
+        })
     }
 
     fn threads(&self) -> Vec<Handle> {

@@ -33,7 +33,7 @@ impl Inner {
         let deadline = Instant::now() + self.config.unavailable_wait;
         loop {
             let up = self.objects.osds().iter().filter(|(_, why)| why.is_none()).count();
-            if code.narrowed(up).is_some() {
+            if code.narrowed(up).is_some() || self.objects.has_sole_survivor() {
                 return Ok(());
             }
             if self.closing.load(Ordering::Acquire) || Instant::now() >= deadline {

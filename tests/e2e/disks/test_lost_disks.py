@@ -11,7 +11,7 @@ import pytest
 from cluster import delete_folder, filesystem, run, wait_for
 from support.disks.hosts import DISKS, Hosts
 from support.disks.loop_devices import Loops
-from support.loopback import cli, start_together, status_when
+from support.loopback import Site, cli, start_together, status_when
 from support.tiers import full
 
 
@@ -213,3 +213,15 @@ def test_unreadable_lists_the_files_that_absent_disks_take_away(hosts):
         for node in (a, c):
             listed = cli(node, "admin", "unreadable", check=False)
             assert listed.returncode == 1 and "shared/file-1500000" in listed.stdout, listed
+
+
+def test_unreadable_asks_the_hosts_that_have_just_died(work):
+    with Site(work) as site:
+        a = site.node("a", "--init", "--code", "1+0").start()
+        b = site.joiner("b", site.token(a), "--roles", "osd").start()
+        for number in range(20):
+            a.s3().put_object(Bucket="home", Key=str(number), Body=bytes(200_000))
+        cli(a, "admin", "unreadable")
+        b.kill()
+        listed = cli(a, "admin", "unreadable", check=False)
+        assert listed.returncode == 1 and "home/" in listed.stdout, listed

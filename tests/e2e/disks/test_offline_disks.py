@@ -1,5 +1,6 @@
 """`holdfast disk offline` and `holdfast disk online`."""
 import contextlib
+import fcntl
 import os
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
@@ -7,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import Cluster, copy_sparse, filesystem, run, wait_for
+from cluster import HOLDFAST, Cluster, copy_sparse, filesystem, run, wait_for
 from support.disks.hosts import Hosts, answer
 from support.disks.loop_devices import Loops
 from support.loopback import address, cli, status_when
@@ -108,6 +109,22 @@ def test_disks_of_one_process_are_remounted_under_fio(work, stack, order):
     assert_readable(c.start(), range(2))
     await_health(c)
     assert c.status()["warnings"] == [] and c.status()["tolerance"]["metadata"]["disks"] == 1
+
+
+@pytest.mark.root
+def test_the_connection_of_the_command_keeps_no_disk_busy(work, stack):
+    point = stack.enter_context(filesystem(work, 400))
+    c = started(stack, Cluster(work, dirs=[f"{point}/data", f"{work}/b", f"{work}/c"], code="2+1", mount=False, env=SEPARATE))
+
+    # A full pipe holds the command at its last line, while it is still connected.
+    reader, writer = os.pipe()
+    os.write(writer, bytes(fcntl.fcntl(writer, fcntl.F_GETPIPE_SZ)))
+    with subprocess.Popen([HOLDFAST, "disk", "offline", "0", "--data", c.data], stdout=writer) as command, open(reader, "rb") as output:
+        os.close(writer)
+        threads = Path(f"/proc/{command.pid}/task")
+        wait_for("the reply", lambda: any("pipe" in channel.read_text() for channel in threads.glob("*/wchan")))
+        run("umount", point)
+        assert b"osd.0 is offline" in output.read()
 
 
 @pytest.mark.root

@@ -25,7 +25,7 @@ from support.s3.access import assume_role, client, create_key, gateway, outcome
 from support.s3.event_consumers import Receiver
 from support.servers import etcd_servers
 from support.servers.s3_servers import Moto
-from support.tiers import serial_devices
+from support.tiers import full, serial_devices
 
 CODES = ("SecretPredatesRotation", "MoreSecretsPredateRotation", "ReplicaTokenEnded")
 CONTENTS = {"small": b"inline", "large": os.urandom(300_000)}
@@ -594,3 +594,87 @@ def test_status_lists_twenty_secrets_and_counts_the_rest(work):
         rotate("cluster.keys", c)
         listed = warnings(c)
         assert len(listed) == 21 and listed[-1].startswith("3 more secrets")
+
+
+def test_no_recovery_runs_beside_voters_with_other_keys(site):
+    a, b, c = site.three_voters()
+    fill(b.s3())
+    cli(a, "meta", "backup", site.work / "backup")
+    file = new_keys(c, "cluster.keys")
+    c.stop()
+
+    with with_file(file, c), subprocess.Popen(c.command(), env=c.env) as alone:
+        try:
+            advice = wait_for("the refusal", lambda: "refuse this one" in (text := cli(c, "status", check=False).stdout) and text)
+        finally:
+            alone.kill()
+    assert "--rotate-to" in advice and "cluster recover" not in advice
+
+    for command in (["cluster", "recover"], ["meta", "restore", site.work / "backup"]):
+        refused = cli(c, *command, "--yes", check=False)
+        assert refused.returncode == 1 and refused.stderr.count("after a rotation") == 2, refused
+    assert_readable(b.s3())
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("first", ["recovered", "former"])
+def test_a_recovered_node_does_not_serve_beside_former_voters_with_other_keys(site, first):
+    a, b, c = site.three_voters()
+    fill(a.s3())
+    file = new_keys(c, "cluster.keys")
+    stop(a, b, c)
+    cli(c, "cluster", "recover", "--yes")
+
+    with with_file(file, c):
+        if first == "recovered":
+            c.start()
+        start_together(a, b)
+        if first == "recovered":
+            assert c.process.wait(120) == 1 and "other keys of this cluster are in use" in c.output
+        assert "other keys of this cluster are in use" in c.refusal()
+
+    stop(a, b)
+
+
+@pytest.mark.full
+def test_a_copy_with_other_keys_does_not_start_beside_its_original(site):
+    a, copy = site.node("a", "--init").start(), site.node("b")
+    file = new_keys(a, "cluster.keys")
+    a.stop()
+    copy_sparse(a.data, copy.data)
+    copy.args[copy.args.index("b")] = "a"
+    a.start()
+    with with_file(file, copy):
+        assert "may be a copy" in copy.refusal()
+
+
+@pytest.mark.parametrize("on_store", [True, full(False)])
+def test_a_forced_rotation_opens_a_backup_whose_keys_are_lost(site, on_store):
+    with contextlib.ExitStack() as stack:
+        if on_store:
+            moto = stack.enter_context(Moto(site.work))
+            a = stack.enter_context(stores.Site(moto, site.work)).process("--listen", address("a"), "--init", mount=False).start()
+        else:
+            a = site.node("a", "--init").start()
+        identity, backup = Path(a.data, "node.identity"), site.work / "backup"
+        earlier = identity.read_bytes()
+        rotate("lost.keys", a)
+        new_secret(a, "--root")
+        key = create_key(a, "app")
+        fill(client(a, key))
+        cli(a, "meta", "backup", backup)
+        a.stop()
+        identity.write_bytes(earlier)
+        cli(a, "meta", "restore", backup, "--yes")
+
+        with with_file(new_keys(a, "plain.keys"), a):
+            refused = run(*a.command(), check=False, env=a.env)
+        assert refused.returncode == 1 and "cluster rotate --force" in " ".join(refused.stderr.split())
+        with with_file(text_file(a, "forced.keys", cli(a, "cluster", "rotate", "--force").stdout), a):
+            assert_readable(a.start().s3())
+
+        assert outcome(client(a, key).list_buckets) != "ok"
+        cli(a, "key", "delete", "app", "--yes")
+        a.restart()
+        assert_readable(client(a, create_key(a, "app")))
+        run(HOLDFAST, "status", "--cluster", address("a"), "--token-file", site.token(a, "create", "new", "--admin"))

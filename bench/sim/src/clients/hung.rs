@@ -123,6 +123,10 @@ impl Objects for Hung {
     fn space(&self, code: Code) -> UsableSpace {
         self.inner.space(code)
     }
+    fn has_sole_survivor(&self) -> bool {
+        self.inner.has_sole_survivor()
+    }
+
     fn osds(&self) -> Vec<(OsdId, Option<String>)> {
         self.inner.osds()
     }

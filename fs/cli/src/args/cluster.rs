@@ -183,6 +183,9 @@ pub enum Cluster {
     /// Print new keys for the cluster, after a disk or a host was exposed. Nothing changes until the nodes restart with --rotate-to
     #[command(after_help = "Example:\n  holdfast cluster rotate --data ./data > cluster.keys")]
     Rotate {
+        /// Also replace a CA that no available key opens, as after the restore of a backup whose keys are lost
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         data: LocalDir,
     },

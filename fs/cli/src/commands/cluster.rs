@@ -62,7 +62,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             transfer::import(of.connect().await?, given, dry_run).await
         }
         Cluster::Voters { count, yes, of } => voters(of.connect().await?, count, yes).await,
-        Cluster::Rotate { data } => super::rotate::run(&data.path()?),
+        Cluster::Rotate { force, data } => super::rotate::run(&data.path()?, force),
         // Recovery blocks and runs its own runtime.
         Cluster::Recover { yes, dry_run, data } => tokio::task::spawn_blocking(move || recover(&data.path()?, yes, dry_run)).await?,
     }

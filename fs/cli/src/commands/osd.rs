@@ -15,7 +15,7 @@ use holdfast_fs_daemon::storage::ownership::trusted_path;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
-use holdfast_objstore_host::{devices, layout, pattern};
+use holdfast_objstore_host::{devices, layout, pattern, volatile};
 use new_place::Prepared;
 use std::path::{Path, PathBuf};
 
@@ -48,7 +48,7 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
         }
         AdminOsd::Offline { osd, lasts, of } => {
             let request = api::TakeOsdOfflineRequest { osd: osd.into(), duration_ms: lasts.as_millis() as u64 };
-            println!("{}", of.connect().await?.call(request).await?.message);
+            println!("{}", of.connect().await?.off_the_disks().await?.call(request).await?.message);
             Ok(())
         }
         AdminOsd::Online { osd, of } => {
@@ -72,6 +72,7 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
 fn encrypt(dir: &Path, keys: &DiskKeyOptions) -> anyhow::Result<()> {
     let encryption = Encryption::new(keys, false)?;
     trusted_path(dir)?;
+    volatile::refuse_missing_device(dir)?;
     encryption.check_new(dir)?;
     let disk = encryption.disk();
     anyhow::ensure!(!layout::is_in_use(&disk, dir), "{} is not empty; nothing was changed", dir.display());

@@ -9,9 +9,9 @@ use holdfast_fs_daemon::storage::rotation::KeyFile;
 use std::io::Write;
 use std::path::Path;
 
-pub fn run(data: &Path) -> anyhow::Result<()> {
+pub fn run(data: &Path, forced: bool) -> anyhow::Result<()> {
     let data = data_directory(data);
-    let file = read_as_owner(&data, || KeyFile::for_directory(&data))?;
+    let file = KeyFile { forced, ..read_as_owner(&data, || KeyFile::for_directory(&data))? };
     let mut bytes = files::encode(&file)?;
     bytes.push(b'\n');
 
@@ -20,6 +20,9 @@ pub fn run(data: &Path) -> anyhow::Result<()> {
     output.write_all(&bytes).and_then(|()| output.flush()).context("cannot write the keys")?;
 
     eprintln!("these are the keys of {}; nothing has changed yet", file.sealing);
+    if forced {
+        eprintln!("S3 keys, webhooks and replica tokens that were stored under a lost key must be created again");
+    }
     eprintln!("next: stop all mounts and nodes, and start each node with --rotate-to and this file");
     Ok(())
 }

@@ -21,7 +21,7 @@ use holdfast_fs_daemon::storage::service_record::{Paths, Record};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::mounts::resolved;
-use holdfast_objstore_host::{layout, lock};
+use holdfast_objstore_host::{layout, lock, volatile};
 use nix::unistd::Uid;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -60,12 +60,18 @@ pub fn run(mut args: Up, seeds: Option<Vec<String>>, arguments: &[OsString]) -> 
     check_existing_files(&settings, &drop_in, &places, seeds.is_some())?;
     refuse_absent_disks(&paths, &places)?;
     let disk_keys = options.disk_keys.clone();
+    let doubts = if places.is_formed() { Vec::new() } else { process::unmounted_disks(&options) };
     let verdict = check_startup(options, &places)?;
     settings.extend(seeds.as_ref().map(|seeds| format!("join = {}\n", serde_json::json!(seeds))));
     if only_checks {
         print!("{}", settings.concat());
+        doubts.iter().for_each(|doubt| eprintln!("warning: {doubt}"));
         eprintln!("{verdict}");
         return Ok(());
+    }
+    // A script gets the warnings from the first startup.
+    if crate::prompt::is_interactive() {
+        crate::prompt::ask_despite(&doubts, "set up this host")?;
     }
 
     // The service must be able to read the new files, and to pass through the new directories.
@@ -165,6 +171,8 @@ impl Places {
         let logs = options.gateway.access_log.as_deref().map(trusted_path).transpose()?.and_then(|file| file.parent().map(PathBuf::from));
 
         let new_mount_point = options.mount.clone().filter(|point| point.try_exists().is_ok_and(|exists| !exists));
+        let mut created = Paths::of(options).others.into_iter().chain(new_mount_point.clone());
+        created.try_for_each(|path| volatile::refuse_missing_device(&path))?;
         // The directories of a member record its devices.
         Ok(Places { data, other, logs, new_mount_point, has_devices: !devices.is_empty() || options.dirs.is_empty() })
     }

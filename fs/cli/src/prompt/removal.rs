@@ -21,12 +21,20 @@ impl Removal {
         if self.dry_run {
             losses.iter().for_each(|line| println!("{}", printable(line)));
             println!("{DRY_RUN_ENDED}");
-        } else if !losses.is_empty() {
-            losses.iter().for_each(|line| eprintln!("{}", printable(line)));
-            ensure!(answer(&format!("{action}? Type yes: "), None)?.as_deref() == Some("yes"), "nothing was changed");
+        } else {
+            ask_despite(&losses, action)?;
         }
         Ok(!self.dry_run)
     }
+}
+
+/// Shows the objections on a terminal, and fails unless the answer is yes. Without an objection it asks nothing.
+pub fn ask_despite(objections: &[String], action: &str) -> anyhow::Result<()> {
+    if !objections.is_empty() {
+        objections.iter().for_each(|line| eprintln!("{}", printable(line)));
+        ensure!(answer(&format!("{action}? Type yes: "), None)?.as_deref() == Some("yes"), "nothing was changed");
+    }
+    Ok(())
 }
 
 pub const DRY_RUN_ENDED: &str = "dry run: nothing was changed";

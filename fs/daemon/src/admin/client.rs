@@ -13,6 +13,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{MountLine, RealDisk, mounts};
 use holdfast_objstore_host::{layout, lock, silent};
+use holdfast_objstore_proto::cluster::NodeId;
 use remote::Remote;
 use serde_json::Value;
 use std::io;
@@ -155,6 +156,19 @@ impl Client {
     async fn over(stream: UnixStream) -> anyhow::Result<Client> {
         let peer = stream.peer_cred().ok();
         Ok(Client(Route::Local(unary::channel(stream, None).await?, peer)))
+    }
+
+    /// Changes to the abstract socket of the same process, if that is within reach.
+    /// A connection through a data directory keeps its filesystem busy until the process has closed its own end too.
+    pub async fn off_the_disks(mut self) -> anyhow::Result<Client> {
+        let Some(peer) = self.peer() else { return Ok(self) };
+        let status = self.typed_status().await?;
+        let name = socket::node_name(status.more["cluster"].as_str().unwrap_or_default(), status.node.unwrap_or(NodeId::FOUNDER));
+
+        match socket::connect_to_one_of(&name, &[peer.uid()]) {
+            Ok(stream) if stream.peer_cred().is_ok_and(|found| found.pid() == peer.pid()) => Client::over(stream).await,
+            _ => Ok(self),
+        }
     }
 
     /// The user and the id of a local process.

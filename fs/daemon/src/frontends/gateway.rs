@@ -54,6 +54,7 @@ pub(crate) fn check_files(options: &GatewayOptions, mount: Option<&Path>) -> any
 pub(crate) fn open_access_log(path: &Path) -> anyhow::Result<AccessLog> {
     // A service starts without the disk of its log, and `status` warns.
     if require_filesystem(path).is_ok() {
+        holdfast_objstore_host::volatile::refuse_missing_device(path)?;
         AccessLog::check(path).with_context(|| format!("cannot open --access-log {}", path.display()))?;
     }
     Ok(AccessLog::start(path, require_filesystem)?)

@@ -14,11 +14,12 @@ use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::RealDisk;
-use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::HoldChange;
+use holdfast_objstore_proto::{OsdId, StripeMeta};
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -226,12 +227,15 @@ const SURVEY_WAIT: Duration = Duration::from_secs(10);
 // What cannot be read whole, as far as repair and the OSDs know.
 call!(api::ListUnreadableRequest, Leader, unreadable, |_| Need::ReadCluster.reading());
 async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<api::ListUnreadableReply> {
-    let repair = node.mode.leading()?.repair.clone();
+    let leading = node.mode.leading()?;
+    let (repair, objects) = (leading.repair.clone(), leading.packs.objects.clone());
+    let silent = node.data.spawn(async move { objects.silent_osds().await }).await?;
+
     let deadline = tokio::time::Instant::now() + SURVEY_WAIT;
     loop {
         let (survey, is_late) = (repair.finished_survey(), tokio::time::Instant::now() >= deadline);
         if survey.is_some() || is_late {
-            let reply = list_unreadable(node, repair.clone()).await?;
+            let reply = list_unreadable(node, repair.clone(), silent.clone()).await?;
             let is_complete = survey.is_some() && survey == repair.finished_survey();
             if is_complete || (is_late && reply.total > 0) {
                 return Ok(reply);
@@ -246,7 +250,7 @@ async fn unreadable(_: api::ListUnreadableRequest, node: &LocalNode) -> Result<a
     }
 }
 
-async fn list_unreadable(node: &LocalNode, repair: Arc<Repair>) -> Result<api::ListUnreadableReply> {
+async fn list_unreadable(node: &LocalNode, repair: Arc<Repair>, silent: BTreeSet<OsdId>) -> Result<api::ListUnreadableReply> {
     let export = export(node).await?;
     let data = node.data.clone();
     let listed = tokio::task::spawn_blocking(move || {
@@ -254,7 +258,8 @@ async fn list_unreadable(node: &LocalNode, repair: Arc<Repair>) -> Result<api::L
         let whole = |stripe: &Arc<StripeMeta>| Vec::from_iter((!repair.is_readable(stripe)).then_some(0..stripe.len));
         let lost = |stripe: &Arc<StripeMeta>| {
             if repair.is_readable(stripe) {
-                return Vec::new();
+                let needs_silent = !silent.is_empty() && !repair.is_readable_without(stripe, &silent);
+                return Vec::from_iter(needs_silent.then_some(0..stripe.len));
             }
             has_damage.set(true);
             let repair = repair.clone();

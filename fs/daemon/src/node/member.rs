@@ -60,6 +60,8 @@ pub(crate) struct Plan {
     pub file: NodeFile,
     /// The last known map. A founder has none before its first commit.
     map: Option<ClusterMap>,
+    /// See [`KeyFile::forced`](crate::storage::rotation::KeyFile::forced).
+    pub is_forced: bool,
 }
 
 impl Plan {
@@ -93,7 +95,7 @@ impl Member {
         registry: &mut Registry,
         answerer: Answerer,
     ) -> anyhow::Result<Member> {
-        let Plan { candidate: Candidate { listener, address, roles, automatic_code, options, .. }, file, map } = plan;
+        let Plan { candidate: Candidate { listener, address, roles, automatic_code, options, .. }, file, map, is_forced } = plan;
         let (id, host, sealing) = (storage.layout.node(), file.host.clone(), file.sealing.clone());
         let map =
             map.map_or_else(|| first_map(holdfast_fs_node::Member { host: host.clone(), address: address.clone(), roles }, storage), Ok)?;
@@ -131,7 +133,7 @@ impl Member {
             control.handle.spawn(checked).await?.map_err(anyhow::Error::msg)?;
         }
         let secrets = founding_secrets(&file)?;
-        let machine = Arc::new(LocalMachine::new(storage, file, replica.clone(), answerer));
+        let machine = Arc::new(LocalMachine::new(storage, file, is_forced, replica.clone(), answerer));
         let node = Node::start(NodeDeps {
             id,
             address: address.clone(),

@@ -16,7 +16,7 @@ use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, Backends, Layout};
-use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent};
+use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent, unmounted};
 use holdfast_objstore_proto::meta::Owner;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -169,6 +169,12 @@ pub fn examine(
         }
     }
     Ok((layout, store, etcd, candidate))
+}
+
+/// A warning for each directory of a new node whose disk does not seem to be mounted. Blocks.
+pub fn unmounted_disks(args: &Options) -> Vec<String> {
+    let (osds, others) = (Paths::new(&args.dirs, None).directories, Paths::new(&args.meta, None).directories);
+    unmounted::doubts(&osds, &[others, Paths::of(args).others].concat())
 }
 
 /// Refuses a key file that must not be installed in what [`examine`] has found. Writes nothing. Blocks.

@@ -70,6 +70,7 @@ pub(crate) fn check(options: Option<&CacheOptions>, mount: Option<&Path>) -> any
         if let Some(point) = mount.filter(|point| lies_in(&dir, point)) {
             bail!("it lies in the mount point {}", point.display());
         }
+        holdfast_objstore_host::volatile::refuse_missing_device(&dir)?;
         let (existing, found) = dir.ancestors().find_map(|at| Some((at, at.metadata().ok()?))).context("it has no parent")?;
         ensure!(found.is_dir(), "{} is not a directory", existing.display());
         Ok(())

@@ -57,7 +57,12 @@ pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
 
 /// Refuses to replace the metadata of a member while another voter runs. Blocks.
 pub fn refuse_beside_voters(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
-    let Some(map) = files::load_map(layout, disk).filter(|_| layout.member.is_some()) else { return Ok(()) };
+    let Some(map) = files::load_map(layout, disk).filter(|_| layout.member.is_some()) else {
+        if layout.is_replicated() {
+            tracing::warn!("this node has lost its {}, so it cannot ask the other voters; make sure that all are stopped", files::MAP);
+        }
+        return Ok(());
+    };
     let identity = files::load_identity(layout, disk)?.identity;
     let running = real::runtime::block_on(async {
         let network = TlsNetwork::at_level(&identity, layout.level.clone())?;

@@ -1,6 +1,7 @@
 //! The OSDs of this machine, and what changes them on real directories and devices. `fs/node` has the steps of a change.
 
 mod change;
+mod in_memory;
 mod places;
 mod record;
 mod reserve;
@@ -36,6 +37,8 @@ pub struct OsdManager {
     stale: Mutex<Vec<PathBuf>>,
     /// Folders for the metadata of a cluster on block devices that are not there, by place.
     pub metas_gone: Mutex<Vec<Place>>,
+    /// The directory with the metadata at startup, as it is named and without links.
+    first_home: (PathBuf, PathBuf),
 }
 
 impl OsdManager {
@@ -44,7 +47,8 @@ impl OsdManager {
         reserve::keep(layout, osds.disk());
         let stale = snapshots::stale(layout, osds.disk());
         stale.iter().for_each(|dir| tracing::warn!("{}", snapshots::says_stale(layout, dir)));
-        Arc::new(OsdManager { stale: Mutex::new(stale), metas_gone: Mutex::new(osds.metas_gone()), osds, roots, authority })
+        let first_home = (layout.home().into(), holdfast_objstore_host::mounts::resolved(layout.home()));
+        Arc::new(OsdManager { stale: Mutex::new(stale), metas_gone: Mutex::new(osds.metas_gone()), first_home, osds, roots, authority })
     }
 
     /// Starts the watchers on the data thread. They end when the manager is dropped.

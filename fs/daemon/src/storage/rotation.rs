@@ -31,6 +31,9 @@ pub struct KeyFile {
     pub sealing: SealingKeys,
     /// It also names the cluster.
     pub authority: Authority,
+    /// The CA may replace one whose sealing key is lost. No node stores this, so it lasts only while the file is given.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forced: bool,
 }
 
 impl KeyFile {
@@ -48,7 +51,7 @@ impl KeyFile {
 
         let mut sealing = SealingKeys { generation: generation + 1, ..SealingKeys::generate() };
         installed.into_iter().for_each(|keys| sealing.retire(keys));
-        Ok(KeyFile { sealing, authority: Authority::generate(cluster)? })
+        Ok(KeyFile { sealing, authority: Authority::generate(cluster)?, forced: false })
     }
 
     pub fn read(path: &Path) -> anyhow::Result<KeyFile> {

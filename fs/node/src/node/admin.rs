@@ -5,11 +5,12 @@ use crate::link::from_rpc;
 use crate::wire::{Call, Reply};
 use bytes::Bytes;
 use futures::future::OptionFuture;
-use holdfast_meta_manager::{Admission, Answer, Change, ClusterStatus, Error, Join, OsdReport, Request, Result};
+use holdfast_meta_manager::{Admission, Answer, Change, ClusterStatus, Error, Join, Request, Result};
 use holdfast_objstore_base::exec;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::cluster::{ClusterMap, NodeId, Secret, Secrets, TokenEntry, TokenId, TokenKind};
 use holdfast_objstore_rpc::Target;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,8 +53,15 @@ impl Node {
             return *status;
         }
         let asked: Vec<_> = self.client.map().nodes.keys().map(|id| self.reports_of(*id)).collect();
-        let reports = futures::future::join_all(asked).await.into_iter().flatten().collect();
-        ClusterStatus::without_leader(&self.client.map(), &reports)
+        let (mut reports, mut refusals) = (BTreeMap::new(), BTreeMap::new());
+        for (id, reply) in futures::future::join_all(asked).await {
+            match reply {
+                Ok(Reply::Reports(found)) => _ = reports.insert(id, found),
+                Err(Error::Refused(why)) => _ = refusals.insert(id, why),
+                _ => {}
+            }
+        }
+        ClusterStatus::without_leader(&self.client.map(), &reports, &refusals)
     }
 
     /// The leader's map.
@@ -111,8 +119,8 @@ impl Node {
         }
     }
 
-    async fn reports_of(&self, id: NodeId) -> Option<(NodeId, Vec<OsdReport>)> {
-        if let Ok(Reply::Reports(reports)) = self.call_node(id, Call::Reports, REPORTS_TIMEOUT).await { Some((id, reports)) } else { None }
+    async fn reports_of(&self, id: NodeId) -> (NodeId, Result<Reply>) {
+        (id, self.call_node(id, Call::Reports, REPORTS_TIMEOUT).await)
     }
 
     pub(super) async fn call_node(&self, id: NodeId, call: Call, timeout: Duration) -> Result<Reply> {

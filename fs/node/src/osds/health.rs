@@ -78,7 +78,22 @@ impl Single {
         // Until the census ends, the tolerance is shown as zero.
         let unchecked = (census.is_none() && !losses.is_empty()).then_some(Condition::RedundancyUnchecked());
         let risks = data_risks(evidence, &self.background.repair.progress(), census.as_deref());
-        losses.into_iter().map(|(_, loss)| loss).chain(risks).chain(unchecked).collect()
+        losses.into_iter().map(|(_, loss)| loss).chain(risks).chain(unchecked).chain(self.last_osd(buckets)).collect()
+    }
+
+    /// What becomes of writes while only one OSD is in service.
+    fn last_osd(&self, buckets: &[(Bucket, bool)]) -> Option<Condition> {
+        let [(osd, _)] = self.taking()[..] else { return None };
+        buckets.iter().find(|(bucket, _)| bucket.code.m > 0)?;
+
+        let step = match self.osds.partner_of(osd) {
+            Some(partner) if partner.is_written_off() => return Some(Condition::SingleCopy(osd)),
+            Some(partner) => {
+                format!("bring {0} back or replace it, or run `holdfast disk offline {0}` to continue with one copy", partner.id)
+            }
+            None => "bring another OSD back, or replace one".into(),
+        };
+        Some(Condition::WritesRefused(osd, step))
     }
 
     /// The OSDs that take new shards, with their devices.

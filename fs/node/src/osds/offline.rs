@@ -61,9 +61,11 @@ pub async fn take_offline(host: &dyn Host, cluster: Cluster<'_>, id: OsdId, last
     let _one = table.begin_change().await?;
     let state = table.known(id)?;
     let mark = |place: &mut OsdPlace| place.life.offline_until_ns = Some(host.wall_ns() + lasts.as_nanos() as u64);
-    let message = match state.draining() {
-        true => format!("{id} is offline; its drain continues from the other OSDs"),
-        false => format!("{id} is offline; its shards are rebuilt elsewhere unless it is online within {}", format_duration(lasts)),
+    let survivor = table.partner_of(id).filter(|partner| partner.failure().is_none());
+    let message = match &survivor {
+        Some(survivor) => format!("{id} is offline; until it is online or replaced, {} has the only copy of all data", survivor.id),
+        None if state.draining() => format!("{id} is offline; its drain continues from the other OSDs"),
+        None => format!("{id} is offline; its shards are rebuilt elsewhere unless it is online within {}", format_duration(lasts)),
     };
     if let Some(until_ns) = table.offline_until_ns(id) {
         ensure!(host.wall_ns() < until_ns, "{id} is offline already, and its rebuild has begun; nothing was changed");
@@ -71,18 +73,21 @@ pub async fn take_offline(host: &dyn Host, cluster: Cluster<'_>, id: OsdId, last
         cluster.report().await;
         return Ok(message);
     }
-    if let Some(why) = state.failure() {
+    // Of two OSDs, this is the operator's consent to writes with one copy.
+    let failure = state.failure();
+    if let Some(why) = failure.as_ref().filter(|_| survivor.is_none()) {
         bail!("{id} is out of service already: {why}; nothing was changed");
     }
     let refusal = || format!("{id} cannot go offline now");
     probe_others(table, id).await.with_context(refusal)?;
-    let _permission = cluster.permit(id).await.with_context(refusal)?;
+    let _permission = if failure.is_none() { cluster.permit(id).await.with_context(refusal)? } else { None };
     host.move_database(id).await.with_context(refusal)?;
 
     let mut without = table.layout();
     without.change(edit(id, mark));
     let needed = host.move_copies(&without).await;
-    let marked = match needed.is_empty() {
+    // The log cannot be rearranged while a disk hangs, and it has left that disk behind by itself.
+    let marked = match needed.is_empty() || state.hangs() || state.is_late() {
         true => table.write(edit(id, mark)),
         false => Err(anyhow!("the metadata log relies on {}, and no other device could take that over", steps::names(&needed))),
     };
@@ -133,8 +138,11 @@ async fn close(host: &dyn Host, cluster: Cluster<'_>, state: &OsdState) -> Resul
         single.look_at_osds();
     }
     cluster.report().await;
-    let osd = state.osd.clone().context("the OSD was never opened")?;
-    if !matches!(timeout(PATIENCE, osd.close()).await, Ok(Ok(()))) {
+    let Some(osd) = state.osd.clone() else {
+        host.release(id).await;
+        return Ok(());
+    };
+    if state.failure().is_some() || !matches!(timeout(PATIENCE, osd.close()).await, Ok(Ok(()))) {
         tracing::warn!("{id} was not closed cleanly, so its log is replayed when it returns");
     }
     if !steps::stop(state, "it is going offline").await {
@@ -152,7 +160,7 @@ async fn reopen(host: &dyn Host, cluster: Cluster<'_>, offline: &OsdState) -> Re
     let table = host.osds();
     let id = offline.id;
     let mut place = table.layout().place(id).context("it is not in the cluster file")?.clone();
-    place.life.offline_until_ns = None;
+    (place.life.offline_until_ns, place.life.failed) = (None, false);
     let (path, opened) = host.open(&mut place).await?;
     // The leader of a networked cluster fences an OSD when it appears.
     let fenced = match cluster {

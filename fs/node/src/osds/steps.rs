@@ -46,6 +46,7 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
         host.claim(folder, false)?;
     }
     let mounted = place.device.is_none().then(|| set.files.mounted_at(&path)).flatten();
+    let was_written_off = set.get(id).is_some_and(|former| former.is_written_off());
     let layout = set.rewrite(|layout| {
         if let Some(index) = back {
             layout.give_back(disk, index)?;
@@ -70,7 +71,7 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
         Ok(opened) => set.put(OsdState::new(id, path.clone(), opened)),
         Err(e) => {
             let why = format!("{e:#}");
-            set.put(OsdState::lost(id, path.clone(), format!("it could not be made: {why}")));
+            set.put(OsdState::lost(id, path.clone(), format!("it could not be made: {why}")).written_off_if(was_written_off));
             share(host);
             bail!("{id} could not be created in {}: {why}; restart to retry, or replace it again", path.display());
         }
@@ -125,7 +126,7 @@ async fn take_out(host: &dyn OsdHost, state: &OsdState, in_place: bool) -> anyho
         share(host);
         bail!("{} has hung requests and is out of service: pass another location for it, or restart Holdfast", state.id);
     }
-    let place = OsdState::lost(state.id, state.path.clone(), why.into());
+    let place = OsdState::lost(state.id, state.path.clone(), why.into()).written_off_if(state.is_written_off());
     // Until another is made nothing has changed for repair.
     if leaving {
         place.give_up();

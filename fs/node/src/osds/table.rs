@@ -179,15 +179,17 @@ impl OsdTable {
         // Not under the other lock: a disk that hangs must not keep `status` from looking.
         let mut layout = self.layout();
         layout.metadata_log = LogEnd::newer(layout.metadata_log, metadata.map(LogEnd::of));
+        let failed = self.failed_of_two();
         for state in self.list() {
-            let Some(osd) = state.osd.as_ref().filter(|_| state.failure().is_none()) else { continue };
             let Some(place) = layout.places.iter_mut().find(|p| p.id == state.id.0) else { continue };
+            place.life.failed |= failed == Some(state.id);
+            let Some(osd) = state.osd.as_ref().filter(|_| state.failure().is_none()) else { continue };
             let (opened, stable) = osd.reached();
             // Once the metadata log knows its folder too, what was being made is made.
             let standing = if place.life.state == Standing::Forming && metadata.is_some() { Standing::In } else { place.life.state };
             let mounted = place.device.is_none().then(|| self.files.mounted_at(&state.path)).flatten();
             let log = format!("{:032x}", osd.superblock().log_id);
-            place.life = Life { state: standing, log, opened, stable, filling: state.rebuilding(), mounted, ..place.life };
+            place.life = Life { state: standing, log, opened, stable, filling: state.rebuilding(), mounted, failed: false, ..place.life };
         }
         self.files.record(&layout, &self.list(), if self.is_unsaved() { Told::Changed } else { Told::Renewed })?;
         self.unsaved.store(false, Ordering::Release);
@@ -227,6 +229,23 @@ impl OsdTable {
         self.unsaved.store(false, Ordering::Release);
         self.inner.lock().layout = layout;
         Ok(told)
+    }
+
+    /// The other OSD, if this is a single process with two.
+    pub fn partner_of(&self, id: OsdId) -> Option<Arc<OsdState>> {
+        let inner = self.inner.lock();
+        let [first, second] = &inner.states[..] else { return None };
+        inner.layout.member.is_none().then(|| if first.id == id { second } else { first }.clone())
+    }
+
+    fn failed_of_two(&self) -> Option<OsdId> {
+        let failed = self.list().into_iter().find(|osd| osd.is_written_off() && !osd.is_offline())?;
+        self.partner_of(failed.id).map(|_| failed.id)
+    }
+
+    /// Whether [`Self::remember`] has yet to set [`Life::failed`], with which writes also continue after a restart.
+    pub fn has_unrecorded_failure(&self) -> bool {
+        self.failed_of_two().is_some_and(|id| self.inner.lock().layout.place(id).is_some_and(|place| !place.life.failed))
     }
 
     /// Whether a change that was given up may stand in some folders, and what holds is written nowhere yet.

@@ -129,6 +129,7 @@ impl DiskWatch {
                 && let Some(fault) = schedule.record(error.filter(|error| self.is_fault(error)))
             {
                 tracing::error!("{} is out of service: its disk has failed: {fault}", state.id);
+                osd.note_disk_failure();
                 break format!("its disk has failed: {fault}");
             }
         };

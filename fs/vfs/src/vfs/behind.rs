@@ -76,6 +76,10 @@ impl Objects for BehindMount {
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
         self.objects.neighbours(stripes)
     }
+    fn has_sole_survivor(&self) -> bool {
+        self.objects.has_sole_survivor()
+    }
+
     fn osds(&self) -> Vec<(OsdId, Option<String>)> {
         self.objects.osds()
     }

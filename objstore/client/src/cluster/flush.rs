@@ -297,5 +297,5 @@ pub(super) fn below(stripe: &StripeMeta, missing: u64, slots: &Slots) -> Option<
         there.count_ones() as usize,
         quorum::needed_in_zones(stripe.code, there, |shard| (slots.zone_of(stripe, shard), slots.site_of(stripe, shard))),
     );
-    (up < need).then_some(Below { missing, up, need })
+    (up < need && !slots.survivor_has(stripe.code, there, |shard| stripe.osds[shard])).then_some(Below { missing, up, need })
 }

@@ -7,6 +7,7 @@ use super::Cluster;
 use super::hosts::Hosts;
 use super::put::Round;
 use super::slot::{Slot, Slots};
+use super::survivor::MIRROR;
 use super::topology::Policy;
 use crate::{Error, Result};
 use holdfast_objstore_ec::placement::{Candidate, Site, follow_file, place, take_turns, without};
@@ -93,6 +94,9 @@ impl Cluster {
         known: &Known,
     ) -> Result<Plan> {
         let (code, open) = self.fit(known_slots, takes_part, wanted, len, known)?;
+        if open.len() < code.n() {
+            return known_slots.plan_on_survivor().ok_or(Error::Unavailable { up: open.len(), need: code.n() });
+        }
         let candidates: SmallVec<[Candidate; 16]> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
         let slot = |osd: &OsdId| known_slots.get(*osd).expect("placement answers candidates").clone();
         let policy = self.policy(code, known.class);
@@ -121,7 +125,7 @@ impl Cluster {
         Ok(Plan { code, homes: homes.iter().map(slot).collect(), spares: spares.iter().map(slot).collect(), host_max, policy })
     }
 
-    /// The widest code that fits, and the OSDs that can take its shards.
+    /// The widest code that fits, and the OSDs that can take its shards. Only a [survivor](super::survivor) is fewer than the code needs.
     pub(super) fn fit(
         &self,
         slots: &Slots,
@@ -136,8 +140,9 @@ impl Cluster {
             // A narrower code has larger shards, which fewer OSDs may have room for; so until it settles.
             let room = shard_bytes(code, len) as u64 + RECORD_OVERHEAD;
             let full = candidates(slots, &takes_part, self.config.owed_max, room, known, &mut open);
-            let with_room = wanted.narrowed(open.len() + full);
-            let fits = wanted.narrowed(open.len()).and_then(|fits| match &hosts {
+            let narrowed = |up: usize| wanted.narrowed(up).or_else(|| (up == 1 && slots.survivor().is_some()).then_some(MIRROR));
+            let with_room = narrowed(open.len() + full);
+            let fits = narrowed(open.len()).and_then(|fits| match &hosts {
                 Some(hosts) => hosts.narrow(fits, &Hosts::of(open.iter().map(|(s, _)| s.site.host)), full > 0),
                 None => Some(fits),
             });

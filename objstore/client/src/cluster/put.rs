@@ -35,6 +35,7 @@ pub(crate) struct Round {
     spares: SmallVec<[Arc<Slot>; 6]>,
     host_max: usize,
     policy: Option<super::topology::Policy>,
+    slots: Arc<super::slot::Slots>,
 }
 
 impl Round {
@@ -67,6 +68,9 @@ impl Round {
 
     /// How many acknowledged shards it takes to be done: no more than there are, when it is.
     pub fn needed(&self, code: Code) -> usize {
+        if self.acked.count_ones() == 1 && self.slots.survivor_has(code, self.acked, |shard| self.homes[shard].osd) {
+            return 1;
+        }
         quorum::needed_in_zones(code, self.acked, |shard| (self.homes[shard].zone(), self.homes[shard].site))
     }
 
@@ -121,6 +125,7 @@ impl Cluster {
             spares: plan.spares,
             host_max: plan.host_max,
             policy: plan.policy,
+            slots: self.slots(),
         };
         let one_domain = self.one_domain() || round.homes.iter().all(|s| s.domain == round.homes[0].domain);
         if one_domain && encoded.code.n() == 1 {

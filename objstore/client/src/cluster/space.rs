@@ -46,6 +46,10 @@ impl Cluster {
         let mut reports: Reports =
             self.slots().list.iter().filter(|s| self.has_report(s) && !s.leaving()).map(|s| (domain(s), s.service.space())).collect();
         reports.sort_unstable_by_key(|(host, _)| *host);
+        // The survivor alone limits what fits, as if its partner were its equal.
+        if reports.len() == 1 && code.m > 0 && self.slots().survivor().is_some() {
+            reports.push(reports[0]);
+        }
         reports
     }
 

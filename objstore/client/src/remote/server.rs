@@ -295,7 +295,7 @@ impl ShardServer {
         let osds = (self.osds)();
         let count = osds.len() as u64;
         let Some(osd) = osds.into_iter().find(|osd| osd.osd() == id) else {
-            return (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into() }), Arc::default());
+            return (Arc::new(DownOsd { osd: id, why: NOT_OPEN.into(), is_written_off: false }), Arc::default());
         };
 
         let gate = self.gates.lock().entry(id).or_default().clone();

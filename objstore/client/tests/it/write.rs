@@ -300,7 +300,7 @@ async fn lost_osds_keep_their_place() {
     let rig = Rig::new(6, Domains::One);
     let meta = rig.cluster.write(stripe(1, CODE, LARGE)).await.unwrap();
     let services = rig.osds.iter().enumerate().map(|(i, o)| match i {
-        2 => Arc::new(DownOsd { osd: OsdId(2), why: "its folder is gone".into() }) as Arc<dyn ShardService>,
+        2 => Arc::new(DownOsd { osd: OsdId(2), why: "its folder is gone".into(), is_written_off: false }) as Arc<dyn ShardService>,
         _ => o.clone() as Arc<dyn ShardService>,
     });
     let cluster = holdfast_objstore_client::Cluster::new(services.collect(), rig.budget.clone(), Config::default());

@@ -153,6 +153,9 @@ pub struct Life {
     /// While the OSD is offline: the wall-clock time at which its rebuild starts. No startup opens it, even after that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub offline_until_ns: Option<u64>,
+    /// Its disk has failed, and it has not served since. Only a single process with two OSDs records that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub failed: bool,
 }
 
 impl Life {

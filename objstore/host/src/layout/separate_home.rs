@@ -9,7 +9,7 @@ use std::path::PathBuf;
 /// Whether the arguments beside `--meta` are directories. A mistyped device must not become one.
 pub fn has_separate_home(disk: &RealDisk, named: &[PathBuf], metas: &[PathBuf]) -> bool {
     let known = metas.iter().find_map(|meta| read(disk, &absolute(meta).ok()?).ok()?);
-    let is_directory = |path: &PathBuf| path.is_dir() || !path.starts_with("/dev") && !path.exists();
+    let is_directory = |path: &PathBuf| path.is_dir() || !path.exists() && !crate::volatile::is_missing_device(path);
     match known {
         Some(file) => file.separate_home,
         None => !metas.is_empty() && !named.is_empty() && named.iter().all(is_directory),

@@ -146,7 +146,7 @@ impl Log {
         file.write_at(0, start).await.inspect_err(|e| shared.count_write_error(e))?;
         if let Err(e) = file.flush_all().await {
             failpoint::reached("osd.log.checkpoint_flush_failed");
-            return Err(shared.fail_write(format!("a flush failed: {e}")));
+            return Err(shared.fail_write(format!("a flush failed: {e}"), e.is_disk_fault()));
         }
         let first = {
             let mut st = shared.state.lock();

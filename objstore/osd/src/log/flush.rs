@@ -64,7 +64,7 @@ impl Log {
         // Concurrent flushes share one journal commit of the host filesystem.
         if let Err(e) = futures::future::try_join_all(files.iter().map(|segment| segment.flush())).await {
             failpoint::reached("osd.log.flush_failed");
-            return Err(shared.fail_write(format!("a flush failed: {e}")));
+            return Err(shared.fail_write(format!("a flush failed: {e}"), e.is_disk_fault()));
         }
         shared.counters.flushes.inc();
         shared.note_commit(began);

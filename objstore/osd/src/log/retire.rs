@@ -64,7 +64,10 @@ impl Log {
                 }
                 Err(e) => {
                     failpoint::reached("osd.log.retire_failed");
-                    Err(this.fail_write(format!("the header of segment {} could not be written: {e}", segment.header.number)))
+                    Err(this.fail_write(
+                        format!("the header of segment {} could not be written: {e}", segment.header.number),
+                        e.is_disk_fault(),
+                    ))
                 }
             }
         })

@@ -53,6 +53,8 @@ pub(super) struct Shared {
 }
 
 pub(super) struct State {
+    /// An error of the disk has taken the log or its OSD out of service, or is about to.
+    pub has_disk_failed: bool,
     /// In service, by life; all but the active one are sealed.
     pub segments: BTreeMap<u32, InService>,
     pub active: Option<Active>,
@@ -271,7 +273,8 @@ impl Shared {
     }
 
     /// Like [`Shared::fail`], for an error of the device.
-    pub fn fail_write(&self, why: String) -> Error {
+    pub fn fail_write(&self, why: String, is_disk_fault: bool) -> Error {
+        self.state.lock().has_disk_failed |= is_disk_fault;
         self.counters.write_errors.inc();
         self.fail(why)
     }
@@ -337,6 +340,12 @@ impl Log {
     /// The highest sequence number given.
     pub fn last_seq(&self) -> u64 {
         self.0.state.lock().seq_next - 1
+    }
+    pub fn has_disk_failed(&self) -> bool {
+        self.0.state.lock().has_disk_failed
+    }
+    pub fn note_disk_failure(&self) {
+        self.0.state.lock().has_disk_failed = true;
     }
     /// Why the log is out of service, if it is.
     pub fn failure(&self) -> Option<String> {

@@ -379,8 +379,11 @@ impl Drop for PreparationEnds {
             }
         }
         match failure {
-            Some(Error::Io(DiskError::Poisoned { why, .. })) => drop(self.shared.fail_write(format!("a flush failed: {why}"))),
-            Some(e) => drop(self.shared.fail_write(format!("a segment could not be prepared: {e}"))),
+            Some(Error::Io(DiskError::Poisoned { why, .. })) => drop(self.shared.fail_write(format!("a flush failed: {why}"), true)),
+            Some(e) => {
+                let is_disk_fault = matches!(&e, Error::Io(e) if e.is_disk_fault());
+                drop(self.shared.fail_write(format!("a segment could not be prepared: {e}"), is_disk_fault));
+            }
             None => self.shared.changed.notify_waiters(),
         }
     }

@@ -422,7 +422,7 @@ impl Place {
         self.open = false;
         if let Err(e) = written {
             failpoint::reached("osd.log.append_failed");
-            return Err(self.shared.fail_write(format!("an append failed: {e}")));
+            return Err(self.shared.fail_write(format!("an append failed: {e}"), e.is_disk_fault()));
         }
         let appended = Appended { seq: self.seq, location: head.location };
         if !head.crcs.is_empty() {

@@ -137,6 +137,9 @@ impl Inner {
                 if failed >= self.config.read_errors_max {
                     failpoint::reached("osd.read_errors_max");
                     let why = format!("{failed} reads in a row failed, the last with: {e}");
+                    if matches!(&e, log::Error::Io(e) if e.is_disk_fault()) {
+                        self.log.note_disk_failure();
+                    }
                     self.state.lock().failure.get_or_insert(why.clone());
                     return self.down(why);
                 }

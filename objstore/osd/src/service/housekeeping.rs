@@ -364,6 +364,11 @@ impl Osd {
         work.await.map_err(|e| inner.refused(e))
     }
 
+    /// Records that the [`Osd::stop`] that follows is due to errors of the disk.
+    pub fn note_disk_failure(&self) {
+        self.0.log.note_disk_failure();
+    }
+
     /// Takes it out of service at once and for good, whatever it has in hand; completes when nothing of it is being written any more, so
     /// that its place may be given to another. Its files are closed by then.
     pub async fn stop(&self, why: &str) {

@@ -317,6 +317,10 @@ impl ShardService for Osd {
         self.0.steps.load(Ordering::Relaxed)
     }
 
+    fn is_written_off(&self) -> bool {
+        self.0.log.has_disk_failed() && self.0.failure().is_some()
+    }
+
     fn failure(&self) -> Option<String> {
         self.0.failure()
     }

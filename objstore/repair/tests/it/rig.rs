@@ -234,7 +234,7 @@ impl Device {
     pub fn service(&self, id: usize) -> Arc<dyn ShardService> {
         match &self.osd {
             Some(osd) => Arc::new(osd.clone()),
-            None => Arc::new(DownOsd { osd: OsdId(id as u16), why: "the test took it away".into() }),
+            None => Arc::new(DownOsd { osd: OsdId(id as u16), why: "the test took it away".into(), is_written_off: false }),
         }
     }
 }

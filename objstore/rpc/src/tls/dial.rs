@@ -1,7 +1,7 @@
 //! Opens a TLS stream to a node: name lookup, TCP and the handshake.
 
 use super::{Socket, Stream, TRANSFER_BYTES};
-use crate::{Error, pki};
+use crate::{Error, Occupant, pki};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use rustls::ClientConfig;
@@ -59,6 +59,18 @@ async fn connect_any(mut addresses: VecDeque<std::net::SocketAddr>) -> io::Resul
         }
     }
     Err(last_error)
+}
+
+pub async fn occupant(address: &str, cluster: u128, config: Arc<ClientConfig>) -> Occupant {
+    let error = match dial(address, cluster, config, true).await {
+        Ok(stream) => return super::config::peer(cluster, &stream).map_or(Occupant::Unidentified, Occupant::Peer),
+        Err(error) => error,
+    };
+    match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::BadSignature)) => Occupant::OtherKeys,
+        Some(rustls::Error::AlertReceived(_)) => Occupant::Unidentified,
+        _ => Occupant::Nobody,
+    }
 }
 
 /// Classifies a failure to connect.

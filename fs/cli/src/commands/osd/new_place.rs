@@ -8,7 +8,7 @@ use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::storage::ownership::{create_directory, path_of, trusted_path};
 use holdfast_objstore_base::real::{RealDisk, mounts};
 use holdfast_objstore_host::mounts::{filesystem_point, resolved};
-use holdfast_objstore_host::{layout, silent};
+use holdfast_objstore_host::{layout, silent, unmounted};
 use nix::sys::stat::{Mode, umask};
 use nix::sys::statvfs::{FsFlags, statvfs};
 use std::fs::Metadata;
@@ -25,8 +25,12 @@ pub fn directories(status: &Status) -> Vec<(&str, PathBuf)> {
     local.filter_map(|osd| Some((osd.id.as_str(), Path::new(&osd.path).parent()?.to_path_buf()))).collect()
 }
 
-/// A warning if `dir` is on the root filesystem, and the node's other directories are not.
+/// A warning if the disk of `dir` is not mounted, or if it is on the root filesystem and the node's other directories are not.
 pub fn doubt(dir: &Path, status: &Status) -> Option<String> {
+    if let Some((_, Some(warning))) = silent::ask(&RealDisk::new(), &[dir.into()], DISK_TIMEOUT, |_, dir| unmounted::by_fstab(dir)).pop() {
+        return Some(warning);
+    }
+
     let table = mounts().ok()?;
     let is_on_root = move |path: &Path| filesystem_point(&table, &resolved(path)) == Path::new("/");
     let others = Vec::from_iter(directories(status).into_iter().map(|(_, dir)| dir));
@@ -37,9 +41,7 @@ pub fn doubt(dir: &Path, status: &Status) -> Option<String> {
     // The path of an unmounted disk leads to the root filesystem too, but has no cluster file.
     let is_used_on_root = move |_: &RealDisk, dir: &Path| is_on_root(dir) && dir.join(layout::FILE).exists();
     let has_company = silent::ask(&RealDisk::new(), &others, DISK_TIMEOUT, is_used_on_root).iter().any(|(_, is_used)| *is_used);
-    (!has_company).then(|| {
-        format!("{} is on the root filesystem, unlike the other OSDs; the path may be mistyped, or its disk not mounted", dir.display())
-    })
+    (!has_company).then(|| unmounted::alone_on_root(dir))
 }
 
 /// A directory that root has prepared for the node.

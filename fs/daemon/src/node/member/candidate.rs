@@ -165,7 +165,7 @@ impl Candidate {
             layout.home().join(files::MAP).display()
         );
         files::store(layout, disk, files::IDENTITY, &file)?;
-        Ok(Plan { candidate: self, file, map })
+        Ok(Plan { candidate: self, file, map, is_forced: false })
     }
 }
 

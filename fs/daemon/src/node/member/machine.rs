@@ -15,7 +15,7 @@ use holdfast_objstore_proto::cluster::{ClusterMap, Secret};
 use holdfast_objstore_proto::disks::DiskReport;
 use holdfast_objstore_repair::ScrubStore;
 use parking_lot::Mutex;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 pub struct LocalMachine {
@@ -28,12 +28,14 @@ pub struct LocalMachine {
     roots: Arc<Roots>,
     scrubs: Arc<dyn ScrubStore>,
     unconfirmed: Arc<AtomicBool>,
+    /// The node was started with a forced key file.
+    is_forced: bool,
     /// Held while the identity or the map is written.
     writing: Arc<Mutex<()>>,
 }
 
 impl LocalMachine {
-    pub fn new(storage: &Storage, file: NodeFile, replica: Option<Arc<Replica>>, answerer: Answerer) -> Self {
+    pub fn new(storage: &Storage, file: NodeFile, is_forced: bool, replica: Option<Arc<Replica>>, answerer: Answerer) -> Self {
         Self {
             osds: storage.osds.clone(),
             file: Mutex::new(file),
@@ -43,6 +45,7 @@ impl LocalMachine {
             roots: storage.roots.clone(),
             scrubs: upkeep::scrub_file(storage.osds.clone()),
             unconfirmed: storage.unconfirmed.clone(),
+            is_forced,
             writing: Arc::default(),
         }
     }
@@ -132,9 +135,13 @@ impl Machine for LocalMachine {
             return Sealed::WithCurrentKey;
         }
 
-        let own = file.authority.as_ref().filter(|_| file.sealing.needs_retired(&stored.0));
-        let replacement = own.and_then(|authority| files::seal(&file.sealing.current, authority).ok());
-        replacement.map_or(Sealed::WithUnknownKey, |replacement| Sealed::WithRetiredKey { replacement })
+        // On etcd, a node that has missed a later rotation can win an election while its forced file is still configured.
+        let may_force = self.is_forced && (self.osds.layout().backends.etcd.is_none() || self.unconfirmed.load(Ordering::Acquire));
+        match file.authority.as_ref().and_then(|authority| files::seal(&file.sealing.current, authority).ok()) {
+            Some(replacement) if file.sealing.needs_retired(&stored.0) => Sealed::WithRetiredKey { replacement },
+            Some(replacement) if may_force => Sealed::WithLostKey { replacement },
+            _ => Sealed::WithUnknownKey,
+        }
     }
 
     fn scrubs(&self) -> Arc<dyn ScrubStore> {

@@ -165,7 +165,9 @@ async fn report(request: ReportEncryption, node: &LocalNode) -> Result<Report> {
 
 async fn own_warnings(node: &LocalNode) -> Verdict {
     let layout = node.storage.osds.layout();
-    let conditions = node.storage.osds.encryption.conditions(Some(&layout)).await;
+    let mut conditions = node.storage.osds.encryption.conditions(Some(&layout)).await;
+    // These also reach the leader with the report, so that the status of every node has them.
+    conditions.extend(node.osds.in_memory());
 
     let mut warnings = Verdict::default();
     warnings.add(&prefix(node.mode.member().map(|member| member.host.as_str())), conditions);

@@ -30,7 +30,7 @@ use holdfast_objstore_host::layout::{self, Layout, OsdPlace};
 use holdfast_objstore_host::mounts::is_away;
 use holdfast_objstore_host::osd::{self, Opened, Opening};
 use holdfast_objstore_host::room;
-use holdfast_objstore_host::{credentials, devices};
+use holdfast_objstore_host::{credentials, devices, volatile};
 use holdfast_objstore_osd::{Inspect, inspect};
 use holdfast_objstore_proto::{DeviceId, OsdId};
 use std::path::{Path, PathBuf};
@@ -86,6 +86,7 @@ impl OsdManager {
                 (None, state.path.clone())
             }
         };
+        path.parent().map_or(Ok(()), volatile::refuse_missing_device)?;
         osd::refuse_used(layout.cluster, &path, &set.disk)?;
         set.encryption.check_new(path.parent().unwrap_or(&path))?;
         if dir.is_some() {
@@ -159,6 +160,7 @@ impl OsdManager {
             // Whoever was cut off and asks again wants one, not two.
             return Ok(format!("{osd} is in service in {path} already; nothing was changed"));
         }
+        volatile::refuse_missing_device(&dir)?;
         let (home, path) = self.new_place(&layout, &dir, id)?;
         osd::refuse_used(layout.cluster, &path, &self.osds.disk)?;
         self.osds.encryption.check_new(&dir)?;

@@ -91,7 +91,7 @@ impl OsdManager {
         let began =
             now.as_ref().is_some_and(|now| layout.metadata_log.as_ref().is_none_or(|end| (end.start, &end.log) != (now.start, &now.log)));
         let grew = progress && now.as_ref().zip(layout.metadata_log.as_ref()).is_some_and(|(now, end)| now.record > end.record);
-        if !self.osds.list().iter().any(filled) && !began && !grew && !self.osds.is_unsaved() {
+        if !self.osds.list().iter().any(filled) && !began && !grew && !self.osds.has_unrecorded_failure() && !self.osds.is_unsaved() {
             return;
         }
         let Ok(_one) = self.osds.change.try_lock() else { return };
@@ -121,6 +121,7 @@ impl OsdSet {
             let Some(osd) = state.osd.as_ref().filter(|_| state.failure().is_none()) else { continue };
             let on_device = if devices { self.disk.mend_device(&state.path) } else { Ok(false) };
             if on_device.as_ref().is_err_and(|e| e.is_of_device()) {
+                osd.note_disk_failure();
                 failed.push(state.clone());
                 continue;
             }

@@ -1,7 +1,7 @@
 //! What a leader does about disks, for a single process: it keeps their records, and checks whether one may go offline.
 
 use super::Single;
-use holdfast_meta_manager::{REPAIR_WAIT, obstacle_for_unsynced_writes};
+use holdfast_meta_manager::{REPAIR_WAIT, obstacle_for_unsynced_writes, uncommitted_refusal};
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::meta::MetaResult;
 use std::time::Duration;
@@ -41,7 +41,10 @@ impl Single {
         let absent = self.osds.list().iter().filter(|osd| osd.id == id || osd.failure().is_some() && !osd.leaving()).count();
         let mut obstacles = Vec::from_iter(obstacle_for_unsynced_writes(&buckets, absent));
         let left = self.taking().iter().filter(|(osd, _)| *osd != id).count();
-        if buckets.iter().any(|(bucket, _)| bucket.code.narrowed(left).is_none()) {
+        if left == 1 && self.osds.partner_of(id).is_some() {
+            // This OSD may have taken writes alone.
+            obstacles.extend(uncommitted_refusal(&self.background.service, self.cluster(), id, &[]).await?);
+        } else if buckets.iter().any(|(bucket, _)| bucket.code.narrowed(left).is_none()) {
             obstacles.push(format!("{left} of the OSDs would be left, which is too few for writes"));
         }
         let unreadable = self.named(id, &[]).await?.needed;

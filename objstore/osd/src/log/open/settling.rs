@@ -95,6 +95,7 @@ pub(super) fn assemble(
         tasks: 0,
         writing: 0,
         failed: None,
+        has_disk_failed: false,
         checkpoints,
         checkpointed: root.checkpointed,
     };

@@ -90,7 +90,7 @@ pub async fn take_in_late(manager: Weak<OsdManager>, mut late: Late) {
             tracing::error!("{id} is lost: {why}");
             let lost = if is_locked { OsdState::locked(id, path.clone()) } else { OsdState::lost(id, path.clone(), why) };
             lost.drain(state.draining());
-            set.put(lost);
+            set.put(lost.written_off_if(state.is_written_off()));
             steps::share(&*manager);
         }
         set.late.lock().remove(&path);

@@ -7,9 +7,10 @@ use crate::storage::osds::OsdManager;
 use anyhow::{Context, Result, ensure};
 use holdfast_objstore_host::devices;
 use holdfast_objstore_host::layout::{self, Layout, OsdPlace};
+use holdfast_objstore_host::mounts::resolved;
 use holdfast_objstore_host::osd::Opened;
 use holdfast_objstore_proto::OsdId;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -33,23 +34,24 @@ impl OsdManager {
         if let Ok(Ok(Err(e))) = timeout(STOPPING, spawn_blocking(move || disk.close_below(&meta))).await {
             tracing::warn!("the disk of {id} cannot be unmounted yet: {e}");
         }
-        // The admin socket follows the metadata within a second. Until then it keeps the filesystem busy.
-        let socket_has_left = async {
+        // The admin socket follows the metadata within a second. Until then it keeps the filesystem busy, as does a write in flight.
+        let all_has_left = async {
             loop {
-                let socket = layout.dirs[place.dir].join(ADMIN_SOCKET);
-                if !spawn_blocking(move || socket.exists()).await.unwrap_or(false) {
+                let dir = layout.dirs[place.dir].clone();
+                if !spawn_blocking(move || dir.join(ADMIN_SOCKET).exists() || has_open_file_in(&dir)).await.unwrap_or(false) {
                     return;
                 }
                 sleep(POLL_INTERVAL).await;
             }
         };
         // A killed process leaves its socket behind.
-        let _ = timeout(STOPPING, socket_has_left).await;
+        let _ = timeout(STOPPING, all_has_left).await;
     }
 
     /// Opens an offline OSD. `place` no longer has the mark.
     pub async fn open_offline(&self, place: &mut OsdPlace) -> Result<(PathBuf, Opened)> {
         let mut layout = self.osds.layout();
+        self.osds.refuse_late(&layout.dirs[place.dir].join(&place.path))?;
         match place.device {
             Some(_) => self.attach_again(&layout, place).await?,
             None => self.lock_again(&layout, place).await?,
@@ -98,4 +100,11 @@ impl OsdManager {
         answers::in_time(&path, move || disk.attach_device(&device)).await??;
         Ok(())
     }
+}
+
+/// Whether this process has `dir` or anything below it open. Blocks.
+fn has_open_file_in(dir: &Path) -> bool {
+    let dir = resolved(dir);
+    let descriptors = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    descriptors.filter_map(|entry| std::fs::read_link(entry.path()).ok()).any(|path| path.starts_with(&dir))
 }
