@@ -1,9 +1,11 @@
 //! Many mounts of the shipped code on three hosts with six slow disks, at 4+2. Each scenario returns counts, and its test judges them.
 
 mod rig;
+mod stragglers;
 mod streams;
 mod updated;
 
+pub use stragglers::{DiskTrouble, Reads, Saves};
 pub use streams::{Links, Streamed};
 
 use crate::multinode::Mounted;

@@ -21,6 +21,7 @@ mod flush;
 mod hedges;
 mod hosts;
 mod impaired;
+mod lagging;
 mod late;
 mod makeup;
 mod outage;

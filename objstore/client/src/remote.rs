@@ -9,6 +9,7 @@ mod channels;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
 mod gate;
+mod get_memory;
 mod link;
 mod parity;
 #[cfg(feature = "testing")]

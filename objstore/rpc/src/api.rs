@@ -8,6 +8,7 @@ use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_proto::cluster::{NodeId, TokenId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use std::any::Any;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -80,7 +81,7 @@ pub struct Target {
 }
 
 /// A request or a reply.
-#[derive(Debug, Clone, Default, Eq)]
+#[derive(Debug, Clone, Default)]
 pub struct Message {
     /// A postcard value that the protocol defines.
     pub head: Bytes,
@@ -88,7 +89,11 @@ pub struct Message {
     pub body: Bytes,
     /// A large body as it arrived, with the block checksums that were computed while its bytes were in the processor's cache.
     pub(crate) received: Option<Arc<(Bytes, Vec<u32>)>>,
+    /// See [`Message::holding`].
+    pub(crate) _guard: Option<Arc<dyn Any + Send + Sync>>,
 }
+
+impl Eq for Message {}
 
 impl PartialEq for Message {
     fn eq(&self, other: &Self) -> bool {
@@ -99,7 +104,12 @@ impl PartialEq for Message {
 impl Message {
     /// A message whose head is already encoded.
     pub fn from_parts(head: Bytes, body: Bytes) -> Self {
-        Self { head, body, received: None }
+        Self { head, body, received: None, _guard: None }
+    }
+
+    /// Keeps `guard` until the message is dropped. The transport drops a reply when the socket has taken it, or has closed.
+    pub fn holding(self, guard: impl Any + Send + Sync) -> Self {
+        Self { _guard: Some(Arc::new(guard)), ..self }
     }
 
     /// Whether `crcs` are the checksums of the body's blocks.

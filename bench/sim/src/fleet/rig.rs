@@ -170,7 +170,12 @@ impl Rig {
     }
 
     pub async fn save(&self, mount: &Mounted, file: usize) -> Result<(), Broken> {
-        Box::pin(save(&mount.vfs, file, self.contents(file))).await.map_err(|error| stuck(format!("saving file {file}: {error}")))
+        self.save_with(mount, file, async {}).await
+    }
+
+    pub async fn save_with(&self, mount: &Mounted, file: usize, before_sync: impl Future<Output = ()>) -> Result<(), Broken> {
+        let saved = Box::pin(save(&mount.vfs, file, self.contents(file), before_sync)).await;
+        saved.map_err(|error| stuck(format!("saving file {file}: {error}")))
     }
 
     pub async fn load(&self, mount: &Mounted, file: usize) -> Result<(), Broken> {
@@ -182,7 +187,7 @@ impl Rig {
     }
 }
 
-async fn save(vfs: &Vfs, file: usize, contents: Bytes) -> Result<(), Error> {
+async fn save(vfs: &Vfs, file: usize, contents: Bytes, before_sync: impl Future<Output = ()>) -> Result<(), Error> {
     let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT | libc::O_EXCL, kill_suidgid: false };
     let created = vfs.create(CALLER, CreateArgs { parent: ROOT, name: name(&file.to_string()), mode: 0o644, open }).await?;
     let (node, handle) = (created.entry.attr.node, created.open.handle);
@@ -194,6 +199,7 @@ async fn save(vfs: &Vfs, file: usize, contents: Bytes) -> Result<(), Error> {
         vfs.write(args).await?;
     }
 
+    before_sync.await;
     vfs.fsync(handle, false).await?;
     vfs.flush(handle).await?;
     vfs.release(handle);

@@ -45,6 +45,9 @@ struct Link {
     sending_until: Option<Instant>,
     receiving_until: Option<Instant>,
     traffic: Traffic,
+    /// The bodies of the replies that its node has made, and that have not crossed yet.
+    unsent_reply_bytes: u64,
+    unsent_reply_bytes_max: u64,
 }
 
 /// Processes are named by their addresses.
@@ -71,6 +74,17 @@ impl Wires {
 
     pub fn traffic(&self, address: &str) -> Traffic {
         self.links.lock().get(address).map(|link| link.traffic).unwrap_or_default()
+    }
+
+    pub fn unsent_reply_bytes_max(&self, address: &str) -> u64 {
+        self.links.lock().get(address).map_or(0, |link| link.unsent_reply_bytes_max)
+    }
+
+    fn count_unsent_reply(&self, address: &str, change_bytes: i64) {
+        let mut links = self.links.lock();
+        let link = links.entry(address.into()).or_default();
+        link.unsent_reply_bytes = link.unsent_reply_bytes.saturating_add_signed(change_bytes);
+        link.unsent_reply_bytes_max = link.unsent_reply_bytes_max.max(link.unsent_reply_bytes);
     }
 
     pub fn set_parity_fault(&self, node: &str, fault: Option<ParityFault>) {
@@ -180,7 +194,9 @@ impl Handler for Wired<Arc<dyn Handler>> {
                 None => self.inner.handle(peer, request).await?,
             };
 
+            self.wires.count_unsent_reply(&self.address, reply.body.len() as i64);
             self.wires.carry(&self.address, from, reply.body.len()).await;
+            self.wires.count_unsent_reply(&self.address, -(reply.body.len() as i64));
             Ok(reply)
         })
     }

@@ -13,5 +13,6 @@ mod scans;
 mod scopes;
 mod search;
 mod stale;
+mod stragglers;
 mod updated;
 mod upgrade;

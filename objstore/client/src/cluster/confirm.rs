@@ -5,8 +5,10 @@
 
 use super::Cluster;
 use super::flush::below;
+use super::lagging::Patience;
+use super::plan::Known;
 use super::queues::Asked;
-use super::slot::Slots;
+use super::slot::{Slot, Slots};
 use crate::{Error, Result};
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use holdfast_objstore_proto::queue::Transfer;
@@ -37,11 +39,13 @@ impl Cluster {
         let deadline = limit.map(|limit| Instant::now() + limit);
         let (mut pending, mut pause): (Vec<usize>, _) = ((0..stripes.len()).collect(), RETRY_AFTER);
         let mut watch = self.admission.watch_flush(stripes.first().map(|stripe| stripe.id));
+        let mut is_first = true;
         loop {
             let is_last = deadline.map_or_else(|| self.is_closed(), |deadline| self.has_waited(deadline));
             let slots = self.slots();
             let batch: Vec<_> = pending.iter().map(|at| stripes[*at].clone()).collect();
-            let replies = self.confirm(&batch, &slots).await;
+            // If a stripe could not be written again without a lagging OSD, the next attempt waits for that OSD.
+            let replies = self.confirm(&batch, &slots, std::mem::take(&mut is_first)).await;
             let settled: Vec<_> =
                 stream::iter(0..batch.len()).map(|n| self.settle(&batch[n], replies[n], &slots)).buffered(RESTORES_MAX).collect().await;
             let mut failure = None;
@@ -66,7 +70,7 @@ impl Cluster {
     }
 
     /// Flushes every OSD of the stripes. Shards that the write skipped are named too, because they may have arrived since.
-    async fn confirm(&self, stripes: &[Arc<StripeMeta>], slots: &Slots) -> Vec<Shards> {
+    async fn confirm(&self, stripes: &[Arc<StripeMeta>], slots: &Slots, may_bypass: bool) -> Vec<Shards> {
         let mut replies: Vec<_> = stripes.iter().map(|s| Shards { unconfirmed: s.code.all_shards(), absent: 0 }).collect();
         let mut asked: BTreeMap<OsdId, Vec<(usize, FlushToken)>> = BTreeMap::new();
         for (at, stripe) in stripes.iter().enumerate() {
@@ -89,11 +93,13 @@ impl Cluster {
         let mut hedge = self.hedge(&self.flush_times, asked.keys().copied());
         let mut late: Asked = asked.keys().map(|osd| (*osd, slots.get(*osd).is_some())).collect();
         let mut check_at = Instant::now() + hedge.delay;
+        let mut patience = Patience::new(stripes.iter().map(|stripe| u64::from(stripe.len)).sum());
         while !flushes.is_empty() {
             let has_quorum = stripes.iter().zip(&replies).all(|(stripe, shards)| below(stripe, shards.unconfirmed, slots).is_none());
             tokio::select! {
                 biased;
                 Some((osd, reply)) = flushes.next() => {
+                    patience.note_answer();
                     late.iter_mut().for_each(|(other, is_late)| *is_late &= *other != osd);
                     let (Some(tokens), Ok(absent)) = (asked.remove(&osd), reply) else { continue };
                     let absent = BTreeSet::from_iter(absent);
@@ -105,6 +111,16 @@ impl Cluster {
                     }
                 }
                 () = hedge.due(self, &late, Transfer::default()), if has_quorum => break,
+                () = patience.exhausted(self, || late.clone()), if may_bypass && !has_quorum => {
+                    let can_go_on = |s: &StripeMeta, lacks| {
+                        let can_rewrite = || self.can_make_up(s, lacks) && self.can_bypass(&late, s.id, s.code, s.len, &Known::default());
+                        below(s, lacks, slots).is_none() || can_rewrite()
+                    };
+                    if stripes.iter().zip(&replies).all(|(stripe, shards)| can_go_on(stripe, shards.unconfirmed)) {
+                        asked.keys().filter_map(|osd| slots.get(*osd)).for_each(Slot::mark_overdue_until_flushed);
+                        break;
+                    }
+                }
                 () = sleep_until(check_at), if !has_quorum => {
                     let hung = asked.keys().all(|osd| slots.get(*osd).is_none_or(|s| s.hangs()));
                     let can_go_on = |s: &StripeMeta, lacks| below(s, lacks, slots).is_none() || self.can_make_up(s, lacks);

@@ -3,6 +3,7 @@
 //! Fault tolerance comes first: an impaired OSD is passed over only for one that places the stripe as well, zones and classes included.
 
 use super::Cluster;
+use super::lagging::judge_crawling;
 use super::slot::{Slot, Slots};
 use super::topology::Policy;
 use crate::Impairment;
@@ -23,7 +24,9 @@ impl Cluster {
         let slots = self.slots();
         let profiles: Vec<_> =
             slots.list.iter().map(|slot| if slot.failure().is_none() { slot.service.profile() } else { OsdProfile::default() }).collect();
-        slots.list.iter().zip(judge(&profiles)).for_each(|(slot, impairment)| slot.set_impairment(impairment));
+        for ((slot, impairment), crawling) in slots.list.iter().zip(judge(&profiles)).zip(judge_crawling(&slots)) {
+            slot.set_impairment(impairment.or(crawling.map(|times| Impairment::Slow { times })));
+        }
     }
 
     /// Whether an OSD in service fails to read any of its first few shards. This finds a dead disk on a node that cannot probe it.

@@ -67,7 +67,7 @@ impl Cluster {
 
     /// The stripe in the widest narrower code that fits without the OSDs that failed it.
     async fn narrower(&self, stripe: &Arc<StripeMeta>, failed: &[OsdId]) -> Result<Arc<StripeMeta>> {
-        let mut known = Known::default();
+        let mut known = Known { may_bypass: self.is_networked(), ..Known::default() };
         known.refused.extend(failed.iter().map(|osd| (*osd, false)));
         let code = self.plan(stripe.id, stripe.code, stripe.len, &known)?.code;
         // A remote client cannot drop what an abandoned attempt left, so it learns which keys to avoid.

@@ -29,6 +29,8 @@ pub(crate) struct Known {
     pub own: bool,
     /// The class of its bucket.
     pub class: Option<DeviceClass>,
+    /// A client waits for it, so it avoids OSDs that lag.
+    pub may_bypass: bool,
     /// The place of a large stripe in its file.
     pub origin: Option<Hint>,
     /// OSDs that refused a shard; `true`: for want of room.
@@ -72,6 +74,11 @@ impl Cluster {
     /// those in service carry.
     pub(crate) fn plan(&self, id: StripeId, wanted: Code, len: u32, known: &Known) -> Result<Plan> {
         let slots = self.slots();
+        let has_laggard = known.may_bypass && slots.list.iter().any(|slot| slot.lags());
+        if has_laggard && let Some(plan) = self.plan_bypass(&slots, Slot::lags, id, wanted, len, known) {
+            return Ok(plan);
+        }
+
         match self.plan_with(&slots, |slot| !slot.hangs(), id, wanted, len, known) {
             // Where nothing can be written without those that hang, they are waited for.
             Err(_) if slots.list.iter().any(|s| s.hangs()) => self.plan_with(&slots, |_| true, id, wanted, len, known),
@@ -84,7 +91,7 @@ impl Cluster {
         self.plan_with(&self.slots(), |slot| !slot.hangs(), id, code, len, &Known::default()).is_ok()
     }
 
-    fn plan_with(
+    pub(super) fn plan_with(
         &self,
         known_slots: &Slots,
         takes_part: impl Fn(&Slot) -> bool,

@@ -5,8 +5,9 @@
 //! rest goes on in the background, bounded per OSD.
 
 use super::encoded::Encoded;
+use super::lagging::{Overdue, Patience};
 use super::parity::Route;
-use super::plan::Plan;
+use super::plan::{Known, Plan};
 use super::queues::Asked;
 use super::slot::{Owed, Slot};
 use super::{Cluster, quorum};
@@ -117,7 +118,14 @@ async fn put_on(slot: Arc<Slot>, put: ShardPut, route: Option<Arc<Route>>) -> An
 
 impl Cluster {
     /// Puts all shards of `encoded` as planned. A spare always gets a plain put.
-    pub(super) async fn put_all(&self, write: &StripeWrite, encoded: &Encoded, plan: Plan, route: Option<&Arc<Route>>) -> Round {
+    pub(super) async fn put_all(
+        &self,
+        write: &StripeWrite,
+        encoded: &Encoded,
+        plan: Plan,
+        known: &Known,
+        route: Option<&Arc<Route>>,
+    ) -> Round {
         let mut round = Round {
             acked: 0,
             homes: plan.homes,
@@ -143,7 +151,7 @@ impl Cluster {
         if one_domain {
             exec::side_by_side(self.all_answers(write, encoded, &mut round, puts)).await;
         } else {
-            exec::side_by_side(Box::pin(self.quorum_of_answers(write, encoded, &mut round, puts, route))).await;
+            exec::side_by_side(Box::pin(self.quorum_of_answers(write, encoded, &mut round, puts, known, route))).await;
         }
         round
     }
@@ -169,8 +177,10 @@ impl Cluster {
         encoded: &Encoded,
         round: &mut Round,
         mut puts: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
+        known: &Known,
         route: Option<&Arc<Route>>,
     ) {
+        let mut patience = Patience::new(0);
         let mut hedge = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
         let transfer = Transfer { bytes: encoded.shards[0].0.len() as u64, is_put: true, is_background: crate::demand::is_maintenance() };
         let look = tokio::time::sleep(LOOK_EVERY);
@@ -179,6 +189,7 @@ impl Cluster {
         loop {
             let enough = round.acked.count_ones() as usize >= round.needed(encoded.code);
             let asked = if enough { round.asked() } else { Asked::new() };
+            let may_bypass = known.may_bypass && !enough && round.acked.count_ones() >= encoded.code.k.into();
             let due = async {
                 if let Some(route) = route {
                     route.settled().await;
@@ -192,11 +203,19 @@ impl Cluster {
                         hedge.record();
                         return;
                     }
-                    Some((shard, result)) => if let Some(spare) = self.answer(round, shard, result) {
-                        again.push(put_on(spare, self.shard_put(write, encoded, shard), None));
-                    },
+                    Some((shard, result)) => {
+                        patience.note_answer();
+                        if let Some(spare) = self.answer(round, shard, result) {
+                            again.push(put_on(spare, self.shard_put(write, encoded, shard), None));
+                        }
+                    }
                 },
                 () = due, if enough => break,
+                () = patience.exhausted(self, || round.asked()), if may_bypass => {
+                    if self.can_bypass(&round.asked(), write.id, encoded.code, encoded.len, known) {
+                        return self.leave(round, puts, again);
+                    }
+                }
                 () = &mut look, if !enough => {
                     let hang = round.pending().all(|(_, home)| home.hangs());
                     if hang && self.can_go_round(write.id, encoded.code, encoded.len) {
@@ -227,7 +246,7 @@ impl Cluster {
         });
     }
 
-    /// Leaves a round below its quorum because the OSDs that have not answered hang: the next goes without them. What they may still write is
+    /// Leaves a round below its quorum because the OSDs that have not answered hang or lag: the next goes without them. What they may still write is
     /// garbage that reconciling finds.
     fn leave(
         &self,
@@ -238,12 +257,13 @@ impl Cluster {
         failpoint::reached("client.write_left_hanging");
         let pending: SmallVec<[(u8, Arc<Slot>); 6]> = round.pending().map(|(shard, home)| (shard as u8, home.clone())).collect();
         let owed: Option<SmallVec<[Owed; 2]>> = pending.iter().map(|(_, home)| home.owe(self.config.owed_max)).collect();
+        let overdue: SmallVec<[Overdue; 2]> = pending.iter().map(|(_, home)| home.mark_overdue()).collect();
         let down = |osd| shard::Error::Down { osd, why: "it has not answered for some seconds".into() };
         round.refused.extend(pending.into_iter().map(|(shard, home)| (home.clone(), shard, down(home.osd))));
         let Some(owed) = owed else { return };
         tokio::spawn(async move {
             while next_of(&mut puts, &mut again).await.is_some() {}
-            drop(owed);
+            drop((owed, overdue));
         });
     }
 

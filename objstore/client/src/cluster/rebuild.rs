@@ -56,6 +56,8 @@ impl Cluster {
             let mut homes =
                 self.homes_for(record, shard, if has_choice { self.slots().host_max(record.code) } else { usize::MAX }, reserve);
             homes.retain(|home| only.is_none_or(|only| home.osd == only));
+            // A writer has just given up waiting for an overdue OSD.
+            homes.retain(|home| r.task != 0 || !home.is_overdue());
             homes
         };
         let mut wanted: SmallVec<[usize; 4]> = (0..stripe.code.n()).filter(|i| r.shards >> i & 1 == 1).collect();

@@ -29,6 +29,7 @@ pub(crate) struct Slot {
     /// The calls of this process's clients. The node of a remote OSD counts those of all processes.
     pub demand: Demand,
     pub read_lags: super::hedges::ReadLags,
+    pub lagging: super::lagging::Lagging,
     /// Calls answered without: they still run.
     owed: AtomicU32,
     /// Reads that were too slow since it last answered one.
@@ -161,6 +162,7 @@ impl Slot {
             service,
             demand: Demand::default(),
             read_lags: Default::default(),
+            lagging: Default::default(),
             owed: AtomicU32::new(0),
             overtaken: AtomicU32::new(0),
             unproven: AtomicU32::new(0),

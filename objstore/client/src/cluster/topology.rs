@@ -85,7 +85,7 @@ impl Slot {
         self.labels.is_hard_disk.store(self.class() == Some(DeviceClass::Hdd), Ordering::Relaxed);
     }
 
-    fn position(&self, wanted: Option<DeviceClass>) -> Position {
+    pub(super) fn position(&self, wanted: Option<DeviceClass>) -> Position {
         let is_other_class = wanted.is_some_and(|wanted| self.class().is_some_and(|own| own != wanted));
         Position { zone: self.zone(), site: self.site, is_other_class }
     }

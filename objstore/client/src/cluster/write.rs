@@ -99,8 +99,13 @@ impl Cluster {
         let len = len as u32;
         let wanted = if len <= COPIES_BYTES_MAX { write.code.copies() } else { write.code };
         let origin = Some(write.hint).filter(|hint| len > STRIPE_BYTES_MAX && hint.inode.0 != 0);
-        let mut known =
-            Known { own: write.claim == Claim::Freeing, class: self.bucket_class(BucketId(write.hint.bucket)), origin, ..Known::default() };
+        let mut known = Known {
+            own: write.claim == Claim::Freeing,
+            class: self.bucket_class(BucketId(write.hint.bucket)),
+            may_bypass: self.is_networked() && !write.claim.is_background(),
+            origin,
+            ..Known::default()
+        };
         let mut shards: Option<encoded::Encoded> = None;
         let mut last = Error::Unavailable { up: 0, need: write_quorum(wanted) };
         for round in 0..ROUNDS_MAX {
@@ -119,7 +124,7 @@ impl Cluster {
             let done = {
                 // After a failed round, the nodes may still keep shards under the same keys.
                 let routed = if round == 0 { self.route(write, &encoded, &plan.homes) } else { None };
-                self.put_all(write, &encoded, plan, routed.as_ref().map(|(route, _)| route)).await
+                self.put_all(write, &encoded, plan, &known, routed.as_ref().map(|(route, _)| route)).await
             };
             if done.fenced() {
                 failpoint::reached("client.write_fenced");

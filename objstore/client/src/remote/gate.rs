@@ -4,6 +4,7 @@
 //! Within a term: a drop names shard versions. Every put ends the version of its shard, even if the OSD already holds the same
 //! bytes, because the leader then relies on that copy again.
 
+use super::get_memory::GetMemory;
 use super::put_memory::PutMemory;
 use super::wire::Versions;
 use crate::demand::Demand;
@@ -23,6 +24,7 @@ pub(super) struct Gate {
     shards: Told<Shards>,
     pub demand: Demand,
     pub memory: PutMemory,
+    pub replies: GetMemory,
 }
 
 #[derive(Default)]

@@ -3,6 +3,7 @@
 use super::BULK_BYTES_MIN;
 use super::bandwidth::ZEROS;
 use super::gate::Gate;
+use super::get_memory::Wanted;
 use super::parity::NodeParity;
 use super::ranges;
 use super::reports::Reports;
@@ -79,6 +80,7 @@ impl ShardServer {
 
     /// Bounds the memory for the clients' puts that wait for a device. The OSDs divide it evenly. Only the first call has an effect.
     ///
+    /// The replies to gets that wait for their clients' links have a bound of the same size.
     /// Computing parity for clients may take half as much again. Without this call, the node computes none.
     pub fn limit_puts(&self, bytes_max: u64) {
         self.put_bytes_max.get_or_init(|| bytes_max);
@@ -263,7 +265,20 @@ impl ShardServer {
             }
         }
 
+        // A reply within this process crosses no link.
+        let wanted = Wanted::of(&op, client).filter(|_| term.is_none() && Caller::current().address.is_some());
+        let mut room = None;
+
         let executed = match (op, limits) {
+            (op, limits) if let Some(wanted) = wanted => {
+                let read = async || match &limits {
+                    Some(limits) => Box::pin(limits.execute(&*osd, &gate, op.clone(), Bytes::new())).await,
+                    None => Ok(execute(&*osd, &gate, None, op.clone(), Bytes::new()).await),
+                };
+                let (executed, taken) = Box::pin(origin.scope(gate.replies.read(wanted, read))).await?;
+                room = Some(taken);
+                executed
+            }
             _ if matches!(memory, Some(None)) => Ok((Answer::Declined, Bytes::new())),
             (op, Some(limits)) => Box::pin(origin.scope(limits.execute(&*osd, &gate, op, body))).await?,
             (Op::Rebuild(rebuild), None) => Box::pin(self.pull(&*osd, &gate, term, as_pull(rebuild), REBUILD_MAX)).await,
@@ -277,7 +292,8 @@ impl ShardServer {
         if is_demand {
             gate.demand.record(begun, received + executed.as_ref().map_or(0, |(_, body)| body.len()));
         }
-        self.reply(&*osd, &gate, executed)
+        let reply = self.reply(&*osd, &gate, executed)?;
+        Ok(if let Some(room) = room { reply.holding(room) } else { reply })
     }
 
     fn reply(&self, osd: &dyn ShardService, gate: &Gate, executed: shard::Result<(Answer, Bytes)>) -> Result<Message, Error> {
@@ -299,7 +315,9 @@ impl ShardServer {
         };
 
         let gate = self.gates.lock().entry(id).or_default().clone();
-        gate.memory.set_limit(self.put_bytes_max.get().map_or(u64::MAX, |bytes| bytes / count));
+        let bytes_max = self.put_bytes_max.get().map_or(u64::MAX, |bytes| bytes / count);
+        gate.memory.set_limit(bytes_max);
+        gate.replies.set_limit(bytes_max);
         (osd, gate)
     }
 
@@ -312,9 +330,10 @@ impl ShardServer {
 
     fn queues(&self) -> Queues {
         let report = |osd: Arc<dyn ShardService>| {
-            let waited = self.gates.lock().get(&osd.osd()).map(|gate| gate.memory.longest_wait()).unwrap_or_default();
-            let admission_ms = waited.as_millis().try_into().unwrap_or(u32::MAX);
-            Some((osd.osd(), QueueReport { admission_ms, ..osd.queue()?.report }))
+            let waits = self.gates.lock().get(&osd.osd()).map(|gate| [gate.memory.longest_wait(), gate.replies.longest_wait()]);
+            let [admission_ms, get_ms] = waits.unwrap_or_default().map(|waited| waited.as_millis().try_into().unwrap_or(u32::MAX));
+            let report = osd.queue()?.report;
+            Some((osd.osd(), QueueReport { admission_ms, bulk_ms: report.bulk_ms.saturating_add(get_ms), ..report }))
         };
         (self.osds)().into_iter().filter_map(report).collect()
     }

@@ -60,6 +60,11 @@ impl Survival {
             disks: survived(shards.iter().map(|at| at.site).collect(), code.k.into()),
         }
     }
+
+    /// Whether it survives every loss that `other` does.
+    pub fn covers(self, other: Survival) -> bool {
+        self.zones >= other.zones && self.hosts >= other.hosts && self.disks >= other.disks
+    }
 }
 
 /// The number of shards that share a position's device, host and zone.

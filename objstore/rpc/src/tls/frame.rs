@@ -222,7 +222,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             crcs.extend(block_crcs_in(&body, piece));
         }
         let body = body.freeze();
-        Ok(Message { head: Bytes::new(), body: body.clone(), received: Some(Arc::new((body, crcs))) })
+        Ok(Message { head: Bytes::new(), body: body.clone(), received: Some(Arc::new((body, crcs))), _guard: None })
     }
 
     async fn fill(&mut self, buffer: impl BufMut, len: usize) -> io::Result<()> {
