@@ -10,7 +10,7 @@ use holdfast_objstore_proto::scan::{Tolerance, survived};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::space::Lender;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes};
-use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
+use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::CopyPace;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -96,6 +96,14 @@ impl PackStore for Packs {
 
     fn unwritable_osds(&self) -> Vec<OsdId> {
         self.objects.usage().into_iter().filter(is_unwritable).map(|osd| osd.osd).collect()
+    }
+
+    fn would_use_any(&self, bucket: BucketId, code: Option<Code>, osds: &[OsdId]) -> bool {
+        self.objects.would_use_any(bucket, code.unwrap_or(self.code), osds)
+    }
+
+    fn buckets_with_filling_flash(&self) -> Vec<BucketId> {
+        self.objects.buckets_with_filling_flash()
     }
 
     fn is_only_shrinking(&self) -> bool {

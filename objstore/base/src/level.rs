@@ -132,6 +132,8 @@ pub enum Feature {
     MapPages,
     /// One message reads ranges of many shards.
     RangeReads,
+    /// A bucket has a device class for its short writes.
+    FastClasses,
     /// The session of a silent mount outlives its lease, until another client needs what it holds.
     Lingering,
 }
@@ -155,6 +157,7 @@ impl Feature {
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
             MapPages | RangeReads => FormatLevel::V8,
+            FastClasses => FormatLevel::V9,
             Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,
             Lingering => FormatLevel::V9,
         }

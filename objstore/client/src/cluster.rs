@@ -56,6 +56,7 @@ pub(crate) use parity::PARITY_WAIT_MAX;
 pub use quorum::write_quorum;
 pub use slot::HANGS;
 pub use stream::Stream;
+pub use topology::FlashObstacle;
 
 use crate::disk_cache::DiskCache;
 use crate::remote::Role;

@@ -22,6 +22,13 @@ pub struct Topology {
     /// Only the classes that an operator has set. The other OSDs have the class that their node detects.
     pub osds: BTreeMap<OsdId, DeviceClass>,
     pub buckets: BTreeMap<BucketId, DeviceClass>,
+    /// The class for each bucket's short writes. Needs format level 9. While it is empty, the encoding ends before this field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "empty_if_absent")]
+    pub fast_buckets: BTreeMap<BucketId, DeviceClass>,
+}
+
+fn empty_if_absent<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<BucketId, DeviceClass>, D::Error> {
+    Ok(BTreeMap::deserialize(deserializer).unwrap_or_default())
 }
 
 /// `None` removes the entry.
@@ -30,12 +37,14 @@ pub enum TopologyChange {
     Zone(HostId, Option<String>),
     OsdClass(OsdId, Option<DeviceClass>),
     BucketClass(BucketId, Option<DeviceClass>),
+    /// Needs format level 9.
+    BucketFastClass(BucketId, Option<DeviceClass>),
 }
 
 impl Topology {
     /// Whether it changes the placement of any stripe.
     pub fn is_in_use(&self) -> bool {
-        !self.zones.is_empty() || !self.buckets.is_empty()
+        !self.zones.is_empty() || !self.buckets.is_empty() || !self.fast_buckets.is_empty()
     }
 
     pub fn zone_ids(&self) -> Zones {

@@ -58,7 +58,7 @@ COMMANDS = [
         "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",
         "node maintenance {dead} --for 2h", "node maintenance {dead} --end", "node rebuild {spare}",
-        "disk set 0 --class auto", "bucket set k8s-data --class any",
+        "disk set 0 --class auto", "bucket set k8s-data --class any", "bucket set k8s-data --fast-class none",
         "disk offline 0 --for 1h", "disk online 0", "disk clear 0",
         "disk drain 0", "disk drain 0 --cancel", "disk remove 0", "disk replace 1", "node remove {spare}"]),
     ("webhook list", READS_CLUSTER),

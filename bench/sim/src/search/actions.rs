@@ -11,6 +11,7 @@ pub mod disks;
 mod events;
 pub mod faults;
 mod files;
+mod flash;
 mod lingering;
 mod objects;
 mod offline;
@@ -190,6 +191,7 @@ actions! {
     Backups 1 Call "release" backups::release {}
     Backups 0 Alone "restore-metadata" backups::restore { host: Below(3), lose: Percent(40), confirm: Percent(50) }
     Repacking 5 Call "repack" settings::repack { site: Site, how: OneOf(&[0, 0, 0, 0, 1, 2]) }
+    Flash 0 Call "fast-class" flash::set { place: Place, off: Percent(30) }
     Events 4 Call "follow" events::follow { place: Place, webhook: Percent(50) }
     Events 1 Call "neglect-events" events::neglect { place: Place, how: Below(4) }
     Quotas 3 Call "quota" settings::quota { place: Place, directory: Percent(50), kib: OneOf(&[0, 300, 4000, 100_000]) }

@@ -34,7 +34,8 @@ features!(
     Full,
     Degraded,
     Outages,
-    LostMounts
+    LostMounts,
+    Flash
 );
 
 impl Feature {

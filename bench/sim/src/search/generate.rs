@@ -83,6 +83,20 @@ fn node_parity(seed: u64) -> u64 {
     Rng::new(seed ^ 0x9a217).below(3).min(1)
 }
 
+/// One seed in three begins with a fast class, and later sets or removes one. It takes nothing from the plan's random stream.
+fn add_flash(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
+    let mut generator = Generator { rng: Rng::new(seed ^ 0xf1a54), focus, is_small: true };
+    if generator.rng.below(3) > 0 {
+        return;
+    }
+
+    let [mut first, later] = ["fast-class"; 2].map(|name| generator.named(name));
+    first.values.set("off", 0);
+    first.values.set("overlap", 0);
+    steps.insert(generator.rng.below(steps.len() as u64) as usize, later);
+    steps.insert(0, first);
+}
+
 fn features_of(bug: Bug) -> &'static [Feature] {
     match bug {
         Bug::UncheckedReplace => &[Feature::Operating],
@@ -215,6 +229,7 @@ impl Plan {
         let needed = bug.map_or(&[][..], features_of);
         let is_on = |feature: &&Feature| match feature {
             Feature::Files => true,
+            Feature::Flash => false,
             _ if needed.contains(feature) => true,
             _ if is_about_space && SPACE.contains(feature) => rng.below(5) > 0,
             _ if is_about_space => (has_faults || !feature.is_fault()) && rng.below(4) == 0,
@@ -273,7 +288,11 @@ impl Plan {
         settings.set("node_parity", u64::from(hosts > 1) * node_parity(seed));
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
-        let factors: Vec<u64> = Feature::ALL.iter().map(|feature| u64::from(has(*feature)) << (least(feature) + rng.below(3))).collect();
+        let factor = |feature: &Feature| match feature {
+            Feature::Flash => 0,
+            _ => u64::from(has(*feature)) << (least(feature) + rng.below(3)),
+        };
+        let factors: Vec<u64> = Feature::ALL.iter().map(factor).collect();
         let weights: Vec<u64> = ACTIONS.iter().map(|action| action.weight * factors[action.feature as usize]).collect();
         let count = if is_about_space { 4 + rng.below(30) } else { 30 + rng.below(70) };
         let (mut generator, mut steps) = (Generator { rng, focus, is_small }, Vec::new());
@@ -323,6 +342,9 @@ impl Plan {
         if has_rounds {
             steps.extend(generator.damage_between_rounds(has(Feature::Bulk)));
             steps.push(generator.named("settle"));
+        }
+        if bug.is_none() {
+            add_flash(seed, focus, &mut steps);
         }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";

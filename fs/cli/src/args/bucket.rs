@@ -24,17 +24,20 @@ pub enum Fs {
     },
     /// Change a bucket's erasure code, device class or retention of versions and events. Its data follows in the background
     #[command(
-        after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data\n  holdfast bucket set hot --class ssd --data ./data"
+        after_help = "Example:\n  holdfast bucket set home --code 4+2 --data ./data\n  holdfast bucket set hot --class ssd --data ./data\n  holdfast bucket set media --class hdd --fast-class ssd --data ./data"
     )]
     Set {
         /// Bucket name
         name: String,
         /// Erasure code: K data and M parity shards
-        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "keep_versions", "keep_events"])]
+        #[arg(long, value_name = "K+M", required_unless_present_any = ["class", "fast_class", "keep_versions", "keep_events"])]
         code: Option<Code>,
         /// Keep the data on OSDs of this class
         #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "any"])]
         class: Option<String>,
+        /// Store writes of up to 64K on OSDs of this class, until they are repacked
+        #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["ssd", "nvme", "none"])]
+        fast_class: Option<String>,
         /// Keep deleted and overwritten files for this many days, such as 7d, or `forever` or `off`
         #[arg(long, value_name = "DURATION", value_parser = super::versions::keeping)]
         keep_versions: Option<super::versions::Keeping>,

@@ -22,7 +22,7 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             report_created(&name, find(&mut client, &name).await.ok());
             Ok(())
         }
-        Fs::Set { name, code, class, keep_versions, keep_events, yes, of } => {
+        Fs::Set { name, code, class, fast_class, keep_versions, keep_events, yes, of } => {
             let mut client = of.connect().await?;
             if let Some(keeping) = keep_versions {
                 super::versions::keep(&mut client, &name, keeping, yes).await?;
@@ -30,14 +30,22 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             if let Some(period) = keep_events {
                 super::events::keep(&mut client, &name, prompt::Asking::only_if(!yes).duration("--keep-events", period)?).await?;
             }
+            // A fast class ends before the other changes, and begins after them.
+            let (removed, added) = fast_class.into_iter().partition::<Vec<_>, _>(|fast| fast.eq_ignore_ascii_case("none"));
+            for fast in removed {
+                set_fast_class(&mut client, name.clone(), fast).await?;
+            }
             // The class must be able to hold the new code.
             if let Some(code) = code {
                 set_code(&mut client, name.clone(), code, yes).await?;
             }
-            match class {
-                Some(class) => set_class(&mut client, name, class, yes).await,
-                None => Ok(()),
+            if let Some(class) = class {
+                set_class(&mut client, name.clone(), class, yes).await?;
             }
+            for fast in added {
+                set_fast_class(&mut client, name.clone(), fast).await?;
+            }
+            Ok(())
         }
         Fs::Clone(CloneBucket { source, name, snapshot, shape, allow_keys, no_wait, of }) => {
             jobs::clone(of.connect().await?, api::CloneBucketRequest { source, name, snapshot, allow_keys }, shape, no_wait).await
@@ -72,8 +80,9 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
                 return print_json(&bucket);
             }
             bucket.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
-            let versions = bucket.versions;
+            let (versions, fast_class) = (bucket.versions, bucket.fast_class.clone());
             print!("{}", table(vec![bucket]));
+            fast_class.iter().for_each(|class| println!("short writes go to OSDs of the class {class}"));
             versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&of.bucket, kept)));
             // A token with a prefix cannot read these.
             print!("{}", details::describe(&mut client, &of.bucket).await.unwrap_or_default());
@@ -110,6 +119,11 @@ async fn set_class(client: &mut Client, name: String, class: String, yes: bool) 
         reply = client.call(set(true)).await?;
     }
     println!("{}", reply.message);
+    Ok(())
+}
+
+async fn set_fast_class(client: &mut Client, name: String, device_class: String) -> anyhow::Result<()> {
+    println!("{}", client.call(api::SetBucketFastClassRequest { name, device_class }).await?.message);
     Ok(())
 }
 

@@ -32,6 +32,7 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
     lines.extend(cause_lines(&status, all));
     lines.extend(dropped_writes(s).chain(awaiting_space(s)).map(|warning| ("warning", warning)));
     lines.extend(if is_remote_mount { mount_lines(&status) } else { cluster_lines(&status) });
+    lines.extend(class_line(&s["classes"]).map(|line| ("classes", line)));
     lines.push(("release", release(s)));
     lines.extend(restarts(&s["supervisor"]).map(|line| ("restarts", line)));
     lines.extend(format_line(s, all).map(|line| ("format", line)));
@@ -68,6 +69,11 @@ fn table(json: &Value, all: bool) -> anyhow::Result<String> {
         }
     }
     Ok(out)
+}
+
+fn class_line(classes: &Value) -> Option<String> {
+    let describe = |of: &Value| format!("{} {} stored, {} free", text(&of["class"]), size(&of["live"]), size(&of["free"]));
+    Some(Vec::from_iter(classes.as_array()?.iter().map(describe)).join("; "))
 }
 
 /// Without `all`, many buckets would push the health off the screen.

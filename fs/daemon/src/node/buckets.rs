@@ -209,11 +209,13 @@ async fn get(r: DescribeBucket, node: &LocalNode) -> Result<api::Bucket> {
         let bucket = service.bucket(&name(&r.name)).map_err(|e| explain(e, &service, &r.name, &[]))?;
         let is_used = service.read(|kv| read::getattr(kv, bucket.root))?.is_ok_and(|root| root.size > 0);
         let reencoding = service.read(|kv| is_reencoding(kv, bucket.id))?.then_some(true);
-        let device_class = service.topology().await?.buckets.get(&bucket.id).map(ToString::to_string);
+        let topology = service.topology().await?;
+        let [device_class, fast_class] = [&topology.buckets, &topology.fast_buckets].map(|of| of.get(&bucket.id).map(ToString::to_string));
         let versions = super::versions::kept(&service, &bucket);
         Ok(api::Bucket {
             reencoding,
             device_class,
+            fast_class,
             versions,
             warning: weakness(bucket.code, &layout),
             ..describe(&bucket, is_used, Some(&service))

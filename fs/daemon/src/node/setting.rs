@@ -45,7 +45,7 @@ async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &Loc
     let Bucket { id, code: before, .. } = found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {bucket}")))?;
     let space = Space { stored: service.status().stats.bytes, free: osds.iter().map(|osd| osd.space.free).sum() };
     let mut risks = risks(before, code, &r.mode.sites().0, space);
-    risks.extend(super::topology::risks_of_code(&*leading.packs.objects, id, before, code));
+    risks.extend(super::topology::risks_of_code(&leading.packs.objects, id, before, code));
     if !confirmed && !risks.is_empty() {
         return Ok(api::SetBucketCodeReply { risks, message: String::new() });
     }

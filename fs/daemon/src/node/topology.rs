@@ -4,14 +4,17 @@ use super::LocalNode;
 use super::call::{Leader, Need, call, internal_call};
 use super::member::Member;
 use super::osds::osd_id;
-use super::status::document::Status;
+use super::status::document::{Osd, Status};
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::{Background, Condition, To};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_client::Upkeep;
+use holdfast_objstore_client::{Cluster, FlashObstacle, Upkeep};
 use holdfast_objstore_proto::cluster::NodeId;
+use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
 use holdfast_objstore_proto::{BucketId, Code};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -74,10 +77,11 @@ call!(api::SetBucketClassRequest, Leader, set_bucket_class, |r| {
 });
 async fn set_bucket_class(r: api::SetBucketClassRequest, node: &LocalNode) -> Result<api::SetBucketClassReply> {
     let (leading, name, class) = (leading_with_osds(node).await?, r.name, class(&r.device_class, "any")?);
-    // Names with a leading dot are the cluster's own buckets.
-    let found = leading.service.all_buckets()?.into_iter().find(|found| found.name == name && !name.starts_with('.'));
-    let bucket = found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {name}")))?;
+    let bucket = find_bucket(&leading, &name)?;
     let (objects, code) = (leading.packs.objects.clone(), bucket.code);
+    if let Some(class) = class.filter(|class| objects.topology().fast_buckets.get(&bucket.id) == Some(class)) {
+        return Err(format!("{class} is the fast class of the bucket {name}; add --fast-class none").into());
+    }
     let [before, after] = [objects.topology().buckets.get(&bucket.id).copied(), class].map(|class| objects.outlook(code, class, &|_| true));
     if let Some(class) = class.filter(|_| after.shards_outside_class > 0) {
         let (needed, most) = (code.n(), code.m);
@@ -108,8 +112,61 @@ async fn set_bucket_class(r: api::SetBucketClassRequest, node: &LocalNode) -> Re
     Ok(api::SetBucketClassReply { risks: Vec::new(), message })
 }
 
-/// What a change of a bucket's code would do to its zone tolerance and its class.
-pub(super) fn risks_of_code(objects: &dyn Upkeep, bucket: BucketId, before: Code, after: Code) -> Vec<String> {
+fn find_bucket(leading: &Background, name: &str) -> Result<Bucket> {
+    // Names with a leading dot are the cluster's own buckets.
+    let found = leading.service.all_buckets()?.into_iter().find(|found| found.name == name && !name.starts_with('.'));
+    found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {name}")))
+}
+
+call!(api::SetBucketFastClassRequest, Leader, set_bucket_fast_class, |r| {
+    fast_class(&r.device_class)?;
+    Need::Full.setting(format!("set the fast class of the bucket {:?} to {:?}", r.name, r.device_class))
+});
+async fn set_bucket_fast_class(r: api::SetBucketFastClassRequest, node: &LocalNode) -> Result<api::Outcome> {
+    let (leading, name, fast) = (leading_with_osds(node).await?, r.name, fast_class(&r.device_class)?);
+    leading.service.format_level()?.require(Feature::FastClasses)?;
+    let bucket = find_bucket(&leading, &name)?;
+
+    if let Some(why) = fast.and_then(|fast| flash_obstacle(&leading.packs.objects, bucket.id, bucket.code, fast)) {
+        return Err(format!("{why}; see `holdfast disk list` and `holdfast disk set`").into());
+    }
+
+    commit(node, leading, TopologyChange::BucketFastClass(bucket.id, fast)).await?;
+    let message = match fast {
+        Some(fast) => format!("the short writes of the bucket {name} go to OSDs of the class {fast}"),
+        None => format!("the bucket {name} has no fast class"),
+    };
+    Ok(api::Outcome { message })
+}
+
+fn fast_class(text: &str) -> Result<Option<DeviceClass>> {
+    let class = class(text, "none").ok().filter(|class| *class != Some(DeviceClass::Hdd));
+    class.ok_or_else(|| Kind::Invalid.because("a fast class is ssd or nvme; none removes the setting"))
+}
+
+/// Why the class `fast` cannot take the short writes of a bucket with this code.
+fn flash_obstacle(objects: &Cluster, bucket: BucketId, code: Code, fast: DeviceClass) -> Option<String> {
+    let topology = objects.topology();
+    Some(match objects.flash_obstacle(code, topology.buckets.get(&bucket).copied(), fast)? {
+        FlashObstacle::NoOtherClass => format!("all data of the bucket already goes to OSDs of the class {fast}"),
+        FlashObstacle::TooFewOsds { found, needed } => {
+            format!("a short write of the code {code} needs {needed} OSDs, and {found} have the class {fast}")
+        }
+        FlashObstacle::Weaker { on_flash, elsewhere } => {
+            let (domains, on_flash, elsewhere) = if on_flash.disks < elsewhere.disks {
+                ("disks", on_flash.disks, elsewhere.disks)
+            } else if on_flash.hosts < elsewhere.hosts {
+                ("hosts", on_flash.hosts, elsewhere.hosts)
+            } else {
+                ("zones", on_flash.zones, elsewhere.zones)
+            };
+            format!("on the class {fast}, the lost {domains} that a short write survives would fall from {elsewhere} to {on_flash}")
+        }
+    })
+}
+
+/// What a change of a bucket's code would do to its zone tolerance and its classes.
+pub(super) fn risks_of_code(objects: &Cluster, bucket: BucketId, before: Code, after: Code) -> Vec<String> {
     let (topology, mut risks) = (objects.topology(), Vec::new());
     let class = topology.buckets.get(&bucket).copied();
     let [old, new] = [before, after].map(|code| objects.outlook(code, class, &|_| true));
@@ -118,6 +175,9 @@ pub(super) fn risks_of_code(objects: &dyn Upkeep, bucket: BucketId, before: Code
     }
     if let Some(class) = class.filter(|_| new.shards_outside_class > 0) {
         risks.push(format!("{} shards of each stripe would lie outside the class {class}", new.shards_outside_class));
+    }
+    if let Some(why) = topology.fast_buckets.get(&bucket).and_then(|fast| flash_obstacle(objects, bucket, after, *fast)) {
+        risks.push(format!("short writes would not use the fast class: {why}"));
     }
     risks
 }
@@ -169,9 +229,20 @@ pub(super) fn add_status(status: &mut Status, node: &LocalNode, leading: Option<
             shown.device_class = id.and_then(|id| objects.osd_class(id)).map(|class| class.to_string());
         }
     }
+    let classes = BTreeSet::from_iter(status.osds.iter().filter_map(|osd| osd.device_class.as_deref()));
+    if classes.len() > 1 {
+        status.more["classes"] = classes.into_iter().map(|class| describe_class(class, &status.osds)).collect();
+    }
     if let Some(leading) = leading.filter(|_| !topology.buckets.is_empty()) {
         let outside = leading.repair.census().filter(|census| census.topology == topology.version).map(|census| census.outside_class);
         status.more["stripes_outside_class"] = outside.into();
         status.verdict.add("", outside.filter(|count| *count > 0).map(Condition::StripesOutsideClass));
     }
+}
+
+/// Raw bytes, with parity and copies.
+fn describe_class(class: &str, all: &[Osd]) -> Value {
+    let osds = || all.iter().filter(|osd| osd.device_class.as_deref() == Some(class));
+    let sum = |bytes: fn(&Osd) -> u64| osds().map(bytes).sum::<u64>();
+    json!({ "class": class, "osds": osds().count(), "live": sum(|osd| osd.space.live), "free": sum(|osd| osd.free) })
 }

@@ -28,14 +28,21 @@ pub(crate) fn change(tx: &mut Tx, change: &TopologyChange) -> Done<Reply> {
             bucket::by_id(tx, *id)?;
             set(&mut topology.buckets, *id, *class);
         }
-    }
-    for (id, class) in std::mem::take(&mut topology.buckets) {
-        if tx.get(&keys::bucket(id))?.is_some() {
-            topology.buckets.insert(id, class);
+        TopologyChange::BucketFastClass(id, class) => {
+            format_level(tx)?.require(Feature::FastClasses)?;
+            bucket::by_id(tx, *id)?;
+            set(&mut topology.fast_buckets, *id, *class);
         }
     }
-    if topology.buckets.len() > CLASSED_BUCKETS_MAX {
-        return invalid(format!("at most {CLASSED_BUCKETS_MAX} buckets can have a device class"));
+    for classes in [&mut topology.buckets, &mut topology.fast_buckets] {
+        for (id, class) in std::mem::take(classes) {
+            if tx.get(&keys::bucket(id))?.is_some() {
+                classes.insert(id, class);
+            }
+        }
+        if classes.len() > CLASSED_BUCKETS_MAX {
+            return invalid(format!("at most {CLASSED_BUCKETS_MAX} buckets can have a device class"));
+        }
     }
     if let Some(map) = cluster_map(tx)? {
         let hosts: BTreeSet<_> = map.nodes.values().map(|node| node.host_id).collect();
@@ -52,4 +59,23 @@ fn set<K: Ord, V>(entries: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
         Some(value) => entries.insert(key, value),
         None => entries.remove(&key),
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::record::decode;
+    use holdfast_objstore_proto::BucketId;
+    use holdfast_objstore_proto::topology::DeviceClass;
+
+    #[test]
+    fn the_row_has_its_released_form_until_a_bucket_gets_a_fast_class() {
+        let mut topology = Topology { buckets: [(BucketId(7), DeviceClass::Hdd)].into(), ..Topology::default() };
+        let released = [1, 0, 0, 0, 0, 1, 7, 0];
+        assert_eq!((&encode(&topology)[..], decode::<Topology>(&released).unwrap()), (&released[..], topology.clone()));
+
+        topology.fast_buckets.insert(BucketId(7), DeviceClass::Ssd);
+        let extended = [&released[..], &[1, 7, 1]].concat();
+        assert_eq!((&encode(&topology)[..], decode::<Topology>(&extended).unwrap()), (&extended[..], topology));
+    }
 }

@@ -105,6 +105,16 @@ pub trait PackStore: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether the lack of these OSDs can weaken a bucket's new packs. Those of another device class cannot.
+    fn would_use_any(&self, _: BucketId, _: Option<Code>, osds: &[OsdId]) -> bool {
+        !osds.is_empty()
+    }
+
+    /// The buckets whose fast class has a device that is over half full.
+    fn buckets_with_filling_flash(&self) -> Vec<BucketId> {
+        Vec::new()
+    }
+
     /// Whether there are unwritable OSDs, and all of them are out or drained.
     fn is_only_shrinking(&self) -> bool {
         false

@@ -7,6 +7,7 @@ use super::Cluster;
 use super::plan::{Known, Plan};
 use super::queues::{Asked, Checks, SLOWER_TIMES, STOPPED, median};
 use super::slot::{Slot, Slots};
+use super::topology::ClassSet;
 use holdfast_objstore_ec::placement::Survival;
 use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::{Code, OsdId, StripeId};
@@ -217,7 +218,7 @@ impl Cluster {
 
 impl Plan {
     pub(super) fn survival(&self) -> Survival {
-        Survival::of(&Vec::from_iter(self.homes.iter().map(|home| home.position(None))), self.code)
+        Survival::of(&Vec::from_iter(self.homes.iter().map(|home| home.position(ClassSet::NONE))), self.code)
     }
 }
 

@@ -10,6 +10,7 @@ use super::slot::{Slot, Slots};
 use super::survivor::MIRROR;
 use super::topology::Policy;
 use crate::{Error, Result};
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_ec::placement::{Candidate, Site, follow_file, place, take_turns, without};
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::shard::{Hint, OsdSpace};
@@ -23,12 +24,14 @@ use std::sync::Arc;
 pub(crate) const RECORD_OVERHEAD: u64 = 12 << 10;
 
 /// What a write is, and what its earlier rounds have found out.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Known {
     /// It may take the room that is kept for the cluster's own copies.
     pub own: bool,
     /// The class of its bucket.
     pub class: Option<DeviceClass>,
+    /// The fast class of its bucket, if it is a client's short write.
+    pub fast_class: Option<DeviceClass>,
     /// A client waits for it, so it avoids OSDs that lag.
     pub may_bypass: bool,
     /// The place of a large stripe in its file.
@@ -73,6 +76,11 @@ impl Cluster {
     /// Plans a stripe of `len` bytes: in `wanted` or the widest narrower code that fits what is in service and not full, with as much parity as
     /// those in service carry.
     pub(crate) fn plan(&self, id: StripeId, wanted: Code, len: u32, known: &Known) -> Result<Plan> {
+        if let Some(plan) = self.plan_on_flash(id, wanted, len, known) {
+            failpoint::reached("client.write_on_flash");
+            return Ok(plan);
+        }
+
         let slots = self.slots();
         let has_laggard = known.may_bypass && slots.list.iter().any(|slot| slot.lags());
         if has_laggard && let Some(plan) = self.plan_bypass(&slots, Slot::lags, id, wanted, len, known) {

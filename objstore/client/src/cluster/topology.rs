@@ -2,17 +2,22 @@
 //!
 //! A [`Policy`] exists only for a stripe that a zone or a class concerns. Every other stripe is placed without this module.
 
+mod flash;
+
+pub use flash::FlashObstacle;
+
 use super::Cluster;
 use super::hosts::Hosts;
 use super::slot::{Slot, Slots};
 use crate::upkeep::{MoveFilter, Outlook, Placed};
 use holdfast_objstore_ec::placement::{Cost, Position, Rule, Survival};
 use holdfast_objstore_proto::cluster::HostId;
+use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
 use holdfast_objstore_proto::topology::{DeviceClass, Topology, ZoneId};
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,11 +26,44 @@ use tokio::time::Instant;
 const RULE_AGE_MAX: Duration = Duration::from_millis(500);
 
 type BucketOf = Box<dyn Fn(StripeId) -> Option<BucketId> + Send + Sync>;
-type Rules = BTreeMap<(Code, Option<DeviceClass>), (Instant, Rule)>;
+/// By the code and the avoided classes.
+type Rules = BTreeMap<(Code, ClassSet), (Instant, Rule)>;
+
+/// A bit for each device class.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ClassSet(u8);
+
+impl ClassSet {
+    pub const NONE: ClassSet = ClassSet(0);
+
+    fn all_but(class: DeviceClass) -> ClassSet {
+        ClassSet(!(1 << class as u8))
+    }
+
+    fn without(self, other: ClassSet) -> ClassSet {
+        ClassSet(self.0 & !other.0)
+    }
+
+    fn contains(self, class: DeviceClass) -> bool {
+        self.0 >> class as u8 & 1 == 1
+    }
+
+    fn is_empty(self) -> bool {
+        self == Self::NONE
+    }
+}
+
+impl FromIterator<DeviceClass> for ClassSet {
+    fn from_iter<I: IntoIterator<Item = DeviceClass>>(classes: I) -> ClassSet {
+        ClassSet(classes.into_iter().fold(0, |bits, class| bits | 1 << class as u8))
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Placing {
     topology: RwLock<Arc<Topology>>,
+    /// The [`ClassSet`] of the buckets' fast classes.
+    flash: AtomicU8,
     rules: Mutex<Rules>,
     bucket_of: OnceLock<BucketOf>,
 }
@@ -39,7 +77,12 @@ impl Placing {
             slot.labels.zone.store(zones.of(slot.site.host).0, Ordering::Relaxed);
             *slot.labels.chosen.lock() = topology.osds.get(&slot.osd).copied();
         }
+        self.flash.store(ClassSet::from_iter(topology.fast_buckets.values().copied()).0, Ordering::Relaxed);
         self.forget_rules();
+    }
+
+    fn flash(&self) -> ClassSet {
+        ClassSet(self.flash.load(Ordering::Relaxed))
     }
 
     pub fn forget_rules(&self) {
@@ -85,8 +128,8 @@ impl Slot {
         self.labels.is_hard_disk.store(self.class() == Some(DeviceClass::Hdd), Ordering::Relaxed);
     }
 
-    pub(super) fn position(&self, wanted: Option<DeviceClass>) -> Position {
-        let is_other_class = wanted.is_some_and(|wanted| self.class().is_some_and(|own| own != wanted));
+    pub(super) fn position(&self, avoided: ClassSet) -> Position {
+        let is_other_class = !avoided.is_empty() && self.class().is_some_and(|own| avoided.contains(own));
         Position { zone: self.zone(), site: self.site, is_other_class }
     }
 }
@@ -107,17 +150,20 @@ impl Slots {
 #[derive(Clone, Copy)]
 pub(crate) struct Policy {
     pub rule: Rule,
-    class: Option<DeviceClass>,
+    avoided: ClassSet,
+    /// The shards of a stored stripe may stay in these classes, although none moves there.
+    tolerated: ClassSet,
 }
 
 impl Policy {
     pub fn position(&self, slot: &Slot) -> Position {
-        slot.position(self.class)
+        slot.position(self.avoided)
     }
 
     fn positions(&self, stripe: &StripeMeta, slots: &Slots) -> Vec<Position> {
         let unknown = |shard| Position { zone: slots.zone_of(stripe, shard), site: slots.site_of(stripe, shard), is_other_class: false };
-        let position = |(shard, osd): (usize, &OsdId)| slots.get(*osd).map_or_else(|| unknown(shard), |slot| self.position(slot));
+        let avoided = self.avoided.without(self.tolerated);
+        let position = |(shard, osd): (usize, &OsdId)| slots.get(*osd).map_or_else(|| unknown(shard), |slot| slot.position(avoided));
         stripe.osds.iter().enumerate().map(position).collect()
     }
 
@@ -139,6 +185,12 @@ impl Policy {
 
     pub fn harmless_moves(self, stripe: &StripeMeta, slots: Arc<Slots>) -> MoveFilter {
         let shards = self.positions(stripe, &slots);
+        // Repacking takes whole copies off the flash, so a move would be wasted.
+        let is_on_flash = |osd: &OsdId| slots.get(*osd).and_then(|slot| slot.class()).is_some_and(|class| self.tolerated.contains(class));
+        if stripe.len <= COPIES_BYTES_MAX && stripe.osds.iter().any(is_on_flash) {
+            return Box::new(|_, _| false);
+        }
+
         Box::new(move |shard, to| {
             let others = [&shards[..shard], &shards[shard + 1..]].concat();
             slots.get(to).is_some_and(|to| self.rule.cost(self.position(to), &others) <= self.rule.cost(shards[shard], &others))
@@ -175,37 +227,55 @@ impl Cluster {
         self.placing.topology.read().buckets.get(&bucket).copied()
     }
 
-    /// Only the leader knows a stripe's bucket, and only once it is published. Otherwise the stripe keeps to the class that it is in.
     pub(super) fn stripe_class(&self, stripe: &StripeMeta) -> Option<DeviceClass> {
+        self.stripe_classes(stripe).0
+    }
+
+    /// The class of a stripe, and the classes in which its shards may also stay.
+    ///
+    /// Only the leader knows a stripe's bucket, and only once it is published. Otherwise the stripe keeps to the class that it is in.
+    fn stripe_classes(&self, stripe: &StripeMeta) -> (Option<DeviceClass>, ClassSet) {
+        let unclassed = (None, self.placing.flash());
         if self.placing.topology.read().buckets.is_empty() {
-            return None;
+            return unclassed;
         }
         if let Some(bucket) = self.placing.bucket_of.get().and_then(|bucket_of| bucket_of(stripe.id)) {
-            return self.bucket_class(bucket);
+            let fast = self.fast_class(bucket).filter(|_| stripe.len <= COPIES_BYTES_MAX);
+            return self.bucket_class(bucket).map_or(unclassed, |class| (Some(class), ClassSet::from_iter(fast)));
         }
         let mut classes = stripe.osds.iter().filter_map(|osd| self.slot(*osd)?.class());
-        classes.next().filter(|first| classes.all(|class| class == *first))
+        classes.next().filter(|first| classes.all(|class| class == *first)).map_or(unclassed, |class| (Some(class), ClassSet::NONE))
+    }
+
+    /// The classes that new shards of a bucket with this class avoid.
+    fn avoided(&self, code: Code, class: Option<DeviceClass>) -> ClassSet {
+        class.map_or_else(|| self.flash_to_avoid(code), ClassSet::all_but)
     }
 
     pub(super) fn policy(&self, code: Code, class: Option<DeviceClass>) -> Option<Policy> {
-        let is_concerned = class.is_some() || !self.placing.topology.read().zones.is_empty();
-        is_concerned.then(|| Policy { rule: self.rule(code, class), class })
+        let avoided = self.avoided(code, class);
+        let is_concerned = !avoided.is_empty() || !self.placing.topology.read().zones.is_empty();
+        is_concerned.then(|| Policy { rule: self.rule(code, avoided), avoided, tolerated: ClassSet::NONE })
     }
 
     pub(super) fn policy_of(&self, stripe: &StripeMeta) -> Option<Policy> {
-        if stripe.is_bare() || stripe.is_external() { None } else { self.policy(stripe.code, self.stripe_class(stripe)) }
+        if stripe.is_bare() || stripe.is_external() {
+            return None;
+        }
+        let (class, tolerated) = self.stripe_classes(stripe);
+        self.policy(stripe.code, class).map(|policy| Policy { tolerated, ..policy })
     }
 
-    fn rule(&self, code: Code, class: Option<DeviceClass>) -> Rule {
+    fn rule(&self, code: Code, avoided: ClassSet) -> Rule {
         // Both locks are held, so that a rule of an older layout is never stored after the others were forgotten.
         let (slots, now) = (self.slots.read(), Instant::now());
         let mut rules = self.placing.rules.lock();
-        if let Some((_, rule)) = rules.get(&(code, class)).filter(|(at, _)| now < *at + RULE_AGE_MAX) {
+        if let Some((_, rule)) = rules.get(&(code, avoided)).filter(|(at, _)| now < *at + RULE_AGE_MAX) {
             return *rule;
         }
-        let layout: Vec<Position> = slots.list.iter().filter(|slot| !slot.leaving()).map(|slot| slot.position(class)).collect();
+        let layout: Vec<Position> = slots.list.iter().filter(|slot| !slot.leaving()).map(|slot| slot.position(avoided)).collect();
         let rule = Rule::new(code, &layout);
-        rules.insert((code, class), (now, rule));
+        rules.insert((code, avoided), (now, rule));
         rule
     }
 
@@ -221,11 +291,11 @@ impl Cluster {
     }
 
     pub(super) fn outlook_on(&self, code: Code, class: Option<DeviceClass>, counts: &dyn Fn(OsdId) -> bool) -> Outlook {
-        let slots = self.slots();
+        let (slots, avoided) = (self.slots(), self.avoided(code, class));
         let osds: Vec<Position> =
-            slots.list.iter().filter(|slot| !slot.leaving() && counts(slot.osd)).map(|slot| slot.position(class)).collect();
+            slots.list.iter().filter(|slot| !slot.leaving() && counts(slot.osd)).map(|slot| slot.position(avoided)).collect();
         let Some(code) = code.narrowed(osds.len()) else { return Outlook::default() };
-        let shards = self.rule(code, class).best_on(&osds);
+        let shards = self.rule(code, avoided).best_on(&osds);
         Outlook { survives: Survival::of(&shards, code), shards_outside_class: shards.iter().filter(|at| at.is_other_class).count() }
     }
 }

@@ -99,9 +99,11 @@ impl Cluster {
         let len = len as u32;
         let wanted = if len <= COPIES_BYTES_MAX { write.code.copies() } else { write.code };
         let origin = Some(write.hint).filter(|hint| len > STRIPE_BYTES_MAX && hint.inode.0 != 0);
+        let bucket = BucketId(write.hint.bucket);
         let mut known = Known {
             own: write.claim == Claim::Freeing,
-            class: self.bucket_class(BucketId(write.hint.bucket)),
+            class: self.bucket_class(bucket),
+            fast_class: if len <= COPIES_BYTES_MAX && !write.claim.is_background() { self.fast_class(bucket) } else { None },
             may_bypass: self.is_networked() && !write.claim.is_background(),
             origin,
             ..Known::default()

@@ -98,6 +98,7 @@ pub struct Rule {
     /// Whether the layout can keep a stripe to m shards on each device, host and zone.
     protects: [bool; 3],
     lowest: Cost,
+    survival: Survival,
 }
 
 impl Rule {
@@ -110,8 +111,19 @@ impl Rule {
         }
         let protects =
             [protects(code, layout, |at| at.site), protects(code, layout, |at| at.site.host), protects(code, layout, |at| at.zone)];
-        let rule = Rule { code, protects, lowest: Cost::default() };
-        Rule { lowest: rule.total(&rule.best_on(layout)), ..rule }
+        let rule = Rule { code, protects, lowest: Cost::default(), survival: Survival::default() };
+        let best = rule.best_on(layout);
+        Rule { lowest: rule.total(&best), survival: Survival::of(&best, code), ..rule }
+    }
+
+    /// What the best stripe on the layout survives.
+    pub fn survival(&self) -> Survival {
+        self.survival
+    }
+
+    /// Whether that stripe has no shard in another class.
+    pub fn fits_class(&self) -> bool {
+        self.lowest.other_class == 0
     }
 
     /// The homes of a new stripe. Among equally good OSDs, the weights decide as in [`super::place`].

@@ -71,6 +71,7 @@ impl Command {
             C::History(_) => (Service, L::V6),
             C::Bucket(_) => (Service, L::V4),
             C::SetDiskRecords(_) => (Service, L::V6),
+            C::ChangeTopology(crate::topology::TopologyChange::BucketFastClass(..)) => (Service, L::V9),
             C::SetOutagePolicy(_) | C::ChangeTopology(_) => (Service, L::V5),
         }
     }

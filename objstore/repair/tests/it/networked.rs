@@ -2,6 +2,7 @@
 
 mod costs;
 mod distribution;
+mod flash;
 pub mod membership;
 mod outages;
 mod pacing;

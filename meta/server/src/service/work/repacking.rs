@@ -3,6 +3,7 @@
 //! A pass goes through each bucket's listed stripes, one window at a time. It runs as steps of the packer, so staged data has its turn
 //! in between. Members keep their ids, so no map, snapshot or clone changes. The list is in the metadata, and a new leader continues.
 
+mod flash;
 mod plan;
 mod thin;
 
@@ -17,7 +18,7 @@ use holdfast_meta_core::read::{self, Gathered, PackBounds};
 use holdfast_meta_core::{Repacking, is_reencoding, repacking, target_code};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Home, MetaResult, RepackChange, TimeNs};
-use holdfast_objstore_proto::stripe::StripeSizes;
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, StripeSizes};
 use holdfast_objstore_proto::{BucketId, StripeId};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -69,6 +70,7 @@ pub(super) struct Repacker {
     pub due: Instant,
     pass: Option<Pass>,
     thin: thin::Thin,
+    draining: flash::Draining,
 }
 
 #[derive(Default)]
@@ -81,16 +83,19 @@ struct Pass {
     /// The end of the window in hand, until one of its stripes has left the list. The next window then begins behind it.
     fruitless_to: Option<StripeId>,
     jobs: VecDeque<Job>,
+    has_moved: bool,
     has_shortened: bool,
     /// Stripes may have left the list when the memory or the devices allowed only smaller ones.
     lists_again: bool,
     /// A pass that an operator has requested does not yield to clients.
     yields: bool,
+    /// See [`flash`].
+    drains_flash: bool,
 }
 
 impl Repacker {
     pub fn new(due: Instant) -> Self {
-        Self { due, pass: None, thin: thin::Thin::default() }
+        Self { due, pass: None, thin: thin::Thin::default(), draining: flash::Draining::default() }
     }
 }
 
@@ -108,7 +113,8 @@ impl Packer {
 
     /// Whether there is work before [`Repacker::due`].
     pub(super) fn is_repacking_wanted(&self) -> bool {
-        self.has_thin_packs() || self.repacking().ok().flatten().is_some_and(|state| self.must_begin_pass(state))
+        let has_pass = |state| self.must_begin_pass(state) || !self.buckets_to_drain(state).is_empty();
+        self.has_thin_packs() || self.repacking().ok().flatten().is_some_and(has_pass)
     }
 
     fn must_begin_pass(&self, state: Repacking) -> bool {
@@ -123,8 +129,11 @@ impl Packer {
             self.repacker.due = self.repacker.due.max(began + self.ctx.config().worn_look);
             return Ok(());
         };
+        let to_drain = self.buckets_to_drain(state);
         if self.must_begin_pass(state) {
-            self.repacker.pass = None;
+            (self.repacker.pass, self.repacker.draining) = Default::default();
+        } else if !to_drain.is_empty() {
+            self.begin_draining(to_drain);
         } else if began < self.repacker.due {
             return Ok(());
         }
@@ -132,7 +141,10 @@ impl Packer {
         let pause = self.advance(&mut pass, state).await;
         self.space.repacking.0.lock().has_failed = pause.is_err();
         if let Ok(None) = pause {
-            self.end_repacking(&pass);
+            match pass.drains_flash {
+                true => self.end_draining(&pass),
+                false => self.end_repacking(&pass),
+            }
             return Ok(());
         }
         (self.repacker.pass, self.repacker.due) = (Some(pass), Instant::now());
@@ -190,6 +202,7 @@ impl Packer {
         self.ctx.metrics().stripes_gathered.inc_by(moved.into());
         if moved > 0 {
             pass.fruitless_to = None;
+            pass.has_moved = true;
             pass.has_shortened |= shortens;
         }
         Ok(Duration::ZERO)
@@ -236,6 +249,9 @@ impl Packer {
             let plan::Sorted { too_long, mut too_short, large_enough } = plan::sort(group, sizes);
             if !large_enough.is_empty() {
                 self.change_list(RepackChange::Unlist { bucket, stripes: large_enough }).await?;
+            }
+            if pass.drains_flash {
+                too_short.places.retain(|place| place.sources().all(|(stripe, _)| stripe.len <= COPIES_BYTES_MAX));
             }
             pass.jobs.extend(plan::cut(too_long, sizes, Purpose::Shorten));
             if is_worth_joining(&too_short.places) {

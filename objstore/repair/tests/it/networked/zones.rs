@@ -6,7 +6,7 @@ use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
 
 impl Lab {
-    fn change_topology(&self, repair: &Repair, change: impl FnOnce(&mut Topology)) {
+    pub(super) fn change_topology(&self, repair: &Repair, change: impl FnOnce(&mut Topology)) {
         let mut topology = Topology::clone(&self.client.topology());
         change(&mut topology);
         topology.version.epoch += 1;

@@ -53,6 +53,10 @@ impl Rewriter {
         }
     }
 
+    fn is_weakened(&self, job: &Job, by_lack_of: &[OsdId]) -> bool {
+        self.store.would_use_any(job.bucket, job.code, by_lack_of)
+    }
+
     fn keeps_redundancy(&self, job: &Job) -> bool {
         match job.purpose {
             // A full cluster must be freed even during an outage, or no write succeeds.
@@ -82,7 +86,8 @@ impl Rewriter {
         if !held.is_empty() {
             is_cut |= job.leave_out(|(stripe, _)| held.contains(&stripe.id));
         }
-        if let Some((_, reached)) = self.outage.reached.iter().find(|(code, _)| *code == job.code && self.keeps_redundancy(job)) {
+        let applies = |code: Option<Code>| code == job.code && self.keeps_redundancy(job) && self.is_weakened(job, &self.outage.osds);
+        if let Some((_, reached)) = self.outage.reached.iter().find(|(code, _)| applies(*code)) {
             let safer = self.safer_sources(job, *reached);
             is_cut |= job.leave_out(|(stripe, _)| safer.contains(&stripe.id));
         }
@@ -121,7 +126,7 @@ impl Rewriter {
             return false;
         }
         let is_incomplete = stripes.iter().any(|stripe| stripe.missing != 0);
-        if !is_incomplete && self.outage.osds.is_empty() && self.store.unwritable_osds().is_empty() {
+        if !is_incomplete && !self.is_weakened(job, &self.outage.osds) && !self.is_weakened(job, &self.store.unwritable_osds()) {
             return false;
         }
         let stripes = Vec::from_iter(stripes.iter().map(|stripe| &**stripe));
@@ -129,7 +134,7 @@ impl Rewriter {
         let Some(reached) = weakest.filter(|reached| !self.safer_sources(job, *reached).is_empty()) else { return false };
         failpoint::reached("meta.copy_less_safe");
         self.note_outage();
-        if !self.outage.osds.is_empty() {
+        if self.is_weakened(job, &self.outage.osds) {
             self.outage.reached.retain(|(code, _)| *code != job.code);
             self.outage.reached.push((job.code, reached));
         }
