@@ -236,7 +236,11 @@ impl Running {
                 Ok(opened) => OsdState::open(id, path, opened, true, place.life.filling),
                 Err(why) => {
                     trace.note(format_args!("{id} is not opened: {why}"));
-                    if place.life.is_offline() { OsdState::offline(id, path) } else { OsdState::lost(id, path, why) }
+                    if place.life.is_offline() {
+                        OsdState::offline(id, path)
+                    } else {
+                        OsdState::lost(id, path, why).written_off_if(place.life.failed)
+                    }
                 }
             };
             state.drain(place.life.state == Standing::Draining);

@@ -182,6 +182,9 @@ impl ShardService for Link {
     fn space(&self) -> OsdSpace {
         self.inner.space()
     }
+    fn is_written_off(&self) -> bool {
+        self.inner.is_written_off()
+    }
     fn failure(&self) -> Option<String> {
         self.inner.failure()
     }

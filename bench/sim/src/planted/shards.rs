@@ -132,6 +132,9 @@ impl ShardService for Shards {
     fn waits(&self) -> Duration {
         self.inner.waits()
     }
+    fn is_written_off(&self) -> bool {
+        self.inner.is_written_off()
+    }
     fn failure(&self) -> Option<String> {
         self.inner.failure()
     }
