@@ -128,6 +128,8 @@ pub enum Feature {
     UniformEvents,
     /// A directory that returns because S3 has removed a delete marker leaves again with its last key.
     UncoveredDirectories,
+    /// A restore takes the owner of a directory for a member of a team, if nobody else can reach that directory.
+    EnclosedTeams,
     /// A mount loads a map in bounded pages, and asks which of its chunks have moved.
     MapPages,
     /// One message reads ranges of many shards.
@@ -156,6 +158,7 @@ impl Feature {
             NodeParity | Echoes => FormatLevel::V8,
             Undelete => FormatLevel::V7,
             CountedRenames | TeamRestores | UniformEvents | UncoveredDirectories => FormatLevel::V8,
+            EnclosedTeams => FormatLevel::V9,
             MapPages | RangeReads => FormatLevel::V8,
             FastClasses => FormatLevel::V9,
             Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,

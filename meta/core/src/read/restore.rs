@@ -299,6 +299,7 @@ impl Plan<'_> {
             Err(_) if level < FormatLevel::NEWEST && check_at(FormatLevel::NEWEST)?.is_ok() => {
                 (Fate::Skipped, Some("its owner or group differs from the present one, which needs `holdfast admin upgrade`"))
             }
+            Err(clearance::UNKNOWN_OWNER_BELOW_LEVEL_9) => (Fate::Skipped, Some(clearance::UNKNOWN_OWNER)),
             Err(why) => (Fate::Skipped, Some(why)),
             Ok(clearance) if clearance.changes_owner => (fate, Some("it returns to its former owner; the present file stays as a version")),
             Ok(clearance) if clearance.changes_group => {

@@ -311,6 +311,35 @@ async fn a_member_restores_into_a_team_s_directory_that_it_has_made_again() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn root_restores_into_a_colleague_s_new_directory_that_only_the_team_can_reach() {
+    let cases = [
+        (FormatLevel::NEWEST, SHARED, None),
+        (FormatLevel::V8, SHARED, Some("admin upgrade")),
+        (FormatLevel::NEWEST, (ALICE, TEAM, 0o2775), Some("nothing shows")),
+        (FormatLevel::V8, (ALICE, TEAM, 0o2775), Some("nothing shows")),
+        (FormatLevel::NEWEST, (ALICE, team::GUESTS, 0o2770), Some("nothing shows")),
+        (FormatLevel::NEWEST, (BOB, TEAM, 0o2770), Some("nothing shows")),
+    ];
+    for (level, outer, refusal) in cases {
+        let team = Team::new(level).await;
+        team.dir("t", outer).await;
+        team.dir("t/p", SHARED).await;
+        team.file("t/p/file", OF_ALICE).await;
+        team.rest().await;
+        team.remove("t/p").await;
+        team.dir("t/p", (BOB, TEAM, 0o2770)).await;
+
+        if let Some(reason) = refusal {
+            let skipped = team.versions(ROOT, "t/p/file", Some(how(All, false))).await;
+            assert!(skipped[0].fate == Some(Fate::Skipped) && skipped[0].reason.as_ref().unwrap().contains(reason), "{skipped:?}");
+            team.set_rights("t/p", SHARED).await;
+        }
+        assert_eq!(team.restore(ROOT, "t", how(All, false)).await, ["Restored t/p/file"]);
+        assert_eq!(team.tree()["t/p/file"].rights, OF_ALICE);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_listing_waits_only_for_its_own_mount_and_a_restore_for_all() {
     let team = shared(FormatLevel::V7).await;
     let mut mounts = Vec::new();

@@ -86,6 +86,18 @@ impl Access {
         lost.fold(self.mode ^ limited.mode, |all, lost| all | lost) & rights != 0
     }
 
+    /// Whether the user has `rights` in `inner`, given that it can pass through this directory.
+    pub(super) fn vouches_for(&self, uid: u32, inner: &Self, rights: u32) -> bool {
+        let names_user = |access: &Self| access.uid == uid || access.grants().iter().any(|(grantee, _)| *grantee == Grantee::User(uid));
+        if self.mode & SEARCH != 0 || names_user(self) || names_user(inner) {
+            return false;
+        }
+
+        let passing = self.grants().into_iter().filter(|(grantee, given)| matches!(grantee, Grantee::Group(_)) && given & SEARCH != 0);
+        let groups = Vec::from_iter(passing.map(|(group, _)| group));
+        !groups.is_empty() && groups.into_iter().all(|group| inner.least(group) & rights == rights)
+    }
+
     pub(super) fn allows(&self, user: &User, rights: u32) -> bool {
         if user.is_root || user.uid == self.uid {
             return true;

@@ -76,6 +76,11 @@ pub(crate) struct Clearance {
 /// The reason names no path, because a user may not be allowed to see it. A stored reply has it, so its words need a level to change.
 pub(crate) type Verdict = Result<Clearance, &'static str>;
 
+pub(crate) const UNKNOWN_OWNER: &str = "a directory above it was made again, and nothing shows that its owner could read the former one; \
+    give it to its former owner, or move it away";
+pub(crate) const UNKNOWN_OWNER_BELOW_LEVEL_9: &str =
+    "a directory above it was made again by a user who could not read the former one; move that directory away";
+
 /// A directory on the way to a version.
 struct Ancestor {
     /// The length of its path.
@@ -297,9 +302,9 @@ pub(crate) fn check_at(
     let mut narrowed = Vec::new();
     let mut missing = Vec::new();
     let mut changes_group = false;
-    for ancestor in &way {
+    for (depth, ancestor) in way.iter().enumerate() {
         if let Some(live) = ancestor.live {
-            match narrow(kv, live, &ancestor.formers, requester, level)? {
+            match narrow(kv, &way[..depth], live, &ancestor.formers, requester, level)? {
                 Ok(access) => narrowed.extend(access.map(|access| (live, access))),
                 Err(why) => return Ok(Err(why)),
             }
@@ -357,9 +362,20 @@ pub(crate) fn check_at(
     Ok(Ok(Clearance { narrowed, missing, access, replaced, is_limited, changes_group, changes_owner }))
 }
 
+/// Whether the user can pass through the directories `above` only as a member of a group that could read `former`.
+fn is_enclosed(kv: &dyn KvRead, above: &[Ancestor], uid: u32, former: &Access) -> Done<bool> {
+    for live in above.iter().filter_map(|ancestor| ancestor.live) {
+        if Access::of(kv, live)?.vouches_for(uid, former, READ | SEARCH) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// The new rights of a directory that has replaced the version's own, if it shows more.
 fn narrow(
     kv: &dyn KvRead,
+    above: &[Ancestor],
     live: InodeId,
     formers: &[InodeId],
     requester: Requester,
@@ -373,8 +389,12 @@ fn narrow(
         let owner = requester.user().filter(|user| user.uid == present.uid && level.has(Feature::TeamRestores));
         let could_read = former.least(Grantee::User(present.uid)) & (READ | SEARCH) == READ | SEARCH
             || owner.is_some_and(|owner| former.allows(owner, READ | SEARCH));
-        if !could_read {
-            return Ok(Err("a directory above it was made again by a user who could not read the former one; move that directory away"));
+        if !could_read && level.has(Feature::EnclosedTeams) {
+            if !is_enclosed(kv, above, present.uid, &former)? {
+                return Ok(Err(UNKNOWN_OWNER));
+            }
+        } else if !could_read {
+            return Ok(Err(UNKNOWN_OWNER_BELOW_LEVEL_9));
         }
         if !present.exceeds(&former, READ | SEARCH) {
             continue;
