@@ -74,6 +74,8 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/proto/src/meta/undelete.rs", &["user_versions"]),
     ("objstore/proto/src/meta/flags.rs", &["state_record"]),
     ("objstore/s3/src/http/signature_v2.rs", &["s3_headers", "s3_query"]),
+    ("objstore/s3/src/http/dates.rs", &["s3_headers"]),
+    ("objstore/s3/src/http/presigned_sts.rs", &["s3_query"]),
     ("objstore/s3/src/http/chunked.rs", &["s3_chunk_framing"]),
     ("objstore/s3/src/http/form.rs", &["s3_form"]),
     ("objstore/s3/src/http/form/multipart.rs", &["s3_form"]),

@@ -2,14 +2,14 @@
 //!
 //! What always holds: a reply can be parsed whatever the keys are. A carriage return arrives as itself; other control characters and
 //! U+FFFE and U+FFFF are no part of XML 1.0 in any spelling and are shown as U+FFFD, so who has such keys lists with `encoding-type=url`.
-//! What it leaves out: bodies that are streamed; those are objects.
+//! What it leaves out: bodies that are streamed; those are objects. Bodies that are not XML, such as policies, also stay as they are.
 
 use hyper::Response;
 use s3s::Body;
 
 /// Spells out or replaces what XML cannot carry as it is.
 pub fn carried(mut response: Response<Body>) -> Response<Body> {
-    if let Some(xml) = response.body().bytes().and_then(|b| replaced(&b)) {
+    if let Some(xml) = response.body().bytes().filter(|body| body.starts_with(b"<")).and_then(|b| replaced(&b)) {
         response.headers_mut().remove(hyper::header::CONTENT_LENGTH);
         *response.body_mut() = Body::from(xml);
     }

@@ -4,7 +4,7 @@ use crate::access::Access;
 use crate::door::{Inner, Session};
 use crate::{error, ops};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Bucket, Command, Kind, MetaError, MetaResult, Name, Shape};
+use holdfast_objstore_proto::meta::{Bucket, Command, Kind, MetaError, MetaResult, Name, QuotaTarget, Shape, XATTR_USED};
 use s3s::{S3Error, S3Result};
 
 /// Bounds the work of one request.
@@ -29,7 +29,7 @@ enum Contents {
 }
 
 /// `None` if `path` is not a directory.
-async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<Option<Contents>> {
+async fn find(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<Option<Directory>> {
     let (mut parent, mut ino, mut name) = (bucket.root, bucket.root, Name::new());
     for segment in path.split('/') {
         if matches!(segment, "" | "." | "..") {
@@ -45,7 +45,13 @@ async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<O
             Err(e) => return Err(e),
         }
     }
-    let (mut found, mut visited) = (vec![Directory { parent, name, ino, key: format!("{path}/") }], 0);
+    Ok(Some(Directory { parent, name, ino, key: format!("{path}/") }))
+}
+
+/// `None` if `path` is not a directory.
+async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<Option<Contents>> {
+    let Some(top) = find(session, bucket, path).await? else { return Ok(None) };
+    let (mut found, mut visited) = (vec![top], 0);
     while let Some((parent, prefix)) = found.get(visited).map(|directory| (directory.ino, directory.key.clone())) {
         visited += 1;
         match session.meta.resolve(bucket.id, ops::key(&prefix)).await {
@@ -83,7 +89,36 @@ pub async fn remove_if_empty(door: &Inner, session: &Session, bucket: &Bucket, k
         }
         Ok(())
     };
-    match removal.await {
+    unless_changed(removal.await)
+}
+
+/// Removes the empty directory whose key `name/` was just deleted. It is still there if a mount has made it or changed its mode.
+/// It stays if a mount uses it, or if it has a quota.
+pub async fn remove_after_key(door: &Inner, session: &Session, bucket: &Bucket, key: &str) -> S3Result<()> {
+    let Some(path) = key.strip_suffix('/').filter(|_| bucket.shape == Shape::Tree) else { return Ok(()) };
+    let project = async |ino| match session.meta.quota(bucket.id, QuotaTarget::Inode(ino)).await {
+        Err(MetaError::NeedsUpgrade) => Ok(None),
+        view => view.map(|view| view.directory.map(|(project, _)| project)),
+    };
+
+    let removal = async {
+        let Some(Directory { parent, name, ino, key }) = find(session, bucket, path).await? else { return Ok(()) };
+        let is_empty = session.meta.readdir(ino, 0, 1).await?.0.is_empty();
+        if !is_empty || session.meta.xattrs(ino).await?.get(XATTR_USED).is_some() || project(ino).await? != project(parent).await? {
+            return Ok(());
+        }
+
+        match session.meta.resolve(bucket.id, ops::key(&key)).await {
+            Err(MetaError::NotFound) => door.commit(session, Command::Rmdir { dir: parent, name }).await.map(drop),
+            // Another client has put the key again.
+            resolved => resolved.map(drop),
+        }
+    };
+    unless_changed(removal.await)
+}
+
+fn unless_changed(removal: MetaResult<()>) -> S3Result<()> {
+    match removal {
         // Another client changed the tree meanwhile.
         Err(MetaError::NotEmpty | MetaError::NotFound | MetaError::NotDir | MetaError::Stale) => Ok(()),
         result => result.map_err(error::meta),

@@ -120,6 +120,7 @@ fn headers() -> Vec<Vec<u8>> {
         "x-amz-server-side-encryption:AES256",
         "x-forwarded-for:192.0.2.1:80, [::1], 10.0.0.2\nx-forwarded-proto:https",
         "authorization:AWS a:b\nx-amz-date:Thu, 01 Jan 1970 00:00:00 +0000",
+        "if-modified-since:Sunday, 07-Mar-21 10:00:00 GMT\nif-range:Sun Mar  7 10:00:00 2021",
     ])
 }
 
@@ -130,6 +131,7 @@ fn header(bytes: &[u8]) {
     let [proxy, stranger] = [10, 11].map(|first| Client::of_connection([first, 0, 0, 1].into(), None));
     assert_eq!(stranger.of_request(&proxies, &map).ok(), Some(stranger));
     assert!(proxy.of_request(&proxies, &map).is_ok() || map.contains_key("x-forwarded-for"));
+    map.values().for_each(|value| drop(crate::http::dates::preferred(value)));
     let _ = refusals::check("put_object", &hyper::Method::PUT, &map);
     if let Ok(kept) = kept_headers(&map) {
         assert!(kept.iter().map(|(n, v)| n.len() + v.len()).sum::<usize>() <= 2 * bytes.len());
@@ -167,6 +169,8 @@ fn queries() -> Vec<Vec<u8>> {
         "AWSAccessKeyId=x&Expires=9&Signature=a&acl",
         "partNumber=1&uploadId=2&x-amz-meta-a=%C3%BC&Content-Type=a%2Fb",
         "X-Amz-Expires=604801",
+        "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=k%2F19700101%2Fr%2Fsts%2Faws4_request&X-Amz-Date=19700101T000000Z\
+         &X-Amz-Expires=60&X-Amz-SignedHeaders=host&X-Amz-Signature=0",
         "list-type=2&X-Amz-Expires=-1",
     ])
 }
@@ -175,6 +179,8 @@ fn query(bytes: &[u8]) {
     if let Ok(text) = std::str::from_utf8(bytes) {
         let query = Query::parse(text);
         signature_v2(HeaderMap::new(), &query);
+        let head = hyper::Request::new(()).into_parts().0;
+        assert!(!crate::http::presigned_sts::Claim::parse(&head, &query, 0).is_ok_and(|claim| claim.is_signed_with("secret")));
         let _ = (routes::check(&hyper::Method::PUT, "/b/k", &query), query.copy_options(&hyper::Method::PUT, &mut HeaderMap::new()));
         if let Ok(uri) = query.operation_uri("/b/k") {
             assert!(text.contains('#') || Query::parse(uri.query().unwrap_or("")).operation_parameters().eq(query.operation_parameters()));

@@ -17,6 +17,8 @@ use std::num::IntErrorKind;
 use token::Claims;
 
 pub const ACTIONS: [&str; 3] = ["AssumeRole", web_identity::ACTION, caller_identity::ACTION];
+/// Tools expect twelve digits. Policies and roles ignore the number.
+const ACCOUNT: &str = "000000000000";
 const SECONDS_DEFAULT: i64 = 3600;
 const SECONDS_MAX: i64 = 12 * 3600;
 /// Twice AWS's limit. The token then still fits the 8 KiB that proxies allow for a header.
@@ -46,6 +48,10 @@ impl Keys {
 
 pub fn invalid(why: String) -> S3Error {
     error::custom("ValidationError", 400, why)
+}
+
+fn assumed_role_arn(role: &str, temporary_id: &str) -> String {
+    format!("arn:aws:sts::{ACCOUNT}:assumed-role/{role}/{temporary_id}")
 }
 
 fn has_action(form: &[u8], action: &str) -> bool {
@@ -135,8 +141,7 @@ impl AssumeRole {
             signed_in: None,
             policy: self.0.policy,
         };
-        let user =
-            AssumedRoleUser { arn: format!("arn:aws:sts:::assumed-role/{parent_id}/{}", claims.id), assumed_role_id: claims.id.clone() };
+        let user = AssumedRoleUser { arn: assumed_role_arn(parent_id, &claims.id), assumed_role_id: claims.id.clone() };
         let credentials = Credentials {
             session_token: keys.session_token(&claims).await?,
             access_key_id: claims.id,

@@ -8,7 +8,9 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from signer import Signer, raw, sha
+from support.s3.access import command, gateway
 from support.s3.calls import failure
+from support.tiers import full
 
 
 @pytest.fixture(scope="module")
@@ -237,3 +239,30 @@ def test_reduced_redundancy_is_stored_like_any_other_object(s3):
     stored = [(item["StorageClass"], s3.get_object(Bucket="home", Key=item["Key"])["Body"].read()) for item in listed]
     assert stored == [("STANDARD", b"data")] * 3
     assert failure(s3.put_object, Bucket="home", Key="cold", StorageClass="GLACIER")["Error"]["Code"] == "InvalidStorageClass"
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("versioned", [False, full(True)])
+def test_an_empty_directory_leaves_with_its_key_although_a_mount_has_made_it(work, versioned):
+    def is_removed(name):
+        # These are the requests of chmod and rmdir in s3fs.
+        s3.put_object(Bucket="home", Key=f"{name}/", Metadata={"mode": "16832"})
+        s3.delete_object(Bucket="home", Key=f"{name}/")
+        return not os.path.exists(c.path(name))
+
+    with gateway(work, mount=True) as c:
+        s3, point = c.s3(), pathlib.Path(work, "subdir")
+        if versioned:
+            command(c, "bucket", "set", "home", "--keep-versions", "1d")
+        for name in ["empty", "outer/inner", "limited/inner", "mounted"]:
+            os.makedirs(c.path(name))
+        command(c, "quota", "set", "home", "--path", "limited", "--files", 10)
+        point.mkdir()
+        run(HOLDFAST, "mount", c.data, point, "--subdir", "mounted", "--background")
+
+        try:
+            assert is_removed("empty") and is_removed("limited/inner")
+            assert not any(map(is_removed, ["outer", "limited", "mounted"]))
+        finally:
+            run("umount", point)
+        command(c, "meta", "check")

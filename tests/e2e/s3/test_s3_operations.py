@@ -1,6 +1,7 @@
 """A request runs as the operation it names, with all its options, or it changes nothing."""
 import email.utils
 import http.client
+import json
 import urllib.parse
 
 import botocore
@@ -160,3 +161,57 @@ def test_a_signature_may_take_its_time_from_the_date_header(shared):
 
 def test_the_readiness_path_needs_no_key(shared):
     assert raw(shared, "GET", "/_readyz") == (200, "ok\n") and raw(shared, "HEAD", "/_readyz") == (200, "")
+
+
+def test_a_policy_returns_with_its_own_line_ends(s3):
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::line-ends/*"}
+    text = json.dumps({"Version": "2012-10-17", "Statement": [statement]}, indent=1).replace("\n", "\r\n")
+    s3.create_bucket(Bucket="line-ends")
+
+    s3.put_bucket_policy(Bucket="line-ends", Policy=text)
+    assert s3.get_bucket_policy(Bucket="line-ends")["Policy"] == text
+
+
+def test_an_empty_option_counts_as_absent(shared, s3):
+    def put(name):
+        signed, _ = Signer(shared).headers("PUT", "/home/options", sha(name.encode()), {name: ""}, "")
+        return raw(shared, "PUT", "/home/options", signed, name.encode())[0]
+
+    for option in ["acl", "storage-class", "grant-read", "website-redirect-location", "server-side-encryption", "object-lock-mode",
+                   "server-side-encryption-aws-kms-key-id", "object-lock-legal-hold", "expected-bucket-owner", "sdk-checksum-algorithm"]:
+        assert (put(f"x-amz-{option}"), read(s3, "options")) == (200, f"x-amz-{option}".encode())
+    assert raw(shared, "PUT", presign(shared, "PUT", "/home/options", {"x-amz-acl": ""}), body=b"kept")[0] == 200
+    for needed in ["x-amz-copy-source", "x-amz-write-offset-bytes"]:
+        assert put(needed) >= 400 and read(s3, "options") == b"kept"
+
+    upload = s3.create_multipart_upload(Bucket="home", Key="options")["UploadId"]
+    for path, query, empty in [
+        ("/home", {}, "max-keys encoding-type"), ("/home", {"list-type": 2}, "max-keys fetch-owner"),
+        ("/home", {"versions": ""}, "max-keys key-marker version-id-marker"), ("/home", {"uploads": ""}, "max-uploads upload-id-marker"),
+        ("/home/options", {"uploadId": upload}, "max-parts part-number-marker"), ("/", {}, "max-buckets"),
+        ("/home/options", {}, "response-expires"),
+    ]:
+        status, _ = raw(shared, "GET", presign(shared, "GET", path, query | dict.fromkeys(empty.split(), "")))
+        assert status == 200, empty
+
+
+@pytest.mark.parametrize("date", ["Sun, 7 Mar 2021 10:00:00 GMT", "Sunday, 07-Mar-21 10:00:00 GMT", "Sun Mar 7 10:00:00 2021"])
+def test_every_form_of_a_date_is_a_condition(shared, s3, date):
+    def status(method, path, headers):
+        return raw(shared, method, path, Signer(shared).headers(method, path, sha(b""), headers, "")[0], b"")[0]
+
+    s3.put_object(Bucket="home", Key="dated", Body=b"dated")
+    assert status("GET", "/home/dated", {"if-unmodified-since": date}) == 412
+
+    source = {"x-amz-copy-source": "/home/dated"}
+    assert status("PUT", "/home/dated-copy", source | {"x-amz-copy-source-if-unmodified-since": date}) == 412
+    assert status("PUT", "/home/dated-copy", source | {"x-amz-copy-source-if-modified-since": date}) == 200
+
+
+def test_a_part_of_an_upload_cannot_be_read(shared, s3):
+    s3.put_object(Bucket="home", Key="parts", Body=b"former")
+    upload = s3.create_multipart_upload(Bucket="home", Key="parts")["UploadId"]
+    s3.upload_part(Bucket="home", Key="parts", UploadId=upload, PartNumber=1, Body=b"part")
+
+    for method in ("GET", "HEAD"):
+        assert raw(shared, method, presign(shared, method, "/home/parts", {"uploadId": upload, "partNumber": 1}))[0] == 501

@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 
 import boto3
 import pytest
-from botocore.auth import S3SigV4Auth, SigV4Auth
+from botocore.auth import S3SigV4Auth, S3SigV4QueryAuth, SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
@@ -207,3 +207,45 @@ def test_the_console_learns_only_of_own_folders_that_the_user_may_list(work, pro
         by_id = policy_key(c, ("Allow GetObject", "home/${aws:username}/*"), ("Allow ListBucket", "home"))
         assert folders(by_id) == [f"home/{by_id[0]}/"] and folders(policy_key(c, *HOMES)) == []
         assert request(f"{console_url(c)}/?console-folders=")[0] == 403
+
+
+def test_a_token_may_name_its_algorithm_ed25519(work, provider):
+    provider.keys += [key := SigningKey("Ed25519"), older := SigningKey("EdDSA")]
+    forged = SigningKey("Ed25519")
+    forged.id = key.id
+
+    with signing_gateway(work, provider.section()) as c:
+        for token in [provider.token(key), provider.token(older, {"alg": "Ed25519"}), provider.token(key, {"alg": "EdDSA"})]:
+            assert assume(c, token)["SubjectFromWebIdentityToken"] == "alice"
+
+        for code, token in [
+            ("ExpiredTokenException", provider.token(key, exp=1)), ("InvalidIdentityToken", provider.token(key, exp=None)),
+            ("InvalidIdentityToken", provider.token(key, aud="other")), ("InvalidIdentityToken", provider.token(key, {"crit": ["x"]})),
+        ]:
+            assert outcome(assume, cluster=c, token=token) == code
+        assert outcome(assume, cluster=c, token=provider.token(forged)) in ("InvalidIdentityToken", "IDPCommunicationError")
+
+
+def test_a_presigned_request_names_its_signer_as_the_issuer_did(work, provider):
+    def presigned(key, action="GetCallerIdentity", signer=SigV4QueryAuth, service="sts", seconds=60):
+        signed = AWSRequest("GET", f"{c.endpoint}/?Action={action}&Version=2011-06-15", headers={"x-k8s-aws-id": "a  b"})
+        signer(Credentials(*key), service, "us-east-1", seconds).add_auth(signed)
+        return signed.url.removeprefix(c.endpoint)
+
+    def ask(path, cluster_id="a  b"):
+        reply = http(c, "GET", path, {"x-k8s-aws-id": cluster_id})
+        return re.search(r"<(?:Arn|Code)>(.*?)<", reply.text)[1]
+
+    with signing_gateway(work, provider.section()) as c:
+        by_role = sts(c, c.keys).assume_role(RoleArn="arn:aws:iam::0:role/unused", RoleSessionName="test")
+        for issued in [assume(c, provider.token()), by_role]:
+            key = [issued["Credentials"][field] for field in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
+            arns = [sts(c, key).get_caller_identity()["Arn"], ask(presigned(key)), ask(presigned(key, signer=S3SigV4QueryAuth))]
+            assert arns == [issued["AssumedRoleUser"]["Arn"]] * 3
+
+        assert ask(presigned((c.keys[0], "wrong"))) == ask(presigned(c.keys), "other") == "SignatureDoesNotMatch"
+        assert ask(presigned(c.keys) + "&Added=1") == "SignatureDoesNotMatch"
+        assert ask(presigned(c.keys, service="s3")) == "IncompleteSignature"
+        assert ask(presigned(c.keys, "AssumeRole")) == "AccessDenied"
+        brief = presigned(c.keys, seconds=1)
+        wait_for("the expiry", lambda: ask(brief) == "AccessDenied")

@@ -2,10 +2,12 @@
 
 use super::claims::{Claims, shown};
 use super::rules::ProviderSettings;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use holdfast_objstore_s3::SignInRefusal;
-use jsonwebtoken::Algorithm::{ES256, ES384, EdDSA, PS256, PS384, PS512, RS256, RS384, RS512};
+use jsonwebtoken::Algorithm::{ES256, ES384, EdDSA, HS256, PS256, PS384, PS512, RS256, RS384, RS512};
 use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{Algorithm, DecodingKey, Validation};
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation, crypto};
 use serde_json::{Map, Value};
 
 const TOKEN_BYTES_MAX: usize = 16 << 10;
@@ -16,7 +18,9 @@ const KEYS_MAX: usize = 64;
 const MODULUS_LENGTH_MIN: usize = 342;
 /// 32 bytes in base64. The library panics on a shorter key.
 const ED25519_LENGTH: usize = 43;
-pub(super) const ALGORITHMS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384 or EdDSA";
+pub(super) const ALGORITHMS: &str = "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA or Ed25519";
+/// The name that RFC 9864 gives EdDSA on this curve. The library does not know it.
+const ED25519: &str = "Ed25519";
 /// Where a token without `azp` names its client: at Okta, in version 1 of Entra ID, and by RFC 9068.
 const CLIENT_CLAIMS: [&str; 3] = ["cid", "appid", "client_id"];
 
@@ -50,6 +54,7 @@ fn signing_key(jwk: &Value) -> Option<SigningKey> {
         _ => return None,
     };
     if let Some(named) = text("alg") {
+        let named = if named == ED25519 { "EdDSA" } else { named };
         algorithms = vec![named.parse::<Algorithm>().ok().filter(|named| algorithms.contains(named))?];
     }
 
@@ -65,6 +70,8 @@ pub struct Token<'a> {
     text: &'a str,
     algorithm: Algorithm,
     key_id: Option<String>,
+    /// The header, if it names its algorithm [`ED25519`].
+    renamed: Option<Header>,
     required: &'static [&'static str],
 }
 
@@ -73,10 +80,11 @@ impl<'a> Token<'a> {
         if text.len() > TOKEN_BYTES_MAX {
             return Err(invalid(format!("it has more than {} KiB", TOKEN_BYTES_MAX >> 10)));
         }
-        let header = jsonwebtoken::decode_header(text).ok();
+        let renamed = ed25519_header(text);
+        let header = renamed.clone().or_else(|| jsonwebtoken::decode_header(text).ok());
         let header = header.filter(|header| matches!(header.alg, RS256 | RS384 | RS512 | PS256 | PS384 | PS512 | ES256 | ES384 | EdDSA));
         let header = header.ok_or_else(|| invalid(format!("its header is malformed, or its algorithm is not {ALGORITHMS}")))?;
-        Ok(Self { text, algorithm: header.alg, key_id: header.kid, required: &["iss", "aud", "sub", "exp"] })
+        Ok(Self { text, algorithm: header.alg, key_id: header.kid, renamed, required: &["iss", "aud", "sub", "exp"] })
     }
 
     /// A signed answer of the userinfo endpoint, which needs no expiry.
@@ -99,8 +107,8 @@ impl<'a> Token<'a> {
         validation.validate_aud = false;
         let fits = |key: &&SigningKey| key.algorithms.contains(&self.algorithm) && (self.key_id.is_none() || self.key_id == key.id);
         for key in keys.iter().filter(fits) {
-            match jsonwebtoken::decode::<Map<String, Value>>(self.text, &key.key, &validation) {
-                Ok(token) => return check_parties(Claims::new(token.claims), provider).map(Some),
+            match self.decode(&key.key, &validation) {
+                Ok(claims) => return check_parties(Claims::new(claims), provider).map(Some),
                 Err(error)
                     if matches!(error.kind(), ErrorKind::InvalidSignature | ErrorKind::InvalidEcdsaKey | ErrorKind::InvalidEddsaKey) => {}
                 Err(error) => return Err(refusal(error.kind())),
@@ -108,6 +116,35 @@ impl<'a> Token<'a> {
         }
         Ok(None)
     }
+
+    fn decode(&self, key: &DecodingKey, validation: &Validation) -> jsonwebtoken::errors::Result<Map<String, Value>> {
+        let Some(header) = &self.renamed else { return Ok(jsonwebtoken::decode(self.text, key, validation)?.claims) };
+
+        let (message, signature) = self.text.rsplit_once('.').ok_or(ErrorKind::InvalidToken)?;
+        if !crypto::verify(signature, message.as_bytes(), key, EdDSA)? {
+            return Err(ErrorKind::InvalidSignature.into());
+        }
+
+        // The library checks the claims only of a token that it can verify. It gets a copy of the verified one, which never leaves here.
+        const COPY_KEY: &[u8] = &[0; 32];
+        let claims: Map<String, Value> = jsonwebtoken::dangerous::insecure_decode_claims(self.text)?;
+        let mut header = header.clone();
+        header.alg = HS256;
+        let copy = jsonwebtoken::encode(&header, &claims, &EncodingKey::from_secret(COPY_KEY)?)?;
+
+        let mut validation = validation.clone();
+        validation.algorithms = vec![HS256];
+        Ok(jsonwebtoken::decode(&copy, &DecodingKey::from_secret(COPY_KEY)?, &validation)?.claims)
+    }
+}
+
+/// The header of a token whose algorithm is [`ED25519`], with the library's name for it.
+fn ed25519_header(token: &str) -> Option<Header> {
+    let [header, _, _] = Vec::from_iter(token.split('.'))[..] else { return None };
+    let mut header: Map<String, Value> = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
+
+    *header.get_mut("alg").filter(|algorithm| **algorithm == ED25519)? = "EdDSA".into();
+    serde_json::from_value(header.into()).ok()
 }
 
 fn check_parties(claims: Claims, provider: &ProviderSettings) -> Result<Claims, SignInRefusal> {

@@ -12,11 +12,9 @@ use crate::tracking::versions::tree::records;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Attr, Change, Command, Kind, MetaResult, SetXattr, Shape, VersionChange};
+use holdfast_objstore_proto::meta::{Attr, Change, Command, Kind, MetaResult, SetXattr, Shape, VersionChange, XATTR_USED};
 use std::collections::BTreeSet;
 
-/// S3 has made the directory, and a mount has used it. The value is empty.
-const XATTR_USED: &[u8] = b"holdfast.used";
 /// Any change of a visible attribute makes a directory permanent. No mount can have set this one, so its removal changes no other.
 const XATTR_NEVER_SET: &[u8] = b"system.holdfast";
 
@@ -110,6 +108,10 @@ fn used_directories(kv: &dyn KvRead, command: &Command, mounts: &Mounts) -> Done
             if (is_open || is_mounted) && is_implicit(kv, ino)? && (is_open || written_in == Some(ino) || is_marked(kv, ino)?) {
                 kept.insert(ino);
             }
+        }
+        // The gateway removes an unmarked directory after its own key, whoever has made it.
+        if found.is_dir && (mounts.is_open)(found.dentry.ino) && object::info(kv, found.dentry.ino)?.is_some() {
+            kept.insert(found.dentry.ino);
         }
     }
     Ok(kept)

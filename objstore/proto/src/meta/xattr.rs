@@ -11,6 +11,8 @@ pub const XATTR_DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 pub const XATTR_CAPABILITY: &[u8] = b"security.capability";
 /// Mounts can neither see nor set these names. Changing one leaves the inode's attributes as they are.
 pub const XATTR_HIDDEN_PREFIX: &[u8] = b"holdfast.";
+/// S3 has made the directory or deleted its key, and a mount has used it. The value is empty.
+pub const XATTR_USED: &[u8] = b"holdfast.used";
 
 // Linux sets the first three limits.
 const NAME_BYTES_MAX: usize = 255;

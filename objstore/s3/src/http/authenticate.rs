@@ -2,7 +2,7 @@
 
 use super::console::OnConsolePort;
 use super::query::Query;
-use super::{chunked, response, signature_v2};
+use super::{chunked, dates, presigned_sts, response, signature_v2};
 use crate::access::Caller;
 use crate::access::facts::Signing;
 use crate::auth::Keys;
@@ -121,6 +121,15 @@ impl Authenticator {
         self.verify_v4(&head, query).await
     }
 
+    /// The signer of a presigned STS request, and the key id in its signature. The signature covers no body.
+    pub async fn authenticate_presigned<'a>(&self, head: &Parts, query: &'a Query<'_>) -> S3Result<(Caller, &'a str)> {
+        check_form(head, query)?;
+        let claim = presigned_sts::Claim::parse(head, query, time::OffsetDateTime::now_utc().unix_timestamp())?;
+
+        let caller = self.keys.claimed(claim.access_key, session_token(head, query)).await?;
+        if claim.is_signed_with(caller.secret_key()) { Ok((caller, claim.access_key)) } else { Err(s3_error!(SignatureDoesNotMatch)) }
+    }
+
     async fn verify_v2(&self, head: &Parts, query: &Query<'_>) -> S3Result<Caller> {
         let claim = signature_v2::Claim::parse(head, query, time::OffsetDateTime::now_utc().unix_timestamp())?;
         let caller = self.keys.claimed(claim.access_key, session_token(head, query)).await?;
@@ -186,8 +195,7 @@ fn date_for_signature(headers: &HeaderMap) -> Option<HeaderValue> {
         return None;
     }
     let date = headers.get(hyper::header::DATE)?;
-    let Some(time) = signature_v2::date(date) else { return Some(date.clone()) };
-    let time = time.checked_to_offset(time::UtcOffset::UTC)?;
+    let Some(time) = dates::parse(date) else { return Some(date.clone()) };
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
     format!("{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month)).try_into().ok()
 }

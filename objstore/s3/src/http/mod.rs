@@ -11,12 +11,14 @@ pub mod chunked;
 pub mod client;
 pub mod console;
 mod cross_origin;
+pub mod dates;
 mod document;
 pub mod form;
 pub mod headers;
 mod health;
 pub mod listen;
 pub mod payload;
+pub mod presigned_sts;
 pub mod query;
 pub mod response;
 pub mod routes;
@@ -146,6 +148,7 @@ impl Frontend {
         let kind = routes::check(&head.method, &path, &query)?;
         head.uri = query.operation_uri(&path)?;
         query.copy_options(&head.method, &mut head.headers)?;
+        headers::drop_empty_options(&mut head.headers);
         let secret = caller.secret_key();
         let (body, _charge) = match kind {
             BodyKind::None => (Body::empty(), None),

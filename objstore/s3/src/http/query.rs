@@ -21,6 +21,10 @@ const SIGNATURE_V4: [&str; 7] = [
     "X-Amz-SignedHeaders",
 ];
 
+/// These count as absent if they are empty. s3s would refuse them.
+const OPTIONAL: [&str; 8] =
+    ["encoding-type", "fetch-owner", "max-buckets", "max-keys", "max-parts", "max-uploads", "part-number-marker", "response-expires"];
+
 #[derive(Clone, Copy, PartialEq)]
 enum Role {
     Signature,
@@ -29,6 +33,8 @@ enum Role {
     /// A standard header of an upload, such as Content-Type. Some presigners repeat these in the query.
     ContentHeader,
     Operation,
+    /// One of [`OPTIONAL`] without a value.
+    Absent,
 }
 
 struct Parameter<'a> {
@@ -40,7 +46,7 @@ struct Parameter<'a> {
 
 pub struct Query<'a>(Vec<Parameter<'a>>);
 
-fn role(name: &str) -> Role {
+fn role(name: &str, value: &str) -> Role {
     let lower = name.to_ascii_lowercase();
     if SIGNATURE_V2.contains(&name) || SIGNATURE_V4.iter().any(|field| field.eq_ignore_ascii_case(name)) {
         Role::Signature
@@ -48,6 +54,8 @@ fn role(name: &str) -> Role {
         Role::AmzHeader
     } else if KEPT.contains(&lower.as_str()) || lower == "content-md5" {
         Role::ContentHeader
+    } else if value.is_empty() && OPTIONAL.contains(&name) {
+        Role::Absent
     } else {
         Role::Operation
     }
@@ -57,7 +65,7 @@ impl<'a> Query<'a> {
     pub fn parse(query: &'a str) -> Self {
         let parameter = |raw: &'a str| {
             let (name, value) = form_urlencoded::parse(raw.as_bytes()).next()?;
-            Some(Parameter { raw, role: role(&name), name, value })
+            Some(Parameter { raw, role: role(&name, &value), name, value })
         };
         Self(query.split('&').filter_map(parameter).collect())
     }
@@ -68,6 +76,11 @@ impl<'a> Query<'a> {
 
     pub fn values(&self, name: &str) -> Vec<&str> {
         self.0.iter().filter(|p| p.name == name).map(|p| &*p.value).collect()
+    }
+
+    /// Every name and value, decoded.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|p| (&*p.name, &*p.value))
     }
 
     pub fn is_presigned_v2(&self) -> bool {

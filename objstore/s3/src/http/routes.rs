@@ -113,7 +113,10 @@ pub fn check(method: &Method, path: &str, query: &Query<'_>) -> S3Result<BodyKin
     let mut names: Vec<&str> = query.operation_parameters().filter(|name| !name.starts_with("x-") && !name.starts_with("X-")).collect();
     names.sort_unstable();
     let kind = if method == Method::GET || method == Method::HEAD {
-        names.iter().all(|name| !is_unknown_subresource(target, name, query.get(name).unwrap_or(""))).then_some(BodyKind::None)
+        // s3s would answer with the list of parts, or with the completed object.
+        let reads_a_part = target == Target::Object && names.contains(&"uploadId") && names.contains(&"partNumber");
+        let is_unknown = names.iter().any(|name| is_unknown_subresource(target, name, query.get(name).unwrap_or("")));
+        (!reads_a_part && !is_unknown).then_some(BodyKind::None)
     } else {
         WRITES.iter().find(|write| (write.0, write.1, write.2) == (method.as_str(), target, &names[..])).map(|write| write.3)
     };

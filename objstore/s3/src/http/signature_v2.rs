@@ -7,16 +7,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hmac::{Hmac, KeyInit, Mac};
 use hyper::HeaderMap;
-use hyper::header::{AUTHORIZATION, DATE, HeaderValue};
+use hyper::header::{AUTHORIZATION, DATE};
 use hyper::http::request::Parts;
 use s3s::{S3Result, s3_error};
 use sha1::Sha1;
 use subtle::ConstantTimeEq;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc2822;
 
 const SKEW_SECONDS_MAX: u64 = 15 * 60;
-const DATE_BYTES_MAX: usize = 64;
 
 /// The parameters that a signature covers, in sorted order. Every parameter that selects a write must be among them.
 const SIGNED_PARAMETERS: &str = "accelerate acl analytics cors defaultObjectAcl delete inventory lifecycle location logging metrics \
@@ -84,16 +82,11 @@ fn header_fields(headers: &HeaderMap, now: i64) -> S3Result<Fields<'_>> {
         fields.ok_or_else(|| s3_error!(InvalidArgument, "A version 2 Authorization header is `AWS key:signature`."))?;
     let amz_date = headers.get("x-amz-date");
     let line = headers.get(DATE).filter(|_| amz_date.is_none()).and_then(|value| value.to_str().ok()).unwrap_or("");
-    match amz_date.or(headers.get(DATE)).and_then(date).map(OffsetDateTime::unix_timestamp) {
+    match amz_date.or(headers.get(DATE)).and_then(super::dates::parse).map(OffsetDateTime::unix_timestamp) {
         Some(sent) if sent.abs_diff(now) <= SKEW_SECONDS_MAX => Ok((access_key, signature, line)),
         Some(0..) => Err(s3_error!(RequestTimeTooSkewed, "The request's time is more than 15 minutes from the server's.")),
         _ => Err(s3_error!(AccessDenied, "Signature version 2 needs a valid Date or x-amz-date header.")),
     }
-}
-
-pub fn date(header: &HeaderValue) -> Option<OffsetDateTime> {
-    let text = header.to_str().ok().filter(|text| text.len() <= DATE_BYTES_MAX)?;
-    OffsetDateTime::parse(&text.replace(" UTC", " GMT"), &Rfc2822).ok()
 }
 
 fn resources(head: &Parts, query: &Query<'_>) -> Vec<String> {

@@ -66,6 +66,14 @@ async fn call(frontend: &Frontend, mut head: Parts, query: &Query<'_>, body: Inc
         access_log::note(&head.extensions, None);
         return Ok(Response::new(xml.into()));
     }
+    // Only this action may be presigned, because its URL is meant to be passed on.
+    if query.get("X-Amz-Signature").is_some() && query.get("Action") == Some(caller_identity::ACTION) {
+        let (caller, signer) = frontend.authenticator.authenticate_presigned(&head, query).await?;
+        head.extensions.insert(caller.clone());
+        access_log::note(&head.extensions, Some("get_caller_identity"));
+        return Ok(Response::new(caller_identity::describe(&caller, signer).into()));
+    }
+
     let caller = match frontend.authenticator.authenticate_with_body(head.clone(), query, &body).await {
         Ok(caller) => caller,
         Err(refusal) => return Ok(*refusal),

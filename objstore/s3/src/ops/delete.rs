@@ -48,7 +48,11 @@ async fn remove(
             None => Command::DeleteObject { bucket: bucket.id, key: super::key(key), condition },
         }
     };
-    match door.commit(session, command).await.map_err(error::meta)? {
+    let reply = door.commit(session, command).await.map_err(error::meta)?;
+    if key.ends_with('/') && matches!(reply, Reply::MarkerAdded(_) | Reply::Removed { ino: Some(_) }) {
+        Box::pin(directories::remove_after_key(door, session, bucket, key)).await?;
+    }
+    match reply {
         Reply::MarkerAdded(marker) => Ok(Some(marker)),
         Reply::VersionRemoved { was_marker } => Ok(version.filter(|_| was_marker)),
         Reply::Removed { ino: None } if key.ends_with('/') => {

@@ -3,7 +3,7 @@
 //! A role lends an existing key. The temporary key has that key's rights, and ends with it or with the role.
 
 use super::token::{self, Claims};
-use super::{Parameters, element, invalid, reply};
+use super::{Parameters, assumed_role_arn, element, invalid, reply};
 use crate::access::Caller;
 use crate::auth::Keys;
 use crate::error;
@@ -141,8 +141,7 @@ impl AssumeRoleWithWebIdentity {
             element("SessionToken", &keys.session_token(&claims).await?),
             element("Expiration", &expiry.format(&Rfc3339).map_err(S3Error::internal_error)?),
         ];
-        let user =
-            [element("Arn", &format!("arn:aws:sts:::assumed-role/{}/{}", self.role, claims.id)), element("AssumedRoleId", &claims.id)];
+        let user = [element("Arn", &assumed_role_arn(&self.role, &claims.id)), element("AssumedRoleId", &claims.id)];
         let token =
             [element("SubjectFromWebIdentityToken", &loan.subject), element("Audience", &loan.audience), element("Provider", &loan.issuer)];
         let result = format!(

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, padding, rsa, utils
 
 NODE_MODULES = Path(os.environ.get("HOLDFAST_OIDC_MODULES", f"{sys.prefix}/oidc/node_modules"))
+ED25519_NAMES = ("EdDSA", "Ed25519")
 
 
 def encoded(data):
@@ -33,7 +34,7 @@ def encoded(data):
 class SigningKey:
     def __init__(self, algorithm="RS256"):
         self.id, self.algorithm = secrets.token_hex(4), algorithm
-        if algorithm == "EdDSA":
+        if algorithm in ED25519_NAMES:
             self.key = ed25519.Ed25519PrivateKey.generate()
         elif algorithm.startswith("ES"):
             self.key = ec.generate_private_key({"ES256": ec.SECP256R1, "ES384": ec.SECP384R1}[algorithm]())
@@ -41,8 +42,9 @@ class SigningKey:
             self.key = rsa.generate_private_key(65537, 2048)
 
     def jwk(self):
-        if self.algorithm == "EdDSA":
-            return {"kid": self.id, "kty": "OKP", "crv": "Ed25519", "x": encoded(self.key.public_key().public_bytes_raw())}
+        if self.algorithm in ED25519_NAMES:
+            public = encoded(self.key.public_key().public_bytes_raw())
+            return {"kid": self.id, "kty": "OKP", "crv": "Ed25519", "alg": self.algorithm, "x": public}
         public, size = self.key.public_key().public_numbers(), self.key.key_size // 8
         if self.algorithm.startswith("ES"):
             point = {"x": encoded(public.x.to_bytes(size)), "y": encoded(public.y.to_bytes(size))}
@@ -52,7 +54,7 @@ class SigningKey:
     def sign(self, message, algorithm):
         if algorithm in ("none", "HS256"):
             return b"" if algorithm == "none" else hmac.digest(self.key.public_key().public_numbers().n.to_bytes(256), message, "sha256")
-        if algorithm == "EdDSA":
+        if algorithm in ED25519_NAMES:
             return self.key.sign(message)
         digest = getattr(hashes, f"SHA{algorithm[2:]}")()
         if algorithm.startswith("ES"):
