@@ -154,7 +154,8 @@ async fn aws_settings(region: Option<String>, keys: Option<Keys>) -> SdkConfig {
         .or_else("us-east-1");
     // Only the providers of credentials use this client. They rely on its timeouts.
     let http = aws_smithy_http_client::Builder::new().tls_provider(Provider::Rustls(CryptoMode::Ring)).build_https();
-    let mut loader = aws_config::defaults(BehaviorVersion::latest()).http_client(http).region(region);
+    // The SDK would sign with the time in the last reply's Date header, which a proxy with a wrong clock may have set.
+    let mut loader = aws_config::defaults(BehaviorVersion::latest()).http_client(http).region(region).disable_clock_skew_correction(true);
     if let Some(Keys { access_key, secret_key, session_token }) = keys {
         loader = loader.credentials_provider(Credentials::new(access_key, secret_key, session_token, None, "file"));
     }

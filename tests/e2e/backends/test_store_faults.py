@@ -205,3 +205,17 @@ def test_a_lost_upload_ends_the_file_instead_of_leaving_zeros(site):
     c.restart()
     assert Path(c.path("file")).read_bytes() == b"\1" * 4 * MIB
     run(HOLDFAST, "admin", "meta", "check", "--data", c.data)
+
+
+def test_a_wrong_date_of_a_proxy_does_not_reach_the_signatures(site):
+    def with_wrong_date(_, forward):
+        status, headers, body = forward()
+        return status, headers | {"Date": "Sun, 07 Mar 2021 10:00:00 GMT"}, body
+
+    c = site.process().start()
+    c.proxy.intercept, before = with_wrong_date, len(c.proxy.seen)
+    for name in ("first", "second"):
+        save(c, name)
+
+    years = [headers["x-amz-date"][:4] for _, _, headers in c.proxy.seen[before:]]
+    assert len(years) >= 2 and "2021" not in years
