@@ -9,6 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, run, wait_for
+from support.loopback import Site
 from support.releases.fixtures import unpacked
 from support.s3.access import client, command, create_key
 
@@ -214,3 +215,14 @@ def test_one_user_on_eight_mounts_is_stopped_through_a_failover_and_the_others_g
     assert fill(ALICE, mounts[0].mnt, "again") == limit
     wait_for("the usage to equal a recount", lambda: usage(cli, "shared") == recount(mounts[1].mnt))
     cli("meta", "check")
+
+
+def test_a_user_of_roots_mount_is_told_of_sudo_and_quota_show(work):
+    os.chmod(work, 0o755)
+    with Site(work) as site:
+        node = site.node("a", "--init", "--osds", 1).start()
+        mount = site.mount("m", "a", "home", site.token(node, "--client"), "-o", "allow_other").start()
+
+        for asked in ["status --data .", "top --data .", "quota list --data .", "cache warm ."]:
+            why = as_user(ALICE, mount.mnt, f"$holdfast {asked}", check=False).stderr
+            assert "with sudo" in why and "`holdfast quota show`" in why, asked

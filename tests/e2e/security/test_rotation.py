@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import subprocess
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -26,6 +27,7 @@ from support.s3.event_consumers import Receiver
 from support.servers import etcd_servers
 from support.servers.s3_servers import Moto
 from support.tiers import full, serial_devices
+from support.transcripts import blocks
 
 CODES = ("SecretPredatesRotation", "MoreSecretsPredateRotation", "ReplicaTokenEnded")
 CONTENTS = {"small": b"inline", "large": os.urandom(300_000)}
@@ -678,3 +680,32 @@ def test_a_forced_rotation_opens_a_backup_whose_keys_are_lost(site, on_store):
         a.restart()
         assert_readable(client(a, create_key(a, "app")))
         run(HOLDFAST, "status", "--cluster", address("a"), "--token-file", site.token(a, "create", "new", "--admin"))
+
+
+@pytest.mark.root
+def test_the_status_of_a_mount_names_the_rotation_that_it_has_missed(site):
+    a = site.node("a", "--init", "--osds", 1).start()
+    mount = site.mount("m", "a", "home", site.token(a, "--client")).start()
+
+    rotate("cluster.keys", a)
+    wait_for("the reason", lambda: "after a rotation" in run(HOLDFAST, "status", "--data", mount.mnt, check=False).stdout)
+
+
+def test_the_manual_s_commands_can_be_repeated(work):
+    settings = Path(work, "node.toml")
+    settings.write_text('dirs = ["data"]\n')
+    edits = [line for line in blocks("secure/trust.md", "Restart with the new keys", "sh").splitlines() if "node.toml" in line]
+
+    run("sh", "-ec", "\n".join(edits * 2).replace("/etc/holdfast", work))
+    assert tomllib.loads(settings.read_text()) == {"dirs": ["data"], "rotate-to": "cluster.keys"}
+
+
+def test_the_manual_puts_the_new_root_secret_into_the_chart_s_secret(work):
+    script = blocks("deploy/kubernetes.md", "Replace the root secret", "sh")
+    with gateway(work) as c:
+        kubectl = f'kubectl() {{ if [ "$1" = exec ]; then shift 4; {HOLDFAST} "$@" --data {c.data}; else echo "$@"; cat; fi; }}\n'
+        arguments, patch = run("bash", "-ec", kubectl + script, cwd=work).stdout.splitlines()
+
+        assert arguments.startswith("patch secret holdfast-s3 ")
+        secret = json.loads(patch)["stringData"]["AWS_SECRET_ACCESS_KEY"]
+        assert outcome(client(c, (c.keys[0], secret)).list_buckets) == "ok"

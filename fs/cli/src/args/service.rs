@@ -9,12 +9,13 @@ use super::settings::parse_config;
 use anyhow::{Context, anyhow, ensure};
 use clap::CommandFactory;
 use holdfast_fs_daemon::admin::client::{Client, NotServed};
-use holdfast_fs_daemon::storage::service_record::Paths;
+use holdfast_fs_daemon::storage::service_record::{Paths, Record};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::{layout, silent};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 /// The file with the arguments of `holdfast.service`.
@@ -41,6 +42,15 @@ impl Unit {
             Unit::Privileged => "holdfast",
             Unit::Node => "holdfast-node",
         }
+    }
+
+    /// What the unit has last reported, if it is starting or will be started again. The text may be empty.
+    fn startup_status(self) -> Option<String> {
+        let shown = Command::new("systemctl").args(["show", "--property=ActiveState,StatusText", self.name()]).output().ok()?;
+        let shown = String::from_utf8_lossy(&shown.stdout);
+        let property = |name: &str| shown.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default();
+
+        (property("ActiveState=") == "activating").then(|| property("StatusText=").to_string())
     }
 
     pub fn is_enabled(self) -> bool {
@@ -88,6 +98,22 @@ impl Service {
         Service::all().into_iter().find(|service| service.paths.directories.contains(&dir))
     }
 
+    /// A unit that waits for a disk or for other nodes has no admin socket yet.
+    fn why_not_serving(&self) -> String {
+        let unit = self.unit.name();
+        let absent = Record::packaged().absent_disks(&self.paths.directories);
+        let start = format!("start it with `systemctl start {unit}`, or see why it fails with `journalctl -u {unit}`");
+
+        match (self.unit.startup_status(), absent) {
+            (Some(status), absent) => {
+                let reason = absent.or(Some(status)).filter(|reason| !reason.is_empty()).map(|reason| format!(": {reason}"));
+                format!("the unit {unit} is starting{}; see `journalctl -u {unit}`", reason.unwrap_or_default())
+            }
+            (None, Some(absent)) => format!("{absent}, which the unit {unit} uses; mount what is missing, and {start}"),
+            (None, None) => format!("the unit {unit} is not running; {start}"),
+        }
+    }
+
     fn new(unit: Unit, settings: &Settings) -> anyhow::Result<Service> {
         let directories = DIRECTORY_KEYS.iter().filter_map(|key| settings.get(*key)).flatten();
         let others = OTHER_KEYS.iter().filter_map(|key| settings.get(*key)).flatten();
@@ -110,12 +136,7 @@ pub fn clusters_in(dirs: &[PathBuf]) -> Vec<(PathBuf, String)> {
 pub async fn connect(dir: &Path) -> anyhow::Result<Client> {
     Client::by_data(dir).await.map_err(|error| {
         let Some(service) = error.is::<NotServed>().then(|| Service::of_directory(dir)).flatten() else { return error };
-        let unit = service.unit.name();
-        anyhow!(
-            "no holdfast process serves {}: the unit {unit} is not running; start it with `systemctl start {unit}`, or see why it \
-             fails with `journalctl -u {unit}`",
-            dir.display()
-        )
+        anyhow!("no holdfast process serves {}: {}", dir.display(), service.why_not_serving())
     })
 }
 

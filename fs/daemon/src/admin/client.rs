@@ -104,8 +104,10 @@ impl Client {
         let text = point.to_str().with_context(|| format!("{} is not UTF-8", point.display()))?.to_string();
         // The source of a remote mount is an address.
         if home.is_relative() {
-            let stream = by_name()
-                .with_context(|| format!("cannot reach the process that serves {text}; run this as its user, in its network namespace"))?;
+            let stream = by_name().map_err(|why| match why.kind() {
+                io::ErrorKind::PermissionDenied => anyhow!("cannot ask the process that serves {text}: {why}"),
+                _ => anyhow!("cannot reach the process that serves {text}; run this as its user, in its network namespace: {why}"),
+            })?;
             return Ok((Client::over(stream).await?, text));
         }
         match socket::connect(&home).await {
@@ -256,7 +258,10 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
     let home = home.display();
     match why.kind() {
         io::ErrorKind::PermissionDenied => {
-            anyhow!("only root and the user who runs the holdfast process of {home} may ask it; run this as that user")
+            anyhow!(
+                "only root and the user who runs the holdfast process of {home} may ask it; run this as that user, or with sudo. \
+                 On a mount, any user can run `holdfast quota show`"
+            )
         }
         _ if serves => anyhow!("the holdfast process of {home} is starting or stopping; try again in a moment"),
         // `holdfast up` with only that directory would found a new cluster.

@@ -90,8 +90,14 @@ pub fn connect_to_one_of(id: &str, users: &[libc::uid_t]) -> io::Result<UnixStre
     let peer = stream.peer_cred()?.uid();
     match peer == own_uid() || users.contains(&peer) {
         true => Ok(stream),
-        false => Err(io::Error::new(io::ErrorKind::PermissionDenied, "another user's process holds the cluster's admin socket name")),
+        false => Err(io::Error::new(io::ErrorKind::PermissionDenied, advice_for(peer))),
     }
+}
+
+/// What to tell a caller whom a process of the user `uid` does not hear.
+fn advice_for(uid: libc::uid_t) -> String {
+    let sudo = if uid == 0 { "sudo".into() } else { format!("`sudo -u '#{uid}'`") };
+    format!("the process runs as user {uid}; run this command with {sudo}. On a mount, any user can run `holdfast quota show`")
 }
 
 /// The ids of the clusters that are served on this machine.

@@ -392,7 +392,8 @@ impl Control for MountControl {
                 Some(_) => Some("`holdfast status` on a node gives the reasons".into()),
             });
             let mut verdict = Verdict { health: health.unwrap_or_default(), reasons, ..Verdict::default() }.completed();
-            verdict.add("", (!self.has_leader()).then(|| Condition::NoLeader(" this mount".into())));
+            let refusal = self.client.refusal().map(|why| format!("; {why}")).unwrap_or_default();
+            verdict.add("", (!self.has_leader()).then(|| Condition::NoLeader(format!(" this mount{refusal}"))));
             store::add_status(&mut document, &mut verdict, self.backend.store.as_ref()).await;
             cache::add_status(&mut document, &mut verdict, &objects);
             verdict.add("", self.encryption.conditions(None).await);
