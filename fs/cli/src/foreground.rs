@@ -25,6 +25,10 @@ impl Foreground for Signals {
         notify::status(why);
     }
 
+    fn prepare_mount_point(point: &std::path::Path) {
+        crate::mount_point::prepare(point);
+    }
+
     async fn signalled(&mut self) {
         self.any().await;
     }

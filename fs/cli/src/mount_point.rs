@@ -3,19 +3,28 @@
 use holdfast_fs_daemon::storage::service_record::Record;
 use holdfast_fs_daemon::supervision;
 use holdfast_objstore_base::real::mounts;
+use holdfast_objstore_host::mounts::resolved;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// FS_IMMUTABLE_FL of ioctl_iflags(2).
 const IMMUTABLE: libc::c_int = 0x10;
 
+/// [`prepare`] for a command that has yet to check its settings, and may wait for long. It needs the paths `used`.
+pub fn prepare_early<'a>(point: &Path, used: impl IntoIterator<Item = &'a PathBuf>) {
+    let Ok(real) = holdfast_fs_fuse::canonical(point) else { return };
+    let is_needed =
+        |path: &PathBuf| std::path::absolute(path).is_ok_and(|path| path.starts_with(point) || resolved(&path).starts_with(&real));
+
+    if !supervision::is_child() && !used.into_iter().any(is_needed) {
+        prepare(point);
+    }
+}
+
 /// Warns of files in the directory. A service makes an empty one immutable, and leaves it so for the next boot.
 pub fn prepare(point: &Path) {
-    if supervision::is_child() {
-        return;
-    }
     // The startup reports an unusable point. A look into a FUSE mount or an automount point could wait for ever.
     let Ok(point) = holdfast_fs_fuse::canonical(point) else { return };
     let is_covered = |kind: &str| kind.starts_with("fuse") || kind == "autofs";

@@ -43,7 +43,7 @@ use holdfast_objstore_s3::{Keys, Metrics};
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 use std::future::pending;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -64,6 +64,8 @@ pub trait Foreground: Sized {
     fn say(&self, line: &str);
     /// Tells the service manager what the startup waits for.
     fn report_wait(why: &str);
+    /// Runs once nothing can refuse the settings any more. It may change the directory.
+    fn prepare_mount_point(point: &Path);
     /// Completes at a signal to stop.
     fn signalled(&mut self) -> impl Future<Output = ()>;
     /// Reports readiness and waits for a signal or for `ended`.
@@ -163,8 +165,15 @@ fn run<F: Foreground>(
     let is_same = !layout.fresh && inherited.iter().all(|mount| mount.plan.cluster == layout.cluster);
     anyhow::ensure!(is_same || !is_successor, "the directories no longer hold the cluster that was running; nothing was changed");
     let metrics = monitor::bind(options.metrics)?;
-    let s3 = options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref(), is_successor)).transpose()?;
+    let mut s3 =
+        options.s3.map(|address| gateway::Plan::new(address, &options.gateway, options.mount.as_deref(), is_successor)).transpose()?;
     let first = layout.fresh;
+    // Root has opened the disks and the ports. The access log is the first file that it could create in another user's directory.
+    let owner = (record.is_none() && !first).then(|| startup::enter_as_owner(&options, &layout, &disk, may_mount)).transpose()?.flatten();
+    if is_by_hand {
+        startup::check_watched_files(&options)?;
+    }
+    s3.iter_mut().try_for_each(|plan| plan.start_access_log(owner.as_ref(), is_successor))?;
     let preset_keys = if first { secrets::root_key()? } else { None };
     if first {
         unmounted_disks(&options).iter().for_each(|doubt| tracing::warn!("{doubt}"));
@@ -181,7 +190,6 @@ fn run<F: Foreground>(
 
     // 3. Lock the directories, then format them or finish interrupted changes. A signal must not leave one half formatted.
     let mut foreground = runtime.block_on(async { F::take_signals() })?;
-    let _owner = (is_by_hand && !first).then(|| startup::enter_as_owner(&options, &layout, &disk, may_mount)).transpose()?;
     let locks = startup::lock(&mut layout, &disk)?;
     *opening = (!first).then(|| layout.home().to_path_buf());
     let cache = match inherited.is_empty() {
@@ -199,6 +207,7 @@ fn run<F: Foreground>(
             &disk,
         )?;
     }
+    options.mount.iter().filter(|_| !is_successor).for_each(|point| F::prepare_mount_point(point));
     if let Some(Err(error)) = record.map(|record| record.write(Some(format!("{:032x}", layout.cluster)), &Paths::of(&options))) {
         tracing::warn!("{error:#}");
     }

@@ -7,10 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, run
+from cluster import HOLDFAST, Cluster, run, wait_for
 from support.disks.encrypted import NOBODY, Rack, needs_fscrypt
 from support.disks.loop_devices import Loops
 from support.loopback import cli
+from support.s3.access import gateway
+from support.servers.links import certificate
+from support.tiers import full
 
 pytestmark = pytest.mark.root
 
@@ -35,6 +38,17 @@ def data(work):
 
 def owners(directory):
     return {path.lstat().st_uid for path in [directory, *directory.rglob("*")]}
+
+
+def link_as_owner(link, target):
+    link.symlink_to(target)
+    os.lchown(link, USER, USER)
+
+
+def run_as_owner(*args):
+    with open(HOLDFAST, "rb") as binary:
+        user = {"user": USER, "group": USER, "extra_groups": [], "pass_fds": [binary.fileno()]}
+        return run(f"/proc/self/fd/{binary.fileno()}", *args, check=False, timeout=60, **user)
 
 
 @pytest.mark.parametrize("mode", [OPEN, CLOSED], ids=["open", "closed"])
@@ -158,3 +172,107 @@ def test_a_key_that_only_root_can_read_unlocks_the_directory(work):
 
         restored = run(HOLDFAST, "meta", "restore", f"{work}/backup", "--data", disk.dir, "--disk-key-file", rack.key, "--yes")
         assert f"continuing as user {NOBODY}" in restored.stderr and owners(disk.dir) == {NOBODY}
+
+
+def test_the_files_of_a_killed_mount_return_and_root_still_follows_no_link(work, data):
+    with gateway(work, mount=True) as cluster:
+        cluster.kill()
+    assert (data / "holdfast.json").stat().st_uid == 0
+
+    for command in (["up"], ["meta", "check", "--data"]):
+        refused = run_as_owner(*command, data)
+        assert refused.returncode == 1 and "`sudo holdfast meta check" in refused.stderr and "backup" not in refused.stderr
+
+    link_as_owner(data / "holdfast.json.tmp", f"{work}/roots")
+    for command in (["up", "--mount", cluster.mnt], ["cluster", "rotate", "--data"]):
+        assert "is a link" in run(HOLDFAST, *command, data, check=False, timeout=20).stderr
+    (data / "holdfast.json.tmp").unlink()
+
+    run(HOLDFAST, "meta", "check", "--data", data)
+    assert {path.lstat().st_uid for path in data.rglob("*") if not path.is_socket()} == {USER}
+    assert run_as_owner("meta", "check", "--data", data).returncode == 0
+
+
+def test_a_restarted_process_returns_the_files_too(work, data):
+    with gateway(work, "--supervise", mount=True) as cluster:
+        run(HOLDFAST, "admin", "restart", data)
+        cluster.stop()
+    assert owners(data) == {USER}
+
+
+def test_roots_cluster_in_a_users_directory_follows_no_link_of_that_user(work, data):
+    run("chown", "-R", "0:0", *data.iterdir())
+    link_as_owner(data / "holdfast.json.tmp", f"{work}/roots")
+
+    assert "is a link" in run(HOLDFAST, "up", data, check=False, timeout=20).stderr
+    assert not Path(work, "roots").exists()
+
+
+@pytest.mark.parametrize("mount", [False, full(True)])
+def test_the_access_log_is_opened_as_the_owner(work, data, mount):
+    logs = Path(work, "logs")
+    logs.mkdir()
+    os.chown(logs, USER, USER)
+    log, roots = logs / "access.log", Path(work, "roots")
+
+    link_as_owner(log, roots)
+    command = Cluster(work, osds=1, mount=mount, options=["--access-log", log]).command()
+    assert "access.log" in run(*command, check=False, timeout=20).stderr and not roots.exists()
+    log.unlink()
+
+    with gateway(work, "--access-log", log, mount=mount) as cluster:
+        cluster.s3().list_buckets()
+        wait_for("the line", lambda: "list_buckets" in log.read_text())
+        assert log.stat().st_uid == USER
+
+        link_as_owner(logs / "link", roots)
+        (logs / "link").rename(log)
+        cluster.s3().list_buckets()
+        wait_for("the refusal", lambda: "cannot write the access log" in cluster.output)
+    assert not roots.exists()
+
+
+def test_files_that_the_owner_could_not_use_later_are_refused(work, data):
+    chain, key = certificate(Path(work), "server", certificate(Path(work), "authority"))
+    rules = Path(work, "oidc.toml")
+    rules.touch(0o600)
+
+    for flag, options in {"--tls-key": [key, "--tls-cert", chain], "--oidc-file": [rules], "--access-log": [f"{work}/log"]}.items():
+        refused = run(HOLDFAST, "up", data, "--s3", "0", flag, *options, check=False, timeout=20)
+        assert refused.returncode == 1 and flag in refused.stderr and f"user {USER}" in refused.stderr.splitlines()[-1]
+
+
+@needs_fscrypt
+def test_a_key_that_only_root_can_read_causes_no_warning_until_it_is_gone(work):
+    def warnings():
+        return [found["text"] for found in cluster.status()["conditions"] if found["code"] == "DiskKeyAtRisk" and str(key) in found["text"]]
+
+    with Rack(work) as rack:
+        disk, key = rack.disk(), rack.key
+        rack.encrypted([disk]).start().stop()
+        os.chown(key, 0, 0)
+
+        with gateway(work, "--disk-key-file", key, dirs=[disk.dir], osds=None) as cluster:
+            assert f"continuing as user {NOBODY}" in cluster.output
+            assert warnings() == warnings() == []
+            key.unlink()
+            wait_for("the warning", warnings)
+
+
+def test_a_dry_run_changes_no_owner_and_no_handover_enters_a_mount(work, data):
+    other, below = Path(work, "other"), data / "below"
+    other.mkdir()
+    (other / "file").touch()
+    below.mkdir()
+    run("chown", "-R", "0:0", data / "meta")
+
+    run("mount", "--bind", other, below)
+    try:
+        assert "current metadata: up to" in run(HOLDFAST, "meta", "restore", f"{work}/backup", "--data", data, "--dry-run").stdout
+        run(HOLDFAST, "cluster", "recover", "--data", data, "--dry-run", check=False)
+        assert owners(data / "meta") == owners(other) == {0}
+
+        run(HOLDFAST, "meta", "check", "--data", data)
+        assert owners(data / "meta") == {USER} and owners(other) == {0}
+    finally:
+        run("umount", below)

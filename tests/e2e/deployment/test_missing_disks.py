@@ -62,11 +62,26 @@ def test_a_service_waits_for_the_disk_of_its_database_until_it_is_given_up(machi
     for command in (UP, CHECK):
         why = machines.refusal("a", command)
         assert "/mnt/ssd is not mounted" in why and f"`rm {RECORD}`" in why
+    why = machines.refusal("a", "holdfast status")
+    assert "/mnt/ssd is not mounted" in why and "not running" not in why
     assert machines("a", f"plug /mnt/ssd; {UP}; cat /srv/files/file") == "kept\n" and home() == 0
 
     assert machines("a", f"{DOWN}; unplug /mnt/ssd; rm {RECORD}; {UP}; cat /srv/files/file") == "kept\n" and home() != 0
     machines("a", f"{DOWN}; {UP}")
     assert written_below(machines, "/mnt/ssd") == ""
+
+
+def test_the_status_says_what_a_starting_unit_waits_for(machines):
+    machines("a", f"""
+        holdfast init {DISKS}; mkdir bin
+        echo 'echo ActiveState=activating; echo StatusText=waiting for a leader' | sed '1i #!/bin/sh' > bin/systemctl; chmod +x bin/*""")
+    assert "is starting: waiting for a leader" in machines.refusal("a", "PATH=$PWD/bin:$PATH holdfast status")
+
+
+def test_a_service_that_lacks_its_disks_protects_its_mount_point(machines):
+    machines("a", f"new_disk /mnt/files; mkdir /mnt/files/point; holdfast init {DISKS} --mount /mnt/files/point")
+    machines.refusal("a", f"unplug {POINTS}; {UP}")
+    assert "not permitted" in machines.refusal("a", "touch /mnt/files/point/early")
 
 
 def test_an_upgrade_guards_a_service_with_arguments_against_a_stray_cluster(machines):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, filesystem, run, wait_for
+from cluster import HOLDFAST, Cluster, filesystem, run, wait_for
 from support.loopback import Site
 from support.service_manager import manager
 
@@ -64,3 +64,23 @@ def test_the_service_of_a_mount_protects_its_mount_point_and_waits_for_the_nodes
         Path(mount.mnt, "file").write_text("kept")
         mount.stop()
         assert os.listdir(mount.mnt) == []
+
+
+@pytest.mark.root
+def test_a_refused_service_leaves_its_mount_point_as_it_was(work):
+    def is_writable():
+        return run("sh", "-c", "mkdir probe && rmdir probe", cwd=disk, check=False).returncode == 0
+
+    with filesystem(work, 16, "x") as disk, manager(work) as (env, _):
+        for command in [
+            ["up", f"{disk}/holdfast", "--mount", disk], ["up", f"{work}/data", "--mount", disk, "-o", "mistyped", "--supervise"],
+            ["mount", "127.0.0.1:1/home", disk, "--token-file", f"{work}/missing", "--cache-dir", f"{disk}/cache", "--cache-size", "64M"],
+        ]:
+            assert run(HOLDFAST, *command, env=os.environ | env, check=False, timeout=60).returncode == 1 and is_writable(), command
+
+        cluster = Cluster(work, osds=1, mount=False, env=env, options=["--mount", disk, "--supervise"])
+        try:
+            cluster.start().stop()
+        finally:
+            cluster.destroy()
+        assert not is_writable()

@@ -10,6 +10,7 @@ use holdfast_fs_daemon::admin::client::{Client, data_directory};
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::node::member::Recovery;
+use holdfast_fs_daemon::storage::offline::Run;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -187,7 +188,7 @@ async fn wait_for_removal(client: &mut Client, id: u64) -> anyhow::Result<()> {
 }
 
 fn recover(data: &Path, yes: bool, dry_run: bool) -> anyhow::Result<()> {
-    let recovery = Recovery::prepare(&data_directory(data))?;
+    let recovery = Recovery::prepare(if dry_run { Run::Dry } else { Run::Real }, &data_directory(data))?;
     println!("this node becomes the only voter; the other voters were: {}", recovery.other_voters());
     if let Some((index, wall_ns)) = recovery.newest_command()? {
         println!("this node has the metadata up to command {index}, {}", crate::output::when(wall_ns));

@@ -20,7 +20,7 @@ use holdfast_fs_daemon::node::Status;
 use holdfast_fs_daemon::settings::DiskKeyOptions;
 use holdfast_fs_daemon::storage::backup::{Backup, Source};
 use holdfast_fs_daemon::storage::encryption::Encryption;
-use holdfast_fs_daemon::storage::offline::{check_stopped, log_config, refuse_beside_voters, stopped};
+use holdfast_fs_daemon::storage::offline::{Run, check_stopped, log_config, refuse_beside_voters, stopped_for};
 use holdfast_fs_daemon::storage::ownership::trusted_path;
 use holdfast_fs_daemon::storage::{files, snapshots};
 use holdfast_meta_server::image::{self, BackupHold};
@@ -269,7 +269,7 @@ fn restore(file: &Path, data: &Path, keys: &DiskKeyOptions, yes: bool, dry_run: 
     if !dry_run {
         bring_back(&cluster_file(file), data, &disk)?;
     }
-    let (mut layout, _locks) = stopped(data, &disk)?;
+    let (mut layout, _locks) = stopped_for(if dry_run { Run::Dry } else { Run::Real }, data, &disk)?;
     let cluster = layout.cluster.to_be_bytes();
     ensure!(head.cluster == cluster, "{} is a backup of another cluster; nothing was changed", source.name());
     if let Some(prefix) = &layout.backends.etcd {

@@ -6,6 +6,7 @@ use crate::args::{Network, Up};
 use crate::prompt::{self, Asking};
 use crate::signals::Signals;
 use holdfast_fs_daemon::settings::{Limits, NetworkOptions, NewBuckets, Options};
+use holdfast_fs_daemon::storage::service_record::{Paths, Record};
 use holdfast_fs_daemon::{process, storage, supervision};
 use std::os::unix::process::CommandExt;
 
@@ -17,7 +18,11 @@ pub fn run(args: Up) -> anyhow::Result<()> {
         process::check_restart(&options(args, Asking::Never)?)?;
         return crate::supervision::pass_trial();
     }
-    args.mount.iter().for_each(|point| crate::mount_point::prepare(point));
+    // A service that lacks disks may be refused until they come. Other startups prepare the point after their checks.
+    let dirs = Paths::new(args.meta.iter().chain(&args.dirs), None).directories;
+    if Record::of_process().is_some_and(|record| record.absent_disks(&dirs).is_some()) {
+        args.mount.iter().for_each(|point| crate::mount_point::prepare_early(point, &dirs));
+    }
     let (supervisor, _) = crate::supervision::split(&args.supervision, false)?;
     raise_open_files();
     crate::allocator::fit_to_budget(args.memory);

@@ -6,6 +6,7 @@ use super::Backend;
 use super::mount::added::Mounts;
 use crate::node::LocalNode;
 use crate::settings::GatewayOptions;
+use crate::storage::ownership::ReturnToOwner;
 use crate::storage::service_record::require_filesystem;
 use crate::thread::Thread;
 use anyhow::{Context, ensure};
@@ -15,6 +16,7 @@ use holdfast_objstore_base::real;
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_host::credentials::REGION;
 use holdfast_objstore_s3::{AccessLog, Config, Console, Door, Keys, Metrics, ServerOptions, bind};
+use nix::unistd::geteuid;
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 use std::sync::Arc;
@@ -55,7 +57,7 @@ pub(crate) fn open_access_log(path: &Path) -> anyhow::Result<AccessLog> {
     // A service starts without the disk of its log, and `status` warns.
     if require_filesystem(path).is_ok() {
         holdfast_objstore_host::volatile::refuse_missing_device(path)?;
-        AccessLog::check(path).with_context(|| format!("cannot open --access-log {}", path.display()))?;
+        AccessLog::check(path).with_context(|| format!("user {} cannot open --access-log {}", geteuid(), path.display()))?;
     }
     Ok(AccessLog::start(path, require_filesystem)?)
 }
@@ -72,7 +74,6 @@ impl Plan {
         let console_socket = options.console.map(bind_console).transpose()?;
         let scheme = if tls.is_some() { "https" } else { "http" };
         let url_of = |socket: &TcpListener| socket.local_addr().map(|address| format!("{scheme}://{address}"));
-        let open = |path: &Path| if is_successor { Ok(AccessLog::start(path, require_filesystem)?) } else { open_access_log(path) };
         Ok(Plan {
             url: url_of(&socket)?,
             console_url: console_socket.as_ref().map(url_of).transpose()?,
@@ -80,8 +81,17 @@ impl Plan {
             socket,
             console_socket,
             tls,
-            access_log: options.access_log.as_deref().map(open).transpose()?,
+            access_log: None,
         })
+    }
+
+    /// `owner` is set if root works in another user's directories. The log's thread keeps the user that it starts with.
+    pub fn start_access_log(&mut self, owner: Option<&ReturnToOwner>, is_successor: bool) -> anyhow::Result<()> {
+        let Some(path) = &self.options.access_log else { return Ok(()) };
+        let open = || if is_successor { Ok(AccessLog::start(path, require_filesystem)?) } else { open_access_log(path) };
+
+        self.access_log = Some(owner.map_or_else(open, |owner| owner.writing(path, open))?);
+        Ok(())
     }
 
     pub fn register_metrics(&self, registry: &mut prometheus_client::registry::Registry) {

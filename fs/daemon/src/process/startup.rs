@@ -18,6 +18,7 @@ use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, Backends, Layout};
 use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent, unmounted};
 use holdfast_objstore_proto::meta::Owner;
+use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -68,10 +69,27 @@ pub fn enter_as_owner(args: &Options, layout: &Layout, disk: &RealDisk, may_moun
         args.meta.iter().chain(&args.dirs).filter_map(|dir| layout::absolute(dir).ok()).filter(|dir| disk.silent(dir).is_none()),
     );
 
-    let mut others = args.cache.iter().map(|cache| &cache.dir).chain(args.backups.iter().map(|backups| &backups.dir));
+    let others = Vec::from_iter(args.cache.iter().map(|cache| &cache.dir).chain(args.backups.iter().map(|backups| &backups.dir)));
     let is_roots = |dir: &PathBuf| dir.ancestors().find_map(|part| part.symlink_metadata().ok()).is_some_and(|found| found.uid() == 0);
-    let needs = || if may_mount || others.any(is_roots) { Needs::Root } else { Needs::Nothing };
-    ownership::enter(layout, &named, &dirs, needs)
+    let needs = || if may_mount || others.iter().copied().any(is_roots) { Needs::Root } else { Needs::Nothing };
+    let owner = ownership::enter(layout, &named, &dirs, needs)?;
+
+    if let Some(owner) = &owner {
+        others.into_iter().chain(&args.gateway.access_log).try_for_each(|path| owner.refuse_links_to(path))?;
+    }
+    Ok(owner)
+}
+
+/// Refuses files that root has read before it became the owner of the directories, and that the process reads again every second.
+pub fn check_watched_files(args: &Options) -> anyhow::Result<()> {
+    let tls = args.gateway.tls.iter().flat_map(|(certificate, key)| [("--tls-cert", certificate), ("--tls-key", key)]);
+
+    for (flag, file) in tls.chain(args.gateway.oidc_file.iter().map(|file| ("--oidc-file", file))).filter(|_| args.s3.is_some()) {
+        let is_denied = file.is_file() && File::open(file).is_err() || file.try_exists().is_err();
+        let (uid, file) = (crate::owner().uid, file.display());
+        ensure!(!is_denied, "user {uid}, who owns the data directories, cannot read {flag} {file}; let that user read it");
+    }
+    Ok(())
 }
 
 /// Like [`examine`]. A service also refuses any cluster but its own, and names its missing disks in other refusals.
@@ -128,6 +146,7 @@ pub fn examine(
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
     let is_new = |index: &usize| layout.fresh || layout.new_metas.contains(index);
     (0..layout.dirs.len()).filter(is_new).try_for_each(|index| holdfast_objstore_host::pattern::refuse(&layout.dirs[index]))?;
+    layout.dirs.iter().filter(|dir| disk.silent(dir).is_none()).try_for_each(|dir| ownership::refuse_roots_files(dir))?;
     encryption.check_layout(&layout)?;
     let etcd = args.etcd.client()?;
     let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());

@@ -25,6 +25,18 @@ pub struct Held {
 
 /// The cluster of a data folder that no process serves, with its folders locked. Root continues as their owner.
 pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
+    stopped_for(Run::Real, data, disk)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Run {
+    Real,
+    /// No file changes its owner.
+    Dry,
+}
+
+/// [`stopped`] for a command with `--dry-run`.
+pub fn stopped_for(run: Run, data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
     let file = layout::read(disk, data)?
         .with_context(|| format!("{} is not a Holdfast data directory (it has no {})", data.display(), layout::FILE))?;
     let layout = match file.osds.iter().any(|o| o.device.is_some()) {
@@ -50,7 +62,8 @@ pub fn stopped(data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
 
     let is_usable = |dir: &&Path| layout::is_in_use(disk, dir) && !layout.is_foreign(disk, dir) && !layout::takes_no_writes(dir);
     let dirs = Vec::from_iter(layout.dirs.iter().map(PathBuf::as_path).filter(is_usable));
-    let _owner = ownership::enter(&layout, &[data.into()], &dirs, || Needs::Nothing)?;
+    let _owner = ownership::enter(&layout, &[data.into()], &dirs, || if run == Run::Dry { Needs::NoChange } else { Needs::Nothing })?;
+    dirs.iter().try_for_each(|dir| ownership::refuse_roots_files(dir))?;
     let _locks = dirs.iter().map(|dir| lock::take(dir)).collect::<anyhow::Result<_>>()?;
     Ok((layout, Held { _owner, _locks }))
 }

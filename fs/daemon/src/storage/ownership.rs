@@ -11,10 +11,10 @@ pub use handover::ReturnToOwner;
 pub use paths::{create_directory, path_of, trusted_path};
 
 use crate::settings::Options;
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, Layout};
-use holdfast_objstore_host::silent;
+use holdfast_objstore_host::{lock, silent};
 use nix::unistd::geteuid;
 use owner::{Owner, service_uid};
 use std::os::unix::fs::MetadataExt;
@@ -29,6 +29,8 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) enum Needs {
     Nothing,
     Root,
+    /// It is a dry run, so no file may change its owner.
+    NoChange,
 }
 
 /// Call it before the first write to `dirs`. `named` are the paths that the operator has given. The whole process changes its user, for good.
@@ -42,16 +44,49 @@ pub(crate) fn enter(
         return Ok(None);
     }
     let by_name = named.iter().find_map(|dir| Some((Owner::of(dir)?, Some(dir))));
-    let Some((owner, named)) = by_name.or_else(|| Some((dirs.iter().find_map(|dir| Owner::of(dir))?, None))) else { return Ok(None) };
+    let Some((owner, named)) = by_name.or_else(|| Some((dirs.iter().find_map(|dir| Owner::of(dir))?, None))) else {
+        // The files are root's, and stay so. The owner of a directory can still put links among them.
+        let host = dirs.iter().find_map(|dir| Owner::of_directory(dir));
+        return host.map(|owner| stay_root(layout, dirs, &[], owner)).transpose();
+    };
+
+    let needs = needs();
+    let must_stay = match needs {
+        Needs::Nothing => false,
+        Needs::Root => true,
+        Needs::NoChange => dirs.iter().any(|dir| handover::has_roots_files(dir)),
+    };
+    let to_return = if needs == Needs::NoChange { &[] } else { dirs };
 
     // The owner could list an unreachable directory in the cluster file, so only a named one counts.
-    if needs() == Needs::Nothing && named.is_none_or(|dir| owner.can_reach(dir)) {
-        handover::give_unused(dirs, &owner);
+    if !must_stay && named.is_none_or(|dir| owner.can_reach(dir)) {
+        handover::give_unused(to_return, &owner);
         return owner.assume().map(|()| None);
     }
+    stay_root(layout, dirs, to_return, owner).map(Some)
+}
 
+fn stay_root(layout: &Layout, dirs: &[&Path], to_return: &[&Path], owner: Owner) -> anyhow::Result<ReturnToOwner> {
     refuse_exits(layout, dirs, &owner).with_context(|| format!("root does not follow the links and paths of user {}", owner.uid))?;
-    Ok(Some(ReturnToOwner::new(dirs, owner)))
+    Ok(ReturnToOwner::new(to_return, owner))
+}
+
+/// Refuses a user's command after root's process was killed in that user's directory. Unreadable files would look like damage.
+pub(crate) fn refuse_roots_files(dir: &Path) -> anyhow::Result<()> {
+    let is_own = !geteuid().is_root() && Owner::of_directory(dir).is_some_and(|owner| owner.uid == geteuid());
+    if !is_own || !is_run_by_root(dir) || lock::is_held(dir) {
+        return Ok(());
+    }
+
+    let Some(file) = handover::unreadable_file(dir) else { return Ok(()) };
+    let (dir, file) = (dir.display(), file.display());
+    bail!(
+        "root has run holdfast in {dir}, and still owns {file}; run `sudo holdfast meta check --data {dir}` to get the files back; nothing was changed"
+    )
+}
+
+fn is_run_by_root(dir: &Path) -> bool {
+    dir.join(layout::FILE).symlink_metadata().is_ok_and(|file| file.is_file() && file.uid() == 0)
 }
 
 /// Makes root's startup of the packaged node that of its user from the beginning, because the node's log and cache are that user's too.
@@ -69,11 +104,13 @@ pub(crate) fn enter_service(options: &Options) -> anyhow::Result<()> {
 
 /// Runs `read` with the rights of the owner of `dir`, for a command that passes on what it reads there.
 pub fn read_as_owner<T: Send>(dir: &Path, read: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
-    let is_run_by_root = dir.join(layout::FILE).symlink_metadata().is_ok_and(|file| file.is_file() && file.uid() == 0);
-    let owner = (geteuid().is_root() && !is_run_by_root).then(|| Owner::of(dir)).flatten();
+    if !geteuid().is_root() {
+        return read();
+    }
 
-    match owner.filter(|owner| owner.can_reach(dir)) {
-        Some(owner) => owner.on_own_thread(read)?,
+    match Owner::of(dir).or_else(|| Owner::of_directory(dir)) {
+        Some(owner) if !is_run_by_root(dir) && owner.can_reach(dir) => owner.on_own_thread(read)?,
+        Some(owner) => refuse_links(dir, &owner).and_then(|()| read()),
         None => read(),
     }
 }

@@ -18,9 +18,9 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    pub fn prepare(data: &Path) -> anyhow::Result<Recovery> {
+    pub fn prepare(run: offline::Run, data: &Path) -> anyhow::Result<Recovery> {
         let disk = RealDisk::new();
-        let (mut layout, _locks) = offline::stopped(data, &disk)?;
+        let (mut layout, _locks) = offline::stopped_for(run, data, &disk)?;
         ensure!(layout.backends.etcd.is_none(), "a cluster on etcd needs no majority of its nodes; start this one; nothing was changed");
         ensure!(layout.member.is_some(), "{} is not a node of a networked cluster; nothing was changed", data.display());
         ensure!(layout.has_metadata(), "this node has no metadata; run the command on a surviving voter; nothing was changed");

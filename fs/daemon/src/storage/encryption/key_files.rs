@@ -5,6 +5,7 @@ use crate::settings::DiskKeyOptions;
 use crate::storage::store::{read_key, read_key_quietly};
 use holdfast_objstore_base::real::fscrypt::KEY_BYTES;
 use holdfast_objstore_external::WrappingKey;
+use nix::unistd::geteuid;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -60,7 +61,8 @@ pub fn can_be_read_again(path: &Path) -> bool {
 }
 
 /// Why the next startup would find `key` in neither file. Blocks.
-pub fn loss_of(key: &WrappingKey, path: &Path, old_path: Option<&Path>) -> Option<String> {
+/// If root has read the key and then become another user, a file that only root can read is no loss.
+pub fn loss_of(key: &WrappingKey, path: &Path, old_path: Option<&Path>, was_root: bool) -> Option<String> {
     let sample = WrappedKey::new(key, &[0; KEY_BYTES], Default::default());
     let is_in = |path: &Path| read_key_quietly(path).map(|found| sample.open(&found).is_some());
 
@@ -68,6 +70,11 @@ pub fn loss_of(key: &WrappingKey, path: &Path, old_path: Option<&Path>) -> Optio
         Ok(true) => None,
         Ok(false) if old_path.is_some_and(|old| can_be_read_again(old) && is_in(old).unwrap_or(false)) => None,
         Ok(false) => Some(format!("{} no longer holds the key that this process started with", path.display())),
+        Err(why) if was_root && !geteuid().is_root() && is_denied(&why) => None,
         Err(why) => Some(format!("{why:#}")),
     }
+}
+
+fn is_denied(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::PermissionDenied)
 }

@@ -25,8 +25,9 @@ impl Encryption {
 
         if key_files::can_be_read_again(&path) {
             let (key, old_path) = (keys.current.clone(), options.old_key_file.clone());
+            let was_root = nix::unistd::geteuid().is_root();
             self.watch.add(move || {
-                let why = key_files::loss_of(&key, &path, old_path.as_deref())?;
+                let why = key_files::loss_of(&key, &path, old_path.as_deref(), was_root)?;
                 Some(Condition::DiskKeyAtRisk(format!("{why}; {RECOVER_DISK_KEY}")))
             });
         }
@@ -39,8 +40,9 @@ impl Encryption {
             && let Ok(key) = read_key_quietly(&path)
         {
             let old_path = options.old_key_file.as_ref().and_then(|path| std::path::absolute(path).ok());
+            let was_root = nix::unistd::geteuid().is_root();
             self.watch.add(move || {
-                let why = key_files::loss_of(&key, &path, old_path.as_deref())?;
+                let why = key_files::loss_of(&key, &path, old_path.as_deref(), was_root)?;
                 Some(Condition::StoreKeyAtRisk(format!("{why}; {RECOVER_STORE_KEY}")))
             });
         }

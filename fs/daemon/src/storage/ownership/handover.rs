@@ -1,10 +1,11 @@
 //! Gives the files that root has written in another user's data directories to that user, who could not open them otherwise.
 
 use super::owner::Owner;
-use super::paths::path_of;
-use anyhow::ensure;
+use super::paths::{path_of, walk};
+use anyhow::{Context, ensure};
 use holdfast_objstore_host::{layout, lock};
 use std::fs::File;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +18,25 @@ pub struct ReturnToOwner {
 impl ReturnToOwner {
     pub(super) fn new(dirs: &[&Path], owner: Owner) -> ReturnToOwner {
         ReturnToOwner { dirs: dirs.iter().filter(|dir| is_of(dir, &owner)).map(PathBuf::from).collect(), owner }
+    }
+
+    /// Refuses a path of the command line that leads through a link of the owner.
+    pub fn refuse_links_to(&self, path: &Path) -> anyhow::Result<()> {
+        for (step, found) in walk(path).steps {
+            let (step, uid) = (step.display(), self.owner.uid);
+            let is_owners_link = found.is_symlink() && found.uid() == uid.as_raw();
+            ensure!(!is_owners_link, "{step} is a link of user {uid}, which root does not follow; name its target; nothing was changed");
+        }
+        Ok(())
+    }
+
+    /// Runs `open` as the owner if that user could replace the file at `path` with a link. A file that root has already stays root's.
+    pub fn writing<T: Send>(&self, path: &Path, open: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        let is_below_owner = walk(path).steps.iter().any(|(_, found)| found.is_dir() && found.uid() == self.owner.uid.as_raw());
+        let is_roots = path.symlink_metadata().is_ok_and(|found| found.uid() == 0);
+        let is_owners = !self.dirs.is_empty() && is_below_owner && !is_roots && self.owner.can_reach(path);
+
+        if is_owners { self.owner.on_own_thread(open)? } else { open() }
     }
 }
 
@@ -33,6 +53,30 @@ pub(super) fn give_unused(dirs: &[&Path], owner: &Owner) {
         .for_each(|dir| give_or_warn(dir, owner));
 }
 
+/// Whether a handover would change a file.
+pub(super) fn has_roots_files(dir: &Path) -> bool {
+    let mut has_any = false;
+    let _ = open(dir).and_then(|opened| {
+        visit_roots_files(&opened, dir, &mut |_, _| {
+            has_any = true;
+            Ok(())
+        })
+    });
+    has_any
+}
+
+/// A file that a handover would change, and that this user cannot read.
+pub(super) fn unreadable_file(dir: &Path) -> Option<PathBuf> {
+    let mut unreadable = None;
+    let _ = open(dir).and_then(|opened| {
+        visit_roots_files(&opened, dir, &mut |handle, path| {
+            File::open(path_of(handle)).inspect_err(|_| unreadable = Some(path.into()))?;
+            Ok(())
+        })
+    });
+    unreadable
+}
+
 fn is_of(dir: &Path, owner: &Owner) -> bool {
     Owner::of(dir).is_some_and(|found| found.uid == owner.uid)
 }
@@ -45,25 +89,42 @@ fn give_or_warn(dir: &Path, owner: &Owner) {
 
 /// The user can name any path in the cluster file, and can replace it with a link at any time. So the opened directory must be the user's.
 fn give(dir: &Path, owner: &Owner) -> anyhow::Result<()> {
-    let opened = File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?;
+    let opened = open(dir)?;
     ensure!(opened.metadata()?.uid() == owner.uid.as_raw(), "the directory itself belongs to another user");
-    give_contents(&opened, owner)
+
+    let (uid, gid) = (Some(owner.uid.as_raw()), Some(owner.gid.as_raw()));
+    visit_roots_files(&opened, dir, &mut |handle, _| Ok(fchown(File::open(path_of(handle))?, uid, gid)?))
 }
 
-/// Leaves out links, and files that have a second name, which may be outside the directory.
-fn give_contents(dir: &File, owner: &Owner) -> anyhow::Result<()> {
+fn open(dir: &Path) -> anyhow::Result<File> {
+    Ok(File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?)
+}
+
+/// Leaves out links, other mounts, and files that have a second name, which may be outside the directory. `path` is only for messages.
+fn visit_roots_files(dir: &File, path: &Path, visit: &mut dyn FnMut(&File, &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let mount = mount_id(dir)?;
+
     for entry in std::fs::read_dir(path_of(dir))? {
         let entry = entry?;
         let handle = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(entry.path())?;
-        let found = handle.metadata()?;
+        if mount_id(&handle)? != mount {
+            continue;
+        }
+        let (found, path) = (handle.metadata()?, path.join(entry.file_name()));
         let is_directory = found.is_dir() && entry.file_name() != "lost+found";
 
         if is_directory {
-            give_contents(&handle, owner)?;
+            visit_roots_files(&handle, &path, visit)?;
         }
         if found.uid() == 0 && (is_directory || found.is_file() && found.nlink() == 1) {
-            fchown(File::open(path_of(&handle))?, Some(owner.uid.as_raw()), Some(owner.gid.as_raw()))?;
+            visit(&handle, &path)?;
         }
     }
     Ok(())
+}
+
+/// The device number would miss a bind mount from the same filesystem.
+fn mount_id(file: &File) -> anyhow::Result<String> {
+    let facts = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd()))?;
+    facts.lines().find_map(|line| line.strip_prefix("mnt_id:")).map(String::from).context("the kernel names no mount for a file")
 }

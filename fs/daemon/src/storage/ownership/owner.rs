@@ -25,13 +25,25 @@ pub fn service_uid() -> Option<Uid> {
 
 impl Owner {
     /// `None` for root's directory. Everything below a directory of the packaged service counts as its own, whatever it has put there.
-    /// Another user must own the files, because one who has only created the directory for root's cluster must not get its secrets.
+    /// Another user must own a file, because one who has only created the directory for root's cluster must not get its secrets.
+    /// Root replaces the cluster file when it runs there, but never the lock file.
     pub fn of(dir: &Path) -> Option<Owner> {
         let service = service_uid().map(Uid::as_raw);
         let by_path = walk(dir).steps.into_iter().map(|(_, found)| found).find(|found| Some(found.uid()) == service);
         let by_file = || [layout::FILE, layout::LOCK].iter().find_map(|name| dir.join(name).symlink_metadata().ok());
 
-        by_path.or_else(by_file).filter(|found| found.uid() != 0).map(|found| Owner::of_file(&found))
+        let by_lock = || {
+            let (directory, lock) = (dir.metadata().ok()?, dir.join(layout::LOCK).symlink_metadata().ok()?);
+            (lock.uid() == directory.uid()).then_some(directory)
+        };
+
+        let is_users = |found: &Metadata| found.uid() != 0;
+        by_path.or_else(|| by_file().filter(is_users)).or_else(by_lock).filter(is_users).map(|found| Owner::of_file(&found))
+    }
+
+    /// The user who can put links into `dir`, whoever has its files. `None` for root.
+    pub fn of_directory(dir: &Path) -> Option<Owner> {
+        dir.metadata().ok().filter(|found| found.uid() != 0).map(|found| Owner::of_file(&found))
     }
 
     fn of_file(file: &Metadata) -> Owner {
