@@ -25,8 +25,8 @@ impl Foreground for Signals {
         notify::status(why);
     }
 
-    fn prepare_mount_point(point: &std::path::Path) {
-        crate::mount_point::prepare(point);
+    fn protect_mount_point(point: &std::path::Path) {
+        crate::mount_point::protect(point);
     }
 
     async fn signalled(&mut self) {

@@ -65,7 +65,7 @@ pub trait Foreground: Sized {
     /// Tells the service manager what the startup waits for.
     fn report_wait(why: &str);
     /// Runs once nothing can refuse the settings any more. It may change the directory.
-    fn prepare_mount_point(point: &Path);
+    fn protect_mount_point(point: &Path);
     /// Completes at a signal to stop.
     fn signalled(&mut self) -> impl Future<Output = ()>;
     /// Reports readiness and waits for a signal or for `ended`.
@@ -207,7 +207,7 @@ fn run<F: Foreground>(
             &disk,
         )?;
     }
-    options.mount.iter().filter(|_| !is_successor).for_each(|point| F::prepare_mount_point(point));
+    options.mount.iter().filter(|_| !is_successor).for_each(|point| F::protect_mount_point(point));
     if let Some(Err(error)) = record.map(|record| record.write(Some(format!("{:032x}", layout.cluster)), &Paths::of(&options))) {
         tracing::warn!("{error:#}");
     }

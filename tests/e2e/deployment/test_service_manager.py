@@ -78,6 +78,8 @@ def test_a_refused_service_leaves_its_mount_point_as_it_was(work):
         ]:
             assert run(HOLDFAST, *command, env=os.environ | env, check=False, timeout=60).returncode == 1 and is_writable(), command
 
+        # A remote mount records no cluster, which would keep a service from founding one.
+        os.unlink(env["HOLDFAST_SERVICE_RECORD"])
         cluster = Cluster(work, osds=1, mount=False, env=env, options=["--mount", disk, "--supervise"])
         try:
             cluster.start().stop()

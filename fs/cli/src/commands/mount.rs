@@ -40,7 +40,8 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
         if args.check {
             return crate::alone(check_local(Path::new(&source), &bucket, &options, &point));
         }
-        crate::mount_point::prepare_early(&point, [&source.clone().into()]);
+        crate::mount_point::warn_of_files(&point);
+        crate::mount_point::protect_early(&point, [&source.clone().into()]);
         let automount = holdfast_fs_fuse::AutomountPoint::open(&point)?;
         let (point, automount_link) = automount.as_ref().map_or((point, None), |open| (open.path.clone(), Some(open.link.clone())));
         let new = NewMount { point, bucket, options, label, namespace: mount_namespace(), automount_link };
@@ -76,7 +77,8 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     }
 
     let paths = Paths::new(None, options.cache.iter().map(|cache| &cache.dir).chain(&log_file));
-    crate::mount_point::prepare_early(&options.point, paths.others.iter().chain(&options.token_file));
+    crate::mount_point::warn_of_files(&options.point);
+    crate::mount_point::protect_early(&options.point, paths.others.iter().chain(&options.token_file));
     if let Some(Err(error)) = Record::of_process().map(|record| record.write(None, &paths)) {
         tracing::warn!("{error:#}");
     }

@@ -18,10 +18,11 @@ pub fn run(args: Up) -> anyhow::Result<()> {
         process::check_restart(&options(args, Asking::Never)?)?;
         return crate::supervision::pass_trial();
     }
-    // A service that lacks disks may be refused until they come. Other startups prepare the point after their checks.
+    args.mount.iter().for_each(|point| crate::mount_point::warn_of_files(point));
+    // A service that lacks disks may be refused until they come. Other startups protect the point after their checks.
     let dirs = Paths::new(args.meta.iter().chain(&args.dirs), None).directories;
     if Record::of_process().is_some_and(|record| record.absent_disks(&dirs).is_some()) {
-        args.mount.iter().for_each(|point| crate::mount_point::prepare_early(point, &dirs));
+        args.mount.iter().for_each(|point| crate::mount_point::protect_early(point, &dirs));
     }
     let (supervisor, _) = crate::supervision::split(&args.supervision, false)?;
     raise_open_files();
