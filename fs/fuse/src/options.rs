@@ -44,6 +44,8 @@ pub struct MountOptions {
     pub fsname: String,
     pub binding: Binding,
     pub read_only: bool,
+    /// The token forbids changes by uid 0. No mount option sets or clears this.
+    pub root_squash: bool,
     /// Users other than the mounting one may enter. Only fusermount3 needs to be told: a privileged mount always lets them.
     pub allow_other: bool,
     /// The kernel keeps file locks, so they apply only within this mount.
@@ -101,6 +103,7 @@ impl Default for MountOptions {
             fsname: "holdfast".into(),
             binding: Binding::Dev,
             read_only: false,
+            root_squash: false,
             allow_other: false,
             local_lock: false,
             dirsync: false,

@@ -120,6 +120,7 @@ impl Call {
             Call::Manager(manager::Request::AddLostMembers(_)) => Protocol::V2,
             Call::Manager(manager::Request::CheckAdminToken { .. }) => Protocol::V3,
             Call::Manager(manager::Request::CreateToken { kind: TokenKind::Admin(_), .. }) => Protocol::V3,
+            Call::Manager(manager::Request::CreateRootSquashToken(_)) => Protocol::V8,
             Call::Health => Protocol::V3,
             Call::StoreMap | Call::Manager(manager::Request::ReplaceReplica) => Protocol::V4,
             Call::ReserveStop | Call::StopClaim => Protocol::V4,

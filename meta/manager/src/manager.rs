@@ -179,7 +179,8 @@ impl Manager {
                     .await
                     .map(Answer::Token)
             }
-            Request::CreateScopedToken(new) => self.create_scoped_token(new).await.map(Answer::Token),
+            Request::CreateScopedToken(new) => self.create_scoped_token(new, tokens::scoped).await.map(Answer::Token),
+            Request::CreateRootSquashToken(new) => self.create_scoped_token(new, tokens::squashing_root).await.map(Answer::Token),
             Request::ReserveOsd => {
                 let obstacle = self.obstacle_to_new_ids().await?;
                 store.update(|map, _| self.assign_ids(map, obstacle, |map| members::reserve_osd(map, from))).await.map(Answer::Osd)
@@ -213,14 +214,14 @@ impl Manager {
         }
     }
 
-    async fn create_scoped_token(&self, new: NewScopedToken) -> Result<TokenId> {
+    async fn create_scoped_token(&self, new: NewScopedToken, kind: fn(Scope) -> TokenKind) -> Result<TokenId> {
         let NewScopedToken { name, buckets, read_only, lifetime, hash } = new;
         if buckets.as_ref().is_some_and(|names| names.len() > SCOPE_BUCKETS_MAX) {
             return Err(Error::Refused(format!("a token names at most {SCOPE_BUCKETS_MAX} buckets")));
         }
         self.store.confirm().await?;
         let buckets = buckets.map(|names| self.store.service.buckets_named(&names)).transpose()?;
-        let token = tokens::scoped_entry(Scope { buckets, read_only }, name, lifetime, self.deps.clock.wall_ns());
+        let token = tokens::scoped_entry(kind(Scope { buckets, read_only }), name, lifetime, self.deps.clock.wall_ns());
         let is_clock_trusted = self.is_clock_trusted();
         self.store.update_in_batch(move |map, secrets| tokens::create(map, secrets, token, hash, is_clock_trusted)).await
     }

@@ -99,6 +99,8 @@ pub enum Request {
         reports: Vec<DiskReport>,
         store: bool,
     },
+    /// Answers `Token`. Needs format level 9.
+    CreateRootSquashToken(NewScopedToken),
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -41,6 +41,7 @@ fn describe(token: &TokenEntry) -> String {
         TokenKind::Node => "node".into(),
         TokenKind::Client => "client".into(),
         TokenKind::Scoped { scope, .. } => format!("client, {scope}"),
+        TokenKind::RootSquash { scope, .. } => format!("client, {scope}, root squash"),
         TokenKind::Admin(rights) => format!("admin, {rights}"),
         TokenKind::MountsOnly(rights) => format!("mounts only, {rights}"),
         TokenKind::Replica(buckets) => format!("replica, {}", buckets.join(",")),

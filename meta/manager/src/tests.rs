@@ -204,7 +204,7 @@ fn a_clock_that_is_not_trusted_removes_expired_tokens_only_to_make_room() {
 #[test]
 fn unused_tokens_of_mounts_expire_and_leave_a_reserve() {
     let (mut map, mut secrets) = (Rig::new(&[]).map, Secrets::default());
-    let scoped = |name: &str| tokens::scoped_entry(Default::default(), name.into(), None, 0);
+    let scoped = |name: &str| tokens::scoped_entry(tokens::scoped(Default::default()), name.into(), None, 0);
     let of_mount = scoped(&format!("csi:{:016x}:{:032x}:worker", 1, 2));
     map.tokens.extend([(TokenId(1), of_mount.clone()), (TokenId(2), of_mount.clone()), (TokenId(3), scoped("csi:mine"))]);
     let first_expiry = |map: &ClusterMap| {

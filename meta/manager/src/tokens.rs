@@ -23,8 +23,15 @@ pub(crate) fn entry(kind: TokenKind, name: String, lifetime: Duration, now_ns: u
     TokenEntry { expires_ns: expires.then(|| end_ns(lifetime, now_ns)), kind, name, created_ns: now_ns }
 }
 
-pub(crate) fn scoped_entry(scope: Scope, name: String, lifetime: Option<Duration>, now_ns: u64) -> TokenEntry {
-    let kind = TokenKind::Scoped { scope: Arc::new(scope), expired: false };
+pub(crate) fn scoped(scope: Scope) -> TokenKind {
+    TokenKind::Scoped { scope: Arc::new(scope), expired: false }
+}
+
+pub(crate) fn squashing_root(scope: Scope) -> TokenKind {
+    TokenKind::RootSquash { scope: Arc::new(scope), expired: false }
+}
+
+pub(crate) fn scoped_entry(kind: TokenKind, name: String, lifetime: Option<Duration>, now_ns: u64) -> TokenEntry {
     TokenEntry { kind, name, created_ns: now_ns, expires_ns: lifetime.map(|lifetime| end_ns(lifetime, now_ns)) }
 }
 
@@ -35,7 +42,7 @@ fn end_ns(lifetime: Duration, now_ns: u64) -> u64 {
 /// Marks the scoped tokens whose time is over. A token is valid again when a clock that was ahead has been corrected.
 pub(crate) fn mark_expired(map: &mut ClusterMap, now_ns: u64) {
     for token in map.tokens.values_mut() {
-        if let TokenKind::Scoped { expired, .. } = &mut token.kind {
+        if let TokenKind::Scoped { expired, .. } | TokenKind::RootSquash { expired, .. } = &mut token.kind {
             *expired = token.expires_ns.is_some_and(|end| end <= now_ns);
         }
     }
@@ -73,7 +80,7 @@ pub(crate) fn create(
 fn check_room(map: &ClusterMap, token: &TokenEntry) -> Result<()> {
     let reserve = match token.kind {
         _ if is_mount_token(token) => 0,
-        TokenKind::Client | TokenKind::Scoped { .. } => RESERVE,
+        TokenKind::Client | TokenKind::Scoped { .. } | TokenKind::RootSquash { .. } => RESERVE,
         TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_) => 2 * RESERVE,
     };
     if map.tokens.len() >= TOKENS_MAX + reserve {

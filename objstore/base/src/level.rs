@@ -136,6 +136,8 @@ pub enum Feature {
     RangeReads,
     /// A bucket has a device class for its short writes.
     FastClasses,
+    /// Tokens whose mounts refuse changes by root.
+    RootSquash,
     /// The session of a silent mount outlives its lease, until another client needs what it holds.
     Lingering,
 }
@@ -153,6 +155,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
+            RootSquash => FormatLevel::V9,
             KeyRotation => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             NodeParity | Echoes => FormatLevel::V8,

@@ -161,6 +161,11 @@ pub enum TokenKind {
     MountsOnly(AdminRights),
     /// An admin token that can only pull the buckets with these names to another cluster. Needs format level 5.
     Replica(Vec<String>),
+    /// A scoped token whose mounts refuse changes by uid 0. Needs format level 9, at which no older mount can connect.
+    RootSquash {
+        scope: Arc<Scope>,
+        expired: bool,
+    },
 }
 
 /// The limits of an admin token. They never change.
@@ -195,7 +200,7 @@ impl fmt::Display for AdminRights {
 
 impl TokenEntry {
     pub fn scope(&self) -> Option<&Arc<Scope>> {
-        if let TokenKind::Scoped { scope, .. } = &self.kind { Some(scope) } else { None }
+        if let TokenKind::Scoped { scope, .. } | TokenKind::RootSquash { scope, .. } = &self.kind { Some(scope) } else { None }
     }
 
     pub fn admin_rights(&self) -> Option<&AdminRights> {
@@ -203,7 +208,7 @@ impl TokenEntry {
         match &self.kind {
             TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => Some(rights),
             TokenKind::Replica(_) => Some(&READ_ONLY),
-            TokenKind::Node | TokenKind::Client | TokenKind::Scoped { .. } => None,
+            TokenKind::Node | TokenKind::Client | TokenKind::Scoped { .. } | TokenKind::RootSquash { .. } => None,
         }
     }
 
@@ -216,9 +221,13 @@ impl TokenEntry {
         matches!(self.kind, TokenKind::MountsOnly(_))
     }
 
+    pub fn squashes_root(&self) -> bool {
+        matches!(self.kind, TokenKind::RootSquash { .. })
+    }
+
     /// Whether it is a scoped token that has expired.
     pub fn has_expired(&self) -> bool {
-        matches!(self.kind, TokenKind::Scoped { expired: true, .. })
+        matches!(self.kind, TokenKind::Scoped { expired: true, .. } | TokenKind::RootSquash { expired: true, .. })
     }
 }
 

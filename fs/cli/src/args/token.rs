@@ -114,6 +114,9 @@ pub struct NewToken {
     /// With --prefix: allow only what a Kubernetes node plugin needs to mount those buckets
     #[arg(long, requires = "prefix", conflicts_with_all = ["client", "read_only"])]
     pub mounts_only: bool,
+    /// With --client: its mounts refuse changes by root, who can still read everything. This guards against accidents, not attacks
+    #[arg(long, requires = "client", conflicts_with_all = ["admin", "replica", "read_only"])]
+    pub root_squash: bool,
     /// Allow no changes
     #[arg(long, alias = "readonly", requires = "kind")]
     pub read_only: bool,

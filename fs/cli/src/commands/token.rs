@@ -51,7 +51,10 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
         chosen.or(new.admin.then_some(ADMIN_TOKEN_LIFETIME)).or(new.replica.then_some(REPLICA_TOKEN_LIFETIME)),
     );
     let lifetime_ms = milliseconds(lifetime.unwrap_or(NODE_TOKEN_LIFETIME));
-    let created = if new.client {
+    let created = if new.root_squash {
+        let buckets = new.bucket.map(FromIterator::from_iter);
+        client.call(api::CreateRootSquashTokenRequest { name, buckets, lifetime_ms: lifetime.map(milliseconds) }).await?
+    } else if new.client {
         let buckets = new.bucket.map(FromIterator::from_iter);
         client.call(api::CreateClientTokenRequest { name, buckets, read_only, lifetime_ms: lifetime.map(milliseconds) }).await?
     } else if new.replica {
@@ -75,6 +78,7 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
     let (kind, rights) = match (new.client, new.admin) {
         _ if new.with_keys => ("replica", "another cluster can copy its buckets, and gets the secrets of all S3 keys"),
         _ if new.replica => ("replica", "another cluster can copy its buckets"),
+        _ if new.root_squash => ("client", "it can mount, and its mounts refuse changes by root"),
         (true, _) => ("client", "it can mount"),
         (_, true) => ("admin", "it works with --cluster"),
         _ => ("node", "it joins nodes, which gain full control of the cluster; for a mount, pass --client instead"),

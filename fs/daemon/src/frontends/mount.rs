@@ -279,6 +279,7 @@ impl Opened {
 
     async fn filesystem(&self, backend: &Backend, legacy: Option<&Legacy>) -> anyhow::Result<(Arc<dyn Filesystem>, WindDown)> {
         let files = VfsAdapter::new(self.vfs.clone()).with_metrics(backend.fuse.clone());
+        let files = if self.plan.options.root_squash { files.with_root_squash() } else { files };
         let wind_down = files.wind_down();
         if self.vfs.bucket().shape == Shape::Tree || self.vfs.is_stopped() {
             return Ok((Arc::new(files), wind_down));

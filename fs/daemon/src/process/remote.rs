@@ -194,6 +194,7 @@ impl Connection {
             }
             options.read_only |= scope.read_only;
         }
+        options.root_squash = entry.as_ref().is_some_and(TokenEntry::squashes_root);
         let plan = mount::Plan { id: 0, cluster: token.cluster, options, bucket, source, label, create_hint, token: Some(token.encode()) };
         let (meta, objects, cluster) = (client.meta(), client.objects(), Some(client.clone()));
         let backend = Backend {
@@ -264,7 +265,8 @@ fn describe_limits(token: &TokenEntry) -> Vec<String> {
         minutes @ ..=2880 => format!("token: expires in {minutes} min, which ends this mount"),
         minutes => format!("token: expires in {} days, which ends this mount", minutes.div_ceil(1440)),
     });
-    read_only.into_iter().chain(expiry).collect()
+    let root_squash = token.squashes_root().then(|| "root squash: the token allows no changes by root".to_string());
+    read_only.into_iter().chain(root_squash).chain(expiry).collect()
 }
 
 /// The wall-clock time before the token's expiry that a mount has for writing back its data.
@@ -409,6 +411,9 @@ impl Control for MountControl {
                 "token": map.tokens.get(&self.token_id).map(|token| json!({ "id": self.token_id, "name": token.name, "expires_ns": token.expires_ns })),
             });
             status::merge(&mut document, fields);
+            if map.tokens.get(&self.token_id).is_some_and(TokenEntry::squashes_root) {
+                document["token"]["root_squash"] = true.into();
+            }
             stopped::add_status(&mut document, std::slice::from_ref(&mount));
             document
         })

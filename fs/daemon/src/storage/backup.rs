@@ -63,6 +63,7 @@ impl Backup {
                     TokenKind::Node => "joins nodes".into(),
                     TokenKind::Client => "mounts all buckets".into(),
                     TokenKind::Scoped { scope, .. } => format!("mounts {scope}"),
+                    TokenKind::RootSquash { scope, .. } => format!("mounts {scope} with root squash"),
                     TokenKind::MountsOnly(rights) => format!("obtains mounts of {rights}"),
                     TokenKind::Replica(buckets) => format!("replicates {}", buckets.join(",")),
                     TokenKind::Admin(rights) => format!("administers {rights}"),

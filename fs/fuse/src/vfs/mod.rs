@@ -12,6 +12,7 @@ mod permission;
 mod ranges;
 mod read_only;
 mod repeat;
+mod root_squash;
 mod system_call;
 mod translate;
 mod user_sync;
@@ -46,6 +47,7 @@ pub struct VfsAdapter {
     wind_down: WindDown,
     exchanges: versions::Exchanges,
     announced: user_sync::Announced,
+    root_squash: Option<root_squash::RootSquash>,
 }
 
 impl VfsAdapter {
@@ -58,6 +60,7 @@ impl VfsAdapter {
             wind_down: WindDown::default(),
             exchanges: Default::default(),
             announced: Default::default(),
+            root_squash: None,
         }
     }
 
@@ -177,7 +180,7 @@ impl Filesystem for VfsAdapter {
 
 impl VfsAdapter {
     fn dispatch(&self, c: Context, op: Op) -> Answer<'_> {
-        if let Some(errno) = self.refusal(&op) {
+        if let Some(errno) = self.refusal(&op).or_else(|| self.refusal_of_root(c, &op)) {
             return Answer::Ready(Reply::Err(errno));
         }
         match op {

@@ -8,7 +8,7 @@
 //! The work happens in `getxattr`, because the kernel holds the directory's lock during `setxattr`, and a restore must invalidate its names.
 
 use super::credentials::Credentials;
-use super::{VfsAdapter, node};
+use super::{VfsAdapter, node, root_squash};
 use crate::op;
 use crate::reply::Reply;
 use bytes::Bytes;
@@ -100,7 +100,13 @@ impl VfsAdapter {
                 return Reply::Err(libc::EROFS);
             }
             let user = Credentials::of(caller).user(self.vfs.inode_number(node(o.ino)));
-            let reply = match self.vfs.history(user, request, exchange.cursor.take().unwrap_or_default()).await {
+            let cursor = exchange.cursor.take().unwrap_or_default();
+            let page = if is_change && self.is_squashed(caller.uid) {
+                Err(MetaError::Invalid(root_squash::REMEDY.into()))
+            } else {
+                self.vfs.history(user, request, cursor).await
+            };
+            let reply = match page {
                 Ok((entries, next)) => {
                     exchange.cursor = next;
                     UserReply::Page { entries, is_last: exchange.cursor.is_none() }

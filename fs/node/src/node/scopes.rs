@@ -4,7 +4,7 @@ use super::{Leader, Node};
 use crate::link::Link;
 use crate::wire::{Call, Reply};
 use holdfast_meta_manager::{Answer, Error, NewScopedToken, Request, Result};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_client::remote::ScopeSource;
 use holdfast_objstore_proto::cluster::TokenId;
@@ -70,7 +70,28 @@ impl Node {
             let why = "--bucket, --read-only and --expires need format level 3, because older nodes cannot enforce them; run `holdfast admin upgrade`";
             return Err(Error::Refused(why.into()));
         }
-        match self.ask(Request::CreateScopedToken(token)).await? {
+        self.ask_for_token(Request::CreateScopedToken(token)).await
+    }
+
+    /// A scoped token whose mounts refuse changes by root.
+    pub async fn create_root_squash_token(&self, token: NewScopedToken) -> Result<TokenId> {
+        if self.client.objects().external().is_some() {
+            let why = "--root-squash makes a scoped token, and a cluster with an S3 store has none; mount with -o ro where users have sudo";
+            return Err(Error::Refused(why.into()));
+        }
+
+        // The leader's reply brings the level up to date.
+        self.report().await?;
+        if !self.client.level().has(Feature::RootSquash) {
+            let why = "--root-squash needs format level 9, because older mounts cannot enforce it; run `holdfast admin upgrade`";
+            return Err(Error::Refused(why.into()));
+        }
+
+        self.ask_for_token(Request::CreateRootSquashToken(token)).await
+    }
+
+    async fn ask_for_token(&self, request: Request) -> Result<TokenId> {
+        match self.ask(request).await? {
             Answer::Token(id) => Ok(id),
             _ => Err(Error::Unavailable("a node sent a reply of the wrong type".into())),
         }

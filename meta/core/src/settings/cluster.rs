@@ -49,6 +49,9 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     {
         return invalid("tokens that only obtain mounts need format level 5: run holdfast admin upgrade");
     }
+    if update.map.tokens.values().any(|token| token.squashes_root()) && !format_level(tx)?.has(Feature::RootSquash) {
+        return invalid("tokens that squash root need format level 9: run holdfast admin upgrade");
+    }
     update.map.validate().or_else(invalid)?;
     match &update.secrets {
         Some(secrets) => tx.put(vec![keys::CLUSTER_SECRETS], encode(secrets)),

@@ -246,7 +246,7 @@ impl Core {
     pub(super) fn scope_of(&self, token: TokenId) -> MetaResult<Arc<Scope>> {
         let map = self.view_applied(|kv| cluster_map(kv).map(Ok))?;
         match map.and_then(|mut map| map.tokens.remove(&token)).map(|entry| entry.kind) {
-            Some(TokenKind::Scoped { scope, expired: false }) => Ok(scope),
+            Some(TokenKind::Scoped { scope, expired: false } | TokenKind::RootSquash { scope, expired: false }) => Ok(scope),
             _ => Err(MetaError::NotPermitted),
         }
     }

@@ -64,7 +64,7 @@ impl JoinService {
         let peer = match (&admission, self.node.client().map().tokens.get(&token).map(|entry| &entry.kind)) {
             (Some(admission), _) => Peer::Node(admission.node),
             (None, Some(TokenKind::Client)) => Peer::Client(token),
-            (None, Some(TokenKind::Scoped { .. })) => Peer::Scoped(token),
+            (None, Some(TokenKind::Scoped { .. } | TokenKind::RootSquash { .. })) => Peer::Scoped(token),
             (None, Some(TokenKind::Node | TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_)) | None) => {
                 anyhow::bail!("the token is unknown to this cluster or was revoked")
             }

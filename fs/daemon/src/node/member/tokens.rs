@@ -147,6 +147,30 @@ async fn create_scoped(CreateScopedToken(r): CreateScopedToken, node: &LocalNode
     Ok(member.new_token(Kind::Client, member.node.create_scoped_token(new).await?, secret))
 }
 
+call!(api::CreateRootSquashTokenRequest, AnyNode, create_squashing, |r| squashing_policy(r)?, subject = subject);
+async fn create_squashing(r: api::CreateRootSquashTokenRequest, node: &LocalNode) -> Result<api::NewToken> {
+    let member = node.member()?;
+    let secret = Secret::generate().map_err(anyhow::Error::from)?;
+
+    let new = NewScopedToken {
+        name: r.name,
+        buckets: r.buckets.map(|buckets| buckets.names.into_iter().collect()),
+        read_only: false,
+        lifetime: r.lifetime_ms.map(Duration::from_millis),
+        hash: cluster::Secret(secret.hash().into()),
+    };
+    Ok(member.new_token(Kind::Client, member.node.create_root_squash_token(new).await?, secret))
+}
+
+fn squashing_policy(r: &api::CreateRootSquashTokenRequest) -> Result<Policy> {
+    r.lifetime_ms.map(lifetime).transpose()?;
+    let (need, reach) = match &r.buckets {
+        Some(api::BucketNames { names }) => (Need::ChangeBuckets(names.clone()), format!("{names:?}")),
+        None => (Need::Full, "all buckets".into()),
+    };
+    Ok(need.changing(format!("create the root-squashing client token {:?} for {reach}", r.name)))
+}
+
 pub(crate) fn client_policy(r: &api::CreateClientTokenRequest) -> Result<Policy> {
     r.lifetime_ms.map(lifetime).transpose()?;
     let (need, reach) = match &r.buckets {
@@ -182,7 +206,7 @@ impl Member {
         }
         let names: HashMap<u32, String> = self.forward(To::Leader, ListBucketNames {}).await?.into_iter().collect();
         for token in map.tokens.values_mut() {
-            let TokenKind::Scoped { scope, .. } = &mut token.kind else { continue };
+            let (TokenKind::Scoped { scope, .. } | TokenKind::RootSquash { scope, .. }) = &mut token.kind else { continue };
             for (id, name) in Arc::make_mut(scope).buckets.iter_mut().flatten() {
                 if let Some(present) = names.get(&id.0) {
                     name.clone_from(present);
@@ -220,7 +244,7 @@ pub(crate) fn expiry_warning(id: TokenId, token: &TokenEntry) -> Option<Conditio
 fn kind_of(stored: &TokenKind) -> Kind {
     match stored {
         TokenKind::Node => Kind::Node,
-        TokenKind::Client | TokenKind::Scoped { .. } => Kind::Client,
+        TokenKind::Client | TokenKind::Scoped { .. } | TokenKind::RootSquash { .. } => Kind::Client,
         TokenKind::Admin(_) | TokenKind::MountsOnly(_) | TokenKind::Replica(_) => Kind::Admin,
     }
 }
@@ -251,6 +275,10 @@ pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {
             let buckets = scope.bucket_names().map(FromIterator::from_iter);
             Some(api::Scope { buckets, read_only: scope.read_only, summary: scope.to_string(), ..Default::default() })
         }
+        TokenKind::RootSquash { scope, .. } => {
+            let buckets = scope.bucket_names().map(FromIterator::from_iter);
+            Some(api::Scope { buckets, root_squash: Some(true), summary: format!("root-squash:{scope}"), ..Default::default() })
+        }
         TokenKind::Replica(buckets) => {
             let names = Vec::from_iter(replicated_ids(buckets).into_keys());
             let keys = if copies_keys(token) { KEYS_ENTRY } else { "" };
@@ -259,7 +287,14 @@ pub(crate) fn describe_scope(token: &TokenEntry) -> Option<api::Scope> {
         TokenKind::Admin(rights) | TokenKind::MountsOnly(rights) => {
             let mounts_only = token.is_mounts_only().then_some(true);
             let summary = if token.is_mounts_only() { format!("mounts-only:{rights}") } else { rights.to_string() };
-            Some(api::Scope { buckets: None, read_only: rights.read_only, summary, prefix: rights.prefix.clone(), mounts_only })
+            Some(api::Scope {
+                buckets: None,
+                read_only: rights.read_only,
+                summary,
+                prefix: rights.prefix.clone(),
+                mounts_only,
+                root_squash: None,
+            })
         }
     }
 }
