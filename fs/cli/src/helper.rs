@@ -1,5 +1,7 @@
 //! The helper of mount(8): this program under a name such as `mount.holdfast`. It runs `holdfast mount --background`.
 
+mod retry;
+
 use crate::args::{self, Cli, Command};
 use anyhow::{Context, bail};
 use clap::{CommandFactory, Parser};
@@ -69,11 +71,17 @@ impl Helper {
         let mut options = vec!["suid".to_string(), "dev".to_string()];
         let (mut source, mut is_remount) = (self.source.strip_prefix(SOURCE_PREFIX).filter(|rest| rest.starts_with('/')), false);
         let mut is_supervised = true;
+        let mut retries = false;
         for option in &self.options {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
             match key.replace('_', "-").as_str() {
                 "remount" => is_remount = true,
                 "supervise" | "nosupervise" => is_supervised = key == "supervise",
+                "retry" if option == "retry" => retries = true,
+                "retry" => {
+                    let why = "mount option 'retry' takes no value; x-systemd.mount-timeout limits the wait\n";
+                    return Err(clap::Error::raw(clap::error::ErrorKind::InvalidValue, why).into());
+                }
                 "data" => source = Some(value),
                 // A remount repeats these from the mount table.
                 "user-id" | "group-id" | "blksize" => {}
@@ -96,6 +104,9 @@ impl Helper {
         args.remote().map_err(anyhow::Error::msg)?;
         if !self.verbose {
             nix::unistd::dup2_stdout(std::fs::File::create("/dev/null")?)?;
+        }
+        if retries && !self.fake {
+            retry::fork_attempts(&checked)?;
         }
         if self.fake { Ok(()) } else { crate::commands::mount::run(*args) }
     }

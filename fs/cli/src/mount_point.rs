@@ -34,8 +34,14 @@ pub fn protect_early<'a>(point: &Path, used: impl IntoIterator<Item = &'a PathBu
 
 /// A service makes an empty directory immutable, and leaves it so for the next boot.
 pub fn protect(point: &Path) {
-    if Record::of_process().is_some()
-        && let Some((point, None)) = first_name(point)
+    if Record::of_process().is_some() {
+        protect_if_empty(point);
+    }
+}
+
+/// Makes the directory immutable if it is empty.
+pub fn protect_if_empty(point: &Path) {
+    if let Some((point, None)) = first_name(point)
         && let Err(error) = make_immutable(&point)
     {
         tracing::warn!("programs can write to {} while it is not mounted, because it cannot be made immutable: {error}", point.display());
