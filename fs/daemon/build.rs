@@ -26,6 +26,7 @@ fn main() -> std::io::Result<()> {
     for field in ["FileVersion.nearest", "FileVersion.reason", "Bucket.versions", "Quota.versions"] {
         config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
+    config.field_attribute(format!(".{API}.Bucket.marks"), r#"#[serde(skip_serializing_if = "Vec::is_empty")]"#);
     for field in BULK_DATA {
         config.field_attribute(format!(".{API}.{field}"), "#[serde(skip)]");
     }

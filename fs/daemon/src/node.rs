@@ -2,6 +2,7 @@
 //!
 //! Startup chooses the [`Mode`] once: a single process (`single`) or a member of a networked cluster (`member`).
 
+mod bucket_rules;
 pub(crate) mod buckets;
 pub mod call;
 pub(crate) mod data;
@@ -20,6 +21,7 @@ pub mod keys;
 mod limits;
 pub mod member;
 pub(crate) mod osds;
+mod owner_names;
 mod owner_quotas;
 mod protection;
 pub mod quota;

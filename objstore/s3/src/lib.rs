@@ -36,6 +36,7 @@ mod metrics;
 mod network;
 mod operator;
 mod ops;
+pub mod overview;
 mod ownership;
 mod part_sums;
 mod policy;

@@ -121,7 +121,7 @@ fn assign_ids(rules: &mut [LifecycleRule]) -> S3Result<()> {
     Ok(())
 }
 
-fn rule(given: &LifecycleRule) -> S3Result<Rule> {
+pub(crate) fn rule(given: &LifecycleRule) -> S3Result<Rule> {
     if given.transitions.is_some() || given.noncurrent_version_transitions.is_some() {
         return Err(s3_error!(InvalidStorageClass, "Transitions are not supported, because STANDARD is the only storage class."));
     }

@@ -76,8 +76,14 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
         Fs::Info { of, json } => {
             let mut client = of.cluster.connect().await?;
             let bucket = find(&mut client, &of.bucket).await?;
+            // An older release lacks this call.
+            let rules = client.call(api::GetBucketRulesRequest { name: of.bucket.clone() }).await.ok();
             if json {
-                return print_json(&bucket);
+                let mut document = serde_json::json!(bucket);
+                if let Some(rules) = rules {
+                    document["rules"] = serde_json::json!(rules);
+                }
+                return print_json(&document);
             }
             bucket.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
             let (versions, fast_class) = (bucket.versions, bucket.fast_class.clone());
@@ -86,6 +92,7 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&of.bucket, kept)));
             // A token with a prefix cannot read these.
             print!("{}", details::describe(&mut client, &of.bucket).await.unwrap_or_default());
+            print!("{}", details::describe_rules(rules.unwrap_or_default()));
             Ok(())
         }
         Fs::List { data, json } => {
@@ -152,11 +159,15 @@ fn report_created(name: &str, bucket: Option<Bucket>) {
 
 /// One line for each bucket.
 pub fn table(buckets: Vec<Bucket>) -> String {
+    let columns = ["BUCKET", "CODE", "SHAPE", "MOUNT", ">USED", ">FILES", "QUOTA", "NOTES"];
+    let count = columns.len() - usize::from(buckets.iter().all(|bucket| bucket.marks.is_empty()));
     let row = |b: Bucket| {
         let (used, files) = (or_dash(b.bytes.map(crate::output::human)), or_dash(b.files));
         let note = if b.reencoding == Some(true) { " (re-encoding)" } else { "" };
         let class = b.device_class.map_or(String::new(), |class| format!("/{class}"));
-        vec![b.name, b.code + class.as_str(), b.shape, or_dash(b.mount) + note, used, files, super::quota::limits(b.quota)]
+        let marks = or_dash((!b.marks.is_empty()).then(|| b.marks.join(",")));
+        [b.name, b.code + class.as_str(), b.shape, or_dash(b.mount) + note, used, files, super::quota::limits(b.quota), marks][..count]
+            .to_vec()
     };
-    render(&["BUCKET", "CODE", "SHAPE", "MOUNT", ">USED", ">FILES", "QUOTA"], buckets.into_iter().map(row))
+    render(&columns[..count], buckets.into_iter().map(row))
 }

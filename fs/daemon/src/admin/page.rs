@@ -132,8 +132,10 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         json!({ "id": id, "host": host, "state": osd.shown_state(), "used": space.allocated, "free": free, "total": space.total,
                 "device_class": device_class, "drives": Value::from_iter(drives.iter().filter_map(drive_label)) })
     };
-    let bucket =
-        |b: api::Bucket| json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota });
+    let bucket = |b: api::Bucket| {
+        json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota,
+                "marks": b.marks })
+    };
     let quota = |q: &api::Quota| json!({ "bucket": q.bucket, "bytes": q.bytes, "files": q.files, "quota": q.quota });
     let replica = |r: &api::Replica| {
         let verified_ns = r.verified.as_ref().and_then(|verified| verified.ended_ns);

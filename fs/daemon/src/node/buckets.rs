@@ -255,6 +255,7 @@ fn describe(bucket: &Bucket, is_used: bool, leader: Option<&Service>) -> api::Bu
         bytes: usage.map(|usage| usage.used.bytes),
         files: usage.map(|usage| usage.used.files),
         quota: usage.filter(|usage| usage.limits.is_set()).map(|usage| usage.limits.into()),
+        marks: leader.map_or(Vec::new(), |service| super::bucket_rules::marks(service, bucket)),
         ..Default::default()
     }
 }

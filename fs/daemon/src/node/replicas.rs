@@ -240,7 +240,9 @@ fn age_s(time: TimeNs) -> i64 {
     (RealClock.wall_ns() as TimeNs).saturating_sub(time).max(0) / SECOND_NS
 }
 
-fn describe(ReplicaStatus { bucket, replica, round, held, as_of, failure, compared_bytes, point_bytes }: ReplicaStatus) -> api::Replica {
+pub(super) fn describe(
+    ReplicaStatus { bucket, replica, round, held, as_of, failure, compared_bytes, point_bytes }: ReplicaStatus,
+) -> api::Replica {
     let (config, goal) = (&replica.config, round.as_ref().map(|round| round.goal));
     let state = match goal {
         _ if replica.is_promoted => "promoted",

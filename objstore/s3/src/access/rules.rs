@@ -14,7 +14,7 @@ use futures::future::{OptionFuture, join};
 use holdfast_meta_client::{Located, LocatedObject, MetaResult, ObjectQuery};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::Bucket;
+use holdfast_objstore_proto::meta::{Bucket, Xattrs};
 use parking_lot::Mutex;
 use s3s::{S3ErrorCode, S3Result};
 use std::collections::HashMap;
@@ -60,6 +60,16 @@ impl Rules {
             is_encrypted: encrypted.is_some(),
             stored: stored.clone(),
         }
+    }
+
+    /// `attributes` are those of the bucket's root directory.
+    pub fn stored_in(bucket: &str, attributes: &Xattrs) -> Rules {
+        Rules::new(bucket, ATTRIBUTES.each_ref().map(|name| attributes.get(name).cloned()))
+    }
+
+    /// Whether the policy or the bucket's ACL allows something to anybody, despite the public access block.
+    pub fn admit_strangers(&self) -> bool {
+        self.is_policy_public && self.may_allow_everyone() || self.bucket_acl() >= Acl::PublicRead
     }
 
     /// The effect of an ACL of this bucket or of an object in it.

@@ -29,3 +29,18 @@ pub async fn describe(client: &mut Client, bucket: &str) -> anyhow::Result<Strin
     let events = keep_s.map(|seconds| ("events", format!("kept for {}", in_words(Duration::from_secs(seconds)))));
     Ok(format!("\n{}", lines.into_iter().chain(events).map(line).collect::<String>()))
 }
+
+/// A line for each rule that the bucket has.
+pub fn describe_rules(rules: api::BucketRules) -> String {
+    let lifecycle = rules.lifecycle.into_iter().map(|rule| format!("{} ({})", rule.effect, rule.id)).collect();
+    let subjects = [
+        ("access", rules.access),
+        ("lifecycle", lifecycle),
+        ("lock", Vec::from_iter(rules.lock)),
+        ("cors", rules.cors),
+        ("events", rules.events),
+        ("replica", rules.replication),
+    ];
+    let lines = subjects.iter().flat_map(|(name, phrases)| phrases.iter().map(move |phrase| format!("{name:<11}{}\n", printable(phrase))));
+    lines.collect()
+}

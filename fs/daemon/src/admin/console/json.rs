@@ -14,11 +14,13 @@ pub struct Method {
 pub static METHODS: &[Method] = &[
     of::<api::ListBucketsRequest>(),
     of::<api::GetBucketRequest>(),
+    of::<api::GetBucketRulesRequest>(),
     of::<api::CreateBucketRequest>(),
     of::<api::ListQuotasRequest>(),
     of::<api::SetQuotaRequest>(),
     of::<api::ListOwnerQuotasRequest>(),
     of::<api::SetOwnerQuotaRequest>(),
+    of::<api::GetOwnerNamesRequest>(),
     of::<api::ListSnapshotsRequest>(),
     of::<api::CreateSnapshotRequest>(),
     of::<api::ListSnapshotFilesRequest>(),

@@ -12,7 +12,7 @@
  * @property {{id: number, host: string, state: string, voter: boolean, leader: boolean, release: string, zone: ?string}[]} nodes
  * @property {{id: string, host: ?string, state: string, used: number, free: number, total: number, device_class: ?string,
  *   drives: string[]}[]} osds
- * @property {(Usage & {name: string, code: string, shape: string})[]} buckets
+ * @property {(Usage & {name: string, code: string, shape: string, marks: string[]})[]} buckets
  * @property {(Usage & {bucket: string})[]} directory_quotas
  * @property {?{count: number, held_bytes: number, overdue_schedules: number}} snapshots
  * @property {?{count: number, held_bytes: number, newest_ns: ?number}} backups
@@ -313,7 +313,7 @@ function draw({ process, causes, space, tolerance, nodes, osds, buckets, ...rest
       nodes.map((n) => [n.id, place(n), state(n.state), vote(n), n.release]),
     ),
   );
-  const ofBuckets = buckets.map((b) => [b.name, b.code, b.shape, ...usageCells(b)]);
+  const ofBuckets = buckets.map((b) => [b.marks.length ? `${b.name} (${b.marks.join(", ")})` : b.name, b.code, b.shape, ...usageCells(b)]);
   const ofDirectories = rest.directory_quotas.map((q) => [
     element("span", "muted", `a directory in ${q.bucket}`),
     "",

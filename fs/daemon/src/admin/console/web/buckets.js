@@ -2,15 +2,16 @@
 
 import { change, read } from "./admin.js";
 import { ask } from "./dialogs.js";
-import { button, empty, field, h, heading, icon, input, notify, refresh, select, table } from "./dom.js";
+import { button, empty, field, h, heading, icon, input, marks, notify, refresh, select, table } from "./dom.js";
 import { versionsSection } from "./keeping.js";
 import { ownersSection } from "./owners.js";
+import { rulesSections } from "./rules.js";
 import { mayChange, session } from "./session.js";
 import { bytes, counted, usageCells } from "./status.js";
 import { commandLine, dateOf, exactSize, filesLink, number, parseBytes, parseCount, printable, snapshotLink } from "./values.js";
 
 /** @typedef {import("./status.js").Usage} Usage */
-/** @typedef {Usage & {name: string, code: string, shape: string, warning?: string}} Bucket */
+/** @typedef {Usage & {name: string, code: string, shape: string, warning?: string, marks?: string[]}} Bucket */
 /** @typedef {Usage & {path: string}} Quota */
 /** @typedef {{name: string, created_ns: number, every_s: ?number, expires_ns: ?number, unique_bytes: ?number}} Snapshot */
 /** @typedef {{every_s: number, keep_s: number}} Schedule */
@@ -61,7 +62,8 @@ export async function bucketsPage(root) {
   const rows = buckets.map((bucket) => {
     const [used, , limits, fill] = usageCells(bucket);
     const link = h("a", { className: "name", href: `#/buckets/${encodeURIComponent(bucket.name)}` }, icon("bucket"), bucket.name);
-    return [link, bucket.code, bucket.shape, used, bucket.files === null ? null : number(bucket.files), h("div", "", limits ?? "–", fill)];
+    const name = h("div", "marked", link, ...marks(bucket.marks));
+    return [name, bucket.code, bucket.shape, used, bucket.files === null ? null : number(bucket.files), h("div", "", limits ?? "–", fill)];
   });
   const head = ["Name|grow", "Code|optional", "Shape|optional", "Used|number", "Files|number", "Quota|optional"];
   const content = rows.length
@@ -179,7 +181,8 @@ export async function bucketPage(root, name) {
   const rowsOf = (list) => read(`List${list}`, { bucket: name });
   /** @type {[{quotas: Quota[]}, {snapshots: Snapshot[]}, {schedules: Schedule[]}]} */
   const [{ quotas }, { snapshots }, { schedules }] = await Promise.all([rowsOf("Quotas"), rowsOf("Snapshots"), rowsOf("Schedules")]);
-  const owners = await ownersSection(name);
+  const [owners, rules] = await Promise.all([ownersSection(name), rulesSections(name)]);
+  title.append(...marks(bucket.marks));
 
   const facts = {
     Used: bucket.bytes === null ? "counting" : bytes(bucket.bytes),
@@ -236,5 +239,6 @@ export async function bucketPage(root, name) {
       snapshotRows,
       "No snapshots yet. A snapshot keeps the bucket as it is now, without copying data.",
     ),
+    ...rules,
   );
 }

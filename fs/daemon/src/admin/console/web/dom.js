@@ -152,3 +152,6 @@ export function breadcrumbs(start, top, prefix, linkTo) {
 
 /** Asks `main.js` to draw the present page again. */
 export const refresh = () => dispatchEvent(new Event("refresh"));
+
+/** The words with which a list marks a bucket. @param {string[]} [words] */
+export const marks = (words = []) => words.map((word) => h("span", word === "public" ? "tag mark warn" : "tag mark", word));

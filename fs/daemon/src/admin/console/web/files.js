@@ -1,8 +1,24 @@
 // The pages of an S3 key: its buckets, and a folder. A folder costs one listing, however many files it has.
 
+import { read } from "./admin.js";
 import { deleteEntries } from "./deletion.js";
 import { ask } from "./dialogs.js";
-import { attempt, breadcrumbs, button, empty, field, h, heading, icon, iconButton, input, messageOf, refresh, table } from "./dom.js";
+import {
+  attempt,
+  breadcrumbs,
+  button,
+  empty,
+  field,
+  h,
+  heading,
+  icon,
+  iconButton,
+  input,
+  marks,
+  messageOf,
+  refresh,
+  table,
+} from "./dom.js";
 import { openFile, share } from "./file.js";
 import { folderEntry, isFolder, listing } from "./listing.js";
 import { restoreFolder } from "./restore.js";
@@ -30,12 +46,19 @@ function placeForm() {
   return h("form", { className: "inline", onsubmit }, place, h("button", "", "Open"));
 }
 
+/** By the name of the bucket. Only an administrator can list them. @returns {Promise<Map<string, string[] | undefined>>} */
+async function bucketMarks() {
+  /** @type {?{buckets: {name: string, marks?: string[]}[]}} */
+  const reply = session.admin && (await read("ListBuckets").catch(() => null));
+  return new Map(reply?.buckets.map((bucket) => [bucket.name, bucket.marks]));
+}
+
 /** @param {HTMLElement} root */
 export async function bucketListPage(root) {
   const buckets = await listBuckets().catch((error) => {
     if (!hasCode(error, "AccessDenied")) throw error;
   });
-  const folders = await ownFolders();
+  const [folders, words] = await Promise.all([ownFolders(), bucketMarks()]);
   const hasChosenPage = location.hash.startsWith("#/files");
   if (folders.length === 1 && !hasChosenPage && root.isConnected) return location.replace(filesLink(folders[0].bucket, folders[0].prefix));
 
@@ -46,7 +69,7 @@ export async function bucketListPage(root) {
       "",
     ]),
     ...(buckets ?? []).map(({ name, created }) => [
-      h("a", { className: "name", href: filesLink(name) }, icon("bucket"), name),
+      h("div", "marked", h("a", { className: "name", href: filesLink(name) }, icon("bucket"), name), ...marks(words.get(name))),
       dateOf(created),
     ]),
   ];

@@ -1,14 +1,14 @@
-// The usage and the quotas of a bucket's users and groups. The cluster knows only their ids.
+// The usage and the quotas of a bucket's users and groups. The cluster knows only their ids, and the console's host supplies names.
 
 import { change, read } from "./admin.js";
 import { ask } from "./dialogs.js";
 import { button, field, h, input, messageOf, notify, refresh, select, table } from "./dom.js";
 import { mayChange } from "./session.js";
 import { counted, usageCells } from "./status.js";
-import { commandLine, exactSize, parseBytes, parseCount } from "./values.js";
+import { commandLine, exactSize, parseBytes, parseCount, printable } from "./values.js";
 
 /** @typedef {{bytes: ?number, files: ?number}} Limits */
-/** @typedef {{kind: string, id: ?number, bytes: number, files: number, quota: ?Limits, own: ?Limits, counting: boolean}} Owner */
+/** @typedef {{kind: string, id: ?number, bytes: number, files: number, quota: ?Limits, own: ?Limits, counting: boolean, name?: string}} Owner */
 
 /** The page shows the default, and the largest of the others. */
 const ROWS_MAX = 100;
@@ -92,18 +92,28 @@ async function listOwners(bucket) {
   return owners;
 }
 
-/** @type {(bucket: string, owners: Owner[]) => Node[]} */
-function listing(bucket, owners) {
+/** Without an answer, the ids are enough. @param {Owner[]} owners */
+async function addNames(owners) {
+  const [users, groups] = ["user", "group"].map((kind) => owners.filter((owner) => owner.kind === kind));
+  /** @type {?Record<"users" | "groups", string[]>} */
+  const names = await read("GetOwnerNames", { users: users.map(({ id }) => id), groups: groups.map(({ id }) => id) }).catch(() => null);
+  for (const [at, user] of users.entries()) user.name = names?.users[at];
+  for (const [at, group] of groups.entries()) group.name = names?.groups[at];
+}
+
+/** @type {(bucket: string, owners: Owner[]) => Promise<Node[]>} */
+async function listing(bucket, owners) {
   if (!owners.length) return [h("p", "absence", "No such quota. With the first one, the bucket counts what each user and group stores.")];
 
   const largest = owners.toSorted((a, b) => Number(b.id === null) - Number(a.id === null) || b.bytes - a.bytes).slice(0, ROWS_MAX);
+  await addNames(largest);
   const rows = largest
     .toSorted((a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind))
     .map((owner) => {
       const [used, , limits, fill] = usageCells(owner);
       const isDefault = owner.id === null;
       return [
-        nameOf(owner),
+        owner.name ? `${nameOf(owner)} (${printable(owner.name)})` : nameOf(owner),
         isDefault ? null : `${used}, ${counted(owner.files, "file")}${owner.counting ? " (counting)" : ""}`,
         h("div", "", limits ?? "–", isDefault ? "" : fill),
         mayChange() && button("Edit", () => setQuota(bucket, owner)),
