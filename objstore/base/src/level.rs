@@ -138,6 +138,8 @@ pub enum Feature {
     FastClasses,
     /// Tokens whose mounts refuse changes by root.
     RootSquash,
+    /// The commit of a background copy leaves out what has become shared since it was planned.
+    UnsharedCopies,
     /// The session of a silent mount outlives its lease, until another client needs what it holds.
     Lingering,
 }
@@ -155,7 +157,7 @@ impl Feature {
             }
             KeyChanges | ReplicaResults | StoreHeartbeats | QueuedMoves | Prefetches => FormatLevel::V6,
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
-            RootSquash => FormatLevel::V9,
+            RootSquash | UnsharedCopies => FormatLevel::V9,
             KeyRotation => FormatLevel::V8,
             SignIn => FormatLevel::V7,
             NodeParity | Echoes => FormatLevel::V8,

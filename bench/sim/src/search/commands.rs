@@ -38,7 +38,7 @@ macro_rules! changes {
 
 commands! {
     Files: OpenSession CloseSession GrantStripes GrantInodes Create Link Unlink Rmdir Rename SetAttr Truncate Publish CreateBucket
-        ReapOrphan ForgetStripes Pack Relocate Restage RaiseIncarnation RaiseFormatLevel OpenLeasedSession UpdateMap DiscardStripes
+        ReapOrphan ForgetStripes Pack Relocate RelocateUnshared Restage RaiseIncarnation RaiseFormatLevel OpenLeasedSession UpdateMap DiscardStripes
         SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan ChangeLease;
     LostMounts: Evict;
     Clones: DeleteBucket Bucket;

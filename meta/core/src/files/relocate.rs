@@ -5,16 +5,28 @@
 //! Whoever has the old map finds the old stripe gone and reads the map again.
 //! What it leaves out: staged bytes (they are packed first), parts of uploads (nothing of them dies before they are joined).
 
+use crate::StateError;
 use crate::files::chunk;
 use crate::files::map::{self, CHUNK};
-use crate::state::fail::{Done, invalid};
+use crate::state::fail::{Done, broken, invalid};
 use crate::state::keys;
 use crate::state::limits::RUNS_MAX;
-use crate::state::record::{Body, Inode, Piece, load};
+use crate::state::record::{Body, Inode, Piece, StripeRecord, load};
 use crate::state::tx::{Ctx, Tx};
 use crate::storage::stripes::{self, Net};
+use crate::tracking::snapshot::space::{self, SHARED_LIVE_PARTS, Sharing};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, Relocate, Reply, Run};
+use std::collections::BTreeSet;
+
+/// What becomes of a run that other files or snapshots share.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shared {
+    /// Its file gets a copy of its own.
+    Moves,
+    /// The planner leaves such runs out, but a clone, a copy or a snapshot can come while the new stripe is being built.
+    Stays,
+}
 
 /// The chunk a run lies in.
 fn place(run: &Run) -> Done<(InodeId, u32)> {
@@ -40,7 +52,7 @@ fn check(r: &Relocate) -> Done<()> {
     if end > r.stripe.len as u64 { invalid("a run leaves the new stripe") } else { Ok(()) }
 }
 
-pub(crate) fn relocate(tx: &mut Tx, ctx: Ctx, r: &Relocate) -> Done<Reply> {
+pub(crate) fn relocate(tx: &mut Tx, ctx: Ctx, r: &Relocate, shared: Shared) -> Done<Reply> {
     check(r)?;
     let claimed = stripes::claim(tx, ctx, r.bucket, std::slice::from_ref(&r.stripe), &[])?;
     let (mut net, mut moved) = (Net::default(), 0);
@@ -55,7 +67,7 @@ pub(crate) fn relocate(tx: &mut Tx, ctx: Ctx, r: &Relocate) -> Done<Reply> {
             count += 1;
         }
         let (here, others) = rest.split_at(count);
-        moved += relocate_in(tx, r, at, here, &mut net)?;
+        moved += relocate_in(tx, r, at, here, shared, &mut net)?;
         rest = others;
     }
     stripes::settle(tx, ctx, &net, claimed)?;
@@ -63,7 +75,7 @@ pub(crate) fn relocate(tx: &mut Tx, ctx: Ctx, r: &Relocate) -> Done<Reply> {
 }
 
 /// The runs of one chunk; how many are moved.
-fn relocate_in(tx: &mut Tx, r: &Relocate, (ino, chunk): (InodeId, u32), runs: &[Run], net: &mut Net) -> Done<u32> {
+fn relocate_in(tx: &mut Tx, r: &Relocate, (ino, chunk): (InodeId, u32), runs: &[Run], shared: Shared, net: &mut Net) -> Done<u32> {
     let Some(inode) = load::<Inode>(tx, &keys::inode(ino))? else { return Ok(0) };
     if !matches!(inode.body, Body::File { reaping: false, .. }) {
         return Ok(0);
@@ -73,6 +85,11 @@ fn relocate_in(tx: &mut Tx, r: &Relocate, (ino, chunk): (InodeId, u32), runs: &[
         now = pieces;
         Ok(())
     })?;
+    if shared == Shared::Stays {
+        let copied = BTreeSet::from_iter(runs.iter().map(|run| run.from));
+        now.retain(|piece| copied.contains(&piece.stripe));
+        now = without_shared(tx, now, Sharing::of(tx, ino, &inode, chunk)?)?;
+    }
     let (mut new, mut moved) = (Vec::new(), 0);
     for run in runs {
         let start = (run.offset % CHUNK_BYTES) as u32;
@@ -97,4 +114,24 @@ fn relocate_in(tx: &mut Tx, r: &Relocate, (ino, chunk): (InodeId, u32), runs: &[
         chunk::write(tx, ino, &inode, chunk, &merged, inode.number, net)?;
     }
     Ok(moved)
+}
+
+/// Removes what no planner would copy now. A stricter rule would have the same runs planned and discarded for ever.
+fn without_shared(tx: &Tx, pieces: Vec<Piece>, sharing: Option<Sharing>) -> Result<Vec<Piece>, StateError> {
+    let mut unshared = Vec::new();
+    for piece in pieces {
+        let record =
+            load::<StripeRecord>(tx, &keys::stripe(piece.stripe))?.ok_or_else(|| broken("a map names a stripe without a record"))?;
+        let len = u64::from(record.meta.len);
+        let live = record.live.saturating_sub(space::held(tx, piece.stripe)?);
+
+        let is_in_snapshot = match &sharing {
+            Some(sharing) if live * SHARED_LIVE_PARTS > len => sharing.is_shared(&piece)?,
+            _ => false,
+        };
+        if live <= len && !is_in_snapshot {
+            unshared.push(piece);
+        }
+    }
+    Ok(unshared)
 }

@@ -13,7 +13,7 @@ use crate::state::limits::RUNS_MAX;
 use crate::state::record::{Body, Chunk, Inode, Piece, decode, load};
 use crate::storage::hold;
 use crate::storage::stripes::{self, Found};
-use crate::tracking::snapshot::space::{self, Sharing};
+use crate::tracking::snapshot::space::{self, SHARED_LIVE_PARTS, Sharing};
 use crate::{KvRead, StateError};
 use holdfast_objstore_proto::meta::{CHUNK_BYTES, MetaResult, Run};
 use holdfast_objstore_proto::{BucketId, Code, InodeId, StripeId};
@@ -26,9 +26,6 @@ const LARGE_EXTENT_BYTES: u32 = 256 << 10;
 const COPIED_PER_DEAD_BYTE: u64 = 5;
 /// Fewer dead bytes do not pay for a new stripe and a commit.
 const DEAD_BYTES_MIN: u64 = 256 << 10;
-/// Bytes that a snapshot or a hold would keep are copied once at most one part of this many of their stripe is in use. The copies then
-/// take at most half of what was overwritten. Never copying them would let a rolling schedule pin every stripe for good.
-const SHARED_LIVE_PARTS: u64 = 3;
 
 /// One chunk of one file. The order is file order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -170,6 +170,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         | C::Pack(_)
         | C::Repack(_)
         | C::Relocate(_)
+        | C::RelocateUnshared(_)
         | C::CreateAccessKey(_)
         | C::DeleteAccessKey { .. }
         | C::S3(_)

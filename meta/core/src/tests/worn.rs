@@ -185,3 +185,42 @@ fn an_overwrite_lists_its_stripe_and_file_until_the_stripe_ends() {
     w.run(Command::Relocate(relocate));
     assert_eq!(read::listed_files(&w.kv, &[old]).unwrap(), []);
 }
+
+#[test]
+fn a_run_that_has_become_shared_during_its_copy_stays() {
+    let mut w = World::new();
+    let [a, b] = ["a", "b"].map(|name| w.file(w.tree.root, name));
+    let [shared, _] = [a, b].map(|file| w.write(file, 0, 1 << 20));
+    [a, b].into_iter().for_each(|file| _ = w.write(file, 0, 600 << 10));
+    let found = gather(&w, Cursor::default(), ALL);
+    let relocate = w.relocate_of(&found);
+    let new = relocate.stripe.id;
+
+    // Three files now refer to more bytes than the stripe has.
+    for name in ["c", "d"] {
+        let copy = w.file(w.tree.root, name);
+        let content = RangeContent::Copy { source: a, offset: 0 };
+        w.run(Command::ChangeRange(ChangeRange { ino: copy, offset: 0, len: 1 << 20, content, keep_size: false, mtime: 1 }));
+    }
+
+    assert_eq!(w.run(Command::RelocateUnshared(relocate)), Reply::Packed { moved: 1 });
+    assert_eq!([a, b].map(|file| w.map(file)[1].2), [shared, new]);
+}
+
+#[test]
+fn a_run_that_a_snapshot_has_begun_to_keep_during_its_copy_stays() {
+    let mut w = World::new();
+    let [changed, unchanged] = ["a", "b"].map(|name| w.file(w.tree.root, name));
+    let [kept, _] = [changed, unchanged].map(|file| w.write(file, 0, 1 << 20));
+    [changed, unchanged].into_iter().for_each(|file| _ = w.write(file, 0, 600 << 10));
+    let found = gather(&w, Cursor::default(), ALL);
+    let relocate = w.relocate_of(&found);
+    let new = relocate.stripe.id;
+
+    // The snapshot gets a map of its own only for the changed file. The other map is rewritten for both.
+    w.snapshot("s");
+    w.write(changed, 0, 600 << 10);
+
+    assert_eq!(w.run(Command::RelocateUnshared(relocate)), Reply::Packed { moved: 1 });
+    assert_eq!([changed, unchanged].map(|file| w.map(file)[1].2), [kept, new]);
+}

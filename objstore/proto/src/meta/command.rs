@@ -199,6 +199,8 @@ pub enum Command {
     DeleteObjectWithAgent { bucket: BucketId, key: Name, condition: Condition, user_agent: String },
     /// Needs format level 8. Sent by the service. Replies `Done`.
     ChangeLease { session: SessionId, change: super::LeaseChange },
+    /// `Relocate`, except for the runs that other files or snapshots share by now. Needs format level 9.
+    RelocateUnshared(Relocate),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

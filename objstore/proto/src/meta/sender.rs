@@ -52,6 +52,7 @@ impl Command {
             C::Events(_) => (Service, L::V6),
 
             C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
+            C::RelocateUnshared(_) => (ServiceForSession, L::V9),
             C::OpenLeasedSession { lease, .. } if lease.scope.is_read_only() => (ServiceForSession, L::V8),
             C::ChangeLease { change: super::LeaseChange::Linger(_) | super::LeaseChange::Resume, .. } => (Service, L::V9),
             C::ChangeLease { .. } => (Service, L::V8),

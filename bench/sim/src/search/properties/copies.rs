@@ -34,7 +34,7 @@ impl Copies {
                 let own = pack.members.iter().filter(|member| member.from == Home::Shards);
                 self.joined.insert((pack.stripe.id, pack.stripe.len), own.map(|member| member.stripe).collect());
             }
-            Command::Relocate(relocate) => {
+            Command::Relocate(relocate) | Command::RelocateUnshared(relocate) => {
                 let mut files = BTreeMap::<InodeId, BTreeMap<StripeId, u64>>::new();
                 for run in &relocate.runs {
                     *files.entry(run.ino).or_default().entry(run.from).or_default() += u64::from(run.len);

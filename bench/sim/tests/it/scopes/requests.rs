@@ -150,6 +150,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::Replication(bucket, Box::new(holdfast_objstore_proto::replication::ReplicationChange::ReleaseHeld)),
         C::Repack(holdfast_objstore_proto::meta::RepackChange::SetPaused(true)),
         C::Relocate(Relocate { bucket, stripe: stripe(), runs: Vec::new() }),
+        C::RelocateUnshared(Relocate { bucket, stripe: stripe(), runs: Vec::new() }),
         C::Restage { inline: Vec::new() },
         C::RaiseIncarnation { at_least: 9 },
         C::RaiseFormatLevel { level: 3 },

@@ -15,6 +15,10 @@ use std::collections::BTreeMap;
 
 /// Saved rows that one call of [`unique_bytes`] looks at.
 const ROWS_MAX: usize = 256;
+/// Bytes that a snapshot or a hold would keep are copied once at most one part of this many of their stripe is in use. The copies then
+/// take at most half of what was overwritten. Never copying them would let a rolling schedule pin every stripe for good.
+/// All voters must agree on the value.
+pub(crate) const SHARED_LIVE_PARTS: u64 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Held(pub u64);
