@@ -58,6 +58,10 @@ pub enum Bug {
     DroppedWhenFull,
     /// An unlink waits for the accepted data that lacks space. Only a scripted test plants it.
     UnlinkAwaitsSpace,
+    /// ENOSPC takes three seconds. Only a scripted test plants it.
+    LateRefusal,
+    /// `copy_file_range` stores the bytes again. Only a scripted test plants it.
+    UnsharedCopy,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
     ForgetfulVote,
 }

@@ -42,6 +42,10 @@ impl Recorder {
         s.next_write
     }
 
+    pub fn last_write_id(&self) -> u32 {
+        self.state.lock().next_write
+    }
+
     pub fn call(&self, client: usize, op: Op) -> Call {
         self.power.step();
         self.trace.note(format_args!("c{client} asks {op:?}"));

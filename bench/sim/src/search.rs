@@ -8,7 +8,7 @@ mod campaign;
 mod commands;
 mod excuses;
 mod feature;
-mod files;
+pub(crate) mod files;
 mod generate;
 pub mod joining;
 mod kernel;

@@ -1,9 +1,12 @@
 //! Bugs between a program and its mount.
 
 use super::Bug;
-use holdfast_fs_vfs::{Error, HandleId, Vfs};
+use crate::search::files::buffered;
+use holdfast_fs_vfs::{CopyArgs, Error, HandleId, NodeId, ReadArgs, Vfs};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+
+const PIECE_BYTES: u64 = 128 << 10;
 
 pub struct Calls {
     bug: Option<Bug>,
@@ -44,6 +47,25 @@ impl Calls {
         }
         let space = vfs.statfs();
         if space.blocks - space.bfree >= space.bavail { Err(Error::NoSpace) } else { Ok(()) }
+    }
+
+    pub async fn after_refusal(&self) {
+        if self.bug == Some(Bug::LateRefusal) {
+            tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        }
+    }
+
+    pub async fn copy_file_range(&self, vfs: &Vfs, [from, to]: [NodeId; 2], args: CopyArgs) -> Result<u64, Error> {
+        if self.bug != Some(Bug::UnsharedCopy) {
+            return vfs.copy_file_range(args).await;
+        }
+
+        for done in (0..args.len).step_by(PIECE_BYTES as usize) {
+            let len = PIECE_BYTES.min(args.len - done) as u32;
+            let data = Box::pin(vfs.read(ReadArgs { node: from, handle: args.from, offset: args.from_offset + done, len })).await?;
+            Box::pin(vfs.write(buffered(to, args.to, args.to_offset + done, data.concat().into()))).await?;
+        }
+        Ok(args.len)
     }
 
     pub async fn before_unlink(&self, vfs: &Vfs) {

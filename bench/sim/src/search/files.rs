@@ -404,6 +404,7 @@ impl<'a> User<'a> {
         let written = self.vfs().write(args).await;
         if written == Err(Error::NoSpace) {
             space::judge_wait(self.run, &self.mount, began);
+            self.run.planted.after_refusal().await;
         }
         if matches!(written, Err(Error::NoSpace | Error::QuotaExceeded)) {
             self.run.model.borrow_mut().has_cut_off_writer = true;
@@ -462,7 +463,8 @@ impl<'a> User<'a> {
         let cells =
             Cells::from(contents().ok_or(Stop::Skipped)?.get(at..).filter(|rest| rest.len() >= COPY_CELLS_MIN).ok_or(Stop::Skipped)?);
         let (offset, len) = ((at * CELL) as u64, (cells.len() * CELL) as u64);
-        let copy = self.vfs().copy_file_range(CopyArgs { from: from.handle, from_offset: offset, to: to.handle, to_offset: offset, len });
+        let args = CopyArgs { from: from.handle, from_offset: offset, to: to.handle, to_offset: offset, len };
+        let copy = self.run.planted.copy_file_range(self.vfs(), [from.node, to.node], args);
         // The source may lose writes while the call waits, so the cells count as unknown until it has returned.
         let (index, copied) = self.edit(to, Edit::Copy { at, cells: vec![ANY; cells.len()].into() }, copy).await?;
         let is_exact = copied == len && contents().is_some();

@@ -10,6 +10,7 @@ pub use file::{ANY, Author, Cells, Change, Edit, File, FileId, Lost, Outcome, Ta
 pub use tree::{Doubts, EXPIRING, Found, Tree, Version};
 
 use super::feature::Feature;
+use crate::content::WriteId;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_proto::replication::PointId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +86,8 @@ pub struct Model {
     pub written: [u64; 2],
     /// A bucket of the site was demoted, so rounds store data that no client has written there.
     pub has_received: [bool; 2],
+    /// For each write, how many of its cells the promoted replicas of each site had. A replica stores each copy by reference in full.
+    pub promoted_cells: [BTreeMap<WriteId, usize>; 2],
     /// A mount has lost a session or writes, or has refused a write.
     pub has_cut_off_writer: bool,
     /// The bytes of null versions, and of the requests that have failed or were cut off.
@@ -117,6 +120,22 @@ impl Model {
         let id = self.last_file;
         self.tree(place).files.insert(id, File { base, ..File::default() });
         id
+    }
+
+    /// The replica at `place` has become the primary. No write so far has an id above `last_write`.
+    pub fn note_promotion(&mut self, place: Place, last_write: WriteId, doubts: &Doubts) {
+        let tree = &self.buckets[&place].tree;
+        let counts = &mut self.promoted_cells[site_of(place)];
+        let contents = tree.contents(doubts);
+        if tree.is_unknown || contents.iter().any(|cells| cells.contains(&ANY)) {
+            counts.extend((1..=last_write).map(|write| (write, usize::MAX)));
+            return;
+        }
+
+        for run in contents.iter().flat_map(|cells| cells.chunk_by(|a, b| a == b)) {
+            let count = counts.entry(run[0]).or_default();
+            *count = count.saturating_add(run.len());
+        }
     }
 
     pub fn point(&self, id: PointId) -> Tree {

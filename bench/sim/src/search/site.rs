@@ -44,6 +44,8 @@ pub struct Site {
     pub hurt: RefCell<BTreeSet<(usize, usize)>>,
     /// The hurt devices that have been replaced, and are being filled.
     pub renewed: RefCell<BTreeSet<(usize, usize)>>,
+    /// The OSDs of networked hosts that the operator has drained. Their own state does not show that.
+    drained: RefCell<BTreeSet<OsdId>>,
     /// A single process has a new device.
     pub needs_restart: Cell<bool>,
     /// No host or link has failed since the last check found full redundancy.
@@ -124,6 +126,7 @@ impl Site {
             codes,
             hurt,
             renewed,
+            drained: RefCell::default(),
             needs_restart,
             is_whole: true.into(),
             lacks_first,
@@ -276,7 +279,13 @@ impl Site {
 
     pub async fn drain(&self, osd: OsdId, on: bool) -> Result<String, String> {
         if self.world().is_some() {
-            self.change_map(Change::DrainOsd(osd, on)).await
+            let changed = self.change_map(Change::DrainOsd(osd, on)).await?;
+            if on {
+                self.drained.borrow_mut().insert(osd);
+            } else {
+                self.drained.borrow_mut().remove(&osd);
+            }
+            Ok(changed)
         } else {
             self.change_local(OsdChange::Drain(osd, on)).await
         }
@@ -320,6 +329,11 @@ impl Site {
         world.running(disk.host).ok_or("the host is down")?;
         let replaced = devices.power().during(world.replace_osd(disk.host, disk.osd)).await;
         replaced.ok_or("the host has stopped")?.map(|()| format!("{} is replaced", disk.osd)).map_err(|(_, why)| why)
+    }
+
+    /// A draining OSD takes no new shards, so the other OSDs of its host must hold that host's whole share.
+    pub fn is_draining(&self, disk: &Disk) -> bool {
+        self.drained.borrow().contains(&disk.osd) || disk.state.as_ref().is_some_and(|state| state.draining())
     }
 
     /// The parity that every bucket has had.

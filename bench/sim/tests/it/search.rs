@@ -173,6 +173,39 @@ fn a_refused_reservation_is_not_excused() {
 }
 
 #[test]
+fn a_late_refusal_is_not_excused() {
+    let plan = on_one_disk("fill percent=100");
+    let failure = on_deep_stack(|| run(&plan, Some(Bug::LateRefusal), false)).unwrap_err();
+    assert!(failure.why.contains("an exhausted site took"), "{failure}");
+}
+
+#[test]
+fn a_promotion_excuses_only_the_copies_that_the_replica_had() {
+    let copies = "copy count=9 to=1 whole=1";
+    let plan: Plan = format!(
+        "settings seed=1 hosts=1 disks=1 k=1 segment_kib=4352 segments=17 pace=10 checkpoint_kib=64 day=20 place=1 commits=1
+         write kib=3500\nreplicate place=1\nsync-replica place=1\npromote place=1\ndemote place=1
+         sync-replica place=1\ndemote place=11\npromote place=1\n{copies}"
+    )
+    .parse()
+    .unwrap();
+    assert_eq!(pass(&plan).coverage.count(Kind::Event, "replicas promoted"), 2);
+
+    let failure = on_deep_stack(|| run(&plan, Some(Bug::UnsharedCopy), false)).unwrap_err();
+    assert!(failure.why.contains("at rest, the OSDs hold"), "{failure}");
+}
+
+#[test]
+fn a_drain_excuses_no_early_refusal() {
+    let plan: Plan = "settings seed=1 hosts=2 disks=2 voters=1 k=1 m=1 segment_kib=4352 segments=16 pace=10 checkpoint_kib=64 day=20
+                      change-disk disk=1\nidle seconds=2\nfill percent=100"
+        .parse()
+        .unwrap();
+    let failure = on_deep_stack(|| run(&plan, Some(Bug::FullAtHalf), false)).unwrap_err();
+    assert!(failure.why.contains("of the space is needed, but: filling"), "{failure}");
+}
+
+#[test]
 fn accepted_data_outlasts_a_shortage_and_its_loss_is_not_excused() {
     for shortage in ["refuse-stripes seconds=4", "write path=1 kib=20 sync=1; fill-filesystem all=1 seconds=20"] {
         let plan = on_one_disk(&format!("{shortage}; write kib=12000 pause=500; read pause=2000"));

@@ -6,6 +6,7 @@ use crate::cluster::name;
 use crate::search::files::{CALLER, Done, Open, Stop, User, find};
 use crate::search::plan::Values;
 use crate::search::properties::kept;
+use crate::search::properties::told::Reports;
 use crate::search::run::Run;
 use holdfast_fs_vfs::{Error, MknodArgs, RenameArgs, SetAttrArgs, SetXattrArgs};
 use holdfast_objstore_client::Objects;
@@ -339,6 +340,10 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
             };
             match user.call(call).await {
                 Ok(()) | Err(Error::NotFound | Error::Exists | Error::NotDir | Error::IsDir | Error::NotEmpty | Error::Stale) => {}
+                // A file with a loss replaces no other. An exchange replaces nothing.
+                Err(error) if matches!(kind, 4 | 9 | 10) => {
+                    return Err(user.fail_reporting(Reports::Moved(None), &format!("call {kind}"), error));
+                }
                 Err(error) => return Err(user.fail(&format!("call {kind}"), error)),
             }
         }

@@ -163,7 +163,7 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
     // A promotion that locks have turned into a restore shows a mixture.
     let point = point.ok().flatten().filter(|point| promoted.is_ok_and(|promotion| promotion.point == point.snapshot.name));
     let could_ask = was_calm && run.is_calm() && run.sources.failures.get() == failures;
-    run.with(|model, _| {
+    run.with(|model, doubts| {
         if point.as_ref().is_some_and(|point| point.role == Role::Received) {
             [place, twin_of(place)].into_iter().for_each(|place| model.bucket(place).shares_a_point = true);
         }
@@ -177,6 +177,7 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
         let has_quota = own.has_quota || twin.has_quota;
         *model.bucket(place) = Bucket { tree, is_replica: false, has_authority: true, has_new_writes: false, has_quota, ..own };
         model.bucket(twin_of(place)).has_authority = false;
+        model.note_promotion(place, run.recorder.last_write_id(), doubts);
     });
     run.note(format_args!("place {place} is promoted"));
     run.count("replicas promoted");

@@ -24,7 +24,7 @@ pub const SLACK_BYTES: u64 = 9 << 20;
 const QUIET: Duration = Duration::from_secs(6);
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(240);
 
-/// The bytes of the files and versions of a site's buckets. Copies and clones count once.
+/// The bytes of the files and versions of a site's buckets. Copies and clones count once, unless a replica has received them.
 pub fn distinct_bytes(run: &Run, site: usize) -> u64 {
     let contents = run.with(|model, doubts| {
         let buckets = model.buckets.iter().filter(|(place, _)| site_of(**place) == site);
@@ -43,7 +43,13 @@ pub fn distinct_bytes(run: &Run, site: usize) -> u64 {
         runs.sort_unstable();
         runs.into_iter().fold((0, 0), |(sum, reach), (start, end)| (sum + end.saturating_sub(start.max(reach)), end.max(reach))).0
     };
-    (runs.into_values().map(covered).sum::<usize>() * CELL) as u64 + if site == 0 { run.races.bytes() } else { 0 }
+    let model = run.model.borrow();
+    let stored = |(write, runs): (u32, Vec<(usize, usize)>)| {
+        let referenced: usize = runs.iter().map(|(start, end)| end - start).sum();
+        let received = model.promoted_cells[site].get(&write).copied().unwrap_or(0);
+        referenced.min(received.saturating_add(covered(runs)))
+    };
+    (runs.into_iter().map(stored).sum::<usize>() * CELL) as u64 + if site == 0 { run.races.bytes() } else { 0 }
 }
 
 /// Ends every hold, schedule and pin, purges the trees' versions, and deletes the snapshots that may be deleted.

@@ -84,7 +84,7 @@ pub fn watch(run: &Run, number: usize) {
     }
     let written = run.model.borrow().written[number];
     let new = written - space.seen.replace(written);
-    let is_draining = disks.iter().any(|disk| disk.state.as_ref().is_some_and(|state| state.draining()));
+    let is_draining = disks.iter().any(|disk| site.is_draining(disk));
     if is_draining || !site.is_whole.get() || !site.hurt.borrow().is_empty() {
         space.narrowed.update(|bytes| bytes + new);
         space.is_uneven.set(true);
@@ -97,13 +97,14 @@ pub fn watch(run: &Run, number: usize) {
         let home = leader.as_ref().and_then(|leader| leader.service.bucket(&run.bucket_name(HOME)?).ok());
         space.automatic_codes.borrow_mut().extend(home.map(|bucket| bucket.code));
     }
-    let work = progress(run, number).zip(leader).map(|(freed, leader)| freed + leader.service.metrics().orphans_reaped.get());
+    let work = progress(run, number);
     if space.work.replace(work) != work || work.is_none() {
         space.busy_at.borrow_mut().push(Instant::now());
     }
 }
 
-/// Grows when the site deletes, rewrites or cleans. `None` during a fault, which can delay an answer or leave credit with a silent mount.
+/// Grows when the site frees a file, deletes, rewrites or cleans. Whether a deleted file returns any space shows only once it is freed.
+/// `None` during a fault, which can delay an answer or leave credit with a silent mount.
 fn progress(run: &Run, number: usize) -> Option<u64> {
     let site = run.site(number);
     let is_sound = !run.has_faults || run.is_calm() && site.is_whole.get() && site.hurt.borrow().is_empty() && !run.excuses.has_causes();
@@ -112,7 +113,7 @@ fn progress(run: &Run, number: usize) -> Option<u64> {
         site.disks().iter().filter_map(|disk| Some(disk.state.as_ref()?.osd.as_ref()?.metrics().segments_cleaned.get())).sum();
     let mounts = run.clients.all().into_iter().filter(|mount| site_of(mount.place) == number);
     let garbage: u64 = mounts.map(|mount| mount.vfs.metrics().vfs_stripes_deleted.get()).sum();
-    Some(cleaned + garbage + service.metrics().stripes_deleted.get() + service.rewritten_bytes())
+    Some(cleaned + garbage + service.metrics().orphans_reaped.get() + service.metrics().stripes_deleted.get() + service.rewritten_bytes())
 }
 
 /// An upper bound for the share of the fullest OSD that the data needs.
@@ -210,7 +211,7 @@ impl Attempt {
         Attempt { at: Instant::now(), progress: progress(run, site_of(mount.place)) }
     }
 
-    /// The write has got ENOSPC. The site was exhausted all along if it has deleted, rewritten and cleaned nothing meanwhile.
+    /// The write has got ENOSPC. The site was exhausted all along if it has freed, deleted, rewritten and cleaned nothing meanwhile.
     pub fn check_refusal(self, run: &Run, mount: &Mount) -> Result<(), Broken> {
         let took = self.at.elapsed();
         if took <= REFUSAL_TIME_MAX {
