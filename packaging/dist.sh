@@ -11,6 +11,7 @@ version=$("$binary" --version | cut -d' ' -f2)
 for key in version appVersion; do
   grep -qxF "$key: $version" "$packaging/helm/holdfast/Chart.yaml" || { echo "Chart.yaml needs \"$key: $version\"" >&2; exit 1; }
 done
+"$packaging/refuse-new-glibc.sh" "$binary"
 # OUT gets nothing unless every step succeeds.
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -18,8 +19,9 @@ trap 'rm -rf "$work"' EXIT
 "$packaging/image.py" "$binary" "$work" > /dev/null
 mv "$work/holdfast-image.tar" "$work/holdfast-image-$version-linux-$(uname -m).tar"
 "$packaging/build.sh" "$binary" "$work" > /dev/null
+"$packaging/rpm.sh" "$work"/*.deb "$work" > /dev/null
 # GitHub would replace the tilde of a prerelease in the file's name, which SHA256SUMS could then not find.
-for package in "$work"/*.deb; do
+for package in "$work"/*.deb "$work"/*.rpm; do
   name=${package##*/}
   [[ $name != *~* ]] || mv "$package" "$work/${name//\~/.}"
 done

@@ -3,7 +3,7 @@
 #   build        gcc and protoc
 #   toolchain    build, plus clippy and rustfmt
 #   image        what `make image` copies into the image, and strip
-#   dist         image, plus the Debian packaging tools
+#   dist         image, plus the tools for Debian packages and RPMs
 #   book         mdBook
 #   quickstart   the default: what the quickstart and the scripts use
 #   test         quickstart, plus what `make test` uses
@@ -177,6 +177,7 @@ if [ "$set" = sanitizers ]; then
   exit
 fi
 ! wants dist clients systemd || need dpkg-shlibdeps dpkg-dev
+! wants dist clients || need rpmbuild rpm
 if wants image dist kubernetes kubernetes-tests clients kernel arm64; then
   need busybox busybox-static
   need strip binutils
@@ -219,6 +220,7 @@ if [ "$set" != quickstart ]; then
 fi
 if wants clients; then
   need chromium chromium
+  need rpmlint rpmlint
   need runc runc
   need umoci umoci
   need jq jq

@@ -160,11 +160,12 @@ def dist(module_work: str) -> pathlib.Path:
 
 
 @pytest.mark.full
-def test_a_release_has_four_files_and_their_checksums(dist: pathlib.Path) -> None:
+def test_a_release_has_five_files_and_their_checksums(dist: pathlib.Path) -> None:
     version = run(HOLDFAST, "--version").stdout.split()[1]
     patterns = ["holdfast_*.deb", f"holdfast-{version}-linux-*.tar.gz", f"holdfast-image-{version}-linux-*.tar", f"holdfast-{version}.tgz"]
     [package], [tarball], [image], [chart] = (dist.glob(pattern) for pattern in patterns)
-    names = {file.name for file in (package, tarball, image, chart)}
+    [rpm] = dist.glob(f"holdfast-{version}*.rpm")
+    names = {file.name for file in (package, rpm, tarball, image, chart)}
     assert set(os.listdir(dist)) == names | {"SHA256SUMS"}
     assert set(run("sha256sum", "-c", "SHA256SUMS", cwd=dist).stdout.splitlines()) == {f"{name}: OK" for name in names}
     with tarfile.open(image) as archive:
