@@ -7,6 +7,7 @@ mod moves;
 mod parts;
 mod replace;
 mod slots;
+mod walks;
 
 use crate::plan::Plan;
 use crate::run::{Result, Run};
@@ -25,5 +26,13 @@ pub struct Workload {
 
 const WRITING_MOUNTS: &[&str] = &["one-mount-writes", "all-mounts-write"];
 
-pub static WORKLOADS: [Workload; 7] =
-    [slots::WORKLOAD, log::WORKLOAD, parts::WORKLOAD, replace::WORKLOAD, links::WORKLOAD, moves::WORKLOAD, locks::WORKLOAD];
+pub static WORKLOADS: [Workload; 8] = [
+    slots::WORKLOAD,
+    log::WORKLOAD,
+    parts::WORKLOAD,
+    replace::WORKLOAD,
+    links::WORKLOAD,
+    moves::WORKLOAD,
+    locks::WORKLOAD,
+    walks::WORKLOAD,
+];

@@ -11,6 +11,7 @@ pub(crate) mod behind;
 pub(crate) mod blocks;
 mod due;
 mod extent;
+mod faults;
 mod fragments;
 pub(crate) mod full;
 mod gather;

@@ -16,6 +16,7 @@ mod noted_locks;
 mod pin;
 pub(crate) mod recent;
 pub(crate) mod share;
+pub(crate) mod walk;
 
 use crate::error;
 use crate::garbage::Garbage;
@@ -51,7 +52,7 @@ pub(crate) struct Delegations {
     /// Counts this mount's own changes.
     changes: AtomicU64,
     pins: Mutex<pin::Pins>,
-    credits: guesses::Credits,
+    walk: Mutex<walk::Walk>,
     write_holds: idle::WriteHolds,
     locks: locks::MountLocks,
     lost_locks: lost_locks::LostLocks,
@@ -80,7 +81,7 @@ impl Delegations {
             recent: Mutex::default(),
             changes: AtomicU64::new(0),
             pins: Mutex::default(),
-            credits: Default::default(),
+            walk: Mutex::default(),
             write_holds: Default::default(),
             locks: Default::default(),
             lost_locks: Default::default(),

@@ -12,6 +12,7 @@ mod pages;
 pub(crate) mod places;
 mod range_set;
 pub(crate) mod refresh;
+mod retained;
 mod uncache;
 mod unreported;
 
@@ -69,6 +70,8 @@ pub(crate) struct KernelCache {
     growth: Growth,
     links: Links,
     pages: Pages,
+    /// The pages have outlasted their delegation.
+    retained: Option<Arc<retained::Contents>>,
     /// Only a directory has them.
     places: Option<Box<Places>>,
     /// Of those, the writable ones whose pages the kernel keeps: a mapping may dirty them without a word to us.
@@ -176,6 +179,16 @@ impl KernelCache {
 
     pub fn may_have_pages(&self) -> bool {
         self.pages.may_exist()
+    }
+
+    /// Whether the mount has supplied a page of `range`, and not invalidated it since.
+    pub fn has_filled(&self, range: &Range<u64>) -> bool {
+        self.pages.has_filled(range)
+    }
+
+    /// The parts of `range` around the filled ranges of at least `skipped_min` bytes. The kernel may have evicted those.
+    pub fn unfilled(&self, range: &Range<u64>, skipped_min: u64) -> Vec<Range<u64>> {
+        self.pages.unfilled(range, skipped_min)
     }
 
     pub fn has_ever_filled_pages(&self) -> bool {

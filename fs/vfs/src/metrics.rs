@@ -62,7 +62,7 @@ metrics! {
     vfs_readahead_hits,
     /// Reads that the mount answered from memory, for descriptors without the page cache.
 vfs_block_hits,
-/// Names, maps and write delegations that the mount fetched before a program asked for them.
+/// Names, listings, maps and write delegations that the mount fetched before a program asked for them.
 vfs_guesses,
 /// Those that a program then used.
 vfs_guesses_used,
@@ -70,6 +70,8 @@ vfs_guesses_used,
     vfs_recalls,
     /// Idle write delegations that became read delegations.
     vfs_downgrades,
+    /// Delegations that were downgraded or returned because another mount expected to need them.
+    vfs_hinted,
     /// Times the kernel was made to fetch attributes that another client had changed.
     vfs_kernel_refreshes,
     /// Writes that waited for the budget.

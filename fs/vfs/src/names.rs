@@ -2,13 +2,16 @@
 //!
 //! [`InodeNames`] is this part's state in an inode. Other parts use its methods.
 
+mod ahead;
 mod attr;
 mod claimed;
 mod delegated;
 mod dir;
 pub(crate) mod dircache;
 mod file_handle;
+mod guesses;
 mod link;
+mod listed;
 mod lookup;
 pub(crate) mod make;
 mod moves;
@@ -36,6 +39,7 @@ use crate::tables::resident::Charge;
 use crate::types::{Error, NodeId, Result};
 use bytes::Bytes;
 use holdfast_meta_client::{Grant, rules};
+use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{InodeFlags, Kind};
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
@@ -51,6 +55,7 @@ pub(crate) struct Names {
     commits: Arc<Commits>,
     recalls: Arc<Recalls>,
     xattr_capacity: Arc<Semaphore>,
+    ahead: ahead::ListingAhead,
     stalled_listings: parking_lot::Mutex<stalled_listings::Copies>,
     pub quotas: quota::Quotas,
 }
@@ -79,6 +84,7 @@ impl Names {
             commits: commits.clone(),
             recalls: recalls.clone(),
             xattr_capacity: xattr_cache::capacity(memory_bytes),
+            ahead: Default::default(),
             stalled_listings: Default::default(),
             quotas: Default::default(),
         })
@@ -114,6 +120,8 @@ pub(crate) struct InodeNames {
     /// Operations of ours under way in this directory.
     dir_ops: u32,
     entries: Option<Box<DirCache>>,
+    /// The file that the kernel has last found in this directory without a delegation.
+    last_found: Option<Box<(Bytes, InodeId)>>,
     /// A symlink's target, which never changes.
     target: Option<(Bytes, Charge)>,
     xattrs: xattr_cache::XattrCache,

@@ -3,6 +3,7 @@
 pub(crate) mod claims;
 mod downgrade;
 mod glimpse;
+mod hint;
 mod peek;
 mod recall;
 mod revocation;

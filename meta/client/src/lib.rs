@@ -5,6 +5,7 @@
 //! What it leaves out: POSIX (fs/vfs) and S3 (objstore/s3) rules about when to call what.
 
 mod delegation;
+mod guess;
 pub mod ids;
 mod located;
 pub mod locks;
@@ -20,6 +21,7 @@ mod traffic;
 pub use delegation::{
     ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, PREFETCH_MAX, Prefetched, Wanted,
 };
+pub use guess::{Guess, GuessReply, Hint};
 pub use holdfast_meta_core::{finished::QUIET_NS, limits, rules};
 pub use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 pub use holdfast_objstore_rpc::Appended;

@@ -19,6 +19,7 @@ use crate::losses::LostWrites;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Prefetched};
+use crate::{Guess, GuessReply, Hint};
 use bytes::Bytes;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::BoxFuture;
@@ -141,6 +142,8 @@ pub trait SessionEvents: Send + Sync + 'static {
         }
         Box::pin(futures::FutureExt::map(self.recall(Recall { ino, stamp, name: None }), |()| Glimpsed::Returned))
     }
+    /// Another session expects to need these delegations. Nobody waits for the outcome. Needs [`Feature::Guesses`].
+    fn hint(&self, _hint: Hint) {}
     /// Another session has taken a lock that this one has released. Complete the future when all changes so far are committed.
     fn commit_all(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
@@ -382,6 +385,10 @@ pub trait Meta: Send + Sync + 'static {
     /// For those of `inos` that the session holds: with [`Use::Read`] the start of each file's map, and with [`Use::Write`] the write
     /// delegation of each that nobody else uses. It recalls nothing, and may leave out any inode. Only remote sessions have it.
     fn prefetch(&self, _inos: Vec<InodeId>, _using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// Fetches what a walk expects to need, as far as that needs no callback. Only remote sessions with [`Feature::Guesses`] have it.
+    fn guess(&self, _guess: Guess) -> BoxFuture<'_, MetaResult<GuessReply>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// A lookup, followed by a prefetch of the map of what it has found.

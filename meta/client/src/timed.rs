@@ -1,7 +1,7 @@
 //! The labels under which the service and its remote clients time metadata calls.
 
-use crate::MetaError;
 use crate::remote::wire::Call;
+use crate::{Guess, MetaError};
 use holdfast_objstore_proto::meta::Command;
 
 holdfast_objstore_base::timed_operations! {
@@ -36,6 +36,9 @@ impl Timed {
             Call::Readdir { .. } | Call::DirPage(_) => Self::Readdir,
             Call::Extents { .. } | Call::MapPart { .. } | Call::ReadMap { .. } | Call::NextChunk { .. } => Self::Extents,
             Call::Resolve { .. } | Call::Version { .. } | Call::Locate(_, Some(_)) => Self::Resolve,
+            Call::Guess(Guess::Attributes { .. }) => Self::Getattr,
+            Call::Guess(Guess::Upgrades { .. }) => Self::Acquire,
+            Call::Guess(Guess::Listings { .. }) => Self::Readdir,
             Call::List { .. } => Self::List,
             _ => return None,
         })

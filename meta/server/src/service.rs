@@ -18,6 +18,7 @@ mod freeze;
 mod glimpse;
 mod grace;
 mod grants;
+mod guesses;
 mod handles;
 mod handover;
 mod history;

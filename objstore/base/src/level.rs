@@ -140,6 +140,8 @@ pub enum Feature {
     RootSquash,
     /// The commit of a background copy leaves out what has become shared since it was planned.
     UnsharedCopies,
+    /// A mount guesses attributes by inode number and lists directories ahead. Its guesses send hints to other holders.
+    Guesses,
     /// The session of a silent mount outlives its lease, until another client needs what it holds.
     Lingering,
 }
@@ -166,6 +168,7 @@ impl Feature {
             EnclosedTeams => FormatLevel::V9,
             MapPages | RangeReads => FormatLevel::V8,
             FastClasses => FormatLevel::V9,
+            Guesses => FormatLevel::V9,
             Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,
             Lingering => FormatLevel::V9,
         }

@@ -7,8 +7,8 @@ use futures::FutureExt;
 use holdfast_meta_client::locks::Locks;
 use holdfast_meta_client::takeover::{Inherited, Takeover};
 use holdfast_meta_client::{
-    Claim, Claimed, Delegations, DirPage, DirQuery, Grant, Located, Looked, MapPart, Meta, MetaResult, MetaService, ObjectQuery,
-    Prefetched, QuotaWriters, SessionEvents, Use,
+    Claim, Claimed, Delegations, DirPage, DirQuery, Grant, Guess, GuessReply, Located, Looked, MapPart, Meta, MetaResult, MetaService,
+    ObjectQuery, Prefetched, QuotaWriters, SessionEvents, Use,
 };
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::level::Feature;
@@ -81,6 +81,17 @@ impl Meta for Tapped<dyn Meta> {
         let call = self.inner.prefetch(inos, using).inspect(move |reply| {
             let Ok(granted) = reply else { return };
             self.tap.writable.lock().extend(granted.iter().map(|file| file.attr.ino).filter(|ino| asked.contains(ino)));
+            self.tap.prefetching.lock().retain(|ino| !asked.contains(ino));
+        });
+        self.tap.around(Point::Delegation, Box::pin(call))
+    }
+
+    fn guess(&self, guess: Guess) -> BoxFuture<'_, MetaResult<GuessReply>> {
+        let asked = if guess.using() == Use::Read { Vec::new() } else { guess.inodes().to_vec() };
+        self.tap.prefetching.lock().extend(&asked);
+        let call = self.inner.guess(guess).inspect(move |reply| {
+            let Ok(reply) = reply else { return };
+            self.tap.writable.lock().extend(reply.inodes.iter().map(|(attr, _)| attr.ino).filter(|ino| asked.contains(ino)));
             self.tap.prefetching.lock().retain(|ino| !asked.contains(ino));
         });
         self.tap.around(Point::Delegation, Box::pin(call))

@@ -134,6 +134,7 @@ actions! {
     Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }
     Files 1 Call "open-removed" files::open_removed { mount: MOUNT, other: MOUNT, path: Path, kib: Kib }
     Files 2 Call "walk" walks::walk { mount: MOUNT, dir: Below(5), how: Below(4) }
+    Bulk 1 Call "hand-over" walks::hand_over { mount: MOUNT, other: MOUNT, third: MOUNT, nested: Percent(50), how: Below(3), then: Below(3) }
     Files 7 Call "read" files::read { mount: MOUNT, path: Path }
     Files 2 Call "truncate" files::truncate { mount: MOUNT, path: Path, kib: Kib }
     Files 3 Call "unlink" files::unlink { mount: MOUNT, path: Path }

@@ -32,6 +32,8 @@ use std::sync::Arc;
 const READ_DEPTH: usize = 256;
 /// A stream waits for its map, so it reads this much more of it at a time.
 const STREAM_MAP_BYTES: u64 = 32 << 20;
+/// Read-ahead skips what the kernel has only from this length on. Shorter gaps would cut it into many small fetches.
+const SKIPPED_BYTES_MIN: u64 = 256 << 10;
 
 /// Where some bytes of a read come from.
 #[derive(Debug, Clone)]
@@ -98,6 +100,9 @@ impl Reader {
         }
         let inode = &handle.inode;
         let range = a.offset..a.offset.saturating_add(a.len as u64);
+        if fills_cache && inode.state.lock().kernel.has_filled(&range) {
+            handle.readahead.lock().note_refill();
+        }
         let _fill = fills_cache.then(|| inode.begin_fill(range.clone(), fills_shared_cache));
         inode.until(|st| st.session.admits_readers().then_some(())).await;
         let bypasses_pages = kind == ReadKind::Plain && !handle.is_paged() && handle.flags & libc::O_DIRECT == 0;
@@ -158,7 +163,15 @@ impl Reader {
     }
 
     fn advise(&self, handle: &Handle, range: &Range<u64>, kind: ReadKind) -> (Advice, Fetch) {
-        handle.readahead.lock().plan(range, kind, self.tables.config.readahead_bytes_max, &*self.tables.objects, self.tables.bucket.id)
+        let page_bytes = self.kernel.features().page_bytes;
+        handle.readahead.lock().plan(
+            range,
+            kind,
+            page_bytes,
+            self.tables.config.readahead_bytes_max,
+            &*self.tables.objects,
+            self.tables.bucket.id,
+        )
     }
 
     fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
@@ -228,12 +241,22 @@ impl Reader {
                 true => Box::pin(self.prefetch(inode, ahead.prefetch)).await,
                 false => rest_of_call = Some(range.end..ahead.prefetch.end),
             }
+        } else if fetch == Fetch::FaultRun {
+            Box::pin(self.prefetch(inode, ahead.prefetch)).await;
         } else if fetch == Fetch::Window
             && let Some(me) = self.me.upgrade()
         {
+            let skips_filled = kind == ReadKind::Fill && handle.readahead.lock().may_skip_filled();
+            let parts =
+                if skips_filled { inode.state.lock().kernel.unfilled(&ahead.prefetch, SKIPPED_BYTES_MIN) } else { vec![ahead.prefetch] };
+
             // It begins when this read waits for its own bytes.
             let inode = inode.clone();
-            exec::spawn_nearby(&self.tables.runtime, async move { me.prefetch(&inode, ahead.prefetch).await });
+            exec::spawn_nearby(&self.tables.runtime, async move {
+                for part in parts {
+                    me.prefetch(&inode, part).await;
+                }
+            });
         } else if let Fetch::Strides(strides) = fetch
             && let Some(me) = self.me.upgrade()
         {

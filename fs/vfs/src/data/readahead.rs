@@ -11,6 +11,7 @@
 //!
 //! A reader that alternates between places, such as the columns of a table, continues each of its runs. They share the window.
 
+use crate::data::faults::Faults;
 use crate::data::strides::{Ahead, Strides};
 use crate::data::waits::{SAMPLE_BYTES, Waits};
 use crate::types::ReadKind;
@@ -76,6 +77,11 @@ pub struct Readahead {
     /// Jumps in a row that led to the end of a paused run.
     returns: u32,
     strides: Strides,
+    faults: Faults,
+    /// The next read is for pages that the kernel has had before.
+    is_refill_next: bool,
+    /// The kernel has evicted pages of the current run, so the mount's record of them is wrong.
+    has_refills: bool,
     /// What the handle has read, over all runs.
     total_bytes: u64,
 }
@@ -88,6 +94,8 @@ pub enum Fetch {
     Stream,
     /// The read is the first part of a longer call, and the range is that call.
     RestOfCall,
+    /// The read is a page fault that continues a run of them, and the range starts with it.
+    FaultRun,
     /// In the background.
     Window,
     /// In the background too, for a reader that is not sequential.
@@ -107,7 +115,17 @@ pub struct Advice {
 
 impl Readahead {
     /// Notes a read of a file in `bucket`, and decides what is fetched ahead of it and how.
-    pub fn plan(&mut self, read: &Range<u64>, kind: ReadKind, window_max: u64, objects: &dyn Objects, bucket: BucketId) -> (Advice, Fetch) {
+    pub fn plan(
+        &mut self,
+        read: &Range<u64>,
+        kind: ReadKind,
+        page_bytes: u64,
+        window_max: u64,
+        objects: &dyn Objects,
+        bucket: BucketId,
+    ) -> (Advice, Fetch) {
+        let is_refill = std::mem::take(&mut self.is_refill_next);
+        let may_read_ahead = window_max > 0;
         let is_local = objects.reads_locally();
         let window_max = if is_local { window_max.min(LOCAL_READAHEAD_BYTES_MAX) } else { window_max };
         let is_resumed = self.resume(read.start);
@@ -120,6 +138,13 @@ impl Readahead {
         let is_left_to_kernel = kind == ReadKind::Fill && self.start > 0 && self.next.saturating_sub(self.start) < KERNEL_RUN_BYTES;
         let window_max = if is_left_to_kernel && self.window == 0 { 0 } else { (window_max / runs).max(WINDOW_MIN.min(window_max)) };
         let mut advice = self.read(read.start, read.end - read.start, window_max);
+        if is_refill && !self.has_refills {
+            self.has_refills = true;
+            // The window has skipped these pages, so it is asked for again.
+            if self.window > 0 {
+                advice.prefetch = read.end..self.ahead;
+            }
+        }
         if is_local || self.next < self.fragmented_until && !objects.has_hard_disks(Some(bucket)) {
             self.stream = None;
         } else if self.stream.is_none() && self.is_stream(|| objects.has_hard_disks(Some(bucket))) {
@@ -134,7 +159,26 @@ impl Readahead {
             None if advice.prefetch.contains(&read.start) => Fetch::RestOfCall,
             None => Fetch::Window,
         };
+
+        let may_be_fault = may_read_ahead && kind == ReadKind::Fill && read.end - read.start <= page_bytes;
+        if may_be_fault
+            && fetch == Fetch::Nothing
+            && self.window == 0
+            && let Some(run) = self.faults.read(read)
+        {
+            return (Advice { prefetch: run, ..advice }, Fetch::FaultRun);
+        }
         (advice, fetch)
+    }
+
+    /// Call it before [`Self::plan`] for a fill of pages that the kernel has had before.
+    pub fn note_refill(&mut self) {
+        self.is_refill_next = true;
+    }
+
+    /// Whether the window may leave out the pages that the mount has supplied.
+    pub fn may_skip_filled(&self) -> bool {
+        !self.has_refills
     }
 
     /// Pauses the current run, and begins one with the read of `offset..end`.
@@ -147,7 +191,17 @@ impl Readahead {
             paused.push_back(PausedRun { next: self.next, streak: self.streak, window: self.window, ahead: self.ahead, start: self.start });
         }
         let strides = std::mem::take(&mut self.strides);
-        *self = Self { next: end, start: offset, paused, returns: self.returns, strides, total_bytes: self.total_bytes, ..Self::default() };
+        let faults = std::mem::take(&mut self.faults);
+        *self = Self {
+            next: end,
+            start: offset,
+            paused,
+            returns: self.returns,
+            strides,
+            faults,
+            total_bytes: self.total_bytes,
+            ..Self::default()
+        };
     }
 
     /// Continues the paused run that ends exactly at `offset`, unless the current run is near.

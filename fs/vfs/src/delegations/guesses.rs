@@ -1,53 +1,26 @@
-//! Lets a walk of a tree ask once per directory: after a few misses, a remote mount asks for the following entries too.
+//! Lets a walk ask for many files at once: after a few misses, a remote mount asks for the following entries too.
 //!
-//! Each kind of guess has a credit. A miss and a used guess add to it, and every guess takes from it. A walk therefore soon guesses whole
-//! directories, and a program that picks files at random wastes at most [`MISS_CREDIT`] guesses per miss.
-//! A guess never recalls another client.
+//! [`Walk`] decides when to guess and how much. A guess never recalls another client, and never waits for one.
 
 use crate::delegations::Delegations;
 use crate::delegations::acquire::Acquiring;
+use crate::delegations::recent::Granting;
+use crate::delegations::walk::{Plan, Position, Walk};
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use crate::types::Result;
-use holdfast_meta_client::{PREFETCH_MAX, Use};
+use holdfast_meta_client::{Grant, Guess, GuessReply, PREFETCH_MAX, Use};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
-use parking_lot::Mutex;
+use holdfast_objstore_proto::meta::{Attr, Kind};
+use parking_lot::MutexGuard;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-const MISS_CREDIT: usize = 4;
-const USE_CREDIT: usize = 2;
-const CREDIT_MAX: usize = 2 * PREFETCH_MAX;
-/// Nothing is guessed for others with less. It takes four misses.
-const GROUP_MIN: usize = 16;
-/// A new mount asks for the map together with this many lookups.
-const FIRST_MAPS: usize = 8;
+pub(crate) use crate::delegations::walk::Want;
 
-#[derive(Clone, Copy)]
-pub(crate) enum Want {
-    /// A directory entry, its attributes and its read delegation.
-    Name,
-    /// The map of a file's start.
-    Map,
-    Write,
-}
-
-/// By [`Want`]. It may be locked under an inode's lock.
-pub(super) struct Credits(Mutex<[usize; 3]>);
-
-impl Default for Credits {
-    fn default() -> Self {
-        Self(Mutex::new([0, FIRST_MAPS, 0]))
-    }
-}
-
-impl Credits {
-    fn earn(&self, want: Want, amount: usize) -> usize {
-        let credit = &mut self.0.lock()[want as usize];
-        *credit = CREDIT_MAX.min(*credit + amount);
-        *credit
-    }
-}
+/// A guess of attributes is a further request if the inode of its miss is refused. Fewer other inodes are not worth that.
+const DESCRIBED_MIN: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct Guessed {
@@ -57,81 +30,200 @@ pub(crate) struct Guessed {
     unused: [bool; 3],
     /// A request for its map is unanswered.
     pub is_map_coming: bool,
+    /// A guess did not get this directory's write delegation. Hints free no directory, so another guess would fail too.
+    is_refused: bool,
+    /// What the directory's guessed listing has cost, until a program enters it.
+    pub listed_entries: u16,
+    /// The boot time, in seconds, until which hints to return (0) or to downgrade (1) the delegation are ignored.
+    pub ignores_hints_until_s: [u32; 2],
+}
+
+impl State {
+    fn may_guess_write(&self) -> bool {
+        let guessed = &self.session.guessed;
+        let is_reader = self.lease.may_cache() && !self.lease.may_buffer() && !self.lease.is_acquiring();
+        is_reader && !guessed.is_refused && !guessed.unused[Want::Write as usize]
+    }
+
+    /// Whether a guess may ask for the attributes. An open or contended file is in the middle of somebody's work.
+    pub(crate) fn may_guess_attributes(&self) -> bool {
+        self.attr.is_none() && self.opens == 0 && self.lease.share().is_none() && !self.session.is_contended()
+    }
+
+    pub(crate) fn is_unused_guess(&self, want: Want) -> bool {
+        self.session.guessed.unused[want as usize]
+    }
 }
 
 impl Delegations {
-    /// Notes that a program has to wait for the leader. Returns how many guesses may go with that request.
-    pub(crate) fn note_miss(&self, want: Want) -> usize {
-        if !self.tables.leased {
-            return 0;
-        }
-        let credit = self.credits.earn(want, MISS_CREDIT);
-        if credit < GROUP_MIN { 0 } else { credit }
+    /// It may be locked under an inode's lock.
+    pub(crate) fn walk(&self) -> MutexGuard<'_, Walk> {
+        self.walk.lock()
+    }
+
+    /// The same for an event that continues the walk.
+    pub(crate) fn walk_on(&self) -> MutexGuard<'_, Walk> {
+        let mut walk = self.walk.lock();
+        walk.advance(self.tables.clock.boot_ns());
+        walk
     }
 
     pub(crate) fn note_guess(&self, st: &mut State, want: Want) {
         st.session.guessed.unused[want as usize] = true;
         self.tables.metrics().vfs_guesses.inc();
-        let credit = &mut self.credits.0.lock()[want as usize];
-        *credit = credit.saturating_sub(1);
+        self.walk().spend(want);
     }
 
     pub(crate) fn note_use(&self, st: &mut State, want: Want) {
         if std::mem::take(&mut st.session.guessed.unused[want as usize]) {
             self.tables.metrics().vfs_guesses_used.inc();
-            self.credits.earn(want, USE_CREDIT);
+            let file = st.attr.as_ref().filter(|attr| attr.kind != Kind::Dir);
+            self.walk_on().used(want, file.map(|attr| Position { ino: attr.ino, next: st.session.guessed.next }));
         }
     }
 
     /// Whether a lookup should ask for the map too.
     pub(crate) fn expects_read(&self, s: &Session) -> bool {
-        self.tables.leased && s.meta.has(Feature::Prefetches) && self.credits.earn(Want::Map, 0) > 0
+        self.tables.leased && s.meta.has(Feature::Prefetches) && self.walk().credit(Want::Map) > 0
     }
 
-    /// Notes a miss of `inode`, and returns the following entries that `choose` accepts, as far as the credit goes.
-    pub(crate) fn guess_after(&self, s: &Session, inode: &Inode, want: Want, choose: impl Fn(&mut State) -> bool) -> Vec<Arc<Inode>> {
-        let count = if s.meta.has(Feature::Prefetches) { self.note_miss(want) } else { 0 };
-        let after = |inode: &Inode, st: &State| st.session.guessed.next.unwrap_or(InodeId(inode.ino.0.wrapping_add(1)));
+    /// Notes that a program has to wait for the leader because of `inode`.
+    pub(crate) fn plan_guess(&self, s: &Session, inode: &Inode, want: Want) -> Plan {
+        if !self.tables.leased || !s.meta.has(Feature::Prefetches) {
+            return Plan::default();
+        }
+        if inode.kind == Kind::Dir {
+            return Plan { count: self.walk_on().miss(want), ..Plan::default() };
+        }
+
+        let next = inode.state.lock().session.guessed.next;
+        self.walk_on().miss_at(want, Position { ino: inode.ino, next })
+    }
+
+    /// The inodes after `inode` that `choose` accepts, as many as the plan allows.
+    pub(crate) fn following(&self, inode: &Inode, plan: Plan, choose: impl Fn(&mut State) -> bool) -> Vec<Arc<Inode>> {
+        let after = |inode: &Inode, st: &State| {
+            st.session.guessed.next.filter(|_| !plan.is_by_number).unwrap_or(InodeId(inode.ino.0.wrapping_add(1)))
+        };
+
         let mut next = after(inode, &inode.state.lock());
-        let mut guesses = Vec::new();
-        for _ in 1..PREFETCH_MAX {
-            let Some(sibling) = self.tables.cached_inode(next).filter(|_| next != inode.ino && guesses.len() < count) else { break };
+        let mut seen = BTreeSet::from([inode.ino]);
+        let mut chosen = Vec::new();
+        while chosen.len() < plan.count && seen.len() < PREFETCH_MAX {
+            let is_new = seen.insert(next);
+            let Some(sibling) = self.tables.cached_inode(next).filter(|_| is_new) else { break };
             let mut st = sibling.state.lock();
             next = after(&sibling, &st);
-            if !st.session.guessed.unused[want as usize] && st.lease.may_cache() && choose(&mut st) {
-                self.note_guess(&mut st, want);
-                guesses.push(sibling.clone());
+            if choose(&mut st) {
+                chosen.push(sibling.clone());
             }
         }
-        guesses
+        chosen
     }
+
+    /// An error leaves the reply empty. If it concerns the program, its own request meets it again.
+    pub(crate) async fn ask_guess(&self, s: &Session, guess: Guess) -> GuessReply {
+        s.meta.guess(guess).await.map_err(|e| self.meta_error(s, e)).unwrap_or_default()
+    }
+
+    /// Keeps an inode that no program has asked for yet.
+    pub(crate) fn accept_entry(&self, s: &Session, granting: &Granting<'_>, attr: &Attr, grant: Grant) -> Arc<Inode> {
+        let inode = self.tables.looked_up(attr.ino, attr.kind);
+        self.granted(s, granting, &inode, attr, grant, Use::Read);
+        // It stays cached for the lookup that usually follows.
+        inode.state.lock().remove_lookups(1);
+        inode
+    }
+
+    // ---- attributes ----
+
+    /// Asks for the attributes of `missed` together with those of `others`. Returns the inodes that it got.
+    pub(crate) async fn describe(&self, s: &Session, missed: InodeId, mut others: Vec<InodeId>, plan: Plan) -> Vec<Arc<Inode>> {
+        if others.len() < DESCRIBED_MIN {
+            return Vec::new();
+        }
+        others.truncate(PREFETCH_MAX - 1);
+
+        let granting = self.granting();
+        let inos = Vec::from_iter([missed].into_iter().chain(others.iter().copied()));
+        let reply = self.ask_guess(s, Guess::Attributes { inos, sends_hints: plan.sends_hints }).await;
+
+        let described = Vec::from_iter(reply.inodes.iter().map(|(attr, grant)| self.accept_entry(s, &granting, attr, *grant)));
+        for inode in described.iter().filter(|inode| inode.ino != missed) {
+            self.note_guess(&mut inode.state.lock(), Want::Name);
+        }
+
+        let got = BTreeSet::from_iter(described.iter().map(|inode| inode.ino));
+        self.walk().answered(Want::Name, got.contains(&missed), others.into_iter().filter(|ino| !got.contains(ino)).collect());
+        described
+    }
+
+    // ---- write delegations ----
 
     /// Asks once for the write delegation of `inode`. In a walk, it also asks for those of the following entries.
     pub(crate) async fn request_write(&self, s: &Session, inode: &Inode) -> Result<()> {
-        let is_upgrade = inode.state.lock().lease.may_cache();
-        let guesses = if is_upgrade {
-            self.guess_after(s, inode, Want::Write, |st| !st.lease.may_buffer() && !st.lease.is_acquiring())
-        } else {
-            Vec::new()
+        let may_guess = {
+            let mut st = inode.state.lock();
+            let is_refused = std::mem::take(&mut st.session.guessed.is_refused);
+            st.lease.may_cache() && !is_refused
         };
+        let plan = if may_guess { self.plan_guess(s, inode, Want::Write) } else { Plan::default() };
+
+        let guesses = if plan.count > 0 { self.following(inode, plan, |st| st.may_guess_write()) } else { Vec::new() };
         if !guesses.is_empty() {
-            Box::pin(self.upgrade_all(s, Vec::from_iter([inode].into_iter().chain(guesses.iter().map(|guess| &**guess))))).await?;
-            if inode.state.lock().lease.may_buffer() {
+            Box::pin(self.upgrade_all(s, Some(inode), &guesses, plan.sends_hints)).await?;
+
+            let has_own = inode.state.lock().lease.may_buffer();
+            if inode.kind != Kind::Dir {
+                let refused = guesses.iter().filter(|guess| guess.kind != Kind::Dir && !guess.state.lock().lease.may_buffer());
+                let refused = refused.map(|guess| guess.ino).collect();
+                self.walk().answered(Want::Write, has_own, refused);
+            }
+            if has_own {
                 return Ok(());
             }
         }
+
         self.request(s, inode, Use::Write).await.map(drop)
     }
 
-    async fn upgrade_all(&self, s: &Session, mut inodes: Vec<&Inode>) -> Result<()> {
+    /// Asks for the write delegations of files that a guess has just brought.
+    pub(crate) async fn guess_upgrades(&self, s: &Session, inodes: &[Arc<Inode>]) {
+        let files = inodes.iter().filter(|inode| inode.kind != Kind::Dir && inode.state.lock().may_guess_write());
+        let files = Vec::from_iter(files.take(PREFETCH_MAX).cloned());
+        if !files.is_empty() {
+            let sends_hints = self.walk().sends_hints(Want::Write);
+            // The program's own request meets an error again.
+            let _ = self.upgrade_all(s, None, &files, sends_hints).await;
+        }
+    }
+
+    async fn upgrade_all(&self, s: &Session, missed: Option<&Inode>, guesses: &[Arc<Inode>], sends_hints: bool) -> Result<()> {
+        let inodes = Vec::from_iter(missed.into_iter().chain(guesses.iter().map(|guess| &**guess)));
         let _acquiring = Vec::from_iter(inodes.iter().map(|inode| Acquiring::begin(inode)));
         let granting = self.granting();
+
         let inos = Vec::from_iter(inodes.iter().map(|inode| inode.ino));
-        let granted = s.meta.prefetch(inos, Use::Write).await.map_err(|e| self.meta_error(s, e))?;
-        inodes.sort_unstable_by_key(|inode| inode.ino);
-        for file in granted {
-            if let Ok(index) = inodes.binary_search_by_key(&file.attr.ino, |inode| inode.ino) {
-                self.acquired(s, &granting, inodes[index], file.attr, file.grant, Use::Write);
+        let granted = if sends_hints && s.meta.has(Feature::Guesses) {
+            self.ask_guess(s, Guess::Upgrades { inos }).await.inodes
+        } else {
+            let files = s.meta.prefetch(inos, Use::Write).await.map_err(|e| self.meta_error(s, e))?;
+            files.into_iter().map(|file| (file.attr, file.grant)).collect()
+        };
+
+        let mut granted = BTreeMap::from_iter(granted.into_iter().map(|(attr, grant)| (attr.ino, (attr, grant))));
+        for inode in inodes {
+            if let Some((attr, grant)) = granted.remove(&inode.ino) {
+                self.acquired(s, &granting, inode, attr, grant, Use::Write);
+            }
+        }
+
+        for guess in guesses {
+            let mut st = guess.state.lock();
+            if st.lease.may_buffer() {
+                self.note_guess(&mut st, Want::Write);
+            } else {
+                st.session.guessed.is_refused = guess.kind == Kind::Dir;
             }
         }
         Ok(())

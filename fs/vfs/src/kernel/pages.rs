@@ -97,6 +97,14 @@ impl Pages {
         !self.filled.is_empty()
     }
 
+    pub fn has_filled(&self, range: &Range<u64>) -> bool {
+        self.filled.hull_within(range).is_some()
+    }
+
+    pub fn unfilled(&self, range: &Range<u64>, skipped_min: u64) -> Vec<Range<u64>> {
+        self.filled.gaps_within(range, skipped_min)
+    }
+
     /// The part of `range` that may be stale after a change of it.
     pub fn stale(&self, route: Route, range: &Range<u64>) -> Option<Range<u64>> {
         if route == Route::Unknown || self.is_inherited {

@@ -49,6 +49,20 @@ impl RangeSet {
         overlap(&(found.first()?.start..found.last()?.end), range)
     }
 
+    /// What remains of `range` without the ranges of the set that have at least `len_min` bytes.
+    pub fn gaps_within(&self, range: &Range<u64>, len_min: u64) -> Vec<Range<u64>> {
+        let mut gaps = Vec::new();
+        let mut start = range.start;
+        for own in self.0.get(self.overlapping(range)).unwrap_or_default().iter().filter(|own| own.end - own.start >= len_min) {
+            gaps.push(start..own.start);
+            start = own.end;
+        }
+
+        gaps.push(start..range.end);
+        gaps.retain(|gap| !gap.is_empty());
+        gaps
+    }
+
     /// Removes `range`, and returns [`Self::hull_within`] it.
     pub fn take(&mut self, range: &Range<u64>) -> Option<Range<u64>> {
         let taken = self.hull_within(range)?;

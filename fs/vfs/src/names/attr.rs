@@ -4,6 +4,7 @@
 //! bring old times back over it.
 
 use crate::delegations::acquire::Mode;
+use crate::delegations::guesses::Want;
 use crate::inode::{Inode, without_suid};
 use crate::kernel::refresh::{Outdated, Waiter};
 use crate::names::Names;
@@ -27,7 +28,17 @@ impl Names {
         inode.state.lock().kernel.has_asked_for_attrs();
         match inode.kind {
             Kind::Dir => inode.yield_to_expiry().await,
-            Kind::File if self.tables.leased => inode.invalidated().await,
+            Kind::File if self.tables.leased => {
+                inode.invalidated().await;
+                let is_miss = {
+                    let mut st = inode.state.lock();
+                    self.delegations.note_use(&mut st, Want::Name);
+                    st.may_guess_attributes()
+                };
+                if is_miss {
+                    Box::pin(self.guess_siblings(&*self.delegations.session().await?, &inode)).await;
+                }
+            }
             _ => {}
         }
         let attr = self.delegations.current_attr(&inode).await?;

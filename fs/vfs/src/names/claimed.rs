@@ -114,8 +114,32 @@ impl Names {
         if !self.may_claim(s, dir, Feature::QueuedMoves) {
             return Ok(false);
         }
+
+        // The kernel has just looked the name up. The leader refuses the claim if the name has led elsewhere since.
+        let last_found = dir.state.lock().namespace.last_found.take().filter(|found| found.0 == *name);
+        let expected = last_found.and_then(|found| self.find_cached(found.1));
+        if let Some(expected) = &expected
+            && self.claim_removal(s, dir, name, new_name, expected).await?
+        {
+            return Ok(true);
+        }
+
         let found = self.find(s, dir, name).await?.0.ok_or(Error::NotFound)?;
-        if found.inode.kind == Kind::Dir || !self.delegate_victim(s, &found).await? {
+        if expected.is_some_and(|expected| expected.inode.ino == found.inode.ino) {
+            return Ok(false);
+        }
+        self.claim_removal(s, dir, name, new_name, &found).await
+    }
+
+    async fn claim_removal(
+        &self,
+        s: &Arc<Session>,
+        dir: &Arc<Inode>,
+        name: &Bytes,
+        new_name: Option<&Bytes>,
+        found: &Found<'_>,
+    ) -> Result<bool> {
+        if found.inode.kind == Kind::Dir || !self.delegate_victim(s, found).await? {
             return Ok(false);
         }
         let ino = found.inode.ino;

@@ -146,7 +146,7 @@ impl Names {
     }
 
     /// Prepares a directory for a new name.
-    async fn delegate_vacancy(&self, s: &Session, dir: &Inode, name: &Bytes) -> Result<bool> {
+    async fn delegate_vacancy(&self, s: &Arc<Session>, dir: &Inode, name: &Bytes) -> Result<bool> {
         if !self.delegate(s, dir).await? {
             return Ok(false);
         }

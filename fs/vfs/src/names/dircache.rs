@@ -5,8 +5,10 @@
 //! that this mount has created. Any other change drops the listing, and the next readdir first commits the queue.
 
 use crate::delegations::guesses::Want;
+use crate::delegations::recent::Granting;
 use crate::inode::{Inode, State};
 use crate::names::Names;
+use crate::names::listed::Listed;
 use crate::tables::resident::Charge;
 use crate::tables::session::Session;
 use crate::types::{Error, Result};
@@ -15,6 +17,7 @@ use holdfast_meta_client::{DirPage, DirQuery, Grant, Use};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::DirEntry;
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// The cookie of `..`. Entries follow it.
 pub(crate) const FIRST_COOKIE: u64 = 2;
@@ -42,6 +45,7 @@ pub struct DirCache {
     /// The state of names that are not in the map. It is `Absent` once all entries are known.
     others: Slot,
     listing: Option<Listing>,
+    listed: Listed,
     /// The first entries have come with their attributes: so many, up to this cookie.
     described: (u64, u64),
     charge: Charge,
@@ -108,6 +112,9 @@ impl DirCache {
     }
 
     pub fn remove(&mut self, name: &Bytes) {
+        if let Some(Slot::Present(ino)) = self.names.get(name) {
+            self.listed.remove(*ino);
+        }
         self.edit_listing(|listing| listing.position(name).map(|position| _ = listing.entries.remove(position)));
         self.learn(name, Slot::Absent);
     }
@@ -144,6 +151,14 @@ impl DirCache {
 
     fn extend(&mut self, page: &DirPage) {
         page.entries.iter().for_each(|entry| self.learn(&entry.name, Slot::Present(entry.ino)));
+
+        self.charge.shrink(self.listed.bytes());
+        if self.listing.is_none() {
+            self.listed = Listed::default();
+        }
+        self.listed.extend(&page.entries);
+        self.charge.grow(self.listed.bytes());
+
         let listing = self.listing.get_or_insert(Listing { parent: page.parent, entries: Vec::new(), is_whole: false, next_cookie: None });
         listing.entries.extend_from_slice(&page.entries);
         if page.is_last {
@@ -155,6 +170,15 @@ impl DirCache {
 impl State {
     pub(crate) fn slot(&self, name: &[u8]) -> Slot {
         self.namespace.entries.as_ref().map_or(Slot::Unknown, |cache| cache.names.get(name).copied().unwrap_or(cache.others))
+    }
+
+    pub(super) fn listed(&mut self) -> Option<&mut Listed> {
+        self.namespace.entries.as_mut().map(|cache| &mut cache.listed)
+    }
+
+    /// Whether a listing was cached under this delegation, even if a change has dropped it.
+    pub(super) fn was_listed(&self) -> bool {
+        self.namespace.entries.as_ref().is_some_and(|cache| cache.listing.is_some() || cache.listed.bytes() > 0)
     }
 
     pub(super) fn has_whole_listing(&self) -> bool {
@@ -203,6 +227,7 @@ impl Names {
                 names: HashMap::new(),
                 others: Slot::Unknown,
                 listing: None,
+                listed: Listed::default(),
                 described: (0, FIRST_COOKIE),
                 charge: self.tables.resident.charge(0),
             })
@@ -229,7 +254,7 @@ impl Names {
         Ok(())
     }
 
-    pub(super) async fn load_small_directory(&self, s: &Session, dir: &Inode) -> Result<()> {
+    pub(super) async fn load_small_directory(&self, s: &Arc<Session>, dir: &Inode) -> Result<()> {
         let wanted = |st: &State| {
             st.namespace.queued == 0
                 && st.size() <= PRELOAD_MAX
@@ -245,8 +270,8 @@ impl Names {
     }
 
     /// After a few misses, loads the next entries with their attributes, as far as the credit goes.
-    pub(super) async fn guess_entries(&self, s: &Session, dir: &Inode) -> Result<()> {
-        let credit = self.delegations.note_miss(Want::Name);
+    pub(super) async fn guess_entries(&self, s: &Arc<Session>, dir: &Inode) -> Result<()> {
+        let credit = self.delegations.walk_on().miss(Want::Name);
         let after = {
             let st = dir.state.lock();
             let (count, after) = st.namespace.entries.as_ref().map_or((0, FIRST_COOKIE), |cache| cache.described);
@@ -257,9 +282,10 @@ impl Names {
             }
             after
         };
-        let page = self
-            .fetch_page(s, dir, DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE.min(credit + 1), with_children: true })
-            .await?;
+
+        let query = DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE.min(credit + 1), with_children: true };
+        let page = self.fetch_page(s, dir, query).await?;
+        self.note_missed_page(s, query, &page);
         for inode in page.entries.iter().filter_map(|entry| self.tables.cached_inode(entry.ino)) {
             self.delegations.note_guess(&mut inode.state.lock(), Want::Name);
         }
@@ -267,7 +293,12 @@ impl Names {
     }
 
     /// The entries above a cookie. The page's grant says whether the kernel may cache them.
-    pub(super) async fn page(&self, s: &Session, dir: &Inode, after: u64, with_children: bool) -> Result<DirPage> {
+    pub(super) async fn page(&self, s: &Arc<Session>, dir: &Inode, after: u64, with_children: bool) -> Result<DirPage> {
+        if !dir.state.lock().was_listed() {
+            self.await_guessed_listing(dir).await;
+        }
+        self.note_entered(s, dir);
+
         let entries_max = {
             let st = dir.state.lock();
             if let Some(page) = st.cached_page(after) {
@@ -275,7 +306,11 @@ impl Names {
             }
             if st.continues_listing(after, self.directory_bytes_max()) { CACHED_PAGE } else { PAGE }
         };
-        self.fetch_page(s, dir, DirQuery { dir: dir.ino, after, entries_max, with_children }).await
+
+        let query = DirQuery { dir: dir.ino, after, entries_max, with_children };
+        let page = self.fetch_page(s, dir, query).await?;
+        self.note_missed_page(s, query, &page);
+        Ok(page)
     }
 
     async fn fetch_page(&self, s: &Session, dir: &Inode, query: DirQuery) -> Result<DirPage> {
@@ -283,25 +318,36 @@ impl Names {
         let queued = dir.state.lock().namespace.queued;
         s.queue.commit_through(queued).await?;
         let mut page = s.meta.dir_page(query).await.map_err(|e| self.delegations.meta_error(s, e))?;
+        self.accept_page(s, &granting, dir, query, &mut page);
+        Ok(page)
+    }
+
+    /// Caches a page, or else removes its grant. Returns its children. `granting` is from before the request.
+    pub(super) fn accept_page(
+        &self,
+        s: &Session,
+        granting: &Granting<'_>,
+        dir: &Inode,
+        query: DirQuery,
+        page: &mut DirPage,
+    ) -> Vec<Arc<Inode>> {
         let children = std::mem::take(&mut page.children);
-        for ((attr, grant), (next, _)) in children.iter().zip(children.iter().cycle().skip(1)) {
-            let child = self.tables.looked_up(attr.ino, attr.kind);
-            self.delegations.granted(s, &granting, &child, attr, *grant, Use::Read);
-            let mut st = child.state.lock();
-            st.session.guessed.next = Some(next.ino);
-            // It stays cached for the lookup that usually follows.
-            st.remove_lookups(1);
+        let children = Vec::from_iter(children.iter().map(|(attr, grant)| self.delegations.accept_entry(s, granting, attr, *grant)));
+        for (child, next) in children.iter().zip(children.iter().cycle().skip(1)) {
+            child.state.lock().session.guessed.next = Some(next.ino);
         }
+
         let mut st = dir.state.lock();
         self.delegations.accept_grant(s, dir, &mut st, page.grant, Use::Read);
-        if !st.is_fresh(s, &granting, page.grant) {
+        if !st.is_fresh(s, granting, page.grant) {
             page.grant = Grant::Through;
-            return Ok(page);
+            return children;
         }
+
         let continues_listing = st.continues_listing(query.after, self.directory_bytes_max());
         let is_described = query.with_children && st.fits_in(self.directory_bytes_max());
         if continues_listing {
-            self.entries_of(&mut st).extend(&page);
+            self.entries_of(&mut st).extend(page);
         } else if is_described {
             page.entries.iter().for_each(|entry| self.entries_of(&mut st).learn(&entry.name, Slot::Present(entry.ino)));
         }
@@ -309,6 +355,6 @@ impl Names {
             let count = if page.is_last { u64::MAX } else { cache.described.0.saturating_add(page.entries.len() as u64) };
             cache.described = (count, page.entries.last().map_or(query.after, |last| last.cookie));
         }
-        Ok(page)
+        children
     }
 }

@@ -71,8 +71,11 @@ impl Names {
             let found = self.find_by_number(&s, ino).await.map_err(|e| self.delegations.meta_error(&s, e))?;
             return Ok(LookupReply::Found(found.into_reply(Duration::ZERO)));
         }
-        if self.tables.leased && self.is_miss(&op.dir, &name) {
-            Box::pin(self.guess_entries(&s, &op.dir)).await?;
+        if self.tables.leased {
+            if self.missed_slot(&op.dir, &name).is_some() {
+                Box::pin(self.guess_for_lookup(&s, &op.dir, &name)).await?;
+            }
+            self.note_entered(&s, &op.dir);
         }
         Ok(match self.find(&s, &op.dir, &name).await? {
             (Some(found), grant) => {
@@ -88,6 +91,8 @@ impl Names {
                 let limit = self.kernel.size_limit(&inode, size, caller.pid, false).await;
                 if inode.kind == Kind::Dir {
                     self.kernel.found_directory(caller.pid, &inode, op.dir.ino, &name);
+                } else if grant == Grant::Through {
+                    op.dir.state.lock().namespace.last_found = Some(Box::new((Bytes::copy_from_slice(&name), inode.ino)));
                 }
                 let mut entry = found.into_reply(self.kernel.name_valid(&s, &op.dir, &name, grant, caller.pid));
                 limit.apply(&mut entry.attr, &mut entry.attr_valid);
@@ -158,22 +163,6 @@ impl Names {
         }
         self.entries_of(&mut st).learn(name, found.as_ref().map_or(Slot::Absent, |found| Slot::Present(found.inode.ino)));
         Ok((found, looked.dir_grant))
-    }
-
-    /// Whether the mount holds the directory, and yet has to ask the leader about the name.
-    fn is_miss(&self, dir: &Inode, name: &Bytes) -> bool {
-        let slot = {
-            let st = dir.state.lock();
-            if !st.lease.may_cache() {
-                return false;
-            }
-            st.slot(name)
-        };
-        match slot {
-            Slot::Absent => false,
-            Slot::Present(ino) => self.tables.cached_inode(ino).is_none(),
-            Slot::Unknown => true,
-        }
     }
 
     pub(super) fn find_cached(&self, ino: InodeId) -> Option<Found<'_>> {

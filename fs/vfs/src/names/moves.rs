@@ -103,7 +103,7 @@ impl Names {
         Ok(is_queued)
     }
 
-    async fn delegate_destination(&self, s: &Session, from: &Inode, to: &Inode) -> Result<bool> {
+    async fn delegate_destination(&self, s: &Arc<Session>, from: &Inode, to: &Inode) -> Result<bool> {
         if !self.delegate(s, to).await? {
             return Ok(false);
         }

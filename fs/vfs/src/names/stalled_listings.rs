@@ -14,6 +14,7 @@ use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::DirEntry;
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
+use std::sync::Arc;
 
 /// The cookies of copies lie above this. A directory counts its own cookies from 3, one for each name that it ever had.
 const COOKIE_BASE: u64 = 1 << 62;
@@ -71,7 +72,7 @@ pub(super) fn is_of_copy(cookie: u64) -> bool {
 
 impl Names {
     /// [`Self::page`] for readdir.
-    pub(super) async fn page_or_copy(&self, s: &Session, dir: &Inode, after: u64, with_children: bool) -> Result<DirPage> {
+    pub(super) async fn page_or_copy(&self, s: &Arc<Session>, dir: &Inode, after: u64, with_children: bool) -> Result<DirPage> {
         if is_of_copy(after) {
             return self.stalled_listings.lock().page(dir.ino, after);
         }

@@ -2,7 +2,7 @@
 //!
 //! The steps are those of a glimpse that ends with a shared inode. The mount keeps its caches.
 
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::recalls::Recalls;
 use crate::tables::session::Session;
 use holdfast_objstore_base::failpoint;
@@ -47,13 +47,21 @@ impl Recalls {
         }
 
         let is_held = st.lease.end_downgrade(stamp);
-        // Under the inode's lock, so that the next request for an upgrade follows it.
-        let is_sent = is_held && st.is_idle_writer(self.tables.clock.boot_ns()) && s.meta.downgrade(inode.ino, stamp);
+        let is_sent = is_held && st.is_idle_writer(self.tables.clock.boot_ns()) && self.downgrade(s, inode, &mut st, stamp);
         if is_sent {
             failpoint::reached("vfs.downgraded");
             self.tables.metrics().vfs_downgrades.inc();
-            st.lease.downgrade();
-            self.kernel.note_held(inode, &mut st);
         }
+    }
+
+    /// The inode must be clean, with no request for it unanswered. Returns whether the session could send the notice.
+    pub(super) fn downgrade(&self, s: &Session, inode: &Inode, st: &mut State, stamp: u64) -> bool {
+        // Under the inode's lock, so that the next request for an upgrade follows it.
+        let is_sent = s.meta.downgrade(inode.ino, stamp);
+        if is_sent {
+            st.lease.downgrade();
+            self.kernel.note_held(inode, st);
+        }
+        is_sent
     }
 }

@@ -92,7 +92,7 @@ impl Recalls {
             let yielding = Yielding { session: &session, inode: &inode, stamp: recall.stamp, voluntary: false };
             match inode.kind {
                 Kind::Dir => self.yield_dir(&yielding, recall.name).await,
-                _ => self.yield_file(&yielding).await,
+                _ => self.yield_file(&yielding, true).await,
             }
         })
     }
@@ -102,8 +102,13 @@ impl Recalls {
         let yielding = Yielding { session, inode, stamp, voluntary: true };
         match inode.kind {
             Kind::Dir => self.yield_dir(&yielding, None).await,
-            _ => self.yield_file(&yielding).await,
+            _ => self.yield_file(&yielding, false).await,
         }
+    }
+
+    /// The same for a file that stays in the table, and may therefore keep its pages.
+    pub(super) async fn return_for_hint(&self, session: &Arc<Session>, inode: &Arc<Inode>, stamp: u64) {
+        self.yield_file(&Yielding { session, inode, stamp, voluntary: true }, true).await;
     }
 
     fn finish_yield(&self, yielding: &Yielding<'_>, st: &mut State) {
@@ -117,17 +122,22 @@ impl Recalls {
         }
     }
 
-    async fn yield_file(&self, yielding: &Yielding<'_>) {
+    async fn yield_file(&self, yielding: &Yielding<'_>, may_retain_pages: bool) {
         let inode = yielding.inode;
         let node = self.tables.node_of(inode.ino);
-        {
+        let retains_pages = {
             let mut st = inode.state.lock();
             st.kernel.take_kept_range();
             st.namespace.share();
-        }
+            may_retain_pages && yielding.goes_on(&st) && self.kernel.retain_pages(&mut st)
+        };
         // It fails only if the file or the session is gone.
         let _ = yielding.session.telling(inode.ino, self.delegations.pin(yielding.session, inode)).await;
-        self.beside_reads(yielding, self.kernel.drop_pages(inode, 0..u64::MAX)).await;
+        if retains_pages {
+            self.tables.notify.inval_inode(node, -1, 0).await;
+        } else {
+            self.beside_reads(yielding, self.kernel.drop_pages(inode, 0..u64::MAX)).await;
+        }
         let mapped_pages = || yielding.session.telling(inode.ino, self.kernel.mapped_pages_arrived(inode));
         mapped_pages().await;
         for round in 0.. {

@@ -54,9 +54,12 @@ impl Recalls {
         if let Some(stamp) = stamp {
             self.return_delegation(&s, &inode, stamp).await;
         }
+        if is_unused(&inode.state.lock()) {
+            self.kernel.drop_retained_pages(&inode).await;
+        }
         self.tables.inodes.remove_if(&inode.ino, |_, entry| {
             let mut st = entry.state.lock();
-            let kernel_caches = st.lookups > 0 && (st.lease.is_held() || st.kernel.awaits_invalidation());
+            let kernel_caches = st.lookups > 0 && (st.lease.is_held() || st.kernel.awaits_invalidation() || st.kernel.has_retained_pages());
             let unshared = Arc::ptr_eq(entry, &inode) && Arc::strong_count(entry) == 2;
             let remove = unshared && is_unused(&st) && !kernel_caches && st.lookups <= LOOKUPS_MASK.into();
             if remove {

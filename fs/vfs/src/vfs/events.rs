@@ -6,7 +6,7 @@ use crate::tables::session::Session;
 use crate::vfs::Vfs;
 use holdfast_meta_client::losses::LostWrites;
 use holdfast_meta_client::remote::wire::NO_INODE;
-use holdfast_meta_client::{Glimpsed, Recall, SessionEvents, Traffic, Wanted};
+use holdfast_meta_client::{Glimpsed, Hint, Recall, SessionEvents, Traffic, Wanted};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use parking_lot::Mutex;
@@ -68,6 +68,12 @@ impl SessionEvents for Events {
         match self.vfs() {
             Some((vfs, generation)) => Box::pin(Arc::clone(&vfs.recalls).peek(generation, ino, stamp, wanted)),
             None => Box::pin(ready(Glimpsed::Returned)),
+        }
+    }
+
+    fn hint(&self, hint: Hint) {
+        if let Some((vfs, generation)) = self.vfs() {
+            vfs.recalls.hint(generation, hint);
         }
     }
 

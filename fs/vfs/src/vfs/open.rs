@@ -78,6 +78,7 @@ impl Vfs {
             let follows_writer =
                 is_contended && !writes && self.tables.is_shared() && s.meta.has(Feature::Shares) && !s.meta.delegations().crowded;
             let mode = self.delegations.hold(inode, if writes { Use::Write } else { Use::Read }).await?;
+            self.kernel.check_retained_pages(inode).await;
             if writes && self.tables.keeps_versions() {
                 Box::pin(self.keep_closed_contents(inode)).await?;
             }

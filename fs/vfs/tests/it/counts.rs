@@ -288,6 +288,51 @@ async fn the_kernels_read_ahead_within_a_scattered_piece_starts_no_more() {
     assert!(fill(4 << 20, &[1024; 6]).await >= 8 << 20);
 }
 
+/// Sends a fill of `len` bytes for each offset. Returns the bytes that were asked for ahead meanwhile.
+async fn prefetched_for(m: &Mount, node: holdfast_fs_vfs::NodeId, offsets: impl Iterator<Item = u64>, len: u32) -> u64 {
+    let before = m.metrics().vfs_prefetched.get();
+    let handle = m.open_as(node, libc::O_RDONLY).await;
+    for offset in offsets {
+        m.read_for(ReadArgs { node, handle, offset, len }, ReadKind::Fill).await.unwrap();
+        tokio::task::yield_now().await;
+    }
+    m.release(handle);
+    m.metrics().vfs_prefetched.get() - before
+}
+
+async fn stored_file(m: &Mount, mib: u64) -> holdfast_fs_vfs::NodeId {
+    let file = m.file("f").await;
+    for mib in 0..mib {
+        m.put_direct(file, mib << 20, vec![1; 1 << 20]).await;
+    }
+    m.fsync(file.1, false).await.unwrap();
+    file.0
+}
+
+#[tokio::test]
+async fn adjacent_faults_fetch_their_record_and_random_pages_fetch_nothing_more() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let node = stored_file(&m, 64).await;
+    let records = |pages: u64| (0..15).flat_map(move |record| (0..pages).map(move |page| ((1 + record * 7 % 15) << 22) + (page << 12)));
+
+    assert_eq!(prefetched_for(&m, node, records(1), 4096).await, 0);
+    assert_eq!(prefetched_for(&m, node, records(2), 4096).await, 0);
+    assert_eq!(prefetched_for(&m, node, records(25), 4096).await, 14 * (128 << 10));
+}
+
+#[tokio::test]
+async fn read_ahead_skips_what_the_kernel_has_until_it_asks_for_that_again() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let node = stored_file(&m, 48).await;
+    let mibs = |range: std::ops::Range<u64>| range.map(|mib| mib << 20);
+
+    prefetched_for(&m, node, mibs(16..48), 1 << 20).await;
+    assert!((8 << 20..=16 << 20).contains(&prefetched_for(&m, node, mibs(0..16), 1 << 20).await));
+    assert!(prefetched_for(&m, node, mibs(0..48), 1 << 20).await >= 44 << 20);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_long_overwrite_is_published_as_it_goes_and_a_first_write_is_not() {
     let rig = Rig::new().await;

@@ -18,6 +18,7 @@ mod shares;
 mod space;
 mod successors;
 mod table;
+mod walks;
 
 use crate::rig::*;
 use bytes::Bytes;

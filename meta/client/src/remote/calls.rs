@@ -6,6 +6,7 @@ use crate::MapPart;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Prefetched, QuotaWriters};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, Use};
+use crate::{Guess, GuessReply};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::detach::Detach;
@@ -174,6 +175,9 @@ impl Meta for Remote {
             let files = call!(self.0, Call::Prefetch(inos, using), Answer::Prefetched(files) => files).await?;
             files.into_iter().map(|file| file.decode()).collect()
         })
+    }
+    fn guess(&self, guess: Guess) -> BoxFuture<'_, MetaResult<GuessReply>> {
+        call!(self.0, Call::Guess(guess), Answer::Guessed(reply) => reply)
     }
     fn lookup_with_map(&self, dir: InodeId, name: Name) -> BoxFuture<'_, MetaResult<(Looked, Option<Prefetched>)>> {
         Box::pin(async move {

@@ -256,6 +256,7 @@ impl Session {
                     Callback::Peek { ino, stamp, wanted } => {
                         self.answer_glimpse(leader.tenure, ino, stamp, self.events.peek(ino, stamp, wanted))
                     }
+                    Callback::Hint(hint) => self.events.hint(hint),
                     Callback::CommitAll { ticket } => self.answer_ticket(leader.tenure, ticket, self.events.commit_all()),
                     Callback::WritesLost { ticket, loss } => {
                         // Only the leader can fence a file, and it needs to see the attached programs for that.

@@ -372,6 +372,13 @@ impl State {
                 self.holdings.accept(query.dir, &mut page.grant, Use::Read);
                 page.children.iter_mut().for_each(|(attr, grant)| self.holdings.accept(attr.ino, grant, Use::Read));
             }
+            (Call::Guess(guess), Answer::Guessed(reply)) => {
+                reply.inodes.iter_mut().for_each(|(attr, grant)| self.holdings.accept(attr.ino, grant, guess.using()));
+                for (dir, page) in &mut reply.listings {
+                    self.holdings.accept(dir.ino, &mut page.grant, Use::Read);
+                    page.children.iter_mut().for_each(|(attr, grant)| self.holdings.accept(attr.ino, grant, Use::Read));
+                }
+            }
             (Call::Claim(ino, _), Answer::Claimed(claimed)) => self.holdings.accept(*ino, &mut claimed.grant, Use::Share),
             (Call::Acquire(ino, using), Answer::Attr(_, grant)) => self.holdings.accept(*ino, grant, using.held()),
             (Call::Getattr(ino) | Call::Stat(ino), Answer::Attr(_, grant))

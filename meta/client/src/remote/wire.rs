@@ -7,6 +7,7 @@ use crate::losses::{ContactAges, LostWrites};
 use crate::takeover::{Inherited, Takeover};
 use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, QuotaWriters, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, Traffic, Use};
+use crate::{Guess, GuessReply, Hint};
 use bytes::Bytes;
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::cluster::Term;
@@ -122,6 +123,8 @@ pub enum Callback {
     WritesLost { ticket: u64, loss: LostWrites },
     // Only a session that has accepted delegated locks gets this. It returns the `recalled` file, or else reports all changed ones.
     ReportLocks { ticket: u64, recalled: Option<InodeId> },
+    // It has no answer, and needs format level 9.
+    Hint(Hint),
 }
 
 /// A callback that concerns no delegation is answered like a glimpse of this inode, with its ticket as the stamp.
@@ -132,7 +135,7 @@ impl Callback {
     pub fn ticket(&self) -> Option<u64> {
         match self {
             Self::CommitAll { ticket } | Self::WritesLost { ticket, .. } | Self::ReportLocks { ticket, .. } => Some(*ticket),
-            Self::Recall(_) | Self::Glimpse { .. } | Self::Peek { .. } => None,
+            Self::Recall(_) | Self::Glimpse { .. } | Self::Peek { .. } | Self::Hint(_) => None,
         }
     }
 }
@@ -370,6 +373,7 @@ pub enum Call {
     MovedChunks { ino: InodeId, after: Option<u64> },
     QuotaWindow { bucket: BucketId, target: QuotaTarget, owner: Owner },
     QuotaFor { bucket: BucketId, target: QuotaTarget, owner: Owner },
+    Guess(Guess),
 }
 
 impl Call {
@@ -377,6 +381,7 @@ impl Call {
     pub(super) fn follows_downgrades(&self) -> bool {
         match self {
             Self::Acquire(_, using) | Self::Prefetch(_, using) => using.held() != Use::Read,
+            Self::Guess(guess) => guess.using() != Use::Read,
             Self::Submit(command) => super::commands::may_outdate_cache(command),
             _ => false,
         }
@@ -386,6 +391,7 @@ impl Call {
     pub fn may_write(&self) -> bool {
         match self {
             Self::Acquire(_, using) | Self::Prefetch(_, using) => using.held() != Use::Read,
+            Self::Guess(guess) => guess.using() != Use::Read,
             Self::TakeOver(takeover) => takeover.inodes.iter().any(|(_, using)| using.held() != Use::Read),
             Self::History(query) => query.request.restore.is_some_and(|restore| !restore.is_dry_run),
             Self::Submit(_) | Self::Claim(..) | Self::FinishFile { .. } => true,
@@ -401,6 +407,7 @@ impl Call {
             Self::Claim(_, claim) => claim.feature().level(),
             Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
             Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
+            Self::Guess(_) => Feature::Guesses.level(),
             Self::Locate(..) => Feature::WholeLookups.level(),
             Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
             Self::History(_) | Self::FinishFile { .. } => Feature::Undelete.level(),
@@ -456,6 +463,7 @@ pub enum Answer {
     MovedChunks(MovedChunks),
     QuotaWindow(QuotaView, Option<OwnersView>, QuotaWriters),
     QuotaFor(QuotaView, Option<OwnersView>),
+    Guessed(GuessReply),
 }
 
 impl Prefetched {

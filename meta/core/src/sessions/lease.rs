@@ -154,6 +154,11 @@ impl Table {
         self.rows.get(&ino).is_some_and(|row| row.hides(from))
     }
 
+    /// See [`Row::holds_to_hint`].
+    pub fn holds_to_hint(&self, ino: InodeId, session: SessionId, wanted: Using) -> impl Iterator<Item = Hold> + use<> {
+        self.rows.get(&ino).map(|row| row.holds_to_hint(session, wanted)).unwrap_or_default().into_iter()
+    }
+
     /// Whether mounts should return delegations that they do not use.
     pub fn is_crowded(&self) -> bool {
         self.held_all > self.limits.grants_max / 4 * 3

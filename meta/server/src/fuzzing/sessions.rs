@@ -6,7 +6,7 @@ use holdfast_meta_client::remote::wire::{
     Answer, Caching, Call, Callback, DelegatedLocks, ExtentPage, LeaseRequest, LockReport, LockUpdate, MetaReply, MetaRequest, Notice,
     Opened, Polled, Recalls, Relayed, Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
 };
-use holdfast_meta_client::{Appended, MetaResult, Recall, Use};
+use holdfast_meta_client::{Appended, Guess, Hint, MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Command, Extent, MapPage, MappedExtent, PageRecords};
 use holdfast_objstore_proto::{InodeId, OsdId, StripeId, StripeMeta};
@@ -38,6 +38,7 @@ pub fn requests() -> Vec<Vec<u8>> {
     let report = LockReport { ino: INO, held: vec![lock], waiting, closing: vec![lock.owner], is_returned: true };
     let delegated_locks = Appended(DelegatedLocks { accepts_more: true, reports: vec![report] });
     let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
+    let guess = Call::Guess(Guess::Listings { dirs: vec![INO], entries_max: 100 });
     let relayed = Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) };
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
@@ -57,6 +58,7 @@ pub fn requests() -> Vec<Vec<u8>> {
         )),
         encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
+        encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(guess) }),
         encode(&relayed),
         encode(&(relayed, &*Caller::local())),
     ]
@@ -79,6 +81,7 @@ pub fn replies() -> Vec<Vec<u8>> {
         encode(&MetaReply::Ok((Answer::MapPage(page), WriteLimits::default()))),
         encode(&MetaResult::Ok(Renewal { stale: vec![INO], delegated_locks: Appended(vec![INO]), ..Renewal::default() })),
         encode(&MetaResult::<Recalls>::Ok(vec![(2, Callback::ReportLocks { ticket: 1, recalled: Some(INO) })])),
+        encode(&MetaResult::<Recalls>::Ok(vec![(3, Callback::Hint(Hint { holds: vec![(INO, 4)], keeps_read: true }))])),
         encode(&MetaResult::<Recalls>::Ok(vec![(1, Callback::Recall(Recall { ino: INO, stamp: 4, name: Some("file".into()) }))])),
     ]
 }

@@ -23,6 +23,7 @@ pub(super) enum Rows<'a> {
     Xattrs(InodeId),
     Entry(InodeId, &'a Name),
     Directory { dir: InodeId, after: u64, max: usize },
+    Directories(&'a [InodeId], usize),
     Extents { ino: InodeId, from: u32, to: u32 },
     MapPart { ino: InodeId, chunk: u32, bytes: &'a std::ops::Range<u32> },
     MapPage(&'a MapQuery),
@@ -50,6 +51,10 @@ impl Rows<'_> {
                 unused(move |kv| read::lookup(kv, dir, &name))
             }
             Rows::Directory { dir, after, max } => unused(move |kv| read::readdir(kv, dir, after, max)),
+            Rows::Directories(dirs, entries_max) => {
+                let dirs = dirs.to_vec();
+                unused(move |kv| super::guesses::read_listings(kv, &dirs, entries_max))
+            }
             Rows::Extents { ino, from, to } => unused(move |kv| read::extents(kv, ino, from..to, &|id| kv.staged(id))),
             Rows::MapPart { ino, chunk, bytes } => {
                 let bytes = bytes.clone();
@@ -120,7 +125,13 @@ impl Core {
         }
         let is_listing = matches!(
             rows,
-            Rows::Directory { .. } | Rows::Listing(..) | Rows::Versions(..) | Rows::Events(..) | Rows::EventPage(..) | Rows::MapPage(_)
+            Rows::Directory { .. }
+                | Rows::Directories(..)
+                | Rows::Listing(..)
+                | Rows::Versions(..)
+                | Rows::Events(..)
+                | Rows::EventPage(..)
+                | Rows::MapPage(_)
         );
         // Boxed, because most requests never get here and their futures are copied.
         Box::pin(self.state.load(&self.runtime, is_listing, rows.reader())).await;

@@ -9,7 +9,7 @@ use crate::state::Layers;
 use holdfast_meta_client::{Grant, Looked, MapPart, PREFETCH_MAX, Prefetched, Use};
 use holdfast_meta_core::{StateError, quota, read};
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, Kind, MappedExtent, MetaError, MetaResult, Name, SnapshotTag};
+use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MappedExtent, MetaError, MetaResult, Name, SnapshotTag};
 use std::sync::Arc;
 
 /// The part of a file whose map is sent. A longer file is worth a request of its own.
@@ -70,12 +70,15 @@ impl Core {
         self.when_cached(Rows::FileStarts(inos), || self.admits(session).and_then(|()| self.view(read))).await
     }
 
-    async fn upgrades(&self, session: &Session, inos: &[InodeId]) -> MetaResult<Vec<Prefetched>> {
+    pub(super) async fn upgrades(&self, session: &Session, inos: &[InodeId]) -> MetaResult<Vec<Prefetched>> {
         let upgrade = |kv: &Layers| -> Result<MetaResult<Vec<Prefetched>>, StateError> {
             let mut attrs: Vec<Attr> = Vec::new();
             for &ino in inos.iter().filter(|ino| SnapshotTag::of_inode(**ino).is_none()) {
                 let Ok(mut attr) = read::getattr(kv, ino)? else { continue };
                 attr.flags = attr.flags.with(quota::flags(kv, attr.bucket)?);
+                if read::keeps_tree_versions(kv, attr.bucket)? {
+                    attr.flags = attr.flags.with(InodeFlags::KEEPS_VERSIONS);
+                }
                 attrs.push(attr);
             }
             let mut rows = self.grants.lock();

@@ -202,6 +202,8 @@ impl Check<'_> {
             Call::Prefetch(inos, using) => {
                 require(inos.len() <= PREFETCH_MAX).and_then(|()| inos.iter().try_for_each(|ino| self.inode(*ino, (*using).into())))
             }
+            Call::Guess(guess) => require(guess.inodes().len() <= PREFETCH_MAX)
+                .and_then(|()| guess.inodes().iter().try_for_each(|ino| self.inode(*ino, guess.using().into()))),
             Call::MapPage(query) => self.inode(query.ino, Need::Read),
             Call::DirPage(query) => self.inode(query.dir, Need::Read),
             Call::Acquire(ino, using) => self.inode(*ino, (*using).into()),

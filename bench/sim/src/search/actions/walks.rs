@@ -1,6 +1,6 @@
 //! Programs that go through a whole directory, so that the mount guesses what they will use next.
 
-use super::files::{on_mount, tolerate, until_timeout};
+use super::files::{on_mount, tolerate, until_timeout, write_file};
 use crate::Broken;
 use crate::search::files::{CALLER, Done, Stop, User, find};
 use crate::search::plan::Values;
@@ -11,6 +11,9 @@ use std::collections::BTreeSet;
 const DIRECTORIES: [&str; 5] = ["m/a/", "m/b/", "m/t/", "m/k0/", "m/k1/"];
 /// Enough to pass the first misses of a walk.
 const FILES_MAX: usize = 40;
+/// The tree of [`hand_over`]. Its name makes it a bulk set.
+const TREE: &str = "m/kw/";
+const TREE_FILES: usize = 24;
 
 /// Lists a directory and reads its files (0), changes their modes (1) or does nothing more (2). With 3 it reads them without a listing.
 pub async fn walk(run: &Run, step: &Values) -> Result<(), Broken> {
@@ -31,6 +34,47 @@ pub async fn walk(run: &Run, step: &Values) -> Result<(), Broken> {
         Ok(())
     })
     .await
+}
+
+/// One mount writes a small tree, and two mounts walk it in turn. Their guesses list ahead and send hints.
+pub async fn hand_over(run: &Run, step: &Values) -> Result<(), Broken> {
+    let directory = |file: usize| format!("{TREE}{}/", if step.is("nested") { file } else { 0 });
+    let files = Vec::from_iter((0..TREE_FILES).map(|file| (directory(file), file.to_string())));
+    on_mount(run, step, async |user| {
+        for (prefix, name) in until_timeout(files.iter()) {
+            tolerate(write_file(user, &format!("{prefix}{name}"), 1, 0, false).await)?;
+        }
+        user.sync_names().await
+    })
+    .await?;
+
+    for (mount, how) in [("other", "how"), ("third", "then")] {
+        let Some(user) = run.user(step.index(mount)).await else { continue };
+        user.perform(walk_tree(&user, &files, step.get(how))).await?;
+    }
+    Ok(())
+}
+
+/// Reads the files (0), changes their modes (1) or removes them (2).
+async fn walk_tree(user: &User<'_>, files: &[(String, String)], how: u64) -> Done {
+    check_listing(user, user.parent(TREE).await?.0, TREE, &[]).await?;
+
+    let mut listed = None;
+    for (prefix, name) in until_timeout(files.iter()) {
+        let path = format!("{prefix}{name}");
+        let dir = user.parent(prefix).await?.0;
+        if listed.replace(prefix) != Some(prefix) {
+            let paths = Vec::from_iter(files.iter().filter(|(other, _)| other == prefix).map(|(_, name)| format!("{prefix}{name}")));
+            check_listing(user, dir, prefix, &paths).await?;
+        }
+
+        match how {
+            0 => tolerate(user.read(&path).await)?,
+            1 => tolerate(change_mode(user, dir, name).await)?,
+            _ => tolerate(user.unlink(&path).await)?,
+        }
+    }
+    Ok(())
 }
 
 /// The listing has each name that exists throughout once, and none that is absent throughout.

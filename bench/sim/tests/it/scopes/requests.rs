@@ -6,7 +6,7 @@ use holdfast_meta_client::Claim;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode, LockOwner, LockTest};
 use holdfast_meta_client::remote::wire::Call;
 use holdfast_meta_client::takeover::Takeover;
-use holdfast_meta_client::{DirQuery, Use};
+use holdfast_meta_client::{DirQuery, Guess, Use};
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_client::remote::wire::{Op, Versions};
 use holdfast_objstore_proto::cluster::{ClusterMap, MapUpdate, NodeId};
@@ -216,6 +216,8 @@ fn reads(bucket: BucketId, dir: InodeId, ino: InodeId) -> Vec<Call> {
         Call::ReadMap { ino, range: 0..4096, ahead: 0 },
         Call::Flush(ino),
         Call::Prefetch(vec![ino], Use::Read),
+        Call::Guess(Guess::Attributes { inos: vec![ino], sends_hints: true }),
+        Call::Guess(Guess::Listings { dirs: vec![dir], entries_max: 10 }),
         Call::LookupWithMap { dir, name: KEY },
         Call::NextChunk { ino, from: 0 },
         Call::Xattrs(ino),
@@ -262,6 +264,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Acquire(ino, Use::Write)),
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
+        (Right::Write, Call::Guess(Guess::Upgrades { inos: vec![ino] })),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
         (Right::Write, Call::FinishFile { ino, number: 1 }),
         (Right::Read, history(bucket, dir, None)),

@@ -7,7 +7,7 @@ use crate::delegations::recent::Granting;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use crate::types::Result;
-use holdfast_meta_client::{Prefetched, Use};
+use holdfast_meta_client::{PREFETCH_MAX, Prefetched, Use};
 use holdfast_objstore_proto::meta::Kind;
 use std::sync::Arc;
 
@@ -39,18 +39,43 @@ impl Reader {
         if inode.state.lock().session.guessed.is_map_coming {
             inode.until(|st| (!st.session.guessed.is_map_coming).then_some(())).await;
         } else {
-            let choose = |st: &mut State| st.lacks_first_map() && !std::mem::replace(&mut st.session.guessed.is_map_coming, true);
-            let mut coming = Coming(self.delegations.guess_after(s, inode, Want::Map, choose));
+            let plan = self.delegations.plan_guess(s, inode, Want::Map);
+            let mut coming = Coming(self.delegations.following(inode, plan, |st| self.choose_map(st)));
             if !coming.0.is_empty() {
                 coming.0.insert(0, inode.clone());
                 inode.state.lock().session.guessed.is_map_coming = true;
-                let granting = self.delegations.granting();
-                let inos = Vec::from_iter(coming.0.iter().map(|inode| inode.ino));
-                let files = s.meta.prefetch(inos, Use::Read).await.map_err(|e| self.delegations.meta_error(s, e))?;
-                self.accept_maps(s, &granting, files);
+                self.load_maps(s, coming).await?;
             }
         }
         Ok(inode.state.lock().data.map.knows(0..1))
+    }
+
+    /// Loads the maps of files that a guess has just brought.
+    pub(crate) async fn guess_maps(&self, s: &Session, inodes: &[Arc<Inode>]) {
+        let chosen = inodes.iter().filter(|inode| self.choose_map(&mut inode.state.lock()));
+        let coming = Coming(chosen.take(PREFETCH_MAX).cloned().collect());
+        if !coming.0.is_empty() {
+            // The program's own request meets an error again.
+            let _ = self.load_maps(s, coming).await;
+        }
+    }
+
+    /// Counts the file's map as a guess that is coming, if it is worth one.
+    fn choose_map(&self, st: &mut State) -> bool {
+        let is_chosen = st.lease.may_cache() && st.lacks_first_map() && !st.is_unused_guess(Want::Map) && !st.session.guessed.is_map_coming;
+        if is_chosen {
+            st.session.guessed.is_map_coming = true;
+            self.delegations.note_guess(st, Want::Map);
+        }
+        is_chosen
+    }
+
+    async fn load_maps(&self, s: &Session, coming: Coming) -> Result<()> {
+        let granting = self.delegations.granting();
+        let inos = Vec::from_iter(coming.0.iter().map(|inode| inode.ino));
+        let files = s.meta.prefetch(inos, Use::Read).await.map_err(|e| self.delegations.meta_error(s, e))?;
+        self.accept_maps(s, &granting, files);
+        Ok(())
     }
 
     /// Keeps each map that still describes its file. `granting` is from before the request.

@@ -25,6 +25,8 @@ enum Bug {
     UpgradeBeforeConfirmation,
     WriteWithReadOnlyMark,
     ChangePastReadOnlyMount,
+    GuessPastWriter,
+    HintEndsHold,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -43,6 +45,13 @@ enum Message {
     Glimpse(u64),
     /// A guessed request for the write delegation.
     Guess,
+    /// A guessed request for a read delegation: a description, or an entry of a listing.
+    GuessRead,
+    /// It may arrive at any later time. A dead, lingering or older mount is one that has not acted on it yet.
+    Hint {
+        stamp: u64,
+        keeps_read: bool,
+    },
     /// The holder finishes a callback.
     Yield(u64),
     EndGlimpse(u64),
@@ -107,6 +116,33 @@ impl World {
         self.messages.push((who, Message::Request { ask, floor }));
     }
 
+    /// A guess calls nobody back, and leaves every other hold as it is.
+    fn serve_read_guess(&mut self, who: usize, bug: Option<Bug>) -> Message {
+        let session = SessionId(who as u64);
+        self.send_hints(who, Using::Read, bug);
+        if self.row.hides(session) {
+            let stamp = (bug == Some(Bug::GuessPastWriter)).then_some(self.stamp + 1);
+            return Message::Reply { write: false, stamp, version: self.committed };
+        }
+
+        let stamp = match self.row.ask(Asker { session, caching: true }, Ask::Look, Some(self.stamp + 1)) {
+            Answer::Granted { stamp } => Some(stamp),
+            Answer::Through => None,
+            blocked => panic!("a guess got {blocked:?}"),
+        };
+        self.stamp = self.stamp.max(stamp.unwrap_or(0));
+        Message::Reply { write: false, stamp, version: self.committed }
+    }
+
+    fn send_hints(&mut self, who: usize, wanted: Using, bug: Option<Bug>) {
+        for hold in self.row.holds_to_hint(SessionId(who as u64), wanted) {
+            self.messages.push((hold.session.0 as usize, Message::Hint { stamp: hold.stamp, keeps_read: wanted == Using::Read }));
+            if bug == Some(Bug::HintEndsHold) {
+                self.row.answered(hold.session, hold.stamp, None);
+            }
+        }
+    }
+
     fn commit(&mut self, who: usize) {
         if std::mem::take(&mut self.mounts[who].dirty) {
             self.committed = self.mounts[who].cached;
@@ -136,7 +172,22 @@ impl World {
             Message::Reclaim => return self.reclaim(who, bug),
             Message::Downgrade(stamp) => return self.row.downgrade(SessionId(who as u64), stamp),
             Message::Request { ask, floor } => return self.serve(who, ask, floor),
+            Message::GuessRead => self.serve_read_guess(who, bug),
+            Message::Hint { stamp, keeps_read } => {
+                let lease = &mut mount.lease;
+                let is_at_rest = !mount.dirty && !lease.is_acquiring() && !lease.is_glimpsed();
+                if !is_at_rest || lease.current() != (Grant::Excl { stamp }) || keeps_read && !lease.may_buffer() {
+                    return;
+                }
+                if keeps_read {
+                    lease.downgrade();
+                    Message::Downgrade(stamp)
+                } else {
+                    Message::Yield(lease.begin_return().expect("the delegation is current"))
+                }
+            }
             Message::Guess => {
+                self.send_hints(who, Using::Write, bug);
                 let stamp = self.row.upgrade_if_alone(SessionId(who as u64));
                 Message::Reply { write: true, stamp, version: self.committed }
             }
@@ -188,7 +239,7 @@ impl World {
     fn waits_for_reclaim(&self, who: usize, message: Message, bug: Option<Bug>) -> bool {
         let is_read = match message {
             Message::Request { ask, .. } => matches!(ASKS[ask], Ask::Look | Ask::Glimpse),
-            Message::Guess => false,
+            Message::Guess | Message::GuessRead => false,
             _ => return false,
         };
         let passes = is_read || bug == Some(Bug::ChangePastReadOnlyMount);
@@ -214,7 +265,13 @@ impl World {
             }
             matches!(
                 message,
-                Message::Request { .. } | Message::Guess | Message::Reply { .. } | Message::Yield(_) | Message::EndDowngrade(_)
+                Message::Request { .. }
+                    | Message::Guess
+                    | Message::GuessRead
+                    | Message::Hint { .. }
+                    | Message::Reply { .. }
+                    | Message::Yield(_)
+                    | Message::EndDowngrade(_)
             )
         });
 
@@ -264,6 +321,12 @@ impl World {
                     if bug != Some(Bug::ShareDuringUpgrade) {
                         w.mounts[who].lease.begin_acquire();
                     }
+                }));
+            }
+            if !mount.lease.is_held() && self.requests < requests_max && (who == 0 || self.requests > 0) {
+                all.push(self.after(|w| {
+                    w.requests += 1;
+                    w.messages.push((who, Message::GuessRead));
                 }));
             }
             // A queued change, or the zeroing of a range that the cached version shows as a hole.
@@ -341,6 +404,8 @@ fn each_broken_variant_of_the_protocol_is_caught() {
         (Bug::UpgradeBeforeConfirmation, 2),
         (Bug::WriteWithReadOnlyMark, 2),
         (Bug::ChangePastReadOnlyMount, 2),
+        (Bug::GuessPastWriter, 2),
+        (Bug::HintEndsHold, 2),
     ] {
         assert!(explore(requests, Some(bug)).is_err(), "{bug:?}");
     }

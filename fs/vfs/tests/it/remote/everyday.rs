@@ -16,11 +16,11 @@ const STORED: usize = 100_000;
 
 impl Cluster {
     /// Commands and reads.
-    fn counts(&self) -> [u64; 2] {
+    pub(super) fn counts(&self) -> [u64; 2] {
         [self.service().metrics().commands.get(), self.service().metrics().reads.get()]
     }
 
-    fn since(&self, before: [u64; 2]) -> [u64; 2] {
+    pub(super) fn since(&self, before: [u64; 2]) -> [u64; 2] {
         [0, 1].map(|n| self.counts()[n] - before[n])
     }
 
@@ -50,27 +50,27 @@ impl Mount {
         parent.unwrap()
     }
 
-    async fn close(&self, file: File) {
+    pub(super) async fn close(&self, file: File) {
         self.flush(file.1).await.unwrap();
         self.release(file.1);
     }
 
-    async fn save(&self, dir: NodeId, name: &str, data: &[u8]) -> NodeId {
+    pub(super) async fn save(&self, dir: NodeId, name: &str, data: &[u8]) -> NodeId {
         let file = self.make(dir, name, libc::O_WRONLY | libc::O_EXCL).await;
         self.put(file, 0, data.to_vec()).await;
         self.close(file).await;
         file.0
     }
 
-    async fn mv(&self, from: (NodeId, &str), to: (NodeId, &str), flags: u32) -> Result<(), Error> {
+    pub(super) async fn mv(&self, from: (NodeId, &str), to: (NodeId, &str), flags: u32) -> Result<(), Error> {
         self.rename(RenameArgs { parent: from.0, name: name(from.1), new_parent: to.0, new_name: name(to.1), flags }).await
     }
 
-    async fn node(&self, dir: NodeId, name: &str) -> NodeId {
+    pub(super) async fn node(&self, dir: NodeId, name: &str) -> NodeId {
         self.find(dir, name).await.unwrap().attr.node
     }
 
-    async fn contents(&self, dir: NodeId, name: &str) -> Vec<u8> {
+    pub(super) async fn contents(&self, dir: NodeId, name: &str) -> Vec<u8> {
         self.all(self.node(dir, name).await).await
     }
 

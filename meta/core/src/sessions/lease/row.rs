@@ -5,6 +5,9 @@ use holdfast_objstore_proto::SessionId;
 use smallvec::SmallVec;
 use std::sync::Arc;
 
+/// A guess sends no hints for an inode with more holds. This bounds its work, and one of so many would hardly be idle.
+const HINTED_HOLDS_MAX: usize = 16;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Using {
     /// The holder caches committed data, attributes and names. Any number of sessions can do so at once.
@@ -165,6 +168,17 @@ impl Row {
         }
         self.holds[0] = Hold::new(session, Using::Write, stamp);
         Some(stamp)
+    }
+
+    /// The holds that keep `session` from `wanted`, if their holders could give way by themselves. It changes nothing.
+    pub fn holds_to_hint(&self, session: SessionId, wanted: Using) -> SmallVec<[Hold; 1]> {
+        let is_settled = self.holds.len() <= HINTED_HOLDS_MAX && !self.is_shared() && !self.has_callbacks();
+        if !is_settled || wanted == Using::Write && self.hold(session).is_none() {
+            return SmallVec::new();
+        }
+
+        let is_in_way = |hold: &Hold| hold.session != session && (wanted == Using::Write || hold.using == Using::Write);
+        self.holds.iter().copied().filter(is_in_way).collect()
     }
 
     pub(super) fn call_others(&mut self, asker: SessionId, ask: Ask) -> Answer {

@@ -42,6 +42,7 @@ impl Core {
             Call::Prefetch(inos, using) => {
                 Ok(Answer::Prefetched(self.prefetch(s, &inos, using).await?.into_iter().map(Prefetched::encode).collect()))
             }
+            Call::Guess(guess) => self.guess(s, &guess).await.map(Answer::Guessed),
             Call::Getattr(ino) => self.getattr(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Acquire(ino, using) => self.acquire(s, ino, using).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
             Call::Xattrs(ino) => self.xattrs(s, ino).await.map(Answer::Xattrs),

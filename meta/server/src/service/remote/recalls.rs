@@ -3,15 +3,18 @@
 use holdfast_meta_client::Wanted;
 use holdfast_meta_client::losses::FILES_MAX;
 use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, NO_INODE, Recalls};
-use holdfast_meta_client::{Glimpsed, Recall, SessionEvents};
+use holdfast_meta_client::{Glimpsed, Hint, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_rpc::{Caller, Protocol};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::oneshot;
+
+/// Hints that wait for a session's poll. Each takes up to 8 KiB, and further ones are dropped.
+const HINTS_MAX: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct RecallQueue {
@@ -28,14 +31,23 @@ struct Queue {
     /// Dropping the sender completes the recall.
     by_number: BTreeMap<u64, (Callback, oneshot::Sender<Glimpsed>)>,
     by_grant: BTreeMap<(InodeId, u64), u64>,
+    /// They are numbered with the recalls, and end with the poll that shows their receipt.
+    hints: VecDeque<(u64, Hint)>,
 }
 
 impl RecallQueue {
     /// Waits for recalls with numbers above `after`.
     pub async fn after(&self, after: u64) -> Recalls {
+        self.queue.tell(|queue| queue.hints.retain(|(number, _)| *number > after));
+
         let newer = |queue: &Queue| {
             let recalls = queue.by_number.range(after.saturating_add(1)..).take(BATCH_MAX);
-            Some(recalls.map(|(number, (recall, _))| (*number, recall.clone())).collect::<Recalls>()).filter(|all| !all.is_empty())
+            let mut all = Recalls::from_iter(recalls.map(|(number, (recall, _))| (*number, recall.clone())));
+            let hints = queue.hints.iter().filter(|(number, _)| *number > after);
+            all.extend(hints.map(|(number, hint)| (*number, Callback::Hint(hint.clone()))));
+            all.sort_by_key(|(number, _)| *number);
+            all.truncate(BATCH_MAX);
+            Some(all).filter(|all| !all.is_empty())
         };
         let mut recalls = self.queue.until(newer).await;
         if Caller::current().release.protocol() < Protocol::V5 {
@@ -95,6 +107,15 @@ impl SessionEvents for RecallQueue {
     fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
         let answered = self.push((ino, stamp), Callback::Peek { ino, stamp, wanted });
         Box::pin(async { answered.await.unwrap_or(Glimpsed::Returned) })
+    }
+
+    fn hint(&self, hint: Hint) {
+        self.queue.tell(|queue| {
+            if queue.hints.len() < HINTS_MAX {
+                queue.last += 1;
+                queue.hints.push_back((queue.last, hint));
+            }
+        });
     }
 
     fn losses_received(&self, files: &[InodeId]) {
