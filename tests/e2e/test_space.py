@@ -52,6 +52,19 @@ def settled(c):
     return s["debt"] == {**s["debt"], "cleaning_bytes": 0, "deleting": 0}
 
 
+@pytest.mark.parametrize("rounds", [2, full(12)])
+def test_a_deleted_file_makes_room_at_once_even_if_it_was_never_synced(roomy, rounds):
+    path, piece = roomy.path("checkpoint"), os.urandom(MIB)
+    for _ in range(rounds):
+        with open(path, "wb", buffering=0) as file:
+            for _ in range(238):
+                file.write(piece)
+        os.unlink(path)
+
+    with open(path, "wb") as file:
+        os.posix_fallocate(file.fileno(), 0, 238 * MIB)
+
+
 @pytest.mark.full
 def test_msync_reports_a_full_cluster_and_succeeds_after_a_delete(small):
     data = os.urandom(24 * MIB)

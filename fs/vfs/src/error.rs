@@ -18,7 +18,7 @@ pub fn from_meta(e: MetaError) -> Error {
         MetaError::TooManyLinks => Error::TooManyLinks,
         MetaError::NeedsUpgrade => Error::NotSupported,
         MetaError::NoSpace => Error::NoSpace,
-        MetaError::QuotaExceeded => Error::QuotaExceeded,
+        MetaError::QuotaExceeded | MetaError::OverQuota(_) => Error::QuotaExceeded,
         MetaError::CrossesQuota => Error::CrossesQuota,
         MetaError::FileTooLarge => Error::FileTooLarge,
         other => {

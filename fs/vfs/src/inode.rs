@@ -6,6 +6,7 @@
 //!
 //! The reference counts, the delegation, the attributes and the error log are shared. Every other field is private to one part.
 
+use crate::allocation::Allocation;
 use crate::data::FileData;
 use crate::data::batch::Batcher;
 use crate::delegations::SessionHold;
@@ -58,6 +59,7 @@ pub struct State {
     /// Under a grant: committed attributes with our own unpublished changes.
     pub attr: Option<Attr>,
     pub errors: ErrorLog,
+    pub(crate) allocation: Allocation,
     pub(crate) data: FileData,
     pub(crate) namespace: InodeNames,
     pub(crate) kernel: KernelCache,
@@ -157,6 +159,8 @@ impl State {
         let unwritten = self.data.unwritten_bytes();
         // Overwrites count twice until they are published; never more than the size would take, unless more is mapped already.
         let stored = a.mapped.max((a.mapped + unwritten).min(a.size.next_multiple_of(4096)));
+        // A mapping stores without a request, and tar does not look for data in a file without blocks.
+        let stored = stored.max(self.allocation.bytes()).max(u64::from(self.writers > 0 && a.size > 0));
         FileAttr {
             node,
             kind: a.kind,

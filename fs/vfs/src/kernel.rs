@@ -264,6 +264,11 @@ impl KernelCache {
 }
 
 impl State {
+    /// The ascending ranges from `offset` on in which a mapping may have stored bytes that the kernel has not sent yet.
+    pub(crate) fn possible_stores(&self, offset: u64) -> Vec<Range<u64>> {
+        if self.writers > 0 { self.kernel.pages.filled_from(offset) } else { Vec::new() }
+    }
+
     /// The kernel may have kept pages of this range, although a recall is under way.
     pub fn kept_meanwhile(&mut self, range: &Range<u64>) {
         if self.lease.is_held() && !self.lease.may_cache() {
@@ -311,8 +316,11 @@ impl Kernel {
         // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
         let current = st.attr.is_some() && (!contended || (st.kernel.in_kernel && st.kernel.invalidations.is_empty()));
         let is_readable = st.errors.reads() != Reads::Refused && !st.errors.reads().was_just_reported();
-        let valid = if st.lease.may_cache() && current && is_readable { timeout } else { Duration::ZERO };
-        (st.overlay(committed, self.tables.node_of(inode.ino)), valid)
+        let attr = st.overlay(committed, self.tables.node_of(inode.ino));
+        // Such a file gets a block when it is opened for writing, and an open does not expire the attributes.
+        let is_one_hole = attr.kind == Kind::File && attr.size > 0 && attr.blocks == 0;
+        let valid = if st.lease.may_cache() && current && is_readable && !is_one_hole { timeout } else { Duration::ZERO };
+        (attr, valid)
     }
 
     pub(crate) async fn collect_mapped_stores(&self, inode: &Arc<Inode>) {

@@ -2,7 +2,28 @@
 
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::rng::Rng;
+use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult, Reply};
 use std::time::Duration;
+
+/// An attempt fails again only if another writer has taken the room, so the quota is full in the end.
+const QUOTA_ATTEMPTS_MAX: usize = 64;
+
+/// Submits `command`, and again whenever the leader answers that deleted files have made room for it.
+pub async fn while_quota_has_room<F>(command: Command, submit: impl Fn(Command) -> F) -> MetaResult<Reply>
+where
+    F: Future<Output = MetaResult<Reply>>,
+{
+    let may_repeat = command.may_exceed_quota();
+    let mut next = Some(command);
+    for _ in 0..QUOTA_ATTEMPTS_MAX {
+        let Some(command) = (if may_repeat { next.clone() } else { next.take() }) else { break };
+        match submit(command).await {
+            Err(error) if error.is_quota_has_room() => {}
+            done => return done,
+        }
+    }
+    Err(MetaError::QuotaExceeded)
+}
 
 /// Between three and five quarters of `pause`, so that clients which failed together do not return together.
 pub fn jitter(rng: &mut Rng, pause: Duration) -> Duration {

@@ -50,7 +50,7 @@ impl Timed {
             Command::Unlink { .. } | Command::Rmdir { .. } | Command::DeleteObject { .. } => Self::Remove,
             Command::DeleteObjectWithAgent { .. } => Self::Remove,
             Command::Rename { .. } | Command::RenameWithWhiteout { .. } => Self::Rename,
-            Command::SetAttr { .. } | Command::SetXattr(_) | Command::Truncate { .. } => Self::Setattr,
+            Command::SetAttr { .. } | Command::SetAttrAs { .. } | Command::SetXattr(_) | Command::Truncate { .. } => Self::Setattr,
             Command::Publish(_) | Command::Write(..) => Self::Publish,
             Command::Batch(_) => Self::Batch,
             Command::PutObject(_) | Command::PutObjectWithUmask(..) | Command::PutPart { .. } => Self::PutObject,

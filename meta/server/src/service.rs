@@ -48,6 +48,7 @@ mod restore;
 mod scope;
 mod session;
 mod shares;
+mod shortage;
 mod stalls;
 mod status;
 mod storage;

@@ -144,6 +144,11 @@ pub enum Feature {
     Guesses,
     /// The session of a silent mount outlives its lease, until another client needs what it holds.
     Lingering,
+    /// A deleted file can leave its quotas before it is freed, and a removed version leaves them at once.
+    ReleasedOrphans,
+    /// Root's `chown` passes quotas, an uncovered version must fit them, and a refusal names its quota.
+    /// The default limit does not apply to the users that gateways run as.
+    QuotaCallers,
 }
 
 impl Feature {
@@ -171,6 +176,7 @@ impl Feature {
             Guesses => FormatLevel::V9,
             Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,
             Lingering => FormatLevel::V9,
+            ReleasedOrphans | QuotaCallers => FormatLevel::V9,
         }
     }
 }

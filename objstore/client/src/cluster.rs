@@ -330,6 +330,10 @@ impl Objects for Cluster {
         &self.admission
     }
 
+    fn refresh_space(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.refresh_reports())
+    }
+
     fn space(&self, code: Code) -> UsableSpace {
         if let Some(store) = self.external() {
             return external::space(&**store);

@@ -156,6 +156,11 @@ pub trait Objects: Send + Sync + 'static {
     /// What writes of `code` can use.
     fn space(&self, code: Code) -> UsableSpace;
 
+    /// Asks the OSDs for the reports behind [`Self::space`], which can otherwise lag behind a deletion.
+    fn refresh_space(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// Which of these stripes lie together on the OSD with the least room: those with the same number end together there, and give back
     /// whole what they took. `None`: nothing is known of it.
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {

@@ -14,10 +14,10 @@ use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError, MetaResult, MetaService, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
-use holdfast_objstore_base::level::CurrentLevel;
+use holdfast_objstore_base::level::{CurrentLevel, Feature};
 use holdfast_objstore_client::Objects;
 use holdfast_objstore_proto::Code;
-use holdfast_objstore_proto::meta::{Bucket, Command, Owner, Reply};
+use holdfast_objstore_proto::meta::{Bucket, Command, Owner, QuotaChange, Reply};
 use parking_lot::Mutex;
 use s3s::{S3, S3Request, S3Result};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -69,6 +69,8 @@ pub(crate) struct Session {
     pub meta: Arc<dyn Meta>,
     pub ids: IdPool,
     over: Arc<AtomicBool>,
+    /// See [`Inner::announce_user`].
+    has_announced_user: AtomicBool,
 }
 
 struct Events(Arc<AtomicBool>, Metrics);
@@ -106,7 +108,7 @@ async fn connect(service: &dyn MetaService, objects: &dyn Objects, metrics: &Met
     let over = Arc::new(AtomicBool::new(false));
     let meta = service.connect("s3", false, Arc::new(Events(over.clone(), metrics.clone()))).await?;
     objects.admission().add_session(meta.session().0, meta.space_lease());
-    Ok(Arc::new(Session { ids: IdPool::new(meta.clone()), meta, over }))
+    Ok(Arc::new(Session { ids: IdPool::new(meta.clone()), meta, over, has_announced_user: AtomicBool::new(false) }))
 }
 
 impl Door {
@@ -200,8 +202,21 @@ impl Inner {
         session.meta.bucket(Bytes::copy_from_slice(name.as_bytes())).await.map_err(meta_error)
     }
 
+    /// Exempts the gateway's own user from the default limit. After a failure, the next write tries again.
+    pub async fn announce_user(&self, session: &Session) {
+        let uid = self.config.owner.uid;
+        if uid != 0 && session.meta.has(Feature::QuotaCallers) && !session.has_announced_user.load(Ordering::Acquire) {
+            let noted = session.meta.submit(Command::Quota(QuotaChange::NoteGatewayUser { uid })).await;
+            session.has_announced_user.fetch_or(noted.is_ok(), Ordering::AcqRel);
+        }
+    }
+
     /// Runs a command, counted as a commit.
     pub async fn commit(&self, session: &Session, command: Command) -> MetaResult<Reply> {
+        if command.may_exceed_quota() {
+            self.announce_user(session).await;
+        }
+
         self.metrics.commits.inc();
         let reply = session.meta.submit(command).await;
         if matches!(reply, Err(MetaError::Evicted)) {

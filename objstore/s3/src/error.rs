@@ -43,6 +43,7 @@ pub fn meta(e: MetaError) -> S3Error {
         MetaError::QuotaExceeded => {
             return custom("QuotaExceeded", 403, "The quota of the bucket, directory, user or group is exceeded.".into());
         }
+        MetaError::OverQuota(which) => return custom("QuotaExceeded", 403, format!("The quota is exceeded: {which}.")),
         MetaError::KeyConflict(why) => return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {why}")),
         MetaError::Exists | MetaError::NotDir | MetaError::IsDir | MetaError::NotEmpty | MetaError::TooManyLinks => {
             return custom("KeyConflict", 409, format!("The key does not fit this bucket's tree: {e}"));

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import HOLDFAST, run, wait_for
+from cluster import HOLDFAST, Cluster, run, wait_for
 from support.loopback import Site
 from support.releases.fixtures import unpacked
 from support.s3.access import client, command, create_key
@@ -79,8 +79,6 @@ def test_a_user_reaches_the_limit_sees_why_and_deletes(cluster, cli):
     as_user(BOB, c.mnt, "head -c 3M /dev/zero > bobs; sync bobs")
     Path(c.path("roots")).write_bytes(bytes(13 * MIB))
     assert REFUSAL in as_user(BOB, c.mnt, f"chgrp {TEAM} bobs", check=False).stderr
-    with pytest.raises(OSError, match="quota"):
-        os.chown(c.path("bobs"), ALICE, -1)
     # The owner's quota holds, whoever writes.
     with pytest.raises(OSError, match="quota"), open(c.path("big"), "ab", buffering=0) as file:
         file.write(b"x")
@@ -122,6 +120,92 @@ def test_a_user_restores_as_much_as_the_quota_holds(cluster, cli, work):
     as_user(ALICE, cluster.mnt, "rm tree/1; head -c 1M /dev/zero > other; sync other")
     assert "the quota is exceeded" in as_user(ALICE, cluster.mnt, "$holdfast versions restore tree/1", check=False).stdout
     cli("meta", "check")
+
+
+def test_the_tools_of_root_keep_the_owner_of_a_file_that_fills_its_quota(cluster, cli, work):
+    cli("quota", "set", "home", "--user", ALICE, "--bytes", "5M")
+    cli("quota", "set", "home", "--group", ALICE, "--bytes", "5M")
+    as_user(ALICE, cluster.mnt, "yes | head -c 3M > file; chmod 600 file")
+    run("cp", "-a", cluster.path("file"), work)
+    run("tar", "-C", work, "-cf", f"{work}/archive", "file")
+
+    copies = [f"rsync -aI {work}/file .", f"tar -xf {work}/archive", f"cp -a {work}/file second", f"mv {work}/file third"]
+    for tool in ["sed -i 1s/y/n/ file", *copies]:
+        assert run("sh", "-ec", tool, cwd=cluster.mnt).stderr == ""
+        assert {(path.stat().st_uid, path.stat().st_gid) for path in Path(cluster.mnt).iterdir()} == {(ALICE, ALICE)}, tool
+    assert REFUSAL in as_user(ALICE, cluster.mnt, "echo more >> file", check=False).stderr
+    cli("meta", "check")
+
+
+def upload_in_one_part(s3, key, size):
+    """Returns the function that completes the upload."""
+    upload = {"Bucket": "home", "Key": key, "UploadId": s3.create_multipart_upload(Bucket="home", Key=key)["UploadId"]}
+    etag = s3.upload_part(**upload, PartNumber=1, Body=bytes(size))["ETag"]
+    return lambda: s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"ETag": etag, "PartNumber": 1}]})
+
+
+def test_a_deleted_file_makes_room_for_an_upload_and_for_chgrp(cluster, cli):
+    cli("quota", "set", "home", "--group", TEAM, "--bytes", "12M")
+    as_user(BOB, cluster.mnt, "head -c 10M /dev/zero > next; sync next")
+    s3 = client(cluster, create_key(cluster, "--uid", ALICE, "--gid", TEAM))
+    s3.put_object(Bucket="home", Key="first", Body=bytes(10 * MIB))
+    complete = upload_in_one_part(s3, "second", 10 * MIB)
+    with pytest.raises(ClientError, match=f"QuotaExceeded.*group {TEAM} has used {10 * MIB} of {12 * MIB} bytes"):
+        complete()
+
+    os.unlink(cluster.path("first"))
+    complete()
+    s3.delete_object(Bucket="home", Key="second")
+    as_user(BOB, cluster.mnt, f"chgrp {TEAM} next")
+    cli("meta", "check")
+
+
+@pytest.mark.parametrize("bucket", ["home", "flat"])
+def test_a_version_counts_for_its_owner_only_while_it_is_current(cluster, cli, bucket):
+    root = cluster.s3()
+    root.create_bucket(Bucket="flat")
+    root.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
+    cli("quota", "set", bucket, "--user", ALICE, "--bytes", "10M")
+    s3 = client(cluster, create_key(cluster, "--uid", ALICE))
+    old = s3.put_object(Bucket=bucket, Key="old", Body=bytes(8 * MIB))["VersionId"]
+    marker = s3.delete_object(Bucket=bucket, Key="old")["VersionId"]
+    hidden = s3.put_object(Bucket=bucket, Key="shrunk", Body=bytes(8 * MIB))["VersionId"]
+    small = s3.put_object(Bucket=bucket, Key="shrunk", Body=b"")["VersionId"]
+    s3.put_object(Bucket=bucket, Key="new", Body=bytes(8 * MIB))
+
+    for key, version in [("old", marker), ("shrunk", small)]:
+        with pytest.raises(ClientError, match=f"QuotaExceeded.*user {ALICE}"):
+            s3.delete_object(Bucket=bucket, Key=key, VersionId=version)
+    s3.delete_object(Bucket=bucket, Key="shrunk", VersionId=hidden)
+    assert usage(cli, bucket)["user", ALICE] == (8 * MIB, 2)
+
+    s3.delete_object(Bucket=bucket, Key="new")
+    s3.delete_object(Bucket=bucket, Key="old", VersionId=marker)
+    assert s3.head_object(Bucket=bucket, Key="old")["VersionId"] == old
+    cli("meta", "check")
+
+
+def test_the_default_limit_spares_the_user_that_the_gateway_runs_as(work):
+    service = 41999
+    os.chown(work, service, service)
+    c = Cluster(work, osds=1, mount=False)
+    # The capability lets the user reach the binary.
+    as_service = f"setpriv --reuid {service} --regid {service} --clear-groups --inh-caps +dac_read_search --ambient-caps +dac_read_search"
+    c.command = lambda up=c.command: [*as_service.split(), *up()]
+    try:
+        c.start()
+        command(c, "quota", "set", "home", "--default-user", "--bytes", "2M")
+        for size in (17 * MIB, 3 * MIB):
+            client(c, create_key(c)).put_object(Bucket="home", Key=f"shared{size}", Body=bytes(size))
+            with pytest.raises(ClientError, match=f"QuotaExceeded.*user {ALICE} has used 0 of {2 * MIB} bytes"):
+                client(c, create_key(c, "--uid", ALICE)).put_object(Bucket="home", Key="own", Body=bytes(size))
+
+        command(c, "quota", "set", "home", "--user", service, "--bytes", "20M")
+        with pytest.raises(ClientError, match=f"QuotaExceeded.*user {service}"):
+            c.s3().put_object(Bucket="home", Key="more", Body=b"x")
+        command(c, "meta", "check")
+    finally:
+        c.destroy()
 
 
 def test_clones_and_exports_and_bad_input(cluster, cli, work):
@@ -210,8 +294,6 @@ def test_one_user_on_eight_mounts_is_stopped_through_a_failover_and_the_others_g
         assert as_user(BOB + number, mount.mnt, work.format(f"later{number}")).stderr == ""
 
     as_user(ALICE, mounts[0].mnt, "rm more m?")
-    # No deleted file is freed until the lease of the dead leader's gateway has ended.
-    wait_for("the deleted files to be freed", lambda: ("user", ALICE) not in usage(cli, "shared"))
     assert fill(ALICE, mounts[0].mnt, "again") == limit
     wait_for("the usage to equal a recount", lambda: usage(cli, "shared") == recount(mounts[1].mnt))
     cli("meta", "check")

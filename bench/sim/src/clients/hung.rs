@@ -120,6 +120,10 @@ impl Objects for Hung {
         self.inner.admission()
     }
 
+    fn refresh_space(&self) -> BoxFuture<'_, ()> {
+        self.inner.refresh_space()
+    }
+
     fn space(&self, code: Code) -> UsableSpace {
         self.inner.space(code)
     }

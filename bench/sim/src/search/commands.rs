@@ -38,8 +38,8 @@ macro_rules! changes {
 
 commands! {
     Files: OpenSession CloseSession GrantStripes GrantInodes Create Link Unlink Rmdir Rename SetAttr Truncate Publish CreateBucket
-        ReapOrphan ForgetStripes Pack Relocate RelocateUnshared Restage RaiseIncarnation RaiseFormatLevel OpenLeasedSession UpdateMap DiscardStripes
-        SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan ChangeLease;
+        ReapOrphan ForgetStripes Pack Relocate RelocateUnshared Restage RaiseIncarnation RaiseFormatLevel OpenLeasedSession UpdateMap
+        DiscardStripes SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan ChangeLease SetAttrAs;
     LostMounts: Evict;
     Clones: DeleteBucket Bucket;
     Objects: PutObject DeleteObject CreateUpload PutPart CompleteUpload AbortUpload SetObjectHeader PutObjectWithUmask
@@ -66,7 +66,7 @@ changes! {
     EventChange: SetRules Keep Listen CreateWebhook SetWebhook DeleteWebhook Delivered Trim;
     HoldChange: Begin Seal Complete Release Purge GiveWay NameFile;
     ProtectionChange: EnableVersioning SuspendVersioning Lock Lifecycle;
-    QuotaChange: Set BeginCensus Count Counted SetOwners CountOwners;
+    QuotaChange: Set BeginCensus Count Counted SetOwners CountOwners Release NoteGatewayUser;
     RepackChange: Split List Unlist SetPaused;
     ReplicationChange: Pin Unpin Attach Demote Configure RequestRound RequestVerification ReleaseHeld Begin RollBack Receive Advance
         Confirm Verified Promote Follow;

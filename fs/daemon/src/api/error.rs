@@ -51,7 +51,7 @@ impl Error {
             MetaError::Invalid(_) | MetaError::NameTooLong => Kind::Invalid,
             MetaError::NotFound | MetaError::NoSuchBucket => Kind::NotFound,
             MetaError::Exists | MetaError::BucketExists => Kind::Exists,
-            MetaError::NoSpace | MetaError::QuotaExceeded => Kind::Full,
+            MetaError::NoSpace | MetaError::QuotaExceeded | MetaError::OverQuota(_) => Kind::Full,
             MetaError::NotLeader | MetaError::OutcomeUnknown(_) | MetaError::Retry(_) | MetaError::Evicted => Kind::Unavailable,
             _ => Kind::Refused,
         };

@@ -10,7 +10,7 @@ use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use crate::types::{Error, Result};
 use holdfast_objstore_client as objects;
-use holdfast_objstore_client::space::{Buffers, Reservation};
+use holdfast_objstore_client::space::{Buffers, Claim, Reservation};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use prometheus_client::metrics::counter::Counter;
 use std::pin::pin;
@@ -65,6 +65,10 @@ impl Buffers for Writer {
     fn awaits_space(&self) -> bool {
         self.tables.awaits_space()
     }
+
+    fn is_deleting(&self) -> bool {
+        self.garbage.has_shards()
+    }
 }
 
 /// What a stripe that was refused remembers.
@@ -75,6 +79,10 @@ pub(crate) struct RoomWait {
 }
 
 impl State {
+    fn is_deleted_with_landed_data(&self) -> bool {
+        self.is_nameless() && self.opens == 0 && !self.data.unpublished.pending.is_empty()
+    }
+
     /// Whether a Publish would free committed data, without waiting for the queue as that of a share does.
     fn has_landed_overwrites(&self) -> bool {
         let first = self.data.unpublished.pending.iter().next();
@@ -103,6 +111,11 @@ impl Writer {
             return Ok(Some(WriteSpace { reservation, is_tight: false }));
         }
 
+        // Not after the refusal: the queue may then be waiting for this write's flight.
+        if is_delegated || admission.is_tight(session, code) {
+            Box::pin(self.commit_deletions(&s, write.inode)).await?;
+        }
+
         let admit = async {
             if is_delegated {
                 self.write_back_buffered().await;
@@ -123,6 +136,41 @@ impl Writer {
             Err(objects::Error::Full) => Err(Error::NoSpace),
             Err(_) => Ok(None),
         }
+    }
+
+    /// `NoSpace` if `bytes` would not fit after all pending deletions. It reserves nothing.
+    pub(crate) async fn check_space(&self, inode: &Inode, bytes: u64) -> Result<()> {
+        let space = || self.tables.objects.space(self.tables.code());
+        // While too few OSDs are in service, the space is unknown.
+        let fits = |space: objects::UsableSpace| space.total == 0 || bytes <= space.free;
+        if fits(space()) {
+            return Ok(());
+        }
+
+        let s = self.tables.current_session();
+        let deletions = async {
+            self.commit_deletions(&s, inode).await?;
+            let until = tokio::time::Instant::now() + WAIT_MAX;
+            loop {
+                // The mount keeps the unpublished data of a deleted file until the leader has freed that file.
+                let keeps_deleted = self.active_inodes().iter().any(|inode| inode.state.lock().is_deleted_with_landed_data());
+                let is_freeing = self.tables.objects.admission().await_reclaimer(s.id, Claim::New).await;
+                self.tables.objects.refresh_space().await;
+                if fits(space()) {
+                    return Ok(());
+                }
+                if !(is_freeing || keeps_deleted) || s.is_over() || tokio::time::Instant::now() >= until {
+                    return Err(Error::NoSpace);
+                }
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        if bytes > space().total { Err(Error::NoSpace) } else { Box::pin(s.telling(inode.ino, deletions)).await }
+    }
+
+    /// `NoSpace` if that would wait during a stall. The caller learns of an ended session at its next step.
+    async fn commit_deletions(&self, s: &Session, inode: &Inode) -> Result<()> {
+        s.stall.cancels(pin!(s.telling(inode.ino, s.queue.commit_deletions()))).await.map(drop)
     }
 
     /// What is buffered was told to have succeeded: where room is short it goes to the devices before anything that might take its room.

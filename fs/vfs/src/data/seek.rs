@@ -2,6 +2,8 @@
 //!
 //! Extents have any byte offset, but only whole blocks are reported as holes. GNU tar copies the reported ranges into its sparse map,
 //! and other readers extract the wrong bytes if a range is not a multiple of 512 bytes.
+//!
+//! A mapping stores to the kernel's pages without a request. While the file is open for writing, each such page counts as data.
 
 use crate::data::Reader;
 use crate::data::map::chunk_range;
@@ -11,6 +13,7 @@ use crate::inode::{Inode, State};
 use crate::types::{BLKSIZE, Error, HandleId, Result, Seek};
 use holdfast_meta_client::Use;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
+use std::sync::Arc;
 
 const BLOCK_BYTES: u64 = BLKSIZE as u64;
 
@@ -20,14 +23,42 @@ impl Reader {
         self.tables.metrics().vfs_ops.inc();
         let inode = self.tables.handle(id)?.inode.clone();
         inode.check_readable(id).await?;
+        // A page leaves these ranges only after its bytes have arrived, so they are read first.
+        let stores = inode.state.lock().possible_stores(offset);
+
+        if seek == Seek::Data {
+            let stored = match self.seek_in_layers(&inode, offset, seek).await {
+                Err(Error::NoSuchOffset) if !stores.is_empty() => None,
+                found => Some(found?),
+            };
+            let Some(first) = stores.first().map(|range| range.start) else { return stored.ok_or(Error::NoSuchOffset) };
+            let size = self.delegations.current_attr(&inode).await?.size;
+            let mapped = (first < size).then(|| offset.max(first - first % BLOCK_BYTES));
+            return stored.into_iter().chain(mapped).min().ok_or(Error::NoSuchOffset);
+        }
+
+        let mut hole = self.seek_in_layers(&inode, offset, seek).await?;
+        for range in stores {
+            if range.start < hole.saturating_add(BLOCK_BYTES) && hole < range.end {
+                let after = range.end.checked_next_multiple_of(BLOCK_BYTES).unwrap_or(u64::MAX);
+                hole = match self.seek_in_layers(&inode, after, seek).await {
+                    Err(Error::NoSuchOffset) => return Ok(self.delegations.current_attr(&inode).await?.size.max(hole)),
+                    found => found?,
+                };
+            }
+        }
+        Ok(hole)
+    }
+
+    async fn seek_in_layers(&self, inode: &Arc<Inode>, offset: u64, seek: Seek) -> Result<u64> {
         let mut at = offset - offset % BLOCK_BYTES;
         // The first block boundary after the data seen so far.
         let mut hole_start = at;
         loop {
-            let size = match self.delegations.hold(&inode, Use::Read).await? {
+            let size = match self.delegations.hold(inode, Use::Read).await? {
                 // Shared: all of it counts as data, which is always allowed.
                 Mode::Through(_) => {
-                    let size = self.delegations.current_attr(&inode).await?.size;
+                    let size = self.delegations.current_attr(inode).await?.size;
                     return (offset < size).then_some(if seek == Seek::Data { offset } else { size }).ok_or(Error::NoSuchOffset);
                 }
                 Mode::Held => inode.state.lock().size(),
@@ -41,7 +72,7 @@ impl Reader {
             let range = at..chunk_range((at / CHUNK_BYTES) as u32).end.min(size);
             // The maps of the next chunks will be wanted too.
             let wanted = at..(range.end + 64 * CHUNK_BYTES).min(size);
-            let Some(sources) = self.layers(&inode, &range, &wanted).await? else { continue };
+            let Some(sources) = self.layers(inode, &range, &wanted).await? else { continue };
             for source in sources {
                 let (hole, len) = match source {
                     Source::Hole(n) => (true, n),
@@ -57,7 +88,7 @@ impl Reader {
                 at += len;
             }
             if seek == Seek::Data {
-                at = self.next_data(&inode, at).await?.unwrap_or(size).max(at);
+                at = self.next_data(inode, at).await?.unwrap_or(size).max(at);
             }
             // Where metadata is at hand nothing above waits, and the thread serves others too.
             tokio::task::yield_now().await;

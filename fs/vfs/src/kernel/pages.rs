@@ -105,6 +105,19 @@ impl Pages {
         self.filled.gaps_within(range, skipped_min)
     }
 
+    /// The ascending ranges from `offset` on that the kernel may have read into pages. A mapping can store to a hole only there.
+    pub fn filled_from(&self, offset: u64) -> Vec<Range<u64>> {
+        let rest = offset..u64::MAX;
+        if self.is_inherited {
+            return vec![rest];
+        }
+
+        let leaving = self.invalidations.iter().filter_map(|taken| taken.filled.as_ref());
+        let mut ranges = Vec::from_iter(self.filled.ranges().iter().chain(leaving).filter_map(|range| overlap(range, &rest)));
+        ranges.sort_by_key(|range| range.start);
+        ranges
+    }
+
     /// The part of `range` that may be stale after a change of it.
     pub fn stale(&self, route: Route, range: &Range<u64>) -> Option<Range<u64>> {
         if route == Route::Unknown || self.is_inherited {

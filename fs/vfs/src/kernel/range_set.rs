@@ -23,6 +23,10 @@ impl RangeSet {
         self.0.is_empty()
     }
 
+    pub fn ranges(&self) -> &[Range<u64>] {
+        &self.0
+    }
+
     pub fn clear(&mut self) {
         self.0.clear();
     }

@@ -10,6 +10,7 @@ use crate::kernel::refresh::{Outdated, Waiter};
 use crate::names::Names;
 use crate::types::{AttrReply, Caller, Error, HandleId, NodeId, Result};
 use holdfast_meta_client::Use;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, AttrChange, Command, Kind, TimeNs};
 use std::sync::Arc;
 
@@ -51,7 +52,12 @@ impl Names {
     }
 
     /// One SetAttr in the inode's order.
-    pub(crate) async fn change_attr(&self, inode: &Arc<Inode>, mut change: AttrChange) -> Result<Attr> {
+    pub(crate) async fn change_attr(&self, inode: &Arc<Inode>, change: AttrChange) -> Result<Attr> {
+        self.change_attr_as(None, inode, change).await
+    }
+
+    /// The same for a change that may give the inode to another owner. No quota refuses that to root.
+    pub(crate) async fn change_attr_as(&self, caller: Option<Caller>, inode: &Arc<Inode>, mut change: AttrChange) -> Result<Attr> {
         if let Some(attr) = self.queue_attr_change(&self.delegations.session().await?, inode, change).await? {
             return Ok(attr);
         }
@@ -77,7 +83,11 @@ impl Names {
             };
             change.mode = Some(without_suid(known)).filter(|mode| *mode != known);
         }
-        let attr = self.delegations.submit_attr(&s, Command::SetAttr { ino: inode.ino, change }).await?;
+        let command = match caller.filter(|_| change.uid.or(change.gid).is_some() && s.meta.has(Feature::QuotaCallers)) {
+            Some(caller) => Command::SetAttrAs { ino: inode.ino, change, caller: caller.uid },
+            None => Command::SetAttr { ino: inode.ino, change },
+        };
+        let attr = self.delegations.submit_attr(&s, command).await?;
         if may_move_usage {
             self.quotas.expire_owner(super::quota::owner_of(&attr));
         }

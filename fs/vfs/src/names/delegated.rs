@@ -65,7 +65,7 @@ fn remove_entry(dir: &mut Attr, victim: &mut Attr, expects_dir: bool, now: TimeN
 
 /// Call it when the removal of a name of the file has been queued.
 pub(super) fn hurry_if_large(s: &Session, st: &State) {
-    if st.data.committed_size() >= LARGE_FILE_BYTES {
+    if st.data.committed_size().max(st.size()) >= LARGE_FILE_BYTES {
         s.queue.hurry(st.namespace.queued);
     }
 }

@@ -7,7 +7,7 @@
 mod allowance;
 mod report;
 
-pub(crate) use allowance::{Reservation, WINDOW_BYTES_MIN};
+pub(crate) use allowance::Reservation;
 
 use crate::inode::{Inode, Scope, State};
 use crate::names::Names;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The wait for deleted files to be freed. It covers two grace periods of the leader's reaper.
+/// The wait for deleted files below format level 9, where the leader cannot release them. It covers two grace periods of the leader's reaper.
 const REAPER_WAIT: Duration = Duration::from_secs(5);
 const REAPER_POLL: Duration = Duration::from_millis(50);
 /// The pause while the mount's other operations fill the window.
@@ -128,7 +128,7 @@ impl Names {
         let s = self.delegations.session().await?;
         let view = Box::pin(self.quota_view(&s, inode)).await.map_err(|e| self.delegations.meta_error(&s, e))?;
         // What is about to be freed does not count, so that a purge makes room at once.
-        if view.replaced_bytes.is_some_and(|bytes| bytes > view.bucket.room().bytes.saturating_add(view.bucket.unlinked.bytes)) {
+        if view.replaced_bytes.is_some_and(|bytes| bytes > view.bucket.room_after_deletions().bytes) {
             return Err(Error::QuotaExceeded);
         }
         self.quotas.overwritable.lock().1.insert(inode.ino);
@@ -186,8 +186,7 @@ impl Names {
             if has_committed && view.has_room(need) {
                 tokio::time::sleep(WINDOW_POLL).await;
             } else if has_committed {
-                let is_futile = allowances.is_wait_futile(&view, need, waited >= REAPER_WAIT);
-                if is_futile || !view.is_worth_waiting(need) {
+                if waited >= REAPER_WAIT || !view.is_reaping || !view.lacks_room_beside_deletions(need) {
                     return Err(Error::QuotaExceeded);
                 }
                 waited += REAPER_POLL;
@@ -208,7 +207,7 @@ impl Names {
     /// The same, with their usage and that of `owner`.
     async fn ask(&self, s: &Session, inode: &Inode, owner: Owner) -> Result<(QuotaView, QuotaWriters, Scope)> {
         let grant = inode.state.lock().lease.current();
-        let asked = or_unlimited(s.meta.quota_window(self.tables.bucket.id, target_of(inode), owner).await);
+        let asked = or_unlimited(s.telling(inode.ino, s.meta.quota_window(self.tables.bucket.id, target_of(inode), owner)).await);
         let (view, writers) = asked.map_err(|e| self.delegations.meta_error(s, e))?;
         self.quotas.allowances.note_revision(&view);
 

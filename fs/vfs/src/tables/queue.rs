@@ -58,6 +58,8 @@ struct Waiting {
     /// The last batch was full, and left the queue before its turn.
     follows_full: bool,
     last_directory_rename: u64,
+    /// The newest entry that may delete data.
+    last_deletion: u64,
     has_task: bool,
 }
 
@@ -76,6 +78,11 @@ impl Entry {
     /// The file whose dirty data has its place here.
     pub fn written_file(&self) -> Option<&Arc<Inode>> {
         if self.step.is_none() { Some(&self.inodes[0]) } else { self.replacement() }
+    }
+
+    fn may_delete_data(&self) -> bool {
+        use Change::{Empty, Move, Rename, Unlink, UnlinkClaimed};
+        matches!(self.step, Some(Step { change: Unlink { .. } | UnlinkClaimed { .. } | Rename { .. } | Move { .. } | Empty { .. }, .. }))
     }
 
     /// Folds `next` into this entry if one step can do both, as with the chown, chmod and utimes of an unpacked file.
@@ -159,6 +166,9 @@ impl Queue {
                 && entry.inodes[1].kind == Kind::Dir
             {
                 waiting.last_directory_rename = waiting.last;
+            }
+            if entry.may_delete_data() {
+                waiting.last_deletion = waiting.last;
             }
             let number = waiting.last;
             waiting.unsettled.add(number, &entry);
@@ -321,6 +331,12 @@ impl Queue {
     /// The path of any file may depend on these.
     pub async fn commit_directory_renames(&self) -> Result<()> {
         let last = self.waiting.lock().last_directory_rename;
+        self.commit_through(last).await
+    }
+
+    /// The leader frees no space for a deletion that is still queued.
+    pub async fn commit_deletions(&self) -> Result<()> {
+        let last = self.waiting.lock().last_deletion;
         self.commit_through(last).await
     }
 

@@ -144,6 +144,7 @@ impl Vfs {
                 self.delegations.note_write_use(inode.ino, &mut st);
             }
             if st.opens == 0 {
+                st.allocation = Default::default();
                 self.delegations.unpin(inode, &mut st);
                 self.kernel.note_held(inode, &mut st);
                 st.kernel.set_drops_pages(false);

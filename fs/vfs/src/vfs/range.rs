@@ -7,12 +7,12 @@ use crate::data::write::FILE_BYTES_MAX;
 use crate::delegations::acquire::Mode;
 use crate::handle::Handle;
 use crate::inode::Inode;
-use crate::names::quota::{Reservation, WINDOW_BYTES_MIN, owner_of};
+use crate::names::quota::{Reservation, owner_of};
 use crate::tables::session::unexpected;
 use crate::types::{CopyArgs, Error, HandleId, NodeId, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
-use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, RangeContent, Reply};
+use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, RangeContent, Reply, WINDOW_BYTES_MIN};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -24,6 +24,20 @@ impl Vfs {
     pub async fn fallocate(&self, id: HandleId, mode: i32, offset: u64, len: u64) -> Result<()> {
         self.tables.metrics().vfs_ops.inc();
         let inode = self.writable_inode(id)?;
+        self.change_allocation(id, inode.clone(), mode, offset, len).await?;
+
+        let range = offset..offset.saturating_add(len).min(FILE_BYTES_MAX);
+        let mut st = inode.state.lock();
+        if mode & libc::FALLOC_FL_PUNCH_HOLE != 0 {
+            st.allocation.punch(range);
+        } else {
+            let (stored, size) = st.attr.as_ref().map_or((0, 0), |attr| (attr.mapped + st.data.unwritten_bytes(), attr.size));
+            st.allocation.add(range, stored, size);
+        }
+        Ok(())
+    }
+
+    async fn change_allocation(&self, id: HandleId, inode: Arc<Inode>, mode: i32, offset: u64, len: u64) -> Result<()> {
         let keep_size = mode & libc::FALLOC_FL_KEEP_SIZE != 0;
         let (content, allocates) = match mode & !libc::FALLOC_FL_KEEP_SIZE {
             0 => (RangeContent::Unchanged, true),
@@ -38,11 +52,7 @@ impl Vfs {
             if end > FILE_BYTES_MAX {
                 return Err(Error::FileTooLarge);
             }
-            // While too few OSDs are in service, the space is unknown.
-            let space = self.tables.objects.space(self.tables.code());
-            if space.total > 0 && len.saturating_sub(stored) > space.free {
-                return Err(Error::NoSpace);
-            }
+            self.writer.check_space(&inode, len.saturating_sub(stored)).await?;
             if content == RangeContent::Unchanged && (keep_size || end <= attr.size) {
                 return self.names.change_attr(&inode, AttrChange { ctime: Some(self.tables.now()), ..Default::default() }).await.map(drop);
             }

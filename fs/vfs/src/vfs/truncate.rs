@@ -49,6 +49,7 @@ impl Vfs {
                 break mode;
             }
         };
+        inode.state.lock().allocation.truncate(size);
         if size == 0 {
             // No older contents remain.
             inode.state.lock().errors.set_reads(Reads::Allowed);
@@ -149,7 +150,7 @@ impl Vfs {
             }
             change.mode = Some(mode);
         }
-        let attr = self.names.change_attr(&inode, change).await?;
+        let attr = self.names.change_attr_as(Some(caller), &inode, change).await?;
         Ok(self.names.attr_reply(&inode, &attr))
     }
 }

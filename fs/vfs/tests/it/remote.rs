@@ -1,6 +1,7 @@
 //! Remote mounts of a real metadata replica on the simulated network. Time is simulated.
 
 mod delegated_locks;
+mod deletions;
 mod downgrades;
 mod everyday;
 mod fences;

@@ -3,6 +3,7 @@
 use super::session::{OnDrop, Session, timed_out};
 use super::wire::{Answer, BATCH_MAX, Call, UPLOADS_MAX};
 use crate::MapPart;
+use crate::retry::while_quota_has_room;
 use crate::takeover::{Inherited, Takeover};
 use crate::{Claim, Claimed, Located, ObjectQuery, Prefetched, QuotaWriters};
 use crate::{Delegations, DirPage, DirQuery, Grant, Looked, Meta, MetaError, MetaResult, Use};
@@ -48,6 +49,28 @@ macro_rules! call {
             }
         })
     }};
+}
+
+async fn submit_once(session: Arc<Session>, command: Command) -> MetaResult<Reply> {
+    let closing = session.state.lock().holdings.unconfirmed_closes();
+    match (session.call(Call::Submit(Box::new(command))).await, closing) {
+        (Ok(Answer::Applied { reply, .. }), _) => Ok(reply),
+        (Ok(_), _) => Err(unexpected()),
+        (Err(MetaError::QuotaExceeded), Some(closing)) => {
+            await_closes(&session, closing).await?;
+            Err(MetaError::quota_has_room())
+        }
+        (Err(error), _) => Err(error),
+    }
+}
+
+/// A deleted file counts for its quotas until the leader knows of its last close, and a call can overtake that notice.
+async fn await_closes(session: &Session, closing: impl Future<Output = ()>) -> MetaResult<()> {
+    tokio::select! {
+        biased;
+        error = session.give_up(timed_out) => Err(error),
+        () = closing => Ok(()),
+    }
 }
 
 impl Meta for Remote {
@@ -255,7 +278,13 @@ impl Meta for Remote {
             return call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => (view, QuotaWriters::default()));
         }
         let ask = Call::QuotaWindow { bucket, target, owner };
-        call!(self.0, ask, Answer::QuotaWindow(view, owners, writers) => (QuotaView { owners, ..view }, writers))
+        Box::pin(async move {
+            let closing = self.0.state.lock().holdings.unconfirmed_closes();
+            if let Some(closing) = closing {
+                await_closes(&self.0, closing).await?;
+            }
+            call!(self.0, ask, Answer::QuotaWindow(view, owners, writers) => (QuotaView { owners, ..view }, writers)).await
+        })
     }
 
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
@@ -322,7 +351,7 @@ impl Meta for Remote {
 
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
         let session = self.0.clone();
-        Box::pin(Detach::begin(&self.0.runtime, call!(session, Call::Submit(Box::new(command)), Answer::Applied { reply, .. } => reply)))
+        Box::pin(Detach::begin(&self.0.runtime, while_quota_has_room(command, move |command| submit_once(session.clone(), command))))
     }
 
     fn inline_room(&self, _bytes: usize) -> bool {

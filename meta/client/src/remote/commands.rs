@@ -86,7 +86,7 @@ fn changed_inodes(command: &Command) -> Option<[InodeId; 2]> {
         Command::Create { dir, .. } | Command::Unlink { dir, .. } | Command::Rmdir { dir, .. } => Some([*dir; 2]),
         Command::Link { dir, ino, .. } => Some([*dir, *ino]),
         Command::Rename { from_dir, to_dir, .. } | Command::RenameWithWhiteout { from_dir, to_dir, .. } => Some([*from_dir, *to_dir]),
-        Command::SetAttr { ino, .. } | Command::Truncate { ino, .. } => Some([*ino; 2]),
+        Command::SetAttr { ino, .. } | Command::SetAttrAs { ino, .. } | Command::Truncate { ino, .. } => Some([*ino; 2]),
         Command::SetXattr(change) => Some([change.ino; 2]),
         Command::ChangeRange(change) => Some([change.ino; 2]),
         Command::Publish(publish) | Command::Write(_, publish) => Some([publish.ino; 2]),

@@ -31,6 +31,8 @@ pub(super) struct Holdings {
     downgrades: u64,
     /// Those of `downgrades` that the leader knows of.
     confirmed_downgrades: Arc<Told<u64>>,
+    closes: u64,
+    confirmed_closes: Arc<Told<u64>>,
 }
 
 impl Holdings {
@@ -136,8 +138,16 @@ impl Holdings {
         *count -= 1;
         if *count == 0 {
             self.opens.remove(&ino);
+            self.closes += 1;
             self.notices.push_back(Notice::Close(ino));
         }
+    }
+
+    /// Completes when the leader knows of all closes so far. `None` if it does already.
+    pub fn unconfirmed_closes(&self) -> Option<impl Future<Output = ()> + use<>> {
+        let count = self.closes;
+        let confirmed = (self.confirmed_closes.get() < count).then(|| self.confirmed_closes.clone())?;
+        Some(async move { confirmed.until(|confirmed| (*confirmed >= count).then_some(())).await })
     }
 
     pub fn has_notices(&self) -> bool {
@@ -155,6 +165,7 @@ impl Holdings {
             match *notice {
                 Notice::Return { ino, stamp } => self.confirmed.push_back((self.next_call, ino, stamp)),
                 Notice::Downgrade { .. } => self.confirmed_downgrades.tell(|confirmed| *confirmed += 1),
+                Notice::Close(_) => self.confirmed_closes.tell(|confirmed| *confirmed += 1),
                 Notice::Open(ino) => {
                     if let Some((_, verdict)) = self.opens.get(&ino) {
                         verdict.tell(|verdict| *verdict = Some(!stale.contains(&ino)));
@@ -173,6 +184,7 @@ impl Holdings {
         self.revoked = self.recalling.iter().copied().collect();
         self.confirmed.clear();
         self.notices.clear();
+        self.confirmed_closes.tell(|confirmed| *confirmed = self.closes);
         // No call reaches the new leader before this report.
         self.confirmed_downgrades.tell(|confirmed| *confirmed = self.downgrades);
         for (&ino, &(stamp, using)) in &self.grants {

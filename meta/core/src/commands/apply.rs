@@ -4,13 +4,14 @@ use crate::commands::{bucket, namespace, object, publish, truncate, upload};
 use crate::files::{orphan, relocate};
 use crate::sessions::session::{self, NOBODY, SERVICE_SESSION, Seen};
 use crate::sessions::{ids, incarnation};
-use crate::state::fail::{Done, Fail};
+use crate::state::fail::{Done, Fail, split};
+use crate::state::kv::Discarding;
 use crate::state::tx::{Ctx, Effects, Tx};
 use crate::storage::{packs, stripes};
 use crate::tracking::versions;
-use crate::{Kv, StateError};
+use crate::{Kv, KvRead, StateError};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::meta::{Command, MetaError, Reply, Request, Sender, TimeNs};
+use holdfast_objstore_proto::meta::{Command, MetaError, QuotaShortage, Reply, Request, Sender, TimeNs};
 
 /// Applies one request at log `index`, which grows from call to call; `now` is the leader's stamp, which goes back when its clock is corrected.
 /// Answers a request that was applied before from the session's table. An error is fatal: the state cannot be trusted.
@@ -20,11 +21,7 @@ pub fn apply(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -> Res
 
 /// The same, and what it means for the inline bytes that a service keeps beside the state.
 pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -> Result<(Reply, Effects), StateError> {
-    let umask = match request.command {
-        Command::PutObjectWithUmask(_, umask) | Command::CompleteUploadWithUmask { umask, .. } => Some(umask),
-        _ => None,
-    };
-    let ctx = Ctx { index, now, leader_now: now, session: request.session, umask, is_queued: matches!(request.command, Command::Batch(_)) };
+    let ctx = context(index, now, request);
     if request.session != NOBODY {
         match session::admit(kv, request) {
             Ok(Seen::New) => {}
@@ -50,14 +47,7 @@ pub fn apply_with(kv: &mut dyn Kv, index: u64, now: TimeNs, request: &Request) -
 /// Runs one command. The caller commits the transaction, also after a failure.
 pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Result<(Reply, Tx<'a>), StateError> {
     let mut tx = Tx::new(kv);
-    tx.request = crate::tracking::events::request_of(command);
-    let enforced = crate::tracking::quota::enforced(ctx, command);
-    let settled = run(&mut tx, ctx, command).and_then(|reply| {
-        crate::tracking::events::record_object_changes(&mut tx, ctx, command)?;
-        crate::tracking::finished::settle(&mut tx, ctx)?;
-        crate::tracking::usage::settle(&mut tx, enforced).map(|()| reply)
-    });
-    let reply = match settled {
+    let reply = match run_and_settle(&mut tx, ctx, command) {
         Ok(reply) => reply,
         Err(Fail::State(e)) => return Err(e),
         Err(Fail::Meta(e)) => {
@@ -67,6 +57,33 @@ pub(crate) fn attempt<'a>(kv: &'a mut dyn Kv, ctx: Ctx, command: &Command) -> Re
         }
     };
     Ok((reply, tx))
+}
+
+/// The quota that would refuse the request now. It runs the command, and keeps none of its writes.
+pub fn quota_shortage(kv: &dyn KvRead, index: u64, now: TimeNs, request: &Request) -> Result<Option<QuotaShortage>, StateError> {
+    let mut unchanged = Discarding(kv);
+    let mut tx = Tx::new(&mut unchanged);
+    drop(split(run_and_settle(&mut tx, context(index, now, request), &request.command))?);
+    Ok(tx.ledger.shortage)
+}
+
+fn context(index: u64, now: TimeNs, request: &Request) -> Ctx {
+    let umask = match request.command {
+        Command::PutObjectWithUmask(_, umask) | Command::CompleteUploadWithUmask { umask, .. } => Some(umask),
+        _ => None,
+    };
+    Ctx { index, now, leader_now: now, session: request.session, umask, is_queued: matches!(request.command, Command::Batch(_)) }
+}
+
+fn run_and_settle(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
+    tx.request = crate::tracking::events::request_of(command);
+    let enforced = crate::tracking::quota::enforced(tx, ctx, command)?;
+    let reply = run(tx, ctx, command)?;
+
+    crate::tracking::events::record_object_changes(tx, ctx, command)?;
+    crate::tracking::finished::settle(tx, ctx)?;
+    crate::tracking::usage::settle(tx, enforced)?;
+    Ok(reply)
 }
 
 fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
@@ -99,7 +116,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
         C::RenameWithWhiteout { from_dir, from, to_dir, to, mode, ino, owner } => {
             namespace::rename_with_whiteout(tx, ctx, (*from_dir, from), (*to_dir, to), *mode, *ino, *owner)
         }
-        C::SetAttr { ino, change } => namespace::set_attr(tx, ctx, *ino, change),
+        C::SetAttr { ino, change } | C::SetAttrAs { ino, change, .. } => namespace::set_attr(tx, ctx, *ino, change),
         C::Truncate { ino, number, size, mtime } => truncate::truncate(tx, ctx, *ino, *number, *size, *mtime),
         C::Publish(p) => publish::publish(tx, ctx, p),
         C::Write(mode, p) => publish::write(tx, ctx, *mode, p),

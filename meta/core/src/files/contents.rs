@@ -132,6 +132,7 @@ impl Editor<'_> {
     pub fn resize(&mut self, tx: &mut Tx, size: u64) -> Done<()> {
         shrink(tx, self.ino, self.inode, self.number, size, self.net)?;
         self.inode.size = size;
+        self.inode.marks.is_released = false;
         let charge = Charge::of(self.inode);
         tx.ledger.note(self.ino, self.inode.stored, charge);
         self.inode.stored = charge;

@@ -37,7 +37,7 @@ pub fn correct_change_times(command: &mut Command, now: TimeNs, day_ns: TimeNs) 
     };
     match command {
         Command::Publish(publish) | Command::Write(_, publish) => correct(&mut publish.ctime),
-        Command::SetAttr { change, .. } => change.ctime.iter_mut().for_each(correct),
+        Command::SetAttr { change, .. } | Command::SetAttrAs { change, .. } => change.ctime.iter_mut().for_each(correct),
         // Its one time becomes the mtime and the ctime.
         Command::ChangeRange(change) => correct(&mut change.mtime),
         Command::Batch(steps) => {

@@ -70,7 +70,7 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
             out.extend(dir::find(kv, *from_dir, from)?.map(|d| change(d.ino)));
             out.extend(dir::find(kv, *to_dir, to)?.map(|d| change(d.ino)));
         }
-        C::SetAttr { ino, .. } | C::Truncate { ino, .. } => out.push(change(*ino)),
+        C::SetAttr { ino, .. } | C::SetAttrAs { ino, .. } | C::Truncate { ino, .. } => out.push(change(*ino)),
         // Its session has claimed the bytes, and nobody caches a shared file.
         C::Write(WriteMode::Claimed, _) => {}
         C::Publish(p) | C::Write(_, p) => out.push(change(p.ino)),

@@ -131,6 +131,7 @@ families! {
     0xb8 OWNER_QUOTAS "owner-quotas" owner_quotas(bucket: BucketId) => quota::owners::OwnerQuotas as "owner quotas";
     0xb9 OWNER_LIMITS "owner-limits" owner_limits(bucket: BucketId, owner: QuotaOwner) => | of::<proto::meta::Limits>;
     0xba OWNER_USAGE "owner-usage" owner_usage(bucket: BucketId, owner: QuotaOwner) => usage::owners::OwnerUsage as "owner usage";
+    0xbb GATEWAY_USER "gateway-user" gateway_user(uid: u32) => | dump::empty;
 
     0xc0 NAME_OF "name-of" name_of(ino: InodeId, name: &[u8]) => | dump::saved;
     0xc1 NAME_PASS "name-pass" => paths::Pass as "pass over names";

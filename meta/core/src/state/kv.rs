@@ -43,6 +43,25 @@ pub trait Kv: KvRead {
     fn delete(&mut self, key: &[u8]);
 }
 
+/// The state below a transaction that is never committed.
+pub(crate) struct Discarding<'a>(pub &'a dyn KvRead);
+
+impl KvRead for Discarding<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), StateError> {
+        self.0.scan(from, to, visit)
+    }
+}
+
+impl Kv for Discarding<'_> {
+    fn put(&mut self, _: &[u8], _: Bytes) {}
+
+    fn delete(&mut self, _: &[u8]) {}
+}
+
 /// Scans `kv` as it would be after `writes`, in which `None` deletes a row.
 pub fn scan_changed(
     kv: &(impl KvRead + ?Sized),

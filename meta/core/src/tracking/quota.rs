@@ -3,15 +3,17 @@
 //! Files have no parent pointer, so the inodes of a limited tree carry its project id. Removing a quota deletes only its rows. The id
 //! stays in the inodes and means nothing from then on. Directory quotas do not nest.
 
+pub mod deletions;
 pub(crate) mod links;
 pub mod owners;
 mod paths;
 mod read;
 pub(crate) mod walk;
 
+pub use crate::commands::apply::quota_shortage as shortage;
 pub use crate::tracking::usage::{Account, account};
 pub use paths::Paths;
-pub use read::{Demand, Work, accounts, demand, flags, is_limited, project_at, view, view_for, work};
+pub use read::{Work, accounts, flags, is_limited, project_at, view, view_for, work};
 
 use crate::commands::{bucket, object};
 use crate::files::dir;
@@ -24,7 +26,6 @@ use crate::state::{keys, level};
 use crate::tracking::usage::{Enforced, census, put_account};
 use crate::{KvRead, StateError, format_level};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
-use holdfast_objstore_proto::meta::WriteMode;
 use holdfast_objstore_proto::meta::{
     Command, Kind, Limits, MetaError, Name, ProjectId, QuotaChange, Reply, Shape, VersionChange, Versioning,
 };
@@ -35,25 +36,27 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct QuotaPath(pub Name);
 
-/// The quotas that may refuse a command. A change of a file's owner adds nothing to its bucket that the caller has asked for.
-pub(crate) fn enforced(ctx: Ctx, command: &Command) -> Enforced {
-    if ctx.is_queued {
-        return Enforced::default();
+/// The quotas that may refuse a command.
+pub(crate) fn enforced(kv: &dyn KvRead, ctx: Ctx, command: &Command) -> Result<Enforced, StateError> {
+    if ctx.is_queued || !command.may_exceed_quota() {
+        return Ok(Enforced::default());
     }
-    let places = may_refuse(command);
-    let is_chown = matches!(command, Command::SetAttr { change, .. } if change.uid.or(change.gid).is_some());
-    let is_restore = matches!(command, Command::ChangeVersion { .. });
-    Enforced { places, owners: places || is_chown, ignores_unlinked: is_restore }
-}
 
-/// Whether a quota may refuse the command when it is not a step of a batch. Its caller must still be waiting for the outcome.
-/// A mount checks its writes and truncations itself, before it acknowledges them. A whiteout is a deletion.
-fn may_refuse(command: &Command) -> bool {
-    use Command as C;
-    matches!(command, C::Create { .. } | C::CreateUnnamed { .. } | C::ChangeRange(_) | C::PutObject(_) | C::PutObjectWithUmask(..))
-        || matches!(command, C::Write(WriteMode::At | WriteMode::Append, _))
-        || matches!(command, C::ChangeVersion { change: VersionChange::RestoreAs { .. }, .. })
-        || matches!(command, C::PutPart { .. } | C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. })
+    let all = Enforced { bucket: true, directories: true, owners: true, ignores_unlinked: false };
+    Ok(match command {
+        // A change of a file's owner adds nothing to its bucket that the caller has asked for.
+        Command::SetAttr { .. } | Command::SetAttrAs { .. } => Enforced { owners: true, ..Enforced::default() },
+        // The version that a deletion uncovers has counted for the bucket all along.
+        Command::ChangeVersion { change: VersionChange::Delete { .. }, .. } => {
+            if format_level(kv)?.has(Feature::QuotaCallers) {
+                Enforced { bucket: false, ..all }
+            } else {
+                Enforced::default()
+            }
+        }
+        Command::ChangeVersion { .. } => Enforced { ignores_unlinked: !deletions::are_released(kv)?, ..all },
+        _ => all,
+    })
 }
 
 pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &QuotaChange) -> Done<Reply> {
@@ -72,6 +75,8 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &QuotaChange) -> Done<Reply>
         QuotaChange::Counted { bucket, project } => mark_counted(tx, *bucket, *project)?,
         QuotaChange::SetOwners { bucket, changes } => owners::set(tx, ctx, *bucket, changes)?,
         QuotaChange::CountOwners { bucket, rows_max } => return owners::step(tx, *bucket, *rows_max),
+        QuotaChange::Release { inos } => deletions::release(tx, inos)?,
+        QuotaChange::NoteGatewayUser { uid } => owners::note_gateway_user(tx, *uid)?,
     }
     Ok(Reply::Done)
 }

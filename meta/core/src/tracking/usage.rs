@@ -15,7 +15,7 @@ use crate::state::record::{Inode, default_if_absent, encode, load};
 use crate::state::tx::Tx;
 use crate::tracking::quota::links;
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{Amount, Kind, MetaError, Owner, ProjectId, Usage};
+use holdfast_objstore_proto::meta::{AccountId, Amount, Kind, MetaError, Owner, ProjectId, QuotaShortage, Usage};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -56,11 +56,11 @@ pub(crate) struct Charge {
 }
 
 impl Charge {
-    /// `None` once the reaper has begun with the inode.
+    /// `None` for a released orphan, and once the reaper has begun with the inode.
     pub fn of(inode: &Inode) -> Option<Self> {
         let amount = Amount { bytes: if inode.kind() == Kind::File { inode.size } else { 0 }, files: 1 };
         let is_old_version = inode.nlink == 0 && inode.is_linked();
-        (!inode.reaping()).then_some(Self {
+        (!inode.reaping() && !inode.is_released()).then_some(Self {
             bucket: inode.bucket,
             project: inode.project,
             owner: (!is_old_version).then_some(Owner { uid: inode.uid, gid: inode.gid }),
@@ -98,6 +98,8 @@ pub(crate) struct Ledger {
     uploads: Vec<Entry>,
     shared_versions: Vec<Entry>,
     pub links: links::Changes,
+    /// Why a quota has refused the transaction.
+    pub shortage: Option<QuotaShortage>,
 }
 
 impl Ledger {
@@ -184,11 +186,21 @@ impl Changed {
 /// The quotas that may refuse a transaction.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Enforced {
-    /// Those of the bucket and its directories.
-    pub places: bool,
+    pub bucket: bool,
+    pub directories: bool,
     pub owners: bool,
-    /// The unlinked files of an owner take no room. A restore leaves each deleted inode behind as one, and links a copy.
+    /// The unlinked files of an owner take no room. Below format level 9, a restore leaves each deleted inode behind as one.
     pub ignores_unlinked: bool,
+}
+
+/// The one check of a command against a limit.
+fn check_room(tx: &mut Tx, bucket: BucketId, account: AccountId, usage: Usage, need: Amount) -> Done<()> {
+    if need.fits_in(usage.room()) {
+        return Ok(());
+    }
+
+    tx.ledger.shortage = Some(QuotaShortage { bucket, account, usage, need });
+    Err(MetaError::QuotaExceeded.into())
 }
 
 /// Applies the ledger to the accounts. Fails when the transaction adds more than an `enforced` quota has room for.
@@ -237,8 +249,10 @@ pub(crate) fn settle(tx: &mut Tx, enforced: Enforced) -> Done<()> {
     for Changed { id, stored, usage, released, .. } in accounts {
         let Some(stored) = stored.filter(|stored| stored.usage != usage) else { continue };
         let growth = usage.used.zip(stored.usage.used, u64::saturating_sub).zip(released, u64::saturating_sub);
-        if enforced.places && !growth.fits_in(stored.usage.room()) {
-            return Err(MetaError::QuotaExceeded.into());
+        let (account, is_enforced) =
+            if id.1.is_none() { (AccountId::Bucket, enforced.bucket) } else { (AccountId::Directory(id.1), enforced.directories) };
+        if is_enforced {
+            check_room(tx, id.0, account, stored.usage, growth)?;
         }
         put_account(tx, id.0, id.1, &Account { usage, ..stored });
     }

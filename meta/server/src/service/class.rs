@@ -1,7 +1,7 @@
 //! How the service treats each command that a session submits.
 
 use super::effects::Leaves;
-use holdfast_objstore_proto::meta::{Change, Command, HistoryChange, RangeContent, Sender, VersionChange};
+use holdfast_objstore_proto::meta::{Change, Command, HistoryChange, QuotaChange, RangeContent, Sender, VersionChange};
 
 #[derive(Clone, Copy)]
 pub(super) struct Class {
@@ -22,6 +22,7 @@ impl Class {
         let class = match command {
             C::GrantStripes { .. } | C::GrantInodes { .. } => by_inode(Nothing),
             C::Unlink { .. } | C::Rmdir { .. } | C::Rename { .. } | C::SetAttr { .. } => by_inode(Nothing),
+            C::SetAttrAs { .. } | C::Quota(QuotaChange::NoteGatewayUser { .. }) => by_inode(Nothing),
             C::Create { .. } | C::Link { .. } | C::CreateBucket { .. } | C::CreateUpload { .. } => by_inode(Nothing).growing(true),
             C::Truncate { .. } | C::DeleteBucket { .. } | C::AbortUpload { .. } => by_inode(Orphans),
             // A Publish is never refused for space: its number must be used up, and its data has met the limits of the OSDs.

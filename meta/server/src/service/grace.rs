@@ -97,7 +97,7 @@ impl Core {
         let inodes = match subject {
             Subject::Bucket(bucket) => return Ok(vec![bucket]),
             Subject::Command(Command::Publish(publish)) => return self.buckets_at_risk(asker, Subject::Exclusive(publish.ino)),
-            Subject::Command(Command::Truncate { ino, .. } | Command::SetAttr { ino, .. }) => {
+            Subject::Command(Command::Truncate { ino, .. } | Command::SetAttr { ino, .. } | Command::SetAttrAs { ino, .. }) => {
                 return self.buckets_at_risk(asker, Subject::Exclusive(*ino));
             }
             Subject::Command(command) => {

@@ -179,7 +179,7 @@ impl Meta for Local {
         Box::pin(async move { self.core.quota_view(&self.session, bucket, &target, Some(owner)) })
     }
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
-        Box::pin(async move { self.core.quota_window(&self.session, bucket, &target, owner) })
+        Box::pin(async move { self.core.quota_window(&self.session, bucket, &target, owner).await })
     }
     fn events(&self, bucket: BucketId, start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
         Box::pin(self.core.events_for(&self.session, bucket, start))
@@ -216,7 +216,9 @@ impl Meta for Local {
     fn submit(&self, command: Command) -> BoxFuture<'_, MetaResult<Reply>> {
         self.session.count_call();
         let timer = self.core.metrics.latencies.start(Timed::of_command(&command));
-        let work = self.core.clone().submit(self.session.clone(), command, None);
+        let (core, session) = (self.core.clone(), self.session.clone());
+        let work =
+            holdfast_meta_client::retry::while_quota_has_room(command, move |command| core.clone().submit(session.clone(), command, None));
         let work = Detach::begin(&self.core.runtime, work).inspect(move |reply| timer.finish(reply.as_ref().is_err_and(is_failure)));
         if !self.core.has_deadline(&self.session) {
             return Box::pin(work);

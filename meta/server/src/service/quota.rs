@@ -1,4 +1,4 @@
-//! The leader's part of quotas: the operator's commands, the questions of clients, and the wait for space that is about to be freed.
+//! The leader's part of quotas: the operator's commands and the questions of clients.
 //!
 //! The leader's memory has only the mounts that have asked lately. After a failover, their first windows are merely larger.
 
@@ -8,27 +8,13 @@ use super::core::Core;
 use super::effects::Effect;
 use super::session::Session;
 use holdfast_meta_client::QuotaWriters;
-use holdfast_meta_core::quota::{self, Account, Demand, Paths};
+use holdfast_meta_core::quota::{self, Account, Paths};
 use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_proto::meta::{
-    AccountId, Amount, Command, MetaResult, Name, Owner, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage,
-};
+use holdfast_objstore_proto::meta::{AccountId, Command, MetaResult, Name, Owner, ProjectId, QuotaChange, QuotaTarget, QuotaView, Usage};
 use holdfast_objstore_proto::{BucketId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
-
-const REAPER_POLL: Duration = Duration::from_millis(50);
-
-/// What replaced objects may add to a full quota before further replacements wait for the reaper.
-const REPLACED_MAX: Amount = Amount { bytes: 8 << 20, files: 1000 };
-
-/// Whether a PUT fits in place of the object that it replaces, while little else waits to be freed.
-fn replaces_cheaply(view: &QuotaView, need: Amount) -> bool {
-    view.replaced_bytes.is_some_and(|replaced| view.has_room(Amount::of_bytes(need.bytes.saturating_sub(replaced))))
-        && view.accounts().all(|(_, usage)| usage.unlinked.fits_in(REPLACED_MAX))
-}
 
 /// A mount that is adding usage asks at least once a second.
 const ASKER_PERIOD_NS: u64 = 2_000_000_000;
@@ -161,41 +147,18 @@ impl Core {
         Ok(QuotaView { is_reaping: self.effects.orphans.queued() > 0, ..view })
     }
 
-    pub(super) fn quota_window(
+    pub(super) async fn quota_window(
         &self,
         session: &Session,
         bucket: BucketId,
         target: &QuotaTarget,
         owner: Owner,
     ) -> MetaResult<(QuotaView, QuotaWriters)> {
-        let view = self.quota_view(session, bucket, target, Some(owner))?;
+        let view = self.view_after_deletions(session, bucket, target, owner).await?;
         let mut writers = QuotaWriters::default();
         for (account, _) in view.accounts().filter(|(_, usage)| usage.limits.is_set()) {
             *writers.of(account) = self.quota_askers.lock().count((bucket, account), session.id, self.now_ns());
         }
         Ok((view, writers))
-    }
-
-    /// Delays a command that would exceed a quota only because deleted files are not freed yet.
-    pub(super) async fn await_reaper(&self, session: &Session, command: &Command) -> MetaResult<()> {
-        if self.effects.orphans.queued() == 0 {
-            return Ok(());
-        }
-        let Some(Demand { bucket, target, owner, need }) = self.view_applied(|kv| quota::demand(kv, command).map(Ok))? else {
-            return Ok(());
-        };
-        // An orphan may have to wait for the grace period of earlier ones, and then for its own.
-        let wait_max = 2 * self.config.orphan_grace + Duration::from_secs(1);
-        for _ in 0..wait_max.as_millis() / REAPER_POLL.as_millis() {
-            let view = self.quota_view(session, bucket, &target, owner)?;
-            if !view.is_worth_waiting(need) || matches!(target, QuotaTarget::Key(_)) && replaces_cheaply(&view, need) {
-                break;
-            }
-            if let QuotaTarget::Inode(ino) = target {
-                session.moved(&[ino]);
-            }
-            tokio::time::sleep(REAPER_POLL).await;
-        }
-        Ok(())
     }
 }

@@ -161,7 +161,7 @@ impl Check<'_> {
             C::Unlink { dir, .. } | C::Rmdir { dir, .. } => self.writes(&[*dir]),
             C::Rename { from_dir, to_dir, .. } => self.writes(&[*from_dir, *to_dir]),
             C::RenameWithWhiteout { from_dir, to_dir, ino, .. } => self.writes(&[*from_dir, *to_dir, *ino]),
-            C::SetAttr { ino, .. } | C::Truncate { ino, .. } => self.writes(&[*ino]),
+            C::SetAttr { ino, .. } | C::SetAttrAs { ino, .. } | C::Truncate { ino, .. } => self.writes(&[*ino]),
             C::SetXattr(change) => self.xattr(change),
             C::History(holdfast_objstore_proto::meta::HistoryChange::WriteRefused(ino)) => self.writes(&[*ino]),
             C::Publish(publish) | C::Write(_, publish) => self.publish(publish),

@@ -130,7 +130,6 @@ impl Core {
             session.moved_all();
         }
         self.pass_grace(Some(session.id), Subject::Command(&command)).await?;
-        self.await_reaper(&session, &command).await?;
         let _preloaded = self.preload_writes(&command).await;
         if let Command::DeleteBucket { name } = &command {
             if let Ok(bucket) = self.view_applied(|kv| read::bucket(kv, name)) {
@@ -190,11 +189,17 @@ impl Core {
             command.publishes().map(|publish| PartialWrites::of(publish, self.config.compaction.fragments_min)).collect();
         let Number { seq, acked } = number;
         let watch = class.by_path.then(|| self.state.watch(session.id, seq));
-        let reply = self.propose(&Request { session: session.id, epoch: session.epoch, seq, acked, command }).await;
+        let request = Request { session: session.id, epoch: session.epoch, seq, acked, command };
+        let reply = self.propose(&request).await;
         session.answered(seq);
         session.moved(&marked.marked.inos);
         let missed = watch.map_or_else(Vec::new, |w| missed(w.touched(), &marked.marked));
         drop(marked);
+        if reply == Err(MetaError::QuotaExceeded) {
+            drop((pending, _frozen));
+            return Err(Box::pin(self.review_refusal(&session, &request)).await);
+        }
+        drop(request);
         let reply = reply?;
         self.end_claims(session.id, claimed_steps, &reply)?;
         if let (Some(append), Reply::Attr(attr)) = (append, &reply) {

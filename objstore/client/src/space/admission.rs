@@ -35,6 +35,8 @@ pub trait Buffers: Send + Sync {
     fn write_back(self: Arc<Self>);
     /// Whether the OSDs have refused some of it, so that its promises do not end until space is freed.
     fn awaits_space(&self) -> bool;
+    /// Whether the mount is about to delete stripes that it has never published. The leader knows nothing of them.
+    fn is_deleting(&self) -> bool;
 }
 
 pub struct Admission {
@@ -273,7 +275,7 @@ impl Admission {
     }
 
     /// After the OSDs have refused a stripe: waits briefly and returns true, unless the reclaimer is exhausted.
-    pub(crate) async fn await_reclaimer(&self, session: SessionId, claim: Claim) -> bool {
+    pub async fn await_reclaimer(&self, session: SessionId, claim: Claim) -> bool {
         self.forget_reports();
         let (deleted, lease) = (self.deleted.notified(), self.state.lock().lease(session));
         let is_freeing = match (self.reclaimer.get(), lease) {
@@ -281,11 +283,17 @@ impl Admission {
             (None, Some(lease)) => timeout(LEADER_WAIT, lease.is_freeing()).await.unwrap_or(false),
             (None, None) => false,
         };
+        let is_freeing = is_freeing || claim == Claim::New && self.has_deleting_mount();
         if is_freeing {
             self.metrics.full_waits.inc();
             let _ = timeout(POLL, deleted).await;
         }
         is_freeing
+    }
+
+    fn has_deleting_mount(&self) -> bool {
+        let buffers = self.state.lock().buffers.clone();
+        buffers.iter().filter_map(Weak::upgrade).any(|mount| mount.is_deleting())
     }
 
     pub(crate) fn hurry_deletions(&self) {

@@ -201,6 +201,8 @@ pub enum Command {
     ChangeLease { session: SessionId, change: super::LeaseChange },
     /// `Relocate`, except for the runs that other files or snapshots share by now. Needs format level 9.
     RelocateUnshared(Relocate),
+    /// `SetAttr` that names the uid of its caller. No quota refuses root. Needs format level 9.
+    SetAttrAs { ino: InodeId, change: AttrChange, caller: u32 },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

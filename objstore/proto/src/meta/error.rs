@@ -88,6 +88,23 @@ pub enum MetaError {
     QuotaExceeded,
     #[error("the name would cross the border of a directory quota")]
     CrossesQuota,
+    /// `QuotaExceeded` for a gateway, with the quota and its usage in words. Needs format level 9. Never stored.
+    #[error("the quota is exceeded: {0}")]
+    OverQuota(String),
+}
+
+/// The reason in a [`MetaError::Retry`]. Released clients treat it like any other.
+const QUOTA_HAS_ROOM: &str = "the quota has room again";
+
+impl MetaError {
+    /// A quota has refused the command, but would take it now. The command needs a new number.
+    pub fn quota_has_room() -> Self {
+        Self::Retry(QUOTA_HAS_ROOM.into())
+    }
+
+    pub fn is_quota_has_room(&self) -> bool {
+        matches!(self, Self::Retry(why) if why == QUOTA_HAS_ROOM)
+    }
 }
 
 impl From<NeedsLevel> for MetaError {

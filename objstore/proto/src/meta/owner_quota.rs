@@ -16,7 +16,7 @@ pub const UNLIMITED: u64 = u64::MAX;
 /// Whose files a quota limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum QuotaOwner {
-    /// Each user except root, for every limit that the user lacks. It has no usage of its own.
+    /// Each user except root and those of gateways, for every limit that the user lacks. It has no usage of its own.
     DefaultUser,
     User(u32),
     Group(u32),

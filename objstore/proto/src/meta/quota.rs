@@ -1,9 +1,12 @@
 //! Usage and quotas. All of it needs format level 3. `docs/design/space.md` describes the protocol.
 
-use super::{Name, OwnerLimits, OwnersView, QuotaOwner};
+use super::{Command, Name, OwnerLimits, OwnersView, QuotaOwner, VersionChange, WriteMode};
 use crate::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// The smallest window of a mount. It holds the largest write that the kernel sends.
+pub const WINDOW_BYTES_MIN: u64 = 2 << 20;
 
 /// Names a directory quota. The inodes of its tree carry the id, which is never used again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,6 +86,17 @@ impl Usage {
         Amount { bytes: room(self.limits.bytes, self.used.bytes), files: room(self.limits.files, self.used.files) }
     }
 
+    /// The room if no unlinked file were open, and all were freed.
+    pub fn room_after_deletions(&self) -> Amount {
+        Self { used: self.used.zip(self.unlinked, u64::saturating_sub), ..*self }.room()
+    }
+
+    /// Whether `need` exceeds a limit towards which unlinked files count.
+    pub fn lacks_room_beside_deletions(&self, need: Amount) -> bool {
+        let room = self.room();
+        (need.bytes > room.bytes && self.unlinked.bytes > 0) || (need.files > room.files && self.unlinked.files > 0)
+    }
+
     /// The larger of the two used shares of a limit. 1 means full.
     pub fn fullness(&self) -> f64 {
         let share = |limit: Option<u64>, used: u64| limit.map_or(0.0, |limit| used as f64 / limit.max(1) as f64);
@@ -105,6 +119,26 @@ pub enum QuotaChange {
     SetOwners { bucket: BucketId, changes: Vec<OwnerLimits> },
     /// One step of that census, or of deleting its result after the last such quota. Needs format level 8. Replies `Reaped`.
     CountOwners { bucket: BucketId, rows_max: u32 },
+    /// Takes these orphans off their quotas, because no mount has them open. Needs format level 9. Replies `Done`.
+    Release { inos: Vec<InodeId> },
+    /// A gateway runs as this user, so the default limit does not apply to it. Needs format level 9. Replies `Done`.
+    NoteGatewayUser { uid: u32 },
+}
+
+impl Command {
+    /// Whether a quota may refuse the command when it is not a step of a batch. Its caller must still be waiting for the outcome.
+    /// A mount checks its writes and truncations itself, before it acknowledges them. A whiteout is a deletion.
+    pub fn may_exceed_quota(&self) -> bool {
+        use Command as C;
+        match self {
+            C::Create { .. } | C::CreateUnnamed { .. } | C::ChangeRange(_) | C::Write(WriteMode::At | WriteMode::Append, _) => true,
+            C::PutObject(_) | C::PutObjectWithUmask(..) | C::PutPart { .. } => true,
+            C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. } => true,
+            C::ChangeVersion { change: VersionChange::RestoreAs { .. } | VersionChange::Delete { .. }, .. } => true,
+            C::SetAttr { change, .. } | C::SetAttrAs { change, caller: 1.., .. } => change.uid.or(change.gid).is_some(),
+            _ => false,
+        }
+    }
 }
 
 /// One of the counters of a bucket.
@@ -113,6 +147,39 @@ pub enum AccountId {
     Bucket,
     Directory(ProjectId),
     Owner(QuotaOwner),
+}
+
+/// An account that has no room for what a call would add.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct QuotaShortage {
+    pub bucket: BucketId,
+    pub account: AccountId,
+    pub usage: Usage,
+    pub need: Amount,
+}
+
+impl QuotaShortage {
+    pub fn may_end_with_deletions(&self) -> bool {
+        self.need.fits_in(self.usage.room_after_deletions())
+    }
+}
+
+impl fmt::Display for QuotaShortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.account {
+            AccountId::Bucket => f.write_str("the bucket")?,
+            AccountId::Directory(_) => f.write_str("the directory")?,
+            AccountId::Owner(owner) => owner.fmt(f)?,
+        }
+
+        let Usage { used, limits, .. } = self.usage;
+        let (unit, used, limit, need) = if self.need.bytes > self.usage.room().bytes {
+            ("bytes", used.bytes, limits.bytes, self.need.bytes)
+        } else {
+            ("files", used.files, limits.files, self.need.files)
+        };
+        write!(f, " has used {used} of {} {unit}, and the request needs {need} more", limit.unwrap_or(u64::MAX))
+    }
 }
 
 /// A place in a bucket.
@@ -133,7 +200,7 @@ pub struct QuotaView {
     /// The size of the object that a PUT of the key would unlink, if any quota applies.
     /// For a file with versions, it is the size of the copy that they keep when the file changes.
     pub replaced_bytes: Option<u64>,
-    /// The leader has unlinked inodes to free.
+    /// The leader is about to free unlinked inodes that still count. From format level 9 on, no answer for a window says so.
     pub is_reaping: bool,
     /// Set if the question has named an owner, and the bucket has quotas for users or groups. It travels beside the view.
     #[serde(skip)]
@@ -159,12 +226,7 @@ impl QuotaView {
         self.accounts().all(|(_, usage)| need.fits_in(usage.room()))
     }
 
-    /// Whether `need` exceeds a limit under which space is about to be freed.
-    pub fn is_worth_waiting(&self, need: Amount) -> bool {
-        let helps = |usage: Usage| {
-            let room = usage.room();
-            (need.bytes > room.bytes && usage.unlinked.bytes > 0) || (need.files > room.files && usage.unlinked.files > 0)
-        };
-        self.is_reaping && self.accounts().any(|(_, usage)| helps(usage))
+    pub fn lacks_room_beside_deletions(&self, need: Amount) -> bool {
+        self.accounts().any(|(_, usage)| usage.lacks_room_beside_deletions(need))
     }
 }

@@ -35,6 +35,7 @@ impl Command {
             C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. } | C::Publish(_) => (Mount, L::V1),
             C::Create { .. } | C::Link { .. } | C::Unlink { .. } | C::Rmdir { .. } | C::Rename { .. } => (Mount, L::V1),
             C::SetAttr { .. } | C::Truncate { .. } => (Mount, L::V1),
+            C::SetAttrAs { .. } => (Mount, L::V9),
             C::CreateUnnamed { .. } | C::SetXattr(_) | C::ChangeRange(_) => (Mount, L::V2),
             C::RenameWithWhiteout { .. } => (Mount, L::V3),
 
@@ -64,6 +65,8 @@ impl Command {
             C::Restage { .. } | C::RaiseIncarnation { .. } => (Service, L::V1),
             C::RaiseFormatLevel { .. } | C::UpdateMap(_) | C::CreateAccessKey(_) | C::DeleteAccessKey { .. } => (Service, L::V2),
             C::ReapOrphans { .. } | C::SetRepairShare(_) | C::RecordScan(_) | C::ChangeCodes(_) | C::SetUnconfirmed(_) => (Service, L::V3),
+            C::Quota(super::QuotaChange::Release { .. }) => (Service, L::V9),
+            C::Quota(super::QuotaChange::NoteGatewayUser { .. }) => (Unscoped, L::V9),
             C::Quota(super::QuotaChange::SetOwners { .. } | super::QuotaChange::CountOwners { .. }) => (Service, L::V8),
             C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
             C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),

@@ -2,17 +2,17 @@
 
 use crate::access::{Access, Caller};
 use crate::conditions::WriteConditions;
-use crate::door::Inner;
+use crate::door::{Inner, Session};
 use crate::info::kept_headers;
 use crate::ingest::{Declared, ingest};
 use crate::sums::{Sums, set_checksums, show_newer};
 use crate::tags::Tags;
 use crate::versioning::Written;
 use crate::{directories, error, events, settings};
-use holdfast_meta_client::{Meta, MetaError};
+use holdfast_meta_client::MetaError;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::FORM_HEADER;
-use holdfast_objstore_proto::meta::{Command, ObjectInfo, Owner, PutObject, QuotaTarget};
+use holdfast_objstore_proto::meta::{Amount, Command, ObjectInfo, Owner, PutObject, QuotaShortage, QuotaTarget};
 use s3s::dto::*;
 use s3s::{S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -21,12 +21,17 @@ use std::sync::Arc;
 const EARLY_REFUSAL_BYTES_MIN: u64 = 16 << 20;
 
 /// Refuses a large body that cannot fit a quota, before it is sent. The commit decides in all other cases.
-async fn check_quota(meta: &dyn Meta, bucket: BucketId, key: &str, owner: Owner, length: Option<u64>) -> S3Result<()> {
+async fn check_quota(door: &Inner, session: &Session, bucket: BucketId, key: &str, owner: Owner, length: Option<u64>) -> S3Result<()> {
     let Some(length) = length.filter(|length| *length >= EARLY_REFUSAL_BYTES_MIN) else { return Ok(()) };
-    let Ok(view) = meta.quota_for(bucket, QuotaTarget::Key(super::key(key)), owner).await else { return Ok(()) };
-    let growth = |account| length.saturating_sub(view.replaced_in(account));
-    let may_fit = view.accounts().all(|(account, usage)| growth(account) <= usage.room().bytes.saturating_add(usage.unlinked.bytes));
-    if may_fit { Ok(()) } else { Err(error::meta(MetaError::QuotaExceeded)) }
+    door.announce_user(session).await;
+    let Ok(view) = session.meta.quota_for(bucket, QuotaTarget::Key(super::key(key)), owner).await else { return Ok(()) };
+
+    let need = |account| Amount::of_bytes(length.saturating_sub(view.replaced_in(account)));
+    let mut shortages = view.accounts().map(|(account, usage)| QuotaShortage { bucket, account, usage, need: need(account) });
+    match shortages.find(|shortage| !shortage.may_end_with_deletions()) {
+        Some(shortage) => Err(error::meta(MetaError::OverQuota(shortage.to_string()))),
+        None => Ok(()),
+    }
 }
 
 pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3Response<PutObjectOutput>> {
@@ -38,7 +43,7 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     let bucket = Access::of(&r.extensions)?.bucket()?;
     let ino = session.ids.inode().await.map_err(error::meta)?;
     let length = r.input.content_length.and_then(|n| u64::try_from(n).ok());
-    check_quota(&*session.meta, bucket.id, &r.input.key, Caller::of(&r.extensions).owner(door), length).await?;
+    check_quota(door, &session, bucket.id, &r.input.key, Caller::of(&r.extensions).owner(door), length).await?;
     let declared = Declared { headers: &r.headers, trailers: r.extensions.get(), length };
     let body = ingest(door, &session, &bucket, ino, r.input.body, declared, sums).await?;
     let mut info = ObjectInfo { etag: Some(body.etag()), headers, checksums: body.checksums.clone(), parts: Vec::new() };

@@ -1,12 +1,10 @@
 //! This mount's share of each quota: what it has added, what of that is committed, and how much more it may add without asking.
 
 use holdfast_meta_client::QuotaWriters;
-use holdfast_objstore_proto::meta::{AccountId, Amount, Owner, ProjectId, QuotaOwner, QuotaView, Usage};
+use holdfast_objstore_proto::meta::{AccountId, Amount, Owner, ProjectId, QuotaOwner, QuotaView, Usage, WINDOW_BYTES_MIN};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
-/// The smallest window. It holds the largest write that the kernel sends.
-pub(crate) const WINDOW_BYTES_MIN: u64 = 2 << 20;
 /// A window is at most this large, or one part of [`WINDOW_PARTS`] of the limit if that is more.
 const WINDOW_BYTES: u64 = 8 << 20;
 const WINDOW_PARTS: u64 = 100;
@@ -44,8 +42,6 @@ struct Allowance {
     ceiling: Amount,
     window: Amount,
     expires_ns: u64,
-    /// The usage of unlinked files when a wait for them last ended in vain. They may be open, so no call waits for them again.
-    not_freed: Option<Amount>,
 }
 
 #[derive(Default)]
@@ -122,6 +118,10 @@ impl Allowances {
             if !need.fits_in(allowance.window) {
                 return Taken::Never;
             }
+        }
+        // Only a need that fits every window may be refused here. The leader counts on that when it releases deleted files.
+        for id in charged.accounts() {
+            let allowance = table.of(id);
             if !need.fits_in(allowance.ceiling.zip(allowance.reserved, u64::saturating_sub)) {
                 return Taken::NotNow(id);
             }
@@ -188,21 +188,6 @@ impl Allowances {
             let allowance = table.of(id);
             allowance.committed = allowance.committed.zip(amount, u64::max);
         }
-    }
-
-    /// Whether every account without room for `need` has the unlinked usage for which a call has waited in vain.
-    /// With `has_waited`, this call is one.
-    pub fn is_wait_futile(&self, view: &QuotaView, need: Amount, has_waited: bool) -> bool {
-        let mut table = self.0.lock();
-        let mut is_futile = true;
-        for (id, usage) in view.accounts().filter(|(_, usage)| !need.fits_in(usage.room())) {
-            let allowance = table.of(id);
-            if has_waited {
-                allowance.not_freed = Some(usage.unlinked);
-            }
-            is_futile &= allowance.not_freed == Some(usage.unlinked);
-        }
-        is_futile
     }
 
     pub fn expire(&self) {

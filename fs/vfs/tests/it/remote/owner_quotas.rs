@@ -15,12 +15,12 @@ const SUPERUSER: Caller = Caller { uid: 0, gid: 0, pid: 1 };
 
 type File = (NodeId, HandleId);
 
-fn user(uid: u32) -> Caller {
+pub(super) fn user(uid: u32) -> Caller {
     Caller { uid, gid: uid, pid: 1 }
 }
 
 impl Cluster {
-    async fn limit_owner(&self, bucket: &str, owner: QuotaOwner, bytes: u64, files: u64) {
+    pub(super) async fn limit_owner(&self, bucket: &str, owner: QuotaOwner, bytes: u64, files: u64) {
         let change = OwnerLimits { owner, bytes: Some(bytes), files: Some(files) };
         assert_eq!(self.leader().set_owner_quotas(&name(bucket), vec![change]).await, Ok(true));
         while self.leader().owner_quota(&name(bucket), owner).unwrap().1 {
@@ -28,24 +28,24 @@ impl Cluster {
         }
     }
 
-    fn used_by(&self, owner: QuotaOwner) -> Amount {
+    pub(super) fn used_by(&self, owner: QuotaOwner) -> Amount {
         assert_eq!(self.leader().check().unwrap(), Vec::<String>::new());
         self.leader().owner_quota(&name("home"), owner).unwrap().0.unwrap().usage.used
     }
 }
 
-async fn create(mount: &Mount, caller: Caller, parent: NodeId, entry: &str) -> Result<File, Error> {
+pub(super) async fn create(mount: &Mount, caller: Caller, parent: NodeId, entry: &str) -> Result<File, Error> {
     let open = OpenFlags { flags: libc::O_RDWR, kill_suidgid: false };
     let made = mount.create(caller, CreateArgs { parent, name: name(entry), mode: 0o666, open }).await?;
     Ok((made.entry.attr.node, made.open.handle))
 }
 
-async fn add_mib(mount: &Mount, file: File) -> Result<(), Error> {
+pub(super) async fn add_mib(mount: &Mount, file: File) -> Result<(), Error> {
     mount.write(mount.args(file, mount.size(file.0).await, vec![7; MIB as usize])).await.map(drop)
 }
 
 /// Writes until the quota refuses, and returns the size.
-async fn fill(mount: &Mount, file: File) -> u64 {
+pub(super) async fn fill(mount: &Mount, file: File) -> u64 {
     loop {
         if let Err(error) = add_mib(mount, file).await {
             assert_eq!(error, Error::QuotaExceeded);
@@ -102,7 +102,8 @@ async fn chown_counts_buffered_data_and_a_setgid_directory_charges_its_group() {
     for _ in 0..3 {
         add_mib(&m, file).await.unwrap();
     }
-    assert_eq!(chown(&m, file.0, 1).await, Err(Error::QuotaExceeded));
+    let give_away = SetAttrArgs { uid: Some(1), ..Default::default() };
+    assert_eq!(m.setattr(user(2), file.0, give_away).await.err(), Some(Error::QuotaExceeded), "only root passes a quota");
     assert_eq!(m.getattr(file.0, None).await.unwrap().attr.uid, 2);
 
     m.resize(file.0, MIB).await;

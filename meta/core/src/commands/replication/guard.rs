@@ -38,7 +38,7 @@ pub(crate) fn check_command(tx: &mut Tx, command: &Command) -> Done<()> {
         | C::ChangeVersion { bucket, .. } => return check_bucket(tx, *bucket),
         C::Create { dir, .. } | C::CreateUnnamed { dir, .. } | C::Link { dir, .. } | C::Unlink { dir, .. } | C::Rmdir { dir, .. } => *dir,
         C::Rename { from_dir, .. } | C::RenameWithWhiteout { from_dir, .. } => *from_dir,
-        C::SetAttr { ino, .. } | C::Truncate { ino, .. } => *ino,
+        C::SetAttr { ino, .. } | C::SetAttrAs { ino, .. } | C::Truncate { ino, .. } => *ino,
         C::Publish(publish) | C::Write(_, publish) => publish.ino,
         C::ChangeRange(change) => change.ino,
         C::SetXattr(change) if !change.is_hidden() => change.ino,

@@ -60,7 +60,7 @@ pub(super) fn page(tx: &mut Tx, ctx: Ctx, bucket: BucketId, page: &ReceivedPage)
     let is_pull = matches!(round.goal, Goal::Pull { .. });
     let replica = replica::active(tx, bucket)?;
     let limits_each_page = is_pull && Quota::of(tx, &replica)?.is_none();
-    usage::settle(tx, usage::Enforced { places: limits_each_page, ..Default::default() })?;
+    usage::settle(tx, usage::Enforced { bucket: limits_each_page, directories: limits_each_page, ..Default::default() })?;
     if is_pull && let Some(quota) = Quota::of(tx, &replica)? {
         quota.check_working_tree()?;
     }

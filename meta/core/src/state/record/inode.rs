@@ -37,27 +37,36 @@ pub(crate) struct Inode {
     pub stored: Option<Charge>,
 }
 
-/// What the history of a tree notes about an inode. Clients never see it. Only at format level 6.
+/// What the history of a tree and the quotas note about an inode. Clients never see it. Only from format level 6 on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Marks {
     /// Versions refer to the inode. They keep it as a name does, and do not count in `nlink`.
     pub has_versions: bool,
     /// Its writer was cut off.
     pub is_incomplete: bool,
+    /// The orphan counts for no quota. A new name, version or size ends that. Needs format level 9.
+    pub is_released: bool,
 }
 
 impl Marks {
     /// Bits of the stored mode, above those of [`InodeFlags`].
     const HAS_VERSIONS: u32 = 1 << 26;
     const IS_INCOMPLETE: u32 = 1 << 27;
+    const IS_RELEASED: u32 = 1 << 30;
 
     fn pack(self, mode: u32) -> u32 {
-        mode | (u32::from(self.has_versions) * Self::HAS_VERSIONS) | (u32::from(self.is_incomplete) * Self::IS_INCOMPLETE)
+        mode | (u32::from(self.has_versions) * Self::HAS_VERSIONS)
+            | (u32::from(self.is_incomplete) * Self::IS_INCOMPLETE)
+            | (u32::from(self.is_released) * Self::IS_RELEASED)
     }
 
     fn unpack(word: u32) -> (Self, u32) {
-        let marks = Self { has_versions: word & Self::HAS_VERSIONS != 0, is_incomplete: word & Self::IS_INCOMPLETE != 0 };
-        (marks, word & !(Self::HAS_VERSIONS | Self::IS_INCOMPLETE))
+        let marks = Self {
+            has_versions: word & Self::HAS_VERSIONS != 0,
+            is_incomplete: word & Self::IS_INCOMPLETE != 0,
+            is_released: word & Self::IS_RELEASED != 0,
+        };
+        (marks, word & !(Self::HAS_VERSIONS | Self::IS_INCOMPLETE | Self::IS_RELEASED))
     }
 }
 
@@ -68,7 +77,8 @@ fn project_if_present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Proj
 /// The flags are stored in the upper half of the mode.
 impl Serialize for Inode {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Self::serialize(&Self { mode: self.marks.pack(self.flags.pack(self.mode)), ..self.clone() }, serializer)
+        let marks = Marks { is_released: self.is_released(), ..self.marks };
+        Self::serialize(&Self { mode: marks.pack(self.flags.pack(self.mode)), ..self.clone() }, serializer)
     }
 }
 
@@ -77,7 +87,8 @@ impl<'de> Deserialize<'de> for Inode {
         let packed = Self::deserialize(deserializer)?;
         let (marks, word) = Marks::unpack(packed.mode);
         let (flags, mode) = InodeFlags::unpack(word);
-        let inode = Self { flags, marks, mode, ..packed };
+        let mut inode = Self { flags, marks, mode, ..packed };
+        inode.marks.is_released = inode.is_released();
         Ok(Self { stored: Charge::of(&inode), ..inode })
     }
 }
@@ -193,6 +204,9 @@ impl Inode {
     /// Whether a name or a version keeps the inode. Any other is an orphan.
     pub fn is_linked(&self) -> bool {
         self.nlink > 0 || self.marks.has_versions
+    }
+    pub fn is_released(&self) -> bool {
+        self.marks.is_released && !self.is_linked()
     }
     pub fn reaping(&self) -> bool {
         matches!(self.body, Body::File { reaping: true, .. })

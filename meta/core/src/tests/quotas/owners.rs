@@ -74,6 +74,28 @@ fn a_limit_stops_only_its_owner_and_never_a_deletion_or_an_acknowledged_write() 
 }
 
 #[test]
+fn a_released_orphan_counts_again_when_it_grows_or_gets_a_name() {
+    let mut w = World::new();
+    let (root, bucket) = (w.tree.root, w.tree.id);
+    w.limit_owner(bucket, DefaultUser, 100, 0);
+    let (named, ino) = (w.file(root, "named"), w.ino());
+    w.attr_of(Command::CreateUnnamed { dir: root, ino, mode: 0o600, owner: OWNER });
+    w.write(ino, 0, 60);
+    let release = Command::Quota(QuotaChange::Release { inos: vec![ino, named, InodeId(u64::MAX)] });
+
+    assert_eq!(w.serve(release.clone()), Reply::Done);
+    assert_eq!((w.used_by(bucket, User(OWNER.uid)), w.used(bucket)), ((0, 1), (0, 1)));
+    assert_eq!(w.run(extension(ino, 101)), REFUSED);
+    w.write(ino, 60, 10);
+    assert_eq!(w.used_by(bucket, User(OWNER.uid)), (70, 2));
+
+    w.serve(release);
+    w.attr_of(Command::Link { dir: root, name: name("f"), ino });
+    w.remove("f");
+    assert_eq!(w.used_by(bucket, User(OWNER.uid)), (70, 2));
+}
+
+#[test]
 fn the_default_spares_root_and_an_exempt_user_and_a_group_limits_all_its_members() {
     let mut w = World::new();
     let bucket = w.tree.id;

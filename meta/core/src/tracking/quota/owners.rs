@@ -154,8 +154,18 @@ fn own_limits(kv: &(impl KvRead + ?Sized), bucket: BucketId, owner: QuotaOwner) 
 }
 
 pub(crate) fn effective_limits(kv: &(impl KvRead + ?Sized), bucket: BucketId, owner: QuotaOwner) -> Result<Limits, StateError> {
-    let default = if matches!(owner, QuotaOwner::User(_)) { own_limits(kv, bucket, QuotaOwner::DefaultUser)? } else { Limits::default() };
+    let default = match owner {
+        // All S3 keys without an owner of their own write as the gateway's user.
+        QuotaOwner::User(uid) if kv.get(&keys::gateway_user(uid))?.is_none() => own_limits(kv, bucket, QuotaOwner::DefaultUser)?,
+        _ => Limits::default(),
+    };
     Ok(owner.effective(own_limits(kv, bucket, owner)?, default))
+}
+
+pub(super) fn note_gateway_user(tx: &mut Tx, uid: u32) -> Done<()> {
+    format_level(tx)?.require(Feature::QuotaCallers)?;
+    tx.put(keys::gateway_user(uid), Name::new());
+    Ok(())
 }
 
 /// Up to `max` of a bucket's rows in one family, from the key `from` on.
@@ -184,10 +194,10 @@ pub fn list(kv: &dyn KvRead, bucket: BucketId, from: QuotaOwner, max: usize) -> 
         }
     }
 
-    let default = own_limits(kv, bucket, QuotaOwner::DefaultUser)?;
-    let quotas =
-        owners.into_iter().map(|(owner, (own, usage))| OwnerQuota { owner, usage: usage.under(owner.effective(own, default)), own });
-    Ok(quotas.take(max).collect())
+    let quota = |(owner, (own, usage)): (QuotaOwner, (Limits, OwnerUsage))| {
+        Ok(OwnerQuota { owner, usage: usage.under(effective_limits(kv, bucket, owner)?), own })
+    };
+    owners.into_iter().take(max).map(quota).collect()
 }
 
 /// `None` if the bucket does not count its owners.

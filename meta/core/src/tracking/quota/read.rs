@@ -2,13 +2,13 @@
 
 use super::{Account, account, directory_at, enclosing, is_counting, owners, project_of, project_of_key};
 use crate::commands::bucket;
-use crate::files::{dir, rules};
+use crate::files::dir;
 use crate::state::fail::{broken, split};
-use crate::state::record::{Body, Inode, UploadRecord, decode, load};
+use crate::state::record::{Body, Inode, decode, load};
 use crate::state::{keys, kv};
 use crate::tracking::usage::census;
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{Amount, Command, InodeFlags, MetaResult, Owner, ProjectId, QuotaTarget, QuotaView, RangeContent};
+use holdfast_objstore_proto::meta::{InodeFlags, MetaResult, Owner, ProjectId, QuotaTarget, QuotaView};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// What the leader has to do next.
@@ -103,56 +103,4 @@ pub fn view_for(kv: &dyn KvRead, bucket: BucketId, target: &QuotaTarget, owner: 
     let owner = owner.filter(|_| whole.owners.is_some_and(|progress| progress.is_enforced()));
     let owners = owner.map(|owner| owners::view(kv, bucket, target, owner)).transpose()?;
     Ok(QuotaView { bucket: whole.usage, directory, replaced_bytes, is_reaping: false, owners })
-}
-
-/// Where a command adds usage, for whom, and about how much.
-pub struct Demand {
-    pub bucket: BucketId,
-    pub target: QuotaTarget,
-    pub owner: Option<Owner>,
-    pub need: Amount,
-}
-
-/// `None` for a command that no quota can refuse, and in a bucket without quotas.
-pub fn demand(kv: &dyn KvRead, command: &Command) -> Result<Option<Demand>, StateError> {
-    use Command as C;
-    let inode = |ino| load::<Inode>(kv, &keys::inode(ino));
-    let in_upload = |id, owner, need| -> Result<_, StateError> {
-        let upload = load::<UploadRecord>(kv, &keys::upload(id))?;
-        Ok(upload.map(|upload| Demand { bucket: upload.bucket, target: QuotaTarget::Key(upload.key), owner, need }))
-    };
-    let found = match command {
-        C::Create { dir, owner, .. } | C::CreateUnnamed { dir, owner, .. } => inode(*dir)?.map(|found| Demand {
-            bucket: found.bucket,
-            target: QuotaTarget::Inode(*dir),
-            owner: Some(rules::new_owner(&found.attr(*dir), *owner)),
-            need: Amount::ONE_FILE,
-        }),
-        C::ChangeRange(range) if !range.keep_size => {
-            let len = match range.content {
-                RangeContent::Copy { source, offset } => inode(source)?.map_or(range.len, |from| from.size.saturating_sub(offset)),
-                _ => range.len,
-            };
-            inode(range.ino)?.map(|file| Demand {
-                bucket: file.bucket,
-                target: QuotaTarget::Inode(range.ino),
-                owner: Some(Owner { uid: file.uid, gid: file.gid }),
-                need: Amount::of_bytes(range.offset.saturating_add(len.min(range.len)).saturating_sub(file.size)),
-            })
-        }
-        C::PutObject(put) | C::PutObjectWithUmask(put, _) => {
-            let source = put.copy_from.map_or(Ok(None), |(source, _)| inode(source))?;
-            let need = Amount { bytes: source.map_or(put.size, |source| source.size), files: 1 };
-            Some(Demand { bucket: put.bucket, target: QuotaTarget::Key(put.key.clone()), owner: Some(put.owner), need })
-        }
-        C::PutPart { upload, size, .. } => in_upload(*upload, None, Amount::of_bytes(*size))?,
-        C::CompleteUpload { upload, owner, .. } | C::CompleteUploadWithUmask { upload, owner, .. } => {
-            in_upload(*upload, Some(*owner), Amount::ONE_FILE)?
-        }
-        _ => None,
-    };
-    match found {
-        Some(found) if is_limited(kv, found.bucket)? => Ok(Some(found)),
-        _ => Ok(None),
-    }
 }

@@ -6,14 +6,14 @@
 //! Old versions count for no owner. In a tree their inodes show that. In a flat bucket only the row of a version does, so each such
 //! row takes its inode's charge off again. The census passes over these rows last.
 
-use super::{Account, Charge, Enforced, account, put_account};
+use super::{Account, Charge, Enforced, account, check_room, put_account};
 use crate::state::fail::{Done, broken};
 use crate::state::record::{Inode, decode, encode, load};
 use crate::state::tx::Tx;
 use crate::state::{keys, kv};
 use crate::tracking::{quota, versions};
 use crate::{KvRead, StateError};
-use holdfast_objstore_proto::meta::{Amount, Limits, MetaError, ProjectId, QuotaOwner, Shape, Usage};
+use holdfast_objstore_proto::meta::{AccountId, Amount, Limits, ProjectId, QuotaOwner, Shape, Usage};
 use holdfast_objstore_proto::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
@@ -161,9 +161,10 @@ impl Changes {
             let growth = new.used.zip(old.used, u64::saturating_sub).zip(change.released, u64::saturating_sub);
             let is_checked = enforced.owners && change.is_enforced && growth != Amount::default();
             let ignored = if enforced.ignores_unlinked { old.unlinked } else { Amount::default() };
-            let taken = OwnerUsage { used: old.used.zip(ignored, u64::saturating_sub), ..old };
-            if is_checked && !growth.fits_in(taken.under(quota::owners::effective_limits(tx, bucket, owner)?).room()) {
-                return Err(MetaError::QuotaExceeded.into());
+            let taken = old.zip(OwnerUsage { used: ignored, unlinked: ignored }, u64::saturating_sub);
+            if is_checked {
+                let usage = taken.under(quota::owners::effective_limits(tx, bucket, owner)?);
+                check_room(tx, bucket, AccountId::Owner(owner), usage, growth)?;
             }
 
             if new == OwnerUsage::default() {

@@ -345,6 +345,7 @@ impl History {
         } else if let Some(ino) = version.ino {
             let mut inode = dir::inode(tx, ino)?;
             inode.flags = inode.flags.without(InodeFlags::VERSION);
+            inode.marks.is_released = crate::tracking::quota::deletions::are_released(tx)?;
             dir::drop_link(tx, ino, inode, now)?;
         }
         Ok(())

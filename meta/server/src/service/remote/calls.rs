@@ -90,7 +90,8 @@ impl Core {
                 self.quota_view(s, bucket, &target, Some(owner)).map(|view| Answer::QuotaFor(view, view.owners))
             }
             Call::QuotaWindow { bucket, target, owner } => {
-                self.quota_window(s, bucket, &target, owner).map(|(view, writers)| Answer::QuotaWindow(view, view.owners, writers))
+                let (view, writers) = self.quota_window(s, bucket, &target, owner).await?;
+                Ok(Answer::QuotaWindow(view, view.owners, writers))
             }
             Call::Events(bucket, start) => Box::pin(self.events_for(s, bucket, start)).await.map(Answer::Events),
             Call::NotificationRules(bucket) => self.plain(s, |kv| events::rules(kv, bucket).map(Ok)).map(Answer::NotificationRules),

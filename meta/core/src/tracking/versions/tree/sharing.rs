@@ -69,6 +69,7 @@ pub(crate) fn detach(tx: &mut Tx, ino: InodeId, key: &[u8], sequence: u64) -> Do
     tx.delete(version_row(ino, key, sequence));
     if versions_of(tx, ino, 1)?.is_empty() {
         inode.marks.has_versions = false;
+        inode.marks.is_released = crate::tracking::quota::deletions::are_released(tx)?;
         dir::put(tx, ino, &inode);
         if inode.nlink == 0 {
             orphan::add_inode(tx, ino);
