@@ -62,6 +62,8 @@ pub enum Bug {
     LateRefusal,
     /// `copy_file_range` stores the bytes again. Only a scripted test plants it.
     UnsharedCopy,
+    /// Writes are refused until a deleted file has been freed. Only a scripted test plants it.
+    DeletedFilesCount,
     /// A voter that has lost its log votes at once. Only a scripted test exposes it, so it is not in [`Bug::ALL`].
     ForgetfulVote,
 }

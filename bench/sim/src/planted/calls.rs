@@ -3,8 +3,10 @@
 use super::Bug;
 use crate::search::files::buffered;
 use holdfast_fs_vfs::{CopyArgs, Error, HandleId, NodeId, ReadArgs, Vfs};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::Instant;
 
 const PIECE_BYTES: u64 = 128 << 10;
 
@@ -13,11 +15,13 @@ pub struct Calls {
     /// The mounts that a fault has struck since the last healing, and before it.
     struck: RefCell<BTreeSet<usize>>,
     healed: RefCell<BTreeSet<usize>>,
+    /// The error of all writes, and when it ends.
+    refusal: Cell<Option<(Error, Instant)>>,
 }
 
 impl Calls {
     pub fn new(bug: Option<Bug>) -> Calls {
-        Calls { bug, struck: RefCell::default(), healed: RefCell::default() }
+        Calls { bug, struck: RefCell::default(), healed: RefCell::default(), refusal: Cell::default() }
     }
 
     pub fn drops_when_full(&self) -> bool {
@@ -41,7 +45,17 @@ impl Calls {
         }
     }
 
+    /// A program has deleted a file whose room it would otherwise be refused with `error`.
+    pub fn note_deletion(&self, error: Error) {
+        if self.bug == Some(Bug::DeletedFilesCount) {
+            self.refusal.set(Some((error, Instant::now() + Duration::from_secs(2))));
+        }
+    }
+
     pub fn check_write(&self, vfs: &Vfs) -> Result<(), Error> {
+        if let Some((error, _)) = self.refusal.get().filter(|(_, end)| Instant::now() < *end) {
+            return Err(error);
+        }
         if self.bug != Some(Bug::FullAtHalf) {
             return Ok(());
         }

@@ -21,6 +21,7 @@ mod parity;
 mod pauses;
 mod program;
 pub mod races;
+mod refills;
 pub mod replicas;
 mod settings;
 mod shared;
@@ -199,6 +200,8 @@ actions! {
     Quotas 2 Call "exceed-quota" owners::exceed_quota { mount: MOUNT, pieces: OneOf(&[1, 3, 20]) }
     Quotas 3 Call "owner-quota" owner_quotas::set { place: Place, again: Percent(50), owner: Below(4), kib: OneOf(&[0, 0, 0, 300, 4000, 100_000]) }
     Quotas 4 Call "change-owners" owner_quotas::change_owners { mount: MOUNT, pieces: OneOf(&[1, 3, 20]) }
+    Quotas 3 Call "refill-quota" refills::quota { mount: MOUNT, account: Below(3), kib: OneOf(&[16, 80, 3000]) }
+    Full 1 Alone "refill-space" refills::space { mount: MOUNT, percent: OneOf(&[60, 100]) }
     Codes 2 Call "code" settings::code { place: Place }
     Replicas 4 Call "replicate" replicas::replicate { place: Place, slow: Percent(20) }
     Replicas 4 Call "sync-replica" replicas::sync { place: Place, how: OneOf(&[0, 0, 0, 0, 0, 1, 2, 3]) }

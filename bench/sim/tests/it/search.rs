@@ -236,6 +236,19 @@ fn a_user_reaches_a_quota_and_undoes_deletions() {
 }
 
 #[test]
+fn a_refusal_beside_a_pending_deletion_is_not_excused() {
+    let quotas = (0..6).map(|seed| format!("refill-quota account={} kib={} seed={seed}", seed % 3, [16, 3000][seed % 2]));
+    let quotas = Vec::from_iter(quotas).join("; ");
+    for (steps, event, count) in [(&*quotas, "refilled quotas judged", 6), ("refill-space percent=60", "refilled sites judged", 1)] {
+        let plan = on_one_disk(steps);
+        assert_eq!(pass(&plan).coverage.count(Kind::Event, event), count);
+
+        let failure = on_deep_stack(|| run(&plan, Some(Bug::DeletedFilesCount), false).unwrap_err());
+        assert!(failure.promise == "Told" && failure.to_string().contains(" after "), "{failure}");
+    }
+}
+
+#[test]
 fn owners_are_counted_through_every_kind_of_change_during_a_census_and_after_it() {
     let census = "owner-quota again=1 overlap=1";
     let changes =

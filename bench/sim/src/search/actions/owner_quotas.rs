@@ -28,7 +28,7 @@ const FIRST_USER: u32 = 5000;
 
 pub fn required_events() -> impl Iterator<Item = String> {
     let events = WITNESSED.into_iter().flat_map(|what| [true, false].map(|is_counting| event(what, is_counting)));
-    events.chain(["recounts during a census of owners".into(), "quotas of users reached".into()])
+    events.chain(["recounts during a census of owners".into(), "quotas of users reached".into(), "refilled quotas judged".into()])
 }
 
 fn event(what: &str, is_counting: bool) -> String {
@@ -54,7 +54,7 @@ async fn recount(run: &Run, place: Place) -> Result<(), Broken> {
 }
 
 /// Returns whether the changes were made.
-async fn change(run: &Run, place: Place, changes: Vec<OwnerLimits>) -> Result<bool, Broken> {
+pub(super) async fn change(run: &Run, place: Place, changes: Vec<OwnerLimits>) -> Result<bool, Broken> {
     let Some(bucket) = run.primary_name(place) else { return Ok(false) };
     Ok(run.command(site_of(place), async |leader| leader.service.set_owner_quotas(&bucket, changes.clone()).await).await? == Ok(true))
 }
@@ -130,19 +130,20 @@ pub async fn change_owners(run: &Run, step: &Values) -> Result<(), Broken> {
         let is_exact = is_counting(run, place) == Some(false) && !run.model.borrow().buckets[&place].has_quota;
 
         home.write(home.node, "other", 0o644, 1).await?;
-        home.owner = Caller { uid, gid: uid, pid: 4 };
+        let colleague = std::mem::replace(&mut home.owner, Caller { uid, gid: uid, pid: 4 });
         let admitted = home.write(home.node, "own", 0o644, pieces + 1).await?;
         let (own, ..) = home.stat(home.node, "own").await?.ok_or(Stop::Skipped)?;
         home.call("link", vfs.link(own, home.node, name("second"))).await?;
         user.sync_names().await?;
         witness(run, place, "links");
 
-        let chown = |node, uid| vfs.setattr(CALLER, node, SetAttrArgs { uid: Some(uid), gid: Some(uid), ..Default::default() });
+        let chown = |caller, node, uid| vfs.setattr(caller, node, SetAttrArgs { uid: Some(uid), gid: Some(uid), ..Default::default() });
         if is_exact {
             home.require(admitted == pieces, "Told", &format!("a user's quota of {pieces} pieces has admitted {admitted}"))?;
             let (other, ..) = home.stat(home.node, "other").await?.ok_or(Stop::Skipped)?;
-            let is_refused =
-                async { chown(other, uid).await.map(|_| false).or_else(|e| if e == Error::QuotaExceeded { Ok(true) } else { Err(e) }) };
+            let is_refused = async {
+                chown(colleague, other, uid).await.map(|_| false).or_else(|e| if e == Error::QuotaExceeded { Ok(true) } else { Err(e) })
+            };
             let is_refused = home.call("chown", is_refused).await?;
             home.require(is_refused, "Told", "a user at its limit was given another file")?;
 
@@ -151,7 +152,7 @@ pub async fn change_owners(run: &Run, step: &Values) -> Result<(), Broken> {
             run.count("quotas of users reached");
         }
 
-        home.call("chown", chown(own, 1001)).await?;
+        home.call("chown", chown(CALLER, own, 1001)).await?;
         witness(run, place, "chowns");
         if is_exact {
             let used = usage(user, owner).await?;

@@ -24,7 +24,7 @@ pub(super) const PIECE_BYTES: u64 = PIECE_CELLS as u64 * CELL as u64;
 
 pub(super) struct Home<'a> {
     user: &'a User<'a>,
-    path: String,
+    pub path: String,
     pub node: NodeId,
     /// Who creates the next files.
     pub owner: Caller,
