@@ -3,6 +3,7 @@
 //! One task commits the session's queue from the front, so a crash leaves a prefix. The session keeps the write delegation of every inode
 //! in the queue. A batch therefore never waits for another client.
 
+mod abandon;
 mod batch;
 mod close;
 mod forgotten;
@@ -22,7 +23,7 @@ use crate::tables::Tables;
 use crate::tables::queue::Entry;
 use crate::tables::session::Session;
 use holdfast_objstore_base::exec;
-use holdfast_objstore_proto::meta::{CHUNK_BYTES, Step};
+use holdfast_objstore_proto::meta::{CHUNK_BYTES, Change, Step};
 use parking_lot::Mutex;
 use std::sync::{Arc, Weak};
 use tokio::sync::Semaphore;
@@ -85,6 +86,11 @@ impl Commits {
         let inodes = locked.iter().map(|(inode, _)| Arc::clone(inode)).collect();
         let changes_names = step.as_ref().is_some_and(|step| step.change.changes_names());
         let is_step = step.is_some();
+        let is_essential = step.as_ref().is_some_and(|step| step.change.is_essential());
+        let is_unlink = matches!(step, Some(Step { change: Change::Unlink { .. } | Change::UnlinkClaimed { .. }, .. }));
+        if is_unlink && s.stall.is_active() {
+            locked[1].1.namespace.note_unlink_in_stall();
+        }
         let is_large = !is_step && locked[0].1.data.unstored_bytes() > CHUNK_BYTES;
         let entry = Entry { step, inodes, is_large, writes: locked[0].1.data.attr_changes(), queued_at: self.tables.boot_time() };
         let (number, needs_task) = s.queue.push(entry);
@@ -92,7 +98,7 @@ impl Commits {
             st.note_unsynced(&self.tables.config.ledger, inode.ino);
             st.namespace.enqueued(number, self.delegations.next_change(), changes_names);
             if is_step {
-                st.namespace.note_step(number);
+                st.namespace.note_step(number, is_essential);
             }
             self.delegations.note_write_use(inode.ino, st);
         }

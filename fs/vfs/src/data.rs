@@ -222,6 +222,8 @@ pub(crate) struct FileData {
     announced_in: u64,
     /// The mark of a refused write waits for the earlier writes.
     is_marking_refusal: bool,
+    /// The file is deleted, and its flights end without being stored.
+    is_abandoned: bool,
     /// Reads being served.
     reading: u32,
 }
@@ -361,6 +363,16 @@ impl FileData {
         self.clear_suid = false;
     }
 
+    /// The same, and its flights stop waiting for space.
+    pub fn abandon(&mut self) {
+        self.drop_dirty();
+        self.is_abandoned = true;
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned
+    }
+
     /// Drops everything that is not committed, and the cached map. Returns the stripes that no Publish has named.
     pub fn discard(&mut self) -> Vec<Arc<StripeMeta>> {
         self.pages = Pages::default();
@@ -368,6 +380,7 @@ impl FileData {
         (self.attr_published, self.resized_to, self.clear_suid) = (self.attr_changes, 0, false);
         (self.truncating, self.unpublished_since, self.last_number) = (None, None, 0);
         self.has_mapped_stores = false;
+        self.is_abandoned = false;
         self.unpublished.clear()
     }
 }

@@ -147,10 +147,15 @@ impl State {
     #[must_use]
     pub fn discard(&mut self) -> Vec<Arc<StripeMeta>> {
         self.namespace.discard();
+        self.session.end_report();
+        self.forget_attr();
+        self.data.discard()
+    }
+
+    pub(crate) fn forget_attr(&mut self) {
         if let Some(attr) = self.attr.take() {
             self.kernel.record_own(&attr);
         }
-        self.data.discard()
     }
 
     /// `committed` with what only this side knows.

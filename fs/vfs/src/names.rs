@@ -20,6 +20,7 @@ pub(crate) mod quota;
 mod rename;
 mod snapshots;
 mod stalled_listings;
+mod stalled_removals;
 mod statfs;
 mod unlink;
 mod unnamed;
@@ -109,6 +110,9 @@ pub(crate) struct InodeNames {
     naming: u64,
     /// The same for the last entry that is more than its data.
     last_step: u64,
+    /// The last entry that would fail if the inode were gone. It may be committed.
+    last_essential_step: u64,
+    was_unlinked_in_stall: bool,
     /// `attr_changes` when the dirty data was last given a place in the queue.
     queued_writes: u64,
     /// This mount created the inode, and no other client has looked at it.
@@ -139,8 +143,28 @@ impl InodeNames {
         self.last_step.min(self.queued)
     }
 
-    pub fn note_step(&mut self, number: u64) {
+    pub fn last_essential_step(&self) -> u64 {
+        self.last_essential_step
+    }
+
+    pub fn note_step(&mut self, number: u64, is_essential: bool) {
         self.last_step = number;
+        if is_essential {
+            self.last_essential_step = number;
+        }
+    }
+
+    pub fn note_unlink_in_stall(&mut self) {
+        self.was_unlinked_in_stall = true;
+    }
+
+    pub fn was_unlinked_in_stall(&self) -> bool {
+        self.was_unlinked_in_stall
+    }
+
+    /// The queue still has the names that it changes.
+    pub fn forget_entries(&mut self) {
+        self.entries = None;
     }
 
     /// The queue entry `number` concerns the inode. `change` is the mount's count of its own changes.
@@ -162,6 +186,7 @@ impl InodeNames {
         if self.queued <= last {
             self.queued = 0;
             self.is_being_linked = false;
+            self.was_unlinked_in_stall = false;
         }
         self.queued == 0
     }
@@ -241,6 +266,7 @@ impl InodeNames {
         (self.queued, self.creation, self.private) = (0, 0, false);
         self.emptying = 0;
         self.is_being_linked = false;
+        (self.last_essential_step, self.was_unlinked_in_stall) = (0, false);
     }
 }
 

@@ -8,6 +8,7 @@ mod peek;
 mod recall;
 mod revocation;
 mod sweep;
+mod waiting;
 
 use crate::commits::Commits;
 use crate::delegations::Delegations;

@@ -9,6 +9,7 @@ pub(crate) mod resident;
 pub(crate) mod rewrites;
 pub(crate) mod session;
 pub(crate) mod stall;
+pub(crate) mod standstill;
 pub(crate) mod traffic;
 mod unsettled;
 

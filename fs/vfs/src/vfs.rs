@@ -114,9 +114,9 @@ impl Vfs {
     fn start_write_back(&self) {
         self.tables.runtime.spawn(write_back_periodically(self.me.clone()));
         if self.tables.leased {
-            self.tables.runtime.spawn(downgrade_periodically(self.me.clone()));
             self.tables.runtime.spawn(pin_periodically(self.me.clone()));
         }
+        self.tables.runtime.spawn(give_up_periodically(self.me.clone()));
     }
 
     /// Builds the parts, from the lowest up. `note` is the ledger's record of the mount.
@@ -176,12 +176,14 @@ pub(crate) async fn write_back_periodically(vfs: Weak<Vfs>) {
     }
 }
 
+/// Gives up idle write delegations, and the waiting data of deleted files.
 /// It has a task of its own, because write-back can wait for the devices for a long time.
-async fn downgrade_periodically(vfs: Weak<Vfs>) {
+async fn give_up_periodically(vfs: Weak<Vfs>) {
     loop {
         tokio::time::sleep(TICK).await;
         let Some(vfs) = vfs.upgrade().filter(|vfs| !vfs.tables.is_stopping()) else { return };
         vfs.recalls.downgrade_idle();
+        vfs.commits.abandon_deleted_files().await;
     }
 }
 

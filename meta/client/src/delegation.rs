@@ -2,7 +2,7 @@
 
 use crate::{Grant, MapPart};
 use holdfast_meta_core::lease::Using;
-pub use holdfast_meta_core::lease::{ByteRanges, CREATOR_STAMP, Claim};
+pub use holdfast_meta_core::lease::{ByteRanges, CREATOR_STAMP, Claim, NameChanges, WaitingNames};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::meta::{Attr, DirEntry, Name, TimeNs};
@@ -71,6 +71,9 @@ pub struct DirPage {
     pub grant: Grant,
     /// The entries that could be granted without a callback.
     pub children: Vec<(Attr, Grant)>,
+    /// In the first page: the [`WaitingNames`] of the whole directory. They replace the committed entries of all pages.
+    #[serde(skip)]
+    pub waiting: NameChanges,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -19,7 +19,8 @@ pub mod timed;
 mod traffic;
 
 pub use delegation::{
-    ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, PREFETCH_MAX, Prefetched, Wanted,
+    ByteRanges, CREATOR_STAMP, Claim, Claimed, Delegations, DirPage, DirQuery, Glimpsed, NameChanges, PREFETCH_MAX, Prefetched,
+    WaitingNames, Wanted,
 };
 pub use guess::{Guess, GuessReply, Hint};
 pub use holdfast_meta_core::{finished::QUIET_NS, limits, rules};

@@ -184,6 +184,10 @@ pub trait SessionEvents: Send + Sync + 'static {
     fn awaits_space(&self) -> bool {
         false
     }
+    /// The OSDs that the client does not reach, if its writes are waiting for them.
+    fn missing_osds(&self) -> Vec<holdfast_objstore_proto::OsdId> {
+        Vec::new()
+    }
     /// The device bytes that the session's buffered writes will need.
     fn buffered_bytes(&self) -> u64 {
         0
@@ -250,7 +254,14 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(async move {
             let (entries, grant) = self.readdir(query.dir, query.after, query.entries_max).await?;
             let entries: Vec<_> = entries.into_iter().map(|(entry, _)| entry).collect();
-            Ok(DirPage { is_last: entries.is_empty(), entries, parent: self.parent(query.dir).await?, grant, children: Vec::new() })
+            Ok(DirPage {
+                is_last: entries.is_empty(),
+                entries,
+                parent: self.parent(query.dir).await?,
+                grant,
+                children: Vec::new(),
+                waiting: Default::default(),
+            })
         })
     }
     /// The parent of a directory (itself for a root).
@@ -397,6 +408,11 @@ pub trait Meta: Send + Sync + 'static {
     }
     /// Asks for a part of an inode whose write delegation was refused.
     fn claim(&self, _ino: InodeId, _claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
+        Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
+    }
+    /// Lets other sessions use a directory whose recall waits for the queue. The session must have stopped caching it.
+    /// False if the report is outdated. A new leader does not know it. Needs [`Feature::WaitingNames`].
+    fn report_waiting_names(&self, _report: crate::WaitingNames) -> BoxFuture<'_, MetaResult<bool>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// Makes the inode's writers commit what they have acknowledged so far.

@@ -95,6 +95,8 @@ conditions! {
     Degraded BackendUnavailable(text: String) "{text}";
     Degraded WritesAwaitSpace(session: String)
         "accepted writes wait for space in {session}; next step: keep that mount running, and free space or add disks";
+    Degraded MountMissesOsds(session: String, osds: String)
+        "writes wait in {session}, which does not reach {osds}; next step: keep that mount running, and check its network to those OSDs";
     Degraded MountStopped(text: String) "{text}";
     Failed BackendOverdue(text: String) "{text}";
     Degraded WorkerPanicked(name: String, why: String)

@@ -61,6 +61,7 @@ mod testing;
 #[cfg(test)]
 mod tests;
 mod unfinished;
+mod waiting;
 mod work;
 
 pub use buckets::{BucketJob, DeletionPlan, ListedKeys};

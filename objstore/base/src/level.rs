@@ -144,6 +144,8 @@ pub enum Feature {
     Guesses,
     /// The session of a silent mount outlives its lease, until another client needs what it holds.
     Lingering,
+    /// A stalled mount reports its queued names, so that other clients can use their directory.
+    WaitingNames,
     /// A deleted file can leave its quotas before it is freed, and a removed version leaves them at once.
     ReleasedOrphans,
     /// Root's `chown` passes quotas, an uncovered version must fit them, and a refusal names its quota.
@@ -175,7 +177,7 @@ impl Feature {
             FastClasses => FormatLevel::V9,
             Guesses => FormatLevel::V9,
             Downgrades | LeaseMarks | SharedQuotaWindows | OwnerQuotas => FormatLevel::V8,
-            Lingering => FormatLevel::V9,
+            Lingering | WaitingNames => FormatLevel::V9,
             ReleasedOrphans | QuotaCallers => FormatLevel::V9,
         }
     }

@@ -126,6 +126,7 @@ impl Meta for Tapped<dyn Meta> {
         Lookup: fn quota_window(bucket: BucketId, target: QuotaTarget, owner: Owner) -> (QuotaView, QuotaWriters);
         Lookup: fn lookup_with_map(dir: InodeId, name: Name) -> (Looked, Option<Prefetched>);
         Delegation: fn flush(ino: InodeId) -> ();
+        Delegation: fn report_waiting_names(report: holdfast_meta_client::WaitingNames) -> bool;
         Delegation: fn opened(ino: InodeId) -> ();
         Command: fn finish_file(ino: InodeId, number: u64) -> ();
     }

@@ -122,7 +122,7 @@ impl Run {
         Ok(self.connect(site, self.clients.new_number()).await.ok_or_else(|| stuck("a client cannot connect"))?.0)
     }
 
-    async fn start_mount(&self, place: Place) -> Option<Rc<Mount>> {
+    pub async fn start_mount(&self, place: Place) -> Option<Rc<Mount>> {
         let (number, kernel, site) = (self.clients.new_number(), Kernel::new(self.settings.get("jitter")), site_of(place));
         let ((access, clock), name) = (self.connect(site, number).await?, self.primary_name(place)?);
         let tap = Tap::new(if self.settings.get("commits") > 1 { self.state_changed.clone() } else { Arc::default() });

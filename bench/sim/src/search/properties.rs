@@ -1,4 +1,4 @@
-//! The eight properties, and the moments at which the whole state is judged: a `settle` or `check` step, and the end of a run.
+//! The properties, and the moments at which the whole state is judged: a `settle` or `check` step, and the end of a run.
 //!
 //! | Property | Judged in |
 //! |---|---|
@@ -9,9 +9,11 @@
 //! | Truthful | [`truthful`] and [`ruin`] |
 //! | Live | [`live`] |
 //! | Replayed | [`replayed`] |
+//! | Contained | [`contained`], in a step of its own |
 
 pub mod bounded;
 pub mod committed;
+pub mod contained;
 pub mod copies;
 pub mod facts;
 pub mod harmless;

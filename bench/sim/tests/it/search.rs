@@ -104,6 +104,31 @@ fn ordinary_steps_reach_the_paths_of_idle_mounts_small_files_and_updated_files()
     assert!(unreached.is_empty(), "{unreached:?}");
 }
 
+/// Returns how often a mount has reported waiting names.
+fn hinder(layout: &str, steps: &[String]) -> u64 {
+    let settings = format!("settings seed=1 {layout} k=1 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5");
+    let report = pass(&format!("{settings}\n{}", steps.join("\n")).parse().unwrap());
+
+    // A step makes 14 calls, and follows a path for eight of them.
+    assert!(report.coverage.count(Kind::Event, "calls beside a hindered mount") >= 22 * steps.len() as u64 / 2, "{layout}");
+    report.coverage.count(Kind::Mark, "vfs.waiting_names_reported")
+}
+
+#[test]
+fn a_hindered_mount_delays_only_the_calls_that_touch_its_changes() {
+    let steps = ["hinder how=0 contend=1 then=2 seed=1", "hinder how=1 then=1 waiter=1 seed=2", "hinder how=2 then=3 idle=5 seed=3"];
+    assert!(hinder("hosts=3 disks=1", &steps.map(String::from)) >= 2);
+}
+
+#[test]
+#[ignore = "full: 48 steps"]
+fn every_hindrance_delays_only_the_calls_that_touch_its_changes() {
+    let step = |n: u64| format!("hinder how={} then={} contend={} waiter={} ms={} seed={n}", n % 3, n / 3 % 4, n / 12, n % 2, n % 5 * 1500);
+    for layout in ["hosts=1 disks=2", "hosts=3 disks=1"] {
+        assert!(hinder(layout, &Vec::from_iter((0..24).map(step))) >= 8, "{layout}");
+    }
+}
+
 #[test]
 fn fixed_seeds_keep_every_property() {
     let outcome = Campaign { first: 1, seeds: 3, threads: 1, ..Campaign::default() }.run(&|_| {});

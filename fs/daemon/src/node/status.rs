@@ -221,10 +221,19 @@ fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, rea
     own.extend(meta.notes.iter().cloned().map(Condition::MetadataNotice).chain(limits::memory_warning(r).map(Condition::LimitOutgrown)));
     let stalled = meta.sessions.iter().filter(|session| session.awaits_space);
     own.extend(stalled.map(|session| Condition::WritesAwaitSpace(format!("{} ({})", session.id, session.client))));
+    own.extend(meta.sessions.iter().filter_map(missing_osds));
     own.extend(holdfast_objstore_host::open_files::warning().map(Condition::LimitOutgrown));
     let is_set = |(variable, _): &(&str, &str)| std::env::var_os(variable).is_some();
     own.extend(DANGEROUS_SWITCHES.into_iter().filter(is_set).map(|(variable, effect)| Condition::TestSwitch(variable, effect)));
     status.verdict.add_of_host(r.mode.member().map(|member| member.host.as_str()), own);
+}
+
+fn missing_osds(session: &SessionStatus) -> Option<Condition> {
+    const NAMED_MAX: usize = 12;
+
+    let mut osds = Vec::from_iter(session.missing_osds.iter().take(NAMED_MAX).map(ToString::to_string));
+    osds.extend(session.missing_osds.len().checked_sub(NAMED_MAX + 1).map(|rest| format!("and {} more", rest + 1)));
+    (!osds.is_empty()).then(|| Condition::MountMissesOsds(format!("{} ({})", session.id, session.client), osds.join(", ")))
 }
 
 fn session(session: &SessionStatus) -> Session {

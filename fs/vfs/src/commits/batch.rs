@@ -47,9 +47,21 @@ impl Summary {
     }
 }
 
+/// A batch that cannot be committed alone, because it lacks the data of a file whose unlink comes later.
+pub(super) struct Incomplete {
+    pub entries: Vec<Entry>,
+    pub shared: Shared,
+}
+
 impl Commits {
     /// `last` is the number of the last entry, and `shared` has the stripes that were written ahead. An error means that names are lost.
-    pub(super) async fn commit_entries(&self, s: &Arc<Session>, entries: Vec<Entry>, last: u64, mut shared: Shared) -> MetaResult<()> {
+    pub(super) async fn commit_entries(
+        &self,
+        s: &Arc<Session>,
+        entries: Vec<Entry>,
+        last: u64,
+        mut shared: Shared,
+    ) -> MetaResult<Option<Incomplete>> {
         let by_number = |inode: &Arc<Inode>| (inode.ino, inode.clone());
         let inodes: Inodes = entries.iter().flat_map(|entry| &entry.inodes).map(by_number).collect();
         let subjects = entries.iter().map(|entry| entry.replacement().unwrap_or(&entry.inodes[0]));
@@ -68,6 +80,14 @@ impl Commits {
         let in_order = entries.iter().filter_map(|entry| dirty.get(&entry.written_file()?.ino).cloned()).collect();
         shared.merge(Box::pin(self.writer.write_shared(s, in_order)).await);
         let (unshared, order) = self.write_and_lock(s, &dirty, &files, &mut shared).await;
+        let lacks_unlink = |file: &Arc<Inode>| {
+            let st = file.state.lock();
+            st.data.is_abandoned() && st.namespace.queued() > last
+        };
+        if dirty.values().any(lacks_unlink) {
+            return Ok(Some(Incomplete { entries, shared }));
+        }
+
         let mut snapshots: Snapshots = unshared.values().filter_map(|file| Some((file.ino, self.writer.snapshot_now(s, file)?))).collect();
         let mut publishes = self.flush_files(s, &dirty, &mut snapshots).await;
         publishes.extend(shared.publishes().map(|publish| (publish.ino, Step { at: self.tables.now(), change: Change::Publish(publish) })));
@@ -102,7 +122,7 @@ impl Commits {
 
         inodes.values().for_each(|inode| self.dequeued(s, inode, last, dirty.contains_key(&inode.ino)));
         self.writer.forget_pressable();
-        Ok(())
+        Ok(None)
     }
 
     /// Writes the `dirty` files that share no stripe, and locks the order of all `files`. Returns the former, and the locks.

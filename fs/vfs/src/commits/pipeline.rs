@@ -4,6 +4,7 @@
 //! The devices would otherwise idle during each flush and commit of a short backlog.
 
 use crate::commits::Commits;
+use crate::commits::batch::Incomplete;
 use crate::data::shared::Shared;
 use crate::tables::queue::{Entry, Next};
 use crate::tables::session::Session;
@@ -59,12 +60,25 @@ impl Commits {
         &self,
         s: &Arc<Session>,
         ahead: &mut VecDeque<Ahead>,
-        entries: Vec<Entry>,
-        last: u64,
-        shared: Shared,
+        mut entries: Vec<Entry>,
+        mut last: u64,
+        mut shared: Shared,
     ) -> MetaResult<()> {
-        s.queue.begin_commit(last);
-        self.write_ahead_during(s, ahead, Box::pin(self.commit_entries(s, entries, last, shared))).await?;
+        loop {
+            s.queue.begin_commit(last);
+            let commit = Box::pin(self.commit_entries(s, entries, last, shared));
+            let Some(incomplete) = self.write_ahead_during(s, ahead, commit).await? else { break };
+
+            Incomplete { entries, shared } = incomplete;
+            while let Some(next) = ahead.pop_front() {
+                shared.merge(next.shared.await.map_err(|error| MetaError::Failed(error.to_string()))?);
+                entries.extend(next.entries);
+            }
+            let (rest, newest) = s.queue.take_all();
+            entries.extend(rest);
+            last = newest;
+        }
+
         s.queue.committed(last);
         Ok(())
     }

@@ -5,8 +5,10 @@
 
 use crate::data::{Reader, Writer};
 use crate::tables::session::Session;
+use crate::tables::standstill::NOTE_EVERY;
 use holdfast_objstore_client as objects;
-use holdfast_objstore_proto::StripeMeta;
+use holdfast_objstore_proto::{OsdId, StripeMeta};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -45,7 +47,25 @@ impl Writer {
             flushed = flush => flushed,
             () = s.queue.closed() => Err(objects::Error::Fenced { stripe: stripes[0].id }),
             never = self.stall_while_flush_lacks_space(s, stripes[0].id) => match never {},
+            never = self.keep_noting_wait(s) => match never {},
         }
+    }
+
+    pub(super) fn note_wait_for_osds(&self, s: &Session) {
+        s.standstill.note(self.tables.metrics().vfs_stripes_written.get());
+    }
+
+    async fn keep_noting_wait(&self, s: &Session) -> Infallible {
+        loop {
+            tokio::time::sleep(NOTE_EVERY).await;
+            self.note_wait_for_osds(s);
+        }
+    }
+
+    /// The OSDs that are out of this mount's reach during a standstill.
+    pub(crate) fn missing_osds(&self, s: &Session) -> Vec<OsdId> {
+        let osds = if s.standstill.is_active() { self.tables.objects.osds() } else { Vec::new() };
+        osds.into_iter().filter(|(_, failure)| failure.is_some()).map(|(osd, _)| osd).collect()
     }
 }
 

@@ -3,10 +3,11 @@
 //! The ledger reserves space for every accepted write. A failed disk, a drain or another program can still take that space away.
 
 use crate::data::Writer;
+use crate::inode::Inode;
 use crate::tables::session::Session;
 use crate::tables::stall::Waiter;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_proto::{InodeId, StripeId};
+use holdfast_objstore_proto::StripeId;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
@@ -52,7 +53,7 @@ fn join_stall(s: &Session) -> Waiter<'_> {
 
 impl Writer {
     /// Call it after the OSDs have refused accepted data. Returns when the next attempt is due, or the session has ended.
-    pub(super) async fn await_space<'a>(&'a self, s: &'a Session, ino: InodeId, refused: &mut Refused<'a>) {
+    pub(super) async fn await_space<'a>(&'a self, s: &'a Session, inode: &Inode, refused: &mut Refused<'a>) {
         refused.waiter.get_or_insert_with(|| join_stall(s));
         if let Some(mut backoff) = refused.turn.take() {
             backoff.pause = (2 * backoff.pause).clamp(POLL, PAUSE_MAX);
@@ -63,12 +64,12 @@ impl Writer {
             let due = Instant::now() + backoff.pause;
             let free_bytes = || self.tables.objects.space(self.tables.code()).free;
             let before = free_bytes();
-            while !s.is_over() && Instant::now() < due && free_bytes() <= before {
+            while !s.is_over() && Instant::now() < due && free_bytes() <= before && !inode.state.lock().data.is_abandoned() {
                 sleep(POLL).await;
             }
             backoff
         };
-        refused.turn = Some(s.telling(ino, next_turn).await);
+        refused.turn = Some(s.telling(inode.ino, next_turn).await);
     }
 
     /// Runs beside the flush that begins with the stripe `first`. A flush needs space to replace the shards of a failed OSD.

@@ -233,6 +233,9 @@ impl Writer {
         let mut full = self.room_wait();
         let mut refused = Refused::default();
         loop {
+            if claim == Claim::Accepted && inode.state.lock().data.is_abandoned() {
+                return Err(Error::Stale);
+            }
             let id = match s.ids.stripe().await {
                 Err(MetaError::Retry(_)) if !s.is_over() => {
                     tokio::time::sleep(RETRY).await;
@@ -242,7 +245,11 @@ impl Writer {
             };
             let write = StripeWrite { id, code: self.tables.code(), data: data.to_vec(), session: s.id, epoch: s.epoch, hint, claim };
             let mut attempt = Attempt { garbage: &self.garbage, id: Some(id) };
-            match s.telling(inode.ino, self.tables.objects.write(write)).await {
+            let waits = || {
+                self.note_wait_for_osds(s);
+                true
+            };
+            match s.telling_while(inode.ino, waits, self.tables.objects.write(write)).await {
                 Ok(meta) => {
                     attempt.id.take();
                     self.tables.metrics().vfs_stripes_written.inc();
@@ -259,6 +266,7 @@ impl Writer {
                         deadline = next_deadline();
                     }
                     failpoint::reached("vfs.write_unavailable");
+                    self.note_wait_for_osds(s);
                     s.meta.progress(inode.ino);
                     tokio::time::sleep(RETRY).await
                 }
@@ -266,7 +274,7 @@ impl Writer {
                 Err(objects::Error::Full) if self.room_may_come(s, inode, &mut full).await => {}
                 Err(objects::Error::Full) if claim == Claim::Accepted => {
                     drop(attempt);
-                    Box::pin(self.await_space(s, inode.ino, &mut refused)).await;
+                    Box::pin(self.await_space(s, inode, &mut refused)).await;
                     if s.is_over() {
                         return Err(Error::Io);
                     }
@@ -336,7 +344,9 @@ impl Writer {
     async fn fly_answered(&self, s: &Session, d: &mut Departed) {
         if let Err(e) = self.fly(s, std::slice::from_mut(d), |_, _| {}).await {
             // First the error, then the end of the flight: who waits for it looks for errors then.
-            self.losses.record_loss(s, &d.inode, e, |st| st.data.unpublished.live_ranges(d.seq).into_vec());
+            if !d.inode.state.lock().data.is_abandoned() {
+                self.losses.record_loss(s, &d.inode, e, |st| st.data.unpublished.live_ranges(d.seq).into_vec());
+            }
             d.buffered = false;
         }
     }

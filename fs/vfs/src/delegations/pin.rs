@@ -133,9 +133,9 @@ impl Delegations {
         self.begin_removal_among(s, |_| true).await
     }
 
-    /// The victim of such a removal has no queued entry. The pin of a file that has one could wait for the queue.
+    /// The victim of such a removal has committed names. The pin of a file that is still to be created or emptied would wait for the queue.
     pub(crate) async fn begin_removal_ahead_of_queue(&self, s: &Arc<Session>) -> Removing<'_> {
-        self.begin_removal_among(s, |st| st.namespace.queued() == 0).await
+        self.begin_removal_among(s, |st| st.namespace.origin() == 0).await
     }
 
     async fn begin_removal_among(&self, s: &Arc<Session>, may_be_victim: fn(&State) -> bool) -> Removing<'_> {

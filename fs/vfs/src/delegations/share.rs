@@ -10,7 +10,7 @@ use bytes::Bytes;
 use holdfast_meta_client::{ByteRanges, MetaError, Use};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_proto::meta::Attr;
+use holdfast_objstore_proto::meta::{Attr, TimeNs};
 use std::collections::{BTreeSet, HashMap};
 use std::ops::Range;
 use std::time::Duration;
@@ -26,6 +26,16 @@ pub(crate) struct Sharing {
     pub backoffs: u32,
     /// The inodes of changes of names between their claim and their place in the queue.
     pub creating: BTreeSet<InodeId>,
+    pub report: Option<Report>,
+}
+
+/// The reports of a directory's waiting names, until its delegation or share has ended. `recalls::waiting` sends them.
+pub(crate) struct Report {
+    pub stamp: u64,
+    pub mtime: TimeNs,
+    pub ctime: TimeNs,
+    /// The mount's count of changes when the last accepted report was made.
+    pub accepted: Option<u64>,
 }
 
 pub(crate) struct Share {
@@ -75,6 +85,19 @@ impl State {
 impl crate::delegations::SessionHold {
     pub fn creating(&self) -> BTreeSet<InodeId> {
         self.sharing.as_ref().map(|sharing| sharing.creating.clone()).unwrap_or_default()
+    }
+
+    pub fn report(&mut self) -> Option<&mut Report> {
+        self.sharing.as_mut()?.report.as_mut()
+    }
+
+    /// Whether the leader keeps other clients from the queued names, and lets them change the others.
+    pub fn has_reported_names(&self) -> bool {
+        self.sharing.as_ref().and_then(|sharing| sharing.report.as_ref()).is_some_and(|report| report.accepted.is_some())
+    }
+
+    pub fn end_report(&mut self) {
+        self.sharing.iter_mut().for_each(|sharing| sharing.report = None);
     }
 
     pub fn shared_attr_mut(&mut self) -> Option<&mut Attr> {

@@ -119,7 +119,10 @@ impl Names {
         if !self.commits.is_queueing(s) {
             return Ok(false);
         }
-        s.stall.cancels(pin!(s.queue.wait_for_room())).await??;
+        match s.stall.cancels(pin!(s.queue.wait_for_room())).await {
+            Err(_) if s.queue.has_room_in_stall() => {}
+            waited => waited??,
+        }
         let must_ask = |st: &mut State| {
             self.delegations.note_use(st, Want::Write);
             !st.may_queue(s) && !st.lease.is_recalled() && st.lease.share().is_none()

@@ -181,6 +181,15 @@ impl State {
         self.namespace.entries.as_ref().is_some_and(|cache| cache.listing.is_some() || cache.listed.bytes() > 0)
     }
 
+    /// Like [`Self::slot`], also in a directory that is no longer cached because its names wait.
+    pub(super) fn slot_with_queue(&self, s: &Session, dir: InodeId, name: &Bytes) -> Slot {
+        let is_uncached = self.lease.may_buffer() && self.lease.is_recalled() || self.session.has_reported_names();
+        match is_uncached.then(|| s.queue.changed_entry(dir, name)).flatten() {
+            Some(entry) => entry.map_or(Slot::Absent, |(ino, _)| Slot::Present(ino)),
+            None => self.slot(name),
+        }
+    }
+
     pub(super) fn has_whole_listing(&self) -> bool {
         self.namespace.entries.as_ref().and_then(|cache| cache.listing.as_ref()).is_some_and(|listing| listing.is_whole)
     }
@@ -195,6 +204,7 @@ impl State {
             parent: listing.parent,
             grant: self.lease.current(),
             children: Vec::new(),
+            waiting: Default::default(),
         })
     }
 

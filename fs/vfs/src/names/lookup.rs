@@ -129,7 +129,7 @@ impl Names {
         let granting = self.delegations.granting();
         let (slot, grant) = {
             let st = dir.state.lock();
-            (st.slot(name), st.lease.current())
+            (st.slot_with_queue(s, dir.ino, name), st.lease.current())
         };
         match slot {
             Slot::Absent => return Ok((None, grant)),

@@ -1,6 +1,6 @@
 //! The one change of names that may pass the queue: an unlink during a [stall](crate::tables::stall).
 //!
-//! The queue waits for space, and this unlink may be what frees it. Its file must be committed, and no queued entry may touch the file.
+//! The queue waits for space, and this unlink may be what frees it. The file's names must be committed. Only its data and attributes may be queued.
 //! An unlink that has returned before the stall is in the queue already, and keeps its place.
 
 use crate::inode::Inode;
@@ -10,6 +10,7 @@ use crate::types::{Error, Result};
 use bytes::Bytes;
 use holdfast_meta_client::rules;
 use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Kind, Reply};
 use std::sync::Arc;
 
@@ -44,10 +45,12 @@ impl Names {
         };
         let is_touched = {
             let st = victim.state.lock();
-            st.namespace.queued > 0 || self.tables.keeps_versions() && st.has_dirty_data()
+            !s.queue.is_committed(st.namespace.last_essential_step()) || self.tables.keeps_versions() && !st.is_clean()
         };
+        // From this level on, the recall of a directory's share does not keep the command waiting.
+        let is_blocked = has_busy_share(victim) || has_busy_share(dir) && !s.meta.has(Feature::WaitingNames);
 
-        victim.kind != Kind::Dir && !is_touched && !s.queue.changes(dir.ino, Some(name)) && !has_busy_share(dir) && !has_busy_share(victim)
+        victim.kind != Kind::Dir && !is_touched && !s.queue.changes(dir.ino, Some(name)) && !is_blocked
     }
 
     /// The leader's attributes lack the queued changes, so a directory that has some keeps its own.

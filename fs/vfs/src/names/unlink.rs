@@ -46,6 +46,9 @@ impl Names {
         }
 
         self.keep_contents(s, dir, name).await?;
+        if is_stalled && Box::pin(self.queue_waiting_removal(s, dir, name, change)).await? {
+            return Ok(());
+        }
         if self.queue_removal(s, dir, name, change).await? {
             return Ok(());
         }

@@ -148,7 +148,12 @@ impl Recalls {
                 }
             }
             // A failure has ended the session or is recorded for the file's handles.
-            let _ = self.commits.sync_inode_in(s, inode).await;
+            let _ = if inode.kind == Kind::Dir {
+                let queued = inode.state.lock().namespace.queued();
+                Box::pin(s.telling(inode.ino, self.commit_directory(s, inode, stamp, queued))).await
+            } else {
+                self.commits.sync_inode_in(s, inode).await
+            };
             tokio::task::yield_now().await;
         }
     }

@@ -40,16 +40,21 @@ impl Recalls {
             (st.namespace.queued(), st.writers > 0)
         };
         // A failure has ended the session or is recorded for the file's handles.
-        let _ = match inode.kind {
-            // The service relies on one glimpse for all directories of this mount.
-            Kind::Dir => s.queue.commit_through(last.max(queued)).await,
-            _ if is_open => s.queue.commit_through(queued).await,
-            _ => self.commits.sync_for_successor(s, inode).await,
+        let committed = match inode.kind {
+            // The service relies on one glimpse for all directories of this mount. A recall concerns only this one.
+            Kind::Dir => s.unless_stuck(s.queue.commit_through(last.max(queued))).await,
+            _ if is_open => Some(s.queue.commit_through(queued).await),
+            _ => Some(self.commits.sync_for_successor(s, inode).await),
         };
         let mut st = inode.state.lock();
         inode.changed.notify_waiters();
         // While a command is unanswered, the cache may be behind what the other client is about to see.
-        if s.is_over() || !st.lease.end_glimpse(stamp) || st.namespace.is_changing() || st.data.is_publishing_through() {
+        if s.is_over()
+            || !st.lease.end_glimpse(stamp)
+            || committed.is_none()
+            || st.namespace.is_changing()
+            || st.data.is_publishing_through()
+        {
             return None;
         }
         if st.writers == 0 && st.is_clean() {

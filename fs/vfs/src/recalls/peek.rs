@@ -94,7 +94,7 @@ impl Recalls {
         dir.until(|st| (creating.is_empty() || st.sharing().creating.is_disjoint(&creating)).then_some(())).await;
         let began = self.delegations.next_change();
         self.may_keep(s, &dir.state.lock(), stamp).then_some(())?;
-        s.queue.drain().await.ok()?;
+        s.unless_stuck(s.queue.drain()).await?.ok()?;
         let (mut st, now) = (dir.state.lock(), self.tables.clock.boot_ns());
         if st.namespace.changed_after(began) {
             st.session.busy_until_ns = now + BUSY_NS;

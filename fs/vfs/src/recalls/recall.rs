@@ -206,12 +206,22 @@ impl Recalls {
             st.namespace.queued()
         };
         self.tables.notify.inval_inode(node, 0, 0).await;
-        let work = futures::future::join(self.kernel.expire_names(dir, name), yielding.session.queue.commit_through(queued));
-        // The commit fails only if the session ends.
-        let _ = yielding.session.telling(dir.ino, work).await;
-        let mut st = dir.state.lock();
-        if yielding.goes_on(&st) {
-            self.finish_yield(yielding, &mut st);
+        let s = yielding.session;
+        let work = futures::future::join(self.kernel.expire_names(dir, name), s.unless_stuck(s.queue.commit_through(queued)));
+        s.telling(dir.ino, work).await;
+        loop {
+            let queued = {
+                let mut st = dir.state.lock();
+                if !yielding.goes_on(&st) {
+                    return;
+                }
+                if st.namespace.queued() == 0 {
+                    return self.finish_yield(yielding, &mut st);
+                }
+                st.namespace.queued()
+            };
+            // The commit fails only if the session ends.
+            let _ = s.telling(dir.ino, Box::pin(self.commit_directory(s, dir, yielding.stamp, queued))).await;
         }
     }
 }

@@ -6,6 +6,7 @@ use crate::inode::Inode;
 use crate::tables::rewrites::{Rewrites, Seal};
 use crate::tables::unsettled::Unsettled;
 use crate::types::{Error, Result};
+use holdfast_meta_client::NameChanges;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{AttrChange, BATCH_STEPS_MAX, Change, Kind, Name, Step};
@@ -160,7 +161,10 @@ impl Queue {
     /// Returns the entry's number, and whether the caller must start the committing task.
     pub(crate) fn push(&self, entry: Entry) -> (u64, bool) {
         let mut waiting = self.waiting.lock();
-        if !waiting.entries.back_mut().is_some_and(|last| last.absorb(&entry)) {
+        if waiting.entries.back_mut().is_some_and(|last| last.absorb(&entry)) {
+            let number = waiting.last;
+            waiting.unsettled.add(number, &entry);
+        } else {
             waiting.last += 1;
             if matches!(entry.step, Some(Step { change: Change::Rename { .. } | Change::Move { .. }, .. }))
                 && entry.inodes[1].kind == Kind::Dir
@@ -224,6 +228,13 @@ impl Queue {
         }
     }
 
+    /// All entries that are in no batch yet, and the number of the last. Only the committing task calls this.
+    pub(crate) fn take_all(&self) -> (Vec<Entry>, u64) {
+        let mut waiting = self.waiting.lock();
+        let count = waiting.entries.len();
+        waiting.take(count)
+    }
+
     /// Waits until a write to `file` cannot become durable before the entries that are queued now, or until the session ends.
     pub(super) async fn admit_rewrite(&self, file: InodeId) {
         let position = self.last();
@@ -278,8 +289,22 @@ impl Queue {
     }
 
     /// The names in `dir` that uncommitted entries change.
-    pub fn changed_names(&self, dir: InodeId) -> Vec<Name> {
+    pub fn changed_names(&self, dir: InodeId) -> NameChanges {
         self.waiting.lock().unsettled.names_in(dir)
+    }
+
+    /// The same for one name. `None` if no entry changes it.
+    pub fn changed_entry(&self, dir: InodeId, name: &Name) -> Option<Option<(InodeId, Kind)>> {
+        self.waiting.lock().unsettled.entry_of(dir, name)
+    }
+
+    /// Whether an uncommitted entry creates, moves or removes `dir`, or changes its permissions.
+    pub fn changes_directory_itself(&self, dir: InodeId) -> bool {
+        self.waiting.lock().unsettled.changes_itself(dir)
+    }
+
+    pub fn is_committed(&self, number: u64) -> bool {
+        number <= self.progress.get().committed
     }
 
     /// The number of the newest entry.
@@ -343,6 +368,11 @@ impl Queue {
     pub async fn wait_for_room(&self) -> Result<()> {
         let last = self.waiting.lock().last;
         self.commit_through(last.saturating_sub(ENTRIES_MAX)).await
+    }
+
+    /// The bound during a stall. It is higher, so that every waiting file can still be deleted.
+    pub fn has_room_in_stall(&self) -> bool {
+        self.is_committed(self.last().saturating_sub(2 * ENTRIES_MAX))
     }
 
     /// Completes when the session has ended.

@@ -6,6 +6,7 @@ use crate::inode::Inode;
 use crate::tables::Tables;
 use crate::tables::queue::Queue;
 use crate::tables::stall::Stall;
+use crate::tables::standstill::{self, Standstill};
 use crate::types::{Error, Result};
 use holdfast_meta_client::ids::IdPool;
 use holdfast_meta_client::{Meta, MetaError};
@@ -20,13 +21,16 @@ use std::time::Duration;
 pub(crate) const WAIT: Duration = Duration::from_secs(30);
 const RETRY: Duration = Duration::from_millis(20);
 /// How often a recall is told that the wait goes on.
-const TELL_EVERY: Duration = Duration::from_secs(2);
+const TELL_EVERY: Duration = standstill::NOTE_EVERY;
+/// How often a callback that waits for the queue looks whether that is stuck.
+const STUCK_POLL: Duration = Duration::from_millis(200);
 
 pub struct Session {
     pub meta: Arc<dyn Meta>,
     pub ids: IdPool,
     pub queue: Queue,
     pub stall: Stall,
+    pub(crate) standstill: Standstill,
     pub id: SessionId,
     pub epoch: SessionEpoch,
     /// Counts this mount's sessions.
@@ -41,6 +45,7 @@ impl Session {
             ids: IdPool::new(meta.clone()),
             queue: Queue::default(),
             stall: Stall::default(),
+            standstill: Standstill::default(),
             meta,
             id,
             epoch,
@@ -77,6 +82,20 @@ impl Session {
                     self.meta.progress(ino);
                 },
             }
+        }
+    }
+
+    /// Awaits a commit of the queue. `None` if data waits for space or for the OSDs, which can take any time.
+    pub(crate) async fn unless_stuck(&self, commit: impl Future<Output = Result<()>>) -> Option<Result<()>> {
+        let stuck = async {
+            while !self.stall.is_active() && !self.standstill.is_active() {
+                tokio::time::sleep(STUCK_POLL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = commit => Some(done),
+            () = stuck => None,
         }
     }
 

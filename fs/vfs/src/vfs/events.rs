@@ -150,6 +150,10 @@ impl SessionEvents for Events {
         self.session.get().and_then(Weak::upgrade).is_some_and(|session| session.stall.is_active())
     }
 
+    fn missing_osds(&self) -> Vec<holdfast_objstore_proto::OsdId> {
+        self.live().map_or_else(Vec::new, |(vfs, session)| vfs.writer.missing_osds(&session))
+    }
+
     fn buffered_bytes(&self) -> u64 {
         self.live().map_or(0, |(vfs, session)| vfs.tables.objects.admission().promised_by(session.id))
     }

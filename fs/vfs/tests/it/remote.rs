@@ -17,6 +17,7 @@ mod quotas;
 mod readers;
 mod shares;
 mod space;
+mod stalls;
 mod successors;
 mod table;
 mod walks;

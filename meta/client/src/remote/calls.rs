@@ -120,7 +120,17 @@ impl Meta for Remote {
     }
 
     fn dir_page(&self, query: DirQuery) -> BoxFuture<'_, MetaResult<DirPage>> {
-        call!(self.0, Call::DirPage(query), Answer::DirPage(page) => page)
+        Box::pin(async move {
+            match self.0.call(Call::DirPage(query)).await? {
+                Answer::DirPage(page) => Ok(page),
+                Answer::DirPageWithWaiting(page, waiting) => Ok(DirPage { waiting, ..page }),
+                _ => Err(unexpected()),
+            }
+        })
+    }
+
+    fn report_waiting_names(&self, report: crate::WaitingNames) -> BoxFuture<'_, MetaResult<bool>> {
+        call!(self.0, Call::ReportWaitingNames(Box::new(report)), Answer::WaitingNamesAccepted(is_accepted) => is_accepted)
     }
 
     fn delegations(&self) -> Delegations {

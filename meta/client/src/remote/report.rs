@@ -1,4 +1,4 @@
-//! Tells the leader what `holdfast admin clients` shows of this session. Nothing else depends on a report.
+//! Tells the leader what `holdfast admin clients` and `status` show of this session. No guarantee depends on a report.
 
 use super::route::Leader;
 use super::session::{Session, TIMEOUT_MIN};
@@ -12,11 +12,11 @@ impl Session {
     /// An idle session reports once to each leader.
     pub async fn send_reports(&self, leader: &Leader) -> Infallible {
         let (mut total, mut counted_at) = (self.events.traffic(), Instant::now());
-        let mut report = Report { host: self.host.clone(), rate: Traffic::default() };
+        let mut report = Report { host: self.host.clone(), rate: Traffic::default(), missing_osds: Default::default() };
         // The leader has all that it needs to know of an idle session.
         let mut is_known_idle = report.host.is_empty();
         loop {
-            let is_idle = report.rate == Traffic::default();
+            let is_idle = report.rate == Traffic::default() && report.missing_osds.0.is_empty();
             if !(is_idle && is_known_idle) && self.level.allows(FormatLevel::V3) {
                 let sent = leader.ask::<()>(&LeaseRequest::Report(self.key(leader), report.clone()), TIMEOUT_MIN).await;
                 is_known_idle = is_idle && sent.is_ok();
@@ -24,6 +24,7 @@ impl Session {
             tokio::time::sleep(REPORT_INTERVAL).await;
             let (earlier, now) = (std::mem::replace(&mut total, self.events.traffic()), Instant::now());
             report.rate = total.rate_since(earlier, now - std::mem::replace(&mut counted_at, now));
+            report.missing_osds.0 = self.events.missing_osds();
         }
     }
 }

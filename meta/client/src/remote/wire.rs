@@ -95,6 +95,8 @@ pub struct Report {
     pub host: String,
     /// Bytes per second since the previous report.
     pub rate: Traffic,
+    /// See [`SessionEvents::missing_osds`](crate::SessionEvents::missing_osds). Releases before 0.8.0 lack it.
+    pub missing_osds: Appended<Vec<holdfast_objstore_proto::OsdId>>,
 }
 
 pub type Recalls = Vec<(u64, Callback)>;
@@ -374,6 +376,7 @@ pub enum Call {
     QuotaWindow { bucket: BucketId, target: QuotaTarget, owner: Owner },
     QuotaFor { bucket: BucketId, target: QuotaTarget, owner: Owner },
     Guess(Guess),
+    ReportWaitingNames(Box<crate::WaitingNames>),
 }
 
 impl Call {
@@ -414,6 +417,7 @@ impl Call {
             Self::QuotaFor { .. } => Feature::OwnerQuotas.level(),
             Self::QuotaWindow { .. } => Feature::SharedQuotaWindows.level(),
             Self::MapPage(_) | Self::MovedChunks { .. } => Feature::MapPages.level(),
+            Self::ReportWaitingNames(_) => Feature::WaitingNames.level(),
             _ => FormatLevel::V2,
         }
     }
@@ -464,6 +468,9 @@ pub enum Answer {
     QuotaWindow(QuotaView, Option<OwnersView>, QuotaWriters),
     QuotaFor(QuotaView, Option<OwnersView>),
     Guessed(GuessReply),
+    WaitingNamesAccepted(bool),
+    /// Answers [`Call::DirPage`] if [`DirPage::waiting`] is not empty. The page grants nothing.
+    DirPageWithWaiting(DirPage, crate::NameChanges),
 }
 
 impl Prefetched {

@@ -9,10 +9,12 @@ mod names;
 mod ranges;
 mod row;
 mod shares;
+mod waiting;
 
 pub use ranges::ByteRanges;
 pub use row::{Answer, Ask, Asker, Hold, Row, Using};
 pub use shares::{Claim, Part, Shares};
+pub use waiting::{NameChanges, WAITING_NAMES_MAX, WaitingNames};
 
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Change, MetaError, MetaResult, SnapshotTag, Step};
@@ -157,6 +159,15 @@ impl Table {
     /// See [`Row::holds_to_hint`].
     pub fn holds_to_hint(&self, ino: InodeId, session: SessionId, wanted: Using) -> impl Iterator<Item = Hold> + use<> {
         self.rows.get(&ino).map(|row| row.holds_to_hint(session, wanted)).unwrap_or_default().into_iter()
+    }
+
+    pub fn has_waiting_names(&self, dir: InodeId) -> bool {
+        self.rows.get(&dir).is_some_and(Row::has_waiting_names)
+    }
+
+    /// Whether the table can take a report of this many names. Reports may exceed the limit on grants, but only by a fixed amount.
+    pub fn has_room_for_names(&self, count: usize) -> bool {
+        count <= WAITING_NAMES_MAX && self.parts + count <= self.limits.grants_max + 2 * WAITING_NAMES_MAX
     }
 
     /// Whether mounts should return delegations that they do not use.

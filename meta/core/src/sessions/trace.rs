@@ -1,5 +1,6 @@
 //! Records the directories that a read consults. A mount may have queued changes in any of them.
 
+use super::lease::NameChanges;
 use crate::state::keys;
 use crate::{KvRead, StateError};
 use bytes::Bytes;
@@ -14,6 +15,16 @@ pub struct Traversal {
     pub dirs: BTreeSet<InodeId>,
     /// The names that were looked up, whether they exist or not.
     pub names: BTreeSet<(InodeId, Name)>,
+    /// Those of `dirs` of which a range of names was read.
+    pub scanned: BTreeSet<InodeId>,
+}
+
+impl Traversal {
+    /// Whether these changes of `dir` could alter what was read.
+    pub fn meets(&self, dir: InodeId, changes: &NameChanges) -> bool {
+        let mut names = self.names.range((dir, Name::new())..).take_while(|(of, _)| *of == dir);
+        self.scanned.contains(&dir) || names.any(|(_, name)| changes.contains_key(name.strip_suffix(b"/").unwrap_or(name)))
+    }
 }
 
 struct Tracer<'a> {
@@ -41,7 +52,11 @@ impl KvRead for Tracer<'_> {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], visit: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>) -> Result<(), StateError> {
-        self.seen.borrow_mut().dirs.extend(directory_of(from));
+        if let Some(dir) = directory_of(from) {
+            let mut seen = self.seen.borrow_mut();
+            seen.dirs.insert(dir);
+            seen.scanned.insert(dir);
+        }
         self.kv.scan(from, to, visit)
     }
 }

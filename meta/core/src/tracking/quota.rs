@@ -13,7 +13,7 @@ pub(crate) mod walk;
 pub use crate::commands::apply::quota_shortage as shortage;
 pub use crate::tracking::usage::{Account, account};
 pub use paths::Paths;
-pub use read::{Work, accounts, flags, is_limited, project_at, view, view_for, work};
+pub use read::{Work, accounts, flags, is_limited, project_at, view, view_for, work, work_except};
 
 use crate::commands::{bucket, object};
 use crate::files::dir;

@@ -56,12 +56,21 @@ pub fn requests() -> Vec<Vec<u8>> {
                 awaits_space: Appended(true),
             },
         )),
-        encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default() })),
+        encode(&LeaseRequest::Report(
+            key,
+            Report { host: "laptop".into(), rate: Default::default(), missing_osds: Appended(vec![OsdId(3)]) },
+        )),
+        encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(Call::ReportWaitingNames(Box::new(waiting_names()))) }),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(guess) }),
         encode(&relayed),
         encode(&(relayed, &*Caller::local())),
     ]
+}
+
+fn waiting_names() -> holdfast_meta_client::WaitingNames {
+    let names = [("new".into(), Some((INO, holdfast_objstore_proto::meta::Kind::File))), ("removed".into(), None)].into();
+    holdfast_meta_client::WaitingNames { dir: INO, stamp: 4, number: 2, names, mtime: 1, ctime: 1 }
 }
 
 pub fn request(bytes: &[u8]) {

@@ -63,6 +63,10 @@ impl Core {
         if starting.is_some() && !self.may_grow() {
             return Err(MetaError::NoSpace);
         }
+        if let Some(bucket) = starting {
+            // A listener repeats its request, and each would leave a detached task behind.
+            self.await_stalled_writers(bucket).await?;
+        }
         let core = self.clone();
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let commit = async move {

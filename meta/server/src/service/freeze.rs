@@ -48,13 +48,17 @@ impl Drop for Frozen<'_> {
 }
 
 impl Core {
-    /// Returns when the bucket has no write delegation.
+    /// Returns when the bucket has no write delegation. It is not frozen while a stalled mount is waited for.
     pub(super) async fn freeze(self: &Arc<Self>, bucket: BucketId) -> MetaResult<Frozen<'_>> {
         self.freeze_beside(bucket, Lingerers::Evict).await
     }
 
     pub(super) async fn freeze_beside(self: &Arc<Self>, bucket: BucketId, lingerers: Lingerers) -> MetaResult<Frozen<'_>> {
         self.pass_grace(None, Subject::Bucket(bucket)).await?;
+        self.without_stalled_writers(bucket, || self.recall_writers(bucket, lingerers)).await
+    }
+
+    async fn recall_writers(self: &Arc<Self>, bucket: BucketId, lingerers: Lingerers) -> MetaResult<Frozen<'_>> {
         let mut elsewhere = HashSet::new();
         // A glimpse turns an idle writer into a reader that keeps its caches. A dead mount is waited for here, before the freeze.
         self.call_holders_beside(self.writers(bucket, &mut elsewhere).await?, Ask::Glimpse, lingerers).await;

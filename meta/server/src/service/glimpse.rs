@@ -10,10 +10,10 @@ use super::grants::{Blocked, Grants};
 use super::session::Session;
 use crate::state::Layers;
 use holdfast_meta_client::{Glimpsed, Grant, Wanted};
-use holdfast_meta_core::StateError;
-use holdfast_meta_core::lease::{Ask, Asker, Hold, Part, Row, Using};
+use holdfast_meta_core::lease::{Ask, Asker, Hold, NameChanges, Part, Row, Using};
+use holdfast_meta_core::{StateError, Traversal, read};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::meta::{Attr, Kind, MetaResult};
+use holdfast_objstore_proto::meta::{Attr, Kind, MetaResult, Name};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -96,7 +96,26 @@ impl Attempt<'_> {
         self.blocked.extend(blocked.map(|blocked| (ino, blocked)));
     }
 
+    pub fn has_waiting_names(&self, dir: InodeId) -> bool {
+        self.grants.lock().table().has_waiting_names(dir)
+    }
+
+    /// Waits for the waiting names that the read `meets`. False if the directory has none, so that its holders must be glimpsed.
+    pub fn pass_waiting_names(&mut self, dir: InodeId, meets: impl Fn(&NameChanges) -> bool) -> bool {
+        let mut rows = self.grants.lock();
+        let has_waiting_names = rows.table().has_waiting_names(dir);
+        if has_waiting_names {
+            self.blocked.extend(rows.pass_waiting_names(dir, self.asker.session, self.now_ns, meets).map(|blocked| (dir, blocked)));
+        }
+        has_waiting_names
+    }
+
     pub fn names(&mut self, dir: InodeId, part: Part<'_>) {
+        if let Part::Name(name) = part
+            && self.pass_waiting_names(dir, |waiting| waiting.contains_key(name))
+        {
+            return;
+        }
         let wanted = match part {
             Part::Name(name) if self.may_narrow => Wanted::Name(name.clone()),
             _ => Wanted::NoData,
@@ -106,14 +125,23 @@ impl Attempt<'_> {
 
     /// POSIX leaves it open whether a listing shows changes after its start, so only its first page disturbs writers.
     /// If each page made a writer commit, each would bring new names, and the listing would never reach the end.
-    pub fn listing(&mut self, dir: InodeId, after: u64) {
+    /// Returns the waiting names for the first page.
+    pub fn listing(&mut self, dir: InodeId, after: u64) -> NameChanges {
+        if self.pass_waiting_names(dir, |_| false) {
+            return if after <= LISTING_START { self.inspect(dir, Row::waiting_names) } else { NameChanges::new() };
+        }
         if after <= LISTING_START || !self.inspect(dir, |row| row.is_shared() || row.has_current_writer(self.asker.session)) {
             self.names(dir, Part::All);
         }
+        NameChanges::new()
     }
 
     /// Call it before [`Self::attr`]. The claims of a directory tell its attributes without a callback.
     pub fn attributes(&mut self, kv: &Layers, committed: &Attr) -> Result<(), StateError> {
+        if committed.kind == Kind::Dir && self.pass_waiting_names(committed.ino, |_| false) {
+            let kind_of = |name: &Name| Ok(read::lookup(kv, committed.ino, name)?.ok().flatten().map(|entry| entry.attr.kind));
+            return self.grants.lock().change(committed.ino, |row| row.count_waiting_names(committed.change, kind_of));
+        }
         if committed.kind == Kind::Dir && self.inspect(committed.ino, |row| row.is_shared() && !row.has_unknown_claims()) {
             return super::shares::settle_names(kv, &mut self.grants.lock(), committed);
         }
@@ -188,8 +216,18 @@ impl Attempt<'_> {
         (self.progress.data_peeks.contains(&hold.stamp) && published <= number).then_some(size)
     }
 
+    /// The read has followed a key.
+    pub fn follow(&mut self, path: &Traversal) {
+        for dir in &path.dirs {
+            self.traverse(*dir, |waiting| path.meets(*dir, waiting));
+        }
+    }
+
     /// The read passes through `dir` and wants no delegation on it.
-    pub fn traverse(&mut self, dir: InodeId) {
+    pub fn traverse(&mut self, dir: InodeId, meets: impl Fn(&NameChanges) -> bool) {
+        if self.pass_waiting_names(dir, meets) {
+            return;
+        }
         let writer = self.grants.lock().table().row(dir).writer();
         if writer.is_none_or(|writer| !self.progress.drained.contains(&writer)) {
             self.progress.path.extend(writer.map(|writer| (dir, writer)));
@@ -200,7 +238,7 @@ impl Attempt<'_> {
     /// The read returns this inode as an object. An ETag describes committed data, so the writer of a file is recalled.
     pub fn object(&mut self, attr: &Attr) {
         if attr.kind == Kind::Dir {
-            return self.traverse(attr.ino);
+            return self.traverse(attr.ino, |_| false);
         }
         let row = self.grants.lock().table().row(attr.ino);
         let Progress { files, rounds, .. } = &mut *self.progress;
@@ -234,6 +272,9 @@ impl Attempt<'_> {
 
     /// The current attributes of a glimpsed inode.
     pub fn attr(&self, committed: Attr) -> (Attr, Grant) {
+        if committed.kind == Kind::Dir && self.has_waiting_names(committed.ino) {
+            return (self.inspect(committed.ino, |row| row.with_claimed_names(committed)), Grant::Through);
+        }
         match (self.try_grant(committed.ino), self.progress.answers.get(&committed.ino)) {
             (None, _) if self.inspect(committed.ino, Row::is_shared) => {
                 (self.inspect(committed.ino, |row| self.newest(row, committed)), Grant::Through)

@@ -7,7 +7,7 @@
 use crate::metrics::Metrics;
 use holdfast_meta_client::{Grant, Wanted};
 use holdfast_meta_core::Traversal;
-use holdfast_meta_core::lease::{Answer, Ask, Asker, Claim, Hold, Limits, Part, Row, Table, Using};
+use holdfast_meta_core::lease::{Answer, Ask, Asker, Claim, Hold, Limits, NameChanges, Part, Row, Table, Using, WaitingNames};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{MetaResult, Name, Step};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
@@ -130,7 +130,7 @@ impl Rows {
         self.metrics.grants_held.set(self.table.held() as i64);
     }
 
-    fn wait(&mut self, ino: InodeId, requester: SessionId) -> Waiting {
+    pub(super) fn wait(&mut self, ino: InodeId, requester: SessionId) -> Waiting {
         let (wake, changed) = oneshot::channel();
         let waiting = Waiting { ino, requester, changed };
         if self.stopped {
@@ -181,6 +181,29 @@ impl Rows {
         decision: impl FnOnce(&mut Row) -> Answer,
     ) -> Option<Blocked> {
         self.carry_out(ino, session, None, |table| table.decide(ino, session, now_ns, decision)).err()
+    }
+
+    pub(crate) fn accept_waiting_names(&mut self, session: SessionId, report: WaitingNames) -> bool {
+        let (dir, count) = (report.dir, report.names.len());
+        let known = self.table.row(dir).waiting_names_of(session).map(|earlier| earlier.names.len());
+        let is_accepted = (known.is_some() || self.table.has_room_for_names(count))
+            && self.table.change(dir, |row| row.accept_waiting_names(session, report.into()));
+
+        if is_accepted && known != Some(count) {
+            self.wake(dir);
+        }
+        is_accepted
+    }
+
+    /// See [`Row::pass_waiting_names`]. The holder of a write delegation never waits for itself.
+    pub(crate) fn pass_waiting_names(
+        &mut self,
+        dir: InodeId,
+        session: SessionId,
+        now_ns: u64,
+        meets: impl Fn(&NameChanges) -> bool,
+    ) -> Option<Blocked> {
+        self.hides(dir, session).then(|| self.decide(dir, session, now_ns, |row| row.pass_waiting_names(meets)))?
     }
 
     /// For a change that adds and removes no hold.
@@ -246,7 +269,12 @@ impl Rows {
     /// The first thing that keeps the change from going on, in ascending inode order.
     fn blocked(&mut self, plan: &Plan, asker: Asker, now_ns: u64) -> Option<Blocked> {
         for ino in &plan.changes {
-            if !plan.whole.contains(ino) && self.table.row(*ino).is_shared() {
+            if !plan.whole.contains(ino) && self.table.has_waiting_names(*ino) {
+                let meets = |waiting: &NameChanges| plan.names.iter().any(|(dir, name)| dir == ino && waiting.contains_key(name));
+                if let Some(blocked) = self.pass_waiting_names(*ino, asker.session, now_ns, meets) {
+                    return Some(blocked);
+                }
+            } else if !plan.whole.contains(ino) && self.table.row(*ino).is_shared() {
                 let names = plan.names.iter().filter(|(dir, _)| dir == ino).map(|(_, name)| Part::Name(name));
                 let mut parts = names.chain(plan.bytes.as_ref().map(Part::Bytes));
                 if let Some(blocked) = parts.find_map(|part| self.decide(*ino, asker.session, now_ns, |row| row.vacate(part))) {
@@ -257,13 +285,21 @@ impl Rows {
             }
         }
         for ino in &plan.reads {
-            if let Err(b) = self.ask(*ino, asker, Ask::Look, now_ns) {
-                return Some(b);
+            let blocked = match self.table.has_waiting_names(*ino) {
+                true => self.pass_waiting_names(*ino, asker.session, now_ns, |_| false),
+                false => self.ask(*ino, asker, Ask::Look, now_ns).err(),
+            };
+            if blocked.is_some() {
+                return blocked;
             }
         }
         for dir in &plan.path.dirs {
-            if let Err(b) = self.ask(*dir, asker, Ask::Glimpse, now_ns) {
-                return Some(b);
+            let blocked = match self.table.has_waiting_names(*dir) {
+                true => self.pass_waiting_names(*dir, asker.session, now_ns, |waiting| plan.path.meets(*dir, waiting)),
+                false => self.ask(*dir, asker, Ask::Glimpse, now_ns).err(),
+            };
+            if blocked.is_some() {
+                return blocked;
             }
         }
         // Last, since it is short: the other change is in the log.

@@ -294,6 +294,10 @@ impl Clients {
         self.0.freeze_beside(bucket, super::freeze::Lingerers::Pass).await
     }
 
+    pub async fn await_stalled_writers(&self, bucket: BucketId) -> MetaResult<()> {
+        self.0.await_stalled_writers(bucket).await
+    }
+
     pub async fn change_quota(&self, bucket: BucketId, change: QuotaChange) -> MetaResult<()> {
         self.0.clone().change_quota(bucket, change).await
     }

@@ -129,6 +129,9 @@ impl Meta for Local {
         self.timed(Timed::Acquire, self.core.claim(&self.session, ino, claim))
     }
 
+    fn report_waiting_names(&self, report: holdfast_meta_client::WaitingNames) -> BoxFuture<'_, MetaResult<bool>> {
+        Box::pin(async move { self.core.accept_waiting_names(&self.session, report) })
+    }
     fn flush(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(self.core.flush_writers(&self.session, ino))
     }

@@ -44,7 +44,7 @@ impl Core {
                 Ok(object) if needs_map(query, &object.attr) => read::extents(kv, object.attr.ino, 0..1, &|id| kv.staged(id))?.ok(),
                 _ => None,
             };
-            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
+            attempt.follow(&path);
             Ok(found.map(|record| {
                 attempt.object(&record.attr);
                 let page = extents.filter(|map| map.len() <= EXTENTS_MAX).map(|map| ExtentPage::new(record.attr.size, map, 0..CHUNK_BYTES));

@@ -10,6 +10,7 @@ use super::core::Core;
 use super::grace::Subject;
 use super::grants::{Blocked, Grants};
 use super::session::Session;
+use super::waiting::Interest;
 use crate::state::Layers;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
@@ -136,14 +137,14 @@ impl Core {
     pub(crate) async fn dir_page(self: &Arc<Self>, session: &Session, query: DirQuery) -> MetaResult<DirPage> {
         let (dir, max) = (query.dir, query.entries_max.clamp(1, BATCH_MAX));
         self.read_past_writers(session, Subject::Directory(dir), Rows::Directory { dir, after: query.after, max }, |kv, attempt| {
-            attempt.listing(dir, query.after);
+            let waiting = attempt.listing(dir, query.after);
             let found = read::readdir(kv, dir, query.after, max)?;
             Ok(read::parent(kv, dir)?.and_then(|parent| {
                 let (entries, attrs): (Vec<_>, Vec<_>) = found?.into_iter().unzip();
-                let grant = attempt.grant(dir);
+                let grant = if waiting.is_empty() { attempt.grant(dir) } else { Grant::Through };
                 let wanted = attrs.into_iter().filter(|_| query.with_children && grant != Grant::Through);
                 let children = wanted.map(|attr| attempt.attr(attr)).filter(|(_, grant)| *grant != Grant::Through).collect();
-                Ok(DirPage { is_last: entries.len() < max, entries, parent, grant, children })
+                Ok(DirPage { is_last: entries.len() < max, entries, parent, grant, children, waiting })
             }))
         })
         .await
@@ -269,7 +270,7 @@ impl Core {
     pub(crate) async fn resolve(self: &Arc<Self>, session: &Session, bucket: BucketId, key: &Name) -> MetaResult<(Attr, ObjectInfo)> {
         self.read_past_writers(session, Subject::Bucket(bucket), Rows::Object(bucket, key), |kv, attempt| {
             let (found, path) = traced(kv, |kv| read::resolve(kv, bucket, key))?;
-            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
+            attempt.follow(&path);
             Ok(found.inspect(|(attr, _)| attempt.object(attr)))
         })
         .await
@@ -324,7 +325,15 @@ impl Core {
         let query = ListQuery { keys_max: query.keys_max.min(PAGE_MAX), ..query.clone() };
         self.read_past_writers(session, Subject::Bucket(bucket), Rows::Listing(bucket, &query), |kv, attempt| {
             let (page, path) = traced(kv, |kv| read::list(kv, bucket, &query))?;
-            path.dirs.into_iter().for_each(|dir| attempt.traverse(dir));
+            // Every row is read before a callback is planned, because a miss in the cache repeats the attempt.
+            let interest = |dir: &InodeId| match &page {
+                Ok(page) if attempt.has_waiting_names(*dir) => Interest::of_listing(kv, bucket, &query, page, *dir),
+                _ => Ok(Interest::All),
+            };
+            let interests = path.dirs.iter().map(interest).collect::<Result<Vec<_>, _>>()?;
+            for (dir, interest) in path.dirs.into_iter().zip(interests) {
+                attempt.traverse(dir, |waiting| interest.meets(waiting));
+            }
             for item in page.iter().flat_map(|page| &page.items) {
                 if let ListItem::Object { attr, .. } = item {
                     attempt.object(attr);

@@ -73,12 +73,17 @@ impl Core {
                 let stamp = hold.stamp;
                 let callback = wanted.map_or(Callback::Glimpse { ino, stamp }, |wanted| Callback::Peek { ino, stamp, wanted });
                 self.metrics.glimpses.inc();
-                (waiting, Some(self.call_back(ino, hold, callback)))
+                (waiting, Some((self.call_back(ino, hold, callback), self.clone(), ino, hold)))
             }
         };
         async move {
             waiting.changed.await.ok()?;
-            glimpse?.await.ok()?
+            let (answer, core, ino, hold) = glimpse?;
+            tokio::select! {
+                biased;
+                answer = answer => answer.ok()?,
+                () = core.until_names_wait(ino, hold) => None,
+            }
         }
     }
 

@@ -199,6 +199,7 @@ impl Check<'_> {
             | Call::Parent(ino)
             | Call::Xattrs(ino) => self.inode(*ino, Need::Read),
             Call::Claim(ino, _) => self.inode(*ino, Need::Write),
+            Call::ReportWaitingNames(report) => self.inode(report.dir, Need::Write),
             Call::Prefetch(inos, using) => {
                 require(inos.len() <= PREFETCH_MAX).and_then(|()| inos.iter().try_for_each(|ino| self.inode(*ino, (*using).into())))
             }

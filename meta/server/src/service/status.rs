@@ -28,6 +28,8 @@ pub struct SessionStatus {
     pub awaits_space: bool,
     /// Its lease has ended, and it stays until another client needs what it holds.
     pub is_lingering: bool,
+    /// Its writes wait for these OSDs, which it does not reach.
+    pub missing_osds: Vec<holdfast_objstore_proto::OsdId>,
     /// `None` for a session within this process.
     pub owner: Option<Peer>,
     /// `None` until the session has reached this leader.
@@ -97,6 +99,7 @@ impl Service {
                 open: core.opens.open_by(s.id),
                 awaits_space: s.awaits_space(),
                 is_lingering: !s.is_over() && s.lease.as_ref().is_some_and(|lease| lease.is_lingering()),
+                missing_osds: s.missing_osds(),
                 owner: s.lease.as_ref().map(|lease| lease.peer()),
                 caller: s.lease.as_ref().map_or_else(|| Some(Caller::local()), |lease| lease.caller.lock().clone()),
             })

@@ -11,6 +11,7 @@ mod dead_bytes;
 pub(super) mod events;
 mod external;
 mod finishing;
+mod freezes;
 mod lifecycle;
 mod orphans;
 mod packs;

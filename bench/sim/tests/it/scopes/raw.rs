@@ -145,7 +145,8 @@ impl Raw {
             awaits_space: Default::default(),
             presence: Default::default(),
         };
-        let report = holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default() };
+        let report =
+            holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default(), missing_osds: Default::default() };
         let requests = [
             LeaseRequest::Update(key, update),
             LeaseRequest::Poll { key, after: 0, is_long: Default::default() },

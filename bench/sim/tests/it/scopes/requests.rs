@@ -267,6 +267,17 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
         (Right::Write, Call::Guess(Guess::Upgrades { inos: vec![ino] })),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
+        (
+            Right::Write,
+            Call::ReportWaitingNames(Box::new(holdfast_meta_client::WaitingNames {
+                dir,
+                stamp: 1,
+                number: 1,
+                names: Default::default(),
+                mtime: 0,
+                ctime: 0,
+            })),
+        ),
         (Right::Write, Call::FinishFile { ino, number: 1 }),
         (Right::Read, history(bucket, dir, None)),
         (Right::Write, history(bucket, dir, Some(VersionRestore { target: RestoreTarget::Last, overwrites: false, is_dry_run: false }))),

@@ -125,6 +125,9 @@ impl Row {
         if self.is_shared() {
             return if matches!(ask, Ask::Acquire(_) | Ask::Delegate) { Answer::Through } else { self.vacate(Part::All) };
         }
+        if matches!(ask, Ask::Acquire(_) | Ask::Delegate) && self.has_waiting_names() {
+            return Answer::Through;
+        }
         let (own, new_stamp) = (self.hold(asker.session).copied(), new_stamp.filter(|_| asker.caching));
         // The holder's answer to a callback may depend on this request, so it must not wait.
         if ask != Ask::Change && own.is_some_and(|own| own.called) {
@@ -217,6 +220,8 @@ impl Row {
     pub fn fence(&mut self, session: SessionId) {
         if let Some(hold) = self.holds.iter_mut().find(|hold| hold.session == session && hold.using != Using::Share) {
             *hold = Hold { called: true, ..Hold::new(session, Using::Read, hold.stamp) };
+            // Its waiting names will never be committed.
+            self.shares = None;
         }
     }
 

@@ -5,6 +5,7 @@
 //! `docs/design/coherence.md` describes the protocol.
 
 use super::names::ClaimedNames;
+use super::waiting::Waiting;
 use super::{Answer, Ask, ByteRanges, Hold, Row, Using};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, Name, TimeNs};
@@ -66,6 +67,8 @@ pub struct Shares {
     contended_ns: u64,
     /// A directory's mtime once all claimed names are committed.
     changed: TimeNs,
+    /// A report replaces the claims of its session. The holder of a write delegation can have one too.
+    pub(super) waiting: BTreeMap<SessionId, Waiting>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -103,7 +106,7 @@ impl Row {
         self.shares.iter().flat_map(|shares| &shares.claims)
     }
 
-    fn shares_mut(&mut self) -> &mut Shares {
+    pub(super) fn shares_mut(&mut self) -> &mut Shares {
         Arc::make_mut(self.shares.get_or_insert_default())
     }
 
@@ -112,7 +115,13 @@ impl Row {
     }
 
     pub(super) fn parts(&self) -> usize {
-        self.all_claims().map(|(_, claims)| claims.count()).sum()
+        let waiting = self.all_waiting().map(|waiting| waiting.report.names.len());
+        self.all_claims().map(|(_, claims)| claims.count()).chain(waiting).sum()
+    }
+
+    /// Whether the session's hold keeps other sessions from the name.
+    pub(super) fn excludes_others(&self, session: SessionId, name: &Name) -> bool {
+        self.claims(session).is_none_or(|claims| claims.meet(Part::Name(name)))
     }
 
     pub fn has_unknown_claims(&self) -> bool {
@@ -125,7 +134,7 @@ impl Row {
         writers.filter(|hold| self.claims(hold.session).is_none_or(|claims| claims.meet(part))).copied().collect()
     }
 
-    fn recall(&mut self, holds: &[Hold]) -> Answer {
+    pub(super) fn recall(&mut self, holds: &[Hold]) -> Answer {
         let mut called = Vec::new();
         for hold in self.holds.iter_mut().filter(|hold| !hold.called && holds.contains(hold)) {
             hold.called = true;
@@ -159,7 +168,7 @@ impl Row {
     /// The caller has checked that a new name is unused, that an old one leads to its inode, and that no command in the log uses either.
     pub fn claim(&mut self, session: SessionId, claim: &Claim, new_stamp: Option<u64>, now_ns: u64) -> Answer {
         let own = self.hold(session).copied();
-        if own.is_some_and(|own| own.using != Using::Share) {
+        if own.is_some_and(|own| own.using != Using::Share) || self.has_waiting_names() {
             return Answer::Through;
         }
         if self.has_unknown_claims() {
@@ -250,7 +259,9 @@ impl Row {
 
     /// False if the session may not commit a queued change of this name.
     pub fn admit_name(&mut self, session: SessionId, name: &Name) -> bool {
-        self.has_share(session) && self.shares_mut().claims.get_mut(&session).is_none_or(|claims| claims.names.begin_commit(name))
+        let is_waiting = self.waiting_names_of(session).is_some_and(|report| report.names.contains_key(name));
+        self.has_share(session)
+            && self.shares_mut().claims.get_mut(&session).is_none_or(|claims| claims.names.begin_commit(name) || is_waiting)
     }
 
     /// Notes which claimed names the committed directory has. `change` is its count of changes.
@@ -273,9 +284,11 @@ impl Row {
         shares.changed
     }
 
-    /// A directory's attributes with the claimed names. Call [`Self::settle_names`] on the same state first.
+    /// A directory's attributes with the claimed and the waiting names. Call [`Self::settle_names`] or
+    /// [`Self::count_waiting_names`] on the same state first.
     pub fn with_claimed_names(&self, mut dir: Attr) -> Attr {
-        for (_, claims) in self.all_claims() {
+        self.all_waiting().for_each(|waiting| waiting.apply_to(&mut dir));
+        for (_, claims) in self.all_claims().filter(|(session, _)| self.waiting_names_of(**session).is_none()) {
             dir.size = dir.size.saturating_add_signed(claims.names.size);
             dir.nlink = dir.nlink.saturating_add_signed(claims.names.links);
         }
@@ -290,6 +303,7 @@ impl Row {
         self.holds.retain(|hold| hold.session != session);
         if self.is_shared() {
             self.shares_mut().claims.remove(&session);
+            self.shares_mut().waiting.remove(&session);
         } else {
             self.shares = None;
         }

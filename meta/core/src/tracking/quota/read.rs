@@ -22,13 +22,19 @@ pub enum Work {
 }
 
 pub fn work(kv: &dyn KvRead) -> Result<Option<Work>, StateError> {
+    work_except(kv, |_| false)
+}
+
+/// The same without [`Work::MarkCounted`] in the buckets that are `busy`.
+pub fn work_except(kv: &dyn KvRead, busy: impl Fn(BucketId) -> bool) -> Result<Option<Work>, StateError> {
     if census::must_begin(kv)? {
         return Ok(Some(Work::BeginCensus));
     }
     if is_counting(kv)? {
         return Ok(Some(Work::Count));
     }
-    let uncounted = accounts(kv, None)?.into_iter().find(|(_, project, account)| !project.is_none() && !account.is_counted);
+    let uncounted =
+        accounts(kv, None)?.into_iter().find(|(bucket, project, account)| !project.is_none() && !account.is_counted && !busy(*bucket));
     match uncounted {
         Some((bucket, project, _)) => Ok(Some(Work::MarkCounted(bucket, project))),
         None => Ok(owners::unfinished(kv)?.map(Work::CountOwners)),

@@ -51,7 +51,12 @@ impl Core {
                 self.readdir(s, dir, after, max.min(BATCH_MAX)).await.map(|(entries, grant)| Answer::Entries(entries, grant))
             }
             Call::Stat(ino) => self.stat(s, ino).await.map(|(attr, grant)| Answer::Attr(attr, grant)),
-            Call::DirPage(query) => self.dir_page(s, query).await.map(Answer::DirPage),
+            Call::DirPage(query) => {
+                let mut page = self.dir_page(s, query).await?;
+                let waiting = std::mem::take(&mut page.waiting);
+                Ok(if waiting.is_empty() { Answer::DirPage(page) } else { Answer::DirPageWithWaiting(page, waiting) })
+            }
+            Call::ReportWaitingNames(report) => self.accept_waiting_names(s, *report).map(Answer::WaitingNamesAccepted),
             Call::Parent(dir) => self.plain(s, |kv| read::parent(kv, dir)).map(Answer::Parent),
             Call::Extents { ino, offset, end_chunk } => {
                 let first = u32::try_from(offset / CHUNK_BYTES).map_err(|_| MetaError::FileTooLarge)?;

@@ -130,7 +130,11 @@ impl Lease {
     /// The last report. Its rates are zero once it is old.
     pub fn report(&self) -> Option<Report> {
         let (report, received) = self.report.lock().clone()?;
-        Some(if received.elapsed() < 3 * REPORT_INTERVAL { report } else { Report { rate: Default::default(), ..report } })
+        Some(if received.elapsed() < 3 * REPORT_INTERVAL {
+            report
+        } else {
+            Report { rate: Default::default(), missing_osds: Default::default(), ..report }
+        })
     }
 
     pub(in crate::service) fn has_reclaimed(&self) -> bool {

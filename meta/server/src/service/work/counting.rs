@@ -1,6 +1,7 @@
 //! The worker that counts the files which existed before format level 3 or before a quota. Its progress is in the state, so
 //! the next leader continues it.
 
+use super::freezes::{self, Freezes};
 use super::runner::{Fault, Next, Report, Task, Worker};
 use crate::service::effects::Effect;
 use crate::service::handles::{Clients, Context};
@@ -13,11 +14,12 @@ const OWNER_STEPS_PER_TURN: usize = 64;
 
 pub(super) struct UsageCounter {
     clients: Clients,
+    marks: Freezes<BucketId>,
 }
 
 impl UsageCounter {
     pub fn new(clients: Clients) -> Self {
-        Self { clients }
+        Self { clients, marks: Freezes::new() }
     }
 }
 
@@ -32,15 +34,21 @@ impl Worker for UsageCounter {
 
     async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
         let ctx = &task.ctx;
-        while let Some(work) = ctx.view_applied(|kv| quota::work(kv).map(Ok))? {
+        self.marks.take_ended().await.into_values().collect::<MetaResult<()>>()?;
+
+        while let Some(work) = ctx.view_applied(|kv| quota::work_except(kv, |bucket| self.marks.contains(bucket)).map(Ok))? {
             match work {
                 Work::BeginCensus => _ = ctx.propose_own(Command::Quota(QuotaChange::BeginCensus)).await?,
                 Work::Count => while step(ctx, QuotaChange::Count).await? == (Reply::Reaped { done: false }) {},
                 Work::CountOwners(bucket) => count_owners(ctx, bucket).await?,
-                Work::MarkCounted(bucket, project) => self.clients.change_quota(bucket, QuotaChange::Counted { bucket, project }).await?,
+                Work::MarkCounted(bucket, project) => {
+                    let clients = self.clients.clone();
+                    let mark = async move { clients.change_quota(bucket, QuotaChange::Counted { bucket, project }).await };
+                    self.marks.run(bucket, mark).await.transpose()?;
+                }
             }
         }
-        Ok(Next::WhenWoken)
+        Ok(if self.marks.is_empty() { Next::WhenWoken } else { Next::After(freezes::PATIENCE) })
     }
 }
 

@@ -1,5 +1,6 @@
 //! The worker that takes and expires scheduled snapshots, and deletes the snapshots of restores when their lifetime ends.
 
+use super::freezes::{self, Freezes};
 use super::retention::pause_of;
 use super::runner::{Fault, Next, Report, Task, Worker};
 use crate::service::effects::Effect;
@@ -61,11 +62,34 @@ fn interval(schedule: &Schedule) -> Duration {
 pub(super) struct Scheduler {
     clients: Clients,
     failures: Arc<Failures>,
+    /// By bucket and interval.
+    creations: Freezes<(BucketId, TimeNs)>,
 }
 
 impl Scheduler {
     pub fn new(clients: Clients, failures: Arc<Failures>) -> Self {
-        Self { clients, failures }
+        Self { clients, failures, creations: Freezes::new() }
+    }
+
+    /// `ended` is the outcome of a creation that has waited for a mount.
+    async fn run_schedule(&mut self, ctx: &Context, schedule: &Schedule, ended: Option<MetaResult<()>>) -> MetaResult<()> {
+        let time = ctx.wall_time();
+        let created = match (ended, schedule.due(time)) {
+            (None, None) => return Ok(()),
+            (None | Some(Ok(())), Some(number)) => {
+                let creation = create(ctx.clone(), self.clients.clone(), *schedule, number, time);
+                self.creations.run((schedule.bucket, schedule.every_ns), creation).await
+            }
+            (ended, _) => ended,
+        };
+
+        // Also while the creation waits, because its mount may need the space.
+        for expired in ctx.view(|kv| snapshot::expired(kv, schedule, time).map(Ok))? {
+            if !self.clients.is_in_use(&expired)? {
+                self.clients.delete_snapshot(&expired).await?;
+            }
+        }
+        created.unwrap_or(Ok(()))
     }
 }
 
@@ -80,42 +104,39 @@ impl Worker for Scheduler {
 
     async fn run_round(&mut self, task: &Task) -> Result<Next, Fault> {
         let ctx = &task.ctx;
+        // Before the schedules are read, so that they show these snapshots.
+        let mut ended = self.creations.take_ended().await;
         let (schedules, started) = (ctx.view_applied(|kv| snapshot::schedules(kv).map(Ok))?, ctx.wall_time());
-        let (known, mut failures) = (&self.failures.0, BTreeMap::new());
+        let (known, mut failures) = (self.failures.clone(), BTreeMap::new());
         for schedule in &schedules {
-            let why = match run_schedule(ctx, &self.clients, schedule).await {
+            let id = (schedule.bucket, schedule.every_ns);
+            let why = match self.run_schedule(ctx, schedule, ended.remove(&id)).await {
                 // The operator has removed the schedule or a snapshot meanwhile.
                 Ok(()) | Err(MetaError::NotFound | MetaError::NoSuchBucket) => continue,
                 Err(error @ (MetaError::Failed(_) | MetaError::NotLeader)) => return Err(error.into()),
                 Err(MetaError::Invalid(why)) => why,
                 Err(error) => error.to_string(),
             };
-            let id = (schedule.bucket, schedule.every_ns);
-            if known.lock().get(&id) != Some(&why) {
+            if known.0.lock().get(&id) != Some(&why) {
                 task.progress.fail(&why);
                 tracing::warn!(bucket = %schedule.bucket, error = why, "a scheduled snapshot failed; trying again later");
             }
             failures.insert(id, why);
         }
         let retry = (!failures.is_empty()).then(|| ctx.wall_time().saturating_add(RETRY_NS));
-        *known.lock() = failures;
+        *known.0.lock() = failures;
         let expiry = end_lifetimes(ctx, &self.clients).await?;
         let due = schedules.iter().map(|schedule| (started - started % schedule.every_ns).saturating_add(schedule.every_ns));
-        Ok(due.chain(retry).map(|next| next - ctx.wall_time()).chain(expiry).min().map(pause_of).into())
+        let look = (!self.creations.is_empty()).then_some(freezes::PATIENCE.as_nanos() as TimeNs);
+        Ok(due.chain(retry).map(|next| next - ctx.wall_time()).chain(expiry).chain(look).min().map(pause_of).into())
     }
 }
 
-async fn run_schedule(ctx: &Context, clients: &Clients, schedule: &Schedule) -> MetaResult<()> {
-    let time = ctx.wall_time();
-    let Some(number) = schedule.due(time) else { return Ok(()) };
-    let name = format!("{}-{}", format_duration(interval(schedule)), date::compact(time.unsigned_abs()));
-    let created = clients.create_snapshot(schedule.bucket, name.into(), Some((schedule.every_ns, number))).await;
-    for expired in ctx.view(|kv| snapshot::expired(kv, schedule, time).map(Ok))? {
-        if !clients.is_in_use(&expired)? {
-            clients.delete_snapshot(&expired).await?;
-        }
-    }
-    created.map(|_| _ = ctx.metrics().scheduled_snapshots.inc())
+async fn create(ctx: Context, clients: Clients, schedule: Schedule, number: i64, time: TimeNs) -> MetaResult<()> {
+    let name = format!("{}-{}", format_duration(interval(&schedule)), date::compact(time.unsigned_abs()));
+    clients.create_snapshot(schedule.bucket, name.into(), Some((schedule.every_ns, number))).await?;
+    ctx.metrics().scheduled_snapshots.inc();
+    Ok(())
 }
 
 /// Returns the time until the next look, if any snapshot has a lifetime.
