@@ -85,6 +85,15 @@ def test_the_pause_of_a_plan_lets_the_mounts_downgrade(programs, memory):
         wait_for("a mount downgrades during a plan", has_downgraded, 240)
 
 
+@pytest.mark.parametrize("plans", [1, pytest.param(20, marks=pytest.mark.full)])
+def test_plans_pass_on_a_mount_that_is_stopped_beyond_its_lease(programs, memory, plans):
+    with Mounts(programs, Setup(is_remote=True, lingers=True), memory / "mounts") as mounts:
+        for seed in range(IDLE_PLAN, plans * PLANS_PER_SETUP, PLANS_PER_SETUP):
+            fault = mounts.race(seed, 1000)
+            assert not fault, fault
+        assert mounts.total("vfs_evictions") == 0
+
+
 @pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.full)])
 def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
     for seed in range(seeds):

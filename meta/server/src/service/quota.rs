@@ -148,7 +148,7 @@ impl Core {
     }
 
     pub(super) async fn quota_window(
-        &self,
+        self: &Arc<Self>,
         session: &Session,
         bucket: BucketId,
         target: &QuotaTarget,

@@ -15,6 +15,7 @@ use holdfast_objstore_proto::meta::{
     Amount, Command, MetaError, MetaResult, Owner, QuotaChange, QuotaShortage, QuotaTarget, QuotaView, Request, WINDOW_BYTES_MIN,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
+use std::sync::Arc;
 use std::time::Duration;
 
 const REAPER_POLL: Duration = Duration::from_millis(50);
@@ -44,7 +45,7 @@ fn is_s3_request(command: &Command) -> bool {
 
 impl Core {
     /// The answer to a request that a quota has refused. The refusal is stored, so no copy of the request can take effect.
-    pub(super) async fn review_refusal(&self, session: &Session, request: &Request) -> MetaError {
+    pub(super) async fn review_refusal(self: &Arc<Self>, session: &Session, request: &Request) -> MetaError {
         // After an error, the next attempt finds out what is wrong.
         let Ok(Some(shortage)) = self.shortage_after_deletions(session, request).await else { return MetaError::quota_has_room() };
 
@@ -55,7 +56,7 @@ impl Core {
         }
     }
 
-    async fn shortage_after_deletions(&self, session: &Session, request: &Request) -> MetaResult<Option<QuotaShortage>> {
+    async fn shortage_after_deletions(self: &Arc<Self>, session: &Session, request: &Request) -> MetaResult<Option<QuotaShortage>> {
         let (index, now) = (self.log.applied() + 1, self.wall_time());
         let check = || self.view_applied(|kv| quota::shortage(kv, index, now, request).map(Ok));
         // An orphan may have to wait for the grace period of earlier ones, and then for its own.
@@ -77,7 +78,7 @@ impl Core {
 
     /// The view by which a mount accepts or refuses its calls.
     pub(super) async fn view_after_deletions(
-        &self,
+        self: &Arc<Self>,
         session: &Session,
         bucket: BucketId,
         target: &QuotaTarget,
@@ -97,7 +98,7 @@ impl Core {
     }
 
     /// Its cost grows with the reaper's backlog, and with the number of deleted files that are open.
-    async fn release_deleted(&self, session: &Session, bucket: BucketId) -> MetaResult<Deleted> {
+    async fn release_deleted(self: &Arc<Self>, session: &Session, bucket: BucketId) -> MetaResult<Deleted> {
         self.pass_grace(Some(session.id), Subject::Bucket(bucket)).await?;
         let may_release = self.view_applied(|kv| deletions::are_released(kv).map(Ok))?;
 
@@ -106,6 +107,7 @@ impl Core {
             let page = self.view_applied(|kv| read::orphans(kv, after, REAP_ORPHANS_MAX))?;
             let mut inos = self.view_applied(|kv| deletions::charged_among(kv, bucket, &page).map(Ok))?;
             if may_release {
+                self.displace_keepers(session.id, &inos).await;
                 inos.retain(|ino| !self.is_open_on_a_mount(*ino));
                 if !inos.is_empty() {
                     self.propose_own(Command::Quota(QuotaChange::Release { inos })).await?;

@@ -9,9 +9,11 @@ import random
 import re
 import shlex
 import shutil
+import signal
 import socket
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -43,25 +45,30 @@ class Setup:
     has_cache_rw: bool = False
     # The last mount starts with `-o ro`, and the kernel then allows writes.
     is_remounted: bool = False
+    # The only mount is stopped beyond its lease in one plan of the set-up.
+    lingers: bool = False
 
     @classmethod
     def draw(cls, seed):
         rng = random.Random(seed // PLANS_PER_SETUP)
         is_remote = rng.random() < 0.6
+        mounts = rng.choice([1, 2])
         return cls(
             is_remote=is_remote,
-            mounts=rng.choice([1, 2]),
+            mounts=mounts,
             binding=rng.choice(["dev", "dev", "dev", "fuser"]),
             threads=rng.choice([2, 16]),
             has_pauses=rng.random() < 0.7,
             has_cache_rw=is_remote and rng.random() < 0.35,
             is_remounted=is_remote and rng.random() < 0.5,
+            lingers=is_remote and mounts == 1 and rng.random() < 0.5,
         )
 
     def limits(self):
         """The calls that the manual rules out on these mounts."""
         if self.mounts == 1:
-            return []
+            # An S3 request would evict a stopped mount.
+            return ["r-s3", "w-s3"] if self.lingers else []
         # With fuser, each kernel keeps its own locks. The page cache splits an append, so that other mounts can come between the parts.
         limits = ["locks"] if self.binding == "fuser" else []
         if self.has_cache_rw or not HAS_DIRECT_MAPPINGS:
@@ -79,6 +86,7 @@ class Mounts(contextlib.ExitStack):
         self.programs, self.setup, self.work = programs, setup, Path(work)
         self.points = [self.work / f"mount{number}" for number in range(setup.mounts)]
         self.logs = []
+        self.processes = []
 
     def __enter__(self):
         try:
@@ -96,6 +104,7 @@ class Mounts(contextlib.ExitStack):
         with log.open("w") as output:
             command = [self.programs.holdfast, *map(str, arguments), "--threads", str(self.setup.threads), "--memory", "256M"]
             process = subprocess.Popen(command, stdout=output, stderr=output, env=environment)
+        self.processes.append(process)
         self.callback(process.wait)
         self.callback(process.kill)
         while "ready" not in log.read_text().splitlines():
@@ -123,7 +132,7 @@ class Mounts(contextlib.ExitStack):
             with socket.create_server(("127.0.0.1", 0)) as free:
                 address = f"127.0.0.1:{free.getsockname()[1]}"
             # The lease outlasts the stalls of a busy or emulated machine.
-            printed = self.spawn(*server, "--init", "--listen", address, "--lease", "120s")
+            printed = self.spawn(*server, "--init", "--listen", address, "--lease", "3s" if self.setup.lingers else "120s")
             token.write_bytes(self.holdfast("cluster", "token", "--client", "--data", data))
         else:
             printed = self.spawn(*server, "--mount", self.points[0], *options)
@@ -145,6 +154,17 @@ class Mounts(contextlib.ExitStack):
         status, text = raw(self, "PUT", "/home?policy=", headers, policy)
         assert status < 300, text
 
+    def stop_until_it_lingers(self, delay):
+        time.sleep(delay)
+        mount, deadline = self.processes[-1], time.monotonic() + 300
+        mount.send_signal(signal.SIGSTOP)
+        try:
+            while b'"lingering"' not in self.holdfast("client", "list", "--json", "--data", self.work / "data"):
+                assert time.monotonic() < deadline, "the session does not linger"
+                time.sleep(0.5)
+        finally:
+            mount.send_signal(signal.SIGCONT)
+
     def race(self, seed, millis, *arguments):
         """Returns the description of a fault, or None."""
         name = f"seed{seed}"
@@ -152,7 +172,13 @@ class Mounts(contextlib.ExitStack):
         arguments = [*arguments, "--without", " ".join(self.setup.limits()), "--s3", location]
         if self.setup.is_remote and self.setup.mounts > 1 and seed % PLANS_PER_SETUP == IDLE_PLAN:
             arguments += ["--idle-millis", str(random.Random(seed).randrange(3000, 3800))]
-        if fault := race(self.programs, [point / name for point in self.points], seed, millis, *arguments):
+        stops = self.setup.lingers and seed % PLANS_PER_SETUP == IDLE_PLAN
+        with ThreadPoolExecutor(1) as pool:
+            pause = pool.submit(self.stop_until_it_lingers, random.Random(seed).uniform(0, millis / 1000)) if stops else None
+            fault = race(self.programs, [point / name for point in self.points], seed, millis, *arguments)
+        if pause:
+            pause.result()
+        if fault:
             return "\n".join([f"seed {seed} on {self.setup}", fault, *(log.read_text()[-1500:] for log in self.logs)])
         return None
 

@@ -1,6 +1,7 @@
 //! A mount that is silent for longer than its lease.
 
 use super::locks::{byte, lock};
+use super::owner_quotas::{add_mib, create, user};
 use super::{Cluster, LEASE, SECOND, open};
 use crate::rig::*;
 use futures::future::join;
@@ -8,11 +9,15 @@ use holdfast_fs_vfs::locks::LockArgs;
 use holdfast_fs_vfs::locks::LockMode::{Exclusive, Unlocked};
 use holdfast_fs_vfs::locks::LockReply::{Done, WouldBlock};
 use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, WriteArgs};
+use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::failpoint::must_reach;
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_proto::meta::QuotaOwner::User;
+use holdfast_objstore_proto::meta::{Command, CurrentExpiry, Lifecycle, ProtectionChange, Rule};
 use holdfast_objstore_rpc::Service;
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -307,6 +312,46 @@ async fn scheduled_snapshots_go_on_beside_a_lingering_mount() {
     assert!(c.leader().snapshots(&name("home")).unwrap().len() >= 3);
     c.end_pause().await;
     assert_eq!((a.fsync(log.1, false).await, evictions(&a)), (Ok(()), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lifecycle_rule_skips_the_files_of_a_lingering_mount() {
+    let day = 2 * PAUSE;
+    let c = Cluster::configured(1, |config| config.lifecycle_day = day).await;
+    store(&c, "old", "expires").await;
+    let (a, b, log) = with_pending_write(&c, Config::default()).await;
+    c.pause("a").await;
+
+    let admin = c.remote("gateway").connect("gateway", false, Arc::new(NoEvents)).await.unwrap();
+    let rules = vec![Rule { current: Some(CurrentExpiry::Days(1)), ..Rule::default() }];
+    let change = ProtectionChange::Lifecycle(Some(Lifecycle { rules, document: name("<xml/>") }));
+    admin.submit(Command::Protect { bucket: a.bucket().id, change }).await.unwrap();
+    sleep(5 * day).await;
+
+    assert_eq!((b.find(ROOT, "old").await.is_some(), c.lingering()), (false, 1));
+    c.end_pause().await;
+    assert_eq!((a.fsync(log.1, false).await, evictions(&a)), (Ok(()), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deleted_file_of_a_lingering_mount_gives_way_in_its_quota() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    c.limit_owner("home", User(1), 6 << 20, 0).await;
+    let save = async |mount: &Mount, entry| {
+        let file = create(mount, user(1), ROOT, entry).await?;
+        for _ in 0..4 {
+            add_mib(mount, file).await?;
+        }
+        mount.fsync(file.1, false).await
+    };
+    assert_eq!(save(&a, "first").await, Ok(()));
+    b.unlink(ROOT, name("first")).await.unwrap();
+    b.fsyncdir(ROOT).await.unwrap();
+    c.pause("a").await;
+
+    assert_eq!(c.lingering(), 1);
+    assert_eq!((save(&b, "second").await, c.lingering()), (Ok(()), 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -106,9 +106,9 @@ impl Core {
         holds.iter().all(|hold| self.lingers(hold.session))
     }
 
-    /// Displaces `holders` for the service itself, and waits until they have ended or returned.
-    async fn displace_all(self: &Arc<Self>, mut holders: Vec<SessionId>) {
-        holders.retain(|holder| self.displace(*holder, SERVICE_SESSION));
+    /// Displaces `holders`, and waits until those whose end has begun are gone.
+    async fn displace_all(self: &Arc<Self>, requester: SessionId, mut holders: Vec<SessionId>) {
+        holders.retain(|holder| self.displace(*holder, requester));
 
         tokio::select! {
             biased;
@@ -121,13 +121,24 @@ impl Core {
     pub(in crate::service) async fn vacate_root(self: &Arc<Self>, root: InodeId) {
         let holders = self.opens.holders(root);
         if holders.iter().all(|holder| self.lingers(*holder)) {
-            self.displace_all(holders).await;
+            self.displace_all(SERVICE_SESSION, holders).await;
         }
+    }
+
+    /// A quota is exhausted. Ends the lingering sessions that alone keep one of these deleted files open.
+    pub(in crate::service) async fn displace_keepers(self: &Arc<Self>, requester: SessionId, deleted: &[InodeId]) {
+        if !self.has_lingering() {
+            return;
+        }
+
+        let holders = deleted.iter().map(|ino| self.opens.holders(*ino));
+        let keepers = holders.filter(|holders| holders.iter().all(|holder| self.lingers(*holder))).flatten().collect();
+        self.displace_all(requester, keepers).await;
     }
 
     pub(in crate::service) async fn make_room_for_session(self: &Arc<Self>) {
         if self.sessions.lock().len() >= self.config.sessions_max {
-            self.displace_all(self.all_lingering().iter().take(1).map(|(session, _)| session.id).collect()).await;
+            self.displace_all(SERVICE_SESSION, self.all_lingering().iter().take(1).map(|(session, _)| session.id).collect()).await;
         }
     }
 
@@ -186,15 +197,15 @@ impl Core {
         }
     }
 
-    fn keeps_deleted_file(&self, session: SessionId, is_wanted: impl Fn(&holdfast_objstore_proto::meta::Attr) -> bool) -> bool {
-        let is_deleted = |ino| self.view_applied(|kv| read::getattr(kv, ino)).is_ok_and(|attr| attr.nlink == 0 && is_wanted(&attr));
+    fn keeps_deleted_file(&self, session: SessionId) -> bool {
+        let is_deleted = |ino| self.view_applied(|kv| read::getattr(kv, ino)).is_ok_and(|attr| attr.nlink == 0 && attr.mapped > 0);
         self.opens.of_session(session).into_iter().any(is_deleted)
     }
 
     /// A write lacks space. Ends one lingering session that has reserved some or keeps a deleted file, and returns whether there is one.
     pub(in crate::service) fn displace_for_space(self: &Arc<Self>) -> bool {
         let has_space = |(session, lease): &(Arc<Session>, Arc<Lease>)| {
-            lease.pause.look(|pause| pause.credit_bytes > 0) || self.keeps_deleted_file(session.id, |attr| attr.mapped > 0)
+            lease.pause.look(|pause| pause.credit_bytes > 0) || self.keeps_deleted_file(session.id)
         };
         self.all_lingering().into_iter().find(has_space).is_some_and(|(session, _)| self.displace(session.id, SERVICE_SESSION))
     }
