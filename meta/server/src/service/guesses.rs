@@ -118,7 +118,7 @@ impl Core {
                 let (dir, grant) = self.grant_guessed(session, dir, now_ns)?;
                 let (entries, attrs): (Vec<_>, Vec<_>) = entries.into_iter().unzip();
                 let children = attrs.into_iter().filter_map(|attr| self.grant_guessed(session, attr, now_ns)).collect();
-                Some((dir, DirPage { entries, is_last: true, parent, grant, children }))
+                Some((dir, DirPage { entries, is_last: true, parent, grant, children, waiting: Default::default() }))
             };
             Ok(Ok(read_listings(kv, &dirs, entries_max)?.into_iter().filter_map(grant_listing).collect()))
         };
