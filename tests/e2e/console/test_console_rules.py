@@ -77,7 +77,8 @@ def test_a_policy_is_set_refused_and_removed(a, page):
     page.fill(policy="")
     s3.put_bucket_policy(Bucket="site", Policy=public_policy("site", "other"))
     assert "has changed since" in page.submit("Save")
-    page.click("Cancel", "Edit policy")
+    page.reload()
+    page.click("Edit policy")
     page.fill(policy="")
     assert not page.submit("Save") and outcome(s3.get_bucket_policy, Bucket="site") == "NoSuchBucketPolicy"
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, run, wait_for
+from cluster import HOLDFAST, run
 from support import tiers
 from support.loopback import Site, address, cli, status_when
 from support.releases.fixtures import require_release
@@ -110,7 +110,7 @@ def test_root_reads_everything_and_changes_nothing(site, binding):
 
 def test_users_keep_their_descriptors_mappings_and_restores(site):
     a, plain, squashed = start(site, "--supervise")
-    cli(a, "bucket", "set", "home", "--keep-versions", "1d")
+    site.callback(squashed.stop)
     f = Path(squashed.path("d/f"))
     with as_user():
         descriptor = os.open(f, os.O_RDWR | os.O_CREAT)
@@ -129,16 +129,16 @@ def test_users_keep_their_descriptors_mappings_and_restores(site):
     run(HOLDFAST, "admin", "restart", squashed.mnt)
     assert errno_of(f.unlink) == errno.EACCES
 
-    wait_for("a version", lambda: a.s3().list_object_versions(Bucket="home", Prefix="d/f").get("Versions"))
+    cli(a, "bucket", "set", "home", "--keep-versions", "1d")
     with as_user():
         f.unlink()
     run(HOLDFAST, "admin", "sync", squashed.mnt)
-    refused = run(HOLDFAST, "versions", "restore", f, "--yes", check=False)
+    refused = run(HOLDFAST, "versions", "restore", f, check=False)
     assert refused.returncode == 1 and "refuses changes by root" in refused.stderr and not f.exists()
 
     # The user may be unable to reach the checkout.
     with open(HOLDFAST, "rb") as binary:
-        run(f"/proc/self/fd/{binary.fileno()}", "versions", "restore", f, "--yes", user=USER, pass_fds=[binary.fileno()], cwd="/")
+        run(f"/proc/self/fd/{binary.fileno()}", "versions", "restore", f, user=USER, pass_fds=[binary.fileno()], cwd="/")
     assert f.read_bytes().startswith(b"written mapped")
 
 
@@ -172,9 +172,9 @@ def test_no_mount_of_an_earlier_release_can_use_the_token(site):
     refused = cli(a, "token", "create", "--client", "--root-squash", check=False)
     assert refused.returncode == 1 and "holdfast admin upgrade" in refused.stderr
 
-    cli(a, "admin", "upgrade", "--yes")
+    cli(a, "admin", "upgrade")
     token = site.token(a, "--client", "--root-squash")
     point = site.work / "old"
     point.mkdir()
     old = run(released, "mount", f"{address('a')}/home", point, "--token-file", token, check=False)
-    assert old.returncode == 1 and "upgrade" in old.stderr and not point.is_mount()
+    assert old.returncode == 1 and "install a newer version" in old.stderr and not point.is_mount()
