@@ -193,9 +193,16 @@ def test_the_files_of_a_killed_mount_return_and_root_still_follows_no_link(work,
     assert run_as_owner("meta", "check", "--data", data).returncode == 0
 
 
-def test_a_restarted_process_returns_the_files_too(work, data):
-    with gateway(work, "--supervise", mount=True) as cluster:
+def test_a_restarted_process_follows_no_link_and_returns_the_files(work, data):
+    log, roots = data / "access.log", Path(work, "roots")
+    with gateway(work, "--supervise", "--access-log", log, mount=True) as cluster:
+        log.unlink()
+        link_as_owner(log, roots)
+        assert "is a link" in run(HOLDFAST, "admin", "restart", data, check=False).stderr and not roots.exists()
+
+        log.unlink()
         run(HOLDFAST, "admin", "restart", data)
+        assert log.stat().st_uid == USER
         cluster.stop()
     assert owners(data) == {USER}
 

@@ -6,7 +6,7 @@ use crate::settings::{Options, secrets};
 use crate::storage::encryption::Encryption;
 use crate::storage::rotation::KeyFile;
 use crate::storage::service_record::Record;
-use crate::storage::{cache, store};
+use crate::storage::{cache, ownership, store};
 use anyhow::{Context, ensure};
 use holdfast_objstore_host::lock;
 use std::path::{Path, PathBuf};
@@ -71,7 +71,7 @@ pub fn check_restart(options: &Options) -> anyhow::Result<()> {
         startup::unlock(options, &encryption, &encryption.disk())?;
     }
     refuse_rotation(options)?;
-    options.gateway.access_log.as_deref().map(gateway::open_access_log).transpose()?;
+    ownership::try_successor(options, |log| gateway::open_access_log(log).map(drop))?;
     store::Plan::open(&options.store, None, options.memory, options.limits).map(drop)
 }
 

@@ -11,6 +11,7 @@ pub use handover::ReturnToOwner;
 pub use paths::{create_directory, path_of, trusted_path};
 
 use crate::settings::Options;
+use crate::storage::service_record::Record;
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, Layout};
@@ -100,6 +101,26 @@ pub(crate) fn enter_service(options: &Options) -> anyhow::Result<()> {
 
     handover::give_unused(&Vec::from_iter(found.iter().map(|(dir, _)| *dir)), owner);
     owner.assume()
+}
+
+/// The trial of a restart. It refuses the links that root's successor would refuse, and runs `open_log` with that process's rights.
+pub(crate) fn try_successor(options: &Options, open_log: impl Fn(&Path) -> anyhow::Result<()> + Sync) -> anyhow::Result<()> {
+    let is_by_root = geteuid().is_root() && Record::of_process().is_none();
+    let named = if is_by_root { [&options.meta[..], &options.dirs[..]].concat() } else { Vec::new() };
+    let owners = silent::ask(&RealDisk::new(), &named, DISK_TIMEOUT, |_, dir| (Owner::of(dir), Owner::of_directory(dir)));
+    let log = options.gateway.access_log.as_deref();
+
+    for (dir, (of_files, of_directory)) in &owners {
+        let Some(owner) = of_files.as_ref().or(of_directory.as_ref()) else { continue };
+        refuse_links(dir, owner)?;
+        log.iter().try_for_each(|log| owner.refuse_links_to(log))?;
+    }
+
+    let Some(log) = log else { return Ok(()) };
+    match owners.iter().find_map(|(_, (of_files, _))| of_files.as_ref()) {
+        Some(owner) => owner.writing(log, || open_log(log)),
+        None => open_log(log),
+    }
 }
 
 /// Runs `read` with the rights of the owner of `dir`, for a command that passes on what it reads there.

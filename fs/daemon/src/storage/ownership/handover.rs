@@ -1,7 +1,7 @@
 //! Gives the files that root has written in another user's data directories to that user, who could not open them otherwise.
 
 use super::owner::Owner;
-use super::paths::{path_of, walk};
+use super::paths::path_of;
 use anyhow::{Context, ensure};
 use holdfast_objstore_host::{layout, lock};
 use std::fs::File;
@@ -20,23 +20,13 @@ impl ReturnToOwner {
         ReturnToOwner { dirs: dirs.iter().filter(|dir| is_of(dir, &owner)).map(PathBuf::from).collect(), owner }
     }
 
-    /// Refuses a path of the command line that leads through a link of the owner.
     pub fn refuse_links_to(&self, path: &Path) -> anyhow::Result<()> {
-        for (step, found) in walk(path).steps {
-            let (step, uid) = (step.display(), self.owner.uid);
-            let is_owners_link = found.is_symlink() && found.uid() == uid.as_raw();
-            ensure!(!is_owners_link, "{step} is a link of user {uid}, which root does not follow; name its target; nothing was changed");
-        }
-        Ok(())
+        self.owner.refuse_links_to(path)
     }
 
-    /// Runs `open` as the owner if that user could replace the file at `path` with a link. A file that root has already stays root's.
+    /// See [`Owner::writing`]. The files of root's own cluster stay root's.
     pub fn writing<T: Send>(&self, path: &Path, open: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
-        let is_below_owner = walk(path).steps.iter().any(|(_, found)| found.is_dir() && found.uid() == self.owner.uid.as_raw());
-        let is_roots = path.symlink_metadata().is_ok_and(|found| found.uid() == 0);
-        let is_owners = !self.dirs.is_empty() && is_below_owner && !is_roots && self.owner.can_reach(path);
-
-        if is_owners { self.owner.on_own_thread(open)? } else { open() }
+        if self.dirs.is_empty() { open() } else { self.owner.writing(path, open) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Whose a data directory is, and acting as that user. Nothing that the user can write decides its groups.
 
 use super::paths::walk;
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use holdfast_objstore_host::layout;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, Gid, Group, Uid, User, access, getgrouplist, setgid, setgroups, setuid};
@@ -70,6 +70,24 @@ impl Owner {
         let check = || above.all(|(path, _)| allows(path, AccessFlags::X_OK)) && (own.is_some() || allows(dir, AccessFlags::W_OK));
         // The root of a container may be unable to change its user.
         self.on_own_thread(check).unwrap_or(false)
+    }
+
+    /// Refuses a path of the command line that leads through a link of the owner.
+    pub fn refuse_links_to(&self, path: &Path) -> anyhow::Result<()> {
+        for (step, found) in walk(path).steps {
+            let (step, uid) = (step.display(), self.uid);
+            let is_owners_link = found.is_symlink() && found.uid() == uid.as_raw();
+            ensure!(!is_owners_link, "{step} is a link of user {uid}, which root does not follow; name its target; nothing was changed");
+        }
+        Ok(())
+    }
+
+    /// Runs `open` as the owner if that user could replace the file at `path` with a link. A file that root has already stays root's.
+    pub fn writing<T: Send>(&self, path: &Path, open: impl FnOnce() -> anyhow::Result<T> + Send) -> anyhow::Result<T> {
+        let is_below_owner = walk(path).steps.iter().any(|(_, found)| found.is_dir() && found.uid() == self.uid.as_raw());
+        let is_roots = path.symlink_metadata().is_ok_and(|found| found.uid() == 0);
+
+        if is_below_owner && !is_roots && self.can_reach(path) { self.on_own_thread(open)? } else { open() }
     }
 
     /// Changes the user of every thread. There is no way back.
