@@ -232,7 +232,8 @@ actions! {
     LostMounts 2 Fault "stall-kernel" faults::stall_kernel { mount: MOUNT, seconds: OneOf(&[1, 4, 20, 40]), evict: Percent(50) }
     LostMounts 0 Fault "strike-in-call" pauses::strike { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), ms: OneOf(&[0, 0, 30]), how: OneOf(&[0, 0, 0, 1, 1, 1, 1, 2]) }
     LostMounts 2 Alone "hinder" properties::contained::hinder {
-        how: Below(3), idle: OneOf(&[0, 0, 5]), contend: Percent(40), then: Below(4), ms: OneOf(&[0, 300, 6000]), waiter: Percent(50)
+        how: Below(3), idle: OneOf(&[0, 0, 5]), contend: Percent(40), then: Below(4), ms: OneOf(&[0, 300, 6000]), waiter: Percent(50),
+        delete: Percent(50)
     }
     LostMounts 1 Fault "evict" faults::evict { mount: MOUNT, now: Percent(50) }
 }

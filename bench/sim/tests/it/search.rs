@@ -116,7 +116,8 @@ fn hinder(layout: &str, steps: &[String]) -> u64 {
 
 #[test]
 fn a_hindered_mount_delays_only_the_calls_that_touch_its_changes() {
-    let steps = ["hinder how=0 contend=1 then=2 seed=1", "hinder how=1 then=1 waiter=1 seed=2", "hinder how=2 then=3 idle=5 seed=3"];
+    let steps =
+        ["hinder how=0 contend=1 then=2 delete=1 seed=1", "hinder how=1 then=1 waiter=1 seed=2", "hinder how=2 then=3 idle=5 seed=3"];
     assert!(hinder("hosts=3 disks=1", &steps.map(String::from)) >= 2);
 }
 

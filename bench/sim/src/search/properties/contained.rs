@@ -96,9 +96,11 @@ impl Scene<'_> {
         self.set_hindered(true);
         sleep(Duration::from_millis(self.step.get("ms"))).await;
 
-        let judged = if is_queued { Box::pin(self.judge()).await } else { Ok(()) };
+        if is_queued {
+            Box::pin(self.judge()).await?;
+            self.delete_waiting_file(beside).await?;
+        }
         self.set_hindered(false);
-        judged?;
         self.clean_up().await
     }
 
@@ -299,6 +301,19 @@ impl Scene<'_> {
             }
         }
         Ok(())
+    }
+
+    /// With `delete`, this must end a wait for space, unless the file becomes a version.
+    async fn delete_waiting_file(&self, beside: NodeId) -> Result<(), Broken> {
+        let is_versioned = !self.run.model.borrow().versioned.is_empty();
+        if !self.step.is("delete") || self.hindrance != Hindrance::NoSpace || is_versioned {
+            return Ok(());
+        }
+
+        let vfs = &self.hindered.vfs;
+        self.in_time("the unlink of the waiting file", vfs.unlink(beside, name("new"))).await?;
+        let ended = poll(self.limit(), || (!vfs.awaits_space() && !vfs.has_unsynced()).then_some(())).await;
+        ended.ok_or(("Contained", "the wait goes on although its file is deleted".to_string()))
     }
 
     /// Only a mount that was cut off may have lost anything.
