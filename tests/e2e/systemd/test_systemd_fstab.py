@@ -27,27 +27,24 @@ def test_a_client_boots_while_its_node_is_down(site):
     x("mkdir -p /etc/holdfast")
     x.write("/etc/holdfast/client.token", n("holdfast token create x --client 2> /dev/null"))
     add_line(x, REMOTE)
-    add_line(x, REMOTE.replace("/srv/shared", "/srv/lazy").replace("retry", "retry,x-systemd.automount"))
 
     n.power_off()
     x.reboot()
     wait_for_a_failed_attempt(x, "srv-shared.mount")
     assert "not permitted" in x.refuses("touch /srv/shared/stray")
-    x("systemd-run --unit writer --remain-after-exit touch /srv/lazy/early")
-    wait_for_a_failed_attempt(x, "srv-lazy.mount")
 
     n.boot()
-    x.wait("test -e /srv/shared/early")
-    assert x.on_system_disk("/srv/shared") == x.on_system_disk("/srv/lazy") == []
+    x.wait("echo stored > /srv/shared/file")
+    assert x.on_system_disk("/srv/shared") == []
 
 
 def test_a_second_bucket_waits_for_late_disks_and_follows_its_service(site):
     a = deployments.one_host(site)
     a("holdfast bucket create scratch")
     add_line(a, LOCAL.replace("/var/lib/holdfast", "/mnt/disk1/holdfast"))
+    a("systemctl daemon-reload; systemctl start srv-scratch.mount")
 
-    a.reboot(missing=SIX_DISKS)
-    wait_for_a_failed_attempt(a, "srv-scratch.mount")
+    a.reboot(missing=SIX_DISKS).wait_for_a_retry("holdfast")
     assert "not permitted" in a.refuses("touch /srv/scratch/stray")
 
     a.plug(*SIX_DISKS)

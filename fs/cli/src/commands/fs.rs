@@ -80,7 +80,7 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
             let rules = client.call(api::GetBucketRulesRequest { name: of.bucket.clone() }).await.ok();
             if json {
                 let mut document = serde_json::json!(bucket);
-                if let Some(rules) = rules {
+                if let Some(rules) = rules.filter(|rules| *rules != api::BucketRules::default()) {
                     document["rules"] = serde_json::json!(rules);
                 }
                 return print_json(&document);

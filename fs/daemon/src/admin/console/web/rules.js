@@ -52,8 +52,7 @@ const note = (text) => h("p", "absence", text);
 function sections(bucket, { policy, access, lifecycle, lock, cors, events, replication }) {
   const mayEdit = mayChange(bucket) && session.key !== null;
   const ruleRows = lifecycle.map(({ id, effect }) => [
-    h("bdi", "", printable(id)),
-    printable(effect),
+    h("div", "", h("bdi", "", printable(id)), h("div", "muted", printable(effect))),
     mayEdit &&
       h(
         "div",
@@ -87,9 +86,9 @@ function sections(bucket, { policy, access, lifecycle, lock, cors, events, repli
       "lifecycle",
       "Lifecycle rules",
       mayEdit && button("Add rule", () => editRule(bucket)),
-      ruleRows.length ? table(["Rule|wraps", "Effect|grow wraps", ""], ruleRows) : note("No rule. Nothing expires."),
+      ruleRows.length ? table(["Rule|grow", ""], ruleRows) : note("No rule. Nothing expires."),
     ),
-    panel("settings", "Other settings", null, table(["Setting", "State|grow wraps"], otherRows)),
+    panel("settings", "Other settings", null, table(["Setting", "State|grow"], otherRows)),
   ];
 }
 
