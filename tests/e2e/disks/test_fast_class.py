@@ -31,7 +31,7 @@ def append_synced(path, count):
 
 
 def assert_stored(mount, files):
-    mount.drop_caches()
+    run(HOLDFAST, "admin", "drop-caches", mount.mnt)
     assert [name for name, data in files.items() if Path(mount.mnt, name).read_bytes() != data] == []
 
 

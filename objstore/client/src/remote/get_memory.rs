@@ -76,6 +76,8 @@ struct Flow {
     used_bytes: u64,
     /// When each unsent reply became ready, with its number.
     unsent: VecDeque<(Instant, u64)>,
+    /// Its last reply has left in time.
+    was_quick: bool,
     /// The last slow send, and how many quick ones must still follow it.
     slowness: Option<(Instant, u8)>,
     waiters: VecDeque<Waiter>,
@@ -94,6 +96,7 @@ impl Flow {
     }
 
     fn note_sent(&mut self, took: Duration, now: Instant) {
+        self.was_quick = took < SLOW_SEND;
         self.slowness = match self.slowness {
             _ if took >= SLOW_SEND => Some((now, QUICK_SENDS_MIN)),
             Some((at, left @ 2..)) => Some((at, left - 1)),
@@ -107,9 +110,11 @@ impl Flow {
 }
 
 impl State {
-    /// The last quarter is for clients that hold nothing, so one that has stopped reading its replies cannot block the others.
+    /// The last quarter is for clients that hold little, so one that has stopped reading its replies cannot block the others.
     fn has_room_for(&self, flow: &Flow) -> bool {
-        self.used_bytes < if flow.used_bytes == 0 { self.bytes_max } else { self.bytes_max - self.bytes_max / 4 }
+        let is_fast = flow.was_quick && flow.slowness.is_none();
+        let holds_little = flow.used_bytes == 0 || is_fast && flow.used_bytes < self.bytes_max / 8;
+        self.used_bytes < if holds_little { self.bytes_max } else { self.bytes_max - self.bytes_max / 4 }
     }
 
     fn charge(&mut self, flow: FlowId, bytes: u64) {
@@ -276,6 +281,17 @@ mod tests {
         drop(slow);
         let state = memory.0.lock();
         assert_eq!((state.used_bytes, state.waiting, state.flows.len()), (0, 0, 0), "the quick sends have cleared the client");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_has_taken_a_reply_in_time_gets_more_of_the_last_quarter() {
+        let memory = smallest();
+        let _stopped = take_all(&memory, 1).await;
+        let first = take_all(&memory, 2).await;
+        let mut waiting = [(); 3].map(|()| memory.enqueue(wanted(2)));
+
+        drop(first);
+        assert_eq!(waiting.each_mut().map(|(_, grant)| grant.try_recv().is_ok()), [true, true, false]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -64,7 +64,7 @@ async fn flash_that_survives_fewer_failures_is_not_used() {
     assert_eq!(obstacle(), None);
     lab.use_flash(&repair, &FLASH[..2], Some(DeviceClass::Ssd));
     assert_eq!(obstacle(), Some(FlashObstacle::TooFewOsds { found: 2, needed: 3 }));
-    assert_eq!(shards_on_flash(&lab.fill(10, SHORT).await), 0);
+    assert!(lab.fill(10, SHORT).await.iter().flat_map(|stripe| &stripe.osds).all(|osd| !FLASH[..2].contains(&osd.0)));
 
     lab.use_flash(&repair, &[1, 2, 5], Some(DeviceClass::Ssd));
     assert!(matches!(obstacle(), Some(FlashObstacle::Weaker { on_flash, elsewhere }) if (on_flash.hosts, elsewhere.hosts) == (1, 2)));
