@@ -134,4 +134,4 @@ def test_status_names_a_mount_that_reaches_too_few_osds(lab):
     lab.heal()
     assert Path(y.path("new")).read_bytes() == b"x" * 2 * MIB
     wait_for("the end of the reason", lambda: not reasons())
-    assert status(x)["dropped_writes"] == []
+    assert json.loads(x.run(HOLDFAST, "status", x.mnt, "--json").stdout)["dropped_writes"] == []

@@ -123,7 +123,10 @@ impl Core {
 
     /// Answers a request for a write delegation in a frozen bucket.
     pub(super) fn refuse_writer(self: &Arc<Self>, rows: &mut Rows, session: SessionId, attr: &Attr, now_ns: u64) -> Result<Grant, Blocked> {
-        rows.look_through(attr.ino, session, now_ns)?;
+        // The holder of waiting names cannot answer now. The mount sends a command instead, which waits only if it needs them.
+        if !rows.table().has_waiting_names(attr.ino) {
+            rows.look_through(attr.ino, session, now_ns)?;
+        }
         // A mount that cannot upgrade the read delegation of a file waits for its recall.
         if attr.kind != Kind::Dir && rows.table().row(attr.ino).hold(session).is_some() {
             self.start_recall(rows, attr.ino, now_ns);
