@@ -6,7 +6,9 @@
 //!
 //! The reference counts, the delegation, the attributes and the error log are shared. Every other field is private to one part.
 
-use crate::allocation::Allocation;
+mod allocation;
+
+use self::allocation::Allocation;
 use crate::data::FileData;
 use crate::data::batch::Batcher;
 use crate::delegations::SessionHold;

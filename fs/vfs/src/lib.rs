@@ -8,7 +8,6 @@
 //! The operations are methods of [`Vfs`]. Any thread may call them concurrently.
 
 // These hold each part's settings and its state of one inode or handle, but no part.
-mod allocation;
 mod handle;
 mod inode;
 pub mod types;

@@ -192,8 +192,8 @@ fn initialise_refuses_what_is_newer_or_not_ours() {
     let first = kv.clone();
     initialise(&mut kv).unwrap();
     assert_eq!(kv, first);
-    kv.0.insert(vec![1], Bytes::from_static(b"HFMS\0\0\0\x09"));
-    assert!(initialise(&mut kv).unwrap_err().to_string().contains("version 9"));
+    kv.0.insert(vec![1], Bytes::from_static(b"HFMS\0\0\0\x63"));
+    assert!(initialise(&mut kv).unwrap_err().to_string().contains("version 99"));
     for other in [&b"HFMX\0\0\0\x01"[..], b"HFM", b"HFMS\0\0\0", b""] {
         kv.0.insert(vec![1], Bytes::copy_from_slice(other));
         assert!(initialise(&mut kv).is_err());

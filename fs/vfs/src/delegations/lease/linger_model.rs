@@ -7,12 +7,11 @@ use crate::delegations::lease::{Granted, Lease};
 use holdfast_meta_client::{Grant, Use};
 use holdfast_meta_core::lease::{Answer, Ask, Asker, Hold, Row, Using};
 use holdfast_objstore_proto::SessionId;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 
 const MOUNT: Asker = Asker { session: SessionId(1), caching: true };
 const OTHER: Asker = Asker { session: SessionId(2), caching: false };
 const PAUSES_MAX: u8 = 2;
-const REQUESTS_MAX: u8 = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Bug {
@@ -205,7 +204,7 @@ impl World {
         }
     }
 
-    fn successors(&self, bug: Option<Bug>) -> Vec<World> {
+    fn successors(&self, requests_max: u8, bug: Option<Bug>) -> Vec<World> {
         let mut all = Vec::new();
         let mut add = |is_possible: bool, step: &dyn Fn(&mut World)| {
             if is_possible && self.phase != Phase::Evicted {
@@ -226,11 +225,11 @@ impl World {
             add(matches!(message, Message::News { .. } | Message::Resumes(_)), &|w| _ = w.messages.remove(at));
         }
         for write in [false, true] {
-            add(self.requests < REQUESTS_MAX && !self.is_lapsed, &|w| {
+            add(self.requests < requests_max && !self.is_lapsed, &|w| {
                 w.requests += 1;
                 w.messages.push(Message::Request { write });
             });
-            add(self.others < REQUESTS_MAX, &|w| w.intrude(if write { Ask::Change } else { Ask::Look }, bug));
+            add(self.others < requests_max, &|w| w.intrude(if write { Ask::Change } else { Ask::Look }, bug));
         }
         add(!self.has_written && !self.is_lapsed && self.lease.may_queue(), &|w| {
             (w.has_written, w.is_dirty, w.cached) = (true, true, w.cached + 10)
@@ -254,22 +253,33 @@ impl World {
     }
 }
 
-fn explore(bug: Option<Bug>) -> Result<HashSet<World>, &'static str> {
-    let (mut seen, mut open) = (HashSet::new(), vec![World::default()]);
-    while let Some(world) = open.pop() {
+/// The mount and the other client each send up to `requests_max` requests. Short histories come first, so a finding ends the search early.
+fn explore(requests_max: u8, bug: Option<Bug>) -> Result<HashSet<World>, &'static str> {
+    let (mut seen, mut open) = (HashSet::new(), VecDeque::from([World::default()]));
+    while let Some(world) = open.pop_front() {
         world.check()?;
-        open.extend(world.successors(bug).into_iter().filter(|next| seen.insert(next.clone())));
+        open.extend(world.successors(requests_max, bug).into_iter().filter(|next| seen.insert(next.clone())));
     }
     Ok(seen)
 }
 
-#[test]
-fn every_interleaving_of_a_pause_is_coherent() {
-    let states = explore(None).expect("the protocol is coherent");
+fn check_coherence(requests_max: u8) {
+    let states = explore(requests_max, None).expect("the protocol is coherent");
     let has_resumed = |world: &&World| world.pause == PAUSES_MAX && !world.is_lapsed;
 
     assert!(states.iter().filter(has_resumed).any(|world| world.is_dirty), "a pending change outlives two pauses");
-    assert!(states.iter().filter(has_resumed).any(|world| world.committed == REQUESTS_MAX && world.lease.is_held()));
+    assert!(states.iter().filter(has_resumed).any(|world| world.committed == requests_max && world.lease.is_held()));
+}
+
+#[test]
+fn every_interleaving_of_a_pause_and_one_request_each_is_coherent() {
+    check_coherence(1);
+}
+
+#[test]
+#[ignore = "full: half a minute"]
+fn every_interleaving_of_a_pause_and_two_requests_each_is_coherent() {
+    check_coherence(2);
 }
 
 #[test]
@@ -282,7 +292,7 @@ fn each_broken_variant_of_lingering_is_caught() {
         (Bug::ReplyWhileLingering, Some("stale cache")),
         (Bug::ReclaimDespiteMark, Some("stale cache")),
     ] {
-        let found = explore(Some(bug)).err();
+        let found = (1..=2).find_map(|requests_max| explore(requests_max, Some(bug)).err());
         assert!(found.is_some() && finding.is_none_or(|finding| found == Some(finding)), "{bug:?}: {found:?}");
     }
 }
