@@ -408,7 +408,8 @@ def test_the_manual(network, work):
     assert 'cache-size = "200G"' in checked.stdout
     os.symlink(HOLDFAST, helper := f"{work}/mount.holdfast")
     options = blocks("use/cache.md", "Turn the cache on", "fstab").split()[3].replace("=/nvme", f"={work}/other")
-    run(helper, f"{address('a')}/shared", x.mnt, "-o", options.replace("/etc/holdfast", work))
+    # `retry` would leave the mount point immutable.
+    run(helper, f"{address('a')}/shared", x.mnt, "-o", options.replace("/etc/holdfast", work).replace(",retry", ""))
     try:
         assert (cache(x)["dir"], cache(x)["size_bytes"]) == (f"{work}/other/cache", 200 << 30)
     finally:
