@@ -53,6 +53,8 @@ pub struct State {
     pub opens: u32,
     /// Handles that can write.
     pub writers: u32,
+    /// What those handles may still add beyond the owner's quotas, because root has given the open file away.
+    pub(crate) exempt_bytes: u64,
     /// All of those handles are still being opened.
     pub(crate) is_reopening: bool,
     /// Used since the last sweep.

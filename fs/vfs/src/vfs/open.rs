@@ -141,6 +141,9 @@ impl Vfs {
             st.opens -= 1;
             if handle.writable() {
                 st.writers -= 1;
+                if st.writers == 0 {
+                    st.exempt_bytes = 0;
+                }
                 self.delegations.note_write_use(inode.ino, &mut st);
             }
             if st.opens == 0 {

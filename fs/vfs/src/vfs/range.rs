@@ -6,18 +6,24 @@
 use crate::data::write::FILE_BYTES_MAX;
 use crate::delegations::acquire::Mode;
 use crate::handle::Handle;
-use crate::inode::Inode;
+use crate::inode::{Inode, State};
 use crate::names::quota::{Reservation, owner_of};
 use crate::tables::session::unexpected;
 use crate::types::{CopyArgs, Error, HandleId, NodeId, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
-use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, RangeContent, Reply, WINDOW_BYTES_MIN};
+use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, Owner, RangeContent, Reply, WINDOW_BYTES_MIN};
 use std::ops::Range;
 use std::sync::Arc;
 
 /// A smaller copy is left to the kernel, whose buffered reads and writes do not wait for a commit.
 const SHARED_COPY_BYTES_MIN: u64 = 256 << 10;
+
+impl State {
+    fn take_exempt_bytes(&mut self, bytes: u64) -> bool {
+        self.exempt_bytes.checked_sub(bytes).map(|rest| self.exempt_bytes = rest).is_some()
+    }
+}
 
 impl Vfs {
     /// Allocation checks the free space but cannot reserve it, because every write goes to a new stripe.
@@ -197,6 +203,9 @@ impl Vfs {
             if rest < growth {
                 reserved = self.names.reserve(inode, owner, Amount::of_bytes(rest)).await;
             }
+        }
+        if matches!(reserved, Err(Error::QuotaExceeded)) && inode.state.lock().take_exempt_bytes(growth) {
+            reserved = self.names.reserve(inode, Owner { uid: 0, gid: 0 }, Amount::of_bytes(growth)).await;
         }
         if let Some(reservation) = reserved? {
             return Ok(reservation);

@@ -16,6 +16,8 @@ use std::sync::Arc;
 
 /// Tries against others who publish to the same file.
 const TRIES: usize = 1000;
+/// `sed -i` gives its new file away before it flushes its last buffer. This much of it passes the new owner's quotas.
+const EXEMPT_BYTES: u64 = 256 << 10;
 
 /// The size is settled, whatever came of it. A map read meanwhile may be of before.
 struct Truncating<'a> {
@@ -151,6 +153,10 @@ impl Vfs {
             change.mode = Some(mode);
         }
         let attr = self.names.change_attr_as(Some(caller), &inode, change).await?;
+        if caller.uid == 0 && a.uid.or(a.gid).is_some() {
+            let mut st = inode.state.lock();
+            st.exempt_bytes = if st.writers > 0 { EXEMPT_BYTES } else { 0 };
+        }
         Ok(self.names.attr_reply(&inode, &attr))
     }
 }

@@ -32,7 +32,9 @@ fn close(mount: &Mount, file: (NodeId, HandleId)) {
 }
 
 async fn clusters() -> [Cluster; 2] {
-    [Cluster::new(1).await, Cluster::configured(1, |config| config.level = CurrentLevel::new(FormatLevel::V8)).await]
+    let older = Cluster::configured(1, |config| config.level = CurrentLevel::new(FormatLevel::V8)).await;
+    older.net.start_at_level(FormatLevel::V8);
+    [Cluster::new(1).await, older]
 }
 
 #[tokio::test(start_paused = true)]
@@ -127,11 +129,12 @@ async fn a_deletion_makes_room_although_a_gateway_has_died_with_the_leader() {
 async fn queued_deletions_of_unsynced_files_make_room_on_full_disks() {
     let c = Cluster::new(1).await;
     let m = c.mount("m").await;
-    c.fake.set_bytes_max(18 * MIB);
+    c.fake.set_bytes_max(12 * MIB);
 
-    for _ in 0..3 {
+    // The files are too small to start a commit, by their data or by their deletion.
+    for _ in 0..2 {
         let mut files = Vec::new();
-        for number in 0..3 {
+        for number in 0..2 {
             let file = m.make(ROOT, &number.to_string(), libc::O_RDWR).await;
             let data = noise(1, 3 * MIB as usize);
             assert_eq!(m.write(WriteArgs { direct: true, ..m.args(file, 0, data) }).await, Ok(3 * MIB as u32));
