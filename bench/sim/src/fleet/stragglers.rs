@@ -112,15 +112,15 @@ impl Fleet {
                 mount.client.objects().drop_caches();
                 try_join_all((0..readers).map(|file| rig.load(mount, file))).await.map(|_| begun.elapsed())
             };
-            read_all(fast).await?;
-            let alone = read_all(fast).await?;
-
             let needed = Duration::from_secs_f64((readers * self.file_bytes) as f64 / bytes_per_second as f64);
-            let later = async {
+            let read_later = async || {
                 sleep(needed / 3).await;
                 read_all(fast).await
             };
-            let (slow_times, beside) = futures::try_join!(try_join_all(slow.iter().map(read_all)), later)?;
+
+            read_all(fast).await?;
+            let alone = read_later().await?;
+            let (slow_times, beside) = futures::try_join!(try_join_all(slow.iter().map(read_all)), read_later())?;
 
             let unsent = (0..HOSTS).map(|host| rig.world.wires.unsent_reply_bytes_max(&World::address(host)));
             let slow_time = slow_times.into_iter().max().unwrap_or_default().div_duration_f64(needed);

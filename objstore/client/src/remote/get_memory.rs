@@ -23,8 +23,8 @@ const UNCOUNTED_BYTES_MAX: u64 = 16 << 10;
 const SLOW_SEND: Duration = Duration::from_millis(500);
 /// The socket's buffer takes some replies at once even on a slow link, so it takes this many quick ones in a row to count as fast again.
 const QUICK_SENDS_MIN: u8 = 4;
-/// An idle slow client is forgotten after this long.
-const SLOW_MEMORY: Duration = Duration::from_secs(30);
+/// An idle client is forgotten after one to two such periods.
+const FLOW_MEMORY: Duration = Duration::from_secs(30);
 /// Longer than a client waits before it sends the request again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -69,6 +69,7 @@ struct State {
     /// The waiters of all flows.
     waiting: usize,
     flows: BTreeMap<FlowId, Flow>,
+    pruned_at: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -76,10 +77,10 @@ struct Flow {
     used_bytes: u64,
     /// When each unsent reply became ready, with its number.
     unsent: VecDeque<(Instant, u64)>,
-    /// Its last reply has left in time.
-    was_quick: bool,
-    /// The last slow send, and how many quick ones must still follow it.
-    slowness: Option<(Instant, u8)>,
+    /// When its last reply left.
+    sent_at: Option<Instant>,
+    /// The quick sends that must still follow a slow one.
+    quick_sends_owed: u8,
     waiters: VecDeque<Waiter>,
 }
 
@@ -92,29 +93,42 @@ struct Waiter {
 
 impl Flow {
     fn is_slow(&self, now: Instant) -> bool {
-        self.slowness.is_some() || self.unsent.front().is_some_and(|(ready_at, _)| now >= *ready_at + SLOW_SEND)
+        self.quick_sends_owed > 0 || self.unsent.front().is_some_and(|(ready_at, _)| now >= *ready_at + SLOW_SEND)
+    }
+
+    /// A new client is neither fast nor slow.
+    fn is_fast(&self) -> bool {
+        self.sent_at.is_some() && self.quick_sends_owed == 0
     }
 
     fn note_sent(&mut self, took: Duration, now: Instant) {
-        self.was_quick = took < SLOW_SEND;
-        self.slowness = match self.slowness {
-            _ if took >= SLOW_SEND => Some((now, QUICK_SENDS_MIN)),
-            Some((at, left @ 2..)) => Some((at, left - 1)),
-            _ => None,
-        };
+        self.sent_at = Some(now);
+        self.quick_sends_owed = if took >= SLOW_SEND { QUICK_SENDS_MIN } else { self.quick_sends_owed.saturating_sub(1) };
     }
 
     fn is_forgettable(&self, now: Instant) -> bool {
-        self.used_bytes == 0 && self.waiters.is_empty() && self.slowness.is_none_or(|(at, _)| now >= at + SLOW_MEMORY)
+        self.used_bytes == 0 && self.waiters.is_empty() && self.sent_at.is_none_or(|at| now >= at + FLOW_MEMORY)
     }
 }
 
 impl State {
     /// The last quarter is for clients that hold little, so one that has stopped reading its replies cannot block the others.
+    /// Its second half is for those that have proved fast, so a crowd of new clients cannot block them either.
     fn has_room_for(&self, flow: &Flow) -> bool {
-        let is_fast = flow.was_quick && flow.slowness.is_none();
-        let holds_little = flow.used_bytes == 0 || is_fast && flow.used_bytes < self.bytes_max / 8;
-        self.used_bytes < if holds_little { self.bytes_max } else { self.bytes_max - self.bytes_max / 4 }
+        let eighth = self.bytes_max / 8;
+        let eighths = match flow.used_bytes {
+            used if used < eighth && flow.is_fast() => 8,
+            0 => 7,
+            _ => 6,
+        };
+        self.used_bytes < eighths * eighth
+    }
+
+    fn forget_idle_flows(&mut self, now: Instant) {
+        if self.pruned_at.is_none_or(|at| now >= at + FLOW_MEMORY) {
+            self.flows.retain(|_, flow| !flow.is_forgettable(now));
+            self.pruned_at = Some(now);
+        }
     }
 
     fn charge(&mut self, flow: FlowId, bytes: u64) {
@@ -163,6 +177,10 @@ impl GetMemory {
     /// The longest wait among the clients whose own links do not explain it.
     pub fn longest_wait(&self) -> Duration {
         let (state, now) = (self.0.lock(), Instant::now());
+        if state.waiting == 0 {
+            return Duration::ZERO;
+        }
+
         let oldest = state.flows.values().filter(|flow| !flow.is_slow(now)).filter_map(|flow| Some(flow.waiters.front()?.since)).min();
         oldest.map_or(Duration::ZERO, |since| now - since)
     }
@@ -230,11 +248,7 @@ impl Drop for Room {
             flow.note_sent(now - ready_at, now);
         }
 
-        if flow.slowness.is_some() {
-            state.flows.retain(|_, flow| !flow.is_forgettable(now));
-        } else if flow.is_forgettable(now) {
-            state.flows.remove(&self.wanted.flow);
-        }
+        state.forget_idle_flows(now);
         state.dispatch(now);
     }
 }
@@ -279,19 +293,24 @@ mod tests {
         assert_eq!((slow.len(), take_all(&memory, 2).await.len()), (8, 4));
 
         drop(slow);
+        assert!(memory.0.lock().flows.values().all(Flow::is_fast), "the quick sends have cleared the client");
+
+        advance(FLOW_MEMORY).await;
+        drop(take_all(&memory, 3).await);
         let state = memory.0.lock();
-        assert_eq!((state.used_bytes, state.waiting, state.flows.len()), (0, 0, 0), "the quick sends have cleared the client");
+        assert_eq!((state.used_bytes, state.waiting, state.flows.len()), (0, 0, 1));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_has_taken_a_reply_in_time_gets_more_of_the_last_quarter() {
+    async fn a_crowd_of_new_clients_leaves_room_for_one_that_has_proved_fast() {
         let memory = smallest();
-        let _stopped = take_all(&memory, 1).await;
-        let first = take_all(&memory, 2).await;
-        let mut waiting = [(); 3].map(|()| memory.enqueue(wanted(2)));
+        drop(take_all(&memory, 0).await);
 
-        drop(first);
-        assert_eq!(waiting.each_mut().map(|(_, grant)| grant.try_recv().is_ok()), [true, true, false]);
+        let mut crowd = Vec::new();
+        for client in 1..30 {
+            crowd.extend(take_all(&memory, client).await);
+        }
+        assert_eq!((crowd.len(), take_all(&memory, 0).await.len()), (14, 2));
     }
 
     #[tokio::test(start_paused = true)]
