@@ -101,8 +101,8 @@ async fn callers_are_admitted_by_their_range_of_versions_and_their_newest_level(
     // The oldest and the newest version, the newest level, and the name.
     for (release, kind, text) in [
         (&b"\x01\x02\x03\x04same"[..], REPLY, env!("CARGO_PKG_VERSION")),
-        (b"\x02\x09\x07\x05later and a new field", REPLY, env!("CARGO_PKG_VERSION")),
-        (b"\x08\x09\x07\x03far", REFUSED, "release far speaks protocol versions 8 to 9"),
+        (b"\x02\x63\x07\x05later and a new field", REPLY, env!("CARGO_PKG_VERSION")),
+        (b"\x62\x63\x07\x03far", REFUSED, "release far speaks protocol versions 98 to 99"),
         (b"\x01\x02\x02\x03old", REFUSED, "format level 3, which release old does not support"),
         (b"\x01\x02\x03\x02\x1b[", REFUSED, "does not name a release"),
         (b"\x01", REFUSED, "does not name a release"),
