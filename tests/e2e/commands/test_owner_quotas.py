@@ -133,7 +133,7 @@ def test_the_tools_of_root_keep_the_owner_of_a_file_that_fills_its_quota(cluster
     for tool in ["sed -i 1s/y/n/ file", *copies]:
         assert run("sh", "-ec", tool, cwd=cluster.mnt).stderr == ""
         assert {(path.stat().st_uid, path.stat().st_gid) for path in Path(cluster.mnt).iterdir()} == {(ALICE, ALICE)}, tool
-    assert REFUSAL in as_user(ALICE, cluster.mnt, "echo more >> file", check=False).stderr
+    assert REFUSAL in as_user(ALICE, cluster.mnt, "head -c 1 /dev/zero >> file", check=False).stderr
     cli("meta", "check")
 
 

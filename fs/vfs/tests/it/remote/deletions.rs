@@ -125,25 +125,18 @@ async fn a_deletion_makes_room_although_a_gateway_has_died_with_the_leader() {
     }
 }
 
+/// This cluster deletes no stripes. The action `refill-space` of the random search judges the wait for them.
 #[tokio::test(start_paused = true)]
-async fn queued_deletions_of_unsynced_files_make_room_on_full_disks() {
+async fn a_write_is_not_refused_for_space_before_the_leader_has_the_queued_deletions() {
     let c = Cluster::new(1).await;
+    c.fake.set_bytes_max(MIB);
     let m = c.mount("m").await;
-    c.fake.set_bytes_max(12 * MIB);
+    save(&m, "old", 0).await.unwrap();
+    let file = m.make(ROOT, "new", libc::O_RDWR).await;
+    m.syncfs().await.unwrap();
+    let named_files = || c.leader().usage(m.bucket().id).map(|usage| usage.used.files - usage.unlinked.files);
 
-    // The files are too small to start a commit, by their data or by their deletion.
-    for _ in 0..2 {
-        let mut files = Vec::new();
-        for number in 0..2 {
-            let file = m.make(ROOT, &number.to_string(), libc::O_RDWR).await;
-            let data = noise(1, 3 * MIB as usize);
-            assert_eq!(m.write(WriteArgs { direct: true, ..m.args(file, 0, data) }).await, Ok(3 * MIB as u32));
-            files.push(file);
-        }
-        sleep(SECOND / 50).await;
-        for (number, file) in files.into_iter().enumerate() {
-            m.unlink(ROOT, name(&number.to_string())).await.unwrap();
-            close(&m, file);
-        }
-    }
+    m.unlink(ROOT, name("old")).await.unwrap();
+    let write = WriteArgs { direct: true, ..m.args(file, 0, noise(1, 2 * MIB as usize)) };
+    assert_eq!((m.write(write).await, named_files()), (Err(Error::NoSpace), Some(1)));
 }
