@@ -9,7 +9,9 @@ use super::site::{Access, PATIENCE, Site, poll};
 use crate::clients::{Hung, Tap, Tapped};
 use crate::clock::SimClock;
 use crate::{Broken, stuck};
+use futures::FutureExt;
 use holdfast_fs_vfs::{Config, Vfs};
+use holdfast_meta_server::Release;
 use holdfast_objstore_proto::SessionId;
 use holdfast_objstore_s3::Door;
 use std::cell::{Cell, RefCell};
@@ -305,14 +307,25 @@ impl Run {
     }
 
     /// Waits until each leader lists the sessions of the running mounts, and of no others. Every loss has then been passed on.
+    ///
+    /// The session of a mount that is gone may linger for a day. The operator evicts it, but only after its lease has ended.
     pub async fn await_sessions(&self) -> Result<(), Broken> {
+        let running = |number: usize| {
+            let mounts = self.clients.all().into_iter().filter(|mount| site_of(mount.place) == number);
+            BTreeSet::from_iter(mounts.map(|mount| mount.vfs.session_id()))
+        };
         let agrees = |(number, site): (usize, &Site)| {
             let Some(leader) = site.background() else { return false };
-            let listed = leader.service.status().sessions.into_iter().filter(|session| session.caching).map(|session| session.id);
-            let mounts = self.clients.all().into_iter().filter(|mount| site_of(mount.place) == number);
-            let running = BTreeSet::from_iter(mounts.map(|mount| mount.vfs.session_id()));
-            BTreeSet::from_iter(listed) == running
+            let sessions = leader.service.status().sessions;
+            let running = running(number);
+
+            for abandoned in sessions.iter().filter(|session| session.is_lingering && !running.contains(&session.id)) {
+                // The eviction continues in the background, and the next poll repeats one that a failover has interrupted.
+                let _ = leader.service.evict(abandoned.id, Release::AfterLease, Duration::ZERO).now_or_never();
+            }
+            BTreeSet::from_iter(sessions.iter().filter(|session| session.caching).map(|session| session.id)) == running
         };
+
         poll(PATIENCE, || self.sites().all(agrees).then_some(()))
             .await
             .ok_or_else(|| stuck("the leader and the mounts disagree on the sessions"))
