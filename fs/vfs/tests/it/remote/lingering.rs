@@ -316,9 +316,9 @@ async fn scheduled_snapshots_go_on_beside_a_lingering_mount() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lifecycle_rule_skips_the_files_of_a_lingering_mount() {
-    // The time that rules trust advances in steps of five minutes.
-    let day = 5 * PAUSE;
+    let day = 2 * PAUSE;
     let c = Cluster::configured(1, |config| config.lifecycle_day = day).await;
+    c.leader().allow_lifecycle(Arc::default());
     store(&c, "old", "expires").await;
     let (a, b, log) = with_pending_write(&c, Config::default()).await;
     c.pause("a").await;
