@@ -29,9 +29,11 @@ pub async fn resolve(typed: Option<&OsStr>, target: Target<'_>, asking: Asking) 
     let Some(typed) = typed else { return Ok(Vec::new()) };
     // An unset shell variable must not select the whole bucket.
     ensure!(!typed.is_empty(), "--path is empty; leave it out for the whole bucket");
+
     let (path, from_root) = (Path::new(typed), typed.as_bytes().to_vec());
     let is_plain = matches!(path.components().next(), Some(Component::Normal(_)));
     let advice = || format!("cannot tell where --path {} lies in {}; give the path from the bucket's root", path.display(), target.bucket);
+
     let (view, place) = match locate(path, &target).await {
         Ok(Some(found)) => found,
         Ok(None) if path.has_root() => return Ok(from_root),
@@ -44,6 +46,7 @@ pub async fn resolve(typed: Option<&OsStr>, target: Target<'_>, asking: Asking) 
     if is_plain && on_mount == path {
         return Ok(from_root);
     }
+
     let shown = |path: &Path| printable(&format!("{}:/{}", target.bucket, path.display()));
     if is_plain && is_ambiguous(path, &view, &on_mount, target.snapshot) {
         let [first, second] = [Path::new("/"), Path::new(".")].map(|start| start.join(path).display().to_string());
@@ -51,6 +54,7 @@ pub async fn resolve(typed: Option<&OsStr>, target: Target<'_>, asking: Asking) 
             return Ok(from_root);
         }
     }
+
     let whole = if on_mount.as_os_str().is_empty() { ", the whole bucket" } else { "" };
     eprintln!("--path {} is {}{whole}", path.display(), shown(&on_mount));
     Ok(on_mount.into_os_string().into_vec())

@@ -69,6 +69,7 @@ impl Helper {
         let mut line = Vec::from(["holdfast", "mount", "--background"].map(OsString::from));
         // mount(8) implies both unless it passes nosuid and nodev.
         let mut options = vec!["suid".to_string(), "dev".to_string()];
+
         let (mut source, mut is_remount) = (self.source.strip_prefix(SOURCE_PREFIX).filter(|rest| rest.starts_with('/')), false);
         let mut is_supervised = true;
         let mut retries = false;
@@ -90,17 +91,20 @@ impl Helper {
                 _ => options.push(option.clone()),
             }
         }
+
         let checked =
             mount::options(&options, &self.dir).map_err(|e| clap::Error::raw(clap::error::ErrorKind::InvalidValue, format!("{e:#}\n")))?;
         if is_remount {
             return if self.fake { Ok(()) } else { remount(&checked).with_context(|| format!("cannot remount {}", self.dir.display())) };
         }
+
         line.extend(["--".into(), source.unwrap_or(&self.source).into(), self.dir.into()]);
         let Command::Mount(mut args) = Cli::try_parse_from(args::with_config(line)?)?.command else { bail!("not a mount command") };
         // The options of a configuration file override only the implied ones.
         options.splice(2..2, std::mem::take(&mut args.options));
         (args.options, args.label) = (options, Some(self.source));
         args.supervision.supervise = is_supervised;
+
         args.remote().map_err(anyhow::Error::msg)?;
         if !self.verbose {
             nix::unistd::dup2_stdout(std::fs::File::create("/dev/null")?)?;

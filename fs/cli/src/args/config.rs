@@ -102,6 +102,7 @@ fn argument(arg: &Arg, value: &str, base: &Path) -> anyhow::Result<Option<OsStri
             _ => bail!("write true or false"),
         };
     }
+
     ensure!(
         !value.contains(|c: char| c == char::REPLACEMENT_CHARACTER || c.is_control()),
         "the value has an unreadable character; save the file as UTF-8"
@@ -109,6 +110,7 @@ fn argument(arg: &Arg, value: &str, base: &Path) -> anyhow::Result<Option<OsStri
     let alone = Arg::new("value").value_parser(arg.get_value_parser().clone()).value_delimiter(arg.get_value_delimiter());
     let checked = Command::new("config").arg(alone).try_get_matches_from(["config", "--", value]);
     checked.map_err(|e| anyhow!(e.source().map_or_else(|| "the value is empty or invalid".into(), ToString::to_string)))?;
+
     let mut argument = OsString::from(arg.get_long().map_or(String::new(), |long| format!("--{long}=")));
     if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() || (arg.get_id() == "source" && value.starts_with('.')) {
         ensure!(!value.starts_with(['~', '$']), "no shell expands this path; write it in full");

@@ -41,19 +41,24 @@ fn absolute_ns<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Option<i64> 
     if let Some(seconds) = text.strip_prefix('@') {
         return Duration::try_from_secs_f64(seconds.parse().ok()?).ok()?.as_nanos().try_into().ok();
     }
+
     let text = with_separators(text);
     let mut words = Vec::from_iter(text.split(' ').map(|word| word.trim_end_matches(',')).filter(|word| *word != "at"));
     let named_date = take_named_date(&mut words, now.date_naive())?;
+
     let is_zone = |word: &&str| word.len() > 2 && word.bytes().all(|byte| byte.is_ascii_alphabetic()) && !matches!(*word, "utc" | "gmt");
     let zone_name = words.iter().position(is_zone).map(|at| words.remove(at));
     let text = words.join(" ").replace("gmt", "utc").replace("utc+", "+").replace("utc-", "-");
+
     let numeric_date = || ["%Y-%m-%d", "%Y/%m/%d", "%d.%m.%Y"].iter().find_map(|form| NaiveDate::parse_and_remainder(&text, form).ok());
     let dated = named_date.map(|date| (date, &text[..])).or_else(numeric_date).filter(|(date, _)| date.year() >= 1970);
     let (date, rest) = dated.unwrap_or((now.date_naive(), &text[..]));
+
     let rest = rest.trim_start_matches(['t', ' ', '_']);
     let (clock, zone) = rest.split_at(rest.find(['+', '-', 'z', 'u']).unwrap_or(rest.len()));
     let time = if clock.is_empty() && dated.is_some() { NaiveTime::MIN } else { time_of_day(&clock.replace(' ', "").replace(',', "."))? };
     let local = NaiveDateTime::new(date, time);
+
     let readings = now.timezone().from_local_datetime(&local);
     match (zone, zone_name) {
         ("", None) => readings.earliest()?.timestamp_nanos_opt(),
@@ -83,8 +88,10 @@ fn take_named_date(words: &mut Vec<&str>, today: NaiveDate) -> Option<Option<Nai
         words.remove(at);
         Some(value)
     }
+
     let is_last = take(words, |word| (word == "last").then_some(())).is_some();
     let weekday = take(words, |word| word.parse::<Weekday>().ok());
+
     if let Some(month) = take(words, |word| if word == "sept" { Some(Month::September) } else { word.parse::<Month>().ok() }) {
         let digits = |word: &str| word.bytes().all(|byte| byte.is_ascii_digit());
         let year = take(words, |word| word.parse::<i32>().ok().filter(|_| word.len() == 4 && digits(word)));
@@ -99,6 +106,7 @@ fn take_named_date(words: &mut Vec<&str>, today: NaiveDate) -> Option<Option<Nai
         };
         return date.filter(|date| weekday.is_none_or(|weekday| date.weekday() == weekday)).map(Some);
     }
+
     let days_ago = match weekday {
         Some(weekday) if is_last && weekday == today.weekday() => Some(7),
         Some(weekday) => Some(today.weekday().days_since(weekday)),

@@ -24,9 +24,11 @@ pub fn normalise(mut arguments: Vec<OsString>) -> Vec<OsString> {
     if arguments.get(2).is_some_and(|word| word == "help") && MOVED.iter().any(|([group, _], _)| arguments[1] == *group) {
         arguments.swap(1, 2);
     }
+
     let first = if arguments.get(1).is_some_and(|word| word == "help") { 2 } else { 1 };
     let root = Cli::command();
     let (mut command, mut at, mut selectors) = (&root, first, Vec::new());
+
     while command.has_subcommands() && !command.is_hide_set() && at < arguments.len() {
         let word = arguments[at].to_string_lossy().into_owned();
         if SELECTORS.contains(&word.split('=').next().unwrap_or_default()) {
@@ -41,6 +43,7 @@ pub fn normalise(mut arguments: Vec<OsString>) -> Vec<OsString> {
             break;
         }
     }
+
     // Without a complete command, the parser's error should be about the command.
     if !command.has_subcommands() || command.is_hide_set() {
         arguments.splice(at..at, selectors);

@@ -13,17 +13,20 @@ pub fn settings(arguments: &[OsString]) -> anyhow::Result<String> {
     let matches = cli.try_get_matches_from_mut(arguments)?;
     let (name, given) = matches.subcommand().context("there is no command")?;
     let command = cli.find_subcommand(name).context("the command is unknown")?;
+
     let mut text = String::new();
     for arg in command.get_arguments().filter(|arg| !matches!(arg.get_id().as_str(), "help" | "config" | "check")) {
         let (id, key) = (arg.get_id().as_str(), key_of(arg));
         let is_data_directory = id == "source" && given.get_one::<String>(id).is_some_and(|source| Path::new(source).exists());
         let is_path = is_data_directory || arg.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>();
+
         let quoted = |value: &std::ffi::OsStr| {
             // A configuration file's relative paths start at the file.
             let absolute = std::path::absolute(value).ok().filter(|_| is_path);
             serde_json::Value::from(absolute.as_deref().map_or(value, |path| path.as_os_str()).to_string_lossy()).to_string()
         };
         let values = Vec::from_iter(given.get_raw(id).into_iter().flatten().map(quoted));
+
         let value = match arg.get_action() {
             ArgAction::SetTrue => given.get_flag(id).to_string(),
             ArgAction::Append => format!("[{}]", values.join(", ")),

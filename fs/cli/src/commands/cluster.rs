@@ -33,6 +33,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
         }
         Cluster::Set { code, rebuild_after, repair_share, new_buckets, disks_encrypted, data } => {
             let mut client = data.connect().await?;
+
             if let Some(code) = code {
                 println!("{}", client.call(api::SetDefaultCodeRequest { code: code.to_string() }).await?.message);
             }
@@ -45,6 +46,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             if new_buckets.is_some() || disks_encrypted.is_some() {
                 print_s3_settings(&client.call(api::SetS3SettingsRequest { new_buckets, disks_encrypted }).await?);
             }
+
             Ok(())
         }
         Cluster::Id { data } => {
@@ -54,12 +56,14 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
         Cluster::Export { with_secrets, data } => transfer::export(data.connect().await?, with_secrets).await,
         Cluster::Import { file, from_minio, without_quotas, minio_root_user, dry_run, of } => {
             let mut given = if from_minio { transfer::read_minio(&file, minio_root_user.as_deref())? } else { transfer::read(&file)? };
+
             if without_quotas {
                 for bucket in &mut given.settings.buckets {
                     bucket.quotas.clear();
                     bucket.owner_quotas.clear();
                 }
             }
+
             transfer::import(of.connect().await?, given, dry_run).await
         }
         Cluster::Voters { count, yes, of } => voters(of.connect().await?, count, yes).await,

@@ -24,6 +24,7 @@ pub async fn run(args: Events) -> anyhow::Result<()> {
     if page.gap.is_none() {
         println!("{}", if args.json { json!({ "cursor": page.start }).to_string() } else { page.start.clone() });
     }
+
     loop {
         if let Some(gap) = page.gap {
             if args.json {
@@ -31,14 +32,17 @@ pub async fn run(args: Events) -> anyhow::Result<()> {
             }
             bail!("{gap}; take a new cursor with `holdfast events {}`, and list the bucket again", request.bucket);
         }
+
         let lines: String = page.events.iter().map(|event| if args.json { format!("{}\n", json!(event)) } else { line(event) }).collect();
         std::io::stdout().write_all(lines.as_bytes())?;
+
         if !page.has_more {
             if !args.follow {
                 return Ok(());
             }
             sleep(GATHER).await;
         }
+
         request.after = Some(page.next);
         page = if args.follow { read_patiently(&args, &mut client, &request).await? } else { client.call(request.clone()).await? };
     }

@@ -22,6 +22,7 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
             if let Some(path) = &import {
                 request = file::import_request(path, request)?;
             }
+
             let mut client = of.connect().await?;
             let key = if import.is_none() && request.policy.is_none() {
                 client.call(settings).await?
@@ -29,6 +30,7 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
                 // A call of its own, because an older node would ignore new fields and create a key with all rights.
                 client.call(request).await?.key.unwrap_or_default()
             };
+
             protect_output();
             if json {
                 print_json(&key)?
@@ -37,6 +39,7 @@ pub async fn run(command: Key) -> anyhow::Result<()> {
             } else {
                 print_credentials(&key)
             }
+
             note_missing_buckets(&mut client, &key).await;
         }
         Key::Set(flags) => set(*flags).await?,
@@ -61,14 +64,17 @@ async fn set(flags: SetKey) -> anyhow::Result<()> {
         // A plain document says nothing about its dialect, so the key's stays.
         policy.dialect.clear();
     }
+
     let api::CreateKeyRequest { read_only, buckets, uid, gid, umask, .. } = permissions.request(String::new());
     let read_only = (read_only || read_write).then_some(read_only);
     let names_buckets = buckets.is_some();
+
     let mut client = of.connect().await?;
     let changed = match key {
         Some(key) => client.call(api::SetKeyRequest { key, read_only, buckets, all_buckets, policy, uid, gid, umask, new_secret }).await?,
         None => renew_root_secret(&mut client).await?,
     };
+
     if new_secret {
         protect_output();
     }
@@ -79,6 +85,7 @@ async fn set(flags: SetKey) -> anyhow::Result<()> {
     } else {
         print_table(vec![changed.clone()]);
     }
+
     if names_buckets {
         note_missing_buckets(&mut client, &changed).await;
     }

@@ -12,6 +12,7 @@ pub async fn run(Oidc::Check { file, token_file }: Oidc) -> anyhow::Result<()> {
     let token_file = token_file.as_deref().map(|file| if file == Path::new("-") { Path::new("/dev/stdin") } else { file });
     let token = token_file.map(|file| read_secret("--token-file", file)).transpose().map_err(Error::msg)?;
     ensure!(!rules.providers.is_empty(), "{} names no provider", file.display());
+
     let fetcher = Arc::new(Fetcher::default());
     let mut failed = Vec::new();
     let mut has_match = false;
@@ -25,9 +26,11 @@ pub async fn run(Oidc::Check { file, token_file }: Oidc) -> anyhow::Result<()> {
                 continue;
             }
         }
+
         if let Some(url) = &settings.console_url {
             println!("provider {name}: register the redirect URI {url}/_console/");
         }
+
         let Some(token) = &token else { continue };
         match provider.verify(token).await {
             Ok(claims) => has_match |= report_roles(&rules, name, &claims),
@@ -37,6 +40,7 @@ pub async fn run(Oidc::Check { file, token_file }: Oidc) -> anyhow::Result<()> {
             println!("provider {name}: warning: {}", printable(&warning));
         }
     }
+
     ensure!(failed.is_empty(), "these providers are unusable: {}", failed.join(", "));
     ensure!(token.is_none() || has_match, "no role matches the token");
     Ok(())

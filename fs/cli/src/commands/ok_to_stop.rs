@@ -55,12 +55,14 @@ fn obstacles_by_status(status: &Status, id: u64) -> Vec<String> {
     if node.state == "down" {
         return Vec::new();
     }
+
     let tolerance = status.tolerance.unwrap_or_default();
     let may_lead = node.voter || (status.etcd.is_some() && node.roles.iter().any(|role| role == "meta"));
     let mut obstacles = Vec::new();
     if may_lead && tolerance.metadata.hosts == 0 {
         obstacles.push("the metadata would not survive the loss of a host".to_string());
     }
+
     if status.osds.iter().any(|osd| osd.node == Some(node.id)) {
         let is_incomplete =
             status.repair.state != "idle" || status.metadata.missing > 0 || status.osds.iter().any(|osd| osd.state == "damaged");
@@ -70,6 +72,7 @@ fn obstacles_by_status(status: &Status, id: u64) -> Vec<String> {
             obstacles.push("repair has not finished".into());
         }
     }
+
     if !obstacles.is_empty() {
         obstacles.extend(status.verdict.reasons.clone());
     }

@@ -23,7 +23,9 @@ pub async fn run(mut client: Client) -> anyhow::Result<()> {
     let started = client.typed_status().await?;
     ensure!(started.more["store"].is_null(), "this cluster keeps its data in an S3 store, which has no shards to enlarge");
     ensure!(started.repack.as_ref().is_none_or(|repack| repack.state != "paused"), PAUSED);
+
     client.call(api::StartRepackingRequest {}).await?;
+
     let mut waiting_polls = 0;
     loop {
         let status = client.typed_status().await?;
@@ -31,6 +33,7 @@ pub async fn run(mut client: Client) -> anyhow::Result<()> {
             eprintln!("the leader changed; continuing there");
             return Box::pin(run(client)).await;
         }
+
         waiting_polls = match status.repack.as_ref().map(|repack| repack.state.as_str()) {
             Some("idle") => {
                 println!("repacked {}", human(copied(&status).saturating_sub(copied(&started))));
@@ -43,6 +46,7 @@ pub async fn run(mut client: Client) -> anyhow::Result<()> {
             Some("waiting") | None => waiting_polls + 1,
             Some(_) => 0,
         };
+
         ensure!(waiting_polls < WAITING_POLLS_MAX, "repacking cannot go on now, and will be retried; see: holdfast status");
         tokio::time::sleep(POLL).await;
     }

@@ -58,6 +58,7 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
                 let held = client.call(api::GetReplicaRequest { bucket: of.bucket.clone() }).await?.held_points;
                 Ok(held.iter().map(|point| format!("{point} is deleted once it is older than the retention")).collect())
             };
+
             if removal.permits("release", losses).await? {
                 client.call(api::ReleaseHeldPointsRequest { bucket: of.bucket.clone() }).await?;
                 println!("no snapshot of {} is pinned any more", of.bucket);
@@ -66,6 +67,7 @@ pub async fn run(command: Replica) -> anyhow::Result<()> {
         Replica::Promote { which, at, with_settings, with_keys: false, force, json } if which.buckets.len() == 1 => {
             let bucket = &which.buckets[0];
             let request = api::PromoteReplicaRequest { bucket: bucket.clone(), point: at, with_settings, force };
+
             let reply = which.cluster.connect().await?.call(request).await?;
             reply.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));
             let summary = promotion(bucket, &reply.point, reply.age_s);

@@ -15,10 +15,12 @@ pub fn print(changes: anyhow::Result<ListChangesReply>, commands: u64, unexamine
             return println!("lost by the restore: {commands} commands after the backup; their files cannot be listed: {error:#}");
         }
     };
+
     let (new, changed) = buckets.iter().fold((0, 0), |(new, changed), bucket| (new + bucket.new_files, changed + bucket.changed_files));
     let files = |new, changed| format!("{} and the changes to {}", counted(new, "new file"), counted(changed, "file"));
     let new_buckets = buckets.iter().filter(|bucket| bucket.is_new).count() as u64;
     println!("lost by the restore: {}, {}", counted(new_buckets, "new bucket"), files(new, changed));
+
     for bucket in buckets.iter().take(BUCKETS_MAX) {
         match bucket.is_new {
             true => println!("  bucket {}: the whole bucket, with {}", bucket.name, counted(bucket.new_files, "file")),
@@ -28,6 +30,7 @@ pub fn print(changes: anyhow::Result<ListChangesReply>, commands: u64, unexamine
     if buckets.len() > BUCKETS_MAX {
         println!("  and {}", counted((buckets.len() - BUCKETS_MAX) as u64, "more bucket"));
     }
+
     for file in &examples {
         println!("  {:<8} {}:{}", if file.is_new { "new" } else { "changed" }, file.bucket, escaped(&file.path));
     }
@@ -37,5 +40,6 @@ pub fn print(changes: anyhow::Result<ListChangesReply>, commands: u64, unexamine
     if unexamined > 0 {
         println!("  and the files of {}, which only the metadata log has", counted(unexamined, "later command"));
     }
+
     println!("the restore undoes {} after the backup, including deletions and changes of directories", counted(commands, "command"));
 }

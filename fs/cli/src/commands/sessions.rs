@@ -86,10 +86,12 @@ fn consequences(client: &api::Client, now: bool) -> Vec<String> {
     let bucket = client.bucket.as_ref().map_or(String::new(), |bucket| format!(" of {bucket}"));
     let silence = client.last_contact_ms.map_or(String::new(), |ms| format!(", silent for {} s", ms / 1000));
     let mut lines = vec![format!("{}: {}{bucket} on {}{silence}", client.session, client.kind, host(&client.host, &client.address))];
+
     if !client.caching {
         lines.push("its requests in flight may fail; it opens a new session for later ones".into());
         return lines;
     }
+
     lines.push("all of its writes, new files and renames that were not synced are permanently lost".into());
     lines.push(format!(
         "it gives up its locks ({}) and delegations ({}); programs that held a lock or lose writes get EIO",
@@ -104,6 +106,7 @@ fn consequences(client: &api::Client, now: bool) -> Vec<String> {
             false => format!("others get them when its lease ends, in about {left} s; --now does not wait for that"),
         });
     }
+
     lines.push("it opens a new session if it is still running; to keep it out, revoke its token".into());
     lines
 }

@@ -37,6 +37,7 @@ pub async fn run(command: Snapshot) -> anyhow::Result<()> {
             if !removal.permits("delete", losses).await? {
                 return Ok(());
             }
+
             for name in names {
                 client.call(api::DeleteSnapshotRequest { bucket: of.bucket.clone(), name: name.clone() }).await?;
                 println!("deleted the snapshot {name} of {}", of.bucket);

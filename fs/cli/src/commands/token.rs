@@ -45,6 +45,7 @@ pub async fn run_released(Token { command, new, list: lists, json, revoke: revok
 async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<()> {
     let NewToken { prefix, read_only, .. } = new;
     anyhow::ensure!(new.client || new.expires != Some(None), UsageError("only a client token can last for ever; the longest time is 10y"));
+
     let chosen = new.expires.flatten().map(|expires| Asking::only_if(!yes).duration("--expires", expires)).transpose()?;
     let (name, lifetime) = (
         new.name.unwrap_or_default(),
@@ -71,10 +72,12 @@ async fn create(mut client: Client, new: NewToken, yes: bool) -> anyhow::Result<
     } else {
         client.call(api::CreateNodeTokenRequest { name, lifetime_ms }).await?
     };
+
     if let Err(e) = make_output_private() {
         tracing::warn!("other users may be able to read the token: {e}");
     }
     println!("{}", created.token);
+
     let (kind, rights) = match (new.client, new.admin) {
         _ if new.with_keys => ("replica", "another cluster can copy its buckets, and gets the secrets of all S3 keys"),
         _ if new.replica => ("replica", "another cluster can copy its buckets"),

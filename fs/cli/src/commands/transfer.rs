@@ -66,6 +66,7 @@ pub async fn import(mut client: Client, mut given: Conversion, dry_run: bool) ->
     let checked = report.pass(&mut client, &given.settings, &outdated).await;
     report.notes.iter().for_each(|note| eprintln!("note: {}", printable(note)));
     report.obstacles.extend(checked.err().map(|e| format!("{e:#}")));
+
     if let Some(last) = report.obstacles.pop() {
         report.obstacles.iter().for_each(|obstacle| eprintln!("holdfast: {}", printable(obstacle)));
         bail!("nothing was changed: {}", printable(&last));
@@ -74,11 +75,13 @@ pub async fn import(mut client: Client, mut given: Conversion, dry_run: bool) ->
         println!("nothing to change");
         return Ok(());
     }
+
     let mut outcome = Ok(());
     if !dry_run {
         report = Report::default();
         outcome = report.pass(&mut client, &given.settings, &outdated).await;
     }
+
     report.changes.iter().for_each(|change| println!("{}", printable(change)));
     outcome.context("the import is incomplete; run it again to continue")?;
     println!("{}", if dry_run { "this was a dry run; nothing was changed" } else { "the import is complete" });
@@ -104,6 +107,7 @@ impl Report {
             }
             self.changes.push(format!("key {id}: delete it"));
         }
+
         if let Some(shape) = &settings.new_buckets
             && !client.call(api::GetS3SettingsRequest {}).await?.new_buckets.eq_ignore_ascii_case(shape.trim())
         {
@@ -112,12 +116,14 @@ impl Report {
             }
             self.changes.push(format!("cluster: set new-buckets to {shape}"));
         }
+
         // A rule needs its webhook, and a webhook can list only buckets that exist.
         let known = if settings.webhooks.is_empty() { Vec::new() } else { client.call(api::RevealWebhooksRequest {}).await?.webhooks };
         for webhook in &settings.webhooks {
             let result = self.webhook(client, webhook, &known).await;
             self.record(result.with_context(|| format!("webhook {}", webhook.name)))?;
         }
+
         for bucket in &settings.buckets {
             let result = self.bucket(client, bucket).await;
             self.record(result.with_context(|| format!("bucket {}", bucket.name)))?;
@@ -126,6 +132,7 @@ impl Report {
             let result = self.webhook_buckets(client, webhook, &known, settings).await;
             self.record(result.with_context(|| format!("webhook {}", webhook.name)))?;
         }
+
         for key in &settings.keys {
             let result = self.key(client, key, outdated.replaced.contains(&key.access_key)).await;
             self.record(result.with_context(|| format!("key {}", key.access_key)))?;

@@ -68,12 +68,14 @@ async fn each_version(
     let mut after = None;
     let mut count = 0;
     let mut shown_ns = RealClock.boot_ns();
+
     loop {
         let page = fetch(after).await?;
         page.versions.iter().for_each(&mut visit);
         count += page.versions.len() as u64;
         older += page.older;
         after = page.next;
+
         if after.is_none() {
             return Ok(older);
         }
@@ -112,6 +114,7 @@ async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
     let mut array = JsonArray::default();
     let mut is_empty = true;
     let fetch = async |after| source.page(None, after).await;
+
     each_version(fetch, !std::io::stdout().is_terminal(), |version| {
         if json {
             return array.push(version);
@@ -119,6 +122,7 @@ async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
         if std::mem::take(&mut is_empty) {
             line(["TIME", "VERSION", "SIZE", "STATE", "PATH"]);
         }
+
         let size = match version.kind.as_str() {
             "file" => human(version.bytes),
             "deleted" => "-".into(),
@@ -133,6 +137,7 @@ async fn list(source: &mut Source, json: bool) -> anyhow::Result<()> {
         line([&moment::shown(version.created_ns), &version.version_id, &size, &state, &path_of(version)]);
     })
     .await?;
+
     if json {
         array.end();
     } else if is_empty {
@@ -181,10 +186,13 @@ async fn purge_pass(place: &mut Connected, dry_run: bool) -> anyhow::Result<Purg
 async fn purge(place: &mut Connected, yes: bool, dry_run: bool, json: bool) -> anyhow::Result<()> {
     /// Each further pass removes the records of one more level of directories. The limit ends a race with a busy writer.
     const PASSES_MAX: usize = 64;
+
     let name = format!("{}:/{}", place.bucket, escaped(&place.path));
     let describe = |sums: &Purged| format!("{} ({}) in {name}", counted(sums.versions, "old version"), human(sums.bytes));
+
     let mut sums = purge_pass(place, true).await?;
     sums.notes.iter().for_each(|note| eprintln!("warning: {note}"));
+
     if !dry_run && sums.rows > 0 {
         prompt::confirm(&format!("remove {} for good", describe(&sums)), yes)?;
         sums = Purged::default();
@@ -196,6 +204,7 @@ async fn purge(place: &mut Connected, yes: bool, dry_run: bool, json: bool) -> a
             }
         }
     }
+
     if json {
         return print_json(&sums);
     }

@@ -22,6 +22,7 @@ pub async fn run(command: Webhook) -> anyhow::Result<()> {
                 standard_secret,
                 bearer_token: bearer_token(bearer_token_file)?,
             };
+
             let reply = of.connect().await?.call(request).await?;
             eprintln!("created the webhook {name}; notification rules name it as arn:minio:sqs::{name}:webhook");
             if let Some(secret) = reply.secret {
@@ -43,6 +44,7 @@ pub async fn run(command: Webhook) -> anyhow::Result<()> {
         } => {
             let health = if health || no_health { Some(health) } else { None };
             let bearer_token = if no_bearer_token { Some(String::new()) } else { bearer_token(bearer_token_file)? };
+
             let request = api::SetWebhookRequest {
                 name: name.clone(),
                 url,

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 pub async fn run(args: Serve) -> anyhow::Result<()> {
     let mut signals = Signals::take()?;
     let (sender, mounted) = oneshot::channel();
+
     let thread = spawn_thread("pass", move || async move {
         let binding = if args.fuser { Binding::Fuser } else { Binding::Dev };
         let options =
@@ -29,6 +30,7 @@ pub async fn run(args: Serve) -> anyhow::Result<()> {
         mount.run().await?;
         anyhow::Ok(())
     })?;
+
     let Ok(unmounter) = mounted.await else {
         return thread.join().map_err(|_| anyhow::anyhow!("the passthrough panicked"))??;
     };
@@ -70,17 +72,20 @@ impl Filesystem for Throttled {
             }
             _ => None,
         };
+
         let delay = access.map(|access| {
             let (waiter, delay) = oneshot::channel();
             self.emulator.submit(access, waiter);
             delay
         });
+
         let answer = self.inner.handle(context, op);
         Answer::Later(Box::pin(async move {
             let mut reply = match answer {
                 Answer::Ready(reply) => reply,
                 Answer::Later(reply) => reply.await,
             };
+
             if let Reply::Opened(opened) = &mut reply {
                 opened.flags = flags::FOPEN_DIRECT_IO | flags::FOPEN_PARALLEL_DIRECT_WRITES;
             }

@@ -39,6 +39,7 @@ pub async fn promote(which: Selection, request: api::PromoteReplicasRequest, jso
     // With the promoted ones, so that a repetition finishes them and does not turn to another source.
     let buckets = select(&mut client, &which, |_| true).await?;
     let reply = client.call(api::PromoteReplicasRequest { buckets, ..request }).await?;
+
     for promoted in &reply.buckets {
         promoted.warnings.iter().for_each(|warning| eprintln!("warning: {}: {}", promoted.bucket, printable(warning)));
     }
@@ -48,6 +49,7 @@ pub async fn promote(which: Selection, request: api::PromoteReplicasRequest, jso
             eprintln!("warning: the other site has deleted the key {}, or never had it; it still works here", label(key));
         }
     }
+
     if json {
         return print_json(&reply);
     }
@@ -58,6 +60,7 @@ pub async fn promote(which: Selection, request: api::PromoteReplicasRequest, jso
         keys.created.iter().for_each(|key| println!("activated the key {}", label(key)));
         keys.changed.iter().for_each(|key| println!("updated the key {}", label(key)));
     }
+
     println!("writes are allowed in {}; mount each again where it is mounted", counted(reply.buckets.len() as u64, "bucket"));
     Ok(())
 }

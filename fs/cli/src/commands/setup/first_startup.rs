@@ -18,6 +18,7 @@ const LOG_LEVELS: &str = "warn,openraft=off,aws_=off";
 pub fn run(account: Option<&Account>, settings: &str, flags: &[&str], token: Option<String>) -> anyhow::Result<()> {
     let mut command = Command::new("/proc/self/exe");
     command.arg0("holdfast").args(["up", "--config", NODE_CONFIG]).args(flags).current_dir("/").stdout(Stdio::piped());
+
     // The service will not have this shell's variables, such as credentials for a store.
     let inherited = std::env::vars_os()
         .filter(|(name, _)| name.as_encoded_bytes().starts_with(b"HOLDFAST_") || name == "PATH" || name == "AWS_EC2_METADATA_DISABLED");
@@ -26,6 +27,7 @@ pub fn run(account: Option<&Account>, settings: &str, flags: &[&str], token: Opt
         // The user cannot read the token's file, and everybody could read an argument.
         command.args(["--token-file", "-"]).env(PIPED_TOKEN, token);
     }
+
     account.into_iter().for_each(|account| account.run_as(&mut command));
     let mask = Mode::from_bits_truncate(if account.is_some() { 0o077 } else { 0o022 });
     let become_service = move || -> std::io::Result<()> {
@@ -35,7 +37,9 @@ pub fn run(account: Option<&Account>, settings: &str, flags: &[&str], token: Opt
     };
     // SAFETY: the closure only makes system calls, and allocates nothing.
     unsafe { command.pre_exec(become_service) };
+
     let mut node = command.spawn().context("cannot run this program as the user of the service")?;
+
     let mut was_ready = false;
     for line in BufReader::new(node.stdout.take().expect("the output is piped")).lines().map_while(Result::ok) {
         if line == "ready" {
@@ -45,6 +49,7 @@ pub fn run(account: Option<&Account>, settings: &str, flags: &[&str], token: Opt
             crate::foreground::say(&line);
         }
     }
+
     let status = node.wait()?;
     ensure!(was_ready && status.success(), "the first startup did not finish, so the service is not set up; the command can be repeated");
     Ok(())

@@ -17,6 +17,7 @@ pub async fn run(of: &OfBucket, name: String, path: Vec<u8>, removal: Removal, j
     if removal.dry_run && json {
         return print_json(&client.call(plan).await?);
     }
+
     let losses = async || match client.call(plan).await {
         Ok(plan) if removal.dry_run => Ok(describe(&plan, usize::MAX)),
         Ok(plan) if plan.replaced == 0 && plan.removed == 0 => Ok(Vec::new()),
@@ -30,6 +31,7 @@ pub async fn run(of: &OfBucket, name: String, path: Vec<u8>, removal: Removal, j
     if !removal.permits(&format!("restore {what} of {}", of.bucket), losses).await? {
         return Ok(());
     }
+
     let done = client.call(api::RestoreSnapshotRequest { bucket: of.bucket.clone(), name, path }).await?;
     print(&done, json, report)?;
     done.warnings.iter().for_each(|warning| eprintln!("warning: {}", printable(warning)));

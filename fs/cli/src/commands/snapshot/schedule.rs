@@ -23,6 +23,7 @@ pub async fn change(
     let asking = Asking::only_if(!removal.yes);
     let every = asking.duration("--every", every)?;
     let keep = keep.map(|keep| asking.duration("--keep", keep.of_schedule(every, "snapshot"))).transpose()?;
+
     let mut losses = Vec::new();
     if let Some(keep) = keep.filter(|keep| *keep >= every) {
         // Otherwise the leader refuses it.
@@ -34,12 +35,14 @@ pub async fn change(
         eprintln!("a snapshot every {}, each kept for {}: {} in all", in_words(every), in_words(keep), count(every, keep));
         losses = describe_losses(client, of, every, keep).await?;
     }
+
     if !removal.dry_run && !removal.may_ask() {
         losses.iter().take(1).for_each(|summary| eprintln!("warning: {summary}"));
     }
     if !removal.permits("shorten the retention", async || Ok(losses)).await? {
         return Ok(None);
     }
+
     let request = api::SetScheduleRequest { bucket: of.bucket.clone(), every_ms: milliseconds(every), keep_ms: keep.map(milliseconds) };
     client.call(request).await.map(Some)
 }

@@ -22,16 +22,19 @@ pub async fn find(client: &mut Client, conversion: &mut Conversion) -> anyhow::R
     if client.call(api::ListKeysRequest {}).await?.keys.is_empty() {
         return Ok(outdated);
     }
+
     let mut existing = BTreeMap::new();
     for key in client.call(api::RevealKeysRequest {}).await?.keys {
         existing.insert(key.access_key.clone(), KeyEntry::of(key)?);
     }
+
     for key in &conversion.settings.keys {
         let Some(old) = existing.remove(&key.access_key) else { continue };
         if is_imported(&old, &key.name) && old.secret_key == key.secret_key && old.policy != key.policy {
             outdated.replaced.insert(old.access_key);
         }
     }
+
     for key in withheld {
         let Some(old) = existing.remove(&key.access_key) else { continue };
         let id = &key.access_key;
@@ -43,6 +46,7 @@ pub async fn find(client: &mut Client, conversion: &mut Conversion) -> anyhow::R
             conversion.obstacles.push(format!("key {id}: MinIO has revoked it, and it exists here with another secret; delete it first"));
         }
     }
+
     // These may come from another MinIO, or from `key create`.
     for id in existing.values().filter(|key| has_minio_policy(key)).map(|key| &key.access_key) {
         conversion

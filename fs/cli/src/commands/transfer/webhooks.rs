@@ -48,6 +48,7 @@ impl Report {
             ..Default::default()
         };
         check_change(&change)?;
+
         if let Some(stored) = known.iter().find(|stored| stored.name == *name) {
             let values = [(url, Some(&stored.url)), (secret, stored.secret.as_ref()), (bearer_token, stored.bearer_token.as_ref())];
             if stored.health != *health || values.iter().any(|(given, stored)| given.is_some() && given.as_ref() != *stored) {
@@ -58,10 +59,12 @@ impl Report {
             }
             return Ok(());
         }
+
         let api::SetWebhookRequest { url: Some(url), secret: secret @ Some(_), bearer_token, .. } = change else {
             self.notes.push(format!("webhook {name} stays behind, because the file lacks its URL or its secret"));
             return Ok(());
         };
+
         if !self.dry_run {
             let request =
                 api::CreateWebhookRequest { name: name.clone(), url, secret, bearer_token, health: *health, ..Default::default() };
@@ -84,14 +87,17 @@ impl Report {
             None if self.new_webhooks.contains(&entry.name) => &[],
             None => return Ok(()),
         };
+
         let add_buckets = Vec::from_iter(entry.buckets.iter().filter(|bucket| !listed.contains(bucket)).cloned());
         if add_buckets.is_empty() {
             return Ok(());
         }
+
         self.changes.push(format!("webhook {}: add the buckets {}", entry.name, add_buckets.join(", ")));
         if !self.dry_run {
             return client.call(api::SetWebhookRequest { name: entry.name.clone(), add_buckets, ..Default::default() }).await.map(drop);
         }
+
         let existing = client.call(api::ListBucketsRequest {}).await?.buckets;
         for name in add_buckets {
             let exists = existing.iter().any(|bucket| bucket.name == name) || settings.buckets.iter().any(|bucket| bucket.name == name);

@@ -48,6 +48,7 @@ impl Counts {
 pub async fn run(args: Restore) -> anyhow::Result<()> {
     let mut source = Source::open(&args.subject).await?;
     let json = args.subject.json;
+
     let target = match (args.at, args.version_id) {
         (Some(Moment::At(ns)), _) => RestoreTarget::At(ns),
         (Some(Moment::Ago(span)), _) => RestoreTarget::Ago(span.as_nanos() as i64),
@@ -57,6 +58,7 @@ pub async fn run(args: Restore) -> anyhow::Result<()> {
         (None, None) => ask(&mut source).await?,
     };
     let how = VersionRestore { target, overwrites: args.overwrite, is_dry_run: args.dry_run };
+
     let mut array = JsonArray::default();
     let mut counts = Counts::default();
     let visit = |version: &FileVersion| {
@@ -64,6 +66,7 @@ pub async fn run(args: Restore) -> anyhow::Result<()> {
         if json { array.push(version) } else { show(version, how.is_dry_run) }
     };
     let older = each_version(async |after| source.page(Some(how), after).await, true, visit).await?;
+
     let Counts { files, directories, changed, blocked, skipped, others, .. } = counts;
     if json {
         array.end();
@@ -75,10 +78,12 @@ pub async fn run(args: Restore) -> anyhow::Result<()> {
             println!("left {} with other contents; --overwrite restores those too", counted(changed, "file"));
         }
     }
+
     if older > 0 {
         let note = format!("left {}; --all restores those too", counted(older, "older deleted name"));
         if json { eprintln!("{note}") } else { println!("{note}") }
     }
+
     ensure!(blocked == 0, "{} cannot return, because something else has the name; move that away and try again", counted(blocked, "path"));
     ensure!(skipped == 0, "skipped {}; the output gives the reasons", counted(skipped, "path"));
     Ok(())

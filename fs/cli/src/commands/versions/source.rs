@@ -76,6 +76,7 @@ impl Source {
             Self::Cluster { place, committed_only } => (place, *committed_only),
             Self::Mount(channel) => return channel.page(restore, after.is_none()),
         };
+
         let Some(VersionRestore { target, overwrites, is_dry_run }) = restore else {
             return client.call(api::ListVersionsRequest { bucket: bucket.clone(), path: path.clone(), after, committed_only }).await;
         };
@@ -88,6 +89,7 @@ impl Source {
             all_outcomes: true,
             ..Default::default()
         };
+
         let version_id = match target {
             RestoreTarget::Last => None,
             RestoreTarget::Version(id) => Some(id.to_string()),
