@@ -63,15 +63,18 @@ impl Publisher {
         let status: Status = serde_json::from_value(document.clone())?;
         ensure!(status.leader.is_some(), "the cluster has no leader");
         let is_leader = status.leader == status.node;
+
         if is_leader && fresh_token(&mut client, secrets, &self.join_secret, None).await?.is_none() {
             let request = api::CreateNodeTokenRequest { name: self.join_secret.clone(), lifetime_ms: api::milliseconds(LIFETIME) };
             let created = client.call(request).await?;
             store(&mut client, secrets, &self.join_secret, created).await?;
         }
         self.record_replicas(secrets, &status).await?;
+
         let Some(driver) = &self.driver else { return Ok(()) };
         let has_level_5 =
             document["format_level"].as_u64().context("the status lacks the format level")? >= u64::from(Feature::ScopedTokens.level().0);
+
         if is_leader {
             let (joined, has_token) = (status.nodes.len(), secrets.token(&driver.secret).await?.is_some());
             ensure!(has_token || joined >= self.nodes, "{joined} of {} nodes have joined", self.nodes);
@@ -80,6 +83,7 @@ impl Publisher {
             }
             driver.renew_for_controller(&mut client, secrets).await?;
         }
+
         // Below level 5, the node plugins share the controller's token. They must not wait for a leader of this release to get it.
         if let Some(secret) = driver.mounts_secret.as_ref().filter(|_| !has_level_5) {
             let shared = secrets.token(&driver.secret).await?.context("the controller has no token yet")?;

@@ -54,19 +54,23 @@ impl Controller {
             tracing::info!("the driver has not created the volume {id:?}, so its data stays");
             return Ok(csi::Empty {});
         };
+
         let _volume = self.volumes.lock(name).await;
         let mut admin = self.cluster.connect().await?;
         // This fails while the bucket is mounted, so no token that is in use gets revoked.
         let Some(plan) = admin.find(api::PlanBucketDeletionRequest { name: name.into() }).await? else { return Ok(csi::Empty {}) };
         revoke_mount_tokens(&mut admin, name).await?;
+
         let keeps_nothing = self.options.keep_deleted.is_zero();
         if plan.unfinished_clone || (keeps_nothing && !Remains::of(&mut admin, name).await?.has_csi_snapshots) {
             return purge(&mut admin, name).await.map(|()| csi::Empty {});
         }
+
         let deleted = format!("{name}{DELETED_SUFFIX}");
         if admin.find(api::GetBucketRequest { name: deleted.clone() }).await?.is_some() {
             return Err(Status::failed_precondition(format!("{deleted} holds an earlier volume of this name; rename or delete it")));
         }
+
         // A volume that was brought back may still have the marker of its first deletion.
         admin.find(api::DeleteSnapshotRequest { bucket: name.into(), name: MARKER.into() }).await?;
         admin.call(api::CreateSnapshotRequest { bucket: name.into(), name: MARKER.into() }).await?;

@@ -42,6 +42,7 @@ impl Controller {
         if let Some(key) = request.parameters.keys().find(|key| !key.contains('/')) {
             return Err(Status::invalid_argument(format!("a VolumeSnapshotClass takes no parameters; remove {key:?}")));
         }
+
         let _volume = self.volumes.lock(volume).await;
         let mut admin = self.cluster.connect().await?;
         if let Some(other) = self.recent_snapshots.other_volume_with(volume, &name)
@@ -49,6 +50,7 @@ impl Controller {
         {
             return Err(Status::already_exists(format!("the volume {other} has a snapshot of this name")));
         }
+
         let bucket = admin.call(api::GetBucketRequest { name: volume.into() }).await?;
         let snapshot = match named(&mut admin, volume, &name).await? {
             Some(snapshot) => snapshot,
@@ -58,6 +60,7 @@ impl Controller {
                 created.ok_or_else(|| Status::aborted(format!("an earlier call has just created the snapshot {name}")))?
             }
         };
+
         self.recent_snapshots.add(volume, &name);
         Ok(csi::OneSnapshot { snapshot: Some(describe(&bucket, &snapshot)) })
     }

@@ -140,6 +140,7 @@ async fn relay_log(volume_id: String, point: PathBuf, mut child: Child, log: pip
     let (mut lines, mut has_error) = (BufReader::new(log).split(b'\n'), false);
     let stopped = Arc::new(Notify::new());
     let remounting = tokio::spawn(remount::after_each_stop(volume_id.clone(), point, stopped.clone()));
+
     while let Ok(Some(line)) = lines.next_segment().await {
         let line = String::from_utf8_lossy(&line);
         // Nobody may be reading.
@@ -147,6 +148,7 @@ async fn relay_log(volume_id: String, point: PathBuf, mut child: Child, log: pip
         if sentences::is_stopped_mount(&line) {
             stopped.notify_one();
         }
+
         let error = line.strip_prefix("holdfast: ").or(line.strip_prefix("error: "));
         report.send_modify(|progress| {
             progress.is_ready |= line == "ready";
@@ -156,6 +158,7 @@ async fn relay_log(volume_id: String, point: PathBuf, mut child: Child, log: pip
         });
         has_error |= error.is_some();
     }
+
     remounting.abort();
     report.send_modify(|progress| progress.has_ended = true);
     if let Ok(status) = child.wait().await {

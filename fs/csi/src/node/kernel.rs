@@ -47,6 +47,7 @@ pub fn detach_all(point: &Path) -> io::Result<()> {
 pub fn bind(source: &Path, target: &Path, is_read_only: bool) -> io::Result<()> {
     let (from, to) = (CString::new(source.as_os_str().as_bytes())?, CString::new(target.as_os_str().as_bytes())?);
     let before = holdfast_at(source)?;
+
     // SAFETY: the path is a C string that outlives the call.
     let tree =
         unsafe { libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, from.as_ptr(), libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC) };
@@ -55,17 +56,20 @@ pub fn bind(source: &Path, target: &Path, is_read_only: bool) -> io::Result<()> 
     if before.is_none() || holdfast_at(source)? != before {
         return Err(io::Error::other(format!("{} is not a Holdfast mount", source.display())));
     }
+
     if is_read_only {
         let change = libc::mount_attr { attr_set: libc::MOUNT_ATTR_RDONLY, attr_clr: 0, propagation: 0, userns_fd: 0 };
         let (pointer, size) = (&raw const change, size_of_val(&change));
         // SAFETY: the structure has the given size, and outlives the call.
         checked(unsafe { libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, pointer, size) })?;
     }
+
     detach_all(target)?;
     match std::fs::create_dir(target) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
+
     let flags = libc::MOVE_MOUNT_F_EMPTY_PATH;
     // SAFETY: both paths are C strings that outlive the call.
     checked(unsafe { libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), c"".as_ptr(), libc::AT_FDCWD, to.as_ptr(), flags) }).map(drop)
