@@ -131,6 +131,7 @@ impl LocalNode {
         if let Some(service) = mode.metadata() {
             service.metrics().register(registry.sub_registry_with_prefix("holdfast_meta"));
         }
+
         let osds = OsdManager::new(&storage.layout, storage.osds.clone(), storage.roots.clone(), mode.clone());
         let (registry, data, io_engine) = (Mutex::new(registry), Handle::current(), real::runtime::io_engine());
         let (images, rates, sign_in, way_out) = Default::default();
@@ -148,6 +149,7 @@ impl LocalNode {
             sign_in,
             way_out,
         });
+
         node.mode.start(&node);
         node.osds.start(late);
         node

@@ -396,14 +396,17 @@ impl Process {
             supervisor,
             recovery: mount::stopped::Recovery::new(loss),
         };
+
         backend.register_latencies(node.registry.lock().sub_registry_with_prefix("holdfast"));
         let mounts = Mounts::new(backend, storage.osds.clone(), storage.layout.home());
         mounts.group.metrics.register(node.registry.lock().sub_registry_with_prefix("holdfast"));
+
         let (keyring, mut tasks) = (Arc::new(Keyring::new(node.clone(), sealing)), JoinSet::new());
         tasks.spawn(watch_osds(node.clone()));
         if let Some(store) = storage.store.clone().filter(|store| mode.member().is_some() && store.config().wrapping_key.is_some()) {
             tasks.spawn(crate::storage::marker::keep_current(store, storage.osds.clone()));
         }
+
         let control = Arc::new(control::Cluster {
             node,
             mounts,
@@ -417,6 +420,7 @@ impl Process {
         tasks.spawn(crate::node::status::watch_backlogs(control.node.clone()));
         let measured = control.clone();
         tasks.spawn(async move { activity::record_rates(measured.parts(), &measured.mounts.group.metrics, &measured.node.rates).await });
+
         Process { data, monitor, control, mount: None, s3, tasks, has_handed_over: false }
     }
 
@@ -481,6 +485,7 @@ impl Process {
     async fn ended(&mut self) -> Outcome {
         let (node, control) = (&self.data.node, &self.control);
         let Backend { recovery, supervisor, .. } = &control.mounts.backend;
+
         let unmounted = async {
             if let Some(mount) = &mut self.mount {
                 let ended = mount.ended().await;
@@ -494,6 +499,7 @@ impl Process {
             }
             pending().await
         };
+
         let removed = async {
             let Some(member) = node.mode.member() else { return pending().await };
             tokio::select! {
@@ -501,6 +507,7 @@ impl Process {
                 () = track_root_key(node, member) => {}
             }
         };
+
         tokio::select! {
             why = node.storage.witness.refused() => bail!("{why}"),
             why = etcd_log_stopped(node) => bail!("{why}"),

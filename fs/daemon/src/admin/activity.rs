@@ -148,6 +148,7 @@ impl Activity {
             let total = |activity: &Activity| layers.iter().filter_map(|layer| activity.bytes.get(layer)).map(count).sum::<u64>();
             total(self).saturating_sub(total(before)).saturating_mul(1000) / elapsed_ms
         };
+
         let percentile = |layer: Layer| {
             let all = |activity: &Activity| {
                 // A wait for a lock says nothing about the cluster.
@@ -164,6 +165,7 @@ impl Activity {
             let recent = all(self).since(&all(before));
             recent.percentile_us(99).or(BOUNDS_US.last().copied()).filter(|_| recent.count() > 0)
         };
+
         let (clients, osds) = ([Layer::Fuse, Layer::S3], [Layer::Osd]);
         Sample {
             throughput: [rate(&clients, |b| b.read), rate(&clients, |b| b.written), rate(&osds, |b| b.read), rate(&osds, |b| b.written)],

@@ -92,6 +92,7 @@ async fn copy(
     mut progress: impl FnMut(&Written),
 ) -> anyhow::Result<Written> {
     let mut written = Written { about: Default::default(), rows: 0, bytes: 0 };
+
     let copied = async {
         written.about = source.ask(api::BeginBackupRequest { keep_s: keep.map(|keep| keep.as_secs_f64().ceil() as u64) }).await?;
         let mut bytes = std::mem::take(&mut written.about.data);
@@ -101,11 +102,13 @@ async fn copy(
             progress(&written);
             api::ReadBackupReply { rows: written.rows, data: bytes } = source.ask(api::ReadBackupRequest { id: written.about.id }).await?;
         }
+
         if out.metadata()?.is_file() {
             out.sync_all()?;
         }
         publish()
     };
+
     let Err(error) = copied.await else { return Ok(written) };
     if let Some(hold) = written.about.hold {
         // If this fails too, the hold expires.

@@ -54,9 +54,11 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
     let (Ok(_), Some(member), Some(peer)) = (methods::find(path), control.node.mode.member(), request.extensions().get::<Peer>()) else {
         return unary::no_such_method();
     };
+
     let (peer, address) = (peer.clone(), peer.address.ip().to_canonical());
     let needs_leader = !(WITHOUT_LEADER.contains(&path) && request.headers().contains_key(api::WITHOUT_LEADER));
     let (token, is_revocation) = (bearer(&request), path == api::RevokeTokenRequest::PATH);
+
     let holder = async {
         let (mut holder, warning) = identify(member, &token?, address, needs_leader).await?;
         if is_revocation {
@@ -64,6 +66,7 @@ async fn answer(control: &Arc<Cluster>, strangers: &audit::Strangers, request: H
         }
         Ok::<_, Status>((holder, warning.and_then(|warning| HeaderValue::try_from(warning).ok())))
     };
+
     match holder.await {
         Ok((holder, warning)) => {
             peer.keep_connected();

@@ -142,14 +142,17 @@ async fn answer(control: &Arc<Cluster>, call: ConsoleCall) -> Result<Value, Fail
     if call.method == "GetForms" {
         return Ok(json!({ "has_tokens": control.node.mode.member().is_some() }));
     }
+
     let ConsoleCall { method, bearer, id, address, keys, body } = call;
     let bearer = bearer.ok_or_else(|| Failure::Unauthenticated("the call needs the header \"Authorization: Bearer TOKEN\"".into()))?;
     if method == "RedeemLink" {
         return redeem(control, &bearer, address, &keys).await;
     }
+
     let needs_leader = !matches!(method.as_str(), "GetSession" | "GetHealth" | "GetStatusPage");
     let (caller, warning) = authenticate(control, &bearer, address, needs_leader).await?;
     let process = Process { control: control.clone(), caller };
+
     match method.as_str() {
         "GetSession" => {
             let mut session = session(&process.caller, warning);
@@ -183,9 +186,11 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
         }
         return Ok((Caller::Link(address), None));
     }
+
     if bearer.starts_with(sign_in::PREFIX) {
         return Ok((sign_in::holder(control, bearer, address)?, None));
     }
+
     let Some(member) = control.node.mode.member() else {
         return Err(refuse("a single process has no admin tokens; run `holdfast console` on its host for a sign-in link"));
     };
@@ -194,6 +199,7 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
         false => bearer.into(),
     };
     let token = Token::parse(&token).map_err(|error| refuse(&error.to_string()))?;
+
     match cluster_port::identify(member, &token, address, needs_leader).await {
         Ok((holder, warning)) => Ok((Caller::Token(holder), warning)),
         Err(status) if status.code() == tonic::Code::Unauthenticated => Err(refuse(status.message())),

@@ -25,12 +25,14 @@ async fn promote(r: api::PromoteReplicasRequest, process: &Process) -> Result<ap
     let with_settings = r.with_settings;
     let buckets = Vec::from_iter(BTreeSet::from_iter(r.buckets));
     let candidates = node.call(CheckPromotions { buckets, with_settings, force: r.force }).await.map_err(unchanged)?;
+
     for candidate in &candidates {
         if r.with_keys && keyring.copy_of(&candidate.bucket).await?.is_none() && !candidate.is_promoted {
             let why = "that needs a sync with a token from `holdfast token create --replica --with-keys`, and format level 6";
             return Err(unchanged(format!("{} has no copy of the source's S3 keys; {why}", candidate.bucket).into()));
         }
     }
+
     let mut reply = api::PromoteReplicasReply::default();
     for candidate in &candidates {
         let bucket = candidate.bucket.clone();
@@ -47,6 +49,7 @@ async fn promote(r: api::PromoteReplicasRequest, process: &Process) -> Result<ap
         }
         reply.buckets.push(done);
     }
+
     if r.with_keys {
         let names = candidates.into_iter().map(|candidate| (candidate.bucket, candidate.source_bucket)).collect();
         reply.keys = Some(keyring.activate(names).await.map_err(Error::from).map_err(incomplete("the S3 keys"))?);
@@ -79,6 +82,7 @@ async fn follow(given: api::ReplicaOptions, method: Method, cluster: &Cluster) -
         let readiness = readiness.map_err(|error| unchanged(error.kind.because(format!("{bucket}: {error}"))))?;
         checked.push((bucket, options, readiness));
     }
+
     let mut reply = api::FollowedBuckets::default();
     for (name, options, readiness) in checked {
         let bucket = name.clone();

@@ -38,15 +38,18 @@ fn gauges(r: &LocalNode, status: &Status) -> Registry {
     let mut registry = Registry::with_prefix("holdfast");
     let mut register =
         |name: &str, help: &str, value: u64| registry.register(name, help, ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)));
+
     register("health", "0: ok, 1: degraded, 2: failed; status says why", status.verdict.health as u64);
     register("space_usable_bytes", "Capacity for data, in the cluster's code", status.space.usable_total);
     register("space_usable_free_bytes", "Free space for data, in the cluster's code", status.space.usable_free);
+
     let overdue = status.snapshots.unwrap_or_default().overdue_schedules;
     register("snapshot_schedules_overdue", "Snapshot schedules whose last snapshot has failed or is late; 0 on followers", overdue);
     let held = r.mode.leading().ok().and_then(|leading| leading.service.protection().newest_backup);
     let backed_up = r.images.backed_up_s.load(Ordering::Relaxed).max(held.map_or(0, |hold| hold.created.unsigned_abs() / 1_000_000_000));
     let help = "The newest metadata backup that this process served or, on the leader, that the cluster holds; otherwise 0";
     register("meta_backup_timestamp_seconds", help, backed_up);
+
     let meta = r.mode.metadata_status();
     let (debt, dead_in_packs) = (Debt::of(r, &meta), meta.stats.pack_bytes.saturating_sub(meta.stats.packed_bytes));
     register("debt_cleaning_bytes", "Bytes that cleaning must move on all OSDs to free enough space", debt.cleaning_bytes);
@@ -56,6 +59,7 @@ fn gauges(r: &LocalNode, status: &Status) -> Registry {
     register("debt_packs_dead_bytes", "Bytes that are dead in packs of small files", dead_in_packs);
     register("debt_small_stripes", "Small stripes that will be gathered into packs", meta.stats.small_copies());
     register("debt_repack_stripes", "Other stripes that are listed for repacking", meta.stats.misfits);
+
     if status.node.is_some() {
         let count = |is: fn(&holdfast_fs_node::NodeStatus) -> bool| status.nodes.iter().filter(|node| is(&node.entry)).count() as u64;
         register("cluster_has_leader", "Whether this node reaches a leader", status.leader.is_some().into());
@@ -64,9 +68,11 @@ fn gauges(r: &LocalNode, status: &Status) -> Registry {
         register("cluster_nodes_down", "Members that send no heartbeats", count(|node| node.state == "down"));
         register("cluster_voters", "Members that vote on metadata changes", count(|node| node.voter));
         register("cluster_voters_up", "Voters that send heartbeats", count(|node| node.voter && node.state != "down"));
+
         let zones = status.zone_tolerance.unwrap_or_default();
         register("cluster_zone_tolerance_data", "Further zones that the data can lose; 0 without zones", zones.data.into());
         register("cluster_zone_tolerance_metadata", "Further zones that the metadata can lose; 0 without zones", zones.metadata.into());
+
         let offsets = status.nodes.iter().filter_map(|node| node.clock_offset_ms);
         let skew_ms = offsets.clone().max().zip(offsets.min()).map_or(0, |(ahead, behind)| ahead.saturating_sub(behind));
         let help = "The largest difference between the clocks of two nodes";

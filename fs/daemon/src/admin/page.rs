@@ -113,11 +113,13 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     let status = Status::deserialize(json)?;
     let known = paths_with_spaces(&status.osds, dirs);
     let public = |sentence: &str| without_paths(&with_disk_names(sentence, &status.osds), &known);
+
     let mut causes = causes(status.verdict.conditions.iter().filter(|found| found.severity != Severity::Note), &status, Audience::Public);
     for cause in &mut causes {
         cause.text = public(&cause.text);
         cause.details = cause.details.iter().map(|detail| public(detail)).collect();
     }
+
     let sentences = |severities: &[Severity]| {
         let wanted =
             severities.iter().flat_map(|severity| status.verdict.conditions.iter().filter(move |found| found.severity == *severity));
@@ -141,6 +143,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
         let verified_ns = r.verified.as_ref().and_then(|verified| verified.ended_ns);
         json!({ "bucket": r.bucket, "state": r.state, "synced_ns": r.synced_ns, "verified_ns": verified_ns })
     };
+
     Ok(json!({
         "process": Process::deserialize(json)?,
         "reasons": sentences(&[Severity::Failed, Severity::Degraded, Severity::Ok]),

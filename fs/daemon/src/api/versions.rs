@@ -19,6 +19,7 @@ fn describe(entry: HistoryEntry) -> FileVersion {
         Some(Kind::Symlink) => "symlink",
         Some(_) => "special",
     };
+
     let outcome = entry.fate.map(|fate| match fate {
         Fate::Restored => "restored",
         Fate::Overwritten => "overwritten",
@@ -29,6 +30,7 @@ fn describe(entry: HistoryEntry) -> FileVersion {
         Fate::Purged => "purged",
         Fate::Kept | Fate::Older => "kept",
     });
+
     FileVersion {
         path: String::from_utf8_lossy(&entry.path).into(),
         raw_path: super::raw(&entry.path),

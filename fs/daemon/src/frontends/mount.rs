@@ -233,11 +233,13 @@ impl Opened {
                 "parity=nodes needs a remote mount of a cluster with OSDs; a local mount has no link to relieve, and an S3 store has no parity"
             );
         }
+
         let kernel = Kernel::default();
         let name = Bytes::copy_from_slice(bucket.as_bytes());
         let (snapdir, subdir) = (options.snapdir.clone().map(Bytes::from), options.subdir.iter().cloned().map(Bytes::from).collect());
         let is_kept = backend.supervisor.is_some() && options.binding == Binding::Dev;
         let ledger = is_kept.then(SharedMemory::create).transpose().context("cannot create the handover state")?.map(Arc::new);
+
         let on_loss = options.on_loss.or(backend.recovery.options.on_loss);
         let config = Config {
             stops_after_crash: on_loss != Some(OnLoss::Continue),
@@ -255,6 +257,7 @@ impl Opened {
             legacy,
             ..config
         };
+
         let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
             ConnectError::Failed(VfsError::NotFound) => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
@@ -272,6 +275,7 @@ impl Opened {
             }
             other => anyhow!("cannot open the bucket {bucket}: {other}"),
         })?;
+
         options.fsname = label.clone().unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));
         options.read_only |= vfs.mounted_snapshot().is_some() || vfs.bucket().shape == Shape::Flat;
         Ok(Self { plan, vfs, kernel, ledger })
@@ -343,8 +347,10 @@ impl Server {
             Binding::Dev => "dev",
             Binding::Fuser => "fuser",
         };
+
         let code_updates = code::keep_current(vfs.clone(), cluster.clone());
         let (canonical_point, transport) = (mounted.path().into(), mounted.transport());
+
         let snapdir = options.snapdir.filter(|_| options.subdir.is_empty() && options.snapshot.is_none());
         let view = MountView {
             point: mounted.path().display().to_string(),
@@ -371,10 +377,12 @@ impl Server {
             last_point: Arc::new(Mutex::new(mounted.path().into())),
             unreported: Arc::default(),
         };
+
         let (addresses, stop) =
             (restart::note_addresses(mount.vfs.clone(), cluster.clone()), stopped::watch(mount.clone(), backend.clone()));
         let mut beside = tokio::task::JoinSet::new();
         beside.spawn(futures::future::join3(code_updates, addresses, stop));
+
         let served = run_until_unmounted(mounted, helpers, mount.clone());
         let run = async move {
             let _until_the_end = kept;
@@ -384,6 +392,7 @@ impl Server {
                 _ = beside.join_next() => bail!("a task of the mount has ended"),
             }
         };
+
         let after_loss = backend.recovery.options.after_loss;
         Server { mount, wind_down, unmounter, cluster, task: Some(tokio::spawn(run)), after_loss, lost_writes: None }
     }
@@ -435,6 +444,7 @@ impl Server {
 
     async fn unmount(&mut self) -> anyhow::Result<()> {
         let Some(task) = self.task.as_ref().map(JoinHandle::abort_handle) else { return Ok(()) };
+
         if self.mount.vfs.is_stopped() && self.after_loss == AfterLoss::Exit {
             // The dead mount keeps programs out of the directory below it, until the next process replaces it.
             self.unmounter.disarm();
@@ -442,8 +452,10 @@ impl Server {
             self.task = None;
             return Ok(());
         }
+
         // What can be written is written before users lose the mount.
         let mut drained = self.mount.vfs.sync_all().await.inspect_err(|e| tracing::warn!("draining the mount: {e}"));
+
         if matches!(self.unmounter.unmount().await?, Unmounted::Detached) {
             tracing::warn!("the mount is in use: it is detached, and its users have {} s to close their files", DETACHED_MAX.as_secs());
         }
@@ -458,6 +470,7 @@ impl Server {
                 self.task = None;
             }
         }
+
         drained.with_context(|| describe_lost_writes(&self.mount.vfs))
     }
 

@@ -60,6 +60,7 @@ fn describe(cursor: Cursor, event: &Event) -> Option<api::Event> {
         // The rename of the directory stands for everything below it.
         Action::LeftWithDirectory => return None,
     };
+
     let kind = match event.kind {
         meta::Kind::File => "file",
         meta::Kind::Dir => "directory",
@@ -67,6 +68,7 @@ fn describe(cursor: Cursor, event: &Event) -> Option<api::Event> {
         _ => "special",
     };
     let (size, etag) = event.content.clone().unzip();
+
     Some(api::Event {
         cursor: cursor.to_string(),
         time_ns: event.time,

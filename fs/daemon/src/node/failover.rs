@@ -71,11 +71,13 @@ async fn finish_promotion(r: FinishPromotion, service: &Service) -> Result<Vec<S
     let bucket = name(&r.bucket);
     let replica = service.replica_status(&bucket)?.replica;
     let Some(point) = service.read(|kv| replication::point(kv, replica.bucket, replica.base))? else { return Ok(Vec::new()) };
+
     let settings = service.read(|kv| replication::received_settings(kv, &point.snapshot))??;
     let own = service.read(|kv| replication::own_settings(kv, replica.bucket))??;
     if own.attributes == private_attributes() && own.attributes != settings.attributes {
         return Ok(vec!["it was promoted without the source's settings, and keeps its own".into()]);
     }
+
     let present = service.quotas(Some(&bucket), usize::MAX)?;
     let mut warnings = match service.adopt_owner_quotas(&bucket, &settings.quotas).await {
         Ok(0) => Vec::new(),
@@ -93,6 +95,7 @@ async fn finish_promotion(r: FinishPromotion, service: &Service) -> Result<Vec<S
             Err(error) => format!("the quota of {shown} was not set: {error}"),
         });
     }
+
     Ok(warnings)
 }
 
@@ -128,12 +131,14 @@ async fn readiness(CheckFollowing { bucket, options, method }: CheckFollowing, s
         Err(MetaError::NoSuchBucket) => None,
         found => Some(found?),
     };
+
     if let Some(status) = service.replica_status(&name(&bucket)).ok().filter(|status| !status.replica.is_promoted) {
         let config = status.replica.config;
         let is_same = config.source_bucket == bucket && config.addresses.iter().any(|address| options.given.addresses.contains(address));
         api::require(is_same, "the bucket follows another source; `holdfast replica set` changes it")?;
         return Ok(Readiness::Follows);
     }
+
     if let Method::Create { .. } = method {
         if let Some(existing) = existing
             && service.read(|kv| read::getattr(kv, existing.root))??.size > 0
@@ -149,6 +154,7 @@ async fn readiness(CheckFollowing { bucket, options, method }: CheckFollowing, s
             service.check_demotion(&name(&bucket), &config).await.map_err(explain)?;
         }
     }
+
     unmounted::check(service, &bucket).await.map_err(explain)?;
     Ok(Readiness::Ready)
 }

@@ -160,6 +160,7 @@ pub async fn enroll(
         format_level: FormatLevel::NEWEST.0,
         node,
     };
+
     let mut attempts: FuturesUnordered<_> = seeds.iter().map(|seed| ask_repeatedly(seed, token, &request)).collect();
     let mut errors = Vec::new();
     while let Some(outcome) = attempts.next().await {
@@ -173,6 +174,7 @@ pub async fn enroll(
             Err(Failure::Unreachable(why) | Failure::Undecided(why)) => errors.push(why),
         }
     }
+
     Err(Unanswered(errors.join("; ")).into())
 }
 

@@ -99,6 +99,7 @@ impl Member {
         let (id, host, sealing) = (storage.layout.node(), file.host.clone(), file.sealing.clone());
         let map =
             map.map_or_else(|| first_map(holdfast_fs_node::Member { host: host.clone(), address: address.clone(), roles }, storage), Ok)?;
+
         let (control, meta) = (Thread::start("control").await?, Thread::start("meta").await?);
         let network = TlsNetwork::at_level(&file.identity, storage.layout.level.clone())?;
         network.start_threads(holdfast_objstore_base::real::runtime::other_cores()).await?;
@@ -110,15 +111,19 @@ impl Member {
             let _entered = control.handle.enter();
             network.listen(listener, &address)?
         };
+
         let (own, known, witness, calls) = (address.clone(), map.clone(), storage.witness.clone(), network.clone());
         let announced = control.handle.spawn(async move { holdfast_fs_node::announce(calls, id, &own, known, &witness).await });
         announced.await?.map_err(anyhow::Error::msg)?;
+
         if storage.layout.lost_home().is_some() {
             rebuild_metadata(storage, log, &network, &map, &address).await?;
         }
+
         let in_doubt = lost_replica::version_in_doubt(&storage.layout, storage.osds.disk())?.filter(|_| !log.accept_stale);
         let gate = ReplicaGate::default();
         let raft: Arc<dyn Network> = if in_doubt.is_some() { gate.around(network.clone()) } else { network.clone() };
+
         let open = async |mut deps: Deps| {
             (deps.log.node, deps.log.address) = (id.0, address.clone());
             deps.log.group = Some(Group { heartbeats: control.handle.clone(), ..Group::new(raft.clone()) });
@@ -127,11 +132,13 @@ impl Member {
             meta.handle.spawn(Replica::open(deps)).await.map_err(|e| OpenError::Refused(e.to_string()))?
         };
         let replica = if roles.meta { Some(storage.open_metadata(log, registry, open).await?) } else { None };
+
         if let Some(replica) = replica.clone().filter(|_| storage.unconfirmed.load(std::sync::atomic::Ordering::Acquire)) {
             let (known, witness, calls) = (map.clone(), storage.witness.clone(), network.clone());
             let checked = async move { holdfast_fs_node::refuse_beside_leader(&*calls, id, &known, &replica, &witness).await };
             control.handle.spawn(checked).await?.map_err(anyhow::Error::msg)?;
         }
+
         let secrets = founding_secrets(&file)?;
         let machine = Arc::new(LocalMachine::new(storage, file, is_forced, replica.clone(), answerer));
         let node = Node::start(NodeDeps {
@@ -153,6 +160,7 @@ impl Member {
             config: holdfast_fs_node::Config::default(),
             seed: random_u128() as u64,
         });
+
         if let (Some(version), Some(replica)) = (in_doubt, replica.clone()) {
             let (client, dir) = (node.client().clone(), storage.layout.meta_dir());
             control.handle.spawn(async move {
@@ -163,8 +171,10 @@ impl Member {
                 }
             });
         }
+
         storage.read_snapshots_from(log, node.client().objects());
         network.set_authorizer(node.authorizer());
+
         let (backends, store) = (storage.layout.backends.clone(), storage.store.as_deref().map(store::Address::of));
         let level = storage.layout.level.clone();
         let (join, api) =
@@ -306,6 +316,7 @@ impl Reporter for Member {
             if let (Some(Condition::NoLeader(advice)), Some(refusal)) = (conditions.first_mut(), self.node.client().refusal()) {
                 advice.push_str(&format!("; {refusal}"));
             }
+
             let mut verdict = Verdict::default();
             match conditions.is_empty() {
                 true => verdict = Verdict { health: Health::named(&health), reasons, ..verdict }.completed(),
@@ -316,6 +327,7 @@ impl Reporter for Member {
             let host_rebuild = own_term.and_then(|leader| leader.manager.host_rebuild());
             verdict
                 .add("", self.map().tokens.iter().filter_map(|(id, token)| tokens::expiry_warning(*id, token)).take(EXPIRY_WARNINGS_MAX));
+
             let settings = json!({ "code": self.code().to_string(), "rebuild_after_ms": self.map().rebuild_after_ms });
             let (term, rebalance) = leading.map(|leading| (leading.service.term(), leading.repair.rebalance())).unzip();
             let node = |entry| document::Node { entry, zone: None, clock_offset_ms: None, release: Default::default() };

@@ -253,6 +253,7 @@ pub(super) fn describe(
         None if replica.verifying.is_some() => "verifying",
         None => "idle",
     };
+
     let traffic = |Traffic { records, data_bytes, wire_bytes }| api::ReplicaTraffic { records, data_bytes, wire_bytes };
     let verification = |Verification { number, is_deep, items, differences, examples, ended, .. }| api::Verification {
         number,
@@ -262,6 +263,7 @@ pub(super) fn describe(
         examples,
         ended_ns: ended,
     };
+
     api::Replica {
         bucket: text(&bucket),
         source: format!("{}/{}", config.addresses.join(","), config.source_bucket),

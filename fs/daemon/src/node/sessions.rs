@@ -48,6 +48,7 @@ pub(super) fn describe(node: &LocalNode, client: &ClientStatus) -> api::Client {
     };
     let entry = token.and_then(|token| map.as_ref()?.tokens.get(&token));
     let release = session.caller.as_ref().map(|caller| &caller.release);
+
     api::Client {
         session: session.id.to_string(),
         host,
@@ -85,10 +86,12 @@ async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLo
     service.refresh_locks(LOCK_REPORT_WAIT).await;
     let ((locks, total), recalls) = (service.locks(ROWS_MAX), service.overdue_recalls(RECALL_OVERDUE));
     let (omitted, recalls) = (total - locks.len() + recalls.len().saturating_sub(ROWS_MAX), &recalls[..recalls.len().min(ROWS_MAX)]);
+
     let clients = BTreeMap::from_iter(service.clients().iter().map(|client| (client.session.id, describe(node, client))));
     let inodes = BTreeSet::from_iter(locks.iter().map(|entry| entry.lock.owner.ino).chain(recalls.iter().map(|recall| recall.ino)));
     let places = tokio::task::spawn_blocking(move || service.locate(&inodes)).await;
     let places = places?.map_err(|e| format!("cannot read the metadata: {e}"))?;
+
     // Locks and recalls name their session and their file by the same fields.
     let subject = |session: SessionId, ino: InodeId| {
         let api::Client { host, address, token, token_name, scope, .. } = clients.get(&session).cloned().unwrap_or_default();
@@ -108,6 +111,7 @@ async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLo
             ..Default::default()
         }
     };
+
     let locks = locks.iter().map(|entry @ LockStatus { lock, .. }| api::Lock {
         state: if entry.waited.is_some() { "waiting" } else { "held" }.into(),
         waited_ms: entry.waited.map(milliseconds),
@@ -123,6 +127,7 @@ async fn locks(_: api::ListLocksRequest, node: &LocalNode) -> Result<api::ListLo
             subject(recall.session, recall.ino);
         api::Recall { session, host, address, token, token_name, scope, inode, bucket, path, raw_path, age_ms: milliseconds(recall.age) }
     });
+
     Ok(api::ListLocksReply { locks: locks.collect(), recalls: recalls.collect(), omitted: omitted as u64 })
 }
 

@@ -35,20 +35,24 @@ internal_call!(ChangeCode { bucket: String, code: Code, confirmed: bool } => pro
 async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &LocalNode) -> Result<api::SetBucketCodeReply> {
     let leading = leading(r).await?;
     let (service, repair) = (leading.service.clone(), leading.repair.clone());
+
     if r.storage.store.is_some() {
         return Err("the S3 store provides the redundancy, so a bucket's code cannot change".into());
     }
     let osds: Vec<_> = leading.packs.objects.usage().into_iter().filter(|osd| !osd.leaving).collect();
     code.to_string().parse::<Code>().and_then(|code| code.carried_by(osds.len()))?;
+
     // Names with a leading dot are the cluster's own buckets.
     let found = service.all_buckets()?.into_iter().find(|found| found.name == bucket && !bucket.starts_with('.'));
     let Bucket { id, code: before, .. } = found.ok_or_else(|| Kind::NotFound.because(format!("there is no bucket {bucket}")))?;
+
     let space = Space { stored: service.status().stats.bytes, free: osds.iter().map(|osd| osd.space.free).sum() };
     let mut risks = risks(before, code, &r.mode.sites().0, space);
     risks.extend(super::topology::risks_of_code(&leading.packs.objects, id, before, code));
     if !confirmed && !risks.is_empty() {
         return Ok(api::SetBucketCodeReply { risks, message: String::new() });
     }
+
     let is_clone = service.is_clone(id)?;
     let manager = r.mode.member().and_then(|member| member.node.leader());
     // On its own task, so that the steps after the commit run even if the operator disconnects.
@@ -61,6 +65,7 @@ async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &Loc
         anyhow::Ok(())
     });
     change.await??;
+
     let mut said = format!("the bucket {bucket} has the code {code}; its data is re-encoded in the background (see holdfast bucket list)");
     if is_clone {
         said += "\nthe bucket is a clone: data that it shares with its source keeps the source's code while the source exists";

@@ -23,6 +23,7 @@ use std::sync::Arc;
 pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Registry) -> anyhow::Result<Single> {
     let (code, osds) = (storage.layout.code, storage.osds.clone());
     let store = Store::new(osds.services(), storage.budget.clone(), storage.objects_config(Config::default()));
+
     let workers = futures::future::try_join_all((0..spare_cores()).map(|_| Thread::start("shards"))).await?;
     store.objects.work_on(workers.iter().map(|thread| thread.handle.clone()).collect());
     // They end with the calling thread.
@@ -30,7 +31,9 @@ pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Regist
         let _workers = workers;
         std::future::pending::<()>().await;
     });
+
     osds.list().iter().filter(|o| o.draining()).for_each(|o| store.objects.set_leaving(o.id, true));
+
     if storage.layout.lost_home().is_some() {
         storage.rebuild_metadata(log, store.objects.clone()).await?;
     }
@@ -38,6 +41,7 @@ pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Regist
     if storage.store.is_some() {
         storage.accept_rollback(log)?;
     }
+
     let service = storage.open_metadata(log, registry, Service::open).await?;
     // The guard refuses stale metadata where the log or the data is stored elsewhere.
     let guard = if storage.store.is_some() || log.external.is_some() {
@@ -46,11 +50,13 @@ pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Regist
     } else {
         None
     };
+
     let (scrubs, unconfirmed, clock) = (upkeep::scrub_file(osds.clone()), storage.unconfirmed.clone(), Arc::new(RealClock));
     let deps = BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds: Arc::new(move || osds.services()) };
     store.objects.set_topology(deps.service.topology().await?);
     let background = Background::new(&store, deps);
     background.service.make_snapshots(background.packs.clone(), storage.roots.clone(), code);
+
     background.fence_osds().await;
     ensure_home(&*background.service, code, crate::owner()).await?;
     storage.roots.attach(&background.repair);

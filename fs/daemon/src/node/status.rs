@@ -81,20 +81,25 @@ pub async fn document(r: &LocalNode) -> Status {
         }
         None => cluster_wide(r).await,
     };
+
     encryption::add_own_warnings(&mut status, r).await;
+
     if let Some(member) = r.mode.member() {
         // The leader may be of a release that does not report the releases.
         let running: Vec<_> = status.nodes.iter().filter(|node| node.entry.state != "down").map(|node| node.entry.id).collect();
         let releases = member.node.releases(running, RELEASE_TIMEOUT).await;
         status.nodes.iter_mut().for_each(|node| node.release = releases.get(&node.entry.id).map(Release::of).unwrap_or_default());
     }
+
     sign_in::add_status(&mut status, r).await;
     status.workers.extend(workers::local(r, &meta));
     store::add_status(&mut status.more, &mut status.verdict, r.storage.store.as_ref()).await;
     crate::storage::cache::add_status(&mut status.more, &mut status.verdict, &r.mode.objects());
+
     status.etcd = r.storage.layout.backends.etcd.is_some().then(|| json!(meta.external));
     (status.node, status.space.capacity) = (r.storage.layout.member.map(|own| own.node), r.storage.layout.capacity);
     status.more["io_engine"] = r.io_engine.into();
+
     let copies: Value = meta.state_copies.iter().map(|(dir, whole)| json!({ "path": dir, "whole": whole })).collect();
     let rebuilt = r.storage.rebuilt.as_ref().map(snapshots::Rebuild::sentence);
     merge(&mut status.metadata.more, json!({ "copies": copies, "rebuilt": rebuilt }));
@@ -125,22 +130,28 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     let leading = r.mode.leading().ok();
     let meta = leading.as_ref().map_or_else(|| r.mode.metadata_status(), |leading| leading.service.status());
     let repair = leading.as_ref().map(|leading| &leading.repair);
+
     // Before the repair progress is read, so that "ok" is never paired with an earlier, unfinished repair.
     let mut own = conditions(r, &meta);
     own.extend(leading.as_deref().map(reencoding::conditions).unwrap_or_default());
     let mut status = r.mode.topology(&meta, leading.as_deref(), health_of(&own) == Health::Ok).await;
+
     add_space(&mut status, r, &meta, leading.as_deref());
     super::topology::add_status(&mut status, r, leading.as_deref());
     super::disks::add_status(&mut status, r);
+
     status.repair = repair.map_or(Progress { state: "unknown", ..Progress::default() }, |repair| repair.progress());
     (status.scrub, status.workers) = (repair.map(|repair| repair.scrub_status()).unwrap_or_default(), r.mode.workers());
+
     let debt = Debt::of(r, &meta);
     let debt = Debt { cleaning_bytes: debt.cleaning_bytes.max(status.osds.iter().map(|osd| osd.debt).sum()), ..debt };
     let reconciled = leading.as_ref().map(|leading| leading.swept());
     let (code, level) = (r.mode.code().to_string(), r.storage.layout.level.get().0);
     merge(&mut status.more, json!({ "debt": debt, "code": code, "format_level": level, "reconcile": reconciled.unwrap_or_default() }));
+
     (status.sessions, status.metadata) = (meta.sessions.iter().map(session).collect(), metadata(&meta));
     let mut buckets = buckets::describe_all(&meta, leading.as_ref().map(|leading| &*leading.service));
+
     if let Some(leading) = &leading {
         status.verdict.add("", leading.collector.as_ref().and_then(|collector| collector.warning()).map(Condition::StoreRefusesDeletes));
         add_impaired_disks(&mut status, leading);
@@ -160,6 +171,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
         status.repack = leading.service.repack_status().map(super::repacking::describe).ok();
         status.jobs = leading.service.bucket_jobs().unwrap_or_default().iter().map(buckets::describe_job).collect();
     }
+
     status.verdict.add("", weak_codes::warn(&mut buckets, &*r.mode));
     status.more["buckets"] = buckets.into_iter().map(api::Bucket::status_entry).collect();
     add_own_conditions(&mut status, r, &meta, own);

@@ -83,6 +83,7 @@ async fn set_bucket_class(r: api::SetBucketClassRequest, node: &LocalNode) -> Re
         return Err(format!("{class} is the fast class of the bucket {name}; add --fast-class none").into());
     }
     let [before, after] = [objects.topology().buckets.get(&bucket.id).copied(), class].map(|class| objects.outlook(code, class, &|_| true));
+
     if let Some(class) = class.filter(|_| after.shards_outside_class > 0) {
         let (needed, most) = (code.n(), code.m);
         let count = objects.standing().iter().filter(|osd| !osd.leaving && objects.osd_class(osd.osd) == Some(class)).count();
@@ -93,6 +94,7 @@ async fn set_bucket_class(r: api::SetBucketClassRequest, node: &LocalNode) -> Re
         };
         return Err(format!("{why}; give the bucket a smaller code, or see `holdfast disk list` and `holdfast disk set`").into());
     }
+
     let (old, new) = (before.survives, after.survives);
     let zones = (!objects.topology().zones.is_empty()).then_some(("zones", old.zones, new.zones));
     let weaker =
@@ -101,6 +103,7 @@ async fn set_bucket_class(r: api::SetBucketClassRequest, node: &LocalNode) -> Re
     if !r.confirmed && !risks.is_empty() {
         return Ok(api::SetBucketClassReply { risks, message: String::new() });
     }
+
     let mut message = match class {
         Some(class) => format!("the bucket {name} has the class {class}; its data moves in the background (see holdfast status)"),
         None => format!("the bucket {name} uses OSDs of any class"),

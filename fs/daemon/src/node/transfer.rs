@@ -35,6 +35,7 @@ fn describe(service: &Service, bucket: &Bucket) -> Result<BucketEntry> {
         Err(MetaError::NeedsUpgrade) => Vec::new(),
         found => found?,
     };
+
     let owner_entry = |(owner, Limits { bytes, files }): (QuotaOwner, Limits)| OwnerQuotaEntry {
         kind: owner.kind().into(),
         id: owner.id(),
@@ -114,6 +115,7 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
     if needs_flat && wanted == Some(Shape::Tree) {
         return Err(Kind::Invalid.because("versioning and object lock need a flat bucket until `holdfast admin upgrade`"));
     }
+
     let (shape, current) = match service.bucket(&name(&entry.name)) {
         Ok(bucket) => (bucket.shape, describe(service, &bucket)?),
         Err(MetaError::NoSuchBucket) => {
@@ -127,6 +129,7 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
         }
         Err(other) => return Err(other.into()),
     };
+
     if wanted.is_some_and(|wanted| wanted != shape) {
         return Err(Kind::Exists.because(format!("it exists with the shape {}; delete or rename it first", shape_name(shape))));
     }
@@ -136,12 +139,14 @@ fn plan(service: &Service, entry: &BucketEntry, code: Result<Code>, new_webhooks
     if current.s3.has_policy() && !entry.s3.has_policy() {
         notes.push("it keeps its policy, although the import has none for it".into());
     }
+
     entry.check(shape).map_err(|why| Kind::Invalid.because(why))?;
     steps.extend(entry.quotas.iter().filter(|quota| !current.quotas.contains(quota)).cloned().map(Step::Quota));
     steps.extend(plan_owner_quotas(service, entry, &current)?);
     steps.extend(entry.schedules.iter().filter(|schedule| !current.schedules.contains(schedule)).cloned().map(Step::Schedule));
     let changes = entry.s3.changes(&entry.name, &current.s3).map_err(|why| Kind::Invalid.because(format!("{why:.500}")))?;
     steps.extend(changes.into_iter().map(|(setting, change)| Step::S3(setting, change)));
+
     if let Some(xml) = &entry.notifications {
         steps.extend(notifications::plan(service, &entry.name, xml, new_webhooks, &mut notes)?.map(Step::Notifications));
     }

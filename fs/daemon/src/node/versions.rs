@@ -35,8 +35,10 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
     if bucket.shape == Shape::Tree {
         service.format_level()?.require(Feature::TreeHistory)?;
     }
+
     let protection = service.read(|kv| read::protection(kv, bucket.id))??;
     let was_off = protection.versioning == Versioning::Off;
+
     let mut reply = api::KeepVersionsReply::default();
     let changes = if r.suspend {
         Vec::from_iter((!was_off).then_some(ProtectionChange::SuspendVersioning))
@@ -50,8 +52,10 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
         let rules = holdfast_objstore_s3::rules_keeping_versions(&protection, r.days).map_err(|why| Kind::Invalid.because(why))?;
         vec![ProtectionChange::EnableVersioning, ProtectionChange::Lifecycle(rules)]
     };
+
     let session = service.connect("admin", false, Arc::new(NoEvents)).await?;
     let mut result = Ok(());
+
     // `status` compares the rules with this note, so none may exist while they change.
     let note = |days: Option<u32>| SetXattr::new(bucket.root, read::XATTR_KEEP_VERSIONS, days.map(|days| days.to_string().into()));
     let mut commands = Vec::from_iter(changes.into_iter().map(|change| Command::Protect { bucket: bucket.id, change }));
@@ -59,6 +63,7 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
         commands.insert(1, Command::SetXattr(note(None)));
         commands.extend(r.days.map(|days| Command::SetXattr(note(Some(days)))));
     }
+
     for command in commands {
         if result.is_ok() {
             result = session.submit(command).await.map(drop);
@@ -69,6 +74,7 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
     if r.suspend {
         return Ok(reply);
     }
+
     let sooner =
         service.read(|kv| read::noncurrent_rules(kv, bucket.id))?.into_iter().filter(|(_, days)| *days < r.days.unwrap_or(u32::MAX));
     reply.warnings.extend(sooner.map(|(rule, days)| format!("the lifecycle rule {rule:?} removes versions after {days} days")));

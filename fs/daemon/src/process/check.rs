@@ -25,9 +25,11 @@ fn check_with(record: Option<&Record>, options: &Options) -> anyhow::Result<Stri
     record.iter().try_for_each(|record| record.require_a_disk(options))?;
     cache::check(options.cache.as_ref(), options.mount.as_deref())?;
     check_flags_and_files(options)?;
+
     let encryption = Encryption::new(&options.disk_keys, false)?;
     let disk = encryption.disk();
     let key_file = options.rotate_to.as_deref().map(KeyFile::read).transpose()?;
+
     // The running process has the ports, the mount point and the devices.
     if let Some(dir) = options.dirs.iter().chain(&options.meta).find(|dir| lock::is_held(dir)) {
         startup::unlock(options, &encryption, &disk)?;
@@ -37,6 +39,7 @@ fn check_with(record: Option<&Record>, options: &Options) -> anyhow::Result<Stri
             dir.display()
         ));
     }
+
     record.iter().try_for_each(|record| startup::require_database_disk(record, options, &encryption))?;
     if let Some(plan) = recovery::Plan::examine(options, &encryption, key_file.as_ref())? {
         return Ok(format!("a startup would recover {}", plan.describe()));
@@ -44,11 +47,13 @@ fn check_with(record: Option<&Record>, options: &Options) -> anyhow::Result<Stri
     if startup::homeless(options, &encryption).is_some() {
         return Ok("the --meta directory is missing or empty; a startup would restore it from the devices and the other nodes".into());
     }
+
     let (layout, _, etcd, candidate) = startup::examine_as_service(record, options, None, &encryption, &disk)?;
     startup::check_key_file(key_file.as_ref(), &layout, etcd.as_ref(), candidate.as_ref(), &disk)?;
     if let Some(point) = options.mount.as_deref().map(usable_mount_point).transpose()?.flatten() {
         mount::keep_apart(&point, &layout, &disk)?;
     }
+
     if !layout.fresh {
         return Ok("the settings are valid; a startup would open the existing cluster".into());
     }

@@ -44,36 +44,43 @@ impl Plan {
         if !options.recover {
             return Ok(None);
         }
+
         let joins = options.network.as_ref().is_some_and(|network| !network.join.is_empty());
         ensure!(!joins, "--recover starts the first node, and cannot be used with --join; nothing was changed");
         ensure!(
             options.etcd.client()?.is_none(),
             "--recover creates local metadata. Remove --etcd, or remove --recover if etcd has survived; nothing was changed"
         );
+
         let disk = encryption.disk();
         startup::unlock(options, encryption, &disk)?;
         let mut layout = layout::examine(&disk, &options.dirs, None, options.code, storage::random_u128())?;
+
         if !layout.fresh {
             tracing::warn!("--recover has no effect, because {} already holds a cluster", layout.home().display());
             return Ok(None);
         }
         pattern::refuse(layout.home())?;
         encryption.check_layout(&layout)?;
+
         let plan = store::Plan::open(&options.store, None, options.memory, options.limits)?.context("--recover needs --store")?;
         let objects = Objects { store: plan.store.clone(), local: None };
         let Some(id) = newest(&objects)? else {
             bail!("{objects:?} has no recovery root, which a replica writes after each sync; check --store; nothing was changed");
         };
         let root = block_on(RecoveryRoot::read(&objects, id)).map_err(Error::msg).with_context(|| advice(id))?;
+
         layout.cluster = u128::from_be_bytes(root.cluster);
         plan.require(layout.cluster)?;
         let level = FormatLevel(root.format_level);
         ensure!(level <= FormatLevel::NEWEST, "{objects:?} was written by a newer Holdfast; upgrade; nothing was changed");
+
         if let Some(key_file) = key_file {
             key_file.check_cluster(layout.cluster)?;
             KeyFile::check_level(level)?;
             key_file.is_new(files::decode::<Secrets>(&root.secrets).ok().and_then(|secrets| secrets.sealing).as_ref())?;
         }
+
         layout.backends.store = options.store.location.as_ref().map(ToString::to_string);
         layout.assign_osd_ids(&[]);
         layout.start_at_level(level);
@@ -110,21 +117,26 @@ impl Plan {
     /// Returns the lines that tell the operator what happened. Blocks.
     pub fn run(self) -> anyhow::Result<Vec<String>> {
         self.require_silence()?;
+
         tracing::info!("recovering {}", self.describe());
         let mut report = vec![format!("recovered {}; later changes are lost", self.describe())];
         let Plan { disk, mut layout, objects, root } = self;
+
         let Secrets { keys, sealing } = if root.secrets.is_empty() {
             report.push("the store is not encrypted, so it has no secrets: create the S3 keys again".into());
             Secrets { keys: secrets::root_key()?.unwrap_or_else(format::new_keys), sealing: None }
         } else {
             files::decode(&root.secrets)?
         };
+
         // An earlier recovery may have run with a clock that was ahead.
         let history = block_on(objects.store.history()).map_err(Error::msg)?;
         let above = history.and_then(|bytes| History::incarnation_in(&bytes)).unwrap_or(0);
+
         let _locks = startup::lock(&mut layout, &disk)?;
         let home = layout.home().to_path_buf();
         ensure!(!disk.exists(&home.join(layout::FILE)), "{} has just been formatted by another process", home.display());
+
         let restore = |layout: &Layout| {
             let (dir, log) = (layout.meta_dir(), offline::log_config(layout, &disk)?);
             let restored = real::runtime::block_on(root.restore(&objects, Arc::new(disk.clone()), &dir, above, Arc::new(RealClock), log))?;
@@ -135,6 +147,7 @@ impl Plan {
             };
             sealing.iter().try_for_each(|key| sealing::store(layout, &disk, key))
         };
+
         format::format_with(&mut layout, &disk, &keys, restore)
             .with_context(|| format!("the recovery failed; the store is unchanged; empty {} before the next attempt", home.display()))?;
         report.push(format!("credentials: {} (profile default)", layout.credentials().display()));

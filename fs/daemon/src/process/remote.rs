@@ -116,22 +116,26 @@ impl Connection {
             Some(token) => Token::parse(token)?,
             None => join::read_token(token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?,
         };
+
         if inherited.is_none() {
             holdfast_fs_fuse::check_mountpoint(&options)?;
             cache::check(cache.as_ref(), Some(&point))?;
         }
+
         let encryption = Encryption::new(&disk_keys, inherited.is_some())?;
         encryption.watch_store_key(&store);
         let cache = match inherited {
             None => cache::Plan::claim(cache, &encryption)?,
             Some(_) => cache.map(|options| cache::Plan::unclaimed(options, &encryption)),
         };
+
         let monitor = Monitor::start(monitor::bind(metrics)?)?;
         for address in inherited.iter().flat_map(|mount| &mount.legacy.addresses) {
             if !nodes.contains(address) {
                 nodes.push(address.clone());
             }
         }
+
         let reach_backends = async || {
             let (identity, _, address) = join::enroll(&nodes, &token, None).await.context("cannot mount")?;
             let (store, cluster) = (store.clone(), token.cluster);
@@ -140,6 +144,7 @@ impl Connection {
                 tokio::task::spawn_blocking(move || store::open_for_mount(store, address, cluster, memory, limits)).await??,
             ))
         };
+
         let patience = if service_record::Record::of_process().is_some() { SERVICE_PATIENCE } else { Duration::ZERO };
         let deadline = tokio::time::Instant::now() + patience;
         let (identity, store) = loop {
@@ -153,10 +158,12 @@ impl Connection {
             }
             tokio::time::sleep(super::restart::RETRY_PAUSE).await;
         };
+
         let (network, shares, mut registry) = (TlsNetwork::new(&identity)?, Shares::of(memory), Registry::with_prefix("holdfast"));
         network.start_threads(holdfast_objstore_base::real::runtime::other_cores()).await?;
         network.metrics().register(&mut registry);
         store.iter().for_each(|store| store.metrics().register(&mut registry));
+
         // Commas separate mount options, so the mount table shows only the first address.
         let (budget, source) = (Budget::new(shares.files), format!("{}/{bucket}", nodes[0]));
         let is_scoped = matches!(identity.peer, Peer::Scoped(_));
@@ -170,18 +177,22 @@ impl Connection {
             objects,
             seed: storage::random_u128() as u64,
         };
+
         let helpers = Arc::new(Helpers::default());
         let data = Thread::serving("data", helpers.load.clone()).await?;
         let client = data.handle.spawn(Client::connect(deps)).await?.context("cannot mount")?;
         client.remote_meta().set_host(&crate::hostname().unwrap_or_default());
         client.objects().metrics().register(&mut registry);
+
         if let Some(cache) = cache {
             cache.start(token.cluster, memory, &budget, store.as_ref(), &client.objects()).await?.register(&mut registry);
         }
         metrics::register_release(&mut registry);
+
         let create_hint = format!("create it on a node: holdfast bucket create {bucket}");
         let mut config = store::vfs_config(store.as_ref(), shares, limits);
         config.is_scoped = is_scoped;
+
         // Nodes serve a scoped token only with a map that has it.
         let entry = client.map().tokens.get(&token.id).cloned();
         let is_too_late = entry.as_ref().and_then(last_moments).is_some_and(|moments| moments.contains(&RealClock.wall_ns()));
@@ -235,6 +246,7 @@ impl Connection {
             Some(inherited) => restart::resume(vec![inherited], &backend).await?.remove(0).1,
             None => mount::Server::start(plan, &backend).await?,
         };
+
         let mount = server.mount.clone();
         mount.vfs.metrics().register(&mut registry);
         let point = mount.canonical_point.clone();
@@ -248,11 +260,13 @@ impl Connection {
             token_id,
             encryption,
         });
+
         let observed = control.clone();
         tokio::spawn(async move { slow::log_slow_operations(observed.parts()).await });
         let (measured, history) = (control.clone(), Arc::new(History::default()));
         monitor.attach(control.clone(), page::Source::Mount(history.clone()));
         tokio::spawn(async move { activity::record_rates(measured.parts(), measured.mount.vfs.metrics(), &history).await });
+
         monitor.set_serving(true);
         tokio::spawn(server::serve_mount(&point, control));
         Ok(RemoteMount { server, backend, client, monitor, token, token_id, _data: data })
@@ -385,6 +399,7 @@ impl Control for MountControl {
         status::merge(&mut document, json!({ "bucket": self.mount.bucket, "connected": self.has_leader() }));
         document["supervisor"] = json!(self.backend.supervisor.as_ref().and_then(|link| link.status()));
         document["format_level"] = self.client.level().get().0.into();
+
         Box::pin(async move {
             let (map, leader, objects) = (self.client.map(), self.client.leader(), self.client.objects());
             let health = self.client.health().await;
@@ -401,6 +416,7 @@ impl Control for MountControl {
             verdict.add("", self.encryption.conditions(None).await);
             verdict.add("", service_record::conditions());
             status::merge(&mut document, json!(verdict));
+
             let (space, leader) = (Space::usable(&objects, self.mount.vfs.bucket().code), leader.and_then(|id| map.nodes.get(&id)));
             let fields = json!({
                 "health": if health.is_none() && verdict.health == Health::Ok { "unknown" } else { verdict.health.name() },

@@ -125,9 +125,11 @@ pub fn examine(
     silent::pass_by(disk, if args.meta.is_empty() { &args.dirs } else { &args.meta });
     refuse_foreign_owner(if args.meta.is_empty() { &args.dirs } else { &args.meta }, disk)?;
     unlock(args, encryption, disk)?;
+
     let joins = args.network.as_ref().is_some_and(|network| !network.join.is_empty());
     // The cluster supplies the code of a node that joins.
     let code = args.code.filter(|_| !joins);
+
     let has_separate_home = layout::has_separate_home(disk, &args.dirs, &args.meta);
     let metas = if has_separate_home { None } else { devices::meta_dirs(disk, &args.dirs, &args.meta)? };
     let mut layout = match metas {
@@ -143,11 +145,13 @@ pub fn examine(
         }
         None => layout::examine(disk, &args.dirs, args.osds, code, random)?,
     };
+
     layout.dirs.iter().filter(|d| !layout.is_foreign(disk, d)).try_for_each(|dir| refuse_held(disk, dir))?;
     let is_new = |index: &usize| layout.fresh || layout.new_metas.contains(index);
     (0..layout.dirs.len()).filter(is_new).try_for_each(|index| holdfast_objstore_host::pattern::refuse(&layout.dirs[index]))?;
     layout.dirs.iter().filter(|dir| disk.silent(dir).is_none()).try_for_each(|dir| ownership::refuse_roots_files(dir))?;
     encryption.check_layout(&layout)?;
+
     let etcd = args.etcd.client()?;
     let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
     backends::settle(&mut layout, Backends { etcd: prefix, store: args.store.location.as_ref().map(ToString::to_string) })?;
@@ -155,9 +159,11 @@ pub fn examine(
     if layout.fresh && store.is_some() {
         layout.assign_osd_ids(&[]);
     }
+
     let etcd = etcd.map(|etcd| etcd::Plan::examine(etcd, args, &mut layout, store.as_ref(), disk)).transpose()?;
     let recovered = etcd.as_ref().and_then(|plan| plan.recovered.as_ref());
     let candidate = Candidate::examine(args, &mut layout, recovered.and_then(|secrets| secrets.node.clone()), disk)?;
+
     store.iter().try_for_each(|store| store.check(&layout, joins))?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
@@ -172,11 +178,13 @@ pub fn examine(
          loses all later changes; nothing was changed",
         layout.home().display()
     );
+
     layout.capacity = args.capacity;
     room::check_capacity(&layout, disk)?;
     if layout.fresh {
         room::refuse_small(&layout, disk)?;
     }
+
     if let Some(m) = mount {
         keep_apart(&holdfast_fs_fuse::check_mountpoint(m)?, &layout, disk)?;
         let is_created = args.new_buckets.names.contains(&args.bucket) && args.new_buckets.nodes.unwrap_or(1) == 1;

@@ -16,11 +16,13 @@ const DURATION_MAX: Duration = Duration::from_secs(10 * YEAR);
 pub fn duration(text: &str) -> Result<Duration, String> {
     let invalid = || "write a duration such as 30s, 10m, 2h, 7d, 2w, 6mo or 1y, above zero and up to ten years".to_string();
     let text = text.trim().to_ascii_lowercase();
+
     let named =
         [("hourly", HOUR), ("daily", DAY), ("nightly", DAY), ("weekly", WEEK), ("monthly", MONTH), ("yearly", YEAR), ("annually", YEAR)];
     if let Some((_, seconds)) = named.into_iter().find(|(name, _)| *name == text) {
         return Ok(Duration::from_secs(seconds));
     }
+
     // `--every hour`
     let text = if text.len() > 2 && text.bytes().all(|byte| byte.is_ascii_alphabetic()) { format!("1{text}") } else { text };
     let (mut rest, mut seconds) = (text.as_str(), 0.0);
@@ -42,6 +44,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         seconds += number.parse::<f64>().map_err(|_| invalid())? * scale;
         rest = tail;
     }
+
     Duration::try_from_secs_f64(seconds).ok().filter(|d| d.as_millis() > 0 && *d <= DURATION_MAX).ok_or_else(invalid)
 }
 

@@ -116,6 +116,7 @@ impl Fetcher {
         let uri = checked_url(fetch.url)?;
         let is_https = uri.scheme_str() == Some("https");
         let proxy = self.proxies.intercept(&uri).filter(|_| is_https);
+
         let mut request = Request::builder().uri(uri).header(ACCEPT, MEDIA_TYPES).header(USER_AGENT, "holdfast");
         if let Some(authorization) = fetch.authorization {
             request = request.header(AUTHORIZATION, authorization);
@@ -124,6 +125,7 @@ impl Fetcher {
             request = request.method("POST").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
         let request = request.body(fetch.form.unwrap_or_default()).map_err(|_| "its credential does not fit into a header")?;
+
         let tls = match fetch.ca_file {
             Some(file) => https::tls(roots_in(file)?),
             None if is_https => self.system_tls.get_or_init(|| https::tls(https::system_roots())).clone(),
@@ -131,6 +133,7 @@ impl Fetcher {
         };
         let client = Client::builder(TokioExecutor::new());
         let Some(proxy) = proxy else { return Ok(client.build(HttpsConnector::from((https::tcp(), tls))).request(request)) };
+
         // This connector refuses a proxy that is not reached over plain HTTP.
         let mut tunnel = Tunnel::new(proxy.uri().clone(), HttpConnector::new());
         if let Some(credentials) = proxy.basic_auth() {

@@ -190,6 +190,7 @@ impl Provider {
     async fn load(&self) -> Result<Published, String> {
         let ProviderSettings { issuer, keys, console_url, .. } = &self.settings;
         let mut published = Published { keys: Vec::new(), discovery: Value::Null, fetched: Instant::now() };
+
         if *keys == KeySource::Discovery || console_url.is_some() {
             published.discovery = self.get(&format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')), None).await?;
             let named = published.discovery["issuer"].as_str().unwrap_or_default();
@@ -197,6 +198,7 @@ impl Provider {
                 return Err(format!("it calls itself {:?}; write exactly that as its issuer", format!("{named:.200}")));
             }
         }
+
         let set = match keys {
             KeySource::Discovery => self.get(published.endpoint("jwks_uri")?, None).await?,
             KeySource::Url { url, bearer_file } => {
@@ -208,6 +210,7 @@ impl Provider {
                 serde_json::from_str(&text).map_err(|error| format!("jwks-file {} is not JSON at line {}", file.display(), error.line()))?
             }
         };
+
         published.keys = signing_keys(&set);
         if published.keys.is_empty() {
             return Err(format!("it publishes no signing key for {ALGORITHMS}"));

@@ -215,6 +215,7 @@ impl WrittenProvider {
             require(!text.get_ref().starts_with(['~', '$']), text, "no shell expands this path; write it in full")?;
             Ok(base.join(plain(text)?))
         };
+
         let bearer_file = self.bearer_file.as_ref().map(path).transpose()?;
         self.bearer_file.iter().try_for_each(|text| require(self.jwks_url.is_some(), text, "bearer-file needs jwks-url"))?;
         let keys = match (&self.jwks_file, &self.jwks_url) {
@@ -223,6 +224,7 @@ impl WrittenProvider {
             (None, Some(text)) => KeySource::Url { url: url(text)?, bearer_file },
             (Some(_), Some(text)) => return Err(Mistake(text.span(), "write either jwks-file or jwks-url".into())),
         };
+
         let mut scopes: Vec<String> = match &self.scopes {
             Some(scopes) => scopes.iter().map(plain).collect::<Result<_, _>>()?,
             None => SCOPES_DEFAULT.map(String::from).to_vec(),
@@ -230,9 +232,11 @@ impl WrittenProvider {
         if !scopes.iter().any(|scope| scope == "openid") {
             scopes.insert(0, "openid".into());
         }
+
         // People copy the address from the browser.
         let console_url = self.console_url.as_ref().map(url).transpose()?;
         let console_url = console_url.map(|url| url.trim_end_matches('/').trim_end_matches("/_console").to_string());
+
         Ok(ProviderSettings {
             // A provider without discovery, such as Kubernetes, may have an issuer that is no URL.
             issuer: if keys == KeySource::Discovery || console_url.is_some() { url(&self.issuer)? } else { plain(&self.issuer)? },
@@ -255,6 +259,7 @@ impl WrittenRole {
             providers.get(&provider).ok_or_else(|| Mistake(self.provider.span(), format!("there is no [provider.{provider}]")))?;
         require(!self.wanted.is_empty(), title, "match is empty, so everybody with an account at the provider would get the role")?;
         require(self.key.is_some() || self.admin.is_some(), title, "a role needs key, admin or both")?;
+
         let mut wanted = BTreeMap::new();
         for (claim, value) in &self.wanted {
             let text = match value.get_ref() {
@@ -268,11 +273,13 @@ impl WrittenRole {
             };
             wanted.insert(claim.clone(), text);
         }
+
         let mut seconds = SESSION_SECONDS_DEFAULT;
         if let Some(text) = &self.max_session {
             seconds = duration(text.get_ref()).map_or(0, |lasts| lasts.as_secs());
             require((1..=SESSION_SECONDS_MAX).contains(&seconds), text, "write a duration such as 30m or 8h, of at most 12h")?;
         }
+
         let key = self.key.as_ref().map(plain).transpose()?;
         let is_full_admin = self.admin.map(|admin| admin == Admin::Full);
         let definition =

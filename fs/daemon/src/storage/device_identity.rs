@@ -80,11 +80,13 @@ impl Homeless {
     pub fn restore(self, seeds: &[String], key_file: Option<&KeyFile>) -> anyhow::Result<Result<(), String>> {
         let Homeless { disk, home, cluster_file, stored: Stored { mut node, addresses } } = self;
         pattern::refuse(&home)?;
+
         // The other nodes may have been rotated already.
         if let Some(key_file) = key_file {
             KeyFile::check_level(cluster_file.announced_level())?;
             node = key_file.apply(node)?;
         }
+
         let (own, level) =
             (cluster_file.node(), cluster_file.level.map_or(Feature::DeviceIdentity.level(), |level| FormatLevel(level.committed)));
         let map = real::runtime::block_on(async {
@@ -93,6 +95,7 @@ impl Homeless {
             network.shutdown();
             anyhow::Ok(map)
         })??;
+
         let Some(map) = map else {
             return Ok(Err(format!(
                 "waiting for a leader to copy the metadata from: the devices belong to {own}, and {} is missing or empty. Bring it back, or \
@@ -101,13 +104,16 @@ impl Homeless {
                 devices::ERASE
             )));
         };
+
         tracing::warn!("{} is missing or empty; this node's identity is restored from its devices", home.display());
         disk.create_data_dir(&home)?;
         let _lock = lock::take(&home)?;
         home.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))?;
+
         credentials::store(&disk, &home.join("credentials"), &node.keys)?;
         disk.write_small(&home.join(files::IDENTITY), &files::encode(&node)?, 0o600)?;
         disk.write_small(&home.join(files::MAP), &files::encode(&map)?, 0o600)?;
+
         // Last, so that an interrupted restore is repeated. The higher epoch exposes the former directory if it returns.
         let (format, epoch) = (cluster_file.announced_level().0 + 1, cluster_file.epoch + 1);
         let mut file = ClusterFile { format, epoch, dirs: vec![home.clone()], index: 0, home: 0, metadata_log: None, ..cluster_file };

@@ -163,8 +163,10 @@ impl Encryption {
     fn open_encrypted(&self, path: &Path) -> Result<Found, Refusal> {
         let Ok(dir) = fscrypt::open_directory(&directory::key_holder(path)) else { return Ok(Found::Nothing) };
         let Ok(policy) = fscrypt::policy(&dir) else { return Err(Refusal::Damaged(path.into())) };
+
         let refusal = |why: &str| Refusal::Key(format!("{} {why}", path.display()));
         let is_locked = fscrypt::is_locked(path);
+
         let wrapped = match directory::attribute(&dir) {
             Ok(wrapped) if policy == Policy::V2(wrapped.id) && self.can_open(&wrapped) => wrapped,
             Ok(wrapped) if policy == Policy::V2(wrapped.id) => self.find_renewed_copy(&wrapped).unwrap_or(wrapped),
@@ -184,6 +186,7 @@ impl Encryption {
                 None => return Err(Refusal::Damaged(path.into())),
             },
         };
+
         match &self.keys {
             KeyFiles::None => return Err(refusal("is encrypted; pass its key with --disk-key-file")),
             KeyFiles::Gone(why) if is_locked => return Err(refusal(&format!("is encrypted and locked: {why}"))),
@@ -200,11 +203,13 @@ impl Encryption {
             }
         }
         self.load_copies(path);
+
         let beside_key = self.present_keys().filter(|keys| keys.device == dir.metadata().ok().map(|found| found.dev()));
         let warning = beside_key.map(|keys| {
             format!("{} is on the same filesystem as {}, so a thief would get both; move the key", keys.path.display(), path.display())
         });
         self.set_warning(path, warning.map(Condition::DiskKeyAtRisk));
+
         self.state.lock().encrypted.insert(path.into(), wrapped);
         Ok(Found::Unlocked)
     }

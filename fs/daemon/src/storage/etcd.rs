@@ -68,8 +68,10 @@ impl Plan {
         let identity = Identity { cluster: layout.cluster, store: layout.backends.store.clone(), seed: None };
         let outage_deadline = args.etcd.timeout.unwrap_or(args.limits.for_requests());
         let mut plan = Plan { etcd, options: args.etcd.clone(), outage_deadline, identity, unclaimed: false, recovered: None };
+
         let name = plan.name();
         let joins = layout.fresh && args.network.as_ref().is_some_and(|network| !network.join.is_empty());
+
         match plan.etcd.contents().map_err(|e| plan.refusal(e))? {
             Contents::Foreign(key) => {
                 bail!("{name} holds keys that are not Holdfast's ({key}); choose an empty prefix; nothing was changed")
@@ -110,6 +112,7 @@ impl Plan {
                 }
             }
         }
+
         layout.cluster = plan.identity.cluster;
         Ok(plan)
     }
@@ -195,6 +198,7 @@ impl Plan {
     ) -> anyhow::Result<External> {
         let address = node.as_ref().map(|node| node.address.clone());
         let own = Secrets { keys: keys.clone(), node, sealing };
+
         // An earlier copy of this node's directory must not replace the keys of a later rotation.
         let is_outdated =
             self.stored_secrets()?.iter().any(|stored| stored.node_id() == own.node_id() && stored.generation() > own.generation());
@@ -202,6 +206,7 @@ impl Plan {
             let secrets = files::encode(&own)?;
             self.etcd.store_secrets(&self.identity, layout.node(), &secrets).with_context(|| format!("cannot write to {}", self.name()))?;
         }
+
         let config = Config {
             cluster: layout.cluster,
             node: layout.node(),

@@ -119,15 +119,18 @@ pub fn check_stopped(data: &Path) -> anyhow::Result<CheckMetadataReply> {
             layout.home().display()
         );
     }
+
     let log = log_config(&layout, &disk)?;
     let map = files::load_map(&layout, &disk).filter(|_| layout.member.is_some() && layout.backends.etcd.is_none());
     let is_spare = map.is_some_and(|map| map.nodes.get(&layout.node()).is_some_and(|node| !node.voter));
     let disk: Arc<dyn Disk> = Arc::new(disk);
+
     let (dir, cluster) = (layout.meta_dir(), layout.cluster.to_be_bytes());
     let (applied, complaints) = match layout.backends.etcd {
         Some(_) => real::runtime::block_on(image::check_database(&disk, &dir, cluster, log.log.blocking))?,
         None => real::runtime::block_on(image::check_folder(&disk, &dir, cluster, &log))?,
     };
+
     // A node that has never voted has an empty log, which is no damage.
     if is_spare && applied == 0 {
         bail!("this node is not a voter and needs no copy of the metadata; run the check on a voter");

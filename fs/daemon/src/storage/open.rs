@@ -116,6 +116,7 @@ impl Storage {
         if log.external.is_some() {
             self.accept_rollback(log)?;
         }
+
         let (external, holder_wait_max) = (log.external.clone(), self.limits.for_requests());
         let objects = self.store.clone().map(|store| recovery::Objects { store, local: Some(self.osds.clone()) });
         let open = async |mut deps: Deps| {
@@ -125,9 +126,11 @@ impl Storage {
             deps.config.holder_wait_max = Some(holder_wait_max);
             open(deps).await
         };
+
         let moved = on_state_moved(self.osds.clone(), self.unconfirmed.clone(), self.layout.cluster);
         let opened =
             super::open_metadata(&self.layout, self.osds.disk.clone(), self.shares, log.accept_stale, moved, registry, open).await?;
+
         if self.layout.level.get() > self.layout.committed_level {
             // Every cluster file is older than the metadata. They must refuse older releases before any new format is written.
             self.osds.remember(None)?;
@@ -137,6 +140,7 @@ impl Storage {
             self.osds.found_home()?;
             self.layout = self.osds.layout();
         }
+
         self.unconfirmed.store(superblock::is_restored(&*self.osds.disk, &self.layout.meta_dir())?, Ordering::Release);
         Ok(opened)
     }

@@ -61,11 +61,13 @@ impl Supervisor {
         let number: RawFd = number.to_str().and_then(|text| text.parse().ok()).with_context(|| format!("{CHANNEL_VARIABLE} is invalid"))?;
         // SAFETY: this only asks about the number.
         ensure!(number > 2 && unsafe { libc::fcntl(number, libc::F_GETFD) } == 0, "{CHANNEL_VARIABLE} is only for the supervisor to set");
+
         // SAFETY: this program opens everything with FD_CLOEXEC, so an open descriptor without that flag has no owner here.
         let channel = Channel(unsafe { OwnedFd::from_raw_fd(number) });
         fcntl(&channel.0, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
         // The supervisor may have started the program through a descriptor, whose number would be its name.
         nix::sys::prctl::set_name(c"holdfast")?;
+
         let config = config.filter(|text| text.len() <= CONFIG_BYTES_MAX && !text.contains('\0'));
         channel.send(&FromChild::Hello { writes: ledger::VERSION, reads: ledger::READABLE.into(), config }, &[])?;
         let (history, count) = match channel.receive() {
@@ -73,6 +75,7 @@ impl Supervisor {
             Some((Some(FromParent::Exit), _)) => std::process::exit(0),
             _ => bail!("the supervisor did not answer"),
         };
+
         let inherited = (0..count).map(|_| match channel.receive() {
             Some((Some(FromParent::Mount(Entry { id, description, .. })), descriptors)) => {
                 let [device, ledger] = <[_; 2]>::try_from(descriptors).ok().context("a mount came without its descriptors")?;
@@ -81,8 +84,10 @@ impl Supervisor {
             _ => bail!("the supervisor did not pass on its mounts"),
         });
         let inherited = Mutex::new(inherited.collect::<anyhow::Result<_>>()?);
+
         let (restart, is_ready, is_leaving, is_gone) = Default::default();
         let link = Arc::new(Self { channel, history, inherited, restart, is_ready, is_leaving, is_gone });
+
         let listener = link.clone();
         std::thread::Builder::new().name("supervisor".into()).spawn(move || listener.listen())?;
         Ok(Some(link))

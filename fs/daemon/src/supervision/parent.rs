@@ -93,6 +93,7 @@ impl<A: FnMut(&str)> Parent<A> {
             // A new binary gets half of the time, so that the proven one can still take over.
             let lease = self.mounts.values().filter_map(|(entry, _)| entry.lease).min().map_or(self.timeout, |lease| lease.max(LEASE_MIN));
             let limit = if binary == Binary::Installed { self.timeout.min(lease) / 2 } else { self.timeout };
+
             let Ended { ready_at, has_handed_over, status } = match self.program.start(binary, |_| {}) {
                 Ok((child, channel)) => self.watch(child, channel, down_since.map(|since| since + limit)),
                 Err(error) if !self.history.has_served => return Err(error).context("cannot start the serving process"),
@@ -101,11 +102,13 @@ impl<A: FnMut(&str)> Parent<A> {
             if self.is_stopping || !self.history.has_served {
                 return Ok(exit_code(status.ok()));
             }
+
             let now = Instant::now();
             if has_handed_over {
                 (binary, down_since, pause) = (Binary::Installed, Some(now), Duration::ZERO);
                 continue;
             }
+
             let was_killed = status.as_ref().is_ok_and(|status| status.signal().is_some_and(|signal| signal == libc::SIGKILL));
             let how = status.map_or_else(|why| why, |status| format!("ended with {status}"));
             if let Some(ready_at) = ready_at {
@@ -121,6 +124,7 @@ impl<A: FnMut(&str)> Parent<A> {
                 tracing::error!("{why}");
                 (*failure, self.history.last_failure) = (Some(why.clone()), Some(why));
             }
+
             binary = Binary::Proven;
             let deadline = *down_since.get_or_insert(now) + self.timeout;
             wait_readable(&[self.signals.0.as_fd()], Some(deadline.min(now + pause)));
@@ -159,10 +163,12 @@ impl<A: FnMut(&str)> Parent<A> {
             was_interrupted: false,
         };
         let mut deadline = deadline.filter(|_| !self.mounts.is_empty());
+
         loop {
             let wake = deadline.into_iter().chain([Instant::now() + ZOMBIE_CHECK]).min();
             let readable = wait_readable(&[run.channel.0.as_fd(), self.signals.0.as_fd(), self.listener.as_fd()], wake);
             self.lingering.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+
             if readable[0] {
                 let Some((message, descriptors)) = run.channel.receive() else { break };
                 match message {
@@ -176,12 +182,14 @@ impl<A: FnMut(&str)> Parent<A> {
                 }
                 continue;
             }
+
             // A thread that waits for a hung disk keeps the descriptors of a process that has ended.
             if (run.is_overdue || is_zombie(run.child.id()))
                 && !wait_readable(&[run.channel.0.as_fd()], Some(Instant::now() + EXIT_WAIT))[0]
             {
                 break;
             }
+
             while let Some(signal) = self.signals.next() {
                 self.is_stopping = true;
                 let number = match signal.number {
@@ -196,6 +204,7 @@ impl<A: FnMut(&str)> Parent<A> {
                 // The child has not been reaped, so the id is still its own.
                 let _ = kill(Pid::from_raw(run.child.id() as i32), number);
             }
+
             if let Some(request) = readable[2].then(|| Request::accept(&self.listener)).flatten() {
                 self.begin_restart(&run, request);
             }
@@ -204,6 +213,7 @@ impl<A: FnMut(&str)> Parent<A> {
                 let _ = run.child.kill();
             }
         }
+
         let (waited, is_overdue) = (Instant::now(), run.is_overdue);
         let status = loop {
             match run.child.try_wait() {
@@ -213,6 +223,7 @@ impl<A: FnMut(&str)> Parent<A> {
                 status => break status.ok().flatten(),
             }
         };
+
         let status = match status {
             _ if is_overdue => Err("took too long".into()),
             Some(status) => Ok(status),

@@ -90,10 +90,12 @@ impl Program {
             command.env(TRIAL_VARIABLE, "1").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         });
         let (mut child, channel) = self.start(Binary::Installed, quietly).with_context(|| format!("cannot run {name}"))?;
+
         let is_readable = wait_readable(&[channel.0.as_fd()], Some(Instant::now() + limit))[0];
         let hello = is_readable.then(|| channel.receive::<FromChild>()).flatten();
         let _ = channel.send(&FromParent::Exit, &[]);
         let _ = child.kill();
+
         let mut error = String::new();
         if let Some(stderr) = child.stderr.take().filter(|stderr| wait_readable(&[stderr.as_fd()], Some(Instant::now()))[0]) {
             let mut bytes = [0; ERROR_BYTES_MAX as usize];
@@ -106,6 +108,7 @@ impl Program {
                 .map_or(String::new(), |line| format!(": {line}"));
         }
         let _ = child.wait();
+
         ensure!(is_readable, "{name} did not start within {} s{error}", limit.as_secs());
         let Some((Some(FromChild::Hello { reads, .. }), _)) = hello else { bail!("{name} does not start with this command line{error}") };
         ensure!(reads.contains(&version), "{name} cannot read version {version} of the handover state; unmount to change to it");

@@ -16,6 +16,7 @@ fn holder(prefix: Option<&str>, read_only: bool) -> Caller {
         let buckets = names.map(|names| (1..).map(BucketId).zip(names.iter().map(|name| name.to_string())).collect());
         TokenKind::Scoped { scope: Arc::new(Scope { buckets, read_only: false }), expired: false }
     };
+
     let kinds = [
         TokenKind::Node,
         TokenKind::Admin(AdminRights::default()),
@@ -26,6 +27,7 @@ fn holder(prefix: Option<&str>, read_only: bool) -> Caller {
     let entries = kinds.map(|kind| TokenEntry { kind, name: String::new(), created_ns: 0, expires_ns: None });
     let map = ClusterMap { tokens: (1..).map(TokenId).zip(entries).collect(), next_token: 7, ..ClusterMap::empty(Code::new(1, 0)) };
     let rights = AdminRights { prefix: prefix.map(String::from), read_only };
+
     Caller::Token(TokenHolder {
         id: TokenId(2),
         name: "test".into(),

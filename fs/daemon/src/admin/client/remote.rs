@@ -57,6 +57,7 @@ impl Remote {
 
     pub async fn call(&mut self, path: &'static str, message: Vec<u8>, is_repeatable: bool) -> anyhow::Result<Bytes> {
         self.connection.take_if(|(_, used)| !is_repeatable && used.elapsed() > IDLE_MAX);
+
         let (mut failures, mut deadline) = (0, None);
         loop {
             // Another node may have a leader, so a status without one is the last resort.
@@ -75,6 +76,7 @@ impl Remote {
                     Err(status) => self.reason_to_retry(status, is_repeatable)?,
                 },
             };
+
             if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_MAX) {
                 bail!(api::Kind::Unavailable.because(format!("the cluster is unavailable: {why}")));
             }

@@ -141,6 +141,7 @@ async fn new_address(cluster: &Cluster, r: &api::SetWebhookRequest) -> Result<Ad
             api::require(address.bearer_token.is_none(), why)?;
         }
     }
+
     if let Some(url) = &r.url {
         address.url.clone_from(url);
     }
@@ -148,6 +149,7 @@ async fn new_address(cluster: &Cluster, r: &api::SetWebhookRequest) -> Result<Ad
     if let Some(token) = r.bearer_token.as_deref().map(credentials::bearer_token) {
         address.bearer_token = Some(token.to_string()).filter(|token| !token.is_empty());
     }
+
     if address.bearer_token.is_some() {
         cluster.node.storage.layout.level.require(Feature::BearerTokens)?;
         let has_user = Url::parse(&address.url).is_ok_and(|url| url.authorization.is_some());

@@ -59,6 +59,7 @@ async fn watch(control: &Cluster, poster: &Poster, targets: &Targets) {
     let mut saw_leader = Instant::now();
     let mut followed = Instant::now();
     let mut reporter: Option<Reporter> = None;
+
     loop {
         sleep(CHECK_INTERVAL).await;
         let has_leader = mode.member().is_none_or(|member| member.node.client().has_leader());
@@ -68,6 +69,7 @@ async fn watch(control: &Cluster, poster: &Poster, targets: &Targets) {
         if !has_leader || mode.leading().is_err() {
             followed = Instant::now();
         }
+
         // A new leader first lets the conditions of its own startup pass.
         let is_responsible = followed.elapsed() >= lasting::CHANGE_MIN || saw_leader.elapsed() >= LEADERLESS_MIN;
         let targets = targets.current(&control.node);
@@ -79,6 +81,7 @@ async fn watch(control: &Cluster, poster: &Poster, targets: &Targets) {
             reporter.lasting.observe(found, Instant::now());
             reporter.post(poster, &Sender::of(control), targets, &status).await;
         }
+
         if let Ok(leading) = mode.leading() {
             leading.service.set_health_failures(reporter.as_ref().map(Reporter::failures).unwrap_or_default());
         }

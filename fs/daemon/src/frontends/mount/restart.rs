@@ -175,6 +175,7 @@ async fn resume_on_data_thread(inherited: Vec<Inherited>, backend: Backend) -> a
         let rival = ledger::note_successor(ledger.words(), opened.vfs.session_id());
         connected.push((ManuallyDrop::new(opened), adopted, legacy, rival, helpers));
     }
+
     for (opened, adopted, legacy, rival, helpers) in connected {
         opened.kernel.adopt(&adopted);
         opened
@@ -188,6 +189,7 @@ async fn resume_on_data_thread(inherited: Vec<Inherited>, backend: Backend) -> a
         let kept = ManuallyDrop::new(keep(&opened, &mut mounted, &backend)?);
         prepared.push((opened, mounted, wind_down, helpers, kept, ManuallyDrop::new(unserved)));
     }
+
     let servers = prepared.into_iter().map(|(opened, mounted, wind_down, helpers, kept, unserved)| {
         drop(ManuallyDrop::into_inner(unserved));
         let (opened, mounted, kept) = (ManuallyDrop::into_inner(opened), ManuallyDrop::into_inner(mounted), ManuallyDrop::into_inner(kept));

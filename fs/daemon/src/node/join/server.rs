@@ -46,6 +46,7 @@ impl JoinService {
         self.check_level(request.format_level)?;
         let hash = Secret(request.secret.try_into().map_err(|_| anyhow::anyhow!("the token is malformed"))?).hash();
         pki::check_public_key(&request.public_key)?;
+
         let admission = match request.node {
             Some(NewNode { host, address, meta, osds, etcd, store }) => {
                 // The token is not checked yet, so the reply must not name the backends.
@@ -57,6 +58,7 @@ impl JoinService {
             }
             None => self.node.check_client_token(token, hash).await.map(|()| None)?,
         };
+
         let secrets = self.node.secrets().await?;
         // The leader may have held the request back during an upgrade. Its replies have brought the level up to date.
         let format_level = Some(self.check_level(request.format_level)?);
@@ -69,6 +71,7 @@ impl JoinService {
                 anyhow::bail!("the token is unknown to this cluster or was revoked")
             }
         };
+
         let authority: Authority = unseal(&self.sealing.current, &secrets.authority)?;
         let certificate = authority.issue(peer, &request.public_key)?;
         let keys = unseal_stored(&self.sealing, &secrets.s3_keys)?;

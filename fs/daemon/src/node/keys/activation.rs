@@ -64,6 +64,7 @@ impl Keyring {
         for key in copy.keys {
             let id = key.access_key.clone();
             let old = existing.remove(&id);
+
             let new = match self.plan(key, old.clone(), exposed, names, &mut report.warnings).await {
                 Ok(Some(new)) => new,
                 Ok(None) => continue,
@@ -72,10 +73,12 @@ impl Keyring {
                     continue;
                 }
             };
+
             let listed = if old.is_some() { &mut report.changed } else { &mut report.created };
             listed.push(describe(&new.stored.key, new.policy.clone()));
             ensure!(table::send(&self.node, table::ReplaceStoredKey { old, new }).await?, "the key {id} has just been changed");
         }
+
         report.only_here.extend(existing.into_values().map(|rows| describe(&rows.stored.key, rows.policy)));
         Ok(())
     }

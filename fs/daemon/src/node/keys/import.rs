@@ -23,10 +23,12 @@ impl Keyring {
         if policy.is_some() {
             api::require(permissions.buckets.get_or_insert_default().is_empty(), "a key has either buckets or a policy")?;
         }
+
         let is_generated = access_key.is_empty() && secret_key.is_empty();
         let pair = if is_generated { format::new_keys() } else { Credentials { access_key, secret_key } };
         self.check_pair(&pair).await?;
         let key = new_key(pair.access_key, &settings.unwrap_or_default().name, permissions)?;
+
         if let Some((old, old_policy)) = table::get(&self.node, &key.id).await? {
             let has_same_policy =
                 old_policy == policy || old_policy.as_ref().zip(policy.as_ref()).is_some_and(|(a, b)| identity::are_equal(a, b));
@@ -36,6 +38,7 @@ impl Keyring {
             }
             return Ok(api::ImportKeyReply { key: Some(describe(&old.key, old_policy)), existed: true });
         }
+
         if !dry_run {
             self.store(key.clone(), &pair.secret_key, policy.clone()).await?;
         }

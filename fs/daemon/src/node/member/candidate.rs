@@ -46,6 +46,7 @@ impl Candidate {
         let stored = layout.member.map(|_| files::load_identity(layout, disk)).transpose()?;
         let stored = stored.or(recovered.as_ref().map(|node| node.file.clone()));
         layout.member = layout.member.or(recovered.as_ref().map(|node| node.membership));
+
         let Some(options) = args.network.clone() else {
             ensure!(
                 stored.is_none(),
@@ -54,6 +55,7 @@ impl Candidate {
             );
             return Ok(None);
         };
+
         let roles =
             layout.member.map(|own| own.roles).or(options.roles).unwrap_or(Roles { meta: true, osd: layout.backends.store.is_none() });
         let (host, token) = match stored {
@@ -63,12 +65,14 @@ impl Candidate {
                 check_newcomer(&options, layout, roles)?,
             ),
         };
+
         if layout.member.is_none() && !roles.osd && layout.backends.store.is_none() {
             let has_osds =
                 !layout.fresh || args.osds.is_some() || args.capacity.is_some() || layout.places.len() > 1 || layout.is_on_devices();
             ensure!(!has_osds, "a node without the osd role has one new directory and takes no --osds or --capacity; nothing was changed");
             layout.assign_osd_ids(&[]);
         }
+
         let listen = options.listen;
         ensure!(
             options.advertise.is_some() || !listen.ip().is_unspecified(),
@@ -76,6 +80,7 @@ impl Candidate {
         );
         let listener = TcpListener::bind(listen).with_context(|| format!("cannot listen on {listen}"))?;
         let address = options.advertise.clone().unwrap_or(listener.local_addr()?.to_string());
+
         if layout.fresh && recovered.is_none() {
             layout.member = Some(Membership { node: NodeId::FOUNDER, roles, replicated: false });
         }

@@ -95,12 +95,15 @@ async fn route_change(local: &dyn OsdHost, member: &Member, change: Change) -> a
         Change::Drain(id, on) => MapChange::DrainOsd(id, on),
         Change::Remove(id) => MapChange::RemoveOsd(id),
     };
+
     let removed = if let MapChange::RemoveOsd(id) = decision { local.table().get(id) } else { None };
     let directory = removed.and_then(|osd| Some(osd.path.parent()?.to_path_buf()));
     let mut said = member.node.change(decision).await?;
+
     let _one = local.table().change.lock().await;
     let map = member.node.current_map().await?;
     apply_map(local, member.node.id(), &map).await?;
+
     let holds_metadata = || member.replica.is_some() && directory.as_deref() == Some(local.table().layout().home());
     if holds_metadata() {
         let obstacle = super::home::vacate(member).await.err().map_or(String::new(), |e| format!(": {e:#}"));

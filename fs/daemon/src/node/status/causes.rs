@@ -56,11 +56,13 @@ pub fn causes<'a>(conditions: impl IntoIterator<Item = &'a Finding>, status: &'a
     if let Some(found) = take(&mut rest, &["NoLeader"]).first() {
         causes.push(Cause { details: texts(&take(&mut rest, &["NodeDown"])), ..Cause::plain(found) });
     }
+
     let failures = take(&mut rest, &DATA_FAILURES);
     if let [first, others @ ..] = &failures[..] {
         let text = format!("{}; `holdfast admin unreadable` lists the affected files", first.text);
         causes.push(Cause { text, details: texts(others), ..Cause::plain(first) });
     }
+
     let has_failed = !failures.is_empty() || status.verdict.conditions.iter().any(|found| DATA_FAILURES.contains(&found.code.as_str()));
     let risk = if has_failed { "data may be unreadable".into() } else { risk(status) };
     for found in take(&mut rest, &["NodeDown"]) {
@@ -71,10 +73,12 @@ pub fn causes<'a>(conditions: impl IntoIterator<Item = &'a Finding>, status: &'a
         disk.findings.extend(copies);
         causes.push(disk.describe(&risk, has_failed, audience));
     }
+
     if let Some(first) = causes.first_mut() {
         first.details.extend(texts(&take(&mut rest, &REDUNDANCY)));
     }
     causes.extend(rest.into_iter().map(Cause::plain));
+
     let order = [Severity::Failed, Severity::Degraded, Severity::Ok, Severity::Warning, Severity::Note];
     causes.sort_by_key(|cause| order.iter().position(|severity| *severity == cause.severity));
     causes

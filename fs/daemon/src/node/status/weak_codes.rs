@@ -26,11 +26,13 @@ pub fn warn(buckets: &mut [Bucket], mode: &dyn Mode) -> Vec<Condition> {
             names.push(bucket.name.clone());
             bucket.warning = Some(why.clone());
         }
+
         if !names.is_empty() {
             let name = if let [only] = &names[..] { only.as_str() } else { "BUCKET" };
             let remedy = format!("; `holdfast bucket set {name} --code {}` re-encodes the data", default_code(&layout.0));
             warnings.push(Condition::WeakCode(subject(&names), why.clone(), remedy));
         }
+
         if code == mode.code() && mode.member().is_some() {
             warnings.push(Condition::WeakCode(
                 "the default for new buckets".into(),

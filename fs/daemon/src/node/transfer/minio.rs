@@ -78,6 +78,7 @@ impl Conversion {
         let mut withheld = Vec::new();
         for (id, account) in identities.users.iter().chain(&identities.access_keys) {
             let user = account.parent.as_ref().unwrap_or(id);
+
             let revocation = identities.revocation(account, user);
             let unknown = (!identities.users.contains_key(user) && root_user != Some(user.as_str()))
                 .then(|| format!("its user {user} is not in the export; if that is the root user, name it with --minio-root-user"));
@@ -87,6 +88,7 @@ impl Conversion {
                 withheld.push(Withheld { access_key: id.clone(), secret_key, user: user.clone(), is_revoked: revocation.is_some() });
                 continue;
             }
+
             let mut notes = Vec::new();
             match identities.policy(account, user, &mut notes) {
                 Ok(policy) => self.settings.keys.push(KeyEntry {
@@ -100,6 +102,7 @@ impl Conversion {
             }
             self.notes.extend(BTreeSet::from_iter(notes).iter().map(|note| format!("key {id}: {note}")));
         }
+
         self.withheld = Some(withheld);
         Ok(())
     }

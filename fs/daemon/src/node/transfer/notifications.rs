@@ -28,6 +28,7 @@ pub(super) fn plan(
         Ok(bucket) => service.read(|kv| events::rules(kv, bucket.id))?,
         Err(_) => Vec::new(),
     };
+
     let mut rules = current.clone();
     for given in imported_rules(xml).map_err(|why| Kind::Invalid.because(format!("notifications: {why}")))? {
         match given {
@@ -46,6 +47,7 @@ pub(super) fn plan(
             }
         }
     }
+
     Ok(Some(rules).filter(|rules| *rules != current))
 }
 

@@ -51,10 +51,12 @@ impl Targets {
         if node.mode.member().is_none() {
             return;
         }
+
         let mut stored: Vec<Target> = with_file(node, files::read).await.unwrap_or_default();
         *self.0.lock() = stored.clone();
         let mut stored_in = node.storage.osds.layout().home().to_owned();
         let mut has_warned = false;
+
         loop {
             sleep(REFRESH_INTERVAL).await;
             if node.storage.layout.level.has(Feature::Events)
@@ -62,12 +64,14 @@ impl Targets {
             {
                 *self.0.lock() = webhooks.into_iter().map(Target::of).collect();
             }
+
             let targets = self.0.lock().clone();
             // The metadata can move to another disk.
             let home = node.storage.osds.layout().home().to_owned();
             if targets == stored && home == stored_in {
                 continue;
             }
+
             match with_file(node, move |disk, path| Ok(disk.write_small(path, &files::encode(&targets)?, 0o600).map(|()| targets)?)).await {
                 Ok(written) => {
                     stored = written;

@@ -24,10 +24,12 @@ impl OsdManager {
         if place.device.is_some() {
             return self.osds.disk.attach_lost(place.path.as_ref());
         }
+
         if !layout.is_idle(place.dir) {
             return;
         }
         self.osds.release_idle();
+
         // The metadata log can keep a former copy open until its next checkpoint.
         let disk = self.osds.disk.clone();
         let meta = layout.dirs[place.dir].join("meta");
