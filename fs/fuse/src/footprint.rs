@@ -34,6 +34,7 @@ impl Footprint {
     pub fn of(op: &Op) -> Self {
         let on = |effect, node| Self { effect, targets: [Some((node, None)), None] };
         let named = |parent, name: &Bytes, other| Self { effect: Effect::Change, targets: [Some((parent, Some(name.clone()))), other] };
+
         match op {
             Op::Create(o) => named(o.parent, &o.name, None),
             Op::Mknod(o) => named(o.parent, &o.name, None),

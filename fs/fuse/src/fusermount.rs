@@ -23,6 +23,7 @@ pub(crate) fn mount(point: &Path, o: &MountOptions) -> io::Result<DevFd> {
     if o.suid || o.dev {
         tracing::warn!("a mount without root is always nosuid and nodev");
     }
+
     let mut options = format!("subtype=holdfast,fsname={}", o.fsname.replace('\\', "\\\\").replace(',', "\\,"));
     let switches = [
         (o.read_only, ",ro"),
@@ -34,9 +35,11 @@ pub(crate) fn mount(point: &Path, o: &MountOptions) -> io::Result<DevFd> {
     ];
     options.extend(switches.into_iter().filter_map(|(on, option)| on.then_some(option)));
     options.push_str(&o.selinux_for_kernel());
+
     let (ours, theirs) = UnixStream::pair()?;
     run(&["-o", &options], point, OwnedFd::from(theirs).into())?;
     let device = receive_descriptor(&ours)?;
+
     if o.binding == Binding::Dev {
         fcntl(&device, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
     }

@@ -108,6 +108,7 @@ impl InFlight {
             RwLock::new(Intake { receiver: Receiver::new(max_write, relay.threads()), backlog: VecDeque::new(), backlog_bytes: 0 });
         let (strays, expects_large_writes, turns, forgets) = Default::default();
         let (state, has_abandoned, has_backlog, is_paused, replying, changed) = Default::default();
+
         Arc::new(Self {
             fd: relay.fd.clone(),
             ids: RequestIds::random(),
@@ -230,9 +231,11 @@ impl InFlight {
             return Answer::Ready(Reply::Err(libc::EIO));
         }
         let outage = fs.outage();
+
         if outage.is_none() && !self.has_abandoned.load(Ordering::Acquire) {
             return self.run(fs, context, op);
         }
+
         Answer::Later(Box::pin(async move {
             let (unique, footprint) = (context.unique, Footprint::of(&op));
             let is_cancelled = |state: &State| match footprint.effect {
@@ -240,6 +243,7 @@ impl InFlight {
                 Effect::Lock => state.open.get(&unique).is_none_or(|open| open.interrupted),
                 _ => !state.open.contains_key(&unique),
             };
+
             let admitted = async {
                 if let Some(outage) = outage.filter(|_| footprint.is_change()) {
                     outage.await?;
@@ -252,6 +256,7 @@ impl InFlight {
                 () = self.until(is_cancelled) => Err(libc::EINTR),
                 admitted = admitted => admitted,
             };
+
             match admitted.map(|()| self.run(fs, context, op)) {
                 Err(errno) => Reply::Err(errno),
                 Ok(Answer::Ready(reply)) => reply,
@@ -435,6 +440,7 @@ fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Repl
     if footprint.is_change() {
         footprint.targets().for_each(|(node, name)| fs.changed_unreported(*node, name.clone()));
     }
+
     let release = |ino, handle: Handle| {
         let op = match footprint.effect {
             Effect::Opendir => Op::Releasedir(Releasedir { ino, handle }),
@@ -444,6 +450,7 @@ fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Repl
             work.now_or_never();
         }
     };
+
     let mut nodes: SmallVec<[NodeId; 1]> = SmallVec::new();
     match reply {
         Reply::Opened(opened) => footprint.targets().for_each(|(node, _)| release(*node, opened.handle)),
@@ -459,5 +466,6 @@ fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Repl
         }
         _ => {}
     }
+
     nodes.into_iter().for_each(|node| fs.forget(&[Forget { node, lookups: 1 }]));
 }

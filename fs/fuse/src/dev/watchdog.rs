@@ -34,6 +34,7 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, timeout: 
     // The loop's turn at which a request was last seen unread.
     let mut unread_at = None;
     let (mut progress, mut idle) = (0, Duration::ZERO);
+
     loop {
         std::thread::sleep(INTERVAL);
         let Some(requests) = requests.upgrade() else { return };
@@ -41,10 +42,12 @@ fn watch(requests: &Weak<InFlight>, filesystem: &Weak<dyn Filesystem>, timeout: 
         if requests.fd.is_readable() && unread_at.replace(turns) == Some(turns) {
             requests.read_backlog();
         }
+
         if let Some(timeout) = timeout {
             let before = std::mem::replace(&mut progress, (timeout.progress)());
             idle = if before == progress { idle + INTERVAL } else { Duration::ZERO };
         }
+
         for (unique, thread, effect, looks) in requests.slow_requests() {
             if effect != Effect::Lock && timeout.is_some_and(|timeout| idle.min(INTERVAL * looks) >= timeout.limit) {
                 tracing::warn!("a request has waited for the outage timeout and fails; written data is kept");

@@ -80,8 +80,10 @@ impl VfsAdapter {
         let Some((token, verb)) = split_name(&o.name).filter(|_| o.size as usize >= VERSIONS_PIECE_BYTES) else {
             return Reply::Err(libc::EINVAL);
         };
+
         let id = (caller.uid, o.ino.0, token);
         let known = self.exchanges.take(id);
+
         if let Some(bytes) = verb.strip_prefix("add.").and_then(from_hex) {
             let cursor = Some(HistoryCursor::default());
             let mut exchange = known.unwrap_or(Exchange { id, request: Vec::new(), may_restore: false, cursor, unread: Bytes::new() });
@@ -92,6 +94,7 @@ impl VfsAdapter {
             self.exchanges.put(exchange);
             return Reply::data(Bytes::new());
         }
+
         let Some(mut exchange) = known.filter(|_| verb == "next") else { return Reply::Err(libc::ESTALE) };
         if exchange.unread.is_empty() {
             let Some(request) = UserRequest::decode(&exchange.request) else { return Reply::Err(libc::EINVAL) };
@@ -117,6 +120,7 @@ impl VfsAdapter {
             };
             exchange.unread = reply.encode().into();
         }
+
         let piece = exchange.unread.split_to(exchange.unread.len().min(VERSIONS_PIECE_BYTES - 1));
         let has_more = !exchange.unread.is_empty();
         if has_more || exchange.cursor.is_some() {

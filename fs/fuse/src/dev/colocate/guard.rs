@@ -127,14 +127,17 @@ fn watch(shared: &Shared, visitor: i32) {
                 continue;
             }
         };
+
         let found = sched::core_of(caller).zip(Placement::of(visitor)).filter(|(cpu, origin)| origin.has_choice_of(*cpu));
         // A caller that finds this thread on its core wakes up on another.
         found.iter().for_each(|(cpu, origin)| origin.avoid(*cpu));
         let was_good = found
             .is_some_and(|(cpu, origin)| shared.advance(Phase::Asked(caller), Phase::Found(cpu)) && accompany(shared, visitor, &origin));
         found.iter().for_each(|(_, origin)| origin.restore(0));
+
         pause = if was_good { PERIOD / 4 } else { PAUSE_MAX.min(pause * 2) };
         sleep(pause);
+
         // Only now: a thread that was being created at the end of the visit is listed by this time.
         found.iter().for_each(|(_, origin)| origin.restore_offspring(visitor));
         let _ = shared.advance(Phase::Left, Phase::Resting) || shared.advance(Phase::Asked(caller), Phase::Resting);
@@ -148,6 +151,7 @@ fn accompany(shared: &Shared, visitor: i32, origin: &Placement) -> bool {
     loop {
         sleep(PERIOD);
         periods = periods.saturating_add(1);
+
         let before = std::mem::replace(&mut requests, shared.requests.load(Ordering::Relaxed));
         let has_ended = match shared.phase() {
             Phase::Visiting if requests - before >= REQUESTS_MIN => false,
@@ -164,10 +168,12 @@ fn accompany(shared: &Shared, visitor: i32, origin: &Placement) -> bool {
             unused @ Phase::Found(_) => shared.advance(unused, Phase::Left),
             _ => true,
         };
+
         let has_new_threads = std::mem::replace(&mut threads, sched::thread_count()) != threads;
         if has_new_threads || periods.is_multiple_of(SEARCH_EVERY) {
             origin.restore_offspring(visitor);
         }
+
         if has_ended {
             return periods >= GOOD_PERIODS || !has_starved && requests - first >= GOOD_REQUESTS;
         }
