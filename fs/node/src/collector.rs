@@ -204,6 +204,7 @@ impl Collector {
             self.progress.lock().unconfirmed += 1;
             return Ok(Vec::new());
         }
+
         let (mut ids, mut bytes) = (vec![object.first], 0);
         if object.shared {
             match self.store.contents(object).await {
@@ -212,6 +213,7 @@ impl Collector {
                 Err(e) => return Err(e.into()),
             }
         }
+
         let mut live = Vec::new();
         for used in self.service.stripe_uses(&ids)? {
             match used {
@@ -220,10 +222,12 @@ impl Collector {
                 StripeUse::Unused => {}
             }
         }
+
         if live.is_empty() {
             self.store.delete(object).await?;
             self.progress.lock().deleted += 1;
         }
+
         let dead = bytes.saturating_sub(live.iter().map(|stripe| stripe.len).sum());
         Ok(if dead > bytes / 2 && dead >= DEAD_BYTES_MIN { live } else { Vec::new() })
     }

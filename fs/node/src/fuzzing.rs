@@ -37,6 +37,7 @@ fn samples() -> Vec<Vec<u8>> {
 
 fn body(bytes: &[u8]) {
     let message = Message::from_parts(Bytes::copy_from_slice(bytes), Bytes::new());
+
     if let Some(level) = crate::wire::decode_level(bytes) {
         assert!(bytes.starts_with(&crate::wire::encode_level(level)));
     }
@@ -44,6 +45,7 @@ fn body(bytes: &[u8]) {
         let zones = topology.zone_ids();
         assert!(topology.zones.iter().all(|(host, name)| topology.zones[&zones.of(*host)] == *name));
     }
+
     let sent = match message.value() {
         Ok(Request { call: Call::History(Testimony::Show(history) | Testimony::Store(history)), .. }) => Some(history),
         _ => History::decode(bytes),
@@ -53,6 +55,7 @@ fn body(bytes: &[u8]) {
         history.merge(&History::of(RUN));
         assert_eq!(History::decode(&history.encode()), Some(history));
     }
+
     if let Ok(request) = message.value::<Request>() {
         let encoded = encode(&request);
         assert_eq!(encode(&encoded.value::<Request>().expect("an encoded request decodes")), encoded);
@@ -60,10 +63,12 @@ fn body(bytes: &[u8]) {
     if let Ok(Request { call: Call::Heartbeat(heartbeat), .. }) = Request::decode(&message) {
         assert_eq!(heartbeat.facts().osds.len(), heartbeat.osds.len());
     }
+
     if let Ok(text) = str::from_utf8(bytes) {
         assert!(sentences::subject(text).into_iter().chain(sentences::host(text)).all(|word| !word.contains(' ')));
         assert!(!sentences::osd_failure(text, true).is_in_service() && text.starts_with(sentences::mechanism(text).0));
     }
+
     if let Ok(Response { map: Some(map), .. }) = Response::decode(&message)
         && map.validate().is_ok()
     {

@@ -142,9 +142,11 @@ impl Link {
         let (mut probes, mut probing) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut search_at, mut recheck_at) = (Instant::now(), Instant::now());
         let (mut leader_heard, mut watch_wait, mut searches) = (Instant::now(), WATCH_WAIT, 0usize);
+
         loop {
             let (leader, now) = (self.leader.get().address, Instant::now());
             let mut due: Vec<String> = leader.iter().cloned().collect();
+
             if now >= search_at {
                 let client_pause = (now.saturating_duration_since(leader_heard) / 10).clamp(SEARCH_EVERY, CLIENT_SEARCH_MAX);
                 search_at = now + if self.witness.is_some() { SEARCH_EVERY } else { jitter(&mut rng, client_pause) };
@@ -163,6 +165,7 @@ impl Link {
                     searches += 1;
                 }
             }
+
             for address in due.into_iter().filter(|address| probing.insert(address.clone())) {
                 let mut call = Call::Probe;
                 if leader.as_ref() == Some(&address) {
@@ -171,6 +174,7 @@ impl Link {
                 }
                 probes.push(self.probe(address, call));
             }
+
             tokio::select! {
                 biased;
                 Some(address) = probes.next() => {
@@ -287,9 +291,11 @@ impl Link {
                 )));
             }
         }
+
         let body = self.objects.as_ref().map_or_else(Bytes::new, |objects| encode_known_topology(objects.topology().version));
         let request = Request { known: self.map.get().version, call }.encode(body)?;
         let response = channel.call(request, timeout).await;
+
         if let Err(rpc::Error::Refused(why)) = &response
             && let Some(reason) = sentences::expulsion(why)
         {
@@ -297,6 +303,7 @@ impl Link {
         }
         let response = response?;
         let Response { leads, map, reply } = Response::decode(&response)?;
+
         if map.as_ref().is_some_and(|map| self.ignores(map.version, |_, address| address == target.address)) {
             return Err(rpc::Error::Unreachable(OTHER_HISTORY.into()));
         }
@@ -310,6 +317,7 @@ impl Link {
         {
             objects.set_topology(Arc::new(topology));
         }
+
         if let Some(map) = map {
             self.adopt(map);
         }
@@ -324,10 +332,12 @@ impl Link {
             if let Some(reason) = self.expelled.get() {
                 return Err(Error::Refused(reason.into()));
             }
+
             let known = self.leader.until(|leader| Some((leader.term, leader.address.clone()?)));
             let Ok((term, address)) = timeout_at(deadline, known).await else {
                 return Err(Error::Unavailable("the cluster has no leader; holdfast status shows which voters are reachable".into()));
             };
+
             let attempt = tokio::select! {
                 biased;
                 attempt = self.call(Target { address, node: None }, call.clone(), timeout) => attempt,
@@ -340,6 +350,7 @@ impl Link {
                 Err(e @ rpc::Error::OutcomeUnknown(_)) if matches!(call, Call::Admin { .. }) => return Err(from_rpc(e)),
                 Err(e) => from_rpc(e),
             };
+
             if Instant::now() >= deadline {
                 return Err(error);
             }

@@ -109,6 +109,7 @@ async fn locate(service: &Service, objects: &Cluster, mut old: Arc<StripeMeta>) 
     let mut unresolved = Located::default();
     for _ in 0..ATTEMPTS {
         unresolved = Located { in_doubt: 1, ..Located::default() };
+
         let examined = objects.examine(&old, 0).await;
         let is_reachable = (examined.good | examined.corrupt).count_ones() >= u32::from(old.code.k);
         match search(objects, &old, examined).await {
@@ -122,6 +123,7 @@ async fn locate(service: &Service, objects: &Cluster, mut old: Arc<StripeMeta>) 
             Finding::Missing if objects.standing().iter().all(|osd| osd.up) => unresolved = Located { missing: 1, ..Located::default() },
             Finding::Missing => {}
         }
+
         match service.stripe(old.id)?.filter(is_on_osds) {
             Some(current) if current == old => break,
             Some(current) => old = current,

@@ -122,17 +122,20 @@ impl Node {
             config,
             seed,
         } = deps;
+
         let served = Arc::new(Mutex::new(machine.osds().into_iter().map(|osd| osd.service).collect::<Vec<_>>()));
         let osds = served.clone();
         let shards = ShardServer::new(move || osds.lock().clone());
         shards.limit_puts(put_bytes_max);
         network.serve(Service::Shard, shards.clone());
+
         if let Some(replica) = &replica {
             replica.serve(&*network);
             replica.relay(network.clone());
             // The map may still have this node's former address.
             seeds.push(address.clone());
         }
+
         let client_deps = ClientDeps { seeds, network: network.clone(), clock, budget, objects, seed };
         let first_map = Arc::new(map.clone());
         let node = Arc::new(Node {
@@ -159,8 +162,10 @@ impl Node {
             heartbeats_sent: Worker::new("heartbeat", "calls"),
             maps_stored: Worker::new("map-store", "maps"),
         });
+
         shards.rebuild_from(&node.client.objects());
         shards.check_scopes_with(Arc::new(scopes::LeaderScopes::new(&node.client.link, control.clone())));
+
         let leading = tokio::spawn(node.clone().lead());
         let _control = control.enter();
         network.serve(Service::Cluster, Arc::new(serve::Server(Arc::downgrade(&node))));
@@ -348,6 +353,7 @@ impl Node {
         loop {
             let stored = self.stored.get();
             let map = link.map.until(|map| (map.version > stored).then(|| map.clone())).await;
+
             // The stored map may be the only record of some members, so it stays until the leader has them.
             if knows_more(&previous, &map) && !map.is_removed(self.id) {
                 match self.ask(Request::AddLostMembers(Box::new(ClusterMap::clone(&previous)))).await {
@@ -359,11 +365,13 @@ impl Node {
                 }
                 continue;
             }
+
             previous = map.clone();
             let result = self.machine.store_map(map.clone()).await;
             if map.is_removed(self.id) {
                 link.expelled.tell(|expelled| *expelled = Some(NODE_REMOVED));
             }
+
             match result {
                 Ok(()) => {
                     self.maps_stored.advance(1);

@@ -49,6 +49,7 @@ async fn ask_majority(link: &Link, own: NodeId, mut answered: BTreeSet<NodeId>, 
         if voters.iter().filter(|(id, _)| answered.contains(id)).count() > voters.len() / 2 {
             return;
         }
+
         for (id, address) in voters {
             for address in [Some(address), link.announced(id)].into_iter().flatten() {
                 let target = Target { address, node: Some(id) };
@@ -57,6 +58,7 @@ async fn ask_majority(link: &Link, own: NodeId, mut answered: BTreeSet<NodeId>, 
                 }
             }
         }
+
         tokio::select! {
             biased;
             Some((target, has_answered)) = calls.next() => {

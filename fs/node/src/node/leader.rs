@@ -46,11 +46,13 @@ impl Node {
                 () = self.stopped() => None,
                 service = replica.next_leader() => service,
             };
+
             let Some(service) = service else { return };
             // On etcd, a node that has missed a rotation can win an election. It would serve the clients of the former CA.
             if MapStore::stored_authority(replica).is_some_and(|stored| self.examine_authority(&stored) == Sealed::WithUnknownKey) {
                 return;
             }
+
             let guard = tokio::select! {
                 biased;
                 () = self.stopped() => return,
@@ -58,6 +60,7 @@ impl Node {
                 guard = self.new_guard(replica, &service) => guard,
             };
             *self.guard.lock() = Some(guard.clone());
+
             let deps = &self.client_deps;
             let network = Arc::new(GuardedNetwork { network: deps.network.clone(), guard: guard.clone() });
             let osds = RemoteCluster::new(network, Role::Leader(service.term()), deps.budget.clone(), deps.objects.clone());
@@ -68,12 +71,14 @@ impl Node {
                 () = guard.run() => {}
                 () = exec::background(self.run_term(replica, &service, &osds, &guard)) => {}
             }
+
             self.guard.lock().take();
             let leader = self.leader.lock().take();
             if let Some(leader) = leader {
                 leader.background.stop().await;
             }
             osds.close();
+
             // Another leader may receive the confirmation.
             if replica.is_unconfirmed_in_state().is_ok_and(|unconfirmed| unconfirmed) {
                 self.machine.unconfirmed().store(false, Ordering::Release);
@@ -108,6 +113,7 @@ impl Node {
         if self.client.link.leader.get().term == Term::default() {
             guard.settled().await;
         }
+
         let leader = loop {
             match self.assemble(replica, service, osds, guard).await {
                 Ok(leader) => break Arc::new(leader),
@@ -118,8 +124,10 @@ impl Node {
                 }
             }
         };
+
         *self.leader.lock() = Some(leader.clone());
         tracing::info!("this node leads the cluster in term {}", service.term().number);
+
         // The manager answers at once. Only repair waits to learn which hosts are alive.
         let repair = async {
             osds.ready().await;
@@ -141,6 +149,7 @@ impl Node {
             located.set_layout(osd_locations(&map));
             link.adopt(map);
         });
+
         let (known, keys) = (self.client.map(), self.machine.s3_keys());
         if self.automatic_code && known.version.epoch == 0 {
             manager::begin_automatic_codes(service, known.code).await?;
@@ -149,8 +158,10 @@ impl Node {
         if known.version.epoch == 0 && !known.nodes.is_empty() {
             manager::begin_outage_policy(service).await?;
         }
+
         osds.objects().set_topology(service.topology().await?);
         let outage_policy = service.outage_policy()?;
+
         let (clock, unconfirmed, listed, machine) =
             (self.client_deps.clock.clone(), self.machine.unconfirmed(), osds.clone(), self.machine.clone());
         if replica.is_unconfirmed_in_state().map_err(|e| Error::Unavailable(e.to_string()))? {
@@ -160,9 +171,11 @@ impl Node {
             replica.replicate_unconfirmed(service).await.map_err(|e| Error::Unavailable(e.to_string()))?;
         }
         let defers_skip = unconfirmed.load(Ordering::Acquire) && service.format_level()? >= FormatLevel::V3;
+
         let examine = |stored: &Secret| self.examine_authority(stored);
         let maps =
             MapStore::open(service.clone(), replica.log(), &known, self.founding.as_ref(), keys, examine, defers_skip, observer).await?;
+
         let deps = BackgroundDeps {
             service: service.clone(),
             code: maps.map().code,
@@ -177,6 +190,7 @@ impl Node {
         osds.attach_repair(&background.repair.sink());
         // Status must not report an idle repair before its first walk.
         background.repair.look_at_all();
+
         let deps = manager::Deps {
             replica: replica.clone(),
             objects: osds.objects(),

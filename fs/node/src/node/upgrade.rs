@@ -68,17 +68,21 @@ impl Node {
         if self.client.level().allows(level) {
             return Ok(());
         }
+
         refuse_if(self.unfit_nodes(level).await)?;
         let service = leader.background.service.clone();
         let (_no_older_sessions, older) = service.exclude_older_sessions(level).await;
+
         let map = self.client.map();
         refuse_if(older.iter().filter_map(|session| describe_mount(&map, session)).collect())?;
+
         refuse_if(self.on_every_node(LevelStep::Check, level).await)?;
         let failures = self.on_every_node(LevelStep::Announce, level).await;
         if !failures.is_empty() {
             let outcome = "the format level is unchanged, but older releases may refuse some nodes; run the upgrade again";
             return Err(Error::Refused(format!("{}; {outcome}", failures.join("; "))));
         }
+
         // The service reads the metadata database, which can block.
         let raised = self.data.spawn(exec::background(async move { service.raise_format_level(level).await }));
         raised.await.map_err(|e| Error::Unavailable(format!("the upgrade was interrupted: {e}")))??;

@@ -47,6 +47,7 @@ impl Single {
     /// What keeps the stored data from surviving the failures that its code promises.
     pub fn risks(&self, buckets: &[(Bucket, bool)]) -> Vec<Condition> {
         let (missing_stripes, losses) = (self.stripes_long_incomplete(), self.losses());
+
         // One that no stripe names any more takes nothing from any.
         let is_unused = |id: OsdId| {
             losses.iter().filter(|(osd, _)| *osd == id).any(|(_, loss)| match loss {
@@ -55,6 +56,7 @@ impl Single {
             })
         };
         let mut lost: Vec<OsdId> = losses.iter().map(|(osd, _)| *osd).filter(|osd| !is_unused(*osd)).collect();
+
         // An OSD with some bad shards is not lost. One that started with damage counts as lost until a scan has found what it lacks.
         let census = self.background.repair.census();
         let is_lost = |o: &OsdState| o.failure().is_some() || (census.is_none() && (o.rebuilding() || o.damage().is_some()));
@@ -62,6 +64,7 @@ impl Single {
         let (layout, mut all) = (self.osds.layout(), self.osds.list());
         // Nor are there shards on it that others would have to take.
         all.retain(|o| !is_unused(o.id));
+
         // One that was not found was where those of its folder are, if it is no device itself, and is lost with them when there are none.
         let place = |osd: &OsdState| match layout.place(osd.id).is_some_and(|p| p.device.is_some()) {
             true => osd.path.clone(),
@@ -72,8 +75,10 @@ impl Single {
             let unknown = || DeviceId(u64::MAX - all.iter().position(|o| place(o) == place(osd)).unwrap_or(0) as u64);
             osd.device().or_else(|| beside().find_map(|o| o.device())).unwrap_or_else(unknown)
         };
+
         let osds =
             Vec::from_iter(all.iter().map(|o| HostOsd { id: o.id, device: device(o), is_lost: lost.contains(&o.id), hangs: hangs(o) }));
+
         let evidence = Evidence::Host { code: self.background.packs.code, buckets, osds: &osds, incomplete_stripes: missing_stripes };
         // Until the census ends, the tolerance is shown as zero.
         let unchecked = (census.is_none() && !losses.is_empty()).then_some(Condition::RedundancyUnchecked());

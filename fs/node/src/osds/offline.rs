@@ -133,6 +133,7 @@ async fn close(host: &dyn Host, cluster: Cluster<'_>, state: &OsdState) -> Resul
     let offline = OsdState::offline(id, state.path.clone());
     offline.drain(state.draining());
     table.put(offline);
+
     host.on_changed();
     if let Cluster::Single(single) = cluster {
         single.look_at_osds();
@@ -150,6 +151,7 @@ async fn close(host: &dyn Host, cluster: Cluster<'_>, state: &OsdState) -> Resul
         host.release(id).await;
         bail!("{id} is offline, but its files stay open until its disk answers");
     }
+
     // From now on, a copy from before this moment is stale.
     let recorded = table.write(edit(id, |place| record_position(place, state)));
     host.release(id).await;

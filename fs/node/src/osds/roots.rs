@@ -74,6 +74,7 @@ impl Roots {
     async fn store(&self, root: Bytes) -> Result<(), String> {
         let states: Vec<Arc<OsdState>> = self.osds.lock().iter().filter(|o| o.failure().is_none()).cloned().collect();
         let mut tasks = tokio::task::JoinSet::new();
+
         for state in &states {
             if !self.writing.lock().insert(state.id) {
                 continue;
@@ -91,6 +92,7 @@ impl Roots {
                 Blocking::Here => tasks.spawn(std::future::ready(write())),
             };
         }
+
         let mut have = Vec::new();
         let all = async {
             while let Some(stored) = tasks.join_next().await {
@@ -100,6 +102,7 @@ impl Roots {
         // What hangs goes on by itself.
         let _ = tokio::time::timeout(PATIENCE, all).await;
         tasks.detach_all();
+
         // Those of one device are lost together.
         let devices = |of: &mut dyn Iterator<Item = Option<DeviceId>>| of.collect::<BTreeSet<_>>().len();
         let (on, all) = (devices(&mut have.iter().copied()), devices(&mut states.iter().map(|s| s.device())));

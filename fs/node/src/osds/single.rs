@@ -196,10 +196,12 @@ impl Single {
                 room / MIB
             );
         }
+
         let was = state.draining();
         if !on && !was {
             return Ok(format!("{id} is not being drained; nothing was changed"));
         }
+
         steps::set_draining(local, &state, on)?;
         self.cluster().set_leaving(id, on);
         local.log_follows(&self.osds.layout(), Vec::new()).await;
@@ -299,8 +301,10 @@ impl Single {
     async fn check_not_needed(&self, local: &dyn OsdHost, state: &OsdState) -> anyhow::Result<()> {
         let id = state.id;
         self.check_confirmed(state)?;
+
         let unknown = self.osds.list().iter().any(|s| s.failure().is_none() && !self.looked_through(s));
         let silent = self.silent(local, id).await;
+
         let has_sole_copies = state.failure().is_none() && self.metadata_status().buckets.iter().any(|(bucket, _)| bucket.code.m == 0);
         // This comes before the records are read, so a stripe that is published meanwhile is counted there.
         let may_have_unsynced = has_sole_copies && (!state.draining() || self.unpublished(state).await? > 0);
@@ -308,6 +312,7 @@ impl Single {
             true => Some(unsynced_refusal(id)),
             false => uncommitted_refusal(&self.background.service, self.cluster(), id, &silent).await?,
         };
+
         let named = self.named(id, &silent).await?;
         ensure!(
             named.bare == 0 || state.failure().is_some(),
@@ -316,6 +321,7 @@ impl Single {
             named.bare,
             id.0
         );
+
         let lost = self.background.repair.progress().lost;
         let way = match lost {
             0 => "wait for repair (holdfast status)".to_string(),

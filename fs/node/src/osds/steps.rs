@@ -37,6 +37,7 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
     let (set, disk, id, log_id) = (host.table(), host.disk(), OsdId(place.id), host.new_log_id());
     let folder = path.parent().context("the OSD directory has no parent")?;
     let back = set.layout().dirs.iter().position(|d| d == folder).filter(|_| layout::read(disk, folder).is_ok_and(|f| f.is_none()));
+
     // One that was lost and is new and empty is a data folder again.
     if let Some(dir) = home.as_deref().or(back.map(|_| folder)) {
         host.claim(dir, true)?;
@@ -45,6 +46,7 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
         // Also a folder that was let go of when its OSD left.
         host.claim(folder, false)?;
     }
+
     let mounted = place.device.is_none().then(|| set.files.mounted_at(&path)).flatten();
     let was_written_off = set.get(id).is_some_and(|former| former.is_written_off());
     let layout = set.rewrite(|layout| {
@@ -63,6 +65,7 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
         });
         Ok(layout.clone())
     })?;
+
     let made = async {
         let opened = host.format(&layout, &place, &path, log_id).await?;
         host.authority().fence(&opened).await.map(|()| opened)
@@ -76,10 +79,12 @@ pub async fn create(host: &dyn OsdHost, Target { mut place, home, path }: Target
             bail!("{id} could not be created in {}: {why}; restart to retry, or replace it again", path.display());
         }
     }
+
     // Before it is in: until then a start does not listen to what the folder says of the log, which may be from a time without the others.
     let note = if place.device.is_none() { log_takes_in(host, id).await } else { String::new() };
     set.write(|places| places.iter_mut().filter(|p| p.id == id.0).for_each(|p| p.life.state = Standing::In))?;
     set.remember(host.authority().log_reached())?;
+
     host.on_created(&layout, folder);
     share(host);
     host.authority().on_created(&*set.get(id).context("the OSD is no longer in the cluster")?);

@@ -91,6 +91,7 @@ impl DiskWatch {
         let mut loops: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
         let mut osds: BTreeMap<OsdId, Weak<OsdState>> = BTreeMap::new();
         let mut dirs = BTreeSet::new();
+
         loop {
             for state in self.table.list() {
                 let known = osds.insert(state.id, Arc::downgrade(&state));
@@ -103,6 +104,7 @@ impl DiskWatch {
                     loops.push(Box::pin(self.watch_directory(dir, directories)));
                 }
             }
+
             let next = Instant::now() + TICK;
             loop {
                 tokio::select! {
@@ -147,6 +149,7 @@ impl DiskWatch {
             {
                 directories.unlock(&dir);
             }
+
             if !schedule.is_due() {
                 continue;
             }
@@ -155,6 +158,7 @@ impl DiskWatch {
                 schedule = Schedule::new();
                 continue;
             }
+
             let probed = self.probe(&dir).await;
             if probed.is_ok() {
                 self.failed.lock().remove(&dir);

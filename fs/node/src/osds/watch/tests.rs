@@ -51,8 +51,10 @@ impl Rig {
         let home = SimDisk::new(9);
         home.create_dir_all(Path::new("/0")).unwrap();
         home.write_small(&Path::new("/0").join(FILE), b"{}", 0o644).unwrap();
+
         let places = (0..2).map(|id| OsdPlace { id, dir: id.into(), path: format!("osd.{id}"), ..OsdPlace::default() }).collect();
         let layout = layout::finish(false, 7, Code::new(1, 1), vec!["/0".into(), "/1".into()], places);
+
         let mut disks = Vec::new();
         let mut states = Vec::new();
         for (id, path) in &layout.osds {
@@ -69,6 +71,7 @@ impl Rig {
             ));
             disks.push(disk);
         }
+
         let watch = DiskWatch::new(OsdTable::new(layout, states, Box::new(Unrecorded)), Arc::new(home.clone()), Blocking::Here);
         Rig { home, disks, watch, events: Events::default() }
     }
