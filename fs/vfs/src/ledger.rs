@@ -203,12 +203,14 @@ pub fn read(words: &[AtomicU64]) -> Result<Vec<Record>, Unusable> {
     if word(OVERFLOW_AT) != 0 {
         return Err(Unusable::Overflow);
     }
+
     let (mut records, mut at) = (Vec::new(), FIRST_RECORD_AT);
     while word(at) != 0 {
         let header = Header::from_word(word(at));
         if usize::from(header.class) >= CLASSES || header.words() > 1 << header.class {
             return Err(Unusable::Damaged);
         }
+
         if header.tag != 0 {
             let name_at = at + 1 + usize::from(header.fields);
             let fields: smallvec::SmallVec<[u64; 8]> = (at + 1..name_at).map(word).collect();
@@ -221,6 +223,7 @@ pub fn read(words: &[AtomicU64]) -> Result<Vec<Record>, Unusable> {
         }
         at += 1 << header.class;
     }
+
     Ok(records)
 }
 

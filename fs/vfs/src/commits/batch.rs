@@ -204,10 +204,12 @@ impl Commits {
         let summary = Vec::from_iter(steps.iter().map(|step| Summary::of(&step.change)));
         let first_replacement = steps.iter().position(|step| step.change.replacement().is_some()).unwrap_or(steps.len());
         let mut spare = steps[first_replacement..].to_vec();
+
         self.tables.metrics().vfs_batches.inc();
         let Reply::Batch(outcomes) = s.submit(Command::Batch(steps)).await? else {
             return Err(MetaError::Failed("unexpected reply to a batch".into()));
         };
+
         for (index, (Summary { ino, created, is_essential, is_replacement, empties }, outcome)) in
             summary.into_iter().zip(outcomes).enumerate()
         {

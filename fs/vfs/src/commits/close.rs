@@ -21,7 +21,9 @@ impl Commits {
         if !handle.writable() {
             return Ok(());
         }
+
         self.delegations.await_lease().await?;
+
         if !handle.inode.state.lock().is_clean() && self.writer.is_tight() {
             self.writer.write_back_buffered().await;
             let synced = self.sync_at_close(&handle.inode).await;
@@ -32,6 +34,7 @@ impl Commits {
             let synced = self.sync_at_close(&handle.inode).await;
             handle.check_at_close().and(synced)?;
         }
+
         let s = self.tables.current_session();
         let queued = async {
             // If the session ends, the handle reports its own loss below.
@@ -40,6 +43,7 @@ impl Commits {
         };
         s.stall.cancels(pin!(queued)).await.or_else(|_| close_in_stall(&handle.inode))?;
         self.delegations.await_recorded_losses(&s);
+
         // Each copy of a descriptor is closed on its own, and the shell closes one before anything is written.
         let replaced = handle.inode.state.lock().take_replacement();
         if replaced && let Some(me) = self.me.upgrade() {
@@ -49,6 +53,7 @@ impl Commits {
                 let _ = me.sync_inode(&inode).await;
             });
         }
+
         handle.check_at_close()
     }
 

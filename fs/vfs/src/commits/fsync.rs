@@ -103,9 +103,11 @@ impl Commits {
             }
             (st.namespace.queued(), st.errors.seq)
         };
+
         if queued > 0 {
             Box::pin(s.telling(inode.ino, s.queue.commit_through(queued))).await?;
         }
+
         let outcome = |st: &State| if st.errors.seq > errors { Err(st.errors.last()) } else { Ok(()) };
         let ((departed, mark), _syncing) = {
             let mut st = inode.state.lock();
@@ -118,6 +120,7 @@ impl Commits {
             }
             (self.writer.depart_all(s, inode, &mut st), st.data.begin_sync(inode))
         };
+
         let departure = (!may_overtake).then(|| Departure { mark, position: s.queue.last() });
         let written = async {
             self.writer.fly_all(s, departed).await;
@@ -130,6 +133,7 @@ impl Commits {
         };
         // The commit waits for the metadata log, which can have an outage of its own.
         s.telling(inode.ino, written).await?;
+
         self.delegations.await_recorded_losses(s);
         let mut st = inode.state.lock();
         st.note_if_synced();

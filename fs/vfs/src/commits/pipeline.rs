@@ -46,6 +46,7 @@ pub(super) async fn commit_until_empty(commits: Weak<Commits>, s: Arc<Session>) 
         } else {
             Box::pin(commits.commit_written(&s, &mut ahead)).await
         };
+
         if let Err(error) = committed {
             // The caches show changes that will never exist. Ending the session drops them and reports the loss.
             tracing::warn!(%error, "queued changes could not be committed");

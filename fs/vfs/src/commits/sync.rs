@@ -93,6 +93,7 @@ impl Commits {
 
     async fn sync_unless_stalled(&self, limit: Option<Duration>, is_stop: bool) -> Result<()> {
         let s = self.tables.current_session();
+
         let all = async {
             // A loss is recorded on the inodes, and reported below.
             let _ = s.queue.drain().await;
@@ -100,6 +101,7 @@ impl Commits {
             self.delegations.await_recorded_losses(&s);
             results
         };
+
         let mut all = std::pin::pin!(all);
         let (mut before, mut idle) = (self.tables.metrics().write_progress(), Duration::ZERO);
         loop {
@@ -107,6 +109,7 @@ impl Commits {
             let now = self.tables.metrics().write_progress();
             let is_idle = std::mem::replace(&mut before, now) == now && !self.stop_awaits_space();
             idle = if is_idle { idle + STALL_CHECK } else { Duration::ZERO };
+
             match synced {
                 Ok(results) => {
                     let before = self.losses.unheard_before();

@@ -32,6 +32,7 @@ impl State {
     pub fn absorb(&mut self, attr: &Attr) {
         let own_changes = self.data.attr_changes != self.data.attr_published;
         let clear = self.data.clear_suid;
+
         match &mut self.attr {
             Some(own) if attr.change < own.change => (),
             Some(own) => {

@@ -75,6 +75,7 @@ enum Role {
 impl Batcher {
     fn join(&self, generation: u64, write: Departed, kill_suidgid: bool) -> Role {
         let bytes = write.bytes();
+
         let mut open = self.open.lock();
         if let Some(batch) = open.upgrade() {
             let mut batch = batch.lock();
@@ -93,6 +94,7 @@ impl Batcher {
                 return Role::Follower(receiver);
             }
         }
+
         let batch =
             Arc::new(Mutex::new(Batch { generation, bytes, kill_suidgid, writes: vec![write], followers: Vec::new(), filled: None }));
         *open = Arc::downgrade(&batch);

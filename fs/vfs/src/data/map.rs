@@ -197,6 +197,7 @@ impl MapCache {
     fn load(&mut self, part: MapPart, published: &ExtentTree, maps: &CachedMaps, keeper: &Keeper, mut enqueue: impl FnMut(u32) -> u64) {
         let (chunks, stripes, inline, credit, watch) = Default::default();
         self.known.get_or_insert_with(|| Box::new(Known { chunks, stripes, spans: 0, inline, usage: maps.usage(), credit, watch }));
+
         self.change(|known| {
             for index in chunks_of(&part.range) {
                 known.chunks.entry(index).or_insert_with(|| {
@@ -327,11 +328,13 @@ mod tests {
         let (maps, keeper, mut map, mut rng) = (CachedMaps::default(), Keeper::default(), MapCache::default(), Rng::new(1));
         // Unknown, a hole, or a stripe's byte.
         let mut model: [Option<Option<(u64, u32)>>; 200] = [None; 200];
+
         for _ in 0..5000 {
             let start = rng.below(200);
             let end = (start + 1 + rng.below(20) * rng.below(2)).min(200);
             let is_cached = [0, 1].map(|index| map.chunk(index).is_some());
             let cached = |bytes: Range<u64>| bytes.map(|byte| byte as usize).filter(move |byte| is_cached[byte / 100]);
+
             match rng.below(100) {
                 0 => {
                     map.forget_chunk(start as u32 / 100);
@@ -360,11 +363,13 @@ mod tests {
                     cached(start..end).for_each(|byte| model[byte] = Some(Some((stripe, byte as u32 + shift))));
                 }
             }
+
             for (at, expected) in (BASE..).zip(model) {
                 let found = map.overlaps(at..at + 1).next().map(|(_, place)| (place.stripe.id.counter, place.stripe_offset));
                 assert_eq!(map.knows(at..at + 1).then_some(found), expected);
             }
         }
+
         map.forget();
         assert_eq!((maps.bytes(), keeper.bytes()), (0, 0));
     }

@@ -133,10 +133,12 @@ impl Writer {
             let st = inode.state.lock();
             if st.is_nameless() || st.is_data_queued() { 0 } else { st.data.pages.data_bytes() }
         };
+
         // No bound is lower than two chunks.
         if bytes == 0 || backlog.bytes() + bytes <= CHUNK_BYTES {
             return queue();
         }
+
         if bytes > CHUNK_BYTES {
             let admitted = Box::pin(self.enter_backlog(bytes)).await;
             let is_busy = backlog.bytes() >= self.backlog_bytes_max() / 2;
@@ -145,6 +147,7 @@ impl Writer {
             // Its batch would start the write only later, behind a whole new backlog.
             return self.write_back_if(inode, |_| is_busy);
         }
+
         // A small file shares a stripe only if one batch has both its creation and its data, so it waits afterwards.
         queue();
         if bytes > LIGHT_BYTES_MAX && self.pacing.medium_bytes.fetch_add(bytes, Relaxed) % TURN_BYTES + bytes >= TURN_BYTES {

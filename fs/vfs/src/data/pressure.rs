@@ -14,6 +14,7 @@ impl Writer {
     /// Costs what has become dirty since the last call, and the streams. `everything`: space is short, so nothing may stay.
     fn press_own(&self, everything: bool) {
         let (s, budget, mut streams) = (self.tables.current_session(), &self.tables.budget, Vec::new());
+
         let dirty = std::mem::take(&mut *self.pressable.lock());
         for inode in dirty {
             let mut st = inode.state.lock();
@@ -32,6 +33,7 @@ impl Writer {
                 self.launch(&s, departed);
             }
         }
+
         let writers = self.writers.members();
         let departing = || writers.iter().map(|writer| writer.pacing.backlog.in_flight_bytes()).sum::<u64>();
         streams.sort_by_key(|(bytes, _)| Reverse(*bytes));
@@ -39,6 +41,7 @@ impl Writer {
             let mut st = inode.state.lock();
             let has_place = rank * CHUNK_BYTES < budget.bytes_max();
             let stays = has_place && departing() >= budget.bytes_max() / DEPARTING_PARTS;
+
             let runs = if stays { Vec::new() } else { st.data.pages.take_ripe() };
             let departed = st.depart_runs(&inode, runs);
             st.data.pressable = false;

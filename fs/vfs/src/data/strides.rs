@@ -53,21 +53,25 @@ impl Strides {
         let is_repeated = step == self.step && len == self.last.end - self.last.start;
         self.last = read.clone();
         self.step = step;
+
         if !is_repeated {
             *self = Self { last: read.clone(), step, repeats: 1, ..Self::default() };
             return None;
         }
+
         self.repeats = self.repeats.saturating_add(1);
         let is_contiguous = len > 0 && step == -(len as i64);
         let has_gaps = len >= GAPPED_BYTES_MIN && step.unsigned_abs() > if step < 0 { len } else { len.max(step_min) };
         if self.repeats < REPEATS_MIN || !(is_contiguous || has_gaps) {
             return None;
         }
+
         self.asked = self.asked.saturating_sub(1);
         let depth_max = (window_max.min(WINDOW_MAX) / len).min(if is_contiguous { u64::MAX } else { GAPPED_DEPTH_MAX });
         if self.asked > self.depth / 2 || depth_max == 0 {
             return Some(None);
         }
+
         self.depth = (2 * self.depth).max(WINDOW_MIN / len).clamp(1, depth_max);
         let steps = (self.asked + 1, self.depth);
         self.asked = self.depth;

@@ -21,12 +21,15 @@ impl Delegations {
         if self.locked_files().is_disjoint(files) {
             return;
         }
+
         // Changes apply in order, so the table has every earlier grant after this one. No handle has the number 0.
         let nobody = LockOwner { ino: self.tables.root, class: LockClass::Flock, id: 0 };
         let _ = locks.change(LockChange::Lower(Lock::whole_file(nobody, LockMode::Unlocked))).await;
+
         let users = self.lock_users();
         let attached = self.attached_owners(&s.held_locks(), &users);
         let processes = BTreeSet::from_iter(attached.iter().filter(|owner| files.contains(&owner.ino)).map(|owner| owner.id));
+
         for (owner, id) in users {
             if attached.contains(&owner)
                 && processes.contains(&owner.id)
@@ -36,6 +39,7 @@ impl Delegations {
                 handle.detach();
             }
         }
+
         for process in processes {
             // A failure has ended the session, and its locks with it.
             let _ = self.release_unless_changing(s, process).await;

@@ -21,6 +21,7 @@ impl Delegations {
         if old.generation != generation || old.is_over() {
             return;
         }
+
         let _evicting = self.evicting.lock();
         if !old.end() {
             return;
@@ -29,12 +30,15 @@ impl Delegations {
             // The mount belongs to the next process.
             return;
         }
+
         self.losses.own_session_ended(old.id);
         self.losses.stop_for_eviction(&old);
         self.lose_locks(&old);
+
         self.tables.metrics().vfs_evictions.inc();
         failpoint::reached("vfs.evicted");
         tracing::warn!(session = %old.id, "session evicted: unpublished data is lost");
+
         let mut inodes: Vec<_> = self.tables.inodes.iter().map(|i| i.clone()).collect();
         // In an order that does not depend on the table's.
         inodes.sort_unstable_by_key(|i| i.ino);
@@ -47,6 +51,7 @@ impl Delegations {
                     self.losses.directory_lost(inode.ino, self.tables.clock.boot_ns());
                 }
             }
+
             let mut st = inode.state.lock();
             // A write-back may have met the end of the session first.
             if let Some(thread) = st.author.take().filter(|_| lost || st.errors.is_unseen()) {
@@ -55,6 +60,7 @@ impl Delegations {
             if lost && st.updated_ns() == 0 {
                 st.errors.lost_ns = self.tables.clock.boot_ns();
             }
+
             self.garbage.bury(st.discard());
             st.note_if_synced();
             self.unpin(&inode, &mut st);
@@ -64,6 +70,7 @@ impl Delegations {
             st.kernel.session_ended(generation);
             inode.changed.notify_waiters();
         }
+
         if !self.tables.is_stopping() {
             let _ = self.evictions.send(generation);
         }

@@ -238,6 +238,7 @@ impl Delegations {
         if is_full && (lock.mode != LockMode::Unlocked || locks.table().lock().splits(s.id, lock)) {
             return Ok(Some(LockReply::TooManyLocks));
         }
+
         let mut outcome = LockOutcome::Applied;
         if lock.mode != LockMode::Unlocked {
             let handle = self.tables.handle(a.handle)?;
@@ -251,12 +252,14 @@ impl Delegations {
                 let is_interrupted = unless(interrupt, tokio::time::sleep(UNAWARE_POLL)).await.is_none();
                 return Ok(is_interrupted.then_some(LockReply::Interrupted));
             }
+
             if self.tables.config.ledger.is_kept() {
                 // The lock outlives a crash, so the file's name must too. Another program would otherwise lock a new file at that path.
                 let naming = handle.inode.state.lock().namespace.naming();
                 s.queue.commit_through(naming).await?;
                 s.queue.commit_directory_renames().await?;
             }
+
             let is_first = a.class == LockClass::Record && !locks.table().lock().exceeds(s.id, unlock_all(lock.owner));
             let unlock = Lock { mode: LockMode::Unlocked, ..lock };
             let is_upgrade = a.class != LockClass::Flock && locks.table().lock().exceeds(s.id, unlock);
@@ -265,6 +268,7 @@ impl Delegations {
             outcome = locks.change(raise).await.map_err(|e| self.meta_error(s, e))?;
             // A close on another thread may have removed the user, and sent its `Lower` first.
             self.add_lock_user(lock.owner, a.handle);
+
             if outcome == LockOutcome::Handover {
                 let handover = locks.test(LockTest { bucket: self.tables.bucket.id, lock, wait: false });
                 // An upgrade cannot be undone, because the modes of its ranges are no longer known.
@@ -273,6 +277,7 @@ impl Delegations {
                 ended.map_err(|e| self.meta_error(s, e))?;
                 outcome = LockOutcome::Applied;
             }
+
             if outcome == LockOutcome::Applied {
                 if let Err(error) = handle.check_granted(lock, is_first) {
                     return self.unlock_detached(s, lock).await.and(Err(error));
@@ -285,9 +290,11 @@ impl Delegations {
                 }
             }
         }
+
         if outcome == LockOutcome::Applied {
             return self.lower(s, lock).await.map(|()| Some(LockReply::Done));
         }
+
         let test = |wait| LockTest { bucket: self.tables.bucket.id, lock, wait };
         if outcome == LockOutcome::Grace {
             // A conflict that outlasts the grace is the answer. Another attempt could meet the holder's next close, again and again.
@@ -296,6 +303,7 @@ impl Delegations {
                 return Ok(None);
             }
         }
+
         if a.class == LockClass::Flock {
             // flock(2) gives up the old lock first. Otherwise two upgrades would wait for each other.
             self.lower(s, unlock_all(lock.owner)).await?;
@@ -303,6 +311,7 @@ impl Delegations {
         if !a.wait {
             return Ok(Some(LockReply::WouldBlock));
         }
+
         let waiting = (a.class == LockClass::Record).then(|| self.locks.begin_wait(&locks.table().lock(), s.id, lock));
         if matches!(waiting, Some(None)) {
             return Ok(Some(LockReply::Deadlock));

@@ -86,9 +86,11 @@ impl Kernel {
         if inode.kind == Kind::Dir || nlink == 0 {
             return false;
         }
+
         let mut st = inode.state.lock();
         let links = &mut st.kernel.links;
         let Some(removal) = &mut links.unconfirmed else { return links.may_be_early(nlink, &self.removals) };
+
         if !std::mem::replace(&mut removal.is_awaited, true) {
             // An expiry takes the directory's lock, which the removal holds too.
             let dir = self.tables.node_of(removal.dir);
@@ -105,6 +107,7 @@ impl Kernel {
                 }
             });
         }
+
         true
     }
 

@@ -177,15 +177,18 @@ impl Kernel {
     /// Returns when the kernel no longer trusts any name of `dir`. The name that is about to change goes first.
     pub(crate) async fn expire_names(&self, dir: &Arc<Inode>, changing: Option<Bytes>) {
         let now = self.tables.boot_time();
+
         let time_left = {
             let mut st = dir.state.lock();
             let cached = self.names_of(&mut st);
             let mut names = Vec::from_iter(std::mem::take(&mut cached.names));
             names.sort_by_key(|(name, _)| Some(name) != changing.as_ref());
+
             let replies = std::mem::take(&mut cached.replies).into_iter().filter(|(_, (at, _))| now < *at + DELIVERY_MAX);
             let replies = replies.map(|(thread, (at, name))| (thread, now.saturating_sub(at), name)).collect();
             cached.charge.shrink(cached.charge.bytes());
             cached.paused_until = now + PAUSE;
+
             let valid_until = cached.valid_until;
             if !names.is_empty() && now < valid_until + DELIVERY_MAX {
                 cached.expiring += names.len();
@@ -194,6 +197,7 @@ impl Kernel {
             }
             valid_until.saturating_sub(now).max(TIMEOUT_MARGIN)
         };
+
         // This includes entries that a rename moves to another name meanwhile.
         if tokio::time::timeout(time_left, dir.until(|st| st.kernel.invalidations.is_empty().then_some(()))).await.is_ok() {
             dir.with_names(|cached| {

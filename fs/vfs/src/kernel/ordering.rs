@@ -123,11 +123,13 @@ impl Kernel {
         let (stale, is_misplaced, extends_pages) = {
             let mut st = inode.state.lock();
             let has_old_size = st.kernel.has_outdated_size();
+
             let pages = &mut st.kernel.pages;
             let is_cached = change.route == Route::Cached;
             pages.has_had_any |= is_cached;
             // Before a cached write, the kernel zeroes the cached bytes between its own size and the write.
             let has_wrong_zeros = is_cached && has_old_size && pages.has_fills();
+
             let own = pages.change(change.id);
             own.pending = None;
             let is_misplaced = !own.range.is_empty() && own.range != change.expected;
@@ -137,10 +139,12 @@ impl Kernel {
             if is_misplaced || is_cached && has_failed {
                 own.route = Route::Unknown;
             }
+
             let (route, range, may_extend) = (own.route, own.range.clone(), own.may_extend);
             let stale = if has_wrong_zeros || is_cached && is_misplaced { Some(0..u64::MAX) } else { pages.stale(route, &range) };
             (stale, is_misplaced, may_extend && !is_cached && pages.may_exist())
         };
+
         if let Some(stale) = stale {
             Box::pin(self.drop_stale_pages(&change, stale)).await;
         }

@@ -97,9 +97,11 @@ impl Losses {
         if wanted.remove(&self.tables.root) {
             names.extend(b"./\0");
         }
+
         while self.tables.current_session().is_over() {
             tokio::time::sleep(SESSION_POLL).await;
         }
+
         let (s, mut pages) = (self.tables.current_session(), VecDeque::from([(self.tables.root, Vec::new(), 0)]));
         while let Some((dir, prefix, after)) = pages.pop_front().filter(|_| !wanted.is_empty()) {
             let Ok(page) = s.meta.dir_page(DirQuery { dir, after, entries_max: PAGE_ENTRIES, with_children: false }).await else {

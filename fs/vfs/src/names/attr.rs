@@ -61,6 +61,7 @@ impl Names {
         if let Some(attr) = self.queue_attr_change(&self.delegations.session().await?, inode, change).await? {
             return Ok(attr);
         }
+
         let (mode, s) = (
             self.delegations.hold(inode, if inode.kind == Kind::File { Use::Write } else { Use::Read }).await?,
             self.delegations.session().await?,
@@ -70,8 +71,10 @@ impl Names {
             // The new owner's quota must have room for the whole file. A failed write is reported to the file's handles.
             let _ = Box::pin(self.commits.sync_unless_space_is_awaited(inode)).await?;
         }
+
         let _changing = self.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
+
         if (change.uid.is_some() || change.gid.is_some()) && change.mode.is_none() && inode.kind != Kind::Dir {
             let known = match mode {
                 Mode::Through(attr) => Some(attr.mode),

@@ -88,6 +88,7 @@ impl Names {
         let (is_queueing, now) = (self.commits.is_queueing(s), self.tables.now());
         let Ok(mut attr) = rules::new_attr(dir_attr, &New { ino, kind, mode, owner, rdev, target: &target }, now) else { return Ok(None) };
         attr.flags = dir_attr.flags.inherited(kind);
+
         let inode = self.tables.looked_up(ino, kind);
         let (mut parent, mut st) = (dir.state.lock(), inode.state.lock());
         if !is_queueing || s.is_over() || parent.lease.usable_share() != Some(stamp) || parent.namespace.quota == Scope::Unknown {
@@ -95,11 +96,13 @@ impl Names {
             self.commits.forget(&[(self.tables.node_of(ino), 1)]);
             return Ok(None);
         }
+
         self.hold_created(&mut st, &attr, &target, (dir.ino, parent.namespace.quota));
         parent.note_claimed(&name, Some(ino));
         let change = Change::CreateClaimed { dir: dir.ino, name, ino, kind, mode, owner, rdev, target, dir_time: dir_attr.mtime };
         self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;
+
         Ok(Some((inode.clone(), attr)))
     }
 
@@ -142,6 +145,7 @@ impl Names {
         if found.inode.kind == Kind::Dir || !self.delegate_victim(s, found).await? {
             return Ok(false);
         }
+
         let ino = found.inode.ino;
         let name = Bytes::copy_from_slice(name);
         let new_name = new_name.map(|name| Bytes::copy_from_slice(name));
@@ -149,8 +153,10 @@ impl Names {
             Some(to) => Claim::Rename { from: name.clone(), to, ino },
             None => Claim::Removal { name: name.clone(), ino },
         };
+
         let creating = Creating::begin(dir, ino);
         let Some((stamp, dir_attr)) = self.recalls.claim(s, dir, claim).await? else { return Ok(false) };
+
         let change = match new_name {
             Some(to) => Change::RenameClaimed { dir: dir.ino, from: name, to, dir_time: dir_attr.mtime },
             None => Change::UnlinkClaimed { dir: dir.ino, name, dir_time: dir_attr.mtime },

@@ -198,6 +198,7 @@ impl Names {
         if !self.delegate_vacancy(s, dir, name).await? || !self.delegate(s, inode).await? {
             return Ok(None);
         }
+
         let (mut parent, mut st, now) = (dir.state.lock(), inode.state.lock(), self.tables.now());
         // The reaper may have freed an unnamed file that is not open.
         let is_first_name = st.is_nameless();
@@ -209,12 +210,14 @@ impl Names {
         if rules::add_link(&dir_attr, &mut attr).is_err() {
             return Ok(None);
         }
+
         (parent.attr, st.attr) = (Some(dir_attr), Some(attr));
         if is_first_name {
             st.namespace.is_being_linked = true;
             // Programs use O_TMPFILE so that the file is complete when it appears.
             self.commits.queue_data(s, inode, &mut st);
         }
+
         let name = Bytes::copy_from_slice(name);
         self.entries_of(&mut parent).put(&name, inode);
         let change = Change::Link { dir: dir.ino, name, ino: inode.ino };
@@ -269,6 +272,7 @@ impl Names {
         if !self.delegate(s, inode).await? {
             return Ok(None);
         }
+
         // Emptying a file ends these, which only a committed change may do.
         let has_loss = size == 0 && (self.losses.has_foreign_loss(inode) || self.losses.is_incomplete(inode));
         let (_order, mut st) = (inode.order.lock().await, inode.state.lock());
@@ -277,6 +281,7 @@ impl Names {
         }
         let is_small = st.data.committed_size() < LARGE_FILE_BYTES;
         let is_at_rest = st.is_clean() && !st.is_nameless() && !has_loss && !st.errors.is_pending();
+
         if size >= st.data.committed_size() {
             self.resize(s, inode, &mut st, size);
         } else if size == 0 && is_small && is_at_rest && s.meta.has(Feature::QueuedMoves) {
@@ -291,6 +296,7 @@ impl Names {
         } else {
             return Ok(None);
         }
+
         Ok(st.attr.as_ref().map(|attr| attr.mode))
     }
 

@@ -327,6 +327,7 @@ impl Names {
         let granting = self.delegations.granting();
         let queued = dir.state.lock().namespace.queued;
         s.queue.commit_through(queued).await?;
+
         let mut page = s.meta.dir_page(query).await.map_err(|e| self.delegations.meta_error(s, e))?;
         self.accept_page(s, &granting, dir, query, &mut page);
         Ok(page)
@@ -361,6 +362,7 @@ impl Names {
         } else if is_described {
             page.entries.iter().for_each(|entry| self.entries_of(&mut st).learn(&entry.name, Slot::Present(entry.ino)));
         }
+
         if let Some(cache) = st.namespace.entries.as_mut().filter(|cache| is_described && cache.described.1 == query.after) {
             let count = if page.is_last { u64::MAX } else { cache.described.0.saturating_add(page.entries.len() as u64) };
             cache.described = (count, page.entries.last().map_or(query.after, |last| last.cookie));

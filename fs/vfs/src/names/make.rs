@@ -59,9 +59,11 @@ impl Names {
         check_name(name)?;
         let dir = self.in_dir(parent)?;
         self.recalls.bound_cache().await;
+
         let s = self.delegations.session().await?;
         s.stall.check()?;
         let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(&s, e))?;
+
         let create = Change::Create {
             dir: dir.dir.ino,
             // A copy, because the queue would keep the whole request buffer alive.
@@ -82,6 +84,7 @@ impl Names {
                 (self.tables.looked_up(attr.ino, attr.kind), attr)
             }
         };
+
         if new.kind == Kind::Dir {
             inode.state.lock().kernel.place_at(dir.dir.ino, name);
         }

@@ -72,6 +72,7 @@ impl Names {
         if mode == RenameMode::Exchange || rename.is_across() && !s.meta.has(Feature::QueuedMoves) || !self.delegate(s, from.dir).await? {
             return Ok(false);
         }
+
         let moved = self.find(s, from.dir, from.name).await?.0.ok_or(crate::types::Error::NotFound)?;
         if rename.is_across() && !Box::pin(self.delegate_destination(s, from.dir, to.dir)).await? {
             return Ok(false);
@@ -80,6 +81,7 @@ impl Names {
         if changes_parent {
             Box::pin(self.load_small_directory(s, from.dir)).await?;
         }
+
         let victim = self.find(s, to.dir, to.name).await?.0;
         if rules::renaming(mode, moved.inode.ino, victim.as_ref().map(|victim| victim.inode.ino)) != Ok(Renaming::Move) {
             return Ok(false);
@@ -95,6 +97,7 @@ impl Names {
         if changes_parent && moved.inode.state.lock().namespace.quota == Scope::Unknown {
             Box::pin(self.learn_scope(s, &moved.inode)).await?;
         }
+
         let is_queued = self.apply_rename(s, rename, &moved.inode, victim.as_ref().map(|victim| &victim.inode)).unwrap_or(Ok(false))?;
         if is_queued && changes_parent {
             // Its listing includes its parent.

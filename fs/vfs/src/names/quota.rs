@@ -150,6 +150,7 @@ impl Names {
             Scope::Unknown if need != Amount::default() => return Err(AccountId::Bucket),
             _ => return Ok(Some(Reservation::default())),
         };
+
         match self.quotas.allowances.take(charged, need, now_ns) {
             Taken::Yes(reservation, half_used) => {
                 if let Some(account) = half_used {

@@ -28,10 +28,12 @@ impl Names {
             return Ok(None);
         }
         let Some(_reserved) = self.reserve_entry(dir, owner).await? else { return Ok(None) };
+
         let inode = self.tables.looked_up(ino, Kind::File);
         let now = self.tables.now();
         let mut parent = dir.state.lock();
         let mut st = inode.state.lock();
+
         let new = New { ino, kind: Kind::File, mode, owner, rdev: 0, target: &[] };
         let dir_attr =
             parent.draft(s, now).filter(|attr| rules::check_not_removed(attr).is_ok() && parent.namespace.quota != Scope::Unknown);
@@ -40,10 +42,12 @@ impl Names {
             self.commits.forget(&[(self.tables.node_of(ino), 1)]);
             return Ok(None);
         };
+
         attr.nlink = 0;
         attr.flags = dir_attr.flags.inherited(Kind::File).with(InodeFlags::UNNAMED);
         self.hold_created(&mut st, &attr, &Bytes::new(), (dir.ino, parent.namespace.quota));
         st.opens += 1;
+
         let change = Change::CreateUnnamed { dir: dir.ino, ino, mode, owner };
         self.commits.enqueue(s, Some(Step { at: now, change }), &mut [(dir, &mut parent), (&inode, &mut st)]);
         st.namespace.creation = st.namespace.queued;

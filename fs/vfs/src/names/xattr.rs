@@ -121,6 +121,7 @@ impl Names {
         if inode.state.lock().known_xattrs().is_none() {
             self.xattrs(inode).await?;
         }
+
         // Copies, because the queue would keep the whole request buffer alive.
         let change =
             SetXattr { name: Bytes::copy_from_slice(&change.name), value: change.value.as_deref().map(Bytes::copy_from_slice), ..*change };
@@ -132,11 +133,13 @@ impl Names {
         else {
             return Ok(false);
         };
+
         attr.flags = attr.flags.without(InodeFlags::OTHER_XATTRS);
         if xattrs.flags().intersects(InodeFlags::OTHER_XATTRS) {
             attr.flags = attr.flags.with(InodeFlags::OTHER_XATTRS);
         }
         st.attr = Some(attr);
+
         st.namespace.xattrs.invalidate();
         self.cache_xattrs(&mut st.namespace.xattrs, Arc::new(xattrs));
         self.commits.enqueue(s, Some(Step { at: now, change: Change::SetXattr(change) }), &mut [(inode, &mut st)]);

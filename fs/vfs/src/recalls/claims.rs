@@ -56,6 +56,7 @@ impl Recalls {
         if !s.meta.has(Feature::Shares) {
             return Ok(RangeClaim::Refused);
         }
+
         let (share, claim) = {
             let mut st = inode.state.lock();
             if range.as_ref().is_some_and(|range| st.has_claimed(range)) && st.share().is_some_and(|share| now < share.claimed_at + RENEW) {
@@ -69,15 +70,18 @@ impl Recalls {
             });
             (st.lease.share(), claim)
         };
+
         if let Some(claim) = claim
             && self.claim(&s, inode, claim).await?.is_some()
         {
             return Ok(RangeClaim::Granted);
         }
+
         if let Some(stamp) = share {
             self.return_share(&s, inode, stamp).await;
             return Ok(RangeClaim::Ended);
         }
+
         inode.state.lock().sharing().refused = Some((self.tables.boot_time() + REFUSAL, attr.clone()));
         Ok(RangeClaim::Refused)
     }
@@ -88,6 +92,7 @@ impl Recalls {
         let Claimed { grant, mut attr, range, .. } = s.meta.claim(inode.ino, claim).await.map_err(|e| self.delegations.meta_error(s, e))?;
         let quota = if attr.flags.intersects(InodeFlags::QUOTA) { Scope::Unknown } else { Scope::Unlimited };
         attr.flags = attr.flags.without(InodeFlags::QUOTA);
+
         let (mut st, now) = (inode.state.lock(), self.tables.boot_time());
         if s.is_over() {
             return Ok(None);
@@ -97,12 +102,14 @@ impl Recalls {
         }
         let granted = st.lease.grant_share(grant);
         let Some(stamp) = st.lease.share().filter(|_| granted != Granted::No) else { return Ok(None) };
+
         if granted == Granted::New {
             st.namespace.set_quota(quota);
             st.data.begin_share(attr.size);
             st.begin_share(attr.clone(), now);
             self.tables.runtime.spawn(return_when_idle(self.me.clone(), s.clone(), inode.clone(), stamp));
         }
+
         let share = st.share_mut().expect("it lives as long as its stamp");
         (share.claimed_at, share.attr.size) = (now, share.attr.size.max(attr.size));
         if range.is_empty() {
@@ -132,6 +139,7 @@ impl Recalls {
                 if s.is_over() || st.lease.share() != Some(stamp) {
                     return;
                 }
+
                 if st.is_clean() {
                     st.lease.end_share();
                     st.note_if_synced();
@@ -147,6 +155,7 @@ impl Recalls {
                     return;
                 }
             }
+
             // A failure has ended the session or is recorded for the file's handles.
             let _ = if inode.kind == Kind::Dir {
                 let queued = inode.state.lock().namespace.queued();

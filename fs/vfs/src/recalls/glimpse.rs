@@ -39,6 +39,7 @@ impl Recalls {
             st.namespace.share();
             (st.namespace.queued(), st.writers > 0)
         };
+
         // A failure has ended the session or is recorded for the file's handles.
         let committed = match inode.kind {
             // The service relies on one glimpse for all directories of this mount. A recall concerns only this one.
@@ -46,6 +47,7 @@ impl Recalls {
             _ if is_open => Some(s.queue.commit_through(queued).await),
             _ => Some(self.commits.sync_for_successor(s, inode).await),
         };
+
         let mut st = inode.state.lock();
         inode.changed.notify_waiters();
         // While a command is unanswered, the cache may be behind what the other client is about to see.
@@ -62,6 +64,7 @@ impl Recalls {
             self.kernel.note_held(inode, &mut st);
             return Some(Glimpsed::Shared);
         }
+
         let own = st.overlay(st.attr.as_ref()?, self.tables.node_of(inode.ino));
         Some(Glimpsed::Writing { size: own.size, mapped: own.blocks * 512, mode: own.mode, mtime: own.mtime, ctime: own.ctime })
     }

@@ -130,6 +130,7 @@ impl Recalls {
             let is_busy = is_shared && st.writers > 0 && (is_streaming || st.lease.share().is_some());
             (is_busy && self.may_keep(s, &st, stamp)).then(|| st.namespace.queued())?
         };
+
         s.queue.commit_through(queued).await.ok()?;
         for _ in 0..TRIES {
             let (size, bytes, is_dirty) = {
@@ -142,6 +143,7 @@ impl Recalls {
                 st.data.watch(bytes.clone());
                 (size, bytes.clone(), st.has_unpublished(&bytes))
             };
+
             if is_dirty || *wanted == Wanted::AllData {
                 self.commits.sync_earlier_writes(s, inode).await.ok()?;
             }

@@ -145,16 +145,19 @@ impl Tables {
                         st.kernel.inherit();
                     }
                 }
+
                 let mut index = self.resident.index.lock();
                 index.inodes.insert(ino);
                 st.node =
                     index.dormant_notes.remove(&ino).unwrap_or_else(|| self.config.ledger.note(|| Record::Node { lookups, ino, kind }));
                 drop(index);
+
                 self.resident.bytes.fetch_add(INODE_BYTES, Ordering::Relaxed);
                 self.resident.loads.fetch_add(1, Ordering::Relaxed);
                 entry.insert(Arc::new(inode))
             }
         };
+
         let mut st = inode.state.lock();
         st.add_lookups(u64::from(looked_up.is_some()));
         st.used = true;

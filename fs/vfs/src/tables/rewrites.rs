@@ -118,6 +118,7 @@ mod tests {
         let mut needed = [0; 8];
         let mut committed = 0;
         let mut waits = 0;
+
         for _ in 0..20_000 {
             let file = rng.below(8);
             let last = entries.len() as u64;
@@ -153,6 +154,7 @@ mod tests {
                 },
             }
         }
+
         assert!(waits > 100 && committed > 1000, "{waits} waits, {committed} entries");
     }
 

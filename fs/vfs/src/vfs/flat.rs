@@ -266,9 +266,11 @@ impl FlatView {
             };
             return self.vfs.readdir(node, after, &mut |item| fill(&DirItem { node: shown(item), ..item.clone() })).await;
         }
+
         let (prefix, cursor) = (self.prefix(node)?, self.cursors.lock().entry(handle).or_default().clone());
         let mut cursor = cursor.lock().await;
         cursor.offered.retain(|cookie, _| *cookie == after);
+
         if cursor.passed == 0
             && cursor.window.is_empty()
             && let Some(key) = cursor.offered.get(&after).map(|(key, _)| key.clone())
@@ -280,6 +282,7 @@ impl FlatView {
             cursor.push(node, ".".into(), Kind::Dir);
             cursor.push(self.node_of(&prefix.parent()), "..".into(), Kind::Dir);
         }
+
         loop {
             while cursor.passed < after && cursor.window.pop_front().is_some() {
                 cursor.passed += 1;

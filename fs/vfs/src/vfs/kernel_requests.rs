@@ -65,6 +65,7 @@ impl Vfs {
         if let Some(id) = handle.filter(|id| self.tables.handle(*id).is_ok_and(|handle| handle.readable())) {
             inode.check_readable(id).await?;
         }
+
         // The kernel uses the size only of open files, and `open_for` refreshes it.
         let (needed, size) = {
             let st = inode.state.lock();
@@ -74,6 +75,7 @@ impl Vfs {
         if discarded.meets(Outdated::ACCESS) && handle.is_none() && caller.uid != 0 {
             return Err(Error::Stale);
         }
+
         if inode.kind == Kind::Dir {
             return Ok(self.names.attr_reply(&inode, &attr));
         }
@@ -86,6 +88,7 @@ impl Vfs {
             }
             return Ok(reply);
         }
+
         let limit = self.kernel.size_limit(&inode, size, caller.pid, handle.is_none()).await;
         let mut reply = self.names.attr_reply(&inode, &attr);
         limit.apply(&mut reply.attr, &mut reply.attr_valid);

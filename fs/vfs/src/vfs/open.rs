@@ -44,6 +44,7 @@ impl Vfs {
 
     pub(super) async fn open_inode(&self, inode: &Arc<Inode>, flags: i32, kill_suidgid: bool) -> Result<OpenReply> {
         let s = self.delegations.session().await?;
+
         let has_inherited_pages = {
             let st = inode.state.lock();
             st.kernel.is_inherited() && st.opens == 0
@@ -51,6 +52,7 @@ impl Vfs {
         if has_inherited_pages {
             Box::pin(self.kernel.drop_inherited(inode)).await;
         }
+
         // First the handle, so that the inode cannot go while it is being opened.
         let writes = flags & libc::O_ACCMODE != libc::O_RDONLY;
         let was_open = {
@@ -60,8 +62,10 @@ impl Vfs {
             st.writers += u32::from(writes);
             st.opens > 1
         };
+
         let id = self.tables.add_handle(Handle::new(inode.clone(), flags));
         let unanswered = UnansweredOpen { vfs: self, id };
+
         let opened = async {
             if writes {
                 self.losses.adopt_foreign_loss(inode);
@@ -73,6 +77,7 @@ impl Vfs {
             if flags & libc::O_TRUNC != 0 {
                 self.truncate(inode, 0, kill_suidgid).await?;
             }
+
             // Pages need a delegation, so a reader with pages would take the file from its writer again and again.
             let is_contended = inode.state.lock().session.is_contended();
             let follows_writer =
@@ -83,6 +88,7 @@ impl Vfs {
                 Box::pin(self.keep_closed_contents(inode)).await?;
             }
             let handle = self.tables.handle(id)?;
+
             // Without a lease, the kernel does not revalidate before a read. It could then show a page that a peer has overwritten.
             let has_peer = self.tables.has_local_peer();
             let mut st = inode.state.lock();
@@ -98,6 +104,7 @@ impl Vfs {
                 // Such a kernel cannot map a direct handle, so only those qualify that cannot be mapped anyway.
                 (has_peer || self.tables.leased) && flags & (libc::O_ACCMODE | libc::O_APPEND) == libc::O_WRONLY | libc::O_APPEND
             };
+
             // A direct handle can still be mapped.
             if !uncached || self.tables.leased || has_peer {
                 handle.set_cached();
@@ -107,12 +114,14 @@ impl Vfs {
                 handle.set_paged();
             }
             self.kernel.note_held(inode, &mut st);
+
             let keep_cache = !shared && !st.kernel.has_pages_of_earlier_session();
             if direct_io || !keep_cache {
                 st.kernel.set_drops_pages(true);
             }
             Ok(OpenReply { handle: id, direct_io, keep_cache, parallel_direct_writes: uncached })
         };
+
         let opened = opened.await;
         if opened.is_ok() {
             std::mem::forget(unanswered);
@@ -124,18 +133,21 @@ impl Vfs {
     pub fn release(&self, id: HandleId) {
         let Some((_, handle)) = self.tables.handles.remove(&id.0) else { return };
         let inode = &handle.inode;
+
         if handle.has_had_data_or_locks() {
             let mut st = inode.state.lock();
             st.last_user_opened_ns = st.last_user_opened_ns.max(handle.opened_ns);
         }
         handle.allow_reads_if_lock_was_lost();
         self.delegations.release_locks(inode.ino, id);
+
         if handle.writable() {
             // A mapping may have written since close(2).
             self.commits.released(inode);
             self.losses.confirm_if_reported(inode.ino);
             self.tables.released_writers.fetch_add(1, Ordering::Relaxed);
         }
+
         let last = {
             let mut st = inode.state.lock();
             st.opens -= 1;
@@ -155,6 +167,7 @@ impl Vfs {
             st.kernel.released(&handle);
             st.opens == 0
         };
+
         if last && inode.state.lock().lookups == 0 {
             self.commits.reap(inode);
         }
@@ -181,6 +194,7 @@ impl Vfs {
             }
             Err(e) => e,
         };
+
         if made != Error::Exists || a.open.flags & libc::O_EXCL != 0 {
             return Err(made);
         }

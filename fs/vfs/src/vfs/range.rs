@@ -51,7 +51,9 @@ impl Vfs {
             libc::FALLOC_FL_PUNCH_HOLE if keep_size => (RangeContent::Hole, false),
             _ => return Err(Error::NotSupported),
         };
+
         let end = offset.saturating_add(len);
+
         if allocates {
             let attr = self.delegations.current_attr(&inode).await?;
             let stored = attr.mapped.min(attr.size.saturating_sub(offset));
@@ -69,6 +71,7 @@ impl Vfs {
                 }
             }
         }
+
         let len = end.min(FILE_BYTES_MAX).saturating_sub(offset);
         let change = ChangeRange { ino: inode.ino, offset, len, content, keep_size, mtime: self.tables.now() };
         if content == RangeContent::Hole && len > 0 {
@@ -194,6 +197,7 @@ impl Vfs {
         if len > 0 && end.is_some_and(|end| (1..=size).contains(&end)) {
             self.names.check_room_for_version(inode).await?;
         }
+
         // An append must not extend the file first, so it always has to fit a window.
         let growth = end.map_or(len.min(WINDOW_BYTES_MIN), |end| end.saturating_sub(size));
         let mut reserved = self.names.reserve(inode, owner, Amount::of_bytes(growth)).await;

@@ -55,9 +55,11 @@ impl Vfs {
 
     async fn reconnect(self: Arc<Self>, generation: u64) {
         let me = self.clone();
+
         let dropped = self.tables.runtime.spawn(async move { me.kernel.drop_caches(generation - 1).await });
         // A page may be held by one who waits for the next session.
         let _ = tokio::time::timeout(CACHES_GO, dropped).await;
+
         let mut backoff = Backoff::new(RECONNECT, RECONNECT_MAX, self.tables.session_id().0);
         let session = loop {
             let events = Events::new(&self.tables.config);
@@ -79,6 +81,7 @@ impl Vfs {
                 }
             }
         };
+
         self.delegations.resume(session).await;
     }
 }

@@ -64,6 +64,7 @@ pub struct Legacy {
 impl Legacy {
     pub fn new(records: Vec<Record>) -> Self {
         let (mut legacy, mut waiting, mut is_sealed) = (Self::default(), Vec::new(), false);
+
         for record in records {
             match record {
                 Record::Mount { session, bucket_root, root, processes } => {
@@ -92,6 +93,7 @@ impl Legacy {
                 Record::Incomplete { before_ns, ino } => legacy.incomplete.push((ino, before_ns)),
             }
         }
+
         Self { waiting: is_sealed.then_some(waiting), ..legacy }
     }
 

@@ -22,10 +22,12 @@ impl Vfs {
         self.tables.metrics().vfs_ops.inc();
         let dir = self.names.in_dir(parent)?;
         let owner = Owner { uid: caller.uid, gid: caller.gid };
+
         loop {
             let s = self.delegations.session().await?;
             let ino = s.ids.inode().await.map_err(|e| self.delegations.meta_error(&s, e))?;
             let flags = flags & !libc::O_TRUNC;
+
             let (inode, attr, opened) = if let Some((inode, attr)) = self.names.queue_unnamed(&s, &dir.dir, ino, mode, owner).await? {
                 let _provisional = Provisional(self, &inode);
                 (inode.clone(), attr, self.open_inode(&inode, flags, false).await)
@@ -35,6 +37,7 @@ impl Vfs {
                 let inode = self.tables.looked_up(ino, attr.kind);
                 (inode.clone(), attr, self.open_inode(&inode, flags, false).await)
             };
+
             match opened.inspect_err(|_| self.commits.forget(&[(self.tables.node_of(ino), 1)])) {
                 Ok(open) => return Ok(CreateReply { entry: self.names.entry_of(&inode, &attr, Duration::ZERO), open }),
                 // The reaper freed the empty file before it was opened.

@@ -37,6 +37,7 @@ impl Vfs {
         if size > FILE_BYTES_MAX {
             return Err(Error::FileTooLarge);
         }
+
         let _reserved = match size {
             0 => None,
             _ => Some(self.reserve_growth(inode, &self.delegations.hold(inode, Use::Write).await?, Some(size), 0).await?),
@@ -58,6 +59,7 @@ impl Vfs {
             self.losses.incomplete_emptied(inode);
             self.losses.foreign_loss_emptied(inode);
         }
+
         if kill_suidgid && without_suid(had) != had {
             self.names.change_attr(inode, AttrChange { mode: Some(without_suid(had)), ctime: Some(now), ..Default::default() }).await?;
         }
@@ -69,12 +71,15 @@ impl Vfs {
         if let Some(mode) = self.names.queue_resize(&self.delegations.session().await?, inode, size).await? {
             return Ok(Some(mode));
         }
+
         let mode = self.delegations.hold(inode, Use::Write).await?;
         let s = self.delegations.session().await?;
         let _changing = self.names.begin_change(&s, &[inode]).await?;
         let _order = inode.order.lock().await;
+
         let mut truncating = Truncating { inode, size, committed: false };
         let mut number = None;
+
         if let Mode::Held = mode {
             let mut st = inode.state.lock();
             let st = &mut *st;
@@ -84,6 +89,7 @@ impl Vfs {
                 number = Some(a.number + 1);
             }
         }
+
         for _ in 0..TRIES {
             let next = match number.take() {
                 Some(n) => n,
@@ -118,11 +124,13 @@ impl Vfs {
             Some(h) => self.tables.handle(h)?.inode.clone(),
             None => self.tables.inode(node)?,
         };
+
         inode.state.lock().kernel.has_asked_for_attrs();
         let sets_time = [a.atime, a.mtime].iter().any(|time| matches!(time, Some(SetTime::At(_))));
         if a.mode.or(a.uid).or(a.gid).is_some() || sets_time {
             self.names.check_owner(caller, node).await?;
         }
+
         if let Some(size) = a.size {
             match inode.kind {
                 Kind::File => self.truncate(&inode, size, a.kill_suidgid).await?,
@@ -134,6 +142,7 @@ impl Vfs {
         let time = |t: Option<SetTime>| t.map(|t| if let SetTime::At(ns) = t { ns } else { now });
         // The times of a truncation are its own unless others are named.
         let (atime, mtime) = (time(a.atime), time(a.mtime));
+
         let mut change =
             AttrChange { mode: a.mode.map(|m| m & 0o7777), uid: a.uid, gid: a.gid, atime, mtime, ctime: Some(a.ctime.unwrap_or(now)) };
         let asked = change.mode.is_some()
@@ -142,6 +151,7 @@ impl Vfs {
             || atime.is_some()
             || mtime.is_some()
             || a.ctime.is_some();
+
         if !asked {
             let reply = self.names.getattr(node, a.handle).await?;
             let mode = without_suid(reply.attr.mode);

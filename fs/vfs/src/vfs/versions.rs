@@ -39,6 +39,7 @@ impl Vfs {
             let st = inode.state.lock();
             st.writers == 0 || st.is_reopening
         };
+
         let s = self.delegations.session().await?;
         if !was_closed() || !s.meta.has(Feature::Undelete) {
             return Ok(());
@@ -48,11 +49,13 @@ impl Vfs {
         if [attr.mtime, attr.btime].iter().any(|time| self.tables.now().abs_diff(*time) < QUIET_NS.unsigned_abs()) {
             return Ok(());
         }
+
         if !inode.state.lock().is_clean() {
             // A failure is recorded for the file's handles.
             let _ = self.commits.sync_unless_space_is_awaited(inode).await?;
             attr = self.delegations.current_attr(inode).await?;
         }
+
         // A parallel open may have done all this, and written since.
         if !was_closed() {
             return Ok(());

@@ -88,6 +88,7 @@ impl Vfs {
         let len = u32::try_from(args.data.len()).map_err(|_| Error::Invalid)?;
         // A page of a mapping belongs to the session in which it arrived.
         let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
+
         let s = self.tables.current_session();
         if len > 0 {
             s.stall.check()?;
@@ -100,6 +101,7 @@ impl Vfs {
                 s.admit_rewrite(inode).await?;
             }
         }
+
         if let Some(h) = handle {
             if !h.writable() {
                 return Err(Error::BadHandle);
@@ -110,6 +112,7 @@ impl Vfs {
             inode.yield_to_refresh().await;
             s.stall.cancels(pin!(inode.until(|st| st.session.admits_writers().then_some(())))).await?;
         }
+
         if len == 0 {
             return Ok(None);
         }
@@ -117,6 +120,7 @@ impl Vfs {
         if offset.is_some_and(|at| at.saturating_add(len.into()) > FILE_BYTES_MAX) {
             return Err(Error::FileTooLarge);
         }
+
         // The sync that will follow runs within the write. Started after the answer, it costs the thread more sleeps than it saves time.
         let is_followed = handle.is_some_and(Handle::writes) && args.direct && args.data.len() <= INLINE_BYTES_MAX;
         // Only a sync that the program has asked for may overtake queued changes.

@@ -76,6 +76,7 @@ async fn overlapping_batches_keep_arrival_order_and_leak_no_stripe() {
         let mount = rig.mount_with(64 << 20, config).await;
         let file = prepared(&mount).await;
         let mut model = vec![0];
+
         for _ in 0..10 {
             let busy = rig.fake.hold(Point::Write);
             let mut writes = Vec::new();
@@ -87,14 +88,17 @@ async fn overlapping_batches_keep_arrival_order_and_leak_no_stripe() {
                 assert!(poll!(&mut write).is_pending());
                 writes.push(write);
             }
+
             drop(busy);
             assert!(soon(join_all(writes)).await.iter().all(Result::is_ok));
+
             if rng.coin() {
                 mount.fsync(file.1, false).await.unwrap();
                 rig.collect().await;
             }
             assert_eq!(mount.get(file, 0, 1000).await, model, "seed {seed}");
         }
+
         mount.resize(file.0, 0).await;
         mount.shutdown().await.unwrap();
         rig.collect().await;

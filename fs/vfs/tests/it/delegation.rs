@@ -271,6 +271,7 @@ async fn queued_changes_show_the_attributes_that_the_commit_stores() {
     unpack(&a, ROOT, "first").await;
     a.fsyncdir(ROOT).await.unwrap();
     let requests = count_requests(&c);
+
     let dir = a.mkdir(ROOT, "d").await;
     a.setattr(WHO, dir, SetAttrArgs { mode: Some(0o2775), gid: Some(7), ..Default::default() }).await.unwrap();
     let ((file, handle), moved) = (a.make(dir, "file", libc::O_WRONLY).await, a.mkdir(dir, "moved").await);
@@ -279,6 +280,7 @@ async fn queued_changes_show_the_attributes_that_the_commit_stores() {
     for link in ["second", "third", "fourth"] {
         a.link(file, dir, name(link)).await.unwrap();
     }
+
     a.mkdir(dir, "replaced").await;
     a.mkdir(dir, "removed").await;
     sleep(SECOND / 100).await;
@@ -286,12 +288,14 @@ async fn queued_changes_show_the_attributes_that_the_commit_stores() {
     rename(&a, dir, "symlink", "second").await;
     a.unlink(dir, name("third")).await.unwrap();
     a.rmdir(dir, name("removed")).await.unwrap();
+
     let mut queued = Vec::new();
     for node in [dir, file, moved, symlink] {
         queued.push(a.getattr(node, None).await.unwrap().attr);
     }
     assert_eq!(requests.load(SeqCst), 0);
     assert_eq!(queued.iter().map(|attr| (attr.nlink, attr.gid)).collect::<Vec<_>>(), [(3, 7), (2, 7), (2, 7), (1, 7)]);
+
     a.shutdown().await.unwrap();
     let committed = walk(&c.mount("b").await).await;
     for attr in queued {

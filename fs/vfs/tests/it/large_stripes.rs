@@ -46,6 +46,7 @@ async fn streams_fill_stripes_unless_the_osds_refuse_them_and_fsync_takes_the_re
         let rig = rig().await;
         let m = rig.mount().await;
         let f = m.file("f").await;
+
         if is_refused {
             rig.fake.fail_next(Point::Write, Error::TooLong);
         }
@@ -59,8 +60,10 @@ async fn streams_fill_stripes_unless_the_osds_refuse_them_and_fsync_takes_the_re
                 rig.left(expected.len() - 1).await;
             }
         }
+
         soon(m.fsync(f.1, false)).await.unwrap();
         rig.fake.crash();
+
         let mut found = mebibytes(&rig);
         found.sort_unstable();
         assert_eq!(found, expected);
@@ -132,7 +135,9 @@ async fn members_survive_a_failure_of_their_stripe_and_changes_while_it_is_writt
         let rig = rig().await;
         let m = rig.mount().await;
         let nodes = write_photos(&m, 4).await;
+
         let hold = rig.fake.hold(point);
+
         let change = async {
             rig.fake.parked(point, 1).await;
             assert!(m.all(nodes[3]).await == noise(3, PHOTO));
@@ -144,10 +149,12 @@ async fn members_survive_a_failure_of_their_stripe_and_changes_while_it_is_writt
             }
             futures::join!(m.resize(nodes[1], 1000), async move { drop(hold) });
         };
+
         soon(async { futures::join!(m.fsyncdir(ROOT), change).0 }).await.unwrap();
         soon(m.sync_all()).await.unwrap();
         rig.collect().await;
         rig.fake.crash();
+
         let mut expected = [0, 1, 2, 3].map(|n| noise(n, PHOTO));
         expected[0][10..20].fill(7);
         expected[1].truncate(1000);

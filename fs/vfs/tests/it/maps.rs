@@ -10,10 +10,12 @@ async fn read_after_writes(map_cache_bytes: usize) -> (u64, usize) {
     let rig = Rig::new().await;
     let m = rig.mount_with(256 << 20, Config { map_cache_bytes, ..Config::default() }).await;
     let (f, mut rng, mut model, mut peak) = (m.file("f").await, Rng::new(1), vec![0; BLOCKS as usize], 0);
+
     m.resize(f.0, BLOCKS * 4096).await;
     for chunk in 0..BLOCKS / 1024 {
         assert_eq!(m.get(f, chunk << 22, 1).await, [0]);
     }
+
     for n in 1..=10_000u64 {
         let block = rng.below(BLOCKS);
         model[block as usize] = n;
@@ -23,6 +25,7 @@ async fn read_after_writes(map_cache_bytes: usize) -> (u64, usize) {
             peak = peak.max(m.map_cache_bytes());
         }
     }
+
     let before = m.metrics().vfs_map_reads.get();
     for _ in 0..2000 {
         let block = rng.below(BLOCKS);

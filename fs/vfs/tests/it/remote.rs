@@ -262,6 +262,7 @@ async fn appends_from_two_mounts_are_kept_once_and_seen_at_once() {
         let mounts = [c.mount("a").await, c.mount("b").await];
         let file = mounts[0].file("log").await;
         c.net.set_faults(if seed % 2 == 0 { Faults::lossy() } else { Faults { delay_max: SECOND / 10, ..Faults::default() } });
+
         let acknowledged = Cell::new(0);
         let append = async |writer: u8| {
             let mount = &mounts[usize::from(writer % 2)];
@@ -273,13 +274,16 @@ async fn appends_from_two_mounts_are_kept_once_and_seen_at_once() {
                 sleep(SECOND / 50 * u32::from(writer + n % 3)).await;
             }
         };
+
         let restart = async {
             sleep(SECOND).await;
             c.cut_power();
             c.start().await;
         };
+
         join(join_all((0..4).map(&append)), restart).await;
         c.net.set_faults(Faults::default());
+
         let mut records = mounts[0].get(file, 0, 999).await;
         records.sort_unstable();
         assert_eq!(records, Vec::from_iter(0..60), "seed {seed}");

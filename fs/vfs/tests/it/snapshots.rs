@@ -102,6 +102,7 @@ async fn busy_writers_neither_delay_a_snapshot_nor_tear_it() {
     let (a, b, reader) = (rig.mount().await, rig.mount().await, rig.mount().await);
     let (log, table) = (a.make(ROOT, "log", libc::O_RDWR).await, b.make(ROOT, "table", libc::O_RDWR).await);
     let (count, deep) = (Cell::new(0u64), a.mkdir(ROOT, "deep").await);
+
     let write = async {
         let mut dir = deep;
         loop {
@@ -113,6 +114,7 @@ async fn busy_writers_neither_delay_a_snapshot_nor_tear_it() {
             dir = a.mkdir(dir, "d").await;
         }
     };
+
     let snapshots = async {
         for n in 0..10 {
             let started = count.get();
@@ -128,6 +130,7 @@ async fn busy_writers_neither_delay_a_snapshot_nor_tear_it() {
             assert!(table >= completed && (table..=table + 1).contains(&log), "log {log}, table {table}, {completed} had completed");
         }
     };
+
     tokio::select! {
         () = write => {}
         () = snapshots => {}
@@ -208,11 +211,13 @@ async fn change(rig: &Rig, mount: &Mount, rng: &mut Rng) {
     let (names, dirs) = (["a", "b", "c"], ["", "d", "d/d"]);
     let [n, to] = [0; 2].map(|_| names[rng.below(3) as usize]);
     let [path, other] = [0; 2].map(|_| dirs[rng.below(3) as usize]);
+
     let (Some(dir), Some(other)) = (mount.at(path).await, mount.at(other).await) else {
         let parent = mount.at("d").await.unwrap_or(ROOT);
         mount.mkdir(parent, "d").await;
         return;
     };
+
     let (file, data) = (mount.find(dir, n).await.map(|entry| entry.attr.node), vec![rng.next_u64() as u8; 1 + rng.below(100_000) as usize]);
     match (rng.below(12), file) {
         (0, Some(file)) => mount.resize(file, rng.below(50_000)).await,
@@ -245,6 +250,7 @@ async fn two_mounts_and_s3_agree_with_their_snapshots_through_restores_and_delet
     for seed in 0..4 {
         let (rig, mut rng) = (Rig::with_inline_room(1 << 20).await, Rng::new(seed));
         let (mounts, mut kept) = ([rig.mount().await, rig.mount().await], Vec::<(String, Tree)>::new());
+
         for step in 0..200 {
             let (mount, chosen) = (&mounts[rng.below(2) as usize], rng.below(kept.len().max(1) as u64) as usize);
             match rng.below(30) {
@@ -274,11 +280,13 @@ async fn two_mounts_and_s3_agree_with_their_snapshots_through_restores_and_delet
                 _ => change(&rig, mount, &mut rng).await,
             }
         }
+
         for (n, tree) in kept {
             assert!(mounts[0].tree(&format!(".snapshots/{n}")).await == tree, "seed {seed}: {n} has changed");
         }
         assert_eq!(rig.service.read(|kv| Ok(holdfast_meta_core::check(kv))).unwrap(), Vec::<String>::new());
     }
+
     assert!(restores > 5, "{restores}");
 }
 

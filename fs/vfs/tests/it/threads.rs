@@ -66,11 +66,13 @@ async fn run_seed(seed: u64, osds: &[Osd], threads: &[ServingThread]) {
     let cluster = Cluster::new(services, Budget::new(16 * MIB), Default::default());
     let rig = Arc::new(Rig::over(cluster, model::inline_room(seed)).await);
     let mut mount = model::mount(&rig).await;
+
     let mut runs = Vec::new();
     for number in 0..THREADS {
         let top = mount.mkdir(ROOT, &number.to_string()).await;
         runs.push(Run::beside_others(rig.clone(), mount.clone(), top, seed * THREADS as u64 + number as u64));
     }
+
     for phase in 0..PHASES {
         let at = format!("seed {seed} after phase {phase}");
         let tasks = runs.into_iter().enumerate().map(|(number, mut run)| {
@@ -80,15 +82,18 @@ async fn run_seed(seed: u64, osds: &[Osd], threads: &[ServingThread]) {
             })
         });
         runs = join_all(tasks).await.into_iter().map(|run| run.expect(&at)).collect();
+
         let clean = phase % 2 == 1;
         model::abandon(&mount, clean).await;
         mount = model::mount(&rig).await;
         runs.iter_mut().for_each(|run| run.m = mount.clone());
+
         for (number, run) in runs.iter_mut().enumerate() {
             let top = mount.find(ROOT, &number.to_string()).await.expect(&at).attr.node;
             run.recover(top, clean, &at).await;
         }
     }
+
     soon(mount.shutdown()).await.unwrap();
 }
 

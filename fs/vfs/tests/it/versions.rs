@@ -79,6 +79,7 @@ async fn a_close_wakes_the_worker_that_rests_beside_many_open_files() {
 async fn the_latest_deletion_includes_a_file_that_was_made_again_at_once() {
     let rig = versioned().await;
     let m = rig.mount().await;
+
     let write_and_rest = async |path: &str, len: usize| {
         let file = m.file(path).await;
         m.put(file, 0, vec![1; len]).await;
@@ -87,13 +88,16 @@ async fn the_latest_deletion_includes_a_file_that_was_made_again_at_once() {
         rig.clock.advance(2 * QUIET_NS);
         tokio::time::sleep(Duration::from_secs(4)).await;
     };
+
     write_and_rest("data", 1).await;
     write_and_rest("log", 5).await;
     for path in ["data", "log"] {
         m.unlink(ROOT, name(path)).await.unwrap();
     }
+
     write_and_rest("log", 2).await;
     assert_eq!(sizes(&rig, "log").await, [2, 5], "no marker lies between them");
+
     let query = HistoryQuery { bucket: rig.bucket, path: b"", cursor: Default::default(), user: None };
     for (overwrites, fates) in [(false, vec![Fate::Restored, Fate::Changed]), (true, vec![Fate::Overwritten]), (true, vec![])] {
         let how = VersionRestore { target: RestoreTarget::Last, overwrites, is_dry_run: false };

@@ -107,10 +107,12 @@ impl Reader {
         if self.tables.leased && range.start == 0 && Box::pin(self.load_with_guesses(&s, inode)).await? {
             return Ok(());
         }
+
         let has_room = self.has_map_room();
         // On hard disks, each stripe record of a fragmented chunk can cost a seek.
         let may_load_more = self.has_room_for_pages() && !self.tables.objects.has_hard_disks(None);
         let is_short = MapPart::within_chunk(&range).is_some();
+
         let is_large;
         let begun = {
             let mut st = inode.state.lock();
@@ -132,6 +134,7 @@ impl Reader {
             }
             map.loads.covering(&range).map_or_else(|| Ok((map.epoch, map.loads.begin(&range), range)), Err)
         };
+
         let (epoch, load, range) = match begun {
             Ok(begun) => begun,
             Err(mut other) => {
@@ -139,10 +142,12 @@ impl Reader {
                 return Ok(());
             }
         };
+
         self.tables.metrics().vfs_map_reads.inc();
         let part = s.meta.map_part(inode.ino, range).await.map_err(|e| self.delegations.meta_error(&s, e))?;
         // Before the part is added, so that it cannot be evicted before its reader has seen it.
         self.bound_maps();
+
         let mut st = inode.state.lock();
         let published = st.data.map.loads.end(load);
         if st.data.map.epoch == epoch && st.lease.is_held() && !s.is_over() {

@@ -302,6 +302,7 @@ impl World {
         if !all.is_empty() && all.iter().all(|next| next == self) {
             return Err("deadlock");
         }
+
         // The mounts are symmetric, so the second never makes the first request.
         let of_mounts = (0..=usize::from(self.requests > 0)).flat_map(|who| (0..4).map(move |ask| (who, ask)));
         for (who, ask) in of_mounts.chain([(GATEWAY, 1), (GATEWAY, 4)]).filter(|_| self.requests < requests_max) {
@@ -313,6 +314,7 @@ impl World {
                 }
             }));
         }
+
         for (who, mount) in self.mounts.iter().enumerate() {
             if mount.lease.may_cache() && !mount.lease.may_buffer() && self.requests < requests_max {
                 all.push(self.after(|w| {
@@ -337,16 +339,19 @@ impl World {
                     (w.has_queued, w.mounts[who].dirty, w.mounts[who].cached) = (true, true, w.newest);
                 }));
             }
+
             if mount.lease.may_queue() && !mount.lease.is_acquiring() && !self.has_downgraded {
                 all.push(self.after(|w| {
                     w.has_downgraded = true;
                     w.messages.extend(w.mounts[who].lease.begin_downgrade().map(|stamp| (who, Message::EndDowngrade(stamp))));
                 }));
             }
+
             if mount.lease.may_cache() && !mount.lease.is_acquiring() {
                 all.push(self.after(|w| w.messages.extend(w.mounts[who].lease.begin_return().map(|stamp| (who, Message::Yield(stamp))))));
             }
         }
+
         all.extend((!self.has_failed_over).then(|| self.after(|w| w.fail_over(bug))));
         Ok(all)
     }

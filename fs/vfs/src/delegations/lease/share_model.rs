@@ -139,6 +139,7 @@ impl World {
             true => Claim::Name { name: name(part), ino: inode(who), is_dir: false, next: None },
             false => Claim::Bytes { range: at..at + 1, ahead: 1 },
         };
+
         self.stamp += 1;
         let answer = match self.row.claim(session, &claim, Some(self.stamp), 0) {
             Answer::Through | Answer::Recall(_) if rules.bug == Some(Bug::ClaimIgnoresOwner) => Answer::Granted { stamp: self.stamp },
@@ -149,6 +150,7 @@ impl World {
             self.waits(&answer, (who, Message::Claim(part)));
             return;
         };
+
         if rules.bug == Some(Bug::FreeNameBeforeCommit) {
             self.row.end_names(session, [(&name(part), true)].into_iter());
         }
@@ -180,6 +182,7 @@ impl World {
         let (first_name, request) = (name(0), (GATEWAY, message));
         let part = if rules.names { Part::Name(&first_name) } else { Part::Bytes(&(0..1)) };
         let gateway = Asker { session: SessionId(GATEWAY as u64), caching: false };
+
         match message {
             Message::Command => {
                 let answer = if rules.bug == Some(Bug::CommandIgnoresOwner) { Answer::Through } else { self.row.vacate(part) };
@@ -269,6 +272,7 @@ impl World {
             Message::Returned(stamp) => return self.row.answered(SessionId(who as u64), stamp, None),
             _ => unreachable!("only the gateway sends it"),
         };
+
         self.messages.push((who, next));
     }
 
@@ -302,10 +306,12 @@ impl World {
                 w.deliver(who, message, rules);
             })
         };
+
         let mut all: Vec<_> = (0..self.messages.len()).map(deliver).collect();
         if !all.is_empty() && all.iter().all(|next| next == self) {
             return Err("deadlock");
         }
+
         let claims = [(0, 0), (1, 0), (1, 1)].map(|(who, part)| (who, Message::Claim(part)));
         let others =
             [Message::Command, Message::ChangeAll, Message::Look, Message::Read { floor: self.newest[0] }].map(|sent| (GATEWAY, sent));
@@ -315,6 +321,7 @@ impl World {
                 w.messages.push(request);
             }));
         }
+
         for (who, mount) in self.mounts.iter().enumerate() {
             // A mount knows of its own create, and of one that is committed.
             let sees_name = rules.names && self.newest[0] == 1 && (self.committed[0] == 1 || mount.dirty[0].is_some());
@@ -325,6 +332,7 @@ impl World {
                 }));
             }
             let Some(stamp) = mount.lease.usable_share() else { continue };
+
             if sees_name && (mount.may_remove || rules.bug == Some(Bug::RemoveWithoutClaim)) {
                 all.push(self.after(|w| w.remove(who)));
             }
@@ -334,6 +342,7 @@ impl World {
             all.push(self.after(|w| w.commit(who, rules)));
             all.push(self.after(|w| w.deliver(who, Message::Recall(stamp), rules)));
         }
+
         all.extend((!self.has_failed_over).then(|| self.after(|w| w.fail_over(rules))));
         Ok(all)
     }

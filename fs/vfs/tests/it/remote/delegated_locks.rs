@@ -67,6 +67,7 @@ async fn a_lone_mount_sends_no_message_for_10_000_locks_after_the_first() {
     let file = a.file("f").await;
     a.syncfs().await.unwrap();
     assert_eq!(c.messages_during(lock_and_unlock(&a, file, Shared)).await, 1);
+
     let locks = async {
         for at in 0..10_000 {
             let class = if at % 2 == 0 { LockClass::Record } else { LockClass::Flock };
@@ -79,11 +80,13 @@ async fn a_lone_mount_sends_no_message_for_10_000_locks_after_the_first() {
         assert_eq!(lock(&a, rival).await, Ok(WouldBlock));
         assert_eq!(a.test_lock(rival).await.unwrap().map(|held| held.pid), Some(7));
         assert_eq!(join(lock(&a, LockArgs { wait: true, ..rival }), a.close_locks(file.0, 1)).await.0, Ok(Done));
+
         a.announce_close(file.0, file.1).await;
         a.release(file.1);
         a.locks_released(file.0, file.1).await;
         lock_and_unlock(&a, open(&a, "f").await, Exclusive).await;
     };
+
     assert_eq!(c.messages_during(locks).await, 0);
 }
 

@@ -255,6 +255,7 @@ async fn overwriting_and_allocating_files_and_labelling_new_ones_share_commits()
         nodes.push(a.save(ROOT, &n.to_string(), &noise(n, 500)).await);
     }
     a.sync_all().await.unwrap();
+
     let before = c.counts();
     for node in &nodes {
         let file = (*node, a.open_as(*node, libc::O_RDWR | libc::O_TRUNC).await);
@@ -263,6 +264,7 @@ async fn overwriting_and_allocating_files_and_labelling_new_ones_share_commits()
         assert_eq!(a.get(file, 0, 99).await, b"\0\0new\0\0\0\0\0");
         a.close(file).await;
     }
+
     for (n, node) in nodes.iter_mut().enumerate() {
         *node = a.save(ROOT, &format!("new{n}"), b"").await;
         for key in ["user.a", "user.b"] {
@@ -272,9 +274,11 @@ async fn overwriting_and_allocating_files_and_labelling_new_ones_share_commits()
         a.removexattr(*node, name("user.a")).await.unwrap();
         assert_eq!(a.listxattr(*node, || false).await, Ok(vec![name("user.b")]));
     }
+
     a.sync_all().await.unwrap();
     let counts = c.since(before);
     assert!(counts[0] <= 3 && counts[1] == 0, "{counts:?}");
+
     let b = c.mount("b").await;
     assert_eq!(b.contents(ROOT, "99").await, b"\0\0new\0\0\0\0\0");
     assert_eq!(b.listxattr(b.node(ROOT, "new99").await, || false).await, Ok(vec![name("user.b")]));
@@ -402,6 +406,7 @@ async fn a_walk_asks_about_once_per_directory_however_many_files_it_has() {
     for count in [20, 200] {
         let c = Cluster::new(1).await;
         c.tree(count).await;
+
         for job in ["read", "stat", "chown", "remove"] {
             let a = c.mount(job).await;
             let before = c.counts();
@@ -421,6 +426,7 @@ async fn a_walk_asks_about_once_per_directory_however_many_files_it_has() {
                     }
                 }
             }
+
             let reads = c.since(before)[1];
             println!("{job} of {count}: {reads} reads");
             assert!(reads <= if job == "stat" { 80 } else { 45 }, "{job} of {count}: {reads} reads");

@@ -103,6 +103,7 @@ async fn a_closed_file_is_not_locked_although_its_release_comes_later() {
         let (f, g) = (a.file(name).await, open(&b, name).await);
         let attempt = |file| LockArgs { class, wait: false, ..byte(file, 1, 0, Exclusive) };
         assert_eq!(lock(&a, attempt(f)).await, Ok(Done));
+
         // Copies of the descriptor are closed all the time, and the lock stays.
         let closes = async {
             loop {
@@ -115,6 +116,7 @@ async fn a_closed_file_is_not_locked_although_its_release_comes_later() {
             () = closes => {}
             reply = lock(&b, attempt(g)) => assert_eq!(reply, Ok(WouldBlock)),
         }
+
         a.announce_close(f.0, f.1).await;
         let release = async {
             sleep(SECOND / 10).await;
@@ -128,6 +130,7 @@ async fn a_closed_file_is_not_locked_although_its_release_comes_later() {
 async fn a_release_behind_read_ahead_is_awaited_after_a_recall_or_a_stall() {
     let c = Cluster::new(1).await;
     let (a, b) = (c.mount("a").await, c.mount("b").await);
+
     let mut replies = Vec::new();
     for case in ["recall", "stall", "still open"] {
         let writer = a.file(case).await;
@@ -135,6 +138,7 @@ async fn a_release_behind_read_ahead_is_awaited_after_a_recall_or_a_stall() {
         let (node, handle) = (writer.0, a.open_as(writer.0, libc::O_RDONLY).await);
         let attempt = |file| LockArgs { class: LockClass::Flock, wait: false, ..byte(file, 1, 0, Exclusive) };
         assert_eq!(lock(&a, attempt((node, handle))).await, Ok(Done));
+
         a.read_for(ReadArgs { node, handle, offset: 0, len: 16384 }, ReadKind::Fill).await.unwrap();
         if case == "recall" {
             b.put(open(&b, case).await, 0, "new").await;
@@ -143,12 +147,14 @@ async fn a_release_behind_read_ahead_is_awaited_after_a_recall_or_a_stall() {
         if case == "stall" {
             sleep(SECOND).await;
         }
+
         let release = async {
             sleep(if case == "still open" { SECOND } else { SECOND / 25 }).await;
             a.release(handle);
         };
         replies.push(join(lock(&a, attempt(writer)), release).await.0);
     }
+
     assert_eq!(replies, [Ok(Done), Ok(Done), Ok(WouldBlock)]);
 }
 

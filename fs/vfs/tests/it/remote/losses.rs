@@ -185,6 +185,7 @@ async fn an_index_entry_does_not_outlive_the_file_that_was_closed_before_it() {
             sleep(SETTLE).await;
             a.put(on_a, 0, "-").await;
         }
+
         let result = a.make(dir, "result", libc::O_WRONLY).await;
         a.put(result, 0, "result").await;
         close(&a, result).await;
@@ -194,6 +195,7 @@ async fn an_index_entry_does_not_outlive_the_file_that_was_closed_before_it() {
         } else {
             close(&a, on_a).await;
         }
+
         c.lose("0").await;
         assert!(b.get(on_b, 0, 999).await.windows(5).any(|bytes| bytes == b"entry"), "{how}");
         let dir = b.find(ROOT, "results").await.unwrap().attr.node;
@@ -324,17 +326,20 @@ async fn a_crash_right_after_fsync_finds_no_unsynced_record_of_the_file() {
     let memory = Arc::new(Vec::from_iter((0..1 << 16).map(|_| AtomicU64::new(0))));
     let a = c.mount_with("a", 256 << 20, Config { ledger: Ledger::new(memory.clone()), ..Config::default() }).await;
     let (file, directory) = (a.file("f").await, a.mkdir(ROOT, "d").await);
+
     let is_unsynced = || {
         let records = ledger::read(&memory).unwrap();
         records.iter().any(|record| matches!(record, Record::Unsynced { ino, .. } if ino.0 == file.0.0))
     };
     c.net.set_faults(Faults { delay_max: SECOND / 10, ..Faults::default() });
+
     let keep_the_queue_busy = async {
         for number in 0.. {
             a.mkdir(directory, &number.to_string()).await;
             sleep(SECOND / 20).await;
         }
     };
+
     let update = async {
         for round in 0..50 {
             a.put(file, 0, vec![round; 100]).await;
@@ -343,6 +348,7 @@ async fn a_crash_right_after_fsync_finds_no_unsynced_record_of_the_file() {
             assert!(!is_unsynced(), "after round {round}");
         }
     };
+
     tokio::select! {
         () = keep_the_queue_busy => unreachable!(),
         () = update => {}

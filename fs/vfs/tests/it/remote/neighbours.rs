@@ -41,6 +41,7 @@ async fn a_look_at_a_busy_directory_waits_only_for_the_changes_that_it_would_sho
         copy(&writer, dir, "old", 10).await;
         writer.syncfs().await.unwrap();
         reader.find(ROOT, "dir").await.unwrap();
+
         let devices = c.fake.hold(Point::Write);
         copy(&writer, dir, "new", 100_000).await;
         match change {
@@ -52,6 +53,7 @@ async fn a_look_at_a_busy_directory_waits_only_for_the_changes_that_it_would_sho
             "chmod" => _ = writer.setattr(WHO, dir, SetAttrArgs { mode: Some(0o700), ..Default::default() }).await.unwrap(),
             _ => {}
         }
+
         let look = async |mount: &Mount| match looked_up {
             Some(name) => mount.find(dir, name).await.map(|entry| entry.attr),
             None => Some(mount.getattr(dir, None).await.unwrap().attr),
@@ -59,6 +61,7 @@ async fn a_look_at_a_busy_directory_waits_only_for_the_changes_that_it_would_sho
         let mut looking = pin!(look(&reader));
         let early = timeout(SECOND, &mut looking).await;
         assert_eq!(early.is_err(), waits, "{change} {looked_up:?}");
+
         drop(devices);
         let seen = if let Ok(seen) = early { seen } else { looking.await };
         assert_eq!(seen, look(&writer).await, "{change} {looked_up:?}");
@@ -178,17 +181,20 @@ async fn batches_are_written_while_an_earlier_one_commits_and_their_files_can_st
         let c = Cluster::new(1).await;
         c.fake.set_stripe_bytes(1 << 20);
         let mount = c.mount_with("a", 256 * MIB, Config::default()).await;
+
         let flushes = c.fake.hold(Point::Flush);
         for number in 0..55 {
             copy(&mount, ROOT, &number.to_string(), MIB / 4).await;
             tokio::task::yield_now().await;
         }
         soon(c.fake.parked(Point::Flush, 3)).await;
+
         let rewritten = super::open(&mount, "20").await;
         let cut = mount.find(ROOT, "40").await.unwrap().attr.node;
         // Their batches lack the later files, so the changes wait for the commits.
         let mut changes = Box::pin(futures::future::join(mount.put(rewritten, 0, "new"), mount.resize(cut, 100)));
         assert!(tokio::time::timeout(SECOND / 10, &mut changes).await.is_err());
+
         if is_lost {
             c.net.isolate("a");
         }
@@ -196,6 +202,7 @@ async fn batches_are_written_while_an_earlier_one_commits_and_their_files_can_st
         if !is_lost {
             changes.await;
         }
+
         let other = c.mount("b").await;
         for number in 0..55 {
             let found = other.find(ROOT, &number.to_string()).await;

@@ -20,6 +20,7 @@ async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() 
         let a = c.mount("a").await;
         let index = a.file("index").await;
         let other = a.file("other").await;
+
         let devices = c.fake.hold(Point::Write);
         for number in 0..20 {
             let file = a.make(ROOT, &number.to_string(), libc::O_WRONLY).await;
@@ -27,6 +28,7 @@ async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() 
             a.flush(file.1).await.unwrap();
             a.release(file.1);
         }
+
         a.put(index, 0, "done").await;
         let calling = async {
             match call {
@@ -43,8 +45,10 @@ async fn only_a_programs_own_sync_overtakes_the_files_that_were_closed_before() 
             }
         };
         let _ = timeout(SECOND, calling).await;
+
         c.net.isolate("a");
         drop(devices);
+
         let b = c.mount("b").await;
         let stored = b.find(ROOT, "index").await.unwrap().attr.size;
         assert_eq!((stored, b.find(ROOT, "19").await), (if call == "fsync" { 4 } else { 0 }, None), "{call}");
@@ -93,10 +97,12 @@ async fn an_early_entry_does_not_publish_a_write_that_follows_a_longer_queue() {
         let dir = a.mkdir(ROOT, "dir").await;
         let gate = a.file("gate").await;
         a.sync_all().await.unwrap();
+
         let flushes = c.fake.hold(Point::Flush);
         a.put(gate, 0, noise(0, 100_000)).await;
         a.flush(gate.1).await.unwrap();
         tokio::time::sleep(SECOND).await;
+
         let devices = c.fake.hold(Point::Write);
         a.put(index, 0, "busy").await;
         match call {
@@ -105,16 +111,20 @@ async fn an_early_entry_does_not_publish_a_write_that_follows_a_longer_queue() {
             "truncate" => a.resize(index.0, 8).await,
             _ => a.flush(index.1).await.unwrap(),
         }
+
         for number in 0..1100 {
             a.mkdir(dir, &number.to_string()).await;
         }
         let last = a.make(dir, "last", libc::O_WRONLY).await;
         a.put(last, 0, noise(1, 100_000)).await;
         a.flush(last.1).await.unwrap();
+
         futures::future::join(a.put(index, 0, "done"), async { drop(flushes) }).await;
         tokio::time::sleep(SECOND).await;
+
         c.net.isolate("a");
         drop(devices);
+
         let b = c.mount("b").await;
         b.find(ROOT, "dir").await.unwrap();
         b.find(ROOT, "index").await.unwrap();
@@ -134,6 +144,7 @@ async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
         let log = a.file("log").await;
         let later = a.file("later").await;
         let mut expected = b"first".to_vec();
+
         let flushes = c.fake.hold(Point::Flush);
         a.put(log, 0, expected.clone()).await;
         a.flush(log.1).await.unwrap();
@@ -144,6 +155,7 @@ async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
             a.flush(file.1).await.unwrap();
         }
         soon(c.fake.parked(Point::Flush, 1)).await;
+
         a.mkdir(ROOT, "between").await;
         for number in 0..20 {
             let line = noise(number, 1000);
@@ -153,17 +165,20 @@ async fn appends_neither_wait_for_the_batch_of_their_file_nor_join_it() {
             expected.extend(line);
         }
         assert!(timeout(SECOND / 10, a.put(log, 0, "overwrite")).await.is_err());
+
         let devices = c.fake.hold(Point::Write);
         a.put(later, 0, noise(2, 100_000)).await;
         a.flush(later.1).await.unwrap();
         drop(flushes);
         tokio::time::sleep(SECOND).await;
         assert!(a.all(log.0).await == expected);
+
         if is_lost {
             c.net.isolate("a");
             expected.truncate(5);
         }
         drop(devices);
+
         let b = c.mount("b").await;
         b.find(ROOT, "log").await.unwrap();
         assert_eq!(b.find(ROOT, "between").await.is_none(), is_lost);

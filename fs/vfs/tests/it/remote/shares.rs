@@ -254,8 +254,10 @@ async fn work_together(seed: u64) -> [u64; 2] {
     let (mounts, end) = (c.sharers::<3>(RECORD_BYTES as u64).await, (RECORDS * RECORD_BYTES) as u64);
     mounts[0].0.put(mounts[0].1, end - 1, vec![0]).await;
     c.net.set_faults(if seed.is_multiple_of(2) { Faults::lossy() } else { Faults::default() });
+
     let (records, appended, names): ([Record; RECORDS], Cell<u64>, RefCell<Vec<String>>) = Default::default();
     let series: [Cell<u32>; 3] = Default::default();
+
     let program = async |number: usize| {
         let ((mount, file), mut rng) = (&mounts[number % 3], Rng::new(seed * 9 + number as u64));
         for _ in 0..60 {
@@ -297,12 +299,15 @@ async fn work_together(seed: u64) -> [u64; 2] {
             sleep(SECOND / 1000 * rng.below(60) as u32).await;
         }
     };
+
     let restart = async {
         sleep(SECOND / 10 * (3 + seed % 11) as u32).await;
         c.cut_power();
         c.start().await;
     };
+
     timeout(40 * LEASE, join(join_all((0..9).map(&program)), restart)).await.expect("the programs end");
+
     for (mount, file) in &mounts {
         mount.fsync(file.1, false).await.unwrap();
         check_records(mount, *file, &records, 0..RECORDS).await;
