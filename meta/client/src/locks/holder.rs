@@ -223,6 +223,7 @@ impl<Caller> LockHolder<Caller> {
     ) -> Vec<(Caller, LockOutcome)> {
         self.returned.clear();
         let mut answers = Vec::new();
+
         for outcome in outcomes {
             let Some((change, caller)) = self.unanswered.pop_front() else { break };
             if matches!(outcome, LockOutcome::Applied | LockOutcome::Handover) {
@@ -230,13 +231,16 @@ impl<Caller> LockHolder<Caller> {
             }
             answers.push((caller, *outcome));
         }
+
         if granted.is_empty() {
             return answers;
         }
+
         for ino in granted {
             let files = if self.is_all_recalled || self.recalled.contains(ino) { &mut self.returning } else { &mut self.delegated };
             files.insert(*ino, File { used: moment.now, has_changed: false, closing: BTreeMap::new(), waiting: BTreeMap::new() });
         }
+
         // None of these has been sent.
         for (change, caller) in take(&mut self.unanswered) {
             match self.decide(table, change, moment) {

@@ -118,6 +118,7 @@ impl LockTable {
         let mut borders: Vec<u64> = old.iter().chain([&lock]).flat_map(|range| [range.start, range.end + 1]).collect();
         borders.sort_unstable();
         borders.dedup();
+
         let mut new: Vec<Lock> = Vec::new();
         for piece in borders.windows(2) {
             let (start, end) = (piece[0], piece[1] - 1);
@@ -129,8 +130,10 @@ impl LockTable {
             }
         }
         new.retain(|range| range.mode != LockMode::Unlocked);
+
         let count = self.counts.entry(session).or_default();
         *count = *count + new.len() - old.len();
+
         for range in old {
             ranges.remove(&range.start);
         }

@@ -77,6 +77,7 @@ impl Session {
                 state.round_trip = Duration::ZERO;
                 state.holdings.reclaim(&state.commands.changing());
             }
+
             let newest_recall = NewestRecall::default();
             let next = tokio::select! {
                 biased;
@@ -85,6 +86,7 @@ impl Session {
                 never = discovery.prefer_direct(&leader) => match never {},
                 never = self.send_reports(&leader) => match never {},
             };
+
             match next {
                 Ok(next) => leader = next,
                 Err(error) => return error,
@@ -110,6 +112,7 @@ impl Session {
                 files_due = Instant::now() + FILES_INTERVAL_MIN;
                 self.locks.holder.lock().request_report();
             }
+
             let (locks, delegated) = self.lock_update(number);
             let update = {
                 let mut state = self.state.lock();
@@ -126,6 +129,7 @@ impl Session {
                     presence: Appended(presence),
                 }
             };
+
             let suspect_after = self.slow_round_trip().max(SUSPECT_AFTER);
             let successor = async {
                 tokio::time::sleep(suspect_after).await;
@@ -136,6 +140,7 @@ impl Session {
                 sent = self.send_update(leader, update, space.asked) => sent?,
                 next = successor => return next,
             };
+
             newest_recall.tell(|known| *known = newest);
             if leader.is_relayed() {
                 *discovery.relayed_at.lock() = Some(Instant::now());
@@ -239,6 +244,7 @@ impl Session {
             // A gateway holds no grants.
             return std::future::pending().await;
         }
+
         let mut after = 0;
         let (mut backoff, mut was_empty) = (None, false);
         loop {
@@ -247,6 +253,7 @@ impl Session {
                 tokio::time::sleep(backoff.get_or_insert_with(|| self.backoff(2 * RESEND_PAUSE, RESEND_PAUSE_MAX)).pause()).await;
                 continue;
             };
+
             (backoff, was_empty) = (None, polled.recalls.is_empty());
             for (number, callback) in polled.recalls {
                 after = number;

@@ -103,6 +103,7 @@ impl Session {
         let owner = test.lock.owner;
         let since = Instant::now();
         let _listed = test.wait.then(|| OnDrop(move || self.locks.holder.lock().end_wait(owner)));
+
         loop {
             let changed = self.locks.changed(owner.ino).notified();
             let authority = {
@@ -119,6 +120,7 @@ impl Session {
                 }
                 authority
             };
+
             if authority == Authority::Leader {
                 tokio::select! {
                     biased;
@@ -150,6 +152,7 @@ impl Locks for Session {
         if matches!(change, LockChange::Closing(_)) && !self.level.allows(FormatLevel::V4) {
             return Box::pin(std::future::ready(Ok(LockOutcome::Applied)));
         }
+
         let mut holder = self.locks.holder.lock();
         let decided = {
             // The lease is read under the table's lock, so an eviction finds every lock that was granted here.
@@ -162,9 +165,11 @@ impl Locks for Session {
             }
             return Box::pin(std::future::ready(Ok(outcome)));
         }
+
         let (answer, outcome) = oneshot::channel();
         holder.enqueue(change, answer);
         self.beat.notify_one();
+
         Box::pin(async move {
             tokio::select! {
                 biased;

@@ -251,6 +251,7 @@ impl Session {
         let mut backoff = None;
         // Half of a timeout is for the way there and back.
         let mut timeout = (4 * self.state.lock().round_trip).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+
         loop {
             if let Call::Submit(command) = &*call
                 && (numbered.is_none() || self.renumber_retries)
@@ -262,6 +263,7 @@ impl Session {
                 let confirmed = self.state.lock().holdings.downgrades_confirmed();
                 confirmed.await;
             }
+
             let (leader, started) = (self.leader().await?, Instant::now());
             let replaced = self.link.until(|link| (!matches!(link, Link::Ready(now) if now.tenure == leader.tenure)).then_some(()));
             let mut replaced = std::pin::pin!(replaced);
@@ -274,6 +276,7 @@ impl Session {
                 }
                 result = self.attempt(&leader, &call, seq, timeout) => result,
             };
+
             match result {
                 Err(MetaError::NotLeader) => self.beat.notify_one(),
                 Err(MetaError::Evicted) => {
@@ -282,6 +285,7 @@ impl Session {
                 }
                 answer => return answer,
             }
+
             if started.elapsed() >= timeout / 2 {
                 timeout = (2 * timeout).min(TIMEOUT_MAX);
             } else {
@@ -297,12 +301,15 @@ impl Session {
             (state.holdings.begin_call(), seq.map(|seq| state.commands.sequence(seq)))
         };
         let _in_flight = OnDrop(|| self.state.lock().holdings.end_call(ticket));
+
         let request = MetaRequest { key: self.key(leader), wait_ms: (timeout / 2).as_millis() as u32, sequence, call: call.clone() };
         let message = Message::new(&request, Bytes::new()).map_err(|e| MetaError::Invalid(e.to_string()))?;
         if message.head.len() > MESSAGE_BYTES_MAX {
             return Err(MetaError::Invalid(format!("a request of {} bytes is too large", message.head.len())));
         }
+
         let reply = leader.call(SessionService::Meta, message, timeout).await.and_then(|reply| reply.value::<MetaReply>());
+
         let mut state = self.state.lock();
         if state.tenure != leader.tenure {
             return Err(MetaError::NotLeader);
@@ -310,6 +317,7 @@ impl Session {
         let (mut answer, limits) = reply.map_err(|_| MetaError::NotLeader)??;
         state.limits = limits;
         state.accept(call, &mut answer);
+
         if let Call::TakeOver(takeover) = &**call {
             // Under the state's lock, so that the next leader hears of them.
             let mut table = self.table().lock();
