@@ -23,18 +23,21 @@ pub(super) fn check(report: &mut Report) {
             format!("the deleted access key {id} has a time of change")
         });
     }
+
     report.all::<S3Settings>(keys::S3_SETTINGS);
     report.all::<crate::AutomaticCodes>(keys::AUTOMATIC_CODES);
     report.all::<u8>(keys::REPAIR_SHARE);
     report.all::<holdfast_objstore_proto::disks::DiskRecord>(keys::DISK);
     report.all::<holdfast_objstore_proto::outage::OutagePolicy>(keys::OUTAGE_POLICY);
     report.all::<holdfast_objstore_proto::topology::Topology>(keys::TOPOLOGY);
+
     let buckets: BTreeMap<_, _> = report.all::<BucketRecord>(keys::BUCKET).into_iter().collect();
     for (id, row) in report.all::<Reencoding>(keys::REENCODING) {
         report.expect(buckets.get(&id).is_some_and(|bucket| bucket.code == row.code), || {
             format!("the re-encoding {id:02x?} contradicts its bucket")
         });
     }
+
     let maps = report.all::<ClusterMap>(keys::CLUSTER_MAP);
     let secrets = report.all::<Secrets>(keys::CLUSTER_SECRETS);
     let usable = report.all::<UsableOsds>(keys::USABLE_OSDS);

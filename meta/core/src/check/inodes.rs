@@ -67,16 +67,19 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         Orphan::Tail { of } => claims.push(of.0, &Claim::Tail(InodeId(number(key, 0)))),
         Orphan::Parts { .. } => {}
     });
+
     let [mut infos, mut attributes, mut maps] = [keys::INFO, keys::XATTRS, keys::CHUNK].map(Cursor::new);
     let [mut name_rows, mut version_rows, mut emptying] = [keys::NAME_OF, keys::VERSION_OF, keys::EMPTYING].map(Cursor::new);
     let mut openings = Cursor::new(keys::OPENING);
     let has_all_rows = format_level(r.kv).is_ok_and(|level| level.has(Feature::TreeHistory)) && !r.has(&[keys::NAME_PASS]);
     let mut claims = claims.sorted();
+
     let count = r.each(keys::INODE, |r, key, inode: Inode| {
         let (ino, mut claimed) = (InodeId(number(key, 0)), Claimed::default());
         if key.len() != 8 {
             return r.say(format!("key {key:02x?} of the inodes has another form"));
         }
+
         while let Some(claim) = claims.next_of(ino.0.into(), |ino, claim| missing(r, ino, &claim)) {
             claimed.add(r, ino, &inode, claim, usage);
         }
@@ -85,6 +88,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         let versions = u64::from(inode.flags.intersects(InodeFlags::VERSION));
         r.expect(claimed.versions == versions, || format!("the version flag of {ino} is wrong: {} versions name it", claimed.versions));
         claimed.check_name_rows(r, ino, &mut name_rows, has_all_rows);
+
         let mut listed = 0;
         while let Some((_, value)) = version_rows.row_of(r, key) {
             listed += 1;
@@ -94,8 +98,10 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
         }
         let is_consistent = listed == claimed.tree_versions && inode.marks.has_versions == (listed > 0);
         r.expect(is_consistent, || format!("{ino} lists {listed} versions, and {} name it", claimed.tree_versions));
+
         emptying.record_of::<crate::tracking::versions::tree::records::Emptying>(r, key);
         openings.record_of::<crate::tracking::versions::tree::openings::Moment>(r, key);
+
         cookies.check(r, ino, &inode, claimed.names);
         while infos.record_of::<ObjectInfo>(r, key).is_some() {
             r.expect(matches!(inode.kind(), Kind::File | Kind::Dir), || format!("{ino} has an object record and is no file or directory"));
@@ -107,6 +113,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
             usage.check_outside(r, ino, &inode);
         }
     });
+
     claims.finish(|ino, claim| missing(r, ino, &claim));
     [infos, attributes, maps, cookies.rows, name_rows, version_rows, emptying, openings].into_iter().for_each(|rows| rows.finish(r));
     count

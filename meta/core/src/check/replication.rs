@@ -21,12 +21,14 @@ pub(super) fn check(r: &mut Report) {
         let exists = r.get::<Snapshot>(&keys_of(&snapshot)[0]).as_ref() == Some(&snapshot);
         r.expect(exists, || format!("snapshot {} belongs to a replication and does not exist", snapshot.number));
     });
+
     let (mut shown, mut needed) = (BTreeMap::new(), Vec::new());
     r.each(keys::SITE, |r, key, site: Site| {
         let (bucket, exists) = (bucket_of(key), r.has(&keys::bucket(bucket_of(key))));
         r.expect(exists, || format!("{bucket} is replicated and does not exist"));
         shown.extend(site.shown.map(|number| (bucket, number)));
     });
+
     r.each(keys::PINS, |_, _, pins: Pins| needed.extend(pins.points.iter().map(|(_, number)| (pins.bucket, *number))));
     r.each(keys::ROUND, |r, key, round: Round| {
         let bucket = bucket_of(key);
@@ -36,6 +38,7 @@ pub(super) fn check(r: &mut Report) {
             needed.extend([(bucket, from), (bucket, to)]);
         }
     });
+
     r.each(keys::REPLICA, |r, _, Replica { bucket, is_promoted, base, held, .. }| {
         let newest = shown.remove(&bucket);
         r.expect(newest.is_none() == is_promoted, || format!("the replica {bucket} and its newest snapshot disagree"));
@@ -45,6 +48,7 @@ pub(super) fn check(r: &mut Report) {
     for (bucket, number) in needed.into_iter().filter(|point| !points.contains(point)) {
         r.say(format!("the replication of {bucket} needs snapshot {number}, which does not belong to it"));
     }
+
     r.each(keys::COPIED_KEYS, |r, key, _: CopiedKeys| {
         let exists = r.has(&keys::bucket(bucket_of(key)));
         r.expect(exists, || format!("{} has copied keys and does not exist", bucket_of(key)));
@@ -53,6 +57,7 @@ pub(super) fn check(r: &mut Report) {
         let exists = r.has(&keys::bucket(bucket_of(key)));
         r.expect(exists, || format!("{} has promotions and does not exist", bucket_of(key)));
     });
+
     r.count::<BucketSettings>(keys::SOURCE_SETTINGS);
     files(r);
 }

@@ -94,32 +94,39 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, inodes: u64) {
         r.expect(key == meta.id.to_bytes(), || format!("{} is retired under another id", meta.id));
         claims.push(meta.id, Claim::Retired);
     });
+
     let lists_any_size = crate::format_level(r.kv).is_ok_and(|level| level.has(Feature::LargeStripes));
     let small_bytes_max = if lists_any_size { u32::MAX } else { COPIES_BYTES_MAX };
+
     let mut claims = claims.0.sorted();
     r.each(keys::STRIPE, |r, key, stripe: StripeRecord| {
         let (id, mut claimed) = (stripe.meta.id, Claimed::default());
         if key != id.to_bytes() {
             return r.say(format!("key {key:02x?} has the record of {id}"));
         }
+
         while let Some(claim) = claims.next_of(u128::from_be_bytes(id.to_bytes()), |id, claim| missing(r, id, &claim)) {
             r.expect(claimed.add(&stripe, &claim, small_bytes_max), || format!("{id} contradicts a row that refers to it: {claim:?}"));
         }
         let used = claimed.referenced.unwrap_or(0) + protection.check_stripe(r, &stripe, &claimed);
         stats.live += used;
         let live = used + claimed.members.unwrap_or(0);
+
         packs::check_stripe(r, &stripe, &claimed, live, &mut stats);
         r.expect(stripe.live == live && live > 0, || format!("{id} says {} bytes of it are live, {live} are", stripe.live));
         r.expect(claimed.is_missing == (stripe.meta.missing != 0), || format!("{id} and the repair queue disagree"));
         let is_open = r.ok(ids::stripe_is_open(r.kv, id));
         r.expect(is_open != Some(true), || format!("{id} is in use and could be used again"));
     });
+
     claims.finish(|id, claim| missing(r, id, &claim));
     protection.finish(r);
+
     r.count::<Balance>(keys::BALANCE);
     r.count::<holdfast_objstore_proto::scrub::ScrubRecord>(keys::SCRUBS);
     r.count::<holdfast_objstore_proto::scan::CompactionCursor>(keys::COMPACTION_CURSOR);
     r.count::<crate::storage::worn::Listed>(keys::WORN);
+
     r.each(keys::SHARDED, |r, key, listed: crate::storage::sharded::Sharded| {
         let is_complete = crate::storage::sharded::is_complete(r.kv, key, &listed).unwrap_or(false);
         r.expect(is_complete, || format!("the list of the span {key:02x?} lacks a stripe with shards"));
@@ -128,6 +135,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, inodes: u64) {
         let matches = key == summary.first.to_bytes() && crate::storage::scans::matches_records(r.kv, &summary).unwrap_or(false);
         r.expect(matches, || format!("the summary of the span at {} contradicts its stripes", summary.first));
     });
+
     if let Some(found) = r.ok(load::<Stats>(r.kv, &keys::stats())).map(Option::unwrap_or_default) {
         r.expect(found == stats, || format!("the totals say {found:?}, counted are {stats:?}"));
     }

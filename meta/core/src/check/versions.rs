@@ -33,12 +33,15 @@ pub(super) fn check(r: &mut Report, claims: &mut Claims) {
         }
         heads.push(pair(bucket_of(row).into(), head.number), &(row.to_vec(), head));
     });
+
     let mut older = Cursor::new(keys::VERSION);
     heads.sorted().finish(|_, (row, head)| check_key(r, &row, &head, &buckets[&bucket_of(&row)], &mut older, claims));
     older.finish(r);
+
     r.count::<crate::files::paths::Pass>(keys::NAME_PASS);
     r.count::<crate::tracking::finished::Unfinished>(keys::UNFINISHED);
     r.count::<crate::tracking::finished::walk::Walk>(keys::TREE_WALK);
+
     r.each(keys::OLD_VERSIONS, |r, row, _: crate::tracking::usage::OldVersions| {
         let has_versions = crate::tracking::versions::has_any(r.kv, BucketId(bucket_of(row))).unwrap_or(false);
         r.expect(has_versions, || format!("bucket {} counts old versions and has none", bucket_of(row)));
@@ -61,6 +64,7 @@ fn check_key(
 ) {
     let bucket = BucketId(bucket_of(row));
     let (mut has_null, mut has_lock) = (false, false);
+
     let mut add = |r: &mut Report, version: &Version, is_current| {
         has_null |= head.null == Some(version.sequence);
         has_lock |= version.lock != ObjectLock::default();
@@ -72,16 +76,19 @@ fn check_key(
             claims.push(ino.0, &Claim::Version { bucket, is_current });
         }
     };
+
     add(r, &head.current, true);
     let mut is_ordered = head.current.superseded.is_none()
         && (1..=settings.last_sequence).contains(&head.number)
         && head.current.sequence <= settings.last_sequence;
+
     let prefix = keys::versions(bucket, head.number);
     while let Some((key, version)) = older.record_of::<Version>(r, &prefix[1..]) {
         r.expect(key.len() == 20 && !number(&key, 12) == version.sequence, || format!("version {key:02x?} is under another key"));
         is_ordered &= version.sequence < head.current.sequence && version.superseded.is_some();
         add(r, &version, false);
     }
+
     r.expect(is_ordered, || complaint(row, "are out of order"));
     r.expect(head.null.is_none() || has_null, || complaint(row, "lack their null version"));
     r.expect(settings.has_lock || !has_lock, || complaint(row, "cannot have locks"));

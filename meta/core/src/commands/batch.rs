@@ -16,6 +16,7 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
     if steps.len() > BATCH_STEPS_MAX {
         return Ok((Reply::Error(MetaError::Invalid(format!("a batch has at most {BATCH_STEPS_MAX} steps"))), Tx::new(kv)));
     }
+
     let (mut outcomes, mut all) = (Vec::with_capacity(steps.len()), Effects::default());
     let mut unpublished = Vec::new();
     for step in steps {
@@ -23,6 +24,7 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
             outcomes.push(Outcome::Failed(MetaError::PublishRefused("the data of a replacement is not committed".into())));
             break;
         }
+
         // A Publish carries its own timestamps, and the age of its stripes follows the leader's clock.
         let is_publish = matches!(step.change, Change::Publish(_));
         let subject = step.change.subject();
@@ -30,6 +32,7 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
             Some(time) => load::<Inode>(&*kv, &keys::inode(subject))?.map(|before| (before, time)),
             None => None,
         };
+
         let (reply, mut tx) = attempt(kv, if is_publish { ctx } else { Ctx { now: step.at, ..ctx } }, &step.change.clone().into())?;
         let has_failed = matches!(reply, Reply::Error(_));
         if let Some((before, time)) = shared_dir.filter(|_| !has_failed)
@@ -38,10 +41,12 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
             (after.mtime, after.ctime) = if time > before.ctime { (time, time) } else { (before.mtime, before.ctime) };
             dir::put(&mut tx, subject, &after);
         }
+
         commit_into(tx, &mut all)?;
         if has_failed && is_publish {
             unpublished.push(subject);
         }
+
         outcomes.push(match reply {
             Reply::Attr(attr) if is_publish => Outcome::Published { mapped: attr.mapped, change: attr.change },
             Reply::Attr(attr) if matches!(step.change, Change::CreateUnnamed { .. }) => Outcome::Orphaned(attr.ino),
@@ -53,6 +58,7 @@ pub(crate) fn apply<'a>(kv: &'a mut dyn Kv, ctx: Ctx, steps: &[Step]) -> Result<
             break;
         }
     }
+
     let mut tx = Tx::new(kv);
     tx.effects = all;
     Ok((Reply::Batch(outcomes), tx))

@@ -83,6 +83,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Replicati
     use ReplicationChange as C;
     format_level(tx)?.require(Feature::Replication)?;
     bucket::by_id(tx, bucket)?;
+
     match change {
         C::Pin { token, base, point, is_forced } => points::pin(tx, ctx, bucket, *token, *base, *point, *is_forced),
         C::Unpin { token, keep } => points::unpin(tx, ctx, bucket, *token, *keep),
@@ -104,6 +105,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Replicati
         C::Promote { at, settings } => replica::promote(tx, ctx, bucket, *at, settings.as_ref()),
         C::Follow(number) => promotions::follow(tx, bucket, *number),
     }?;
+
     if cfg!(debug_assertions) {
         assert_invariants(tx, bucket, change)?;
     }

@@ -64,11 +64,13 @@ pub(crate) fn change(
         finished::before_emptying(tx, ctx, ino, &mut inode)?;
     }
     finished::before_write(tx, ctx, ino, &mut inode)?;
+
     let number = inode.number + 1;
     let mut net = Net::default();
     if let Some(edited) = edit(tx, &mut Editor { inode: &mut inode, ino, number, net: &mut net })? {
         inode.mapped = orphan::mapped_after(&inode, &net)?;
         stripes::settle(tx, ctx, &net, edited.claimed)?;
+
         inode.number = number;
         inode.mtime = edited.mtime;
         inode.changed(tx, edited.ctime);
@@ -76,6 +78,7 @@ pub(crate) fn change(
         dir::put(tx, ino, &inode);
         object::data_changed(tx, ino)?;
     }
+
     Ok(inode.attr(ino))
 }
 
@@ -163,15 +166,18 @@ fn shrink(tx: &mut Tx, ino: InodeId, inode: &mut Inode, number: u64, size: u64, 
     if size >= inode.size {
         return Ok(());
     }
+
     let (mut from, rest) = ((size / CHUNK as u64) as u32, (size % CHUNK as u64) as u32);
     if rest > 0 {
         chunk::cut(tx, ino, inode, from, rest..CHUNK, net)?;
         from += 1;
     }
+
     let old_end = inode.size.div_ceil(CHUNK as u64) as u32;
     let to = inode.cuts().last().map_or(old_end, |c| c.to.max(old_end));
     let mut now = Allowance { chunks: CUT_CHUNKS_NOW, bytes: FREED_BYTES };
     let left = if from < to { chunk::free(tx, ino, from..to, &mut now, None, net)? } else { None };
+
     if let Body::File { cuts, .. } = &mut inode.body {
         cuts.retain(|c| c.from < from);
         if let Some(last) = cuts.last_mut() {
@@ -181,6 +187,7 @@ fn shrink(tx: &mut Tx, ino: InodeId, inode: &mut Inode, number: u64, size: u64, 
             cuts.push(Cut { from, to, number });
         }
     }
+
     if inode.cuts().len() > CUTS_MAX {
         orphan::reap_a_cut(tx, ino, inode, net)?;
     }

@@ -66,6 +66,7 @@ pub fn new_attr(dir: &Attr, new: &New, now: TimeNs) -> MetaResult<Attr> {
         kind if kind != Kind::Symlink && !new.target.is_empty() => return invalid("only a symlink has a target"),
         _ => {}
     }
+
     let (is_dir, sgid) = (new.kind == Kind::Dir, dir.mode & SGID);
     Ok(Attr {
         ino: new.ino,

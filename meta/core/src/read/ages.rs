@@ -35,6 +35,7 @@ pub fn correct_change_times(command: &mut Command, now: TimeNs, day_ns: TimeNs) 
             *time = now;
         }
     };
+
     match command {
         Command::Publish(publish) | Command::Write(_, publish) => correct(&mut publish.ctime),
         Command::SetAttr { change, .. } | Command::SetAttrAs { change, .. } => change.ctime.iter_mut().for_each(correct),
@@ -69,10 +70,12 @@ pub fn arrivals(
         // The leader's own clock is behind, so the command makes its files look old.
         dirs.extend(split(root_with_rules(kv, subject))?.ok().flatten());
     }
+
     let mut arrivals = Vec::new();
     if dirs.is_empty() || !format_level(kv)?.has(Feature::TreeObjects) {
         return Ok(Ok(arrivals));
     }
+
     let now = for_start(kv, now)?;
     for ino in dirs {
         if split(arrival(kv, ino, now))?.is_ok_and(|arrived| ends_earlier(arrived, now, day_ns)) {

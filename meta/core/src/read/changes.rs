@@ -59,6 +59,7 @@ pub fn changes_since(kv: &dyn KvRead, since: TimeNs) -> Result<Changes, StateErr
         }
         Ok(())
     })?;
+
     each_row(kv, keys::INODE, |ino, value| {
         let inode: Inode = decode(value)?;
         let Some(bucket) = buckets.get_mut(&inode.bucket).filter(|_| inode.nlink > 0 && !inode.is_dir()) else { return Ok(()) };
@@ -69,10 +70,12 @@ pub fn changes_since(kv: &dyn KvRead, since: TimeNs) -> Result<Changes, StateErr
         }
         Ok(())
     })?;
+
     let mut search = PathSearch::new(kv, examples.iter().map(|(ino, ..)| *ino))?;
     while !search.is_done() {
         search.step(kv, usize::MAX)?;
     }
+
     let name = |(ino, bucket, is_new)| Some(ChangedFile { bucket, path: String::from_utf8_lossy(&search.path(ino)?).into(), is_new });
     Ok(Changes {
         buckets: buckets.into_values().filter(|bucket| bucket.is_new || bucket.new_files + bucket.changed_files > 0).collect(),

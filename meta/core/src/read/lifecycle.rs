@@ -56,6 +56,7 @@ pub fn plan_expiry(
     }
     let evaluator = Evaluator::new(kv, bucket, now, day_ns)?;
     let mut step = Expire { bucket, day_ns, versions: Vec::new(), uploads: Vec::new(), pass: pass.clone() };
+
     let cursor = match &pass.cursor {
         PassCursor::Versions { key, below } => split(scan_versions(kv, &evaluator, key, *below, &mut step))?,
         PassCursor::Files { prefixes_done, after } => split(scan_files(kv, &evaluator, *prefixes_done, after.clone(), &mut step))?,
@@ -69,6 +70,7 @@ pub fn plan_expiry(
         }
         PassCursor::Uploads { .. } | PassCursor::Done => Ok(PassCursor::Done),
     };
+
     Ok(cursor.map(|cursor| Some(Expire { pass: Pass { cursor, ..pass.clone() }, ..step })))
 }
 
@@ -129,6 +131,7 @@ fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u6
     if root.is_none() && !Settings::of(kv, step.bucket)?.is_versioned() {
         return scan_files(kv, evaluator, 0, None, step);
     }
+
     let relevant = || evaluator.rules.iter().filter(|rule| rule.current.is_some() || rule.noncurrent.is_some());
     let (mut keys, mut from, mut left) = (Keys::new(kv, step.bucket, root), start.to_vec(), EXPIRE_ITEMS_MAX);
     while let Some(key) = keys.first_from(&from)? {
@@ -140,6 +143,7 @@ fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u6
             (from, left) = (next.to_vec(), left - 1);
             continue;
         }
+
         let history = History::of(kv, step.bucket, root, &key)?;
         let has_noncurrent_rule = relevant().any(|rule| rule.noncurrent.is_some() && key.starts_with(&rule.filter.prefix));
         let below = if key == start { below } else { u64::MAX };
@@ -153,11 +157,13 @@ fn scan_versions(kv: &dyn KvRead, evaluator: &Evaluator, start: &Name, below: u6
                 _ => {}
             }
         }
+
         left -= versions.len().max(1);
         if let Some(last) = versions.last().filter(|_| left == 0 && has_noncurrent_rule) {
             return Ok(PassCursor::Versions { key, below: last.sequence });
         }
         from = successor(&key);
     }
+
     Ok(if root.is_some() { PassCursor::Uploads { after: None } } else { PassCursor::Files { prefixes_done: 0, after: None } })
 }

@@ -83,10 +83,12 @@ impl PathSearch {
                 return Ok(());
             }
             let Ok(parent) = super::parent(kv, dir)? else { return Ok(()) };
+
             if parent == dir {
                 self.roots.insert(dir);
                 return Ok(());
             }
+
             let start = keys::dentry(parent, b"").to_vec();
             let from = cursor.filter(|cursor| cursor.starts_with(&start)).unwrap_or_else(|| start.clone());
             let next = scan(kv, (&from, &keys::end_of(&start)), rows, |key, ino| {
@@ -105,6 +107,7 @@ impl PathSearch {
                 None => self.files.clear(),
             }
         }
+
         for (ino, (parent, name)) in found {
             self.note(ino, parent, name);
         }

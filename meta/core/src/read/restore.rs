@@ -194,6 +194,7 @@ impl Plan<'_> {
         let mut found = None;
         let mut later = None;
         let mut is_misdated = false;
+
         while let Some(version) = versions.next().transpose()? {
             is_deleted.get_or_insert(version.ino.is_none());
             let latest = version.superseded.unwrap_or(self.scope.now).saturating_add(SKEW_MAX_NS);
@@ -209,6 +210,7 @@ impl Plan<'_> {
             is_misdated = date > latest || is_misdated && date > self.scope.now;
             later = Some(version);
         }
+
         let is_file = !records::is_record(history.key());
         let nearest = |version| Some(Choice { version, fit: Fit::Nearest });
         let later = later.filter(|later| is_file && later.ino.is_some());
@@ -218,6 +220,7 @@ impl Plan<'_> {
                 _ => None,
             });
         };
+
         // A file's versions move to a copy at its next write, so the copy's ctime is the end of their contents.
         let inode = dir::inode(kv, ino)?;
         let is_outdated = is_file && tree::is_unseen(&inode) && inode.ctime <= at;
@@ -261,6 +264,7 @@ impl Plan<'_> {
         if is_undeletion && self.is_outdated(history)? {
             return Ok(None);
         }
+
         let fate = match scope.present(&scope.path_of(history.key()))? {
             Ok(Some(_)) if fit == Fit::Older || self.how.target == RestoreTarget::All => return Ok(None),
             _ if fit == Fit::Older => return Ok(Some((Fate::Older, None))),
@@ -274,6 +278,7 @@ impl Plan<'_> {
             },
             Ok(Some(_)) | Err(_) => return Ok(Some((Fate::Blocked, None))),
         };
+
         if !scope.is_visible(history, &version)? {
             return Ok(Some((Fate::Skipped, Some("it belongs to another user; that user or root can restore it"))));
         }
@@ -281,6 +286,7 @@ impl Plan<'_> {
         if (fate == Fate::Overwritten || !is_last) && self.has_foreign_journal(history, Choice { version, fit })? {
             return Ok(Some((Fate::Skipped, Some("SQLite would apply the present journal or log to it; move that away first"))));
         }
+
         let outcome = self.cleared(history, &version, fate)?;
         if outcome.0 == fate && self.lacks_journal(history, Choice { version, fit })? {
             return Ok(Some((Fate::Skipped, Some("its journal or log cannot return, so it would lack commits or be damaged"))));

@@ -38,6 +38,7 @@ pub(super) fn version(
         let aged = super::ages::at_path(kv, record, path, &object.attr, now)?;
         Ok(StoredObject { expiry: lifecycle::expiry(kv, settings, path, &aged, &object.info)?, ..object })
     };
+
     if !has_versions || !is_visible(path) || directories::is_key(path) && !directories::have_versions(kv, settings)? {
         if matches!(wanted, Some(VersionId::Sequence(_))) {
             return Err(MetaError::NoSuchVersion.into());
@@ -45,12 +46,14 @@ pub(super) fn version(
         let (attr, info) = object_at(kv, record, path)?;
         return with_expiry(StoredObject { version: None, lock: None, expiry: None, attr, info });
     }
+
     let key = Key::load(kv, bucket, record, path)?;
     let (id, version, ino) = object_of(key.find(kv, wanted)?, wanted, settings)?;
     let inode = dir::inode(kv, ino)?;
     let info = with_etag(ino, &inode, info(kv, ino)?);
     let lock = settings.has_lock.then_some(version.lock);
     let mut object = StoredObject { version: Some(id), lock, expiry: None, attr: attr_of(ino, &inode), info };
+
     if key.is_current(&version) {
         object = with_expiry(object)?;
     }
@@ -87,6 +90,7 @@ fn cut_short(items: Vec<VersionItem>, key: Name) -> VersionPage {
 pub(super) fn list(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, query: &VersionQuery) -> Done<VersionPage> {
     let is_prefix = |key: &Name| common_prefix(query, key).as_ref() == Some(key);
     let behind = |key: &Name| if is_prefix(key) { keys::after_prefix(key) } else { Some(successor(key)) };
+
     let mut items = Vec::new();
     if let Some(VersionMarker { key, version: version @ Some(_) }) = &query.after
         && key.starts_with(&query.prefix)
@@ -95,13 +99,16 @@ pub(super) fn list(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, que
     {
         add_key(kv, &Key::load(kv, bucket, record, key)?, *version, query, &mut items)?;
     }
+
     let after = query.after.as_ref().map(|after| after.key.clone());
     let mut from = after.as_ref().map_or(Some(Vec::new()), behind).map(|from| from.max(query.prefix.to_vec()));
     let keys_max = query.items_max.saturating_add(1);
     let files = list_in(kv, bucket, &ListQuery { prefix: query.prefix.clone(), delimiter: query.delimiter.clone(), after, keys_max })?;
+
     let mut live = files.items.iter().peekable();
     let mut heads = Keys::new(kv, bucket, None);
     let mut hidden = 0;
+
     while items.len() <= query.items_max
         && let Some(start) = &from
     {
@@ -113,6 +120,7 @@ pub(super) fn list(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, que
             return Ok(cut_short(items, end.clone()));
         }
         let Some(key) = head.into_iter().chain(file).min() else { break };
+
         if !is_visible(&key) {
             hidden += 1;
             let marker = key.slice(..key.len() - 1);
@@ -122,6 +130,7 @@ pub(super) fn list(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, que
             from = Some(successor(&key));
             continue;
         }
+
         let shown = common_prefix(query, &key).unwrap_or(key);
         from = behind(&shown);
         match live.next_if(|item| last_key(item) == shown) {
@@ -135,5 +144,6 @@ pub(super) fn list(kv: &dyn KvRead, bucket: BucketId, record: &BucketRecord, que
             _ => add_key(kv, &Key::load(kv, bucket, record, &shown)?, None, query, &mut items)?,
         }
     }
+
     Ok(page_of(items, query))
 }

@@ -103,6 +103,7 @@ pub(super) fn item(kv: &dyn KvRead, key: &Name, id: VersionId, version: &Version
 fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<VersionPage> {
     let record = bucket::by_id(kv, bucket)?;
     let Some(root) = record.flat_root() else { return super::tree_versions::list(kv, bucket, &record, query) };
+
     let common = |key: &Name| common_prefix(query, key);
     let start = match &query.after {
         None => Some(Vec::new()),
@@ -111,6 +112,7 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<Vers
         Some(VersionMarker { key, .. }) => Some(key.to_vec()),
     };
     let mut from = start.map(|start| start.max(query.prefix.to_vec()));
+
     let (mut keys, mut items) = (Keys::new(kv, bucket, Some(root)), Vec::new());
     while items.len() <= query.items_max
         && let Some(start) = &from
@@ -122,6 +124,7 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<Vers
             continue;
         }
         from = Some(successor(&key));
+
         let history = History::load(kv, bucket, root, &key)?;
         let Some(head) = history.head else { continue };
         let below = match query.after.as_ref().filter(|after| after.key == key).and_then(|after| after.version) {
@@ -134,6 +137,7 @@ fn list_in(kv: &dyn KvRead, bucket: BucketId, query: &VersionQuery) -> Done<Vers
             items.push(item(kv, &key, head.id(&version), &version, version.superseded.is_none())?);
         }
     }
+
     Ok(page_of(items, query))
 }
 

@@ -28,6 +28,7 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     if format_level(tx)? < FormatLevel::V2 {
         return invalid("a cluster of several hosts needs format level 2: run holdfast admin upgrade");
     }
+
     let stored = cluster_map(tx)?.map(|map| map.version);
     if stored.unwrap_or_default() != update.previous {
         return Ok(Reply::Swapped { swapped: false });
@@ -35,6 +36,7 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
     if update.map.version <= update.previous {
         return invalid("a new cluster map needs a higher version");
     }
+
     if update.map.code.needs_level_3() && format_level(tx)? < FormatLevel::V3 {
         return invalid("more than 16 data shards need format level 3: run holdfast admin upgrade");
     }
@@ -58,6 +60,7 @@ pub(crate) fn update(tx: &mut Tx, update: &MapUpdate) -> Done<Reply> {
         None if stored.is_none() => return invalid("the first cluster map needs the cluster's secrets"),
         None => {}
     }
+
     tx.put(vec![keys::CLUSTER_MAP], encode(&update.map));
     tx.put(vec![keys::USABLE_OSDS], encode(&UsableOsds::of(&update.map)));
     Ok(Reply::Swapped { swapped: true })

@@ -40,6 +40,7 @@ pub(crate) fn change(tx: &mut Tx, index: u64, change: CodeChange) -> Done<Reply>
     if format_level(tx)? < FormatLevel::V3 {
         return invalid("codes can change only at format level 3: run holdfast admin upgrade");
     }
+
     match change {
         CodeChange::Begin(code) if tx.get(&[keys::CLUSTER_MAP])?.is_none() => {
             // The `home` of a single process may have been created again with a chosen code.

@@ -21,6 +21,7 @@ pub fn topology(kv: &dyn KvRead) -> Result<Topology, StateError> {
 pub(crate) fn change(tx: &mut Tx, change: &TopologyChange) -> Done<Reply> {
     format_level(tx)?.require(Feature::Topology)?;
     let mut topology = topology(tx)?;
+
     match change {
         TopologyChange::Zone(host, name) => set(&mut topology.zones, *host, name.as_deref().map(zone_name).transpose().or_else(invalid)?),
         TopologyChange::OsdClass(osd, class) => set(&mut topology.osds, *osd, *class),
@@ -49,6 +50,7 @@ pub(crate) fn change(tx: &mut Tx, change: &TopologyChange) -> Done<Reply> {
         topology.zones.retain(|host, _| hosts.contains(host));
         topology.osds.retain(|osd, _| map.osds.contains_key(osd));
     }
+
     topology.version.epoch += 1;
     tx.put(vec![keys::TOPOLOGY], encode(&topology));
     Ok(Reply::Done)

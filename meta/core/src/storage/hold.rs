@@ -206,6 +206,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: HoldChange) -> Done<Reply> {
     level::require_level_3(tx)?;
     let next = Some(crate::read::next_stripe(tx)?);
     let existing = |id| load::<BackupHold>(tx, &key(id)).map(|hold| hold.filter(|hold| !hold.is_released).ok_or(MetaError::NotFound));
+
     let changed = match change {
         HoldChange::Begin { keep_ns, gives_way } => return begin(tx, ctx, keep_ns, gives_way),
         HoldChange::Purge => return Ok(Reply::Reaped { done: purge(tx, ctx)? }),
@@ -222,10 +223,12 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: HoldChange) -> Done<Reply> {
             existing(id)?.map(|hold| BackupHold { end: hold.end.or(next), is_released: true, ..hold })?
         }
     };
+
     tx.put(key(changed.id), encode(&changed));
     if (changed.is_complete || changed.is_released) && tx.get(&keys::hold_pending(changed.id))?.is_some() {
         tx.delete(keys::hold_pending(changed.id));
     }
+
     match change {
         HoldChange::GiveWay { .. } => tx.put(vec![keys::HOLD_GAVE_WAY], encode(&changed)),
         HoldChange::Complete { .. } if gave_way(tx)?.is_some() => tx.delete(vec![keys::HOLD_GAVE_WAY]),
@@ -261,12 +264,14 @@ fn purge(tx: &mut Tx, ctx: Ctx) -> Done<bool> {
     let Some(mut hold) = newest(tx, u64::MAX, |hold| hold.is_released)? else { return Ok(true) };
     let kept = rows(tx, &keys::kept(hold.id, StripeId::default()), &keys::kept(hold.id + 1, StripeId::default()), STRIPES_MAX)?;
     let is_last = kept.len() < STRIPES_MAX;
+
     for (row, _) in kept {
         let record_key = keys::key(keys::STRIPE, &[row.get(9..).unwrap_or_default()]);
         let record: StripeRecord = load(tx, &record_key)?.ok_or_else(|| broken("a hold keeps a stripe that has no record"))?;
         let len = i64::from(record.meta.len);
         tx.delete(row);
         add(&mut hold.bytes, -len)?;
+
         if !assign(tx, hold.id, &record.meta)? {
             if record.home == Home::Shards {
                 tx.delete(record_key);
@@ -279,6 +284,7 @@ fn purge(tx: &mut Tx, ctx: Ctx) -> Done<bool> {
             packs::drop_shards(tx, ctx, record.meta)?;
         }
     }
+
     if is_last {
         tx.delete(key(hold.id));
         if tx.get(&keys::hold_file(hold.id))?.is_some() {

@@ -71,6 +71,7 @@ pub(crate) fn update_summaries(tx: &mut Tx) -> Result<(), StateError> {
     if !tx.has_written(keys::STRIPE..keys::STRIPE + 1) {
         return Ok(());
     }
+
     let mut without_summary = None;
     for (row, _) in tx.written(keys::STRIPE..keys::STRIPE + 1) {
         let id = keys::parse_stripe(&row).ok_or_else(|| broken("a stripe's key has another form"))?;
@@ -82,10 +83,12 @@ pub(crate) fn update_summaries(tx: &mut Tx) -> Result<(), StateError> {
             without_summary = Some(first);
             continue;
         };
+
         let (old, new) = (placement(tx.before(), &row)?, placement(&*tx, &row)?);
         if old == new {
             continue;
         }
+
         let is_replaced = old.is_some() && new.is_some() && format_level(&*tx)?.has(Feature::ScanRecords);
         if is_replaced || summary.witnesses.contains(&id) || new.is_some_and(|new| !new.is_bare()) {
             tx.delete(keys::span(first));

@@ -37,6 +37,7 @@ fn seen(w: &World, bucket: BucketId, key: &str) -> String {
 fn random_request(w: &mut World, bucket: BucketId, rng: &mut Rng) -> bool {
     let key = *rng.pick(&KEYS);
     let ids = w.version_ids(bucket, key);
+
     let change = match rng.below(10) {
         0 | 1 if w.resolve(bucket, key).is_ok() => {
             w.add_marker(bucket, key);
@@ -57,6 +58,7 @@ fn random_request(w: &mut World, bucket: BucketId, rng: &mut Rng) -> bool {
         6 => VersionChange::Delete { condition: Condition::default(), governance: Governance::Respect },
         _ => VersionChange::Delete { condition: Condition::default(), governance: Governance::Bypass },
     };
+
     matches!(w.change_version(bucket, key, *rng.pick(&ids), change), Reply::Error(_))
 }
 

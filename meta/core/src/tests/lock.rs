@@ -90,6 +90,7 @@ fn no_other_command_changes_or_removes_a_locked_version() {
     w.protect(flat.id, ProtectionChange::EnableVersioning);
     w.protect(flat.id, ProtectionChange::Lock(None));
     assert!(!is_locked(w.change_version(flat.id, "k", id, VersionChange::LegalHold(true))));
+
     let before = (w.attr(ino), w.map(ino));
     let (dir, home, other) = (flat.root, w.tree.root, w.file(w.tree.root, "other"));
     let hole = ChangeRange { ino, offset: 0, len: 10, content: RangeContent::Hole, keep_size: true, mtime: 0 };
@@ -109,12 +110,14 @@ fn no_other_command_changes_or_removes_a_locked_version() {
         Command::Protect { bucket: flat.id, change: ProtectionChange::SuspendVersioning },
         Command::ReportClock { elapsed_ns: u64::MAX },
     ];
+
     for is_current in [true, false] {
         for command in &commands {
             assert!(matches!(w.run(command.clone()), Reply::Error(_)), "{command:?} while current is {is_current}");
         }
         let step = Step { at: 0, change: Change::Publish(w.publish(ino, &[(0, 10)])) };
         assert_eq!(w.run(Command::Batch(vec![step])), Reply::Batch(vec![Outcome::Failed(MetaError::NotPermitted)]));
+
         w.serve(Command::ReapOrphan { ino, chunks_max: 10 });
         w.put_version(flat.id, "k");
         w.add_marker(flat.id, "k");

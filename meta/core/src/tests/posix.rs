@@ -134,6 +134,7 @@ fn a_large_range_changes_in_bounded_steps_and_shared_stripes_outlive_their_sourc
 fn holes_and_copies_agree_with_an_array_of_cells() {
     const CELL: u64 = 30_000;
     const CELLS: u64 = 600;
+
     fn cells(w: &World, ino: InodeId) -> Vec<Option<(StripeId, u64)>> {
         let mut cells = vec![None; CELLS as usize];
         for (offset, len, stripe, at) in w.map(ino) {
@@ -143,12 +144,15 @@ fn holes_and_copies_agree_with_an_array_of_cells() {
         }
         cells
     }
+
     let (mut w, mut rng) = (World::new(), Rng::new(1));
     let file = w.file(w.tree.root, "f");
     w.truncate(file, CELLS * CELL);
+
     for round in 0..100 {
         w.write(file, rng.below(CELLS - 100) * CELL, 100 * CELL as u32);
         w.scatter(file, rng.below(CELLS - 100) * CELL, 100, 10, CELL);
+
         let len = 1 + rng.below(CELLS / 2);
         let (from, to, mut expected) = (rng.below(CELLS - len), rng.below(CELLS - len), cells(&w, file));
         let content = if round % 2 == 0 {
@@ -158,6 +162,7 @@ fn holes_and_copies_agree_with_an_array_of_cells() {
             expected.copy_within(from as usize..(from + len) as usize, to as usize);
             RangeContent::Copy { source: file, offset: from * CELL }
         };
+
         change_range(&mut w, file, to * CELL, len * CELL, content);
         assert_eq!(cells(&w, file), expected, "round {round}");
     }

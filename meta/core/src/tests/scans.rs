@@ -42,20 +42,24 @@ fn a_summary_survives_deletions_but_no_other_change_of_its_span() {
     let [witness, deleted, shortened, _] = files(&mut w);
     let summary = scanned(&w);
     record(&mut w, summary);
+
     w.truncate(shortened, 4096);
     w.truncate(deleted, 0);
     w.reap_all(16);
     assert_eq!((stored(&w), scanned(&w).stripes), (Some(scanned(&w)), 3));
+
     let old = records(&w).pop().unwrap();
     let new = Arc::new(StripeMeta { osds: [OsdId(4)].into_iter().collect(), ..(*old).clone() });
     let changes: [&dyn Fn(&mut World); 3] =
         [&|w| _ = w.write(deleted, 0, 1 << 20), &|w| _ = w.serve(Command::SwapStripe { old: old.clone(), new: new.clone() }), &|w| {
             _ = (w.truncate(witness, 0), w.reap_all(16))
         }];
+
     for change in changes {
         let summary = scanned(&w);
         record(&mut w, summary);
         assert_eq!(stored(&w), Some(summary));
+
         change(&mut w);
         assert_eq!(stored(&w), None);
         record(&mut w, summary);

@@ -303,6 +303,7 @@ fn a_listing_of_a_snapshot_ends_its_page_among_later_keys() {
         w.put_ok(bucket, key, 1);
     }
     let tag = w.snapshot("s").tag();
+
     w.checked = false;
     for (n, key) in (0..later).map(|n| format!("later{n:06}")).chain(["m/".into()]).enumerate() {
         if n % 4000 == 0 {
@@ -310,6 +311,7 @@ fn a_listing_of_a_snapshot_ends_its_page_among_later_keys() {
         }
         w.put_ok(bucket, &key, 0);
     }
+
     for (delimiter, wanted) in [("", vec!["m/\0", "m/x", "z"]), ("/", vec!["[m/]", "z"])] {
         for keys_max in [5, 10] {
             let first = w.list(tag.bucket(), "", delimiter, None, keys_max);

@@ -108,6 +108,7 @@ fn versions_follow_the_model() {
         let (mut w, mut rng, mut model) = (World::new(), Rng::new(seed), Model::new());
         let (bucket, mut state) = (w.bucket("flat", Shape::Flat).id, Versioning::Off);
         let mut issued = Vec::new();
+
         for step in 0..120 {
             let key = *rng.pick(&KEYS);
             let versions = model.entry(key).or_default();
@@ -136,6 +137,7 @@ fn versions_follow_the_model() {
                     None
                 }
             };
+
             if let Some((id, ino)) = added {
                 assert_eq!(id == VersionId::Null, state != Versioning::Enabled);
                 assert!(id == VersionId::Null || !issued.contains(&id));
@@ -143,15 +145,18 @@ fn versions_follow_the_model() {
                 versions.retain(|(other, _)| *other != id);
                 versions.insert(0, (id, ino));
             }
+
             // Ids stay unique although the clock stands still or goes back.
             w.now -= rng.below(3) as i64 * 10;
             compare(&w, bucket, &model, &mut rng);
             w.reap_all(8);
         }
+
         for (key, id) in model.iter().flat_map(|(key, versions)| versions.iter().map(move |(id, _)| (key, id))) {
             w.fails(Command::DeleteBucket { name: name("flat") }, MetaError::BucketNotEmpty);
             w.remove_version(bucket, key, *id, Governance::Respect);
         }
+
         assert_eq!(w.run(Command::DeleteBucket { name: name("flat") }), Reply::Done);
         w.reap_all(8);
         assert_eq!((w.stats().inodes, w.stats().live), (1, 0));
@@ -206,17 +211,22 @@ fn listing_reads_the_same_with_one_and_with_a_thousand_old_versions() {
         for deleted in 0..old_versions {
             w.add_marker(bucket, &format!("d/{deleted}-deleted"));
         }
+
         let put = Command::PutObject(w.put(bucket, "a", 100));
         let request = Request { session: w.session, epoch: w.epoch, seq: w.seq + 1, acked: 0, command: put };
         let mut kv = Counting { kv: &mut w.kv, read: 0.into(), written: 0 };
+
         assert_eq!(read::list(&kv, bucket, &ListQuery { keys_max: 1000, ..Default::default() }).unwrap().unwrap().items.len(), 3);
         let list = kv.read.take();
+
         let after = Some(VersionMarker { key: name("a"), version: None });
         let page = VersionQuery { delimiter: Some(name("/")), after, items_max: 2, ..Default::default() };
         assert_eq!(read::list_versions(&kv, bucket, &page).unwrap().unwrap().items.len(), 2);
         let list_versions = kv.read.take();
+
         assert!(read::version(&kv, bucket, &name("a"), None).unwrap().is_ok());
         let get = kv.read.take();
+
         assert!(matches!(apply(&mut kv, w.index + 1, w.now, &request).unwrap(), Reply::PutVersion { .. }));
         (list, list_versions, get, kv.read.take(), kv.written)
     });

@@ -156,6 +156,7 @@ pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inod
             finish_if_quiet(tx, ctx, ino, inode)?;
             found = row(tx, ino)?;
         }
+
         match found {
             Some(row) => {
                 // A file that has been emptied holds nothing of the writer that was cut off.
@@ -171,6 +172,7 @@ pub(crate) fn before_write(tx: &mut Tx, ctx: Ctx, ino: InodeId, inode: &mut Inod
             }
         }
     }
+
     if inode.marks.has_versions {
         tree::separate(tx, ctx, ino, &Selection::All)?;
         *inode = dir::inode(tx, ino)?;
@@ -258,6 +260,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, change: &HistoryChange) -> Done<Repl
     if items > HISTORY_ITEMS_MAX {
         return invalid(format!("the command has more than {HISTORY_ITEMS_MAX} items"));
     }
+
     match change {
         HistoryChange::IndexNames => paths::continue_pass(tx),
         HistoryChange::Finish(files) => {
@@ -289,6 +292,7 @@ fn finish(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, names_left: &mut usi
             inode.marks.is_incomplete = true;
             dir::put(tx, ino, &inode);
         }
+
         let from = row.progress.as_ref().filter(|(of, _)| *of == number).map_or(&[][..], |(_, from)| from);
         for link in paths::links(tx, ino, from, *names_left + 1)? {
             if *names_left == 0 {
@@ -304,6 +308,7 @@ fn finish(tx: &mut Tx, ctx: Ctx, ino: InodeId, number: u64, names_left: &mut usi
             report(tx, ctx, watched.id, &PathChange { path: &path, ino, kind: Kind::File, what: What::Finished, version })?;
         }
     }
+
     tx.delete(keys::unfinished(ino));
     Ok(true)
 }

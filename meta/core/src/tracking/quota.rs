@@ -95,11 +95,13 @@ fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>,
     let mut whole = counted_account(tx, bucket)?;
     let changed = |old: Limits| old.changed(bytes, files);
     let ino = directory_at(tx, &record, path)?;
+
     if ino == record.root {
         whole.usage.limits = changed(whole.usage.limits);
         put_account(tx, bucket, ProjectId::NONE, &whole);
         return Ok(());
     }
+
     crate::commands::replication::check_writable(tx, bucket)?;
     let mut top = dir::open(tx, ino)?;
     if let Some(mut own) = account(tx, bucket, top.project)?.filter(|account| account.root == ino) {
@@ -112,6 +114,7 @@ fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>,
         tx.put(keys::quota_path(bucket, top.project), encode(&QuotaPath(path.clone())));
         return Ok(());
     }
+
     let mut new = Account::new(ino, false);
     new.usage.limits = changed(Limits::default());
     if !new.usage.limits.is_set() {
@@ -121,11 +124,13 @@ fn set(tx: &mut Tx, bucket: BucketId, path: &Name, (bytes, files): (Option<u64>,
         return invalid(format!("a bucket has at most {PROJECTS_MAX} directory quotas"));
     }
     check_not_nested(tx, ino, &top)?;
+
     let project = ProjectId(ids::own_inode(tx)?.0);
     whole.projects += 1;
     put_account(tx, bucket, ProjectId::NONE, &whole);
     put_account(tx, bucket, project, &new);
     tx.put(keys::quota_path(bucket, project), encode(&QuotaPath(path.clone())));
+
     // A directory that a PUT made must not vanish with its last key any more.
     if let Body::Dir { explicit, .. } = &mut top.body {
         *explicit = true;

@@ -157,11 +157,13 @@ impl Step {
         let mut frame = Frame::load(tx, self.bucket, depth)?;
         let (from, to) = (keys::cookie(frame.source, frame.next_cookie), keys::end_of(&keys::cookies(frame.source)));
         let page = rows(&View::of(tx.before(), &self.cloning.snapshot), &from, &to, PAGE)?;
+
         if page.is_empty() {
             tx.delete(keys::job_frame(self.bucket, depth));
             (self.cloning.depth, self.items) = (depth - 1, self.items + 1);
             return Ok(());
         }
+
         if let Some(tree) = self.tree.clone() {
             for (key, value) in page {
                 self.copy_to_path(tx, &tree, &decode(&value)?)?;
@@ -173,6 +175,7 @@ impl Step {
             frame.store(tx, self.bucket, depth);
             return Ok(());
         }
+
         let mut directory = dir::open(tx, frame.dir)?;
         let mtime = directory.mtime;
         for (key, value) in page {
@@ -185,6 +188,7 @@ impl Step {
                 break;
             }
         }
+
         dir::put(tx, frame.dir, &Inode { mtime, ..directory });
         frame.store(tx, self.bucket, depth);
         Ok(())
@@ -218,18 +222,21 @@ impl Step {
         let in_snapshot = self.cloning.snapshot.tag().inode(original);
         let source = private(restore::source(tx.before(), in_snapshot)?)?;
         let has_links = !source.inode.is_dir() && source.inode.nlink > 1;
+
         if has_links && let Some(link) = load::<Link>(tx, &keys::clone_link(self.bucket, original))? {
             let inode = dir::inode(tx, link.copy)?;
             dir::put(tx, link.copy, &Inode { nlink: inode.nlink + 1, ..inode });
             self.note_link(tx, original, link);
             return Ok(link.copy);
         }
+
         let copy = ids::own_inode(tx)?;
         let blank = restore::create(tx, self.ctx, copy, parent, &source)?;
         let mut inode = Inode { bucket: self.bucket, project: ProjectId::NONE, nlink: if blank.is_dir() { 2 } else { 1 }, ..blank };
         if has_links {
             self.note_link(tx, original, Link { copy, names_left: source.inode.nlink });
         }
+
         match inode.kind() {
             Kind::File => self.copy_maps(tx, Partial { source: in_snapshot, copy, next_chunk: 0 }, &source.inode, &mut inode)?,
             Kind::Dir if source.inode.size > 0 => {
@@ -238,6 +245,7 @@ impl Step {
             }
             _ => {}
         }
+
         dir::put(tx, copy, &inode);
         self.files += 1;
         self.bytes += source.info.as_ref().map_or(0, Bytes::len) + source.xattrs.0.values().map(Bytes::len).sum::<usize>();

@@ -140,16 +140,19 @@ fn visit_directory(tx: &mut Tx, ctx: Ctx, job: &mut Job, depth: u32, items_left:
     let mut frame = Frame::load(tx, job.bucket, depth)?;
     let (from, to) = (keys::cookie(frame.dir, frame.next_cookie), keys::end_of(&keys::cookies(frame.dir)));
     let page = rows(tx, &from, &to, PAGE.min(*items_left))?;
+
     if page.is_empty() {
         tx.delete(keys::job_frame(job.bucket, depth));
         *items_left -= 1;
         return Ok(depth - 1);
     }
+
     let (mut directory, mut next_depth) = (dir::open(tx, frame.dir)?, depth);
     for (key, value) in page {
         let (CookieRecord { ino, kind, name }, cookie) = (decode(&value)?, keys::tail_u64(&key).unwrap_or_default());
         let inode: Inode = load(tx, &keys::inode(ino))?.ok_or_else(|| broken(format!("{ino} has a name and no record")))?;
         (frame.next_cookie, *items_left) = (cookie, *items_left - 1);
+
         if inode.is_dir() && inode.size > 0 {
             next_depth += 1;
             Frame { dir: ino, source: ino, next_cookie: 0 }.store(tx, job.bucket, next_depth);
@@ -158,6 +161,7 @@ fn visit_directory(tx: &mut Tx, ctx: Ctx, job: &mut Job, depth: u32, items_left:
         dir::remove(tx, frame.dir, &mut directory, &name, Dentry { ino, cookie, kind }, ctx.now)?;
         job.files += u64::from(dir::drop_link(tx, ino, inode, ctx.now)? == 0);
     }
+
     dir::put(tx, frame.dir, &directory);
     frame.store(tx, job.bucket, depth);
     Ok(next_depth)

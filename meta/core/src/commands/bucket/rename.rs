@@ -19,6 +19,7 @@ pub(super) fn rename(tx: &mut Tx, id: BucketId, name: &Name, policy: Option<&Pol
     if !allow_keys {
         access_keys::check_none_gains(tx, name, Some(&record.name))?;
     }
+
     let mut xattrs = xattr::stored(tx, record.root)?;
     if xattrs.get(XATTR_BUCKET_POLICY) != policy.map(|policy| &policy.old) {
         return invalid("the bucket's policy was changed meanwhile; try again");
@@ -30,6 +31,7 @@ pub(super) fn rename(tx: &mut Tx, id: BucketId, name: &Name, policy: Option<&Pol
         // A hidden attribute changes nothing in the inode.
         xattr::store(tx, record.root, &mut root, &xattrs);
     }
+
     access_keys::replace_bucket(tx, &record.name, Some(name))?;
     codes::stop_following(tx, &record.name)?;
     bucket::set_name(tx, id, name)

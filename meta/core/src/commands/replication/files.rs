@@ -125,11 +125,13 @@ pub fn similar_inode(
             }
             (None, None) => return Ok(None),
         };
+
         let Some((key, sequence)) = version else { return Ok(None) };
         let known = files.history(&view, &key)?.newest(&view, |version| version.sequence <= sequence && version.ino.is_some())?;
         if let Some(same) = known.filter(|known| known.sequence == sequence) {
             return Ok(same.ino);
         }
+
         // The file may have been renamed. The ETag of a mount's file has its inode number, and a copy has the same birth time.
         let number = info.and_then(|info| info.etag).and_then(|etag| u64::from_str_radix(etag.split_once('-')?.0, 16).ok());
         if let Some(number) = number

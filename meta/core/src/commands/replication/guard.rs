@@ -48,6 +48,7 @@ pub(crate) fn check_command(tx: &mut Tx, command: &Command) -> Done<()> {
         },
         _ => return Ok(()),
     };
+
     if may_have_replicas(tx)?
         && let Some(inode) = load::<Inode>(tx, &keys::inode(ino))?
         && readable(tx, inode.bucket)? != inode.bucket

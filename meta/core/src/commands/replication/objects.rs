@@ -46,6 +46,7 @@ impl Receiver {
         let mut settings = Settings::of(tx, self.files.bucket)?;
         let is_tree = self.is_tree_with_versions(tx)?;
         check_version(new, &settings, is_tree)?;
+
         self.change_history(tx, &new.key, |this, tx, history| {
             this.check_lock(tx, &new.key, new.sequence, Some(new))?;
             let mut kept = None;
@@ -58,6 +59,7 @@ impl Receiver {
                 Some(old) => this.discard(tx, history, old)?,
                 None => {}
             }
+
             let ino = match (&new.object, kept) {
                 (None, _) => None,
                 (Some(object), _) if is_tree => Some(this.shared_inode(tx, object, new.is_whole)?),
@@ -73,6 +75,7 @@ impl Receiver {
                     Some(ino)
                 }
             };
+
             let version = Version { sequence: new.sequence, ino, created: new.created, superseded: new.superseded, lock: new.lock };
             history.insert(tx, &mut settings, version, new.is_null, this.ctx.now)
         })
@@ -139,6 +142,7 @@ impl Receiver {
             let mut history = self.files.history(tx, key)?;
             return change(self, tx, &mut history);
         }
+
         let root = self.files.root;
         let Inode { mtime, ctime, body: Body::Dir { flat: true, .. }, .. } = dir::open(tx, root)? else {
             return invalid("a tree bucket has no versions");
@@ -146,6 +150,7 @@ impl Receiver {
         if !(1..=KEY_BYTES_MAX).contains(&key.len()) {
             return invalid("it is not a key");
         }
+
         let mut history = History::load(tx, self.files.bucket, root, key)?;
         change(self, tx, &mut history)?;
         let changed = dir::open(tx, root)?;

@@ -45,17 +45,20 @@ pub(super) fn page(tx: &mut Tx, ctx: Ctx, bucket: BucketId, page: &ReceivedPage)
     if !matches!(receiver.round, Round { number, pages, stage: Stage::Records(_), .. } if (number, pages) == (page.round, page.index)) {
         return outdated();
     }
+
     let members = members(page)?;
     let mut contents = page.contents.iter().zip(members.iter().map(|(stripe, _)| *stripe));
     for record in &page.records {
         receiver.apply(tx, record, &mut contents).map_err(|fail| explain(fail, record))?;
     }
+
     let Receiver { mut round, net, .. } = receiver;
     let claimed = match &page.stripe {
         Some(pack) if members.len() > 1 => packs::claim_members(tx, ctx, bucket, pack, &members, &net)?,
         stripe => stripes::claim(tx, ctx, bucket, stripe.as_slice(), &[])?,
     };
     stripes::settle(tx, ctx, &net, claimed)?;
+
     // A rollback must work in a bucket that is over its quota.
     let is_pull = matches!(round.goal, Goal::Pull { .. });
     let replica = replica::active(tx, bucket)?;
@@ -64,6 +67,7 @@ pub(super) fn page(tx: &mut Tx, ctx: Ctx, bucket: BucketId, page: &ReceivedPage)
     if is_pull && let Some(quota) = Quota::of(tx, &replica)? {
         quota.check_working_tree()?;
     }
+
     round.pages += 1;
     round.traffic.records += page.records.len() as u64;
     round.traffic.data_bytes += page.stripe.as_ref().map_or(0, |stripe| u64::from(stripe.len));
@@ -246,6 +250,7 @@ impl Receiver {
         if inode.kind() != Kind::File {
             return invalid("only a regular file has data");
         }
+
         let complete = load::<Inode>(&View::of(tx.before(), &self.shown.snapshot), &keys::inode(ino))?;
         if complete.is_some() && self.may_be_locked(tx, ino)? {
             match self.round.goal {
@@ -253,9 +258,11 @@ impl Receiver {
                 _ => self.round.rewrites_locked_data = true,
             }
         }
+
         let is_first_change = complete.as_ref().is_some_and(|old| old.number == inode.number);
         let (mapped, cuts) = (inode.mapped, inode.cuts().len());
         contents::receive(tx, Receiving(()), ino, inode, &mut self.net, change)?;
+
         // A large truncation leaves its chunks to the reaper.
         let cut = inode.cuts().get(cuts).map_or(0, |cut| (u64::from(cut.to - cut.from) * CHUNK_BYTES).min(inode.mapped));
         let replaced = (mapped + added + cut).saturating_sub(inode.mapped);

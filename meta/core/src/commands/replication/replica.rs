@@ -224,6 +224,7 @@ pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings
     if replica.base != at || super::round(tx, bucket)?.is_some() {
         return Err(MetaError::Retry("a sync of the replica has begun meanwhile".into()).into());
     }
+
     Site { shown: None, ..Site::or_default(tx, bucket)? }.store(tx, bucket);
     let mut kept = vec![points::existing(tx, bucket, at)?];
     // A pause stops the expiry of points, and a promoted bucket cannot be resumed. The operator may still need any of them.
@@ -233,11 +234,14 @@ pub(super) fn promote(tx: &mut Tx, ctx: Ctx, bucket: BucketId, at: u64, settings
     for point in kept {
         points::store(tx, &points::Point { superseded: None, ..point });
     }
+
     super::promotions::count(tx, ctx, &replica)?;
     crate::tracking::events::resume(tx, ctx, bucket)?;
+
     replica.config.sealed_token = Default::default();
     Replica { is_promoted: true, is_demoted: false, verifying: None, ..replica }.store(tx);
     versions::tree::promoted(tx, ctx, bucket)?;
+
     if let Some(settings) = settings {
         let root = bucket::by_id(tx, bucket)?.root;
         set_hidden_attributes(tx, root, &settings.attributes)?;

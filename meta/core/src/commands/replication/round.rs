@@ -175,13 +175,16 @@ fn finish(tx: &mut Tx, ctx: Ctx, bucket: BucketId, round: &Round, previous: Poin
             return remove_point(tx, bucket, from);
         }
     };
+
     let point = points::take(tx, ctx, bucket, id, Role::Received, asked.at)?;
     if let Some((expected, found)) = expected.zip(point.contents).filter(|(expected, found)| expected != found) {
         let [expected, found] = [expected, found].map(|amount| format!("{} files with {} bytes", amount.files, amount.bytes));
         return invalid(format!("the source has {expected}, but its records add up to {found}; run `holdfast replica sync --resync`"));
     }
+
     let (mut replica, number) = (replica::active(tx, bucket)?, point.snapshot.number);
     Quota::of(tx, &replica)?.map_or(Ok(()), |quota| quota.check_result(point.contents))?;
+
     let is_destructive = previous.contents.zip(point.contents).is_some_and(|(before, after)| round.is_destructive(before, after));
     match previous.role {
         Role::Empty => snapshot::remove(tx, &previous.snapshot)?,
@@ -193,6 +196,7 @@ fn finish(tx: &mut Tx, ctx: Ctx, bucket: BucketId, round: &Round, previous: Poin
             points::supersede(tx, ctx, previous)?;
         }
     }
+
     Site { shown: Some(number), ..Site::or_default(tx, bucket)? }.store(tx, bucket);
     let (common, was_demoted) = (replica.base, replica.is_demoted);
     let unconfirmed = Some(Summary { point: point.snapshot.name, asked, traffic: round.traffic });

@@ -79,6 +79,7 @@ impl Walk<'_> {
             path.push(name.clone());
             dirs.push(directory.ino);
         }
+
         while let Some(&dir) = dirs.last().filter(|_| !self.is_full()) {
             if let Some((key, value)) = rows(self.view, &keys::dentry(dir, &from), &keys::end_of(&keys::dentry(dir, b"")), 1)?.pop() {
                 let entry: Dentry = decode(&value)?;
@@ -92,6 +93,7 @@ impl Walk<'_> {
             } else {
                 dirs.pop();
             }
+
             from = [&path.pop().unwrap_or_default()[..], &[0]].concat();
         }
         Ok(())

@@ -26,9 +26,11 @@ pub(super) fn snapshots(kv: &dyn KvRead, lost: &Lost) -> Result<Vec<Unreadable>,
     if damaged.is_empty() {
         return Ok(Vec::new());
     }
+
     let names = Names::collect(kv, &damaged.keys().map(|(_, file)| *file).collect())?;
     let (mut listed, mut found) = (Vec::new(), Vec::new());
     each(kv, keys::SNAPSHOT, |_, snapshot: Snapshot| listed.push(snapshot))?;
+
     for snapshot in listed {
         let Some(bucket) = load::<BucketRecord>(kv, &keys::bucket(snapshot.bucket))? else { continue };
         let (view, top) = (View::of(kv, &snapshot), [&b".snapshots/"[..], &snapshot.name[..]].concat());

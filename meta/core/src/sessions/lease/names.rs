@@ -155,6 +155,7 @@ mod tests {
             let mut newest = Directory::new();
             let mut queue: Vec<Claim> = Vec::new();
             let mut change = 0;
+
             for step in 0..60 {
                 let [name, to] = [(); 2].map(|()| Name::from(rng.below(5).to_string()));
                 let claim = match newest.get(&name).copied() {
@@ -170,6 +171,7 @@ mod tests {
                 if let Some(late) = queue.get(rng.below(4) as usize).filter(|late| claims.accepts(late)) {
                     claims.record(late);
                 }
+
                 if rng.below(4) == 0 || step == 59 {
                     assert!(queue.iter().flat_map(Claim::names).all(|name| claims.begin_commit(name)));
                     let count = if step == 59 { queue.len() } else { rng.below(queue.len() as u64 + 1) as usize };
@@ -181,6 +183,7 @@ mod tests {
                 }
                 assert_eq!(committed.len() as i64 + claims.size, newest.len() as i64, "seed {seed}");
             }
+
             assert_eq!(claims.count(), 0, "seed {seed}");
         }
     }

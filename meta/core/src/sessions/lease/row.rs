@@ -133,16 +133,19 @@ impl Row {
         if ask != Ask::Change && own.is_some_and(|own| own.called) {
             return Answer::Through;
         }
+
         let is_alone = own.is_some() && self.holds.len() == 1;
         let contended = self.pending + self.proposed + self.traversals > 0 || (new_stamp.is_none() && !is_alone);
         let refused = ask == Ask::Delegate && contended && self.writer() != Some(asker.session);
         let exclusive = !refused && matches!(ask, Ask::Change | Ask::Acquire(Using::Write) | Ask::Delegate);
+
         if self.hides(asker.session) || (exclusive && !is_alone && !self.holds.is_empty()) {
             return self.call_others(asker.session, ask);
         }
         if refused || ask == Ask::Change {
             return Answer::Through;
         }
+
         if let Some(own) = own {
             // An upgrade keeps its stamp, so a release that crosses the reply ends both.
             if exclusive {
@@ -150,6 +153,7 @@ impl Row {
             }
             return Answer::Granted { stamp: own.stamp };
         }
+
         let Some(stamp) = new_stamp.filter(|_| self.pending == 0 && !self.has_callbacks()) else { return Answer::Through };
         if self.proposed > 0 {
             return if matches!(ask, Ask::Acquire(_)) { Answer::Wait } else { Answer::Through };

@@ -174,6 +174,7 @@ impl Row {
         if self.has_unknown_claims() {
             return self.vacate(Part::All);
         }
+
         let is_refused = match (self.claims(session), &self.shares) {
             (Some(claims), Some(shares)) => {
                 claims.count() >= PARTS_MAX || self.holds.len() == 1 && now_ns >= shares.contended_ns + ALONE_NS
@@ -184,12 +185,14 @@ impl Row {
             // The answer to a callback may wait for this claim.
             return own.filter(|own| !own.called).map_or(Answer::Through, |own| self.recall(&[own]));
         };
+
         if !self.is_shared() && !self.holds.is_empty() {
             return self.call_others(session, Ask::Change);
         }
         if let Some(conflict) = self.conflict(session, claim) {
             return conflict;
         }
+
         if own.is_none() {
             self.holds.push(Hold::new(session, Using::Share, new_stamp));
         }

@@ -24,11 +24,13 @@ pub(crate) fn claim_member(tx: &mut Tx, ctx: Ctx, bucket: BucketId, publish: &Pu
     if !member.is_bare() || !format_level(tx)?.has(Feature::LargeStripes) {
         return Ok(None);
     }
+
     let Extent { stripe_offset: at, len, .. } = *extent;
     let is_within = extent.stripe == pack.id && u64::from(at) + u64::from(len) <= pack.len.into();
     if !is_within || !(1..=STRIPE_BYTES_MAX).contains(&len) || **member != StripeMeta::bare(member.id, len) {
         return refused(format!("{} is no member of {}", member.id, pack.id));
     }
+
     let record = match load::<StripeRecord>(tx, &keys::stripe(pack.id))? {
         Some(record) if record.bucket == bucket && record.meta.len == pack.len && may_append(tx, pack.id, at)? => record,
         Some(_) => return refused(format!("{} is not an unused id of this session", pack.id)),
@@ -37,6 +39,7 @@ pub(crate) fn claim_member(tx: &mut Tx, ctx: Ctx, bucket: BucketId, publish: &Pu
             open_pack(tx, ctx, bucket, claimed[&pack.id].meta.clone())?
         }
     };
+
     stripes::take(tx, ctx, member.id)?;
     list_member(tx, pack.id, at, Packed { stripe: member.id, len });
     let live = record.live + u64::from(len);

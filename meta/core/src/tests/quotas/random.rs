@@ -37,9 +37,11 @@ pub(super) fn step(w: &mut World, rng: &mut Rng, uploads: &mut Vec<UploadId>, li
     let mut dirs = vec![(String::new(), w.tree.root)];
     dirs.extend(all.iter().filter(|(_, attr)| attr.kind == Kind::Dir).map(|(path, attr)| (path.clone(), attr.ino)));
     let files: Vec<InodeId> = all.iter().filter(|(_, attr)| attr.kind == Kind::File).map(|(_, attr)| attr.ino).collect();
+
     let ((path, dir), other, entry, size) = (rng.pick(&dirs).clone(), rng.pick(&dirs).1, *rng.pick(&NAMES), 1 + rng.below(100));
     let key = format!("{path}/{entry}").trim_start_matches('/').to_string();
     let (file, upload) = ((!files.is_empty()).then(|| *rng.pick(&files)), (!uploads.is_empty()).then(|| *rng.pick(uploads)));
+
     let command = match (rng.below(20), file, upload) {
         (0, Some(file), _) => Command::Publish(w.publish(file, &[(rng.below(100), size as u32)])),
         (1, Some(ino), _) => Command::Truncate { ino, number: w.attr(ino).number + 1, size, mtime: 0 },
@@ -64,6 +66,7 @@ pub(super) fn step(w: &mut World, rng: &mut Rng, uploads: &mut Vec<UploadId>, li
         }
         (n, ..) => w.create(dir, entry, if n % 2 == 0 { Kind::File } else { Kind::Dir }),
     };
+
     let reply = w.run(command);
     if let Reply::Upload(id) = reply {
         uploads.push(id);
@@ -76,6 +79,7 @@ fn the_counters_equal_a_recount_after_random_commands() {
     let (mut refused, mut crossing, mut compared) = (0, 0, 0);
     for seed in 0..8 {
         let (mut w, mut rng, mut uploads, links) = (World::at_level(FormatLevel::V2), Rng::new(seed), Vec::new(), seed % 2 == 0);
+
         for round in 0..400 {
             if round == seed * 10 {
                 w.serve(Command::RaiseFormatLevel { level: if links { 4 } else { 3 } });
@@ -85,17 +89,20 @@ fn the_counters_equal_a_recount_after_random_commands() {
             refused += usize::from(reply == Reply::Error(MetaError::QuotaExceeded));
             crossing += usize::from(reply == Reply::Error(MetaError::CrossesQuota));
         }
+
         w.checked = true;
         for upload in uploads {
             w.run(Command::AbortUpload { bucket: w.tree.id, upload });
         }
         w.reap_all(16);
         w.count_all();
+
         assert_eq!(w.used(w.tree.id), sum(&tree(&w, w.tree.root, "")), "seed {seed}");
         for (_, _, account) in quota::accounts(&w.kv, None).unwrap().into_iter().skip(1).filter(|_| !links) {
             assert_eq!(w.used_below(account.root), Some(sum(&tree(&w, account.root, ""))), "seed {seed}");
             compared += 1;
         }
     }
+
     assert!(refused > 0 && crossing > 0 && compared > 0, "{refused} {crossing} {compared}");
 }

@@ -99,8 +99,10 @@ fn space_and_rows_level_off_under_hourly_backups_a_schedule_and_steady_load() {
     for chunk in 0..2 {
         w.write(database, chunk * CHUNK_BYTES, 4 * MIB);
     }
+
     w.snapshot("kept");
     assert_eq!(w.schedule(HOUR, 6), Reply::Done);
+
     let mut samples = Vec::new();
     for hour in 0..240 {
         // Each hour overwrites a sixteenth of the database, and replaces 20 small files.
@@ -112,11 +114,13 @@ fn space_and_rows_level_off_under_hourly_backups_a_schedule_and_steady_load() {
         }
         w.remove_files(hour.saturating_sub(1) * 20..hour * 20);
         (0..2).for_each(|chunk| _ = w.compact(database, chunk));
+
         w.pass_time(HOUR);
         assert_eq!(w.run_schedule(), Reply::Done);
         w.back_up(12 * HOUR);
         samples.push([w.stats().bytes, w.rows()]);
     }
+
     assert_eq!(check(&w.kv), [""; 0]);
     let peaks = |hours: Range<usize>| [0, 1].map(|column| samples[hours.clone()].iter().map(|sample| sample[column]).max().unwrap());
     let (middle, last) = (peaks(60..150), peaks(150..240));

@@ -104,6 +104,7 @@ impl Model {
         let (ino, chunk) = (self.pick(Kind::File)?, self.rng.below(2));
         let step = 1 + self.rng.below(2) as usize;
         let pieces = self.w.extents(ino).into_iter().filter(|extent| extent.offset / CHUNK_BYTES == chunk && extent.inline.is_none());
+
         let mut runs = Vec::new();
         // Single blocks with gaps between them split a chunk, and whole extents merge it.
         for extent in pieces {
@@ -119,8 +120,10 @@ impl Model {
                 runs.push(read::WornRun { run, read: (extent.stripe.clone(), 0) });
             }
         }
+
         let bytes = runs.len() as u64 * u64::from(BLOCK);
         let worn = (bytes > 0).then_some(read::Worn { runs, bucket: self.w.tree.id, code: None, bytes, next: None })?;
+
         let relocate = self.w.relocate_of(&worn);
         for run in &relocate.runs {
             self.copied.insert((relocate.stripe.id, run.at / BLOCK), self.content((run.from, run.from_at / BLOCK)));
@@ -166,6 +169,7 @@ fn snapshots_keep_their_contents_through_random_changes_and_give_all_space_back(
         let w = World::new();
         let root = w.tree.root;
         let mut m = Model { w, rng: Rng::new(seed), copied: HashMap::new(), snapshots: Vec::new(), inodes: vec![(root, Kind::Dir)] };
+
         for n in 0..STEPS {
             m.w.checked = n.is_multiple_of(5);
             m.step(n);
@@ -175,15 +179,18 @@ fn snapshots_keep_their_contents_through_random_changes_and_give_all_space_back(
             }
             most_saved = most_saved.max(m.w.saved_rows());
         }
+
         m.w.checked = true;
         for (snapshot, _) in std::mem::take(&mut m.snapshots) {
             m.w.delete_snapshot(&snapshot);
         }
         m.w.purge(Command::Snapshot(SnapshotChange::Purge));
         m.w.reap_all(4096);
+
         let stored = read::stripes(&m.w.kv, None, usize::MAX).unwrap().unwrap().iter().map(|stripe| stripe.id).collect();
         assert_eq!((m.w.saved_rows(), m.reachable()), (0, stored), "seed {seed}");
     }
+
     assert!(compared > 500 && most_saved > 100, "{compared} comparisons, {most_saved} saved rows");
 }
 
@@ -206,12 +213,14 @@ fn clones_keep_their_contents_whatever_happens_to_their_source_and_give_all_spac
         let (home, root) = (w.tree.id, w.tree.root);
         let mut m = Model { w, rng: Rng::new(seed), copied: HashMap::new(), snapshots: Vec::new(), inodes: vec![(root, Kind::Dir)] };
         let mut clones: Vec<(Bucket, Tree)> = Vec::new();
+
         for n in 0..STEPS {
             m.w.checked = n.is_multiple_of(20);
             m.step(n);
             if n % 30 != 29 {
                 continue;
             }
+
             let (snapshot, tree) = match m.snapshots.first().filter(|_| m.rng.below(2) == 0) {
                 Some((snapshot, tree)) => (Some(snapshot.name.clone()), tree.clone()),
                 None => (None, m.tree(root)),
@@ -226,18 +235,22 @@ fn clones_keep_their_contents_whatever_happens_to_their_source_and_give_all_spac
                 m.w.delete_recursively(clones.remove(m.rng.below(4) as usize).0.id);
             }
         }
+
         m.w.delete_recursively(home);
         let (parent, tree) = clones.pop().unwrap();
         let grandchild = m.w.begin_clone(parent.id, None, "grandchild");
         m.w.finish_job(grandchild.id);
         m.w.delete_recursively(parent.id);
+
         for (clone, tree) in clones.into_iter().chain([(grandchild, tree)]) {
             assert_eq!(as_cloned(m.tree(clone.root)), tree, "seed {seed}");
             compared += tree.len();
             m.w.delete_recursively(clone.id);
         }
+
         let stats = m.w.stats();
         assert_eq!((stats.inodes, stats.bytes, stats.staged, crate::check(&m.w.kv)), (0, 0, 0, vec![]), "seed {seed}");
     }
+
     assert!(compared > 100, "{compared} files were compared");
 }

@@ -98,11 +98,13 @@ pub(crate) fn stored_bytes(value: &[u8]) -> u64 {
 /// The caller has checked that the bucket records.
 pub(super) fn append(tx: &mut Tx, ctx: Ctx, bucket: BucketId, new: NewEvent) -> Done<()> {
     let Some(mut log) = Log::of(tx, bucket)? else { return Ok(()) };
+
     let NewEvent { action, path, kind, is_object, content, version } = new;
     let time = ctx.leader_now;
     let incarnation = crate::incarnation(tx)?;
     let details = tx.request.clone();
     let mut event = Event { time, incarnation, details, action, path, kind, is_object, content: None, is_incomplete: false, version };
+
     if let Some(ino) = content {
         let inode = dir::inode(tx, ino)?;
         let info = object::with_etag(ino, &inode, object::info(tx, ino)?);
@@ -113,6 +115,7 @@ pub(super) fn append(tx: &mut Tx, ctx: Ctx, bucket: BucketId, new: NewEvent) -> 
             event.details.headers.retain(|(name, _)| name == TAGS_HEADER || !name.starts_with("holdfast-"));
         }
     }
+
     let value = encode(&event);
     log.bytes = log.bytes.saturating_add(stored_bytes(&value));
     log.oldest.get_or_insert(time);

@@ -27,12 +27,14 @@ pub(crate) fn record_object_changes(tx: &mut Tx, ctx: Ctx, command: &Command) ->
         debug_assert!(is_exempt || !tx.has_changed_keys, "`bucket_of` lacks a command that changes the keys of a flat bucket");
         return Ok(());
     };
+
     if !log::is_recording(tx, bucket)? {
         return Ok(());
     }
     let record = bucket::by_id(tx, bucket)?;
     let is_tree = record.shape == Shape::Tree;
     let is_versioned = Settings::of(tx, bucket)?.is_versioned();
+
     for (key, doomed) in keys_of(tx.before(), bucket, record.flat_root(), command)? {
         if is_tree && key.ends_with(b"/") {
             record_directory(tx, ctx, bucket, &record, &key, command)?;
@@ -43,6 +45,7 @@ pub(crate) fn record_object_changes(tx: &mut Tx, ctx: Ctx, command: &Command) ->
         if is_tree && matches!(command, Command::ChangeVersion { .. }) && deletions::covers(tx, &key)? {
             continue;
         }
+
         let before = History::of(tx.before(), bucket, record.flat_root(), &key)?;
         let after = History::of(tx, bucket, record.flat_root(), &key)?;
         for (action, id, content) in differences(tx, &before, &after, doomed)? {
@@ -138,6 +141,7 @@ fn differences(tx: &Tx, before: &History, after: &History, mut doomed: BTreeSet<
             }
         }
     }
+
     let Some((id, current)) = after.find(tx, None)? else { return Ok(found) };
     // Without versioning, every object has the sequence number 0.
     match before.at(tx.before(), current.sequence)?.filter(|earlier| earlier.ino == current.ino) {

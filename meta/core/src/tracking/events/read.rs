@@ -46,6 +46,7 @@ fn read_page(kv: &dyn KvRead, bucket: BucketId, start: Start) -> Done<Result<Pag
     bucket::by_id(kv, bucket)?;
     let incarnation = crate::incarnation(kv)?;
     let is_replica = log::is_replica(kv, bucket)?;
+
     match start {
         Start::After(cursor) if cursor.bucket != bucket => return Ok(Err(Gap::OtherBucket)),
         Start::After(cursor) if cursor.incarnation != incarnation => return Ok(Err(Gap::Restored)),
@@ -55,6 +56,7 @@ fn read_page(kv: &dyn KvRead, bucket: BucketId, start: Start) -> Done<Result<Pag
         _ => {}
     }
     let Some(log) = Log::of(kv, bucket)?.filter(|log| log.is_wanted() && !is_replica) else { return Ok(Err(Gap::Paused)) };
+
     let next = match start {
         Start::Now => log.next,
         Start::Oldest => log.first.max(log.unbroken_from),

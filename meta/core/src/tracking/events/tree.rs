@@ -21,6 +21,7 @@ pub(crate) fn record_path_change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change
     if !log::is_recording(tx, bucket)? {
         return Ok(());
     }
+
     let PathChange { path, ino, kind, mut version, .. } = *change;
     let action = match change.what {
         What::MovedAway if finished::row(tx, ino)?.is_none() && is_free(tx, bucket, path)? => return Ok(()),
@@ -38,6 +39,7 @@ pub(crate) fn record_path_change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change
             Action::Removed
         }
     };
+
     let has_arrived = matches!(action, Action::Created | Action::Uncovered | Action::Renamed { .. });
     let is_object = match kind {
         Kind::Dir if has_arrived => object::info(tx, ino)?.is_some(),

@@ -40,6 +40,7 @@ pub(super) fn create(tx: &mut Tx, ctx: Ctx, change: &WebhookChange) -> Done<()> 
 
 pub(super) fn set(tx: &mut Tx, ctx: Ctx, change: &WebhookChange) -> Done<()> {
     let mut webhook = webhook(tx, &change.name)?.ok_or(MetaError::NotFound)?;
+
     if let Some((sealed, origin)) = &change.url {
         webhook.endpoint.url = sealed.clone();
         webhook.origin = origin.clone();
@@ -48,12 +49,14 @@ pub(super) fn set(tx: &mut Tx, ctx: Ctx, change: &WebhookChange) -> Done<()> {
         webhook.endpoint.secret = sealed.clone();
     }
     webhook.wants_health = change.wants_health.unwrap_or(webhook.wants_health);
+
     for bucket in &change.added {
         bucket::by_id(tx, *bucket)?;
         webhook.buckets.insert(*bucket);
     }
     webhook.buckets.retain(|bucket| !change.removed.contains(bucket));
     store(tx, &webhook);
+
     if webhooks(tx)?.iter().map(|webhook| webhook.buckets.len()).sum::<usize>() > LISTED_BUCKETS_MAX {
         return invalid(format!("all webhooks together list at most {LISTED_BUCKETS_MAX} buckets"));
     }

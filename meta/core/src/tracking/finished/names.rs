@@ -55,6 +55,7 @@ pub(crate) fn note_name(tx: &mut Tx, ino: InodeId, dir: &Inode, name: &[u8], old
 pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
     let changes = std::mem::take(&mut tx.tree.names);
     let Some((_, Some(watched))) = tx.tree.bucket.take() else { return Ok(()) };
+
     if watched.has_versions && changes.iter().any(|change| change.old.is_some()) {
         openings::begin(tx, ctx, &watched)?;
     }
@@ -65,6 +66,7 @@ pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
             depart(tx, ctx, &watched, path, old, change.new, arrival.and_then(|other| other.path.as_ref()))?;
         }
     }
+
     let mut walks = Vec::new();
     for change in &changes {
         if let (Some(path), Some(new)) = (&change.path, change.new) {
@@ -78,6 +80,7 @@ pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
             }
         }
     }
+
     // Only now, because in an exchange each directory needs the other's earlier walks.
     walks.into_iter().for_each(|(path, purpose)| walk::queue(tx, ctx, watched.id, &path, purpose));
     Ok(())
@@ -86,6 +89,7 @@ pub(crate) fn settle(tx: &mut Tx, ctx: Ctx) -> Done<()> {
 fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, new: Option<Dentry>, to: Option<&Name>) -> Done<()> {
     let inode = dir::inode(tx, old.ino)?;
     let has_new_file = new.is_some_and(|new| new.kind == Kind::File);
+
     // Both times are usually from one mount's clock. If they are not, the entry is kept.
     let is_young = (0..QUIET_NS).contains(&ctx.now.saturating_sub(inode.btime)) && tx.tree.recording != Recording::Restore;
     let cause = match to {
@@ -95,6 +99,7 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
     };
     let removal = Removal { since: ctx.leader_now, at: ctx.now, cause };
     let mut version = None;
+
     if old.kind == Kind::File {
         let row = super::row(tx, old.ino)?;
         let is_transient = |row: &Unfinished| is_young && row.is_new && (0..QUIET_NS).contains(&ctx.leader_now.saturating_sub(row.since));
@@ -105,6 +110,7 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
         if row.is_some() && inode.nlink == 0 {
             tx.delete(keys::unfinished(old.ino));
         }
+
         if !has_new_file {
             version = tree::mark_removed(tx, ctx, watched, path, removal)?;
         }
@@ -127,6 +133,7 @@ fn depart(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &Name, old: Dentry, ne
             walk::queue(tx, ctx, watched.id, path, purpose);
         }
     }
+
     let what = if to.is_some() { What::MovedAway } else { What::Removed };
     report(tx, ctx, watched.id, &PathChange { path, ino: old.ino, kind: old.kind, what, version })
 }

@@ -180,6 +180,7 @@ pub(super) fn arrivals(
 ) -> Result<Vec<(Name, Purpose)>, StateError> {
     let (mut own, mut walks) = (Vec::new(), Vec::new());
     let keeps_formers = watched.has_versions || format_level(kv)?.has(Feature::EventDetails);
+
     if let Some(from) = from.filter(|_| keeps_formers) {
         own = formers(kv, watched.id, from)?;
         let below = key(watched.id, &Purpose::Arrival { from: Vec::new() }, &[from, &b"/"[..]].concat());
@@ -193,6 +194,7 @@ pub(super) fn arrivals(
         own.push((from.clone(), ctx.leader_now));
         own = bounded(kv, watched.id, own)?;
     }
+
     walks.push((to.clone(), Purpose::Arrival { from: own }));
     Ok(walks)
 }
@@ -234,6 +236,7 @@ impl Walk {
         for (key, entry) in &page {
             self.from = [&key[..], b"\0"].concat().into();
             let path = Name::copy_from_slice(key.strip_suffix(b"/").unwrap_or(key));
+
             if path.len() > crate::files::paths::PATH_BYTES_MAX {
                 // The walk does not enter such a directory.
                 if entry.kind == Kind::Dir {
@@ -241,6 +244,7 @@ impl Walk {
                 }
                 continue;
             }
+
             self.report_formers(tx, ctx, watched, &path, *entry)?;
             let mut version = None;
             if entry.kind == Kind::File {
@@ -249,6 +253,7 @@ impl Walk {
                 }
                 version = tree::keep_found(tx, ctx, watched, &path, entry.ino, self.queued)?;
             }
+
             let Purpose::Arrival { .. } = self.purpose else { continue };
             if entry.kind != Kind::File && watched.has_versions {
                 for (former, left) in self.formers_of(&path).into_iter().take(RECORDED_FORMERS_MAX) {

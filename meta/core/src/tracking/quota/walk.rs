@@ -67,6 +67,7 @@ pub(super) fn step(tx: &mut Tx, prefix: &[u8]) -> Done<()> {
     {
         let ino = InodeId(keys::tail_u64(&key).ok_or_else(|| broken("the key of a quota's walk is cut short"))?);
         let walk: Walk = decode(&value)?;
+
         // The directory or the quota may have been removed, and the directory may belong to a newer quota.
         let directory = match load::<Inode>(tx, &keys::inode(ino))? {
             Some(inode) if keys::quota_walk(inode.bucket, project_of(tx, &inode)?, ino) == key => inode,
@@ -76,12 +77,14 @@ pub(super) fn step(tx: &mut Tx, prefix: &[u8]) -> Done<()> {
                 continue;
             }
         };
+
         let entries = kv::rows(tx, &keys::cookie(ino, walk.from), &keys::cookie(ino, walk.to), left + 1)?;
         for (key, entry) in entries.iter().take(left) {
             let CookieRecord { ino: child, kind, .. } = decode(entry)?;
             adopt(tx, child, &directory)?;
             links::note(tx, ino, &directory, Dentry { ino: child, kind, cookie: keys::tail_u64(key).unwrap_or_default() }, 1);
         }
+
         match entries.get(left).and_then(|(next, _)| keys::tail_u64(next)) {
             Some(from) => tx.put(key, encode(&Walk { from, ..walk })),
             None => tx.delete(key),

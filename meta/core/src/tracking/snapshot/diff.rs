@@ -163,6 +163,7 @@ impl Diff {
         if old.kind() != Kind::File || (source, old.number) == (current, new.number) {
             return Ok(Comparison::Same);
         }
+
         let (before, after) = (self.view(kv, Side::Source), self.view(kv, Side::Current));
         let (mut from, mut extents) = (from_chunk, 0);
         for _ in 0..RANGE_CHUNKS_MAX {

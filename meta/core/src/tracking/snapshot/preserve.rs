@@ -72,6 +72,7 @@ pub(crate) fn finish(tx: &mut Tx) -> Result<(), StateError> {
     if !(tx.has_written(families.clone()) || tx.has_written(versions.clone())) || tx.totals()?.snapshots == 0 {
         return Ok(());
     }
+
     let mut owners = Owners::default();
     for (key, exists) in tx.written(families).into_iter().chain(tx.written(versions)) {
         let is_map = key[0] == keys::CHUNK;
@@ -79,6 +80,7 @@ pub(crate) fn finish(tx: &mut Tx) -> Result<(), StateError> {
             continue;
         }
         let Some(snapshot) = owners.target(tx, &key)? else { continue };
+
         match &saved::versions(tx, &key, snapshot..u64::MAX, 2)?[..] {
             [] if !is_map => {
                 let old = tx.before().get(&key)?;

@@ -17,6 +17,7 @@ pub(super) fn step(tx: &mut Tx, ctx: Ctx) -> Done<bool> {
     let previous = super::previous(tx, deleted.bucket, deleted.number)?;
     let (mut held, mut bytes) = (Net::default(), 0);
     let drops_markers = level::has_level_4(tx)?;
+
     for key in saved::keys_under(tx, deleted.number, &[], ROWS_MAX)? {
         let version = saved::versions(tx, &key, deleted.number..deleted.number + 1, 1)?.pop();
         let value = version.ok_or_else(|| broken("a snapshot lists a row that is not saved"))?.value;
@@ -34,7 +35,9 @@ pub(super) fn step(tx: &mut Tx, ctx: Ctx) -> Done<bool> {
             break;
         }
     }
+
     stripes::settle_saved(tx, ctx, &held)?;
+
     if saved::keys_under(tx, deleted.number, &[], 1)?.is_empty() {
         tx.delete(keys::snapshot_deleted(deleted.number));
         super::add(&mut tx.totals()?.snapshots, -1)?;

@@ -119,6 +119,7 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
         return invalid("a restore can only continue its own copy");
     }
     inode.project = unless_gone(dir::open(tx, at.dir))?.project;
+
     let (maps, next) = maps(tx, from, &source.inode, from_chunk)?;
     let mut net = Net::default();
     for (index, pieces) in &maps {
@@ -126,6 +127,7 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
     }
     inode.mapped = orphan::mapped_after(&inode, &net)?;
     stripes::settle(tx, ctx, &net, Default::default())?;
+
     if next.is_some() {
         inode.flags = inode.flags.with(InodeFlags::UNNAMED);
         orphan::add_inode(tx, ino);
@@ -145,6 +147,7 @@ fn copy(tx: &mut Tx, ctx: Ctx, from: InodeId, ino: InodeId, from_chunk: u32, at:
         }
         place(tx, ctx, at, Some((ino, &inode)))?;
     }
+
     dir::put(tx, ino, &inode);
     Ok(Reply::RangeChanged { attr: inode.attr(ino), len: next.map_or(0, u64::from) })
 }
@@ -158,6 +161,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, sourc
         other => (other.clone(), source.inode.size),
     };
     let info: Option<ObjectInfo> = source.info.as_ref().map(|stored| decode(stored)).transpose()?;
+
     if source.inode.kind() == Kind::File && level::format_level(tx)?.has(Feature::StoredCopies) {
         // The ETag of a file that a mount wrote follows from its inode, so the copy has to store it.
         tx.put(keys::info(ino), encode(&crate::commands::object::with_etag(source.ino, &source.inode, info)));
@@ -167,6 +171,7 @@ pub(crate) fn create(tx: &mut Tx, ctx: Ctx, ino: InodeId, parent: InodeId, sourc
     if !source.xattrs.0.is_empty() {
         tx.put(keys::xattrs(ino), encode(&source.xattrs));
     }
+
     let flags = source.inode.flags.without(InodeFlags::VERSION);
     Ok(Inode {
         nlink: 0,
@@ -226,6 +231,7 @@ fn place(tx: &mut Tx, ctx: Ctx, at: &RestoredName, new: Option<(InodeId, &Inode)
     if !(1..=KEY_BYTES_MAX).contains(&at.name.len()) || new.is_some_and(|(_, inode)| !fits(inode)) {
         return invalid("a restore stays in its bucket");
     }
+
     let old: Option<(Dentry, Inode)> = match dir::find(tx, at.dir, &at.name)? {
         Some(entry) => Some((entry, dir::inode(tx, entry.ino)?)),
         None => None,
@@ -234,6 +240,7 @@ fn place(tx: &mut Tx, ctx: Ctx, at: &RestoredName, new: Option<(InodeId, &Inode)
     if parent.nlink == 0 || is_occupied || old.as_ref().map(|(entry, inode)| (entry.ino, inode.number)) != at.expected {
         return Err(MetaError::PreconditionFailed.into());
     }
+
     if is_flat && versions::restore(tx, ctx, parent.bucket, at, new)? {
         return Ok(());
     }

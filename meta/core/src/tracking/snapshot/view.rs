@@ -70,8 +70,10 @@ impl KvRead for View<'_> {
         if !saved::is_covered(from) {
             return self.kv.scan(from, to, visit);
         }
+
         let end = self.end_of_rows(from)?;
         let to = end.as_deref().map_or(to, |end| end.min(to));
+
         let mut split_chunk = None;
         let mut emit = |key: &[u8], value: &[u8]| {
             match keys::parse_chunk(key).filter(|_| key[0] == keys::CHUNK) {
@@ -82,6 +84,7 @@ impl KvRead for View<'_> {
             }
             visit(key, value)
         };
+
         let (mut cursor, mut candidates) = (from.to_vec(), ChangedKeys::new(self.kv, self.bucket, self.number, to));
         while cursor.as_slice() < to {
             let changed = candidates.candidate(&cursor)?;
@@ -91,6 +94,7 @@ impl KvRead for View<'_> {
                 flow
             })?;
             let Some(key) = changed.filter(|_| flow.is_continue()) else { break };
+
             let value = match saved::versions(self.kv, &key, self.number..u64::MAX, 1)?.pop() {
                 Some(version) => version.value.or((self.shows_gaps && key[0] == keys::DENTRY).then(Bytes::new)),
                 None => self.kv.get(&key)?,
@@ -100,6 +104,7 @@ impl KvRead for View<'_> {
                 Some(_) => {}
                 None => candidates.skipped(),
             }
+
             cursor = key;
             cursor.push(0);
         }

@@ -94,8 +94,10 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, wanted: Op
         _ if bucket.shape == Shape::Tree => return invalid("a tree bucket has no versions"),
         _ => {}
     }
+
     let mut history = History::load(tx, id, bucket.root, key)?;
     let found = history.find(tx, wanted)?;
+
     if let VersionChange::Delete { condition, governance } = change {
         check_condition(condition, etag(tx, found.and_then(|(_, version)| version.ino))?)?;
         if let Some((_, version)) = &found {
@@ -103,6 +105,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, id: BucketId, key: &Name, wanted: Op
         }
         return Ok(Reply::VersionRemoved { was_marker: found.is_some_and(|(_, version)| version.ino.is_none()) });
     }
+
     let (version_id, version, ino) = object_of(found, wanted, &settings)?;
     match change {
         VersionChange::Header { name, value } => object::set_header_of(tx, ino, name, value.as_deref())?,

@@ -261,6 +261,7 @@ impl History {
             self.remove(tx, null, Governance::Respect, now)?;
         }
         self.adopt(tx, settings, now)?;
+
         let sequence = settings.next_sequence(tx, self.bucket, now)?;
         let stamp = settings.stamp(tx, now)?;
         let mut earliest = self.head.map_or(0, |head| head.current.created);
@@ -268,6 +269,7 @@ impl History {
             earliest = 0;
         }
         let created = since.map_or(stamp, |since| since.min(stamp).max(earliest));
+
         if let (None, Some(ino)) = (self.root, ino) {
             tree::attach(tx, ino, &self.key, sequence)?;
         }
@@ -282,6 +284,7 @@ impl History {
         if is_null {
             head.null = Some(sequence);
         }
+
         self.head = Some(head);
         self.store(tx, now)?;
         Ok((head.id(&current), replaced.and_then(|null| null.ino)))
@@ -295,12 +298,14 @@ impl History {
             self.head = Some(Head::new(0, current, Some(0)));
             return self.store_entry(tx, now);
         }
+
         // As in `set_lock`, every change raises the bucket's number.
         settings.last_sequence = settings.last_sequence.max(version.sequence);
         let number = settings.next_sequence(tx, self.bucket, now)?;
         if head.number == 0 {
             head.number = number;
         }
+
         if let (None, Some(ino)) = (self.root, version.ino) {
             tree::attach(tx, ino, &self.key, version.sequence)?;
         }
@@ -309,11 +314,13 @@ impl History {
             inode.flags = inode.flags.with(InodeFlags::VERSION);
             dir::put(tx, ino, &inode);
         }
+
         let older = if version.sequence < head.current.sequence { version } else { std::mem::replace(&mut head.current, current) };
         if older.sequence < head.current.sequence {
             let superseded = older.superseded.or(Some(head.current.created));
             tx.put(keys::version(self.bucket, head.number, older.sequence), encode(&Version { superseded, ..older }));
         }
+
         head.null = if is_null { Some(version.sequence) } else { head.null.filter(|null| *null != version.sequence) };
         self.head = Some(head);
         self.store(tx, now)
@@ -324,6 +331,7 @@ impl History {
         lock::check_removal(tx, &version.lock, governance, now)?;
         let mut head = self.head.ok_or_else(|| broken("a version has no head"))?;
         head.null = head.null.filter(|null| *null != version.sequence);
+
         if head.current.sequence == version.sequence {
             self.head = self.below(tx, version.sequence, 1)?.pop().map(|older| {
                 tx.delete(keys::version(self.bucket, head.number, older.sequence));
@@ -336,10 +344,12 @@ impl History {
             tx.delete(keys::version(self.bucket, head.number, version.sequence));
             self.head = Some(head);
         }
+
         if self.head.is_none() && head.number != 0 {
             tx.delete(keys::version_head(self.bucket, &self.key));
         }
         self.store(tx, now)?;
+
         if let (None, Some(ino)) = (self.root, version.ino) {
             tree::detach(tx, ino, &self.key, version.sequence)?;
         } else if let Some(ino) = version.ino {

@@ -169,6 +169,7 @@ pub(crate) fn expire(tx: &mut Tx, ctx: Ctx, step: &Expire) -> Done<Reply> {
     if settings.lifecycle != Some(step.pass.revision) {
         return Ok(Reply::Expired { count: 0 });
     }
+
     let (evaluator, mut count) = (Evaluator::new(tx, step.bucket, ctx.now, step.day_ns)?, 0);
     for (key, sequence) in &step.versions {
         if record.shape == Shape::Tree && settings.is_versioned() && sequence & IS_VERSION != 0 {
@@ -184,6 +185,7 @@ pub(crate) fn expire(tx: &mut Tx, ctx: Ctx, step: &Expire) -> Done<Reply> {
             }
             continue;
         }
+
         if record.shape == Shape::Tree {
             if evaluator.is_path_due(tx, &record, key, *sequence)? {
                 object::delete(tx, ctx, step.bucket, key, &Condition::default())?;
@@ -191,6 +193,7 @@ pub(crate) fn expire(tx: &mut Tx, ctx: Ctx, step: &Expire) -> Done<Reply> {
             }
             continue;
         }
+
         let mut history = History::load(tx, step.bucket, record.root, key)?;
         let Some(version) = history.at(tx, *sequence)? else { continue };
         if !evaluator.is_due(tx, &history, &version)? {
@@ -203,12 +206,14 @@ pub(crate) fn expire(tx: &mut Tx, ctx: Ctx, step: &Expire) -> Done<Reply> {
         }
         count += 1;
     }
+
     for id in &step.uploads {
         if split(upload::open(tx, step.bucket, *id))?.is_ok_and(|upload| evaluator.is_upload_due(&upload.key, upload.created)) {
             upload::abort(tx, step.bucket, *id)?;
             count += 1;
         }
     }
+
     tx.put(keys::lifecycle_pass(step.bucket), encode(&step.pass));
     Ok(Reply::Expired { count })
 }

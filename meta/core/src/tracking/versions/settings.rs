@@ -56,6 +56,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
     if record.name.starts_with(b".") {
         return Err(MetaError::NoSuchBucket.into());
     }
+
     let fits_tree = match change {
         ProtectionChange::Lifecycle(rules) => rules.is_none() || format_level(tx)?.has(Feature::TreeObjects),
         _ => format_level(tx)?.has(Feature::TreeHistory),
@@ -63,6 +64,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
     if record.shape == Shape::Tree && !fits_tree {
         return wrong_state("at this format level, versioning and object lock need a flat bucket; run `holdfast admin upgrade`");
     }
+
     let mut settings = Settings::of(tx, bucket)?;
     let sets_versioning = matches!(change, ProtectionChange::EnableVersioning | ProtectionChange::SuspendVersioning);
     if record.shape == Shape::Tree && sets_versioning && !settings.is_versioned() {
@@ -71,6 +73,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
             walk::queue(tx, ctx, bucket, b"", Purpose::Adoption);
         }
     }
+
     match change {
         ProtectionChange::EnableVersioning => settings.versioning = Versioning::Enabled,
         ProtectionChange::SuspendVersioning if settings.has_lock => {
@@ -97,6 +100,7 @@ pub(crate) fn change(tx: &mut Tx, ctx: Ctx, bucket: BucketId, change: &Protectio
             tx.delete(keys::lifecycle_pass(bucket));
         }
     }
+
     if settings.has_lock || settings.lifecycle.is_some() {
         trusted_time::start(tx, ctx.now)?;
     }

@@ -79,6 +79,7 @@ impl Comparison {
         let root = bucket::by_id(kv, self.point.bucket)?.flat_root();
         let binds = |lock: ObjectLock| lock.legal_hold == Some(true) || lock.retention.is_some_and(|kept| kept.until_ms > time_ms);
         let mut worst = LockChange::None;
+
         for record in records {
             let (key, sequence) = match record {
                 Record::Version(version) => (&version.key, version.sequence),
@@ -88,6 +89,7 @@ impl Comparison {
             let find = |view: &View| -> Done<_> { Ok(History::of(view, self.point.bucket, root, key)?.at(view, sequence)?) };
             let Some(old) = find(&base)?.filter(|old| binds(old.lock)) else { continue };
             let new = find(&point)?;
+
             if let Some(copy) = new.filter(|new| new.ino != old.ino) {
                 match old.ino.zip(copy.ino).filter(|_| root.is_none()) {
                     Some((before, after)) if dir::inode(&base, before)?.size == dir::inode(&point, after)?.size => {
@@ -104,6 +106,7 @@ impl Comparison {
                 None => return Ok(LockChange::Vanished),
             }
         }
+
         Ok(worst)
     }
 }

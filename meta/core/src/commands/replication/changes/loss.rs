@@ -98,8 +98,10 @@ impl Comparison {
                 let Some(ino) = row.and_then(|key| saved::owner(&key)) else { return Ok(Measurement { is_complete: true, ..at }) };
                 at.ino = ino;
             }
+
             let old = inode_in(lister.old.as_ref(), at.ino)?;
             let new = inode_in(Some(&lister.new), at.ino)?;
+
             at.within = match (old, new, at.within) {
                 (Some(old), Some(new), Some((chunk, is_counted))) => {
                     lister.next_difference(at.ino, &old, &new, chunk)?.map(|(chunk, difference)| {
@@ -118,6 +120,7 @@ impl Comparison {
                 }
                 (None, ..) => None,
             };
+
             if at.within.is_none() {
                 at.ino = InodeId(at.ino.0 + 1);
             }

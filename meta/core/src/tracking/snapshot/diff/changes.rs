@@ -89,6 +89,7 @@ impl Diff {
         wanted: impl Fn(InodeId) -> bool,
     ) -> Result<Vec<(InodeId, Listed)>, StateError> {
         let (mut found, mut rows_left, mut end) = (Vec::new(), NEAR_ROWS, file.0);
+
         // Scans only go forward, so the nearest directories come first in windows that grow backwards.
         let starts = (0..=NEAR_INODES.ilog2()).map(|power| file.0.saturating_sub(1 << power));
         for start in starts {
@@ -106,6 +107,7 @@ impl Diff {
                 break;
             }
         }
+
         Ok(found)
     }
 }

@@ -284,6 +284,7 @@ pub(crate) fn check_at(
     requester: Requester,
 ) -> Done<Verdict> {
     const FOREIGN_DIRECTORY: &str = "a directory that would have to return belongs to another user or group";
+
     let ino = version.ino.ok_or(MetaError::NoSuchVersion)?;
     let kind = dir::inode(kv, ino)?.kind();
     let former = Access::of(kv, ino)?;
@@ -291,6 +292,7 @@ pub(crate) fn check_at(
     let user = requester.user();
     let deepest = way.iter().rev().find_map(|ancestor| ancestor.live).unwrap_or(record.root);
     let mut parent = Access::of(kv, deepest)?;
+
     if let Some(user) = user {
         if !owns(user, former.uid) || !is_reachable(kv, &way, user)? || !parent.allows(user, WRITE | SEARCH) {
             return Ok(Err("you may not create it in its directory"));
@@ -299,6 +301,7 @@ pub(crate) fn check_at(
             return Ok(Err("only an administrator restores a device"));
         }
     }
+
     let mut narrowed = Vec::new();
     let mut missing = Vec::new();
     let mut changes_group = false;
@@ -326,6 +329,7 @@ pub(crate) fn check_at(
         parent = access.clone();
         missing.push((ancestor.formers.first().copied(), access));
     }
+
     let mut access = former.clone();
     let mut replaced = None;
     let mut changes_owner = false;
@@ -349,6 +353,7 @@ pub(crate) fn check_at(
             replaced = Some(entry.ino);
         }
     }
+
     match user {
         Some(user) if kind == Kind::Dir => {
             let Some(remade) = remade_by(user, &parent, &access, level) else { return Ok(Err(FOREIGN_DIRECTORY)) };
@@ -358,6 +363,7 @@ pub(crate) fn check_at(
         _ if !requester.is_administrator() => access.mode &= !SET_ID_BITS,
         _ => {}
     }
+
     let is_limited = access.mode != former.mode || access.uid != former.uid || former.exceeds(&access, READ | WRITE | SEARCH);
     Ok(Ok(Clearance { narrowed, missing, access, replaced, is_limited, changes_group, changes_owner }))
 }
@@ -385,6 +391,7 @@ fn narrow(
     for &record in formers {
         let former = Access::of(kv, record)?;
         let present = narrowed.clone().map_or_else(|| Access::of(kv, live), Ok)?;
+
         // Only the groups of the requesting user are known.
         let owner = requester.user().filter(|user| user.uid == present.uid && level.has(Feature::TeamRestores));
         let could_read = former.least(Grantee::User(present.uid)) & (READ | SEARCH) == READ | SEARCH
@@ -396,6 +403,7 @@ fn narrow(
         } else if !could_read {
             return Ok(Err(UNKNOWN_OWNER_BELOW_LEVEL_9));
         }
+
         if !present.exceeds(&former, READ | SEARCH) {
             continue;
         }

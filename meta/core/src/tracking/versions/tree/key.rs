@@ -41,6 +41,7 @@ impl Key {
         if history.object() == file {
             return Ok(Key { history, file, pending: None });
         }
+
         let (recorded_sequence, recorded_time) = history.head.map_or((0, 0), |head| (head.current.sequence, head.current.created));
         let (id, created) = match file {
             None => (VersionId::Sequence(PROVISIONAL | recorded_sequence), recorded_time),
@@ -54,6 +55,7 @@ impl Key {
             }
             Some(ino) => (VersionId::Sequence(provisional_id(kv, ino)?), dir::inode(kv, ino)?.ctime.max(recorded_time)),
         };
+
         let version = Version { sequence: u64::MAX, ino: file, created, superseded: None, lock: ObjectLock::default() };
         Ok(Key { history, file, pending: Some((id, version)) })
     }

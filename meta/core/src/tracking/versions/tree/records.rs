@@ -166,16 +166,19 @@ pub(crate) fn keep(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], ino: I
     if path.len() > crate::files::paths::PATH_BYTES_MAX || !is_wanted && !is_needed(tx, watched.id, &key)? {
         return Ok(());
     }
+
     let mut mtime = inode.mtime;
     if let Some(before) = load::<Inode>(tx.before(), &keys::inode(ino))?.filter(|_| inode.is_dir() && inode.nlink == 0) {
         mtime = emptying(tx, ino, &before)?.map_or(before.mtime, |row| row.mtime);
     }
+
     let mut history = History::in_tree(tx, watched.id, &key)?;
     let now = ctx.leader_now;
     let has_dates = level::has_undelete(tx)?;
     let since = if has_dates { arrival(tx, watched, path, ino, &inode, removal.since)? } else { inode.btime };
     let xattrs = recorded_xattrs(tx, ino)?;
     let follows_at_once = |marker: &Version| !has_dates || since.saturating_sub(marker.created) < QUIET_NS;
+
     match history.below(tx, u64::MAX, 2)?[..] {
         [marker, Version { ino: Some(copy), .. }] if follows_at_once(&marker) && is_like(tx, &inode, &xattrs, copy)? => {
             dir::put(tx, copy, &Inode { mtime, ..dir::inode(tx, copy)? });
@@ -193,6 +196,7 @@ pub(crate) fn keep(tx: &mut Tx, ctx: Ctx, watched: &Watched, path: &[u8], ino: I
             history.push_dated(tx, &mut settings, (Some(copy), ObjectLock::default()), false, Some(since), now)?;
         }
     }
+
     history.push_dated(tx, &mut settings, (None, ObjectLock::default()), false, Some(removal.since), now)?;
     history.note_departure(tx, removal.at, removal.cause)
 }

@@ -120,21 +120,25 @@ pub(crate) fn change(
     let Some(watched) = versioned_key(tx, bucket, path)?.filter(|_| is_visible) else {
         return change_null(tx, ctx, bucket, path, wanted, change);
     };
+
     let mut key = Key::load(tx, bucket, &watched.record, path)?;
     if !change.is_restore() && key.is_ambiguous(tx, wanted)? {
         return Err(MetaError::Invalid("this provisional id fits several versions; list them for their final ids".into()).into());
     }
     let mut found = key.find(tx, wanted)?;
+
     if found.is_some() && found == key.pending && !matches!(change, VersionChange::Header { .. }) {
         key.record(tx, ctx, &watched)?;
         found = key.current();
     }
+
     if let VersionChange::Delete { condition, governance } = change {
         object::check_condition(condition, etag(tx, found.and_then(|(_, version)| version.ino))?)?;
         let Some((id, version)) = found else { return Ok(Reply::VersionRemoved { was_marker: false }) };
         let was_current = key.is_current(&version);
         key.history.remove(tx, &version, *governance, ctx.now)?;
         events::record_deleted_version(tx, ctx, bucket, path, id, was_current && version.ino.is_some())?;
+
         if was_current {
             follow_history(tx, ctx, &watched, &mut key.history, version.ino.is_none())?;
         }
@@ -145,11 +149,14 @@ pub(crate) fn change(
             key.history.remove(tx, &head.current, Governance::Respect, ctx.now)?;
             events::record_deleted_version(tx, ctx, bucket, path, head.id(&head.current), false)?;
         }
+
         records::drop_implicit(tx, ctx, bucket, path)?;
         return Ok(Reply::VersionRemoved { was_marker: version.ino.is_none() });
     }
+
     let mut settings = Settings::of(tx, bucket)?;
     let (id, version, mut ino) = object_of(found, wanted, &settings)?;
+
     match change {
         VersionChange::Header { name, value } if directories::is_key(path) => {
             object::set_header_of(tx, ino, name, value.as_deref())?;

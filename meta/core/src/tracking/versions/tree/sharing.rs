@@ -131,6 +131,7 @@ pub(crate) fn separate_some(tx: &mut Tx, ctx: Ctx, separation: &Separation) -> D
     if source.number != separation.number || versions.is_empty() {
         return Ok(Reply::Done);
     }
+
     let (copy, mut inode) = match separation.progress {
         Some((copy, _)) => (copy, contents::file(tx, copy)?),
         None => blank_copy(tx, ctx, ino, ino)?,
@@ -138,6 +139,7 @@ pub(crate) fn separate_some(tx: &mut Tx, ctx: Ctx, separation: &Separation) -> D
     if !is_unseen(&inode) || (inode.bucket, inode.size, inode.number) != (source.bucket, source.size, 0) {
         return invalid("a separation can only continue its own copy");
     }
+
     let from = separation.progress.map_or(0, |(_, from)| from);
     if from != MAP_COPIED {
         let (maps, next) = maps(tx, ino, &source, from)?;
@@ -153,11 +155,13 @@ pub(crate) fn separate_some(tx: &mut Tx, ctx: Ctx, separation: &Separation) -> D
             return Ok(Reply::RangeChanged { attr: inode.attr(copy), len: next.into() });
         }
     }
+
     for (key, sequence) in &versions {
         let mut history = History::in_tree(tx, source.bucket, key)?;
         let version = history.at(tx, *sequence)?.ok_or_else(|| broken(format!("{ino} refers to a version that does not exist")))?;
         history.move_to(tx, version, copy, ctx.leader_now)?;
     }
+
     Ok(if versions.len() < HISTORY_ITEMS_MAX {
         Reply::Done
     } else {

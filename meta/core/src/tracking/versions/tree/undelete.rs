@@ -41,6 +41,7 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
     let mut undelete = Undelete::begin(tx, ctx, watched, key, version, requester)?;
     undelete.has_implicit_parents = matches!(requester, Requester::S3) && level::format_level(tx)?.has(Feature::UncoveredDirectories);
     let access = undelete.clearance.as_ref().map(|clearance| &clearance.access);
+
     let path = key.slice_ref(key.strip_suffix(b"\0").unwrap_or(key));
     if requester.overwrites()
         && dir::inode(tx, ino)?.kind() == Kind::Symlink
@@ -48,6 +49,7 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
     {
         return undelete.link_record(tx, parent, &name, &path, ino, None).map(drop);
     }
+
     let spot = object::locate_path(tx, &watched.record, &path)?;
     if directories::is_key(key) {
         let directory = undelete.directory_of_key(tx, spot, version.created)?;
@@ -56,11 +58,13 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
     if spot.found.is_some() && (!requester.overwrites() || records::is_record(key)) {
         return Err(MetaError::Exists.into());
     }
+
     let original = dir::inode(tx, ino)?;
     let parent = undelete.make_parents(tx, &spot, version.created)?;
     if records::is_record(key) {
         return undelete.link_record(tx, parent, &spot.name, &records::path_of(key), ino, access).map(drop);
     }
+
     let replaced = undelete.clearance.as_ref().and_then(|clearance| clearance.replaced);
     let is_limited = undelete.clearance.as_ref().is_some_and(|clearance| clearance.is_limited);
     let loses_capability = original.flags.intersects(InodeFlags::CAPABILITY)
@@ -69,6 +73,7 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
     let is_new_version = !matches!(requester, Requester::S3);
     let loses_s3_acl = is_new_version && replaced.map_or(Ok(false), |present| has_other_s3_acl(tx, ino, present))?;
     let differs = undelete.clearance.is_some() && (is_limited || loses_capability || loses_s3_acl);
+
     let own = Selection::One { key: key.clone(), sequence: version.sequence };
     if !is_unseen(&original) || differs && versions_of(tx, ino, 2)?.len() > 1 {
         separate(tx, ctx, ino, &own)?;
@@ -79,6 +84,7 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
         separate(tx, ctx, ino, &own)?;
         tx.delete(keys::orphan(ino));
     }
+
     let mut inode = dir::inode(tx, ino)?;
     match access {
         Some(access) => access.apply(tx, ino, &mut inode)?,
@@ -91,6 +97,7 @@ pub(super) fn place(tx: &mut Tx, ctx: Ctx, watched: &Watched, key: &Name, versio
     if loses_s3_acl {
         object::set_header_of(tx, ino, ACL_HEADER, None)?;
     }
+
     undelete.link(tx, parent, &spot.name, ino, inode)
 }
 
@@ -191,11 +198,13 @@ impl<'a> Undelete<'a> {
         if let Some(access) = access {
             access.apply(tx, ino, &mut inode)?;
         }
+
         if self.has_implicit_parents && inode.is_dir() {
             inode.body = Body::dir(parent, false, false);
             // The key `directory/` stays deleted.
             tx.delete(keys::info(ino));
         }
+
         let limits = records::take_limits(tx, ino, &mut inode)?;
         records::note_return(tx, ino)?;
         self.link(tx, parent, name, ino, inode)?;
