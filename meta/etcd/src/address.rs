@@ -37,6 +37,7 @@ impl FromStr for Address {
         if text.contains('@') {
             return Err("the address takes no user or password; use --etcd-user and --etcd-password-file");
         }
+
         let (mut tls, mut prefix, mut endpoints) = (None, None, Vec::new());
         for mut item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
             if let Some((scheme, rest)) = item.split_once("://") {
@@ -50,6 +51,7 @@ impl FromStr for Address {
                 }
                 item = rest;
             }
+
             let (authority, path) = item.split_once('/').unwrap_or((item, ""));
             let path = path.trim_matches('/');
             if path.contains(|c: char| c.is_whitespace() || c.is_control() || "?#:".contains(c)) {
@@ -58,8 +60,10 @@ impl FromStr for Address {
             if !path.is_empty() && *prefix.get_or_insert(path) != path {
                 return Err("the endpoints name different prefixes");
             }
+
             endpoints.push(endpoint(authority).ok_or("an endpoint is HOST[:PORT], with an IPv6 address in brackets")?);
         }
+
         if endpoints.is_empty() {
             return Err("write http://HOST:PORT/PREFIX");
         }

@@ -21,12 +21,14 @@ impl Applier {
             let (commands, waiters): (Vec<_>, Vec<_>) = log.next_batch().await.into_iter().map(|p| (p.command, p.reply)).unzip();
             let now_ns = holdfast_meta_log::next_stamp(self.cursor.position.now_ns, log.config.clock.wall_ns());
             let (batch, mut start) = (Bytes::from(encode(&Batch { now_ns, commands })), 0);
+
             let entries = loop {
                 let (head, end) = (self.cursor.position, batch.len().min(start + record_bytes));
                 let record =
                     Record { previous_hash: head.hash, first: start == 0, last: end == batch.len(), payload: batch.slice(start..end) };
                 let mut next = self.cursor.clone();
                 let entries = next.advance(&record)?;
+
                 let put = log.etcd.put(&record_name(next.position.record), encode(&record));
                 match log.swap(term, HEAD, encode(&head), encode(&next.position), vec![put]).await {
                     Ok(true) => (self.cursor, start) = (next, end),
@@ -38,6 +40,7 @@ impl Applier {
                     break entries;
                 }
             };
+
             for (waiter, reply) in waiters.into_iter().zip(self.apply(&entries)?) {
                 drop(waiter.send(Ok(reply)));
             }

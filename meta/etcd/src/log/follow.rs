@@ -66,6 +66,7 @@ impl Applier {
         let (log, changed, mut watcher) = (self.log.clone(), Arc::new(Notify::new()), JoinSet::new());
         watcher.spawn_on(watch(log.etcd.clone(), changed.clone()), &log.etcd.runtime);
         let mut first_failure = None;
+
         loop {
             let step = self.step().await;
             let obstacle = match step {
@@ -77,6 +78,7 @@ impl Applier {
                     return Ok(term);
                 }
             };
+
             log.note_contact(obstacle.as_ref());
             if log.is_single() && first_failure.get_or_insert_with(Instant::now).elapsed() > 2 * log.etcd.takeover_wait() {
                 return Err(obstacle.unwrap_or_else(|| Error::Fatal("another process leads the metadata in etcd".into())));
