@@ -122,6 +122,7 @@ pub(super) fn raft_config(own: &Config) -> Result<openraft::Config> {
         enable_leader_restore: Some(false),
         ..openraft::Config::default()
     };
+
     if own.group.is_some() {
         // `group` decides on elections, leases, handovers and purges. openraft's heartbeats only carry the commit index.
         config.enable_elect = false;
@@ -133,5 +134,6 @@ pub(super) fn raft_config(own: &Config) -> Result<openraft::Config> {
         // A follower that has lost entries must not stop the leader.
         config.allow_log_reversion = Some(true);
     }
+
     config.validate().map_err(failed)
 }

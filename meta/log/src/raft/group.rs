@@ -105,6 +105,7 @@ pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config:
         changing: Mutex::default(),
         closed: Mutex::default(),
     });
+
     local.spawn(&local.runtime, local.clone().track_raft());
     local.spawn(&local.runtime, local.clone().watch_storage());
     local.spawn(&local.runtime, local.clone().append_in_rounds(proposed));
@@ -113,12 +114,14 @@ pub(super) fn start(log: Arc<RaftLog>, peers: Arc<Peers>, home: PathBuf, config:
     if rejoining {
         local.spawn(&heartbeats, local.clone().rejoin());
     }
+
     let watched = local.clone();
     heartbeats.spawn(async move {
         watched.log.ended().await;
         watched.resign(None, "the log has stopped").await;
         watched.publish_stop();
     });
+
     network.serve(Service::Entries, Arc::new(handler::RaftHandler(Arc::downgrade(&local))));
     let _entered = heartbeats.enter();
     network.serve(Service::Raft, Arc::new(handler::RaftHandler(Arc::downgrade(&local))));

@@ -74,12 +74,14 @@ pub async fn force_sole_member(wal: &Arc<Wal>, config: &Config) -> Result<()> {
     let members = Membership::new(vec![[config.node].into()], nodes).map_err(failed)?;
     let by_clock = (wal.clock.wall_ns() / 1_000_000_000).saturating_sub(GENERATIONS_FROM_S);
     let (done, durable) = tokio::sync::oneshot::channel();
+
     let (vote, entries, about) = {
         let mut s = wal.state.lock();
         let last = s.window.last().ok_or_else(|| Error::Refused("this node has no copy of the metadata to recover from".into()))?;
         let known = term_of(s.vote.map_or(last.leader_id, |vote| vote.leader_id));
         let next = u32::try_from((generation(known) + 1).max(by_clock)).map_err(|_| failed("the clock is too far in the future"))?;
         let term = Term { number: u64::from(next) << 32, leader: config.node };
+
         let now_ns = s.now_ns.max(1);
         let command = config.recover.clone().map(|bytes| Payload::Normal(Command { now_ns, bytes }));
         let mut entries = Vec::new();
@@ -88,10 +90,12 @@ pub async fn force_sole_member(wal: &Arc<Wal>, config: &Config) -> Result<()> {
             entries.push(StoredEntry::from_raft(&entry, now_ns));
             s.window.push(entry).map_err(failed)?;
         }
+
         (s.vote, s.committed) = (Some(candidate_vote(term)), s.window.last());
         let about = About { index_max: s.window.next_index() - 1, entries: entries.len() as u64 };
         (StoredVote::from(candidate_vote(term)), Entries { committed: s.committed.map(Into::into), entries }, about)
     };
+
     wal.begin(kind::VOTE, record::encode(&vote), About::default(), Done::Nobody).map_err(failed)?;
     wal.begin(kind::ENTRIES, record::encode(&entries), about, Done::Wake(done)).map_err(failed)?;
     durable.await.map_err(failed)?.map_err(failed)

@@ -166,14 +166,17 @@ fn a_blocked_apply_thread_does_not_stop_the_heartbeats() {
         g.join().await;
         g.join().await;
         g.converge().await;
+
         for i in 0..3 {
             g.cut_power(i);
             let group = raft::Group { heartbeats: heartbeats.handle().clone(), ..g.group(i) };
             g.hosts[i].log = Some(g.hosts[i].open(|config| config.group = Some(group)).await.unwrap());
         }
+
         let log = g.log(0);
         let all_answer = || log.members().iter().all(|member| member.caught_up);
         until("the learners answer", || all_answer().then_some(())).await;
+
         for _ in 0..5 {
             // Expires every acknowledgement. Only a new round of heartbeats renews them.
             g.hosts[0].clock.suspended_ns.fetch_add(2_000_000_000, Ordering::SeqCst);
@@ -240,6 +243,7 @@ async fn a_voter_with_a_new_address_restores_the_quorum() {
 async fn a_short_lag_is_served_from_the_log_and_a_long_one_by_a_snapshot() {
     let mut g = Members::new(9, 3).await;
     g.log(0).propose("keep these bytes".into()).await.unwrap();
+
     for _ in 0..6 {
         g.cut_power(2);
         g.write(6).await;
@@ -248,20 +252,24 @@ async fn a_short_lag_is_served_from_the_log_and_a_long_one_by_a_snapshot() {
     }
     assert!(g.hosts[0].config.metrics.checkpoints() > 1);
     assert_eq!(g.hosts[2].config.metrics.snapshots_installed(), 0);
+
     g.cut_power(2);
     g.write(60).await;
     g.start(2).await;
     until("the image is durable", || g.hosts[2].machine.live().installed).await;
+
     // The first restart finds a state ahead of its log. Later ones rewrite a log with held entries from both sides of the image.
     for _ in 0..6 {
         g.reboot(2).await;
         g.write(8).await;
         g.converge().await;
     }
+
     g.log(0).propose("free".into()).await.unwrap();
     let (_, term) = g.leader().await;
     g.set_voters(2..3).await;
     assert_eq!(g.leader_after(term).await.0, 2);
+
     g.write(40).await;
     g.converge().await;
     assert!((0..3).all(|i| g.log(i).kept().first > 100), "every member trims its log");
@@ -331,8 +339,10 @@ fn run_with_faults(seed: u64) -> Vec<(u64, i64, Bytes)> {
         let (mut rng, size) = (Rng::new(seed), 3 + 2 * (seed % 2));
         let mut g = Members::new(seed, size as usize).await;
         g.net.set_faults(Faults::lossy());
+
         let (sender, results) = std::sync::mpsc::channel();
         let mut refused = Vec::new();
+
         for step in 0..400 {
             if step % 25 == 24 {
                 inject_fault(&mut g, &mut rng).await;
@@ -342,6 +352,7 @@ fn run_with_faults(seed: u64) -> Vec<(u64, i64, Bytes)> {
                 tokio::spawn(async move { drop(sender.send((command.clone(), log.propose_in(term, command).await))) });
             }
             sleep(SECOND / 10).await;
+
             for (command, result) in results.try_iter() {
                 match result {
                     Ok(_) => g.acknowledged.push(command),
@@ -351,6 +362,7 @@ fn run_with_faults(seed: u64) -> Vec<(u64, i64, Bytes)> {
             }
             (0..g.hosts.len()).for_each(|i| assert_eq!(g.log(i).leadership().stopped, None));
         }
+
         g.net.heal();
         g.net.set_faults(Faults::default());
         assert!(g.converge().await.iter().all(|command| !refused.contains(command)));

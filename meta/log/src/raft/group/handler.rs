@@ -41,6 +41,7 @@ impl Local {
         if !self.peers.update(|view, _| view.admit(sender, address, term, matches!(request, Request::Heartbeat))) {
             return Err(Error::Refused("one of the two nodes holds metadata from before a forced recovery".into()));
         }
+
         match request {
             Request::Heartbeat => Ok(self.peers.update(|view, now| view.heartbeat(term, now))),
             Request::Release { successor } => {

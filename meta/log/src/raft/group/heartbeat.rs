@@ -24,6 +24,7 @@ const DRAIN_POLL: Duration = Duration::from_millis(5);
 impl Local {
     pub(super) async fn send_heartbeats(self: Arc<Self>) {
         let (mut unconfirmed_ticks, mut stepped_down) = (0, Term::default());
+
         loop {
             let changed = self.peers.leadership.changed();
             // Read before the view: the view learns of a victory first.
@@ -32,6 +33,7 @@ impl Local {
                 view.ticks_without_progress = view.ticks_without_progress.saturating_add(1);
                 (view.lead.as_ref().map(|lead| lead.term), view.has_lease(now))
             });
+
             unconfirmed_ticks = if term.is_some() && !confirmed { unconfirmed_ticks + 1 } else { 0 };
             if unconfirmed_ticks > UNCONFIRMED_TICKS_MAX {
                 drop(self.resign(None, "a majority of the voters does not answer"));
@@ -46,6 +48,7 @@ impl Local {
                 stepped_down = ended;
                 tokio::spawn(self.clone().step_down(ended));
             }
+
             let _ = timeout(INTERVAL, changed).await;
         }
     }

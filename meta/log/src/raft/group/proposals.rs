@@ -28,6 +28,7 @@ impl Local {
         if bytes.len() > COMMAND_BYTES_MAX {
             return Err(Error::Refused(format!("a command of {} bytes; the largest is {COMMAND_BYTES_MAX}", bytes.len())));
         }
+
         let admission = async {
             let permit = self.log.in_flight.acquire().await.ok()?;
             self.log.room().await.ok().map(|()| permit)
@@ -38,12 +39,14 @@ impl Local {
             self.during(term, std::future::pending::<()>()).await;
             return Err(self.not_leader());
         }
+
         self.log.wal.metrics.proposals.inc();
         let (responder, committed, reply) = ProgressResponder::new();
         let write = async {
             self.proposals.send(Proposal { term, bytes, responder, committed }).await.ok()?;
             reply.await.ok()
         };
+
         match self.during(term, write).await.flatten() {
             Some(Ok(done)) => Ok(done.data),
             Some(Err(ClientWriteError::ForwardToLeader(_))) => Err(self.not_leader()),

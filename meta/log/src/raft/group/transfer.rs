@@ -44,6 +44,7 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
     if let Some(known) = send_entries(peers, shared, to, term, index).await? {
         return Ok(known);
     }
+
     let transfer = peers.next_transfer.fetch_add(1, Ordering::Relaxed);
     let call = |step, body| peers.call(to, term, Request::Image { transfer, step }, body, STEP_TIMEOUT);
     match call(Step::Offer { index }, Bytes::new()).await? {
@@ -51,8 +52,10 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
         Reply::No => return Ok(term),
         _ => {}
     }
+
     tracing::info!(node = to, "sending a snapshot of the metadata");
     let mut image = shared.sm.clone().export().await.map_err(refused)?;
+
     let mut number = 0;
     loop {
         let chunk =
@@ -62,6 +65,7 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
             peers.catching_up.lock().insert(to, applied);
         }
         let (step, body) = chunk.map_or((Step::Install, Bytes::new()), |chunk| (Step::Chunk { number }, chunk));
+
         let mut attempts = 1;
         let reply = loop {
             match call(step, body.clone()).await {
@@ -70,6 +74,7 @@ pub async fn send(peers: &Peers, shared: &Shared, to: u64, term: Term, index: u6
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         };
+
         match (reply, step) {
             (Reply::Higher(higher), _) => return Ok(higher),
             (Reply::Yes, Step::Install) => return Ok(term),
@@ -90,11 +95,13 @@ async fn send_entries(peers: &Peers, shared: &Shared, to: u64, term: Term, index
             (state.window.id_at(reached), state.window.range(reached + 1..=index.min(reached + ENTRIES_MAX)))
         };
         let Some(previous) = previous.filter(|_| reached == index || !entries.is_empty()) else { return Ok(None) };
+
         cut_to_one_message(&shared.wal, &mut entries);
         // A checkpoint covers only committed entries.
         let last = entries.last().map_or(previous, |entry| entry.log_id);
         let entries = entries.iter().map(stored).collect();
         let request = Request::Append { previous: Some(previous.into()), committed: Some(last.into()), entries };
+
         match peers.call(to, term, request, Bytes::new(), APPEND_TIMEOUT).await? {
             Reply::Yes => reached = last.index,
             Reply::Higher(higher) => return Ok(Some(higher)),
@@ -103,6 +110,7 @@ async fn send_entries(peers: &Peers, shared: &Shared, to: u64, term: Term, index
                 return Ok(None);
             }
         }
+
         peers.catching_up.lock().entry(to).and_modify(|has| *has = reached.max(*has));
         if reached == index {
             return Ok(Some(term));
@@ -119,8 +127,10 @@ impl Local {
         if highest > term {
             return Ok(Reply::Higher(highest));
         }
+
         let id = (term, transfer);
         let unknown = || refused("this snapshot transfer has ended");
+
         match step {
             Step::Offer { index } if self.applied_index() >= Some(index) => return Ok(Reply::No),
             Step::Offer { .. } if id > incoming.id => {

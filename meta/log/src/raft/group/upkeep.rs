@@ -30,6 +30,7 @@ impl Local {
         let mut metrics = self.log.raft.metrics();
         let (mut server, mut checkpoints) = (self.log.raft.server_metrics(), self.log.raft.watch_snapshot_progress());
         let (mut seen, mut was_shared) = (None, false);
+
         loop {
             let (now, vote) = {
                 let m = metrics.borrow_and_update();
@@ -45,6 +46,7 @@ impl Local {
                 };
                 (now, term_of(m.vote.leader_id))
             };
+
             // From then on, commands change nothing that is observed. They would wake this task several times each.
             let is_settled = now.members_applied && now.applied_term == Some(vote);
             if seen.as_ref() != Some(&now) && now.newest.log_id().is_some() {
@@ -61,6 +63,7 @@ impl Local {
                 self.trim().await;
                 seen = Some(now);
             }
+
             if is_settled {
                 tokio::select! {
                     biased;
@@ -125,6 +128,7 @@ impl Local {
     pub(super) async fn watch_storage(self: Arc<Self>) {
         let wal = &self.log.wal;
         let (mut waited_for, mut marked) = (None, false);
+
         loop {
             let (pending, bytes) = {
                 let state = wal.state.lock();
@@ -132,6 +136,7 @@ impl Local {
             };
             let progressed = (pending.is_none() || pending != waited_for) && bytes <= self.log.wal_bytes_max;
             waited_for = pending;
+
             let tight = crate::MetaLog::tight(&*self.log) | (self.peers.group.state_tight)();
             let (joint_term, superseded) = self.peers.update(|view, _| {
                 view.tight = tight;
@@ -140,6 +145,7 @@ impl Local {
                 }
                 (view.leading().filter(|_| view.members().get_joint_config().len() > 1), view.superseded)
             });
+
             if let Some(term) = joint_term {
                 let local = self.clone();
                 tokio::spawn(async move { local.finish_joint_change(term).await });
@@ -150,6 +156,7 @@ impl Local {
                     return self.log.health.fail(e);
                 }
             }
+
             if tight || wal.crowded() {
                 self.trim().await;
             }
