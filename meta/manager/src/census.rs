@@ -47,12 +47,15 @@ impl Manager {
         let (repair, map) = (&self.deps.repair, self.store.map());
         let osds = self.availability(&map);
         repair.discount(self.answering_but_down(&osds));
+
         if repair.is_scanning() {
             return;
         }
+
         let queue = repair.progress();
         let backlog = queue.queued + queue.waiting + queue.lost;
         let progress = Some((self.store.log.applied(), backlog));
+
         if let Some(last) = repair.census().filter(|last| !last.is_provisional) {
             let may_improve = || {
                 if self.deps.objects.topology().is_in_use() {
@@ -66,6 +69,7 @@ impl Manager {
                 return;
             }
         }
+
         *self.census_asked_at.lock() = progress;
         repair.scan_soon();
     }

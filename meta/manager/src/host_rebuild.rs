@@ -24,21 +24,25 @@ impl Manager {
     pub fn host_rebuild(&self) -> Option<HostRebuild> {
         let map = self.store.map();
         let osds: Vec<Usage> = self.deps.objects.usage().into_iter().filter(|osd| !osd.leaving).collect();
+
         let mut hosts = BTreeMap::<HostId, (u64, usize)>::new();
         for osd in &osds {
             let (bytes, count) = hosts.entry(osd.site.host).or_default();
             (*bytes, *count) = (*bytes + osd.space.live, *count + 1);
         }
+
         if hosts.len() < 2 || osds.iter().any(|osd| !osd.responsive) {
             return None;
         }
         let (largest, (needed_bytes, count)) = hosts.into_iter().max_by_key(|(_, size)| *size)?;
         let width = self.codes_in_use(&map).iter().map(|code| code.n()).max()?;
+
         // An OSD holds at most one shard of each stripe, however large it is.
         let per_osd_max = osds.iter().map(|osd| osd.space.live).sum::<u64>().div_ceil(width as u64);
         let free = osds.iter().filter(|osd| osd.site.host != largest).map(|osd| osd.space.free.saturating_sub(repair_reserve(&osd.space)));
         let free_bytes = free.map(|bytes| bytes.min(per_osd_max)).sum();
         let missing_osds = width.saturating_sub(osds.len() - count);
+
         let survives = self.availability(&map).tolerance(&self.codes_in_use(&map)).hosts > 0;
         let host = map.nodes.values().find(|node| node.host_id == largest)?.host.clone();
         Some(HostRebuild {

@@ -113,6 +113,7 @@ impl Liveness {
                 node.state = NodeState::Down;
             }
         }
+
         let is_out = |id: &OsdId, node: NodeId| {
             let is_lost = is_replaced(map, node) || self.current(node).and(self.report(node, *id)).is_some_and(|report| report.lost);
             let absence = self.absence(node);
@@ -125,6 +126,7 @@ impl Liveness {
             outage.is_some_and(|outage| outage.is_out(map))
         };
         let out: BTreeSet<OsdId> = map.osds.iter().filter(|(id, osd)| is_out(id, osd.node)).map(|(id, _)| *id).collect();
+
         for (id, osd) in &mut map.osds {
             let heard = self.current(osd.node).is_some();
             let report = self.report(osd.node, *id).filter(|_| heard);

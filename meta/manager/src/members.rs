@@ -64,6 +64,7 @@ pub(crate) fn admit(map: &mut ClusterMap, join: &Join) -> Result<NodeId> {
     if join.osds > JOIN_OSDS_MAX || (join.osds > 0 && !roles.osd) {
         return refused(format!("a node joins with at most {JOIN_OSDS_MAX} OSDs, and with none unless it has the osd role"));
     }
+
     if let Some((&id, node)) = map.nodes.iter().find(|(id, node)| node.join_key == join.key && **id != NodeId::FOUNDER) {
         if (&node.host, &node.address, &node.roles, map.osds_of(id).len()) == (host, address, roles, join.osds.into()) {
             return Ok(id);
@@ -72,12 +73,14 @@ pub(crate) fn admit(map: &mut ClusterMap, join: &Join) -> Result<NodeId> {
             return refused(format!("this node has already joined as {}", label(id, node)));
         }
     }
+
     // An unfinished join holds no data and no vote. It gives way to a new attempt with other flags or a new key.
     map.nodes.retain(|_, node| node.state != NodeState::Joining || (node.join_key != join.key && node.address != *address));
     map.osds.retain(|_, osd| map.nodes.contains_key(&osd.node));
     if let Some((id, node)) = map.nodes.iter().find(|(_, node)| node.address == *address && node.state == NodeState::Up) {
         return refused(format!("the address {address} belongs to {}, which is running", label(*id, node)));
     }
+
     let id = add_node(map, &join.member, join.key)?;
     for _ in 0..join.osds {
         add_osd(map, id)?;

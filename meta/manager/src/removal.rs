@@ -106,6 +106,7 @@ impl Manager {
 
     pub(crate) async fn remove_node(&self, id: NodeId) -> Result<String> {
         let alive = self.is_alive(id).await?;
+
         let _removing = self.removing.lock().await;
         let map = self.store.map();
         let Some(node) = map.nodes.get(&id) else {
@@ -115,6 +116,7 @@ impl Manager {
         if alive {
             self.check_confirmed(&map.osds_of(id))?;
         }
+
         if node.voter {
             let staying =
                 || map.nodes.iter().filter(|(other, node)| **other != id && node.roles.meta && !node.leaving).map(|(_, node)| node);
@@ -125,10 +127,12 @@ impl Manager {
                 ));
             }
         }
+
         if !alive {
             let osds = map.osds_of(id);
             self.seal_and_remove(&osds, self.check_readable_without(&osds)).await?;
         }
+
         let leave = self.store.update(|map, _| {
             let osds = map.osds_of(id);
             if osds.iter().any(|osd| !map.osds[osd].is_leaving()) {
@@ -139,6 +143,7 @@ impl Manager {
             Ok(())
         });
         leave.await?;
+
         Ok(match alive {
             true => format!("{name} is being drained and will then be removed"),
             false => format!("{name} is down and is being removed; its shards are rebuilt from the other nodes"),

@@ -35,9 +35,11 @@ pub fn data_risks(evidence: Evidence<'_>, repair: &Progress, census: Option<&Cen
             for (bucket, _) in buckets.iter().filter(|(bucket, is_used)| *is_used && exceeds(bucket.code, |osd| osd.is_lost)) {
                 found.push(Condition::BucketCodeExceeded(String::from_utf8_lossy(&bucket.name).into(), bucket.code, lost));
             }
+
             let hung = Vec::from_iter(osds.iter().filter(|osd| osd.hangs.is_some()).map(|osd| osd.id.to_string())).join(" ");
             let blocked = osds.iter().filter_map(|osd| osd.hangs).max().filter(|_| exceeds(code, |osd| osd.is_lost || osd.hangs.is_some()));
             found.extend(blocked.map(|longest| Condition::OsdsHang(hung, longest.as_secs(), code)));
+
             found.extend((incomplete_stripes > 0).then_some(Condition::StripesIncomplete(incomplete_stripes)));
             (census.map_or(0, |census| census.unreachable), 0)
         }
@@ -47,6 +49,7 @@ pub fn data_risks(evidence: Evidence<'_>, repair: &Progress, census: Option<&Cen
             census.map_or((0, 0), |census| (census.unreadable, census.degraded))
         }
     };
+
     let unreadable = unreadable.max(repair.unreadable as u64);
     found.extend((repair.queued > 0).then_some(Condition::StripesInRepair(repair.queued)));
     found.extend((repair.waiting > 0).then_some(Condition::StripesWithoutTarget(repair.waiting)));

@@ -137,6 +137,7 @@ impl ClusterStatus {
     fn of_nodes(map: &ClusterMap, leader: Option<NodeId>) -> ClusterStatus {
         let (health, code) = (Health::Ok.name().into(), map.code.to_string());
         let mut status = ClusterStatus { health, epoch: map.version.epoch, code, leader, ..ClusterStatus::default() };
+
         for (&id, node) in &map.nodes {
             let state = match node.state {
                 NodeState::Joining => "joining",
@@ -148,6 +149,7 @@ impl ClusterStatus {
             if node.state == NodeState::Down && (node.voter || (node.roles.osd && !is_replaced(map, id))) {
                 status.add(Condition::NodeDown(Named::new(id, label(id, node))));
             }
+
             let roles = [("meta", node.roles.meta), ("osd", node.roles.osd), ("gateway", !node.roles.meta && !node.roles.osd)];
             status.nodes.push(NodeStatus {
                 id,
@@ -295,6 +297,7 @@ impl Manager {
                 None => {}
             }
         }
+
         let voters: BTreeSet<NodeId> = map.nodes.iter().filter(|(_, node)| node.voter).map(|(id, _)| *id).collect();
         let chosen = self.chosen_voters(map, &voters);
         if !external && chosen.len() > voters.len() {
@@ -303,6 +306,7 @@ impl Manager {
             let until = if blocked { "until `holdfast meta confirm`" } else { "yet" };
             status.add(Condition::VotersMissing(now, goal, waiting, until));
         }
+
         status.tolerance.metadata = match voters.len() {
             _ if external => Tolerance::of(&working, 1),
             0 | 1 => Tolerance { hosts: 0, disks: (self.deps.sole_tolerance)() },
@@ -311,6 +315,7 @@ impl Manager {
         if self.deps.unconfirmed.load(Ordering::Acquire) {
             status.add(Condition::RecoveryUnconfirmed());
         }
+
         (working.into_iter().map(|(host, _)| host).collect(), if external { 1 } else { voters.len() / 2 + 1 })
     }
 }

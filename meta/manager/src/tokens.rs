@@ -65,11 +65,13 @@ pub(crate) fn create(
     if let Some((id, _)) = secrets.token_hashes.iter().find(|(_, known)| **known == hash) {
         return Ok(*id);
     }
+
     if is_clock_trusted || check_room(map, &token).is_err() {
         map.tokens.retain(|_, old| old.expires_ns.is_none_or(|end| end.saturating_add(EXPIRED_KEPT_NS) > token.created_ns));
         secrets.token_hashes.retain(|id, _| map.tokens.contains_key(id));
     }
     check_room(map, &token)?;
+
     let id = TokenId(map.next_token);
     map.next_token += 1;
     map.tokens.insert(id, token);

@@ -52,6 +52,7 @@ pub(crate) fn choose(
         let mut neighbours = map.nodes.iter().filter(|(_, node)| node.host_id == map.nodes[&id].host_id && node.roles.meta);
         liveness.is_silent(id) && neighbours.any(|(other, node)| !voters.contains(other) && !node.leaving && works(*other))
     };
+
     let mut ranked = Vec::new();
     for (&id, node) in map.nodes.iter().filter(|(_, node)| node.roles.meta && !node.leaving && node.state != NodeState::Joining) {
         let rank = match (voters.contains(&id), works(id)) {
@@ -65,6 +66,7 @@ pub(crate) fn choose(
         ranked.push((rank, id, node.host_id));
     }
     ranked.sort();
+
     // A failed voter does not shrink a group of five, and does not help to form one.
     let counts = |rank: Rank| rank != Rank::Failed || voters.len() >= AUTOMATIC_VOTERS_MAX;
     let eligible_hosts: BTreeSet<_> = ranked.iter().filter(|(rank, ..)| counts(*rank)).map(|(.., host)| *host).collect();
@@ -72,6 +74,7 @@ pub(crate) fn choose(
     // Three voters survive the loss of one disk, and five that of two.
     let automatic = if voters.len() == 1 && sole_tolerance as usize > group / 2 { 1 } else { group };
     let wanted = map.voters_wanted.map_or(automatic, usize::from);
+
     let mut hosts = BTreeSet::new();
     let (mut chosen, others): (Vec<_>, Vec<_>) =
         ranked.into_iter().partition(|(rank, _, host)| *rank != Rank::Failed && hosts.insert(*host));
@@ -81,10 +84,12 @@ pub(crate) fn choose(
         turns.insert(*id, *counts.entry(zones.of(*host)).and_modify(|count| *count += 1).or_insert(0usize));
     }
     chosen.sort_by_key(|(_, id, _)| turns[id]);
+
     // Only the operator's choice puts a new voter on a host that has one.
     chosen.extend(others.into_iter().filter(|(rank, ..)| *rank != Rank::Candidate || map.voters_wanted.is_some()));
     // Two voters stop when either fails, so a sole voter waits for two more.
     chosen.truncate(if voters.len() == 1 && chosen.len() < AUTOMATIC_VOTERS { 1 } else { wanted });
+
     let working = chosen.iter().filter(|(rank, ..)| !matches!(rank, Rank::Absent | Rank::Failed)).count();
     if working > chosen.len() / 2 { chosen.into_iter().map(|(_, id, _)| id).collect() } else { voters.clone() }
 }
@@ -174,6 +179,7 @@ impl Manager {
         if count > 1 && !self.others_may_lead().await? {
             return refused("the recovered metadata is unconfirmed: run holdfast meta confirm first");
         }
+
         let set = self.store.update(|map, _| {
             let able =
                 map.nodes.values().filter(|node| node.roles.meta && !node.leaving && (node.voter || node.state == NodeState::Up)).count();
@@ -184,6 +190,7 @@ impl Manager {
             Ok(())
         });
         set.await?;
+
         let reached = async {
             while self.store.map().nodes.values().filter(|node| node.voter).count() != usize::from(count) {
                 tokio::time::sleep(TICK).await;

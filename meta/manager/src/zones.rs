@@ -56,9 +56,11 @@ impl Manager {
         if !topology.is_in_use() {
             return;
         }
+
         let buckets = self.store.service.status().buckets;
         let new = survival_of_new(objects, &buckets, map.code, &|osd| osds.serving.contains_key(&osd)).unwrap_or_default();
         status.tolerance.data = status.tolerance.data.weakest(Tolerance { hosts: new.hosts, disks: new.disks });
+
         if !map.nodes.values().any(|node| topology.zones.contains_key(&node.host_id)) {
             return;
         }
@@ -68,11 +70,13 @@ impl Manager {
             status.zone_tolerance = Some(ZoneTolerance::default());
             return status.conditions.push(Condition::HostsWithoutZone(list(unzoned)));
         }
+
         // The stripes of a summarised span are placed as well as new ones.
         let stored = census.filter(|census| census.topology == topology.version).map_or(0, |census| census.zones.unwrap_or(u32::MAX));
         let zones = topology.zone_ids();
         let metadata = survived(working.into_iter().map(|host| zones.of(host)).collect(), needed);
         status.zone_tolerance = Some(ZoneTolerance { data: new.zones.min(stored).min(status.tolerance.data.hosts), metadata });
+
         if let Some(sites) = by_zone(&crate::layout(map), &topology) {
             let codes: BTreeSet<Code> = buckets.iter().map(|(bucket, _)| bucket.code).chain([map.code]).collect();
             let weak = codes.into_iter().filter(|code| tolerance(*code, &sites).hosts == 0);

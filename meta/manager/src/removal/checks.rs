@@ -69,6 +69,7 @@ impl Manager {
     pub(super) async fn check_readable_without(&self, osds: &[OsdId]) -> Result<()> {
         let erasing: Vec<OsdId> = self.erasing().into_iter().filter(|id| !osds.contains(id)).collect();
         let without = [osds, erasing.as_slice()].concat();
+
         let (mut after, mut endangered) = (None, 0u64);
         while let Some(mut page) = self.next_stripes(&mut after).await? {
             page.retain(|stripe| refers_to(stripe, osds));
@@ -84,6 +85,7 @@ impl Manager {
                 }
             }
         }
+
         match endangered {
             0 => Ok(()),
             _ if !erasing.is_empty() => refused(format!(

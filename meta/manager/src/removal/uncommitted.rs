@@ -26,7 +26,9 @@ pub async fn uncommitted_refusal(service: &Service, objects: &dyn Upkeep, osd: O
             return Ok(is_up.then(|| format!("{osd} did not list its shards; try again; nothing was changed")));
         };
         let Some(last) = page.last() else { return Ok(None) };
+
         after = Some(*last);
+
         for id in page.iter().map(|key| key.stripe) {
             let deadline = Instant::now() + ARRIVAL_WAIT;
             while service.stripe_uses(&[id])? == [StripeUse::Publishable] && objects.depends_on(id, osd, absent.to_vec()).await {
@@ -39,6 +41,7 @@ pub async fn uncommitted_refusal(service: &Service, objects: &dyn Upkeep, osd: O
                 sleep(POLL).await;
             }
         }
+
         tokio::task::yield_now().await;
     }
 }
