@@ -33,13 +33,16 @@ pub fn requests() -> Vec<Vec<u8>> {
     let notices = vec![Notice::Reclaim { ino: INO, stamp: 4, using: Use::Write }, Notice::Open(INO), Notice::Reclaimed { stamp_max: 4 }];
     let lock = Lock::whole_file(LockOwner { ino: INO, class: LockClass::Record, id: 3 }, LockMode::Shared);
     let locks = LockUpdate { reclaimed: vec![lock], changes: vec![LockChange::Lower(lock), LockChange::Closing(lock.owner)] };
+
     let writes = Appended(WriteUpdate { files: Some(vec![INO]), received: vec![INO] });
     let waiting = vec![(lock, std::time::Duration::from_millis(1500))];
     let report = LockReport { ino: INO, held: vec![lock], waiting, closing: vec![lock.owner], is_returned: true };
     let delegated_locks = Appended(DelegatedLocks { accepts_more: true, reports: vec![report] });
+
     let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
     let guess = Call::Guess(Guess::Listings { dirs: vec![INO], entries_max: 100 });
     let relayed = Relayed { service: SessionService::Meta, timeout_ms: 2000, origin: Some(Peer::Client(TokenId(1))) };
+
     vec![
         encode(&LeaseRequest::Open { client: "mount".into(), nonce: 7, caching: Caching::Bucket("home".into()) }),
         encode(&LeaseRequest::Update(

@@ -54,6 +54,7 @@ impl Source {
 
     async fn next_chunk(&mut self) -> Result<Option<Vec<u8>>> {
         let blocking = self.state.blocking();
+
         while self.ready.is_empty()
             && let Some(mut live) = self.live.take()
         {
@@ -83,9 +84,11 @@ impl Source {
             }
             self.live = Some(live);
         }
+
         if let Some(chunk) = self.ready.pop_front() {
             return Ok(Some(chunk));
         }
+
         let mut export = self.export.take().ok_or_else(|| invalid("it was not captured"))?;
         let (block, export) = run(blocking, move || (export.next_block(), export)).await?;
         self.export = Some(export);
@@ -170,6 +173,7 @@ impl ImageSink for Sink {
                 self.reader = Some(reader);
                 return Ok(());
             };
+
             reader.continue_with(Cursor::new(chunk));
             let more = reader.block(|key, value| match staged_stripe(key) {
                 Some(stripe) => self.inline.set(&stripe.to_bytes(), value),
@@ -182,6 +186,7 @@ impl ImageSink for Sink {
                 let is_full = self.rows.bytes() + self.inline.bytes() >= self.state.incoming_batch_bytes();
                 return if is_full { self.commit().await } else { Ok(()) };
             }
+
             let head = reader.head().clone();
             if !self.has_rows {
                 return Err(invalid("it does not hold a complete database"));
@@ -190,6 +195,7 @@ impl ImageSink for Sink {
                 self.reader = None;
                 return Ok(());
             }
+
             self.commit().await?;
             self.mark = Some(Mark { applied: head.applied, tail: head.tail });
             Ok(())

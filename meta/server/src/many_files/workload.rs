@@ -97,6 +97,7 @@ impl Workload {
         let first = self.inodes(state, count)?;
         let Reply::Stripes(ids) = self.run(state, Command::GrantStripes { count: count + 1 })? else { return Err("no ids".into()) };
         let stripe = |n: u32| StripeId { counter: ids.first.counter + u64::from(n), ..ids.first };
+
         let mut changes = Vec::new();
         for (n, name) in (0_u32..).zip(names) {
             let ino = InodeId(first.0 + u64::from(n));
@@ -114,6 +115,7 @@ impl Workload {
             }));
         }
         self.batch(state, changes)?;
+
         let from = Home::Staged { index: self.index };
         let members = (0..count).map(|n| PackMember { stripe: stripe(n), len, at: n * len, from }).collect();
         let (code, osds) = (Code::new(1, 0), [OsdId(0)].into_iter().collect());

@@ -92,9 +92,11 @@ impl Service {
             (Shape::Flat, Shape::Tree) if !self.format_level()?.has(Feature::TreeObjects) => return Err(MetaError::NeedsUpgrade),
             _ => source_shape != shape,
         };
+
         // The present state of a replica is its newest point.
         let shown = self.read(|kv| holdfast_meta_core::replication::shown(kv, source))?;
         let snapshot = snapshot.or(shown.map(|point| point.snapshot.name));
+
         let is_same = |job: &Job| match &job.task {
             job::Task::Clone(running) if running.snapshot.bucket == source => {
                 snapshot.as_ref() == Some(&running.snapshot.name).filter(|_| !running.is_temporary)
@@ -106,6 +108,7 @@ impl Service {
         {
             return Ok(running.bucket);
         }
+
         if !core.may_grow() {
             return Err(MetaError::NoSpace);
         }
@@ -116,8 +119,10 @@ impl Service {
                 return Err(MetaError::KeyConflict(format!("a tree cannot hold {} of the keys, such as {key:?}: {why}", unfit.count)));
             }
         }
+
         let own_name = format!("clone-{}-{}", String::from_utf8_lossy(&name), date::compact(core.clock.wall_ns()));
         let from = snapshot.map_or_else(|| CloneFrom::Now { snapshot: own_name.into() }, CloneFrom::Snapshot);
+
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let start = async move {
             let _frozen = if matches!(from, CloneFrom::Now { .. }) { Some(core.freeze(source).await?) } else { None };

@@ -43,6 +43,7 @@ impl Rows<'_> {
         fn unused<T>(read: impl FnOnce(&Unlocked) -> T + Send + 'static) -> Box<dyn FnOnce(&Unlocked) + Send> {
             Box::new(|kv| drop(read(kv)))
         }
+
         match self {
             Rows::Inode(ino) => unused(move |kv| read::getattr(kv, ino)),
             Rows::Xattrs(ino) => unused(move |kv| read::xattrs(kv, ino)),

@@ -69,13 +69,16 @@ impl Service {
         if second.as_ref().is_some_and(|second| second.number < first.number) {
             return Err(MetaError::Invalid("the second snapshot is older than the first; name the older one first".into()));
         }
+
         let pair = (first.number, second.as_ref().map(|second| second.number));
         let kept = core.paged_diff.0.lock().clone().filter(|(of, _)| *of == pair && after.is_some());
         if let Some((_, all)) = kept {
             return Ok(page_of(&all, after));
         }
+
         let all = Arc::new(self.all_differences(&bucket, &first, second.as_ref()).await?);
         let page = page_of(&all, after);
+
         if page.next.is_some() {
             let (weak_core, weak_all) = (Arc::downgrade(core), Arc::downgrade(&all));
             *core.paged_diff.0.lock() = Some((pair, all));

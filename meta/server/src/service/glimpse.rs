@@ -172,16 +172,19 @@ impl Attempt<'_> {
     pub fn data(&mut self, committed: &Attr, range: &Range<u64>) -> u64 {
         let (ino, session) = (committed.ino, self.asker.session);
         let (is_shared, is_busy) = self.inspect(ino, |row| (row.is_shared(), row.has_busy_writer(session)));
+
         if !is_shared && !is_busy {
             self.ask(ino, Ask::Look);
             return committed.size;
         }
+
         if is_shared && self.progress.size_min.is_none() && range.end > committed.size {
             self.glimpse(ino, Part::All, Some(Wanted::NoData));
         }
         if self.is_blocked() {
             return 0;
         }
+
         let mut rows = self.grants.lock();
         let (size_max, owners, confirmed) = {
             let row = rows.table().row(ino);
@@ -189,6 +192,7 @@ impl Attempt<'_> {
             let confirmed = owners.first().and_then(|hold| self.confirmed_size(&row, hold, committed));
             (self.newest(&row, committed.clone()).size, owners, confirmed)
         };
+
         let size_min = *self.progress.size_min.get_or_insert(size_max);
         let blocked = match (&owners[..], confirmed) {
             // Without an owner, all of the range is committed.
@@ -201,6 +205,7 @@ impl Attempt<'_> {
                 rows.decide(ino, session, self.now_ns, |row| row.vacate(if is_repeated { Part::All } else { Part::Bytes(range) }))
             }
         };
+
         if let Some(Blocked::Glimpse { hold, .. }) = &blocked {
             self.progress.peeks.remove(&(ino, hold.stamp));
             self.progress.data_peeks.push(hold.stamp);
@@ -299,8 +304,10 @@ impl Core {
         read: impl Fn(&Layers, &mut Attempt<'_>) -> Result<MetaResult<T>, StateError>,
     ) -> MetaResult<T> {
         self.pass_grace_to_read(session.id, subject).await?;
+
         let asker = Asker { session: session.id, caching: session.caching };
         let mut progress = Progress::default();
+
         let result = loop {
             let files_before = progress.files.len();
             let try_read = || {
@@ -318,6 +325,7 @@ impl Core {
                 // The callbacks must start even if a page was missing.
                 if attempt.is_blocked() { Ok(Err(attempt.blocked)) } else { result.map(Ok) }
             };
+
             let blocked = match self.when_cached(rows, try_read).await {
                 Ok(Err(blocked)) => blocked,
                 Ok(Ok(found)) => break Ok(found),
@@ -325,8 +333,10 @@ impl Core {
             };
             let glimpsed = |(_, blocked): &(InodeId, Blocked)| if let Blocked::Glimpse { hold, .. } = blocked { Some(*hold) } else { None };
             let holds = Vec::from_iter(blocked.iter().map(glimpsed));
+
             let (inos, waits): (Vec<_>, Vec<_>) = blocked.into_iter().map(|(ino, blocked)| (ino, self.begin(blocked))).unzip();
             let answered = self.wait_for_holder(session, futures::future::join_all(waits)).await?;
+
             progress.rounds += usize::from(progress.files.len() > files_before && inos.iter().all(|ino| progress.files.contains_key(ino)));
             for ((ino, hold), answer) in inos.into_iter().zip(holds).zip(answered) {
                 progress.peeks.extend(hold.zip(answer).map(|(hold, answer)| ((ino, hold.stamp), answer)));
@@ -337,6 +347,7 @@ impl Core {
                 progress.drained.extend(progress.path.get(&ino).filter(|_| answer == Some(Glimpsed::Shared)));
             }
         };
+
         self.metrics.reads.inc();
         result
     }

@@ -135,6 +135,7 @@ impl Core {
 
     pub(super) fn start_commit(self: &Arc<Self>, id: SessionId) {
         let Some(session) = self.sessions.lock().get(&id).cloned() else { return };
+
         let round = {
             let mut released = self.handovers.released.lock();
             if session.is_over() {
@@ -147,9 +148,11 @@ impl Core {
             holder.round += 1;
             holder.round - 1
         };
+
         failpoint::reached("meta.lock_handover");
         self.metrics.handovers.inc();
         let core = self.clone();
+
         self.runtime.spawn(async move {
             // Without an answer the session ends, and its releases count until that is committed.
             if core.ask_mount(session, |ticket| Callback::CommitAll { ticket }).await {

@@ -41,6 +41,7 @@ impl Core {
         if !self.config.level.has(Feature::TreeHistory) {
             return Ok(None);
         }
+
         match command {
             Command::Protect { bucket, change } if !matches!(change, ProtectionChange::Lifecycle(_)) && self.is_tree(*bucket)? => {
                 return Box::pin(self.freeze(*bucket)).await.map(Some);
@@ -124,6 +125,7 @@ impl Core {
         {
             return Ok(());
         }
+
         // The first pass only looks. A directory's record goes after those below it, which can take further passes.
         for pass in 0_usize.. {
             let mut next = Some(HistoryCursor::default());
@@ -131,6 +133,7 @@ impl Core {
             while let Some(cursor) = next {
                 let query = HistoryQuery { bucket: bucket.id, path: b"", cursor, user: None };
                 let (entries, rest) = self.view_applied(|kv| read::history(kv, &query, self.wall_time()))?;
+
                 if entries.iter().any(|entry| entry.key == entry.path) {
                     return Ok(());
                 }
@@ -140,6 +143,7 @@ impl Core {
                 next = rest;
                 tokio::task::yield_now().await;
             }
+
             if pass > 0 && removed == 0 {
                 break;
             }

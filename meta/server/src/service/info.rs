@@ -200,6 +200,7 @@ impl Survey<'_> {
     fn add_extent(&mut self, MappedExtent { stripe, len, inline, .. }: &MappedExtent) {
         let (info, len) = (&mut self.info, u64::from(*len));
         self.items += 1;
+
         if stripe.is_external() {
             info.external_bytes += len;
             return;
@@ -208,12 +209,14 @@ impl Survey<'_> {
             info.inline_bytes += len;
             return;
         }
+
         let is_new = self.stripes.insert(stripe.id);
         // Inline data that was lost with a log.
         if stripe.is_bare() {
             info.unreadable_stripes += u64::from(is_new);
             return;
         }
+
         let index = info.codes.iter().position(|(code, _)| *code == stripe.code).unwrap_or_else(|| {
             info.codes.push((stripe.code, CodeUse::default()));
             info.codes.len() - 1
@@ -223,6 +226,7 @@ impl Survey<'_> {
         if !is_new {
             return;
         }
+
         let mut lacking = 0;
         for (shard, osd) in stripe.osds.iter().enumerate() {
             let (is_missing, on_osd) = (stripe.missing >> shard & 1 == 1, info.osds.entry(*osd).or_default());
@@ -231,6 +235,7 @@ impl Survey<'_> {
             on_osd.missing += u64::from(is_missing);
             lacking += u32::from(is_missing || !self.up.contains(osd));
         }
+
         match u32::from(stripe.code.m).checked_sub(lacking) {
             Some(spare) => {
                 info.degraded_stripes += u64::from(lacking > 0);

@@ -80,6 +80,7 @@ impl Service {
     pub fn clients(&self) -> Vec<ClientStatus> {
         let sessions = self.all_sessions();
         let buckets = self.core.view_applied(|kv| read::buckets(kv)).unwrap_or_default();
+
         let describe = |status: SessionStatus| {
             let session = sessions.get(&status.id)?;
             let lease = session.lease.as_ref();
@@ -100,6 +101,7 @@ impl Service {
                 session: status,
             })
         };
+
         self.sessions().into_iter().filter_map(describe).collect()
     }
 

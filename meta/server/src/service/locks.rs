@@ -286,6 +286,7 @@ impl Core {
     pub(super) async fn test_lock(self: &Arc<Self>, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
         self.pass_grace(None, Subject::Bucket(test.bucket)).await?;
         self.recall_locks(session, test).await?;
+
         let mut deadline = Instant::now() + WAIT;
         let (is_held, is_fenced, closing_until) = {
             let table = self.locks.table_for(session, &test.lock)?;
@@ -295,10 +296,12 @@ impl Core {
         if is_held {
             self.await_handover(session, test.bucket, test.lock).await?;
         }
+
         let may_wait = test.wait || is_fenced || closing_until.is_some();
         if let Some(until) = closing_until.filter(|_| !test.wait) {
             deadline = until;
         }
+
         loop {
             // A single process has the only table, so its locks work while its log is unavailable.
             if self.term.is_some() {

@@ -211,6 +211,7 @@ async fn serve_storage(
 ) -> Result<(), OpenError> {
     loop {
         let local = storage.local();
+
         let superseded = async {
             while !storage.is_superseded() {
                 // On a full disk this is tried again.
@@ -227,6 +228,7 @@ async fn serve_storage(
             () = superseded => None,
             Some(requested) = moves.recv() => Some(requested),
         };
+
         let (leader, (relocation, reopened)) = (role.get().service(), requested.unzip());
         change_role(role, Role::Following);
         let _replacing = storage.replacing.write().await;
@@ -234,6 +236,7 @@ async fn serve_storage(
             local.core.log.hand_over().await;
             service.stop_work().await;
         }
+
         startup = Box::pin(storage.reopen(relocation)).await?;
         if let Some(reopened) = reopened {
             let _ = reopened.send(());
@@ -249,10 +252,12 @@ async fn lead_terms(local: &Service, role: &Told<Role>, mut startup: Startup) ->
         if leadership.stopped.is_some() {
             return Ok(());
         }
+
         let Some(term) = leadership.leading else {
             log.leadership_change(leadership).await;
             continue;
         };
+
         let service = local.for_term(term);
         match service.take_over(&mut startup).await {
             Ok(()) => {
@@ -268,6 +273,7 @@ async fn lead_terms(local: &Service, role: &Told<Role>, mut startup: Startup) ->
             Err(OpenError::Meta(MetaError::NotLeader | MetaError::OutcomeUnknown(_) | MetaError::Retry(_))) => service.core.depose(),
             Err(error) => return Err(error),
         }
+
         tokio::time::sleep(RESTART_PAUSE).await;
     }
 }

@@ -43,9 +43,11 @@ impl Service {
         let source = core.snapshot_named(bucket.id, name)?;
         let _source = core.pins.pin(&source);
         let (path, warnings) = core.check_restore(&bucket, &source, path)?;
+
         let before = self.snapshot_before_restore(&bucket).await?;
         let pinned = core.pins.pin(&before);
         let before_expires = core.view_applied(|kv| snapshot::expiry_of(kv, &before).map(Ok))?;
+
         let mut scope = Scope::new(core, &bucket, Diff::new(&source, Some(&before)), path);
         let Findings { mut plan, links, has_work, .. } = match scope.survey().await {
             Ok(findings) => findings,
@@ -57,12 +59,14 @@ impl Service {
             }
         };
         plan.warn(warnings);
+
         let mut outcome = Ok(plan.counts.clone());
         if has_work {
             let steps = Steps::new(core, self.connect("restore", false, std::sync::Arc::new(NoEvents)).await?);
             outcome = scope.apply(&steps, links).await;
             steps.close().await;
         }
+
         self.set_quotas_again(&bucket, &mut plan).await;
         Ok(SnapshotRestore { before, before_expires, plan, outcome })
     }

@@ -155,6 +155,7 @@ impl Check<'_> {
     fn command(&self, command: &Command) -> Verdict {
         use Command as C;
         require(!self.scope.read_only)?;
+
         match command {
             C::GrantStripes { .. } | C::GrantInodes { .. } => Ok(()),
             C::Create { dir, ino, .. } | C::Link { dir, ino, .. } | C::CreateUnnamed { dir, ino, .. } => self.writes(&[*dir, *ino]),

@@ -74,6 +74,7 @@ impl Core {
     pub(super) async fn claim(self: &Arc<Self>, session: &Session, ino: InodeId, claim: Claim) -> MetaResult<Claimed> {
         let cold = claim.names().last().map_or(Rows::Inode(ino), |name| Rows::Entry(ino, name));
         let mut tries = if session.caching && self.config.level.has(claim.feature()) { CLAIM_TRIES } else { 0 };
+
         self.look(session, Subject::Directory(ino), cold, |kv, grants, now_ns| {
             let mut claimed = match read::getattr(kv, ino)? {
                 Ok(attr) => Claimed { grant: Grant::Through, attr, range: 0..0, has_reserved_next: false },
@@ -82,12 +83,14 @@ impl Core {
             if quota::is_limited(kv, claimed.attr.bucket)? {
                 claimed.attr.flags = claimed.attr.flags.with(InodeFlags::QUOTA);
             }
+
             let mut rows = grants.lock();
             let is_possible =
                 tries > 0 && is_claimable(kv, &claimed.attr, &claim, |name| rows.table().row(ino).claimed_inode(session.id, name))?;
             if !is_possible || rows.frozen.contains(&claimed.attr.bucket) {
                 return Ok(Ok(Ok(claimed)));
             }
+
             settle_names(kv, &mut rows, &claimed.attr)?;
             claimed.grant = match rows.claim(ino, session.id, &claim, now_ns) {
                 Ok(Grant::Through) => return Ok(Ok(Ok(claimed))),
@@ -99,6 +102,7 @@ impl Core {
                     return Ok(Ok(Err(blocked)));
                 }
             };
+
             self.metrics.claims.inc();
             rows.change(ino, |row| match &claim {
                 Claim::Bytes { range, .. } => claimed.range = row.claimed_range(session.id, range.start).unwrap_or_default(),
@@ -133,6 +137,7 @@ impl Core {
         if range.start > range.end || range.end - range.start > MAP_BYTES_MAX {
             return Err(MetaError::Invalid(format!("a read has at most {MAP_BYTES_MAX} bytes")));
         }
+
         let start = range.start.min(FILE_BYTES_MAX);
         let mapped = start..ahead.max(range.end).min(start + MAP_BYTES_MAX).min(FILE_BYTES_MAX);
         let chunks = (mapped.start / CHUNK_BYTES) as u32..mapped.end.div_ceil(CHUNK_BYTES) as u32;
@@ -141,6 +146,7 @@ impl Core {
             Some((chunk, bytes)) => Rows::MapPart { ino, chunk: *chunk, bytes },
             None => Rows::Extents { ino, from: chunks.start, to: chunks.end },
         };
+
         self.read_past_writers(session, Subject::Inode(ino), cold, |kv, attempt| {
             let file_size = match read::getattr(kv, ino)? {
                 Ok(attr) => attempt.data(&attr, &range),

@@ -46,6 +46,7 @@ impl Core {
             self.leased(lease.peer(), key).map_err(|e| if e == MetaError::Evicted { MetaError::Stale } else { e })?;
         let bucket = lease.bucket().filter(|bucket| its_lease.bucket() == Some(*bucket) && predecessor.id != heir.id);
         let bucket = bucket.filter(|_| takeover.inodes.len() <= INODES_MAX).ok_or(MetaError::NotPermitted)?;
+
         for lock in &takeover.locks {
             self.permits_lock(heir, lock)?.then_some(()).ok_or(MetaError::NotPermitted)?;
         }
@@ -53,6 +54,7 @@ impl Core {
             // The heir gets each delegation as the predecessor holds it.
             self.allow_writes(heir).await?;
         }
+
         let is_unreclaimed = its_lease.is_adopted && !its_lease.has_reclaimed();
         let claims = if is_unreclaimed { self.safe_claims(&predecessor, bucket, &takeover.inodes).await? } else { Vec::new() };
         if its_lease.has_missed_news() {
@@ -64,11 +66,13 @@ impl Core {
         }
         self.report_loss(&predecessor, takeover.lost.0.clone(), Afterwards::Inherited).await;
         self.propose_own(Command::Evict { session: predecessor.id }).await.inspect_err(|e| self.end_failed(&predecessor, e))?;
+
         let inherited = self.locks.pass_on(predecessor.id, !is_unreclaimed, heir, &takeover.locks).and_then(|()| {
             let held = |ino| self.grants.lock().table().row(ino).hold(predecessor.id).map(|hold| (ino, hold.stamp, hold.using));
             let claimed = claims.into_iter().map(|(ino, using)| (ino, CREATOR_STAMP, using.into()));
             self.pass_delegations(predecessor.id, heir, takeover.inodes.iter().filter_map(|(ino, _)| held(*ino)).chain(claimed).collect())
         });
+
         self.forget(&predecessor);
         inherited
     }

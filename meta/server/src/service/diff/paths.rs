@@ -17,6 +17,7 @@ impl Paths {
         let directories = known.iter().filter(|(_, target)| target.kind == Kind::Dir);
         let mut places: BTreeMap<InodeId, Place> = directories.map(|(place, target)| (target.ino, place.clone())).collect();
         let (mut seen, mut unnamed) = (BTreeSet::from([reader.root]), BTreeMap::<InodeId, BTreeSet<InodeId>>::new());
+
         while let Some(dir) = wanted.pop() {
             if !seen.insert(dir) {
                 continue;
@@ -31,6 +32,7 @@ impl Paths {
                 wanted.push(parent);
             }
         }
+
         for (parent, mut children) in unnamed {
             let mut listing = Listing::new(side, parent, b"");
             while !children.is_empty() && !listing.is_done() {

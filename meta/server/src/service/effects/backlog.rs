@@ -45,11 +45,13 @@ impl PartialWrites {
         if publish.number == 1 && publish.extents.len() < fragments_min {
             return PartialWrites(Vec::new());
         }
+
         let mut stripes = Charge::default();
         for stripe in &publish.stripes {
             stripes.add(Charge { user: u64::from(stripe.len), stored: stripe.stored_bytes() + (stripe.code.n() * BLOCK) as u64 });
         }
         let amplification = stripes.amplification();
+
         let mut chunks: Vec<(ChunkId, Charge)> = Vec::new();
         for extent in publish.extents.iter().filter(|extent| u64::from(extent.len) < CHUNK_BYTES) {
             let id = ChunkId { ino: publish.ino, index: (extent.offset / CHUNK_BYTES) as u32 };
@@ -60,6 +62,7 @@ impl PartialWrites {
                 _ => chunks.push((id, charge)),
             }
         }
+
         // A whole chunk within the file may have left a large stripe, which its neighbours still use.
         for run in publish.extents.chunk_by(|a, b| a.offset.saturating_add(a.len.into()) == b.offset) {
             let (first, last) = (&run[0], &run[run.len() - 1]);

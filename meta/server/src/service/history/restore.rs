@@ -69,12 +69,15 @@ impl Core {
                 query.cursor.deletion = self.latest_deletion(query.clone()).await?;
             }
         }
+
         let (mut page, next) = self.plan_page(&query, how).await?;
         if how.is_dry_run || !page.iter().any(returns) {
             return Ok((page, next));
         }
+
         let local = Local { core: self.clone(), session: self.connect("restore", false, Arc::new(NoEvents)).await? };
         let mut result = Ok(());
+
         // A directory returns before what is below it.
         for group in page.split_inclusive_mut(|entry| entry.kind == Some(Kind::Dir)) {
             let restores = Vec::from_iter(group.iter_mut().map(|entry| restore(&local, &query, entry, how.overwrites)));
@@ -84,6 +87,7 @@ impl Core {
                 break;
             }
         }
+
         local.close_session().await;
         result.map(|()| (page, next))
     }

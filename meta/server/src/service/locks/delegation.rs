@@ -127,6 +127,7 @@ impl Core {
     pub(super) async fn recall_locks(self: &Arc<Self>, session: &Session, test: LockTest) -> MetaResult<()> {
         let ino = test.lock.owner.ino;
         let mut has_waited = false;
+
         loop {
             let returned = self.locks.lowered(&test.lock).notified();
             let recalled = {
@@ -148,6 +149,7 @@ impl Core {
             // The timeout keeps the waiter listed.
             let _ = timeout(WAIT, returned).await;
         }
+
         if has_waited && !test.wait {
             self.locks.waiters.lock().note(session.id, test.lock, false);
         }

@@ -410,9 +410,11 @@ fn explore(requests: u8, faults: u8, bug: Option<Bug>, wanted: impl Fn(&str) -> 
     };
     // The mounts and the classes are symmetric, so the first request is fixed.
     let mut open = vec![start.start_request(0, 0)];
+
     // A state takes kilobytes, so only its hash is kept.
     let mut seen = HashSet::new();
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
+
     while let Some(world) = open.pop() {
         match world.violation {
             Some(violation) if wanted(violation) => return Err(violation),

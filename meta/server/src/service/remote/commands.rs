@@ -41,7 +41,9 @@ impl Commands {
         if acked >= seq || after >= seq || seq - acked > REPLIES_MAX || seq > SEQ_MAX {
             return Err(MetaError::Invalid(format!("invalid sequence numbers {sequence:?}")));
         }
+
         self.0.until(|table| (after <= table.acked.max(acked) || table.started.contains_key(&after)).then_some(())).await;
+
         let outcome = self.0.tell(|table| {
             table.acked = table.acked.max(acked);
             table.started = table.started.split_off(&(table.acked + 1));
@@ -52,8 +54,10 @@ impl Commands {
             if let Some(earlier) = table.started.get(&seq).filter(|outcome| outcome.get() != Some(Err(MetaError::NotLeader))) {
                 return Ok(earlier.clone());
             }
+
             let outcome = Outcome::default();
             table.started.insert(seq, outcome.clone());
+
             // A mount's commands start in order, on one thread. Those of a gateway are independent. So is a Publish, because its
             // mount changes neither the data nor the attributes of that file until the reply.
             let is_ordered = session.caching && !matches!(command, Command::Publish(_));
@@ -65,6 +69,7 @@ impl Commands {
             }));
             Ok(outcome)
         })?;
+
         outcome.until(Option::clone).await
     }
 }

@@ -225,10 +225,12 @@ impl Core {
                 self.credits.lock().adopt(id);
             }
         }
+
         let mut sessions = self.sessions.lock();
         let session = sessions.entry(id).or_insert_with(|| {
             let recalls = Arc::new(RecallQueue::default());
             let mut session = Session::new(id, epoch, client, record.scope != CacheScope::Nothing, recalls.clone());
+
             let lease = Lease {
                 record,
                 marks: Marks::default(),
@@ -248,6 +250,7 @@ impl Core {
             if epoch == FENCED_EPOCH {
                 lease.forfeit();
             }
+
             session.lease = Some(Arc::new(lease));
             Arc::new(session)
         });
@@ -410,6 +413,7 @@ impl Core {
             }
             return Ok(!matches!(notice, Notice::Reclaimed { .. }));
         }
+
         match notice {
             Notice::Reclaim { ino, stamp, using } => {
                 let hold = Hold::new(session.id, using.into(), stamp);
@@ -464,11 +468,14 @@ impl Core {
                 listed_at = Some(self.log.applied());
                 self.refresh_bucket_codes();
             }
+
             let started = Instant::now();
             tokio::time::sleep(TICK).await;
             let listening = started.elapsed() < STALL && self.may_read().is_ok();
+
             let leased = self.all_leased();
             self.has_stalled_mount.store(leased.iter().any(|(session, _)| session.awaits_space()), Ordering::Relaxed);
+
             for (session, lease) in leased {
                 if !listening {
                     session.moved_all();

@@ -211,6 +211,7 @@ impl Pass<'_> {
         let edited = scope.edited.as_ref();
         let mut subdirectories = u64::from(job.source.nlink.saturating_sub(2));
         let mut unvisited_files = job.source.size.saturating_sub(subdirectories);
+
         while !listing.is_done() {
             let has_all_edits = edited.is_some_and(|edited| self.found.lock().edited_names >= edited.names);
             let mut entries = Vec::new();
@@ -223,6 +224,7 @@ impl Pass<'_> {
                     entries.push((entry.name, scope.read(|kv, diff| diff.attr(kv, Side::Source, entry.ino))?.ok_or(MetaError::Stale)?));
                 }
             }
+
             let (linked, single): (Vec<_>, Vec<_>) = entries.into_iter().partition(|(_, attr)| has_links(attr));
             let steps: Vec<_> = single.into_iter().map(|(name, source)| self.restore_entry(job, name, source)).collect();
             let below: Vec<Option<Job>> = stream::iter(steps).buffered(STEPS_AT_ONCE).try_collect().await?;
@@ -231,9 +233,11 @@ impl Pass<'_> {
                 self.restore_entry(job, name, source).await?;
             }
         }
+
         if edited.is_some() {
             self.found.lock().plan.counts.unchanged += unvisited_files;
         }
+
         let Some(current) = &job.current else { return Ok(()) };
         let mut listing = Listing::new(Side::Current, current.ino, prefix);
         while !listing.is_done() {
@@ -259,6 +263,7 @@ impl Pass<'_> {
         let is_dir = source.kind == Kind::Dir;
         let below =
             |current, dir| Job { source: source.clone(), current, dir, path: path.clone(), depth: job.depth + 1, is_touched: false.into() };
+
         if is_dir && old.as_ref().is_none_or(|old| old.ino != source.ino) {
             self.note_quota(&path, &source, old.as_ref())?;
         }
@@ -268,6 +273,7 @@ impl Pass<'_> {
             }
             self.remove_tree(job, name.clone(), current).await?;
         }
+
         let link = self.found.lock().links.get(&source.ino).copied();
         let mut kept = old.as_ref().map(|old| old.ino).filter(|ino| link.is_none_or(|link| link == *ino));
         if let Some(old) = old.as_ref().filter(|_| kept.is_some())
@@ -279,6 +285,7 @@ impl Pass<'_> {
         if kept.is_some() {
             return Ok(None);
         }
+
         if self.steps.is_none() && source.kind == Kind::File {
             self.note_acl(&path, &source, old.as_ref())?;
         }
@@ -349,11 +356,13 @@ impl Pass<'_> {
             (join(above, &name), name_in(dir, name, Some(&attr)), attr, listing)
         };
         let mut stack = vec![frame(job.dir, &job.path, name, attr)];
+
         while let Some((path, at, attr, mut listing)) = stack.pop() {
             if attr.kind != Kind::Dir || listing.is_done() {
                 self.remove(path, at, attr).await?;
                 continue;
             }
+
             let (mut directories, mut files) = (Vec::new(), Vec::new());
             for entry in self.scope.page(&mut listing, false).await? {
                 match self.scope.read(|kv, diff| diff.attr(kv, Side::Current, entry.ino))? {
@@ -362,6 +371,7 @@ impl Pass<'_> {
                     None => {}
                 }
             }
+
             stack.push((path, at, attr, listing));
             stack.extend(directories);
             stream::iter(files).buffer_unordered(STEPS_AT_ONCE).try_collect::<()>().await?;

@@ -66,9 +66,11 @@ async fn an_image_has_the_state_at_its_end_and_is_committed_once() {
         let (sender, receiver) = (state(&SimDisk::new(seed), level), state(&disk, level));
         change(&sender, &mut rng, 1000);
         sender.checkpoint().await.unwrap();
+
         let mut history = vec![contents(&sender)];
         let (mut source, mut sink) = (sender.clone().export().await.unwrap(), receiver.clone().import().await.unwrap());
         let (mut chunks, mut writing_chunks) = (0, 0);
+
         while let Some(chunk) = source.next().await.unwrap() {
             let written = disk.metrics().write_bytes();
             sink.write(chunk).await.unwrap();
@@ -80,8 +82,10 @@ async fn an_image_has_the_state_at_its_end_and_is_committed_once() {
                 sender.checkpoint().await.unwrap();
             }
         }
+
         sink.install().await.unwrap();
         let received = contents(&receiver);
+
         let moment = history.iter().position(|sent| *sent == received).expect("the image equals one moment");
         assert_eq!((source.applied(), writing_chunks), (Some(received.0), 1));
         assert!(chunks > 5 && if level == FormatLevel::V3 { moment > 4 } else { moment == 0 }, "moment {moment} of {chunks}");
@@ -97,6 +101,7 @@ async fn replaced_rows_are_deleted_after_the_installation_and_across_a_crash() {
         Ok(())
     });
     filled.unwrap();
+
     let (mut source, mut sink) = (sender.clone().export().await.unwrap(), receiver.clone().import().await.unwrap());
     while let Some(chunk) = source.next().await.unwrap() {
         sink.write(chunk).await.unwrap();
@@ -104,6 +109,7 @@ async fn replaced_rows_are_deleted_after_the_installation_and_across_a_crash() {
     let mut interrupted = 0;
     sink.install().await.unwrap();
     assert_eq!(contents(&receiver), contents(&sender));
+
     // The installation alone, as a crash right after its commit leaves it.
     let store = Store::open(disk.open(Path::new("second"), Open::Create).unwrap(), 1 << 20, Blocking::Here).unwrap();
     let mut rows = Overlay::default();
@@ -114,6 +120,7 @@ async fn replaced_rows_are_deleted_after_the_installation_and_across_a_crash() {
         interrupted += usize::from(store.has_retired().unwrap());
     }
     assert_eq!(interrupted, 1);
+
     let restarted = State::open(store, StateConfig::default(), Metrics::default()).unwrap();
     for state in [receiver, restarted] {
         // Each call queues behind at most one step.
@@ -151,8 +158,10 @@ async fn a_member_needs_one_transfer_although_the_log_is_trimmed_meanwhile() {
             publish(&*client.meta, file, size).await.unwrap();
         }
     };
+
     group.net.isolate("node3");
     write(150).await;
+
     let (hold, transfers) = (Arc::new(AtomicU8::new(BLOCKS)), Arc::new(AtomicUsize::new(0)));
     let (held, begun) = (hold.clone(), transfers.clone());
     group.net.intercept(move |message| {
@@ -168,6 +177,7 @@ async fn a_member_needs_one_transfer_although_the_log_is_trimmed_meanwhile() {
         }
         Verdict::Deliver
     });
+
     group.net.rejoin("node3");
     // The first count exceeds the log's limit. The second spans checkpoints that the image lacks.
     for (count, next) in [(400, LAST_HEAD), (100, NOTHING)] {
@@ -178,10 +188,12 @@ async fn a_member_needs_one_transfer_although_the_log_is_trimmed_meanwhile() {
         hold.store(next, SeqCst);
         group.net.release();
     }
+
     write(50).await;
     let last = leader.core.log.applied();
     until("the member has caught up", || (group.replicas[2].log().applied() >= last).then_some(())).await;
     assert_eq!(transfers.load(SeqCst), 1);
+
     let later = leader.core.log.applied() + 50;
     write(200).await;
     assert!(leader.core.log.kept().first > later, "the log is trimmed as usual again");

@@ -207,11 +207,13 @@ async fn the_row_of_a_directory_stays_in_memory_until_it_changes() {
     let client = Client::mount(&service, "a").await;
     let root = home(&client).await;
     let file = client.file(root, "file").await;
+
     let state = &service.core.state;
     state.hurry();
     let key = |ino: InodeId| [&[0x20_u8][..], &ino.0.to_be_bytes()[..]].concat();
     let read = |ino: InodeId| state.view(|layers| layers.get(&key(ino))).unwrap();
     let spare = InodeId(1 << 30);
+
     for (row, is_kept) in [(read(root), true), (read(file), false), (read(root), true), (None, false)] {
         let changed = state.update(|layers| {
             match &row {
@@ -227,5 +229,6 @@ async fn the_row_of_a_directory_stays_in_memory_until_it_changes() {
         state.checkpoint().await.unwrap();
         assert_eq!(state.view(|layers| Ok(layers.in_memory(&key(spare)))).unwrap(), is_kept.then_some(row));
     }
+
     service.shutdown().await.unwrap();
 }

@@ -128,20 +128,24 @@ fn check(before: &Tree, after: &Tree, differences: &[Difference]) {
         DifferenceKind::Renamed(from) => Some((text(from), text(&found.path))),
         _ => None,
     }));
+
     // The innermost rename decides where a path came from, or went.
     let translate = |path: &str, pairs: Vec<(&String, &String)>| {
         let above = pairs.into_iter().filter(|(known, _)| path == *known || path.starts_with(&format!("{known}/")));
         above.max_by_key(|(known, _)| known.len()).map_or(path.to_string(), |(known, other)| format!("{other}{}", &path[known.len()..]))
     };
+
     for (path, now) in after {
         let former = before.get(&translate(path, renames.iter().map(|(from, to)| (to, from)).collect()));
         let is_same = former.is_some_and(|former| former == now || (now.1, former.1, former.2) == (Kind::Dir, Kind::Dir, now.2));
         assert!(is_same || has(path, &DifferenceKind::Added) || has(path, &DifferenceKind::Modified), "{path} in {differences:#?}");
     }
+
     for path in before.keys() {
         let stays = after.contains_key(&translate(path, renames.iter().map(|(from, to)| (from, to)).collect()));
         assert!(stays || has(path, &DifferenceKind::Removed), "{path} in {differences:#?}");
     }
+
     for Difference { path, kind, .. } in differences {
         let (old, new) = (before.get(&text(path)), after.get(&text(path)));
         let is_true = match kind {
@@ -159,6 +163,7 @@ async fn a_diff_agrees_with_a_comparison_of_whole_trees_after_random_changes() {
     let mut listed = 0;
     for seed in 0..8 {
         let (s, mut rng, mut snapshots) = (Scene::new().await, Rng::new(seed), Vec::new());
+
         for step in 0..150 {
             let tree = s.tree();
             let mut pick = |kind| {
@@ -167,6 +172,7 @@ async fn a_diff_agrees_with_a_comparison_of_whole_trees_after_random_changes() {
             };
             let (dir, other, file) = (pick(Kind::Dir).unwrap_or(s.root), pick(Kind::Dir).unwrap_or(s.root), pick(Kind::File));
             let [name, to] = [(); 2].map(|()| ["a", "b", "c"][rng.below(3) as usize]);
+
             match (rng.below(16), file) {
                 (0..3, _) => _ = s.client.create(dir, name, Kind::Dir).await,
                 (3..5, _) => _ = s.client.unlink(dir, name).await,
@@ -191,6 +197,7 @@ async fn a_diff_agrees_with_a_comparison_of_whole_trees_after_random_changes() {
                 }
             }
         }
+
         let live = s.tree();
         for (index, (first, before)) in snapshots.iter().enumerate() {
             let later = snapshots[index..].iter().map(|(second, tree)| (Some(second.as_str()), tree));
@@ -201,6 +208,7 @@ async fn a_diff_agrees_with_a_comparison_of_whole_trees_after_random_changes() {
             }
         }
     }
+
     assert!(listed > 400, "{listed}");
 }
 

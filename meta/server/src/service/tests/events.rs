@@ -227,6 +227,7 @@ async fn a_directory_that_is_renamed_faster_than_it_is_walked_leaves_no_key_in_a
     for number in 0..300 {
         site.put(format!("0/{number}").into(), vec![1]).await.unwrap();
     }
+
     let root = site.bucket.root;
     let name = |turn: u32| Name::from((turn % 9).to_string());
     for turn in 0..12 {
@@ -235,6 +236,7 @@ async fn a_directory_that_is_renamed_faster_than_it_is_walked_leaves_no_key_in_a
         site.service.core.change_history(HistoryChange::Walk { from: Name::new() }).await.unwrap();
     }
     sleep(Duration::from_secs(5)).await;
+
     let mut mirror = BTreeSet::new();
     loop {
         let page = site.service.read_events(site.bucket.id, Start::After(cursor)).await.unwrap().unwrap();
@@ -244,6 +246,7 @@ async fn a_directory_that_is_renamed_faster_than_it_is_walked_leaves_no_key_in_a
         follow(&mut mirror, &page);
         cursor = page.end();
     }
+
     assert_eq!(mirror, listed_keys(&site));
     assert_eq!(mirror.len(), 300);
 }

@@ -41,6 +41,7 @@ async fn a_lock_has_one_holder_despite_faults_and_failovers() {
         let g = Group::new(seed).await;
         let mounts = [g.mount("a").await, g.mount("b").await, g.mount("c").await];
         g.net.set_faults(Faults::lossy());
+
         let counter = Cell::new(0);
         let increment = async |mount: &Client| {
             for round in 0..10 {
@@ -51,12 +52,14 @@ async fn a_lock_has_one_holder_despite_faults_and_failovers() {
                 lower(mount, Unlocked).await;
             }
         };
+
         let failovers = async {
             for _ in 0..3 {
                 sleep(Duration::from_secs(3)).await;
                 g.fail_over().await;
             }
         };
+
         join(join_all(mounts.iter().map(&increment)), failovers).await;
         assert_eq!(counter.get(), 30, "seed {seed}");
     }
@@ -69,8 +72,10 @@ async fn a_downgrade_whose_reply_was_lost_is_reclaimed_as_shared() {
     take(&a, Exclusive).await;
     // This recalls the file, so the downgrade goes to the leader.
     assert!(b.meta.locks().unwrap().test(LockTest { bucket: BUCKET, lock: lock(Shared), wait: false }).await.unwrap().is_some());
+
     let old = g.leader().await;
     g.net.intercept(|e| if (e.service, e.direction) == (Service::Lease, Direction::Reply) { Verdict::Hold } else { Verdict::Deliver });
+
     let failover = async {
         let session = old.core.sessions.lock()[&b.meta.session().0].clone();
         assert_eq!(old.core.test_lock(&session, LockTest { bucket: BUCKET, lock: lock(Shared), wait: true }).await, Ok(None));
@@ -85,6 +90,7 @@ async fn a_downgrade_whose_reply_was_lost_is_reclaimed_as_shared() {
         };
         join(take(&b, Shared), outage).await;
     };
+
     join(lower(&a, Shared), failover).await;
     for mount in [&a, &b] {
         let conflict = mount.meta.locks().unwrap().test(LockTest { bucket: BUCKET, lock: lock(Exclusive), wait: false }).await;

@@ -261,6 +261,7 @@ async fn a_mount_that_reaches_only_followers_keeps_its_session_and_answers_recal
         let a = Client::mount_at(&*remote, "a").await;
         let file = a.file(home(&a).await, "f").await;
         g.net.set_faults(if seed % 2 == 0 { Faults::lossy() } else { Faults::default() });
+
         for round in 0..2 {
             // The second round follows a failover.
             g.net.partition("a", leader_address(&g).await);
@@ -269,15 +270,18 @@ async fn a_mount_that_reaches_only_followers_keeps_its_session_and_answers_recal
             let commands = join_all((1..=20).map(|n| a.meta.submit(truncate(file, round * 20 + n))));
             let replies = commands.await;
             assert!(replies.iter().all(Result::is_ok), "seed {seed}, round {round}: {replies:?}");
+
             sleep(2 * LEASE).await;
             let recalls = a.recalled().len();
             stamp(&b, file).await;
             assert!(a.recalled().len() > recalls, "seed {seed}");
+
             g.net.rejoin("a");
             g.fail_over().await;
             g.net.heal();
         }
         assert_eq!(a.meta.getattr(file).await.unwrap().0.number, 40);
+
         g.net.set_faults(Faults::default());
         sleep(LEASE).await;
         assert!(!remote.is_relayed(), "seed {seed}");

@@ -140,6 +140,7 @@ impl Compactor {
         let ctx = self.ctx.clone();
         let (shared, config) = (&ctx.effects().fragments, &ctx.config().compaction);
         let started = Instant::now();
+
         let pace = self.pace()?;
         let poll = if pace.write_rate.is_some() && shared.pending_chunks() > 0 { SWEEP_POLL } else { POLL };
         let age = match self.store.background_share() < 1.0 {
@@ -149,17 +150,20 @@ impl Compactor {
             false => config.idle_after,
         };
         let width = if age == config.cold_after && !pace.due { 1 } else { self.width() };
+
         let chunks = Vec::from_iter(std::iter::from_fn(|| shared.take(age)).take(width));
         if chunks.is_empty() {
             let has_scanned = self.scan_step().await?;
             self.paused_until = Instant::now() + self.rewriter.pause_after(started.elapsed());
             return Ok(if has_scanned { Duration::ZERO } else { poll });
         }
+
         let unfinished = self.compact(&chunks, !pace.due).await;
         for due in &chunks {
             shared.finish(Some(*due).filter(|due| !unfinished.as_ref().is_ok_and(|unfinished| !unfinished.contains(&due.id))));
         }
         unfinished?;
+
         chunks.iter().for_each(|_| self.pacer.chunk_done(started.elapsed() / chunks.len() as u32));
         Ok(Duration::ZERO)
     }
@@ -227,12 +231,14 @@ impl Compactor {
     async fn compact(&mut self, chunks: &[Due], is_optional: bool) -> Result<Vec<ChunkId>, Fault> {
         let ctx = self.ctx.clone();
         let config = &ctx.config().compaction;
+
         // Once a mount appends to a file, a download depends on the extent map that it started with.
         let (postponed, chunks): (Vec<Due>, Vec<Due>) =
             chunks.iter().partition(|due| is_optional && self.clients.is_downloading(due.id.ino));
         let mut unfinished = Vec::from_iter(postponed.iter().map(|due| due.id));
         let fragments_min = |due: &Due| if due.has_reader || !is_optional { config.fragments_min } else { config.fragments_max };
         let plans = try_join_all(Vec::from_iter(chunks.iter().map(|due| self.plan(due.id, fragments_min(due))))).await?;
+
         let (mut jobs, mut truncated, mut neighbours, mut extra_chunks) = (Vec::new(), Vec::new(), Vec::new(), 0);
         for (due @ &Due { id, .. }, plan) in chunks.iter().zip(plans) {
             let Some(mut plan) = plan else { continue };
@@ -245,6 +251,7 @@ impl Compactor {
             }
             jobs.push(Job { bucket: plan.bucket, code: plan.code, purpose: Purpose::Compact, content: Content::Runs(plan.runs) });
         }
+
         if jobs.is_empty() {
             return Ok(unfinished);
         }
@@ -254,9 +261,11 @@ impl Compactor {
                 turn => break turn,
             }
         };
+
         let is_alone = jobs.len() == 1;
         let copied = self.rewriter.run(jobs).await?;
         self.has_refusals |= copied.is_cut && self.rewriter.is_restricted()?;
+
         if copied.jobs > 0 {
             neighbours.into_iter().for_each(|id| ctx.effects().fragments.backlog.lock().push(id, Charge::default(), Instant::now()));
             ctx.metrics().compacted_chunks.inc_by(copied.jobs + extra_chunks);
@@ -274,6 +283,7 @@ impl Compactor {
             self.has_refusals = false;
             self.ctx.effects().fragments.rescan();
         }
+
         let backlog = &self.ctx.effects().fragments.backlog;
         let wanted = {
             let backlog = backlog.lock();
@@ -282,6 +292,7 @@ impl Compactor {
         if !wanted || worn::is_short(&self.store.room()) {
             return Ok(false);
         }
+
         if let Some(at) = self.cursor.resume(&self.ctx)? {
             (self.scan, backlog.lock().needs_scan) = (Some(at), true);
         }
@@ -289,9 +300,11 @@ impl Compactor {
             backlog.lock().needs_scan = false;
             ChunkId::default()
         });
+
         let (found, next) = self.ctx.view(|kv| read::fragmented_chunks(kv, from, self.ctx.config().compaction.fragments_min, SCAN_ROWS))?;
         self.cursor.advance(&self.ctx, next).await?;
         self.scan = next;
+
         let (mut backlog, now) = (backlog.lock(), Instant::now());
         found.into_iter().for_each(|id| backlog.push(id, Charge::default(), now));
         Ok(true)

@@ -63,6 +63,7 @@ impl Service {
         stripes: &[Arc<StripeMeta>],
     ) -> MetaResult<()> {
         let (mut members, mut data, mut at) = (Vec::new(), Vec::new(), 0);
+
         for batch in stripes.chunks(READS_AT_ONCE) {
             let reads: Vec<_> = batch.iter().map(|stripe| store.read(stripe, 0..stripe.len)).collect();
             for (stripe, read) in batch.iter().zip(join_all(reads).await) {
@@ -72,6 +73,7 @@ impl Service {
                 at += stripe.len;
             }
         }
+
         if members.is_empty() {
             return Ok(());
         }

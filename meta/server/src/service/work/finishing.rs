@@ -166,6 +166,7 @@ impl Finisher {
         let earlier = std::mem::take(&mut self.seen);
         let mut due = Vec::new();
         let mut from = InodeId(0);
+
         loop {
             let page = self.ctx.view_applied(|kv| {
                 let mut page = Vec::new();
@@ -174,6 +175,7 @@ impl Finisher {
                 }
                 Ok(Ok(page))
             })?;
+
             self.local_lists.clear();
             for (ino, row, number) in &page {
                 let unchanged = earlier.get(ino).filter(|seen| (seen.number, seen.row_since) == (*number, row.since));
@@ -184,10 +186,12 @@ impl Finisher {
                     due.push((*ino, *number, row.is_new));
                 }
             }
+
             let Some((last, ..)) = page.get(HISTORY_ITEMS_MAX - 1) else { break };
             from = InodeId(last.0 + 1);
             tokio::task::yield_now().await;
         }
+
         self.progress.lock().unfinished = self.seen.len() as u64;
         for files in due.chunks(HISTORY_ITEMS_MAX) {
             self.finish(files).await?;

@@ -238,12 +238,14 @@ impl Packer {
         };
         let Some(&bucket) = buckets.front() else { return Ok(false) };
         pass.after = pass.fruitless_to.take().or(pass.after);
+
         let Some(found) = self.next_window(bucket, pass.until, pass.after)? else {
             buckets.pop_front();
             pass.after = None;
             return Ok(true);
         };
         pass.fruitless_to = Some(found.last);
+
         for group in self.ctx.view(|kv| read::separate_clones(kv, &found))? {
             let sizes = self.store.stripe_sizes(group.code);
             let plan::Sorted { too_long, mut too_short, large_enough } = plan::sort(group, sizes);

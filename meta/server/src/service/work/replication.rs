@@ -299,10 +299,12 @@ async fn free_points(site: &Site) -> MetaResult<()> {
     if (pins.is_empty() && replicas.is_empty()) || site.ctx.is_unconfirmed()? {
         return Ok(());
     }
+
     let map = site.ctx.view_applied(|kv| cluster_map(kv).map(Ok))?;
     for pins in pins.iter().filter(|pins| map.as_ref().is_some_and(|map| map.is_revoked(TokenId(pins.token)))) {
         site.change_replication(pins.bucket, ReplicationChange::Unpin { token: pins.token, keep: None }).await?;
     }
+
     for replica in replicas.iter().filter(|replica| lets_points_expire(replica)) {
         let Some(bucket) = site.ctx.view_applied(|kv| holdfast_meta_core::read::bucket_by_id(kv, replica.bucket).map(Ok))? else {
             continue;

@@ -145,6 +145,7 @@ impl Purger {
         let (all, stats) = (ctx.view_applied(|kv| hold::holds(kv).map(Ok))?, ctx.view_applied(|kv| read::stats(kv))?);
         let active = all.iter().filter(|hold| !hold.is_released);
         let (expired, held): (Vec<BackupHold>, Vec<BackupHold>) = active.partition(|hold| hold.expires <= time);
+
         for hold in &expired {
             change_hold(ctx, HoldChange::Release { id: hold.id }).await?;
         }
@@ -156,11 +157,13 @@ impl Purger {
                 change_hold(ctx, HoldChange::Seal { id: hold.id }).await?;
             }
         }
+
         let oldest = held.iter().rfind(|hold| hold.gives_way);
         // A hold also keeps partly overwritten stripes from being rewritten.
         let helps = held.iter().any(|hold| hold.gives_way && hold.bytes > 0) || self.space.worth(&stats) > 0;
         let helps = helps && !ctx.is_unconfirmed()?;
         self.retention.can_give_way.store(oldest.is_some() && helps, Ordering::Relaxed);
+
         let is_settled = held.len() == all.len() && self.gave_way.is_none_or(|at| at.elapsed() >= RETURN_WAIT);
         // The stripes of a newer hold may only pass to an older one that stays.
         let gain: u64 = held.iter().rev().take_while(|hold| hold.gives_way).map(|hold| hold.bytes).sum();
@@ -173,6 +176,7 @@ impl Purger {
             forget_warning(ctx);
             ctx.notes().lock().extend((!is_stored).then_some((Note::HoldGaveWay, note)));
         }
+
         let expiry = held.iter().map(|hold| pause_of(hold.expires.saturating_sub(time))).min();
         Ok(expiry.map(|expiry| if oldest.is_some() { expiry.min(SPACE_CHECK) } else { expiry }))
     }

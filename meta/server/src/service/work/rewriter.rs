@@ -75,14 +75,17 @@ impl Rewriter {
         if jobs.iter().any(|job| !job.purpose.is_urgent()) {
             self.note_outage();
         }
+
         for job in &mut jobs {
             copied.is_cut |= self.apply_limits(job, bytes)?;
             bytes += job.bytes();
         }
         jobs.retain(|job| job.count() > 0);
+
         let built = self.build_elsewhere(&jobs).await?;
         let mut has_garbage = built.iter().any(Option::is_none);
         let mut built = built.into_iter();
+
         for mut job in jobs {
             tokio::task::yield_now().await;
             let count = job.count();
@@ -90,6 +93,7 @@ impl Rewriter {
                 Some(stripes) => stripes,
                 None => self.build_here(&mut job).await?,
             };
+
             copied.unreadable += u64::from(job.count() < count);
             let is_forbidden = job.count() > 0 && (self.lowers_redundancy(&job, &stripes) || self.is_newly_held(&job, last_hold)?);
             if job.count() == 0 || is_forbidden {
@@ -97,6 +101,7 @@ impl Rewriter {
                 copied.is_cut |= is_forbidden;
                 continue;
             }
+
             copied.jobs += 1;
             copied.bytes += stripes.iter().map(|stripe| u64::from(stripe.len)).sum::<u64>();
             let level = self.ctx.view_applied(|kv| format_level(kv).map(Ok))?;
@@ -104,6 +109,7 @@ impl Rewriter {
                 Reply::Packed { moved } => moved,
                 other => return Err(Fault::Later(format!("unexpected reply to a copy: {other:?}"))),
             };
+
             if let Content::Runs(runs) = &job.content {
                 self.ctx.effects().moves.lock().record(runs.iter().map(|worn| &worn.run));
             }
@@ -114,6 +120,7 @@ impl Rewriter {
                 self.ctx.publish(Effect::StripesRetired);
             }
         }
+
         if has_garbage {
             self.close().await;
         }
@@ -123,6 +130,7 @@ impl Rewriter {
     /// The stripes of each job that storage nodes have built completely. Empty if none was asked.
     async fn build_elsewhere(&mut self, jobs: &[Job]) -> Result<Vec<Option<Vec<Arc<StripeMeta>>>>, Fault> {
         let (ctx, store) = (self.ctx.clone(), self.store.clone());
+
         let is_on_ssds = |job: &Job| store.stripe_sizes(job.code).is_some_and(|sizes| !sizes.on_hard_disks);
         let is_suitable = |job: &Job| match job.content {
             Content::Staged(_) => false,
@@ -134,11 +142,13 @@ impl Rewriter {
         if jobs.is_empty() || !jobs.iter().all(is_suitable) || store.builders() < 2 || is_short(&store.room()) {
             return Ok(Vec::new());
         }
+
         let (writer, mut builds) = (self.writer().await?, Vec::new());
         for job in jobs {
             let (stripes, code) = (job.stripes(), job.code.expect("checked above"));
             let first = writer.stripes(&ctx, stripes.len() as u64).await?;
             let (session, epoch, hint) = (writer.id, writer.epoch, Hint { bucket: job.bucket.0, ..Hint::default() });
+
             // A node that reaches fewer OSDs than the leader narrows the code without need.
             let is_narrowed = store.stripe_sizes(job.code).is_some_and(|sizes| sizes.is_narrowed);
             let is_wanted = move |stripe: &Arc<StripeMeta>| is_narrowed || stripe.code == code_for(code, stripe.len);
@@ -148,6 +158,7 @@ impl Rewriter {
             };
             builds.push(join_all((first.counter..).zip(stripes).map(build).collect::<Vec<_>>()));
         }
+
         Ok(join_all(builds).await.into_iter().map(Option::from_iter).collect())
     }
 
@@ -156,6 +167,7 @@ impl Rewriter {
         let (ctx, store, mut written) = (self.ctx.clone(), self.store.clone(), Vec::new());
         let (mut stripes, writer) = (job.stripes(), self.writer().await?);
         let first = writer.stripes(&ctx, stripes.len().max(1) as u64).await?;
+
         let (bucket, code, session, epoch) = (job.bucket, job.code, writer.id, writer.epoch);
         let frees = !matches!(job.purpose, Purpose::Drain | Purpose::Shorten | Purpose::Salvage);
         let write = |number: usize, data: Vec<Bytes>| PackWrite {
@@ -167,6 +179,7 @@ impl Rewriter {
             epoch,
             frees,
         };
+
         if let Content::Staged(staged) = &job.content {
             written.push(store.write(write(0, staged.iter().map(|(_, bytes)| bytes.clone()).collect())).await.map_err(Fault::Later)?);
         }

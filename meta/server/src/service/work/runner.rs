@@ -183,6 +183,7 @@ impl Runner {
 async fn run<W: Worker>(mut worker: W, task: Task) {
     let ctx = &task.ctx;
     ctx.or_stop(worker.wait_to_start(&task)).await;
+
     while !ctx.is_stopping() {
         let outcome = {
             let round = std::pin::pin!(worker.run_round(&task));
@@ -191,6 +192,7 @@ async fn run<W: Worker>(mut worker: W, task: Task) {
         if outcome.is_ok() && W::ROUND_ENDS_FAILURE {
             task.progress.advance(0);
         }
+
         match outcome {
             Ok(Next::Now) => continue,
             Ok(Next::After(pause)) => ctx.or_stop(worker.wait(&task, Some(pause))).await,
@@ -205,5 +207,6 @@ async fn run<W: Worker>(mut worker: W, task: Task) {
             }
         };
     }
+
     worker.close().await;
 }

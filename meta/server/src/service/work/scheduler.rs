@@ -123,6 +123,7 @@ impl Worker for Scheduler {
             }
             failures.insert(id, why);
         }
+
         let retry = (!failures.is_empty()).then(|| ctx.wall_time().saturating_add(RETRY_NS));
         *known.0.lock() = failures;
         let expiry = end_lifetimes(ctx, &self.clients).await?;

@@ -90,6 +90,7 @@ impl Trimming {
     async fn trim_log(&self, task: &Task) -> Result<SnapshotStatus, String> {
         let ctx = &task.ctx;
         let (log, (pool, code)) = ctx.external_log().zip(self.pool.get()).ok_or(STARTING)?;
+
         let attempt = async {
             let _only_one = self.running.lock().await;
             // The default code of a networked cluster can change during a term.
@@ -101,6 +102,7 @@ impl Trimming {
             result
         };
         let result = ctx.or_stop(attempt).await.ok_or("the metadata service has stopped")?;
+
         let failure = result.err().map(|error| format!("the metadata log cannot be trimmed, because a snapshot failed: {error}"));
         self.failure.lock().clone_from(&failure);
         if let Some(why) = failure {
@@ -108,6 +110,7 @@ impl Trimming {
             task.progress.warn(why.clone());
             return Err(why);
         }
+
         ctx.metrics().snapshots.inc();
         let now = log.status();
         let (number, applied, bytes) = (now.snapshots, now.snapshot_applied, now.snapshot_bytes);

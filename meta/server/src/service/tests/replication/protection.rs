@@ -100,6 +100,7 @@ async fn a_bad_record_stops_the_round_and_changes_no_point() {
     target.sync().await;
     let image = source.image();
     source.file("new", 100).await;
+
     for (case, wanted) in
         ["not a name", "entry exists", "does not have", "not valid", "beyond the file's size", "add up to"].iter().enumerate()
     {
@@ -119,6 +120,7 @@ async fn a_bad_record_stops_the_round_and_changes_no_point() {
         assert_same(&target.image(), &image);
         target.check();
     }
+
     target.link.lock().tamper = None;
     target.try_sync(true).await.unwrap();
     assert_same(&target.image(), &source.image());
@@ -220,6 +222,7 @@ async fn verification_finds_a_planted_byte_hole_attribute_link_and_lock() {
             source.run(Command::SetXattr(SetXattr::new(file, n("user.a"), Some(n("b"))))).await.unwrap();
             source.run(Command::Link { dir: source.bucket.root, name: n("link"), ino: file }).await.unwrap();
         }
+
         target.link.lock().tamper = Some(Box::new(move |reply, data| match (planted, reply) {
             ("byte", Reply::Read(_)) => data[5000] ^= 1,
             ("hole", Reply::Read(patches)) => {
@@ -235,8 +238,10 @@ async fn verification_finds_a_planted_byte_hole_attribute_link_and_lock() {
             }),
             _ => {}
         }));
+
         target.sync().await;
         target.link.lock().tamper = None;
+
         assert_eq!(target.verify(false).await.is_empty(), planted == "byte", "{planted}");
         assert!(target.verify(true).await[0].starts_with("/file"), "{planted}");
         // The deep verification has started a resync.

@@ -191,6 +191,7 @@ async fn a_failback_after_an_interrupted_resync_sends_only_the_new_writes() {
 #[tokio::test(start_paused = true)]
 async fn the_numbers_of_promotions_name_the_later_primary_when_only_an_old_point_is_common() {
     let (mut primary, mut replica) = pair(Shape::Tree, 0).await;
+
     for round in 0..3 {
         replica.sync().await;
         primary.file(round.to_string(), 100).await;
@@ -199,16 +200,20 @@ async fn the_numbers_of_promotions_name_the_later_primary_when_only_an_old_point
         replica.service.promote(&n("home"), None, None).await.unwrap();
         std::mem::swap(&mut primary, &mut replica);
     }
+
     primary.file("sent", 100).await;
     replica.sync().await;
+
     // The source loses their newest point, as after a revoked token or a resync of release 0.5.0.
     let unpin = ReplicationChange::Unpin { token: 1, keep: None };
     primary.service.propose(Command::Replication(primary.bucket.id, Box::new(unpin))).await.unwrap();
     replica.service.promote(&n("home"), None, None).await.unwrap();
     let (older, later) = (primary, replica);
     later.file("new", 100).await;
+
     assert_refused(later.service.check_demotion(&n("home"), &on_request()).await, "older primary");
     older.service.check_demotion(&n("home"), &on_request()).await.unwrap();
+
     older.service.demote(&n("home"), on_request()).await.unwrap();
     older.sync().await;
     assert_same(&older.image(), &later.image());

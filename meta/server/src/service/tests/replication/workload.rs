@@ -97,6 +97,7 @@ impl Site {
         let Some((parent, path, entry, _)) = pick(rng, &all).filter(|_| rng.below(4) > 0) else {
             return self.make(dir, name, kind).await.ok().map(drop);
         };
+
         let range = |ino, content, rng: &mut Rng| {
             Command::ChangeRange(ChangeRange { ino, offset: offset(rng), len: offset(rng), content, keep_size: false, mtime: 7 })
         };
@@ -130,6 +131,7 @@ impl Site {
                 return Some(());
             }
         };
+
         self.run(command).await.ok().map(drop)
     }
 

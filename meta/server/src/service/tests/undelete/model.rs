@@ -111,6 +111,7 @@ impl History {
     async fn change(&mut self, tree: &Tree) -> Option<String> {
         let file = self.existing(tree, |node| node.kind == Kind::File);
         let any = self.existing(tree, |_| true);
+
         Some(match self.rng.below(12) {
             0..=2 => self.create(tree).await?,
             3 => {

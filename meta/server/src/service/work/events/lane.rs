@@ -154,19 +154,23 @@ impl Lane {
         let mut window = Window { waiting: VecDeque::new(), unread: settings.position.max(self.state.lock().next) };
         let mut posts = FuturesUnordered::new();
         let watch = ctx.state().event_logs.watch(self.bucket);
+
         loop {
             let changed = watch.notified();
             let log = ctx.view_applied(|kv| Log::of(kv, self.bucket).map(Ok))?;
             let Some(log) = log.filter(|log| log.revision == settings.revision) else { return Ok(()) };
+
             // A post in flight stays, so that no later one for its key overtakes it.
             window.waiting.retain(|waiting| waiting.is_posting || waiting.delivery.notification.number >= log.first);
             if window.wants_more(&log) {
                 self.read(ctx, settings, &log, &mut window).await?;
             }
+
             while let Some(waiting) = window.next_to_post() {
                 waiting.is_posting = true;
                 posts.push(self.post(&settings.endpoint, waiting.delivery.clone(), waiting.attempts));
             }
+
             self.publish(ctx, &window, &log);
             tokio::select! {
                 biased;
@@ -181,9 +185,11 @@ impl Lane {
         let from = window.unread.max(log.first);
         let read = || ctx.view_applied(|kv| Ok(Ok((events::stored_from(kv, self.bucket, from, WINDOW_EVENTS)?, self.bucket_name(kv)?))));
         let (mut found, bucket_name) = ctx.when_cached(Rows::Events(self.bucket, from), read).await?;
+
         // Newer events may fall under newer rules.
         found.retain(|stored| stored.number < log.next);
         window.unread = found.last().map_or(log.next, |last| last.number + 1);
+
         for (rule, notification) in
             found.iter().flat_map(|stored| Rule::select(&settings.rules, &self.webhook, stored.number, &stored.event))
         {
@@ -237,6 +243,7 @@ impl Lane {
             window.waiting.remove(index);
             return;
         };
+
         let waiting = &mut window.waiting[index];
         waiting.is_posting = false;
         waiting.attempts = waiting.attempts.saturating_add(1);
@@ -244,10 +251,12 @@ impl Lane {
         if error.blame == Blame::Receiver {
             return;
         }
+
         let acknowledged = self.shared.acknowledged.load(Ordering::Relaxed);
         if waiting.acknowledged.replace(acknowledged).is_some_and(|before| before < acknowledged) {
             waiting.singled_out += 1;
         }
+
         waiting.rejections = waiting.rejections.saturating_add(1);
         if waiting.rejections >= REJECTIONS_MAX && (error.blame == Blame::Message || waiting.singled_out >= SINGLED_OUT_MIN) {
             let sequencer = delivery.notification.sequencer();

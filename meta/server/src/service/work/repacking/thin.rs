@@ -56,11 +56,13 @@ impl Packer {
 
     async fn sweep_thin_packs(&mut self) -> Result<bool, Fault> {
         let until = Instant::now() + self.ctx.config().pack_delay;
+
         while self.has_thin_packs() {
             if Instant::now() >= until {
                 self.ctx.publish(Effect::RepackingWanted);
                 return Ok(true);
             }
+
             let (Thin { sweep, after, .. }, bounds) = (&self.repacker.thin, super::window(self.store.stripe_sizes(None), WINDOW_STRIPES));
             let (found, next) = self.ctx.view(|kv| read::gather_thin(kv, *after, THRESHOLDS[*sweep], bounds))?;
             if let Some(found) = found
@@ -69,6 +71,7 @@ impl Packer {
                 self.rewrite_packs(&found, Purpose::Reclaim).await?;
                 self.ctx.publish(Effect::SpaceWanted);
             }
+
             self.repacker.thin.after = next;
             self.repacker.thin.sweep += usize::from(next.is_none());
             if self.repacker.thin.sweep == THRESHOLDS.len() {
@@ -76,6 +79,7 @@ impl Packer {
             }
             tokio::task::yield_now().await;
         }
+
         self.repacker.thin.sweep = 0;
         Ok(false)
     }

@@ -52,6 +52,7 @@ impl Turn {
         if held.contains(&previous.snapshot.number) {
             return Ok(());
         }
+
         if self.lock_change(previous, newest, self.site.ctx.wall_time()).await? == LockChange::Vanished {
             if held.len() >= LOCKED_HELD_MAX {
                 return stopped(
@@ -60,6 +61,7 @@ impl Turn {
             }
             return self.hold(previous.snapshot.number).await;
         }
+
         // An older point that is not superseded stays anyway.
         let since = self.site.ctx.wall_time().saturating_sub(RECENT_NS);
         let count = points[1..].iter().take_while(|point| point.superseded.is_some_and(|time| time >= since)).count();
@@ -77,6 +79,7 @@ impl Turn {
         let sum = |steps: &[Loss]| steps.iter().fold(Loss::default(), |sum, step| sum.combine(*step, u64::saturating_add));
         let is_held = |index: &usize| held.contains(&points[*index].snapshot.number);
         let mut next_measured = 0;
+
         for index in (1..points.len()).take_while(|index| !is_held(index)) {
             let point = &points[index];
             if index < next_measured || !self.is_half(sum(&steps[..index]), point)? {
@@ -85,11 +88,13 @@ impl Turn {
             if index == 1 {
                 return Ok(Some(point.snapshot.number));
             }
+
             // The sum is an upper bound, because a database rewrites the same blocks in every round.
             if !self.has_lost_half(point, &points[0], sum(&steps[..index])).await? {
                 next_measured = 2 * index;
                 continue;
             }
+
             // The operator may have released it already.
             let is_known = index > next_measured && self.has_lost_half(point, &points[1], sum(&steps[1..index])).await?;
             let is_covered = match (index..points.len()).find(is_held) {

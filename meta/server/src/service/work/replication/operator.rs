@@ -233,6 +233,7 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     let site = &turn.site;
     // The interrupted turn may have left a command in the log. This one comes after it.
     turn.change(ReplicationChange::Configure(site.replica(turn.bucket)?.config)).await?;
+
     let (replica, shown) = (site.replica(turn.bucket)?, turn.shown()?);
     let point = match at {
         Some(name) => {
@@ -244,12 +245,14 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
     if point.role == Role::Empty {
         return stopped("the replica has no complete sync yet");
     }
+
     let mut settings = rewrite.map(|_| site.ctx.view(|kv| replication::received_settings(kv, &point.snapshot))).transpose()?;
     if let Some((settings, rewrite)) = settings.as_mut().zip(rewrite)
         && let Some(policy) = settings.attributes.0.get_mut(XATTR_BUCKET_POLICY)
     {
         *policy = rewrite(policy, &settings.name).map_err(MetaError::Invalid)?;
     }
+
     let mut warnings = Vec::new();
     if replica.unconfirmed.is_some()
         && let Err(error) = turn.hold_before_damage(&replica).await
@@ -261,12 +264,14 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
         Some(summary) => summary.asked.at,
         None => site.ctx.view_applied(|kv| as_of(kv, &replica).map(Ok))?,
     };
+
     let time = site.ctx.view_applied(|kv| read::for_expiry(kv, site.ctx.wall_time()).map(Ok))?;
     let needs_restore = point != shown && turn.lock_change(&shown, &point, time).await? != LockChange::None;
     if needs_restore {
         // A restore does not bring back noncurrent versions.
         turn.hold(point.snapshot.number).await?;
     }
+
     let to = if needs_restore { shown.snapshot.number } else { point.snapshot.number };
     if replica.base != to || turn.round()?.is_some_and(|round| matches!(round.goal, Goal::Pull { .. })) {
         turn.change(ReplicationChange::RollBack { to }).await?;
@@ -275,6 +280,7 @@ async fn promote(turn: &Turn, at: Option<&Name>, rewrite: Option<Rewrite<'_>>) -
         turn.local_step(&round).await?;
     }
     turn.change(ReplicationChange::Promote { at: to, settings: settings.clone() }).await?;
+
     if point.role == Role::Unsent {
         warnings.push("this is the bucket's own state at its demotion; it has received nothing since".into());
     }

@@ -45,6 +45,7 @@ impl Turn {
     pub async fn pull(&self, replica: &Replica, round: u64, points: Points, cursor: Bytes) -> MetaResult<()> {
         let limit = replica.config.bytes_per_second;
         let (pages, mut fetched) = mpsc::channel::<Fetching>(if limit > 0 { 1 } else { (PAGES_AHEAD / self.concurrent).max(1) });
+
         let commit = async {
             let mut paid_until = tokio::time::Instant::now();
             while let Some(mut fetching) = fetched.recv().await {
@@ -56,6 +57,7 @@ impl Turn {
                         return stopped(format!("the data cannot be stored: {why}"));
                     }
                 };
+
                 if !self.site.ctx.may_grow() {
                     return Err(MetaError::NoSpace);
                 }
@@ -65,11 +67,13 @@ impl Turn {
                         (paid_until + Duration::from_secs_f64(page.wire_bytes as f64 / limit as f64)).max(tokio::time::Instant::now());
                     tokio::time::sleep_until(paid_until).await;
                 }
+
                 self.commit(page).await?;
                 self.site.slot(self.bucket).state.lock().failure = None;
             }
             Ok(())
         };
+
         // The pages that have arrived are committed even if the next request fails.
         let list = async { Ok(self.list(round, points, cursor, pages).await) };
         futures::future::try_join(list, commit).await?.0
@@ -80,6 +84,7 @@ impl Turn {
         let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.site.ctx.runtime().clone());
         let may_share = self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::SharedVersions);
         let mut versions = Versions::default();
+
         while let Some(cursor) = next {
             let is_first = cursor.is_empty();
             let Answer { reply: Reply::Changes(page), wire_bytes, .. } = ask(&*source, &Request::Changes(points, cursor.clone())).await?
@@ -89,6 +94,7 @@ impl Turn {
             if page.records.len() > PAGE_RECORDS_MAX || page.next == Some(cursor) {
                 return malformed();
             }
+
             next = page.next.clone().filter(|_| self.started.elapsed() < TURN);
             let announced = links.last_version.clone();
             let mut records = links.without_repeats(self, round, page.records)?;
@@ -97,9 +103,11 @@ impl Turn {
             if is_first && points.base.is_none() && is_silent && self.site.ctx.is_tree_with_versions(self.bucket)? {
                 records.push(Record::OnlyListed { from: KeyPosition { key: Bytes::new(), below: u64::MAX }, to: None });
             }
+
             let likes = if may_share { versions.likes(&records) } else { Vec::new() };
             let chunks = records.iter().filter(|record| matches!(record, Record::Chunk { .. })).count() as u64;
             let page = ReceivedPage { round, records, next: page.next, wire_bytes, ..Default::default() };
+
             let (Ok(place), mut fetching) = (pages.reserve().await, Fetching::new()) else { break };
             if chunks == 0 {
                 fetching.spawn(std::future::ready(Ok(page)));
@@ -200,6 +208,7 @@ struct Fetch {
 impl Fetch {
     async fn run(self, mut page: ReceivedPage) -> Result<ReceivedPage, FetchError> {
         let (wanted, own) = self.wanted(&page.records).await?;
+
         let likes = Appended(self.likes.iter().map(|like| like.map(|(_, ino)| ino)).collect());
         let Answer { reply, data, wire_bytes } = ask(&*self.source, &Request::Read(self.points, wanted, likes)).await?;
         let (patches, mut shared) = match reply {
@@ -210,6 +219,7 @@ impl Fetch {
         if patches.len() != own.len() || data.len() > STRIPE_BYTES_MAX as usize {
             return malformed().map_err(FetchError::Other);
         }
+
         for (index, (patch, own)) in patches.into_iter().zip(own).enumerate() {
             let ranges = shared.next().unwrap_or_default();
             page.contents.push(match (patch, own, self.likes.get(index)) {
@@ -220,6 +230,7 @@ impl Fetch {
             });
         }
         page.wire_bytes += wire_bytes;
+
         if data.is_empty() {
             return Ok(page);
         }
@@ -230,6 +241,7 @@ impl Fetch {
         if room.total > 0 && room.free < data.len() as u64 {
             return Err(MetaError::NoSpace.into());
         }
+
         let written = store.write(PackWrite { id, bucket, code: Some(code), data: vec![data], session, epoch, frees: false }).await;
         Ok(ReceivedPage { stripe: Some(written.map_err(|why| FetchError::NotStored(why.to_string()))?), ..page })
     }
@@ -239,12 +251,14 @@ impl Fetch {
         let (whole, tag) = (Comparison { base: None, point: self.shown.snapshot.clone() }, self.shown.snapshot.tag());
         let (mut wanted, mut reads, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut last_version = self.announced.as_deref();
+
         for record in records {
             if let Record::Version(version) = record {
                 last_version = Some(version);
             }
             let Record::Chunk { file, source, chunk, is_whole } = *record else { continue };
             let announced = last_version.filter(|version| version.object.as_ref().is_some_and(|object| object.id == file));
+
             let mut read = Ranges { ino: InodeId(0), chunk, ranges: Vec::new() };
             // Equal chunks add up to one stripe at most.
             if is_whole
@@ -256,9 +270,11 @@ impl Fetch {
                 bytes += own.data_bytes_max();
                 read = Ranges { ino: tag.inode(ino), chunk, ranges: own.added };
             }
+
             wanted.push(Wanted { ino: source, chunk, digest: None });
             reads.push(read);
         }
+
         let (results, mut own) = (data::read(&self.site, &reads).await?, Vec::new());
         for ((wanted, read), data) in wanted.iter_mut().zip(reads).zip(results) {
             wanted.digest = data.ok().filter(|data| !data.is_empty()).map(|data| digest(&read.ranges, &data));

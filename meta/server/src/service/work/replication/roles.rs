@@ -53,6 +53,7 @@ impl Service {
         let replica = self.work.site.replica(id)?;
         let points = self.work.site.recent_points(id)?;
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.work.site.standing_of(&replica.config, &points)).await;
+
         let refuse = || {
             stopped(
                 "the other site has newer writes that this bucket lacks; run `holdfast replica sync` first, or promote the other site. \
@@ -65,6 +66,7 @@ impl Service {
             let has_begun = has_rolled_back || self.read(|kv| replication::round(kv, id))?.is_some();
             return if replica.is_demoted && has_begun { refuse() } else { Ok(Vec::new()) };
         };
+
         let common = points.iter().find(|point| Some(point.id) == source.common);
         let is_later = |common| self.work.site.is_later_primary(common, &source.promotions.0);
         if !source.has_changed || (replica.is_demoted && common.map_or(Ok(false), is_later)?) {
@@ -85,12 +87,14 @@ impl Service {
         if self.read(|kv| replication::shown(kv, id))?.is_some() {
             return Ok(());
         }
+
         let points = self.work.site.recent_points(id)?;
         let standing = self.work.site.standing_of(config, &points).await?;
         let Some(source) = standing.filter(|source| source.role == SiteRole::Primary) else { return Ok(()) };
         if self.work.site.promotions(id)?.is_later_than(&source.promotions.0) == Some(false) {
             return Ok(());
         }
+
         // The mounts commit what they have queued.
         drop(self.work.site.clients.freeze(id).await?);
         // A bucket that has undone its demotion was promoted at a point of its own, which the other site may never have received.
@@ -101,6 +105,7 @@ impl Service {
             Ok(self.work.site.is_later_primary(common, &source.promotions.0)?
                 || since_common.map_or(Ok(false), |point| self.work.site.has_writes_since(point))?)
         };
+
         match points.iter().find(|point| Some(point.id) == source.common) {
             Some(common) if is_later(common)? => stopped(
                 "the other site is an older primary, and lacks the writes since this bucket's promotion; demote that site first. \

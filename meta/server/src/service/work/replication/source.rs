@@ -34,6 +34,7 @@ impl Service {
     /// Answers one request of a target. The caller has checked that `token` may replicate the bucket.
     pub async fn serve_replica(&self, token: u64, bucket: &Bucket, request: &[u8]) -> MetaResult<Vec<u8>> {
         let (site, mut data) = (&self.work.site, Vec::new());
+
         let reply = match Request::decode(request)? {
             Request::Describe => Reply::Described(bucket.shape),
             Request::Begin(_) if !Request::takes_tree_versions(request) && site.ctx.is_tree_with_versions(bucket.id)? => {
@@ -76,6 +77,7 @@ impl Service {
                 None => Reply::UnknownPoint,
             },
         };
+
         Ok(reply.encode(&data))
     }
 
@@ -161,10 +163,12 @@ async fn read(
 ) -> MetaResult<Reply> {
     let mut all_shared = Vec::new();
     let (mut patches, mut group, mut group_bytes) = (Vec::new(), Vec::new(), 0);
+
     for (index, chunk) in wanted.iter().enumerate() {
         if index >= PAGE_RECORDS_MAX || patches.iter().flatten().map(Patch::data_bytes).sum::<u64>() > STRIPE_BYTES_MAX.into() {
             return stopped("the request asks for more than one page");
         }
+
         let mut difference = site.ctx.view(|kv| comparison.chunk(kv, chunk.ino, chunk.chunk))?;
         let mut shared = match likes.get(index) {
             Some(&Some(like)) if difference.is_whole => site.ctx.view(|kv| comparison.shared_ranges(kv, [chunk.ino, like], chunk.chunk))?,
@@ -175,14 +179,17 @@ async fn read(
         if chunk.digest.is_none() {
             difference.added = difference.added.iter().flat_map(|range| outside(range, &shared)).collect();
         }
+
         group_bytes += difference.data_bytes_max();
         all_shared.push(shared.clone());
         group.push(Planned { wanted: chunk, difference, shared });
+
         if group_bytes >= STRIPE_BYTES_MAX || index + 1 == wanted.len() {
             patches.extend(read_group(site, comparison, std::mem::take(&mut group), sent).await?);
             group_bytes = 0;
         }
     }
+
     Ok(if all_shared.iter().all(Vec::is_empty) { Reply::Read(patches) } else { Reply::ReadShared(patches, all_shared) })
 }
 
@@ -211,6 +218,7 @@ async fn read_group(
         let sides = [(new, added), (new, moved), (old, moved)];
         reads.extend(sides.map(|(tag, ranges)| Ranges { ino: tag.inode(wanted.ino), chunk: wanted.chunk, ranges: ranges.clone() }));
     }
+
     let (results, mut patches) = (data::read(site, &reads).await?, Vec::new());
     for (Planned { wanted, difference, shared }, [added, moved, former]) in group.into_iter().zip(results.as_chunks().0.iter().cloned()) {
         let (added, moved) = match (added, moved) {
@@ -219,10 +227,12 @@ async fn read_group(
                 return Err(unreadable::explain(site, &comparison.point, wanted.ino, wanted.chunk, cause).await?);
             }
         };
+
         if difference.is_whole && wanted.digest.is_some_and(|known| known == digest(&difference.added, &added)) {
             patches.push(None);
             continue;
         }
+
         // An unreadable base only costs bytes.
         let mut runs = changed_blocks(&difference.moved, &moved.concat(), &former.unwrap_or_default().concat());
         let mut at = 0;
@@ -233,6 +243,7 @@ async fn read_group(
             }
             at += range.len();
         }
+
         runs.sort_by_key(|(range, _)| range.start);
         let mut patch = Patch { holes: if difference.is_whole { vec![WHOLE_CHUNK] } else { difference.removed }, data: Vec::new() };
         for (range, bytes) in runs {
@@ -242,6 +253,7 @@ async fn read_group(
         }
         patches.push(Some(patch));
     }
+
     Ok(patches)
 }
 

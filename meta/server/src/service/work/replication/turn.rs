@@ -104,6 +104,7 @@ impl Turn {
             let _ = async { ask(&*self.source().await?, &Request::Release(shown.id)).await }.await;
             return self.change(ReplicationChange::Confirm(summary.asked)).await.map(|()| true);
         }
+
         let Some(round) = self.round()? else { return self.begin(&replica, &shown).await };
         let abandon = ReplicationChange::RollBack { to: shown.snapshot.number };
         match (round.goal, &round.stage) {
@@ -122,6 +123,7 @@ impl Turn {
             }
             _ => self.local_step(&round).await?,
         }
+
         Ok(false)
     }
 
@@ -186,6 +188,7 @@ impl Turn {
 
     async fn begin(&self, replica: &Replica, shown: &Point) -> MetaResult<bool> {
         let (site, bucket) = (&self.site, self.bucket);
+
         let bases = match shown.role {
             Role::Empty => Vec::new(),
             _ if replica.is_demoted => site.ctx.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))?,
@@ -199,6 +202,7 @@ impl Turn {
             settings: (!replica.is_demoted && !replica.needs_resync && !bases.is_empty()).then(|| digest(&settings, &[])),
             needs_primary: replica.is_demoted,
         };
+
         let source = self.source().await?;
         // A replaced leader must not move the pins of its successor.
         site.ctx.may_read()?;
@@ -208,6 +212,7 @@ impl Turn {
         if replica.needs_resync && matches!(answer, Err(MetaError::Stale)) {
             answer = ask(&*source, &Request::Begin(Begin { bases: Vec::new(), ..begin })).await;
         }
+
         let (mut offer, OfferNotes { age, promotions }) = match answer {
             Ok(Answer { reply: Reply::Offer(offer), data, .. }) => (*offer, OfferNotes::decode(&data)),
             Ok(Answer { reply: Reply::NotPrimary, .. }) => return stopped("the source is a replica too; promote one of the two"),
@@ -222,6 +227,7 @@ impl Turn {
         if base.map(|base| base.id) != offer.base {
             return malformed();
         }
+
         if let Some(base) = base.filter(|base| replica.is_demoted && base.id != shown.id) {
             if site.is_later_primary(base, &promotions)? {
                 return stopped(OLDER_PRIMARY);
@@ -229,8 +235,10 @@ impl Turn {
             // The end of a failback drops every pin that covers its base.
             self.renew_holds().await?;
         }
+
         self.copy_keys(&*source).await?;
         self.follow_promotion(promotions.own).await?;
+
         let asked = Asked { at: started - age.min(started).max(0), request: replica.requests };
         let is_current = base.is_some() && offer.point == shown.id;
         match base.map(|base| base.snapshot.number) {
@@ -238,6 +246,7 @@ impl Turn {
             _ if is_current => self.change(ReplicationChange::Confirm(asked)).await?,
             _ => self.change(ReplicationChange::Begin { offer, asked }).await?,
         }
+
         *site.slot(bucket).asked.lock() = Some(started);
         Ok(is_current)
     }

@@ -52,12 +52,14 @@ impl Turn {
         let Some(mut progress) = replica.verifying else {
             return self.change(ReplicationChange::RequestVerification { is_deep: true }).await;
         };
+
         let (shown, source) = (self.shown()?, self.source().await?);
         let deadline = Instant::now() + TURN.min(Duration::from_nanos(replica.config.every_ns.unsigned_abs()));
         let slot = self.site.slot(self.bucket);
         if progress.items == 0 {
             *slot.compared_bytes.lock() = 0;
         }
+
         while progress.ended.is_none() && Instant::now() < deadline {
             let request = Request::Survey { point: shown.id, after: progress.after.clone(), is_deep: progress.is_deep };
             let own = digests(&self.site, &shown.snapshot, progress.after.as_ref(), progress.is_deep);
@@ -65,15 +67,18 @@ impl Turn {
                 Err(MetaError::Stale) => return stopped("the source no longer has the replica's snapshot, so it cannot be verified"),
                 both => both?,
             };
+
             let Reply::Survey(theirs) = theirs.reply else { return malformed() };
             if !progress.after.iter().chain(theirs.iter().map(|(position, _)| position)).is_sorted_by(|a, b| a < b) {
                 return malformed();
             }
+
             progress.ended = (theirs.is_empty() && own.is_empty()).then(|| self.site.ctx.wall_time());
             let bytes = compare(&mut progress, theirs, own);
             *slot.compared_bytes.lock() += bytes;
             tokio::task::yield_now().await;
         }
+
         self.change(ReplicationChange::Verified(progress)).await
     }
 }
