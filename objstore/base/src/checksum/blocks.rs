@@ -55,6 +55,7 @@ fn of_group(group: &Group, ahead: &Group) -> [u32; 4] {
         }
         return [!a as u32, !b as u32, !c as u32, !d as u32];
     }
+
     std::array::from_fn(|number| crc32c(&group[number * BLOCK..][..BLOCK]))
 }
 

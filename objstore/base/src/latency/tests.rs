@@ -19,6 +19,7 @@ async fn an_operation_counts_in_the_first_bucket_that_holds_it() {
         advance(Duration::from_millis(ms)).await;
         timer.finish(failed);
     }
+
     let (mut registry, mut text) = (Registry::with_prefix("x"), String::new());
     latencies.table().register(&mut registry, "calls");
     prometheus_client::encoding::text::encode(&mut text, &registry).unwrap();
@@ -34,6 +35,7 @@ async fn an_operation_counts_in_the_first_bucket_that_holds_it() {
         assert!(text.lines().any(|found| found == line), "{line}\n{text}");
     }
     assert!(!text.contains(r#"count{op="get"}"#));
+
     let (_, taken) = latencies.table().snapshots().next().unwrap();
     assert_eq!([1, 50, 99].map(|percent| taken.percentile_us(percent)), [Some(1000), Some(2500), None]);
     assert_eq!(taken.since(&taken).percentile_us(50), None);
