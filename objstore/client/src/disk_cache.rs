@@ -125,6 +125,7 @@ impl DiskCache {
         let (limits, metrics) = (Limits::new(size_bytes, memory_bytes), Metrics::default());
         metrics.size_bytes.set(size_bytes as i64);
         let contents = Err(Health::Starting.because("its index is being read"));
+
         Arc::new(DiskCache {
             name,
             size_bytes,

@@ -131,6 +131,7 @@ impl RemoteCluster {
         if members.closed {
             return;
         }
+
         let mut before = std::mem::take(&mut *members);
         for at in &layout {
             let start = || {
@@ -144,11 +145,13 @@ impl RemoteCluster {
                 .unwrap_or_else(|| RemoteOsd::new(at, link.clone(), self.transit.clone(), self.latencies.clone()));
             members.osds.insert(at.osd, osd);
         }
+
         for link in members.links.values() {
             link.expect(layout.iter().filter(|at| at.target == link.target).map(|at| at.osd).collect());
         }
         self.objects.set_osds(members.services());
         layout.iter().for_each(|at| self.objects.set_leaving(at.osd, at.leaving));
+
         before.links.values().for_each(|link| link.close());
     }
 

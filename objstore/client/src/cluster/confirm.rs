@@ -48,6 +48,7 @@ impl Cluster {
             let replies = self.confirm(&batch, &slots, std::mem::take(&mut is_first)).await;
             let settled: Vec<_> =
                 stream::iter(0..batch.len()).map(|n| self.settle(&batch[n], replies[n], &slots)).buffered(RESTORES_MAX).collect().await;
+
             let mut failure = None;
             for (at, result) in std::mem::take(&mut pending).into_iter().zip(settled) {
                 match result {
@@ -59,10 +60,12 @@ impl Cluster {
                     Err(e) => return Err(e),
                 }
             }
+
             let Some(failure) = failure else { return Ok(stripes) };
             if is_last {
                 return Err(failure);
             }
+
             watch.set_blocked(pending.iter().any(|at| matches!(self.write_code(stripes[*at].code), Err(Error::Full))));
             sleep(pause).await;
             pause = (pause * 2).min(RETRY_AFTER_MAX);

@@ -33,6 +33,7 @@ impl Cluster {
     async fn wait_and_read(&self, stripe: &Arc<StripeMeta>, range: Range<u32>, mut error: Error) -> Result<Vec<Bytes>> {
         let (deadline, need) = (Instant::now() + self.config.unavailable_wait, stripe.code.k as u32);
         let (mut pause, mut retries) = (RETRY_AFTER, 0);
+
         loop {
             let seen = self.examine(stripe, 0).await;
             let held = seen.good | seen.corrupt;
@@ -42,6 +43,7 @@ impl Cluster {
             if (held | seen.down).count_ones() < need {
                 return Err(error);
             }
+
             if seen.down == 0 {
                 retries += 1;
                 if retries > RETRIES_MAX {
@@ -61,6 +63,7 @@ impl Cluster {
                 sleep(pause).await;
                 pause = (pause * 2).min(RETRY_AFTER_MAX);
             }
+
             match self.read_osds(stripe, range.clone()).await {
                 Err(again) => error = again,
                 read => return read,

@@ -170,6 +170,7 @@ impl Stream {
         if mapped.is_empty() || mapped.start > self.requested {
             return 0;
         }
+
         let mut joined: Vec<(u64, &Arc<StripeMeta>, Range<u32>)> = Vec::new();
         for (offset, stripe, range) in map {
             match joined.last_mut() {
@@ -179,6 +180,7 @@ impl Stream {
                 _ => joined.push((offset, stripe, range)),
             }
         }
+
         let (limit, mut bytes) = (self.window.end.min(mapped.end.saturating_sub(1)), 0);
         for (offset, stripe, range) in joined.into_iter().filter(|(_, stripe, _)| !stripe.is_bare()) {
             let end = offset + range.len() as u64;
@@ -191,6 +193,7 @@ impl Stream {
                 bytes += len;
             }
         }
+
         self.requested = self.requested.max(limit);
         bytes
     }

@@ -138,9 +138,11 @@ impl Format {
     pub fn encode_record(&self, stripe: &StripeMeta, record: &Record, data: &[Bytes], mut pages: &mut [u8]) {
         let cipher = self.ciphers.as_ref().map(|ciphers| ciphers(stripe.id));
         let (mut pieces, mut piece) = (data.iter(), &[][..]);
+
         for block in record.blocks() {
             let len = bytes_of(&(block..block + 1), stripe.len).len();
             let stored = pages.split_off_mut(..len + TRAILER_BYTES).expect("the pages hold the record");
+
             let mut unfilled = &mut stored[..len];
             while !unfilled.is_empty() {
                 if piece.is_empty() {
@@ -150,6 +152,7 @@ impl Format {
                 unfilled.put_slice(part);
                 piece = rest;
             }
+
             let (covered, checksum) = stored.split_at_mut(len + PLACE_BYTES);
             if let Some(cipher) = &cipher {
                 cipher.seal_block(&place(stripe, block), covered);
@@ -159,6 +162,7 @@ impl Format {
                 checksum.copy_from_slice(&self.checksum(covered));
             }
         }
+
         // The buffer may hold other requests' data.
         pages.fill(0);
     }

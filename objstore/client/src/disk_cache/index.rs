@@ -274,6 +274,7 @@ impl Index {
             segment.records.shrink_to_fit();
             self.open = None;
         }
+
         while !self.has_room() {
             let evicted = self.release(self.victim(reason)?);
             for record in evicted.records {
@@ -281,10 +282,12 @@ impl Index {
                 self.evicted_bytes += u64::from(record.bytes);
             }
         }
+
         let number = self.free.pop_front().unwrap_or_else(|| {
             self.segments.push(Segment::default());
             self.segments.len() as u32 - 1
         });
+
         self.newest_generation += 1;
         self.segments[number as usize].generation = self.newest_generation;
         self.open = Some(number);

@@ -150,6 +150,7 @@ impl DiskCache {
             None => Ok(()),
         };
         let allowed = (first.record.page == 0).then(|| files.segments_with_space()).transpose()?;
+
         if let Ok(contents) = &mut self.state.lock().contents {
             batch.iter().for_each(|queued| drop(contents.queue.remove(&queue_key(&queued.location))));
             allowed.into_iter().for_each(|count| contents.index.allow_segments(count));
@@ -158,8 +159,10 @@ impl DiskCache {
             }
             self.metrics.used_bytes.set(contents.index.bytes() as i64);
         }
+
         drop(batch);
         self.progress.tell(|count| *count += 1);
+
         match written {
             // The other segments are still readable.
             Err(error) if error.is_no_space() => {

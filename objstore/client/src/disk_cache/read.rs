@@ -63,6 +63,7 @@ impl DiskCache {
             self.metrics.skipped_bytes.inc_by(range.len() as u64);
             return smallvec![(range, Source::Missing(None))];
         };
+
         let runs = contents.index.runs(key, format::blocks_of(&range));
         let source_of = |(blocks, location): (Range<u16>, Option<Location>)| {
             let bytes = format::bytes_of(&blocks, range.end);
@@ -80,6 +81,7 @@ impl DiskCache {
             };
             (bytes.start.max(range.start)..bytes.end, source)
         };
+
         runs.into_iter().map(source_of).collect()
     }
 
@@ -92,15 +94,18 @@ impl DiskCache {
             }
             Source::Missing(reason) => (None, reason),
         };
+
         if let Some(data) = found {
             self.metrics.hits.inc();
             self.metrics.hit_bytes.inc_by(range.len() as u64);
             return Ok(data);
         }
+
         self.state.lock().missed_at = Some(Instant::now());
         self.metrics.misses.inc();
         self.metrics.miss_bytes.inc_by(range.len() as u64);
         let Some(reason) = reason else { return fetch(range).await };
+
         let whole_blocks = format::bytes_of(&format::blocks_of(&range), stripe.len);
         match fetch(whole_blocks.clone()).await {
             Ok(data) => {
@@ -122,6 +127,7 @@ impl DiskCache {
         let start = location.record.offset_of(blocks.start);
         let end = start + format::stored_bytes(format::bytes_of(&blocks, stripe.len).len() as u32);
         let pages = start / PAGE_BYTES * PAGE_BYTES..end.next_multiple_of(PAGE_BYTES);
+
         let read = file.read_at(u64::from(location.segment) * SEGMENT_BYTES + pages.start as u64, AlignedBuf::for_overwrite(pages.len()));
         let (count, problem) = match timeout(DISK_TIMEOUT, read).await {
             Ok(Ok(buffer)) => match self.format.decode_blocks(stripe, range, buffer, start - pages.start) {
@@ -135,6 +141,7 @@ impl DiskCache {
                 return None;
             }
         };
+
         // A segment that was evicted and rewritten during the read is not damaged.
         if self.state.lock().contents.as_mut().is_ok_and(|contents| contents.index.discard(location)) {
             count.inc();
@@ -172,6 +179,7 @@ impl DiskCache {
         if let Ok(space) = self.queue_space.clone().try_acquire_many_owned(bytes) {
             return Some(space);
         }
+
         let is_skipping = {
             let mut state = self.state.lock();
             state.usable()?;
@@ -183,6 +191,7 @@ impl DiskCache {
         if reason != Reason::Warming && self.note_wait() >= LIMITING_AFTER {
             self.report(Health::Slow.because("its disk is slower than the cluster, and limits first reads to its own rate"));
         }
+
         let mut space = pin!(self.queue_space.clone().acquire_many_owned(bytes));
         loop {
             let progress = self.progress.get();

@@ -56,6 +56,7 @@ fn requests() -> Vec<Vec<u8>> {
         let head = ShardHead { codec: Codec::Gf8Cauchy, code: Code::new(2, 1), ..head().of_shard(2) };
         Op::PutParity(ParityPut { head, crcs: [crc32c(BODY)].into(), from })
     };
+
     let ops = [
         parity(ParitySource::Data(vec![OsdId(2), OsdId(3)])),
         parity(ParitySource::Encoder(OsdId(2))),
@@ -83,6 +84,7 @@ fn requests() -> Vec<Vec<u8>> {
         Op::Pull(ShardPull { decode, decoder: Some(OsdId(2)), background: false }),
         Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
     ];
+
     let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });
     let sender = Some(Sender { bucket: BucketId(3), process: 7, may_decline: true, is_source: true });
     calls.map(|call| encode(&(call, false, sender))).chain([encode(&Request::Probe { term: None, reports: reports() })]).collect()

@@ -394,6 +394,7 @@ pub(super) async fn execute(
         _ => None,
     };
     let run = || admitted.as_ref().expect("leader operations without a term were refused").0;
+
     let answer = match op {
         Op::Put { head, crcs, background } => {
             // The reserved space is for the leader's work.
@@ -441,6 +442,7 @@ pub(super) async fn execute(
         Op::Fence(ranges) => osd.fence(ranges).await.map(|()| Answer::Done)?,
         Op::Retire { range, live, stamp } => Answer::Count(osd.retire(range, live, stamp).await?),
     };
+
     Ok((answer, Bytes::new()))
 }
 

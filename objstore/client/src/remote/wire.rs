@@ -268,6 +268,7 @@ impl Op {
             Op::Fence(ranges) => ranges.len(),
             Op::Get { .. } | Op::Fetch { .. } | Op::Look(_) | Op::Verify(_) | Op::Pace { .. } | Op::Retire { .. } => 0,
         };
+
         if items > ITEMS_MAX { Err("a list is too long") } else { Ok(()) }
     }
 }

@@ -211,6 +211,7 @@ impl Admission {
         if let Some(admitted) = try_take() {
             return Ok(admitted);
         }
+
         let (_waiting, began) = (self.force(Account::Waiting, need.cost), Instant::now());
         while began.elapsed() <= limit {
             self.metrics.full_waits.inc();
@@ -234,6 +235,7 @@ impl Admission {
                 self.report_shortage(need.session);
             }
         }
+
         Err(Error::Unavailable { up: 0, need: 1 })
     }
 

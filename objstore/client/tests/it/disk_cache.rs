@@ -164,10 +164,12 @@ async fn each_fault_is_reported_and_the_cache_recovers() {
         let (rig, disk, stripes) = stored([MIB; 6]).await;
         let reader = Reader::start(&rig, &disk, 16).await;
         reader.read(&stripes[..5]).await;
+
         fault(&disk);
         sleep(Duration::from_millis(1500)).await;
         reader.read(&stripes).await;
         assert_eq!(reader.health(), health, "fault {number}");
+
         // The index may still list what a failed write has lost. That costs one more round.
         for _ in 0..2 {
             sleep(LONG).await;
@@ -232,6 +234,7 @@ async fn random_reads_are_right_over_power_cuts_evictions_and_corruption() {
     let lens = Vec::from_iter((0..40).map(|n| 1 + rng.below(if n % 3 == 0 { 4 << 20 } else { 200_000 }) as u32));
     let (rig, mut disk, stripes) = stored(lens).await;
     let (mut hit_bytes, mut evicted_bytes, mut damaged_reads) = (0, 0, 0);
+
     for seed in 0..12 {
         let reader = Reader::with_memory(if seed < 6 { 64 << 20 } else { 1 << 30 }, 1, &rig, &disk, 16).await;
         for _ in 0..25 {
@@ -248,11 +251,14 @@ async fn random_reads_are_right_over_power_cuts_evictions_and_corruption() {
                 disk.corrupt(&path(file), at..at + 1, seed);
             }
         }
+
         let status = reader.cache.status();
         (hit_bytes, evicted_bytes) = (hit_bytes + status.hit_bytes, evicted_bytes + status.evicted_bytes);
         damaged_reads += status.damaged_reads;
+
         disk.sync_dir(Path::new(DIR)).unwrap();
         disk = if seed % 3 == 0 { disk.kill() } else { disk.crash(seed) };
     }
+
     assert!(hit_bytes > 0 && evicted_bytes > 0 && damaged_reads > 0);
 }

@@ -19,6 +19,7 @@ fn renew(leader: &mut Ledger, mount: u64, in_use: u64, free: u64) -> SpaceCredit
 fn one_process_keeps_its_promises_and_uses_all_the_space() {
     for seed in 0..200 {
         let (mut rng, mut ledger, mut free, mut open) = (Rng::new(seed), Ledger::default(), CAPACITY, Vec::new());
+
         for step in 0..1500 {
             let request = Request { session: SessionId(rng.below(3)), terms: None, code: CODE, cost: (1 + rng.below(4)) * MIB };
             let account = match rng.below(8) {
@@ -40,6 +41,7 @@ fn one_process_keeps_its_promises_and_uses_all_the_space() {
             ledger.add(account, request.cost);
             open.push((account, request.cost));
         }
+
         open.into_iter().for_each(|(account, cost)| ledger.remove(account, cost));
         assert_eq!((free, ledger.taken(), ledger.promised.len()), (0, 0, 0), "seed {seed}");
     }
@@ -57,11 +59,13 @@ fn remote_mounts_keep_their_promises_through_late_and_lost_heartbeats() {
     for seed in 0..200 {
         let (mut rng, mut leader, mut free, mut kept) = (Rng::new(seed), Ledger::default(), CAPACITY, 0);
         let mut mounts: [Remote; 3] = Default::default();
+
         for step in 0..3000 {
             // The last mount is silent for a while.
             let number = rng.below(if (100..400).contains(&step) { 2 } else { 3 });
             let (mount, session) = (&mut mounts[number as usize], SessionId(number));
             let request = Request { session, terms: Some(mount.terms), code: CODE, cost: (1 + rng.below(4)) * MIB };
+
             match if mount.terms.renewal == 0 { 0 } else { rng.below(10) } {
                 0 => {
                     let credit = renew(&mut leader, number, mount.terms.credit.own_bytes.max(mount.ledger.promised_by(session)), free);
@@ -80,9 +84,11 @@ fn remote_mounts_keep_their_promises_through_late_and_lost_heartbeats() {
                 }
                 _ => {}
             }
+
             let promised: u64 = mounts.iter().flat_map(|mount| &mount.buffered).sum();
             assert!(promised <= free, "seed {seed}, step {step}: {promised} are promised of {free}: {leader:?}");
         }
+
         assert!(kept > 0 && free == 0 && leader.lent_bytes == 0, "seed {seed}: {free} are left: {leader:?}");
     }
 }
