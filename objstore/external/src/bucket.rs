@@ -143,6 +143,7 @@ impl Bucket {
         self.metrics.gets.inc();
         let request = self.connection.client().get_object().bucket(&self.location.bucket).key(key);
         let request = request.range(format!("bytes={}-{}", range.start, range.end - 1)).customize().mutate_request(progress.mark());
+
         let mut reply = match Box::pin(request.send()).await.map_err(Failure::from) {
             Ok(reply) => reply,
             Err(failure) if failure.is("NoSuchKey") => return Ok(None),
@@ -150,12 +151,14 @@ impl Bucket {
             Err(failure) if failure.status == Some(403) => return self.unless_missing(key, failure, progress).await.map(|()| None),
             Err(failure) => return Err(failure),
         };
+
         let mut left = range.len();
         while let Some(chunk) = reply.body.try_next().await.map_err(|error| Failure::from_chain(&error))? {
             left = left.checked_sub(chunk.len()).ok_or_else(|| Failure::new("the server ignores the Range header".into()))?;
             self.metrics.downloaded_bytes.inc_by(chunk.len() as u64);
             sink(&chunk);
         }
+
         Ok(Some(reply.e_tag.unwrap_or_default()))
     }
 

@@ -74,6 +74,7 @@ impl Connection {
         config.region = shared.region().map(Region::to_string);
         let configured = std::env::var("AWS_ENDPOINT_URL_S3").ok().or(shared.endpoint_url().map(String::from));
         config.endpoint = config.endpoint.take().or(configured.filter(|url| !url.is_empty()));
+
         let transport = Transport::new(config.endpoint.as_deref());
         // `bucket` and `format` handle checksums, and `retry` handles retries and stalls.
         let builder = Builder::from(&shared)
@@ -87,6 +88,7 @@ impl Connection {
             Some(url) => builder.endpoint_url(url).force_path_style(true).build(),
             None => builder.build(),
         }));
+
         Arc::new(Connection {
             client,
             transport,

@@ -91,6 +91,7 @@ impl Health {
     {
         let (mut failed, mut patience) = (0, 1);
         let (mut last_failure, mut first_lone_failure, mut lone_failures) = (Instant::now(), None, 0);
+
         loop {
             let slot = if bytes >= LARGE_BYTES { Some(self.window.enter().await) } else { None };
             let progress = Progress::start();
@@ -105,12 +106,14 @@ impl Health {
                 }
                 Err(_) => drop(slot),
             }
+
             if self.state.lock().0 > std::mem::replace(&mut last_failure, Instant::now()) {
                 lone_failures += 1;
                 if first_lone_failure.get_or_insert(last_failure).elapsed() >= self.timeout && lone_failures >= LONE_FAILURES {
                     hopeless.0.store(true, Ordering::Relaxed);
                 }
             }
+
             back_off(failed).await;
             failed = failed.saturating_add(1);
         }
@@ -148,6 +151,7 @@ impl Health {
     {
         let _running = Running::new(&self.running, progress);
         let result = progress.watch(limit, request(progress.clone())).await;
+
         let (known, now) = (self.outage(), Instant::now());
         match &result {
             Ok(_) => {
@@ -159,6 +163,7 @@ impl Health {
             Err(failure) => {
                 self.failures.inc();
                 self.connection.recover(failure);
+
                 let mut state = self.state.lock();
                 let since = known.as_ref().map_or(progress.moved().unwrap_or(progress.started), |outage| outage.since).max(state.0);
                 let why = format!("{} fail: {failure}", self.kind);
@@ -169,6 +174,7 @@ impl Health {
                 state.1 = Some(Outage { since, why, confirmed: now });
             }
         }
+
         result
     }
 }

@@ -68,6 +68,7 @@ impl S3Store {
         let runtime = Builder::new_multi_thread().worker_threads(count).thread_name("store").enable_all().build();
         let runtime = runtime.map_err(|e| Refusal::Other(format!("cannot start its threads: {e}")))?;
         let threads = Threads { handle: runtime.handle().clone(), runtime: Some(runtime) };
+
         let examine = |config: &mut Config| {
             let bucket = Bucket::new(threads.handle.block_on(Connection::new(config)), config.location.clone());
             threads.handle.block_on(identity::read(&bucket)).map(|marker| (Arc::new(bucket), marker))
@@ -79,7 +80,9 @@ impl S3Store {
             }
             result => result?,
         };
+
         let (format, owner) = (identity::format(marker.as_ref(), &config)?, marker.map(|marker| marker.cluster));
+
         let health = |kind| Health::new(kind, config.timeout, bucket.metrics.failures.clone(), bucket.connection.clone());
         let uploads = Arc::new(Uploads::new(
             bucket.clone(),
