@@ -385,10 +385,12 @@ impl Layout {
         if self.is_foreign(disk, dir) {
             return Ok(());
         }
+
         // An OSD that is made in a lost folder makes it one of the cluster's again.
         let forms = |p: &OsdPlace| p.life.state == Standing::Forming && !is_away(p.life.mounted.as_deref(), dir);
         let forming = self.places.iter().any(|p| p.dir == index && forms(p));
         let making = state != State::Ready || self.fresh || forming;
+
         let written = (|| {
             // A lost folder stays as it is.
             let is_ours = || Ok::<_, anyhow::Error>(read(disk, dir)?.is_some_and(|f| f.cluster == format!("{:032x}", self.cluster)));
@@ -401,6 +403,7 @@ impl Layout {
             }
             self.write_one(disk, index, state)
         })();
+
         match written {
             // One that cannot be written must not keep it from being replaced; its file is older then, and does not count.
             Err(e) if index != self.home && !self.fresh => {
@@ -415,6 +418,7 @@ impl Layout {
 pub fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places: Vec<OsdPlace>) -> Layout {
     let osds = places.iter().map(|p| (OsdId(p.id), dirs[p.dir].join(&p.path))).collect();
     let level = if fresh { FormatLevel::NEWEST } else { FormatLevel::V1 };
+
     Layout {
         fresh,
         cluster,

@@ -110,6 +110,7 @@ pub async fn open_configured(
     if life.is_offline() {
         return Err(OSD_OFFLINE.to_string().into());
     }
+
     let mut found = inspect(&**disk, path).map_err(OpenError::from)?;
     let damage = match &found {
         Inspect::Damaged(why) => Some(why.clone()),
@@ -125,17 +126,20 @@ pub async fn open_configured(
             found = Inspect::Osd(known);
         }
     }
+
     match found {
         Inspect::Osd(s) => went_back(&**disk, path, &s, life)?,
         Inspect::Empty => return Err(format!("{} is missing or empty", path.display()).into()),
         Inspect::Damaged(why) => return Err(format!("{} is damaged: {why}", path.display()).into()),
         _ => return Err(format!("{} is not this OSD", path.display()).into()),
     }
+
     let (osd, start) = match Osd::open_from(disk.clone(), path, config, life.stable).await {
         Err(error @ OpenError::Stale { .. }) => return Err(stale(path, &error.to_string()).into()),
         opened => opened?,
     };
     tracing::debug!("{id}: {} shards, {} records replayed", start.shards, start.recovery.records);
+
     // Where places are not readable, records are gone for another reason.
     if start.recovery.faults.is_empty() && start.recovery.last_seq < life.stable {
         return Err(stale(path, &format!("its newest record is number {}, and {} was stable", start.recovery.last_seq, life.stable)).into());
@@ -153,6 +157,7 @@ pub async fn open_configured(
             path.display()
         );
     }
+
     Ok(Opened { service: Arc::new(osd.clone()), osd, faults, drives: Vec::new() })
 }
 
@@ -185,6 +190,7 @@ fn stale(path: &Path, why: &str) -> String {
 pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
     for place in layout.places.iter().filter(|p| p.life.state == Standing::Forming) {
         let path = layout.dirs[place.dir].join(&place.path);
+
         if disk.silent(&path).is_some() {
             continue;
         }
@@ -202,6 +208,7 @@ pub fn finish_forming(layout: &Layout, disk: &RealDisk) -> anyhow::Result<()> {
             tracing::error!("osd.{}: {e}", place.id);
             continue;
         }
+
         let log_id = u128::from_str_radix(&place.life.log, 16).context("the id of a log in holdfast.json is damaged")?;
         match inspect(disk, &path) {
             Ok(Inspect::Osd(s)) if s.log_id == log_id => {}

@@ -65,10 +65,12 @@ mod tests {
             ("~/hf", true),
         ] {
             let dir = work.path().join(name);
+
             assert!(refuse(&dir).is_err(), "{name}");
             std::fs::create_dir_all(&dir).unwrap();
             assert_eq!(refuse(&dir).is_ok(), existing_is_accepted, "{name}");
         }
+
         for name in ["disk1/hf", "my data", "pci-0000:00:1f.2", "../hf", "données"] {
             refuse(&work.path().join(name)).unwrap();
         }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 pub fn examine(disk: &dyn Disk, dirs: &[PathBuf], osds: Option<u16>, code: Option<Code>, random: u128) -> anyhow::Result<Layout> {
     let dirs: Vec<PathBuf> = dirs.iter().map(|d| absolute(d)).collect::<anyhow::Result<_>>()?;
     let real = |p: &PathBuf| if disk.exists(p) { std::fs::canonicalize(p).unwrap_or_else(|_| p.clone()) } else { p.clone() };
+
     for (i, d) in dirs.iter().enumerate() {
         ensure!(!dirs[..i].iter().any(|e| real(e) == real(d)), "{} is given twice", d.display());
         ensure!(!disk.exists(d) || d.is_dir(), "{} is not a directory", d.display());
@@ -22,6 +23,7 @@ pub fn examine(disk: &dyn Disk, dirs: &[PathBuf], osds: Option<u16>, code: Optio
             dirs.len()
         );
     }
+
     let files = with_lost_files(disk, &dirs)?;
     for (dir, file) in dirs.iter().zip(&files) {
         match file {
@@ -36,6 +38,7 @@ pub fn examine(disk: &dyn Disk, dirs: &[PathBuf], osds: Option<u16>, code: Optio
             None => refuse_foreign(disk, dir)?,
         }
     }
+
     match newest(&files) {
         None => new_layout(dirs, osds, code, random),
         Some(known) => known_layout(disk, dirs, &files, known, osds, code),
@@ -149,6 +152,7 @@ pub fn is_in_use(disk: &dyn Disk, dir: &Path) -> bool {
 /// were last, and what is missing or empty in the places left over.
 fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], known: &ClusterFile) -> anyhow::Result<Vec<PathBuf>> {
     let mut ordered: Vec<Option<PathBuf>> = vec![None; known.dirs.len()];
+
     for (dir, file) in named.iter().zip(files) {
         let Some(f) = file else { continue };
         let (was, is) = (&f.dirs[f.index], known.dirs.get(f.index));
@@ -160,6 +164,7 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
         ensure!(ordered[f.index].is_none(), "{} is a copy of another data directory of this cluster", dir.display());
         ordered[f.index] = Some(dir.clone());
     }
+
     let moved = ordered.iter().zip(&known.dirs).any(|(now, was)| now.as_ref().is_some_and(|now| now != was));
     ensure!(
         !moved || named.len() >= known.dirs.len(),
@@ -168,12 +173,14 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
         named.len(),
         known.dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(" ")
     );
+
     // Folders that came later need not be named: they are where the file says.
     for (index, place) in ordered.iter_mut().enumerate().filter(|(_, place)| place.is_none()) {
         let there = read_if_it_can(disk, &known.dirs[index])?;
         *place =
             there.filter(|f| f.cluster == known.cluster && f.node() == known.node() && f.index == index).map(|_| known.dirs[index].clone());
     }
+
     let mut absent: Vec<PathBuf> = named.iter().zip(files).filter(|(_, f)| f.is_none()).map(|(d, _)| d.clone()).collect();
     for (index, place) in ordered.iter_mut().enumerate().filter(|(_, place)| place.is_none()) {
         // One that was named by the name it had goes to its own place, others in order, and none to a place that is not used any more.
@@ -182,6 +189,7 @@ fn order(disk: &dyn Disk, named: &[PathBuf], files: &[Option<ClusterFile>], know
         let any = || (used && !absent.is_empty()).then_some(0);
         *place = Some(at.or_else(any).map_or_else(|| known.dirs[index].clone(), |at| absent.remove(at)));
     }
+
     for dir in absent {
         ensure!(
             !disk.exists(&dir) || disk.list(&dir)?.is_empty(),
@@ -239,6 +247,7 @@ fn known_layout(
         "the OSDs of this cluster are on block devices; start it with: holdfast up --meta {}",
         known.dirs[0].display()
     );
+
     let is_out = |f: &ClusterFile| f.index != known.home && !known.osds.iter().any(|o| o.dir == f.index);
     if let Some((dir, _)) = dirs.iter().zip(files).find(|(_, f)| f.is_some()).filter(|_| files.iter().flatten().all(is_out)) {
         bail!(
@@ -246,6 +255,7 @@ fn known_layout(
             dir.display()
         );
     }
+
     let ordered = order(disk, &dirs, files, &known)?;
     // The named directories may have been away while OSDs were added. Their file must not overwrite a newer one.
     for (index, dir) in ordered.iter().enumerate().filter(|(_, dir)| !dirs.contains(dir)) {
@@ -256,6 +266,7 @@ fn known_layout(
             return examine(disk, &named, None, code, 0);
         }
     }
+
     // Once OSDs were added or removed, the number is that of the first start.
     if let Some(n) = osds
         && known.epoch == 0
@@ -268,6 +279,7 @@ fn known_layout(
     }
     let cluster = u128::from_str_radix(&known.cluster, 16).context("the cluster id in holdfast.json is damaged")?;
     ensure!(known.osds.iter().all(|o| o.dir < ordered.len()), "holdfast.json is damaged: an OSD has no directory");
+
     let mut layout = finish(false, cluster, stored, ordered, known.osds.clone()).with(known);
     layout.load_level(disk)?;
     layout.find_home(disk)?;

@@ -263,6 +263,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<ClusterFile> {
         "{} is damaged: its checksum does not fit; name another data folder of the cluster as well, or where there is none mend the file and delete its line crc32c",
         path.display()
     );
+
     let version: Version = serde_json::from_slice(bytes)
         .with_context(|| format!("{} is not readable as a cluster file; restore it or use another folder", path.display()))?;
     ensure!(
@@ -271,6 +272,7 @@ pub fn decode(bytes: &[u8], path: &Path) -> anyhow::Result<ClusterFile> {
         path.display(),
         version.format
     );
+
     let file: ClusterFile =
         serde_json::from_slice(bytes).with_context(|| format!("{} is damaged; restore it from another data folder", path.display()))?;
     ensure!(
