@@ -146,17 +146,20 @@ impl State {
         }
         let keep = self.free_max(config, if trim == Trim::Busy { WARM_SEGMENTS_MIN } else { 0 });
         let mut trimmed: Vec<_> = std::iter::from_fn(|| self.release_free(keep)).collect();
+
         if trim == Trim::Busy {
             return trimmed;
         }
         self.recent_blocks = 0;
         let window = self.window(config);
+
         let sealed = self.segments.values().filter(|s| s.sealed.is_some()).map(|s| (&s.segment, s.end));
         let active = self.active.iter().map(|a| (&a.segment, a.next_block + window));
         // The next burst begins in the active and the spare segment, so they are the last of the pool to go.
         let is_pool_empty = self.free.len() <= self.ahead(config);
         let spare = self.spare.iter().map(|s| (s, DATA_START + window));
         let released = self.released.iter().map(|s| (s, DATA_START));
+
         for (segment, end) in sealed.chain(active.chain(spare).filter(|_| is_pool_empty)).chain(released) {
             if segment.backing.reserved() > end + config.window_min() {
                 segment.backing.set_reserved(end);

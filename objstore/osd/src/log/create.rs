@@ -61,6 +61,7 @@ impl Shared {
         let (new, start, end) = (numbers.start >= self.state.lock().files, numbers.start, numbers.end);
         let sparse = self.config.is_sparse();
         let files: Vec<_> = self.blocking(move |s| numbers.map(|n| Ok((n, s.size_file(n, new, sparse)?))).collect()).await?;
+
         let mut segments = Vec::new();
         for (number, (file, needs_zeroes)) in files {
             let finish = async {
@@ -77,6 +78,7 @@ impl Shared {
             }
             segments.push(self.blank_segment(number, file, sparse));
         }
+
         let first = segments.remove(0);
         self.blocking(move |s| {
             s.disk.sync_dir(&s.dir)?;
@@ -95,6 +97,7 @@ impl Shared {
             })
         })
         .await?;
+
         self.state.lock().raw.retain(|number| !(start..end).contains(number));
         Ok(first)
     }
@@ -110,10 +113,12 @@ impl Shared {
             }
             had = file.len()?;
         }
+
         // Checked first, so that each attempt does not fill a nearly full device and empty it again.
         if !sparse && self.disk.space(&self.dir)?.free < bytes.saturating_sub(had) {
             return Err(Error::Full);
         }
+
         let file = self.disk.open(&path, Open::Create)?;
         if new && matches!(self.config.allocation, Allocation::Whole) {
             // Recovery identifies a segment by its headers and its first record, so those blocks must be blank.
@@ -121,6 +126,7 @@ impl Shared {
             file.extend(bytes)?;
             return Ok((file, false));
         }
+
         file.set_len(bytes)?;
         let blank = sparse && (had == 0 || file.deallocate(0, bytes).is_ok());
         Ok((file, !blank))

@@ -96,6 +96,7 @@ fn any_sequence_keeps_the_windows_cuts_one_request_at_a_time_and_ends() {
     for seed in 0..40 {
         let rng = &mut Rng::new(seed);
         let mut model = Model::new(rng);
+
         for _ in 0..200 {
             let class = [Class::Small, Class::Bulk, Class::Background][rng.below(3) as usize];
             let bytes = 4096 * if class == Class::Small { rng.below(33) } else { 1 + rng.below(1024) };
@@ -108,12 +109,14 @@ fn any_sequence_keeps_the_windows_cuts_one_request_at_a_time_and_ends() {
                 }
                 _ => _ = model.step(),
             }
+
             let partly_granted = model.left.iter().filter(|(number, left)| {
                 let ungranted = **left - model.at_device(|granted| granted == **number);
                 ungranted > 0 && ungranted < model.requests[**number as usize].bytes
             });
             assert!(partly_granted.count() <= 1, "seed {seed}");
         }
+
         while !model.left.is_empty() {
             model.step();
         }

@@ -61,6 +61,7 @@ impl Inner {
         if !self.log.returns_space() {
             return Ok(());
         }
+
         let (idle, retired) = {
             let mut st = self.state.lock();
             (std::mem::take(&mut st.keeping.idle) && st.keeping.changes - st.keeping.changes_at_tick < IDLE_BYTES, st.cleaning.given_back)
@@ -72,10 +73,12 @@ impl Inner {
                 Err(e) => return Err(e),
             }
         }
+
         let has_pool = std::mem::take(&mut self.state.lock().keeping.has_pool);
         if idle || has_pool {
             self.log.trim(if idle { Trim::Idle } else { Trim::Busy }).await;
         }
+
         let mut st = self.state.lock();
         if st.cleaning.given_back != retired {
             st.keeping.again = true;
@@ -88,6 +91,7 @@ impl Inner {
         let _run = Run::begin(self);
         let excess = self.excess(THROTTLE);
         self.state.lock().cleaning.excess = excess;
+
         let wasteful = |u: &Usage| u.waste * 100 > u.live * limit.of_live;
         // The active segment is sealed early only when cleaning all others would not be enough.
         let sealed_waste: u64 = self.usage().iter().filter(|u| !u.segment.active && wasteful(u)).map(|u| u.waste).sum();
@@ -96,9 +100,11 @@ impl Inner {
         if idle && sealed_waste < wanted && is_active_wasteful && self.log.space().segments_free > 0 {
             self.log.roll().await?;
         }
+
         let mut usage = self.usage();
         usage.retain(|u| u.segment.settled && wasteful(u));
         usage.sort_by_key(|u| u.live * 1000 / (u.live + u.waste));
+
         let candidates = self.candidates();
         // A round has a fixed cost, so it frees somewhat more than it must.
         let mut wanted = wanted + self.slack(limit) / 2 + self.state.lock().index.live_bytes / 50;
@@ -114,11 +120,13 @@ impl Inner {
             }
             wanted = wanted.saturating_sub(u.waste);
         }
+
         if !victims.is_empty() {
             let (victims, shards) = self.fitting(victims, &self.log.space()).await;
             self.empty(&victims, &shards).await?;
             self.metrics.segments_cleaned.inc_by(victims.len() as u64);
         }
+
         // Segments that only their delete records keep cost two checkpoints.
         self.let_go(idle || pinned).await
     }

@@ -57,11 +57,13 @@ impl Inner {
         self.alive()?;
         let ScrubStep::Read(cursor) = step else { return Ok(Scrubbed { suspects: self.known_damage(), ..Scrubbed::default() }) };
         let Some(mut rest) = self.remainder(cursor).await else { return Ok(Scrubbed::default()) };
+
         let limits = self.kind.tuning().scrub;
         let calls = || self.metrics.gets.get() + self.metrics.puts.get();
         let (begun, calls_before) = (Instant::now(), calls());
         let (mut done, mut reads, mut blocks, mut is_over) = (Scrubbed::default(), FuturesOrdered::new(), 0, false);
         let mut next_start = begun;
+
         loop {
             while !is_over
                 && reads.len() < limits.runs_in_flight
@@ -72,14 +74,17 @@ impl Inner {
                 next_start = start + limits.lead_per_block * run.blocks;
                 reads.push_back(self.verify_run(run, start));
             }
+
             let Some(Scrubbed { intact, suspects, .. }) = reads.next().await else { break };
             done.intact.extend(intact);
             done.suspects.extend(suspects);
+
             let is_long = begun.elapsed() >= limits.step_time || blocks >= limits.step_blocks || done.intact.len() >= STEP_SHARDS;
             // A drive that serves the nearest request first may not end a client's call while the scrub continues.
             let has_clients = calls() != calls_before || self.health.in_flight() > reads.len();
             is_over |= is_long || has_clients || !done.suspects.is_empty();
         }
+
         if rest.shards.is_empty() {
             done.next = Some(ScrubCursor { segment: rest.cursor.segment + 1, block: 0, ..rest.cursor });
         } else {

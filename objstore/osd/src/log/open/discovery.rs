@@ -52,6 +52,7 @@ pub(in crate::log) fn read_root(disk: &dyn Disk, dir: &Path) -> Result<Root> {
 pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, blocks: u32) -> Result<Found> {
     let mut found = Found::default();
     let numbers: std::collections::BTreeSet<u32> = disk.list(dir)?.iter().filter_map(|n| segment::number_of(n)).collect();
+
     for number in 0..root.segments {
         if !numbers.contains(&number) {
             failpoint::reached("osd.log.segment_missing");
@@ -59,6 +60,7 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
             found.raw.push_back(number);
         }
     }
+
     let mut unread = VecDeque::new();
     for number in numbers {
         let opened = segment::open_existing(disk, dir, number).and_then(|file| Ok((file.len()?, file)));
@@ -72,6 +74,7 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
             }
             opened => opened?,
         };
+
         if len < blocks as u64 * BLOCK as u64 {
             if number < root.segments {
                 failpoint::reached("osd.log.segment_short");
@@ -84,6 +87,7 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
         }
         unread.push_back((number, len, file));
     }
+
     let mut reads = FuturesOrdered::new();
     loop {
         while reads.len() < HEADERS_IN_FLIGHT
@@ -98,6 +102,7 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
                 (number, len, file, is)
             });
         }
+
         let Some((number, len, file, is)) = reads.next().await else { break };
         match is {
             Ok(None) => found.raw.push_back(number),
@@ -123,6 +128,7 @@ pub(super) async fn find_segments(disk: &dyn Disk, dir: &Path, root: &Root, bloc
             }
         }
     }
+
     found.raw.make_contiguous().sort_unstable();
     Ok(found)
 }
@@ -142,6 +148,7 @@ pub(in crate::log) async fn identify(
             Err(bad) => Err(bad),
         });
     }
+
     if let Some(Bad::Newer(v)) = slots.iter().find_map(|s| s.as_ref().err().filter(|b| matches!(b, Bad::Newer(_)))) {
         return Err(Bad::Newer(*v));
     }
@@ -151,6 +158,7 @@ pub(in crate::log) async fn identify(
         return Ok(Some((header, false)));
     }
     failpoint::reached("osd.log.header_torn");
+
     // The first record proves a life that no readable header tells of.
     let mut window = Window::new(file, blocks);
     let first = match window.get(DATA_START, 1).await.and_then(|b| Head::claimed_position(&b)) {
@@ -158,6 +166,7 @@ pub(in crate::log) async fn identify(
         Err(_) => None,
     };
     let proven = first.map(|head| (head.location.position.life, head.seq));
+
     let header = match (chosen, proven) {
         (Slots::Valid { header, .. }, Some((life, seq))) if life > header.life => {
             Header { life, state: HeaderState::InService, generation: header.generation + 1, seq_floor: seq, ..header }
@@ -187,6 +196,7 @@ pub(super) async fn load_checkpoints(
             Err(bad) => why = Some(bad),
         }
     }
+
     slots.sort_by_key(|s| s.header.generation);
     let mut intact = Vec::new();
     while let Some(mut slot) = slots.pop() {
@@ -198,6 +208,7 @@ pub(super) async fn load_checkpoints(
             Err(bad) => why = Some(bad),
         }
     }
+
     if why.is_some() {
         failpoint::reached("osd.log.checkpoint_torn");
     }
@@ -207,6 +218,7 @@ pub(super) async fn load_checkpoints(
         let why = why.map_or("both slots are blank".to_string(), |b| b.to_string());
         recovery.faults.push(Fault::Checkpoint { why });
     }
+
     let generation = newest.map_or(0, |h| h.generation);
     let known = Checkpoints { generation, newest: newest.map(|h| h.position), older: older.map(|h| h.position) };
     Ok((known, newest.map(|h| Mark { position: h.position, seq: h.seq })))

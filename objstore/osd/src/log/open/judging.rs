@@ -82,6 +82,7 @@ pub(in crate::log) async fn judge_all(
     recovery.scanned_from = start.seq;
     let mut judge = Judge::new(start.seq);
     let mut deliver = Deliver { visitor, recovery, scanned: BTreeMap::new(), last_seq: start.seq - 1 };
+
     let mut orphans = Vec::new();
     for (life, segment) in found.in_service.range(start.position.life..) {
         let at_checkpoint = *life == start.position.life;
@@ -94,10 +95,12 @@ pub(in crate::log) async fn judge_all(
             }
         }
     }
+
     let durable = judge.durable();
     let mut sealed = judge.sealed();
     let mut cut = None;
     let mut torn: Option<Torn> = None;
+
     for item in judge.undecided() {
         match item {
             Item::Record(head) if cut.is_none() => {
@@ -134,12 +137,14 @@ pub(in crate::log) async fn judge_all(
             Item::Gap(_) => {}
         }
     }
+
     if let Some((at, _)) = cut {
         sealed = None;
         // Everything behind the cut goes out of service with it.
         orphans.extend(deliver.scanned.keys().filter(|life| **life > at.life));
         deliver.scanned.retain(|life, _| *life <= at.life);
     }
+
     let (last_seq, scanned) = (deliver.last_seq, deliver.scanned);
     recovery.torn = torn;
     recovery.durable_seen = durable;

@@ -35,6 +35,7 @@ pub(super) fn assemble(
 ) -> Log {
     let mut life_next = root.life_next.max(tail.sealed.unwrap_or(1));
     let mut seq_floor = tail.last_seq + 1;
+
     for segment in found.in_service.values().chain(&found.free) {
         life_next = life_next.max(segment.header.life + 1);
         seq_floor = seq_floor.max(segment.header.seq_floor);
@@ -46,12 +47,14 @@ pub(super) fn assemble(
         // A lost segment may have had any life given since the last start; none of them may come again.
         life_next += LIVES_SKIPPED;
     }
+
     let seq_next = match tail.cut {
         Some((_, seq)) => seq,
         // The segment that a seal names must go on with the very next number.
         None if tail.sealed == Some(life_next) => tail.last_seq + 1,
         None => seq_floor,
     };
+
     let segments = found
         .in_service
         .iter()
@@ -64,6 +67,7 @@ pub(super) fn assemble(
     // An older root may come back with a device's directory: a file that holds something is never made as a new one.
     let numbers = found.in_service.values().chain(&found.free).map(|s| s.header.number).chain(found.lost.iter().copied());
     let files = numbers.map(|number| number + 1).max().unwrap_or(0).max(root.segments);
+
     let mut state = State {
         segments,
         active: None,
@@ -99,6 +103,7 @@ pub(super) fn assemble(
         checkpoints,
         checkpointed: root.checkpointed,
     };
+
     found.free.into_iter().for_each(|segment| state.put_back(segment));
     let estimate = (config.cache_bytes / 1024).clamp(16, 1 << 20) as usize;
     let heads = quick_cache::sync::Cache::with(estimate, config.cache_bytes.max(1), HeadWeight, Default::default(), Default::default());
@@ -125,6 +130,7 @@ pub(super) fn assemble(
 /// Writes what the judging decided, then puts a fresh segment into use.
 pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Recovery) -> Result<()> {
     shared.blocking(|s| s.write_root(|_| ())).await?;
+
     // What was readable may have been in a device's cache only; the seal says that it is stable.
     let mut files: Vec<Arc<Segment>> = Vec::new();
     for (_, s) in shared.state.lock().segments.iter().filter(|(life, _)| tail.scanned.contains_key(life)) {
@@ -135,6 +141,7 @@ pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Reco
     for segment in files {
         segment.flush().await?;
     }
+
     if let Some((at, _)) = tail.cut {
         seal_cut(shared, at).await?;
         // A checkpoint may still refer to records behind a damaged one, so a torn tail is left to segment cleaning.
@@ -144,6 +151,7 @@ pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Reco
             shared.punch(segment).await;
         }
     }
+
     for life in &tail.orphans {
         failpoint::reached("osd.log.orphan_segment");
         let removed = shared.state.lock().segments.remove(life);
@@ -153,6 +161,7 @@ pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Reco
             shared.state.lock().put_back(Arc::new(free));
         }
     }
+
     match shared.prepare().await {
         Ok((segment, _)) => {
             let segment = Arc::new(segment);
@@ -164,6 +173,7 @@ pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Reco
         Err(e) if segment::no_room(&e) => shared.state.lock().supply.starved = true,
         Err(e) => return Err(e),
     }
+
     let file = {
         // An empty log may have retired all its segments while it had no room for a new one.
         let st = shared.state.lock();
@@ -176,6 +186,7 @@ pub(super) async fn settle(shared: &Arc<Shared>, tail: Tail, recovery: &mut Reco
         Some(scheduler) => scheduler.join_device(file.queue()),
         None => _ = shared.commits.set(crate::scheduler::DeviceShare::for_commits(file.queue())),
     }
+
     recovery.last_seq = shared.state.lock().seq_next - 1;
     Ok(())
 }
@@ -215,6 +226,7 @@ async fn seal_cut(shared: &Arc<Shared>, at: Position) -> Result<()> {
         let next_life = st.life_next;
         let s = st.segments.get_mut(&at.life).expect("a cut lies in a segment in service");
         s.sealed = Some(seq);
+
         let mut meta = [0; 8];
         meta[..4].copy_from_slice(&next_life.to_le_bytes());
         let location = Location { position: at, head_blocks: 1, payload_bytes: 0 };
@@ -229,6 +241,7 @@ async fn seal_cut(shared: &Arc<Shared>, at: Position) -> Result<()> {
         };
         (s.segment.clone(), head)
     };
+
     let mut block = AlignedBuf::copy_of(&head.encode(shared.id));
     block.set_len(BLOCK);
     segment.file.write_at(at.block as u64 * BLOCK as u64, vec![block.freeze()]).await?;

@@ -46,6 +46,7 @@ async fn allocated_space_follows_the_live_shards() {
         put(&osd, *id, 9).await;
     }
     let (live, mut rng) = (osd.space().live, Rng::new(1));
+
     for batch in 1..=100 {
         let new = batch * 1000..batch * 1000 + 16;
         let osd = &osd;
@@ -58,14 +59,17 @@ async fn allocated_space_follows_the_live_shards() {
         osd.delete(old.collect()).await.unwrap();
         assert!(occupied(&disk) <= live * 3 / 2 + 16 * LARGE_SEGMENT, "batch {batch}: {} for {live}", occupied(&disk));
     }
+
     long_idle(&osd).await;
     assert!(occupied(&disk) <= live * 11 / 10 + 3 * LARGE_SEGMENT, "{} for {live}", occupied(&disk));
+
     let steps = disk.steps();
     idle(&osd).await;
     assert_eq!(disk.steps(), steps, "an idle OSD comes to rest");
     for id in &ids {
         assert!(has(&osd, *id, 9).await);
     }
+
     osd.delete(ids.into_iter().map(stripe).collect()).await.unwrap();
     long_idle(&osd).await;
     assert!(occupied(&disk) <= 2 * LARGE_SEGMENT, "{}", occupied(&disk));
@@ -116,23 +120,27 @@ async fn a_full_host_refuses_puts_serves_reads_and_heals() {
         for id in 0..before {
             put(&osd, id, 9).await;
         }
+
         disk.set_capacity(Some(0));
         let mut held = before;
         while osd.put(shard(key(held), 0, 9)).await.is_ok() {
             held += 1;
         }
+
         idle(&osd).await;
         assert!(matches!(osd.put(shard(key(held), 0, 9)).await, Err(Error::Full { .. })));
         assert!(has(&osd, 0, 9).await && osd.failure().is_none());
         if !copy_on_write {
             osd.delete(vec![stripe(0)]).await.unwrap();
         }
+
         disk.set_capacity(None);
         idle(&osd).await;
         for id in held..held + 15 {
             put(&osd, id, 9).await;
         }
         osd.flush().await.unwrap();
+
         let (osd, recovery) = open_with(&disk.crash(before), config()).await;
         assert_eq!(recovery.faults, []);
         for id in 1..held + 15 {
