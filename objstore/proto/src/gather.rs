@@ -92,10 +92,12 @@ where
     const DEPTH_OF_SHORT_PARTS: usize = 64;
     let mut buffer = AlignedBuf::zeroed(parts.last().map_or(0, Part::end) as usize);
     let (mut unreadable, mut done) = (Vec::new(), 0);
+
     while let Some(first) = parts.get(done) {
         let wanted: Vec<_> =
             parts[done..].iter().take_while(|part| part.at - first.at < BATCH_BYTES).map(|part| (&part.from, part.bytes.clone())).collect();
         let depth = if wanted.len() >= DEPTH_OF_SHORT_PARTS { DEPTH_OF_SHORT_PARTS } else { DEPTH };
+
         for result in gather(&wanted, depth, &read).await {
             unreadable.extend(result.is_err().then_some(done));
             let mut at = parts[done].at as usize;
@@ -106,6 +108,7 @@ where
             done += 1;
         }
     }
+
     if unreadable.is_empty() { Ok(buffer.freeze()) } else { Err(unreadable) }
 }
 

@@ -101,6 +101,7 @@ impl Filter {
         use NotificationKind as N;
         let pass = |kind: N, path: &[u8]| self.pass(kind, path, syntax, number, event);
         let is_expiry = event.details.cause == Cause::Expiry;
+
         let removal = match action {
             Action::Renamed { from } if event.is_object || event.kind == Kind::Dir => {
                 let removal = pass(if event.version.is_some() { N::DeleteMarkerCreated } else { N::Delete }, from);
@@ -115,6 +116,7 @@ impl Filter {
             Action::MarkerCreated => pass(if is_expiry { N::ExpiredWithMarker } else { N::DeleteMarkerCreated }, &event.path),
             Action::Created | Action::Renamed { .. } | Action::Uncovered | Action::Discarded | Action::LeftWithDirectory => None,
         };
+
         if event.content.is_none() || !matches!(action, Action::Created | Action::Renamed { .. }) {
             return [removal, None];
         }
@@ -138,6 +140,7 @@ impl Filter {
         if key.len() > KEY_BYTES_MAX || !syntax.matches(&self.prefix, &self.suffix, &key) {
             return None;
         }
+
         let shows_headers = self.shows.metadata && event.content.is_some();
         Some(Notification {
             kind,
