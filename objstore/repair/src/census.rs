@@ -119,6 +119,7 @@ impl Shared {
         }
         let mut counted = self.walks.published.lock();
         let stripes = self.records.take_published();
+
         if let Some(late) = &mut *counted {
             if stripes.is_none() {
                 (late.tolerance, late.zones) = (Some(Tolerance::default()), Some(0));
@@ -128,6 +129,7 @@ impl Shared {
                 late.count(stripe, 0);
                 late.count_placement(&*self.objects, stripe, 0);
             }
+
             if let Some(census) = self.walks.census.lock().as_mut().filter(|census| census.osds == late.osds) {
                 let tolerance = census.tolerance.into_iter().chain(late.tolerance).reduce(Tolerance::weakest);
                 let zones = census.zones.into_iter().chain(late.zones).min();
@@ -137,6 +139,7 @@ impl Shared {
                 }
             }
         }
+
         if next.is_some() {
             *counted = next.cloned();
         }

@@ -25,6 +25,7 @@ pub async fn search(objects: &dyn Upkeep, old: &StripeMeta, examined: Examined) 
     if (0..old.osds.len()).all(is_good) {
         return Finding::Settled;
     }
+
     let (found, standing) = (objects.find_record(old.id).await.filter(|found| found.len == old.len), objects.standing());
     let Some(mut new) = found else {
         // An OSD that was removed also counts as down, but its shards have left it.
@@ -32,6 +33,7 @@ pub async fn search(objects: &dyn Upkeep, old: &StripeMeta, examined: Examined) 
         let in_place = examined.good | examined.corrupt | (examined.down & !removed);
         return if in_place.count_ones() < needed { Finding::Missing } else { Finding::Settled };
     };
+
     if (new.code, new.digest) == (old.code, old.digest) {
         let found = new.osds.clone();
         for (shard, osd) in old.osds.iter().enumerate() {
@@ -44,6 +46,7 @@ pub async fn search(objects: &dyn Upkeep, old: &StripeMeta, examined: Examined) 
     } else if examined.good.count_ones() >= needed {
         return Finding::Settled;
     }
+
     place_missing(&mut new.osds, &standing);
     if (&new.osds, new.digest) == (&old.osds, old.digest) { Finding::Settled } else { Finding::Moved(new) }
 }

@@ -104,6 +104,7 @@ impl<'a> Pass<'a> {
         shared.forget_obstacles();
         // Summaries cover neither a change of a bucket's code nor an OSD that must not be counted.
         let may_skip = reencodings.as_ref().is_ok_and(Vec::is_empty) && pass.census.discounted.is_empty();
+
         if shared.walks.state().is_survey {
             shared.rerank().await;
         }
@@ -111,11 +112,13 @@ impl<'a> Pass<'a> {
             shared.walks.state.lock().resume_at = Some(pass.position);
             return;
         }
+
         pass.census.finish();
         if pass.has_deferred {
             return shared.walks.await_outage(pass.backlog.is_some()).await;
         }
         *shared.fitted.too_long.lock() = std::mem::take(&mut pass.scan.too_long);
+
         let is_reencoding = pass.finish_reencodings(reencodings.unwrap_or_default()).await;
         let standing = shared.objects.standing();
         let was_out = |osd: OsdId| pass.census.osds.iter().any(|s| s.osd == osd && !s.up);
@@ -127,9 +130,11 @@ impl<'a> Pass<'a> {
             unconfirmed.retain(|osd, _| was_out(*osd));
             unconfirmed.append(&mut pass.unconfirmed);
         }
+
         *shared.walks.census.lock() = Some(Arc::new(pass.census));
         let goal_bytes = pass.backlog.map(|_| shared.metrics.bytes.get() + shared.queue.counts().queued_bytes + pass.unqueued_bytes);
         let (now, rest) = (Instant::now(), pass.worked * REST_FACTOR);
+
         let mut s = shared.walks.state.lock();
         let is_stalled = is_reencoding && s.reencoded == Some(reencoded);
         s.recount_at = Some(now + rest.max(if is_stalled { STALLED_PAUSE } else { Duration::ZERO }));
@@ -151,10 +156,12 @@ impl<'a> Pass<'a> {
         let (members, layout, mut census) = (shared.members(), shared.layout(), Census::begin(&*shared.objects, discounted));
         census.repaired = shared.metrics.stripes.get();
         shared.count_published(Some(&census));
+
         let possible = Possible::on(&members);
         let next = shared.records.next_stripe().ok();
         let may_record =
             layout.down.is_empty() && census.discounted.is_empty() && shared.records.keeps_scans() && !shared.records.may_be_old();
+
         let mut s = shared.walks.state.lock();
         let has_just_recorded = s.is_quiet && s.recorded_at.is_some_and(|at| at.elapsed() < RECORD_PAUSE);
         let recording = (may_record && !has_just_recorded).then_some(Recording { layout: layout.digest, members });
@@ -162,6 +169,7 @@ impl<'a> Pass<'a> {
         if !s.is_quiet {
             (s.seen, s.total, s.found_bytes, s.unqueued_bytes) = (0, total, 0, 0);
         }
+
         Pass {
             shared,
             is_quiet: s.is_quiet,
@@ -199,6 +207,7 @@ impl<'a> Pass<'a> {
     async fn cover(&mut self, start: StripeId, end: Option<StripeId>, may_skip: bool) -> Result<(), Interrupted> {
         let (mut next, mut after, mut is_unknown) = (may_skip.then_some(start), ShardKey::before(start).map(|key| key.stripe), false);
         let is_past = |id: StripeId| end.is_some_and(|end| id > end);
+
         while let Some(from) = next.filter(|from| !is_past(*from)) {
             let begun = Instant::now();
             let steps;
@@ -209,8 +218,10 @@ impl<'a> Pass<'a> {
                     continue;
                 }
             };
+
             self.note_success();
             let took = begun.elapsed();
+
             for step in steps {
                 let first = match step {
                     Step::Unknown => {
@@ -229,6 +240,7 @@ impl<'a> Pass<'a> {
                         first
                     }
                 };
+
                 if let Some(until) = ShardKey::before(first).map(|key| key.stripe).filter(|until| after != Some(*until))
                     && (is_unknown || self.may_have_records(after, until))
                 {
@@ -240,6 +252,7 @@ impl<'a> Pass<'a> {
                 self.pause(took).await?;
             }
         }
+
         if end.is_some() && after == end { Ok(()) } else { self.read(after, end).await }
     }
 
@@ -261,15 +274,18 @@ impl<'a> Pass<'a> {
                     continue;
                 }
             };
+
             self.note_success();
             self.position = page.stripes.first().map_or(self.position, |stripe| first_of(stripe.id));
             let mut complete = self.count(&mut page);
             let took = begun.elapsed();
+
             self.queue(page.lacking).await?;
             complete.extend(self.tally.take_if(|_| page.last.is_none()));
             for tally in complete {
                 self.record(tally).await;
             }
+
             if page.last.is_none() && until.is_none() {
                 (self.worked, self.pages) = (self.worked + took, self.pages + 1);
                 return Ok(());
@@ -292,8 +308,10 @@ impl<'a> Pass<'a> {
                 |id: StripeId| shared.records.stripe(id).map_or(true, |now| now.is_some_and(|now| page.stripes.contains(&now)));
             page.lacking.retain(|job| job.suspect == 0 || is_unchanged(job.id));
         }
+
         let jobs: BTreeMap<StripeId, u64> = page.lacking.iter().map(|job| (job.id, job.suspect)).collect();
         let mut complete = Vec::new();
+
         for stripe in &page.stripes {
             let (absent, known) = (jobs.get(&stripe.id).copied(), shared.queue.suspects_of(stripe.id));
             let suspects = known | absent.unwrap_or(0);
@@ -302,12 +320,14 @@ impl<'a> Pass<'a> {
             let is_available = shards_down(stripe, &self.census.osds) == 0;
             let is_unreported = absent.is_none() && known == 0;
             self.stranded += usize::from(is_unreported && !is_available);
+
             let is_well_spread = match self.census.count_placement(&*shared.objects, stripe, suspects) {
                 Some(is_best) => is_best,
                 None => tolerance.is_none_or(|own| self.possible.is_well_spread(stripe.code, own)),
             };
             self.census.weak += u64::from(!is_well_spread);
             self.census.in_other_code += u64::from(page.in_other_code.contains(&stripe.id));
+
             if let Some(recording) = &self.recording {
                 complete.extend(self.tally.take_if(|tally| tally.summary.first != first_of(stripe.id)));
                 let is_staying = shards_on(stripe, &self.census.osds, |osd| osd.is_none_or(|osd| osd.leaving)) == 0;
@@ -316,6 +336,7 @@ impl<'a> Pass<'a> {
                 self.tally.get_or_insert_with(|| Tally::starting_with(stripe.id, recording.layout)).add(stripe, tolerance, is_sound);
             }
         }
+
         if self.is_quiet {
             // A stripe that waits is retried on its own schedule.
             page.lacking.retain(|job| job.suspect & !shared.queue.suspects_of(job.id) != 0 || !shared.queue.knows_any(job.id..=job.id));
@@ -323,6 +344,7 @@ impl<'a> Pass<'a> {
         for (osd, count) in page.unconfirmed.drain(..) {
             *self.unconfirmed.entry(osd).or_default() += count;
         }
+
         self.seen += page.looked_at();
         shared.metrics.scanned_records.inc_by(page.stripes.len() as u64);
         self.found_bytes += page.lacking.iter().map(|job| job.bytes).sum::<u64>();

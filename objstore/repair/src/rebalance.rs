@@ -56,11 +56,13 @@ impl Shared {
         let mut settled: Option<(Loads, Instant)> = None;
         loop {
             sleep(LOOK_EVERY).await;
+
             let osds = self.staying();
             weights.update(&osds);
             let reported = Loads::new(&osds, &weights, |u| u.space.live);
             let rests =
                 |(before, until): &(Loads, Instant)| before.covers(&osds) && (Instant::now() < *until || before.resembles(&reported));
+
             if reported.spread_percent() <= START_PERCENT || settled.as_ref().is_some_and(rests) {
                 self.show("idle", &reported);
             } else if !reported.covers(&osds) || !self.is_idle() || self.records.may_be_old() {
@@ -122,9 +124,11 @@ impl Shared {
         while !self.walks.is_fulfilled(asked) {
             sleep(POLL).await;
         }
+
         let census = self.walks.census.lock().clone().unwrap_or_default();
         let (mut loads, mut page) = (Loads::new(osds, weights, |u| census.bytes.get(&u.osd).copied().unwrap_or(0)), Vec::new());
         let (mut moved, mut tried) = (0, 0);
+
         while !loads.is_even() && self.next_page(&mut page).await? {
             while self.queue.is_busy() {
                 sleep(LOOK_EVERY).await;
@@ -132,6 +136,7 @@ impl Shared {
             if !loads.covers(&self.staying()) {
                 return Err("the OSDs changed".into());
             }
+
             let mut moves = Vec::new();
             for stripe in &page {
                 if let Some((shard, to)) =
@@ -141,6 +146,7 @@ impl Shared {
                     self.show("moving", &loads);
                 }
             }
+
             // A failed move stays counted in `loads`. The next pass corrects that.
             tried += moves.len();
             moved += join_all(moves).await.into_iter().filter(|moved| *moved).count();

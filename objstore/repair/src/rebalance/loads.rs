@@ -105,6 +105,7 @@ impl Loads {
         }
         let (bytes, slack) = (stored_bytes(stripe) as f64, self.mean() * SLACK);
         let homes: Vec<&Load> = stripe.osds.iter().map(|osd| self.0.get(osd)).collect::<Option<_>>()?;
+
         let mut moves = Vec::new();
         for (shard, from) in homes.iter().enumerate() {
             let mut others: Vec<Site> = homes.iter().map(|home| home.site).collect();
@@ -115,12 +116,14 @@ impl Loads {
             let gains = targets.map(|(osd, to)| (from.with(0.0) - to.with(0.0), shard, *osd));
             moves.extend(gains.max_by(|a, b| a.0.total_cmp(&b.0)));
         }
+
         moves.sort_by(|a, b| b.0.total_cmp(&a.0));
         let (_, shard, to) = moves.into_iter().find(|(_, shard, to)| {
             let mut after = stripe.clone();
             after.osds[*shard] = *to;
             allowed(&after)
         })?;
+
         self.change(stripe.osds[shard], -bytes, 0.0);
         self.change(to, bytes, -bytes);
         Some((shard, to))

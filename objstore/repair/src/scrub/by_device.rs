@@ -115,6 +115,7 @@ impl Shared {
         let turn = self.scrub_pace.admit(Work { priority: Priority::Normal, osds: vec![osd], shard_bytes: 0, bytes: 0 }).await;
         let begun = Instant::now();
         let Scrubbed { intact, mut suspects, next } = self.objects.scrub(osd, step).await.map_err(|_| "it did not answer a scrub")?;
+
         let (mut stripes, mut shards, mut bytes) = (0, 0, 0);
         for batch in intact.chunks(BATCH) {
             for (key, digest) in batch {
@@ -130,8 +131,10 @@ impl Shared {
             }
             tokio::task::yield_now().await;
         }
+
         let rested = Instant::now() + begun.elapsed() * REST_FACTOR;
         drop(turn);
+
         for batch in suspects.chunks(BATCH) {
             let checks: Vec<_> = batch.iter().map(|key| self.check_suspect(osd, *key)).collect();
             join_all(checks).await.into_iter().collect::<Result<(), Failure>>()?;
@@ -139,6 +142,7 @@ impl Shared {
         while self.queue.is_busy() && Instant::now() < rested {
             sleep(POLL).await;
         }
+
         self.count_scrubbed(stripes, shards + suspects.len() as u64, bytes);
         Ok(next)
     }

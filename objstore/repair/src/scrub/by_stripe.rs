@@ -67,11 +67,13 @@ impl Shared {
                     continue;
                 }
             };
+
             self.workers.scrub.advance(0);
             page.stripes.retain(|stripe| there.has(stripe.id) && !stripe.is_bare());
             for job in page.lacking {
                 self.queue.push_in_time(job).await;
             }
+
             let (mut shards, mut bytes) = (0, 0);
             let looks: Vec<_> = page.stripes.iter().map(|stripe| self.scrub_stripe(stripe, depth)).collect();
             for (stripe, seen) in page.stripes.iter().zip(join_all(looks).await) {
@@ -79,6 +81,7 @@ impl Shared {
                 bytes += u64::from(seen.good.count_ones()) * if depth == Depth::Deep { u64::from(stripe.shard_bytes()) } else { 0 };
             }
             self.count_scrubbed(page.stripes.len() as u64, shards, bytes);
+
             after = page.last;
             if after.is_none() {
                 return;

@@ -282,12 +282,14 @@ async fn after_a_further_failure_a_scan_continues_in_its_span_and_wraps_around()
     let mut site = Site::new(6, (0..8 * SPAN_IDS).step_by(5));
     site.map.keeps_scans.store(false, Ordering::Relaxed);
     let (repair, total) = (site.elect(Config::default()).await, site.map.stripes.lock().len() as u64);
+
     let read = || repair.metrics().scanned_records.get();
     let before = read();
     repair.look_at_all();
     while read() < before + total / 2 {
         tokio::task::yield_now().await;
     }
+
     let (first, last, interrupted) = (id(0), id(5 * (total - 1)), read());
     for stripe in [first, last] {
         let home = site.map.stripes.lock()[&stripe].osds[1];
@@ -295,10 +297,12 @@ async fn after_a_further_failure_a_scan_continues_in_its_span_and_wraps_around()
     }
     site.osds[3].is_down.store(true, Ordering::Relaxed);
     repair.look_at_all();
+
     while repair.suspects_of(first) | repair.suspects_of(last) == 0 {
         tokio::task::yield_now().await;
     }
     assert_eq!(repair.suspects_of(first), 0, "the rest of the table comes first");
+
     pass(1).await;
     assert_eq!((read() - interrupted, repair.suspects_of(first)), (total, 0b10));
     assert_eq!(repair.census().unwrap().bytes.values().sum::<u64>(), 3 * 8192 * total);

@@ -146,6 +146,7 @@ async fn lost_repeated_and_late_messages_lose_nothing() {
         let mut lab = Lab::with(&[2, 2, 2], seed, None).await;
         let mut repair = lab.repair().await;
         lab.net.set_faults(Faults::lossy());
+
         for round in 0..6 {
             let written = [lab.write(2, CODE, CODED).await, lab.write(2, CODE, 100).await].concat();
             match round % 2 {
@@ -162,6 +163,7 @@ async fn lost_repeated_and_late_messages_lose_nothing() {
             pass(3).await;
             assert!(lab.survives_any_host().await, "seed {seed}, round {round}");
         }
+
         lab.net.set_faults(Faults::default());
         pass(40).await;
         repair.look_at_all();
