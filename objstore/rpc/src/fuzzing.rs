@@ -47,9 +47,11 @@ fn fuzz_frame(bytes: &[u8]) {
         let version = Version::parse(name);
         assert_eq!(Version::parse(&version.name()), version);
     }
+
     if let Some(Ok(service)) = bytes.first_chunk().map(frame::parse_greeting) {
         assert!(bytes.starts_with(&frame::greeting(service)));
     }
+
     let mut reader = Reader::new(bytes, Counter::default());
     let Ok(header) = finish(reader.header()) else { return };
     // A permitted length is allocated before its bytes arrive, which the fuzzer's memory check would report.
@@ -57,12 +59,14 @@ fn fuzz_frame(bytes: &[u8]) {
         return;
     }
     let Ok(message) = finish(reader.payload(header)) else { return };
+
     let _ = message.value::<(u64, String)>();
     if let Ok(release) = greeting::parse_introduction(&message)
         && release.check(FormatLevel::NEWEST).is_ok()
     {
         assert!((release.oldest_protocol..=release.newest_protocol).contains(&release.protocol()));
     }
+
     let encoded = encode(Frame::new(header.kind, header.id, message));
     assert!(bytes.starts_with(&encoded));
     let reply = finish(Reader::new(&encoded[..], Counter::default()).reply());

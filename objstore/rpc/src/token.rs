@@ -122,11 +122,13 @@ impl Token {
             Ok(token) => return Ok(token),
             Err(error) => error,
         };
+
         let mut candidates: Vec<(&str, &[&str])> = Vec::new();
         for (index, line) in lines.iter().enumerate() {
             let words = line.split(|c| !is_token_character(c)).filter(|word| split_kind(word).is_some());
             candidates.extend(words.map(|word| (word, &lines[index + 1..])));
         }
+
         match candidates[..] {
             [] => Err(error),
             // An editor or a mail program may have wrapped the line.

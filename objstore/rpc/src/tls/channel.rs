@@ -113,6 +113,7 @@ impl TlsChannel {
         let bytes = dispatch::size(&request);
         dispatch::check_request_size(bytes)?;
         let credit = self.window.acquire(bytes).await;
+
         if !self.is_local() {
             let connection = self.connection();
             let release = connection.established().await?;
@@ -120,6 +121,7 @@ impl TlsChannel {
             *sent = true;
             return connection.call(request, credit).await;
         }
+
         let (route, peer, caller) = (self.shared.router.route(self.service)?, self.shared.router.identity, self.shared.local.clone());
         *sent = true;
         let runtime = self.shared.call_threads(self.service).and_then(Threads::next).unwrap_or_else(|| route.runtime.clone());
@@ -127,6 +129,7 @@ impl TlsChannel {
             let _credit = credit;
             run_handler(&route, peer, caller, dispatch::aligned(request)).await.map(dispatch::aligned)
         };
+
         // Any thread can serve a shard request.
         if self.service == Service::Shard {
             return Detach::new(&runtime, handling).await;

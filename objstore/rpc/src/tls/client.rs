@@ -46,12 +46,14 @@ impl Connection {
         let (queue, mut calls) = mpsc::unbounded_channel();
         let (report, handshake) = watch::channel(None);
         let address = target.address.clone();
+
         tokio::spawn(async move {
             sleep_until(start).await;
             let result = tokio::select! {
                 result = connect(&shared, &target, service) => result,
                 () = report.closed() => return,
             };
+
             match result {
                 Ok((stream, release)) => {
                     report.send_replace(Some(Ok(Arc::new(release))));

@@ -33,6 +33,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener, grpc: mpsc::
     // Oldest first.
     let mut unauthenticated: Vec<(IpAddr, AbortHandle)> = Vec::new();
     let mut failing = false;
+
     loop {
         let accepted = listener.accept().await;
         unauthenticated.retain(|(_, task)| !task.is_finished());
@@ -40,6 +41,7 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener, grpc: mpsc::
         if (accepted.is_err() || unauthenticated.len() >= UNAUTHENTICATED_MAX) && evict(&mut unauthenticated) {
             shared.metrics.handshakes_evicted.inc();
         }
+
         let was_failing = std::mem::replace(&mut failing, accepted.is_err());
         match accepted {
             Ok((tcp, remote)) => {
@@ -98,6 +100,7 @@ async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Pe
     let Some(peer) = peer else {
         return refuse(stream, Error::Refused("a certificate from this cluster is required".into())).await;
     };
+
     let address = remote.ip().to_canonical().to_string();
     let admit = |(service, release): (Service, Release)| {
         // An older node does not print the refusal.
@@ -108,11 +111,13 @@ async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Pe
         }
         Ok((service, shared.router.admit(peer, &release, service)?, release))
     };
+
     let (service, route, release) = match greeting::receive(&mut stream).await?.and_then(admit) {
         Ok(admitted) => admitted,
         Err(error) => return refuse(stream, error).await,
     };
     greeting::accept(&mut stream).await?;
+
     let caller = Arc::new(Caller { release, address: Some(address) });
     let thread = shared.threads.get().filter(|_| service == Service::Shard).and_then(Threads::for_incoming);
     let runtime = thread.or_else(|| shared.call_threads(service)?.next()).unwrap_or(route.runtime);

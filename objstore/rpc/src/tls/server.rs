@@ -61,6 +61,7 @@ impl Connection {
             if header.payload_bytes() < frame::BULK_BYTES_MIN {
                 exec::note_small_request();
             }
+
             // A caller that does not read its replies gets no more requests started. This wait depends on no handler.
             let Ok(slot) = self.replies.reserve().await else { return Ok(()) };
             match self.admit(header) {
@@ -74,6 +75,7 @@ impl Connection {
                     reader.skip(header).await?;
                 }
             }
+
             frame::yield_after(header.payload_bytes()).await;
         }
     }

@@ -70,6 +70,7 @@ impl Handler for Echo {
             assert!(is_aligned(&request.body));
             assert_eq!(exec::policy(), exec::Policy::Busy, "disk calls would block the thread");
             self.started.inc();
+
             let reply = match &request.head[..] {
                 b"wait" => {
                     self.released.subscribe().wait_for(|released| *released).await.unwrap();
@@ -88,6 +89,7 @@ impl Handler for Echo {
                 b"panic" => panic!("requested by the test"),
                 _ => Ok(request),
             };
+
             self.finished.inc();
             reply
         })
