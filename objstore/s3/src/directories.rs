@@ -54,11 +54,13 @@ async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<O
     let (mut found, mut visited) = (vec![top], 0);
     while let Some((parent, prefix)) = found.get(visited).map(|directory| (directory.ino, directory.key.clone())) {
         visited += 1;
+
         match session.meta.resolve(bucket.id, ops::key(&prefix)).await {
             Ok(_) => return Ok(Some(Contents::Entry(prefix))),
             Err(MetaError::NotFound) => {}
             Err(e) => return Err(e),
         }
+
         let mut after = 0;
         loop {
             let (entries, _) = session.meta.readdir(parent, after, ENTRIES_PER_READ).await?;
@@ -75,6 +77,7 @@ async fn inspect(session: &Session, bucket: &Bucket, path: &str) -> MetaResult<O
             }
         }
     }
+
     Ok(Some(Contents::Empty(found)))
 }
 

@@ -26,6 +26,7 @@ pub fn compile(
         return Err(s3_error!(MalformedXML, "A lifecycle configuration has 1 to {LIFECYCLE_RULES_MAX} rules."));
     }
     assign_ids(&mut configuration.rules)?;
+
     let mut rules = Vec::new();
     for given in &mut configuration.rules {
         let is_enabled = match given.status.as_str() {
@@ -40,6 +41,7 @@ pub fn compile(
         }
         rules.extend(is_enabled.then_some(rule));
     }
+
     let mut document = Vec::new();
     configuration.serialize(&mut Serializer::new(&mut document)).map_err(S3Error::internal_error)?;
     match minimum_size.map(TransitionDefaultMinimumObjectSize::as_str) {
@@ -49,6 +51,7 @@ pub fn compile(
             return Err(s3_error!(InvalidRequest, "The default minimum size is all_storage_classes_128K or varies_by_storage_class."));
         }
     }
+
     if document.len() > LIFECYCLE_BYTES_MAX {
         return Err(s3_error!(MaxMessageLengthExceeded, "A lifecycle configuration has at most {LIFECYCLE_BYTES_MAX} bytes."));
     }
@@ -136,6 +139,7 @@ pub(crate) fn rule(given: &LifecycleRule) -> S3Result<Rule> {
             .map(|abort| days("DaysAfterInitiation", abort.days_after_initiation))
             .transpose()?,
     };
+
     if given.expiration.is_none() && rule.noncurrent.is_none() && rule.upload_days.is_none() {
         return Err(s3_error!(InvalidRequest, "A rule needs at least one action."));
     }

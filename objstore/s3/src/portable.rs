@@ -87,6 +87,7 @@ impl BucketSettings {
                 RetentionPeriod::Years(years) => ObjectLock { mode, days: None, years: Some(years as i32) },
             }
         });
+
         Ok(Self {
             public_access_block: stored(Setting::PublicAccessBlock).map(|words| words.split_terminator(',').map(Into::into).collect()),
             ownership: stored(Setting::Ownership),

@@ -131,6 +131,7 @@ impl AssumeRole {
             return Err(s3_error!(AccessDenied, "A temporary key cannot issue another one."));
         };
         self.0.check_policy(parent)?;
+
         let ((id, secret), expires_s) = (token::generate_pair(), time::OffsetDateTime::now_utc().unix_timestamp() + self.0.seconds);
         let claims = Claims {
             id,

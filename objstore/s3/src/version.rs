@@ -171,6 +171,7 @@ pub async fn read_mapped(
 ) -> Result<Vec<Bytes>, ObjectsError> {
     let mut out = Vec::new();
     let mut at = range.start;
+
     for e in map {
         let (from, to) = (e.offset.max(at), (e.offset + e.len as u64).min(range.end));
         if from >= to {
@@ -185,6 +186,7 @@ pub async fn read_mapped(
         }
         at = to;
     }
+
     zeroes(&mut out, range.end - at);
     Ok(out)
 }

@@ -76,6 +76,7 @@ pub async fn authorize(door: &Inner, extensions: &Extensions, headers: &HeaderMa
     if caller.is_barred_from(need.action) || caller.is_anonymous() && need.source.is_some() {
         return Err(denied());
     }
+
     let mut access = Access::decide(door, extensions, headers, &need).await?;
     if access.rules.are_acls_off() && sets_acl(headers, &need) {
         return Err(ownership::acls_are_off());
@@ -88,6 +89,7 @@ pub async fn authorize(door: &Inner, extensions: &Extensions, headers: &HeaderMa
             Setting::check_level_3(door)?;
         }
     }
+
     match need.source {
         Some(CopySource::Bucket { bucket, key, version_id }) => {
             let read = Need::object(Action::GetObject, bucket, key, version_id.as_deref(), Kind::Plain);
@@ -248,8 +250,10 @@ impl Access {
         let is_content = matches!(need.kind, Kind::Content { .. });
         let (bucket, rules, object) =
             found.map_or_else(|| (Err(need.bucket.into()), Arc::default(), None), |found| (Ok(found.bucket), found.rules, found.object));
+
         let (facts, object) = (Context::default(), Mutex::new(object));
         let mut access = Access { caller, bucket, rules, facts, action, is_content, subject: None, source: None, object };
+
         let has_minio_conditions = access.has_minio_condition(|_| true);
         if access.has_policy() {
             access.facts = facts::of_request(access.policies(), extensions, headers, need);
@@ -259,6 +263,7 @@ impl Access {
             // MinIO tells every reader that an object is missing.
             access.subject = need.key.filter(|_| !action.replaces_object() && access.caller.dialect() == Dialect::Aws).map(Into::into);
         }
+
         if access.bucket.is_err() {
             return access.check_without_bucket(headers, need).map(|()| access);
         }
@@ -271,6 +276,7 @@ impl Access {
         {
             facts::add_upload(&mut access.facts, &upload.info)?;
         }
+
         match (need.kind, need.key) {
             (Kind::Batch, _) => access.check_possible(|other| other.without_version() == action)?,
             (Kind::Unread, _) if has_minio_conditions => access.check_possible(|other| other == action.without_version())?,

@@ -97,6 +97,7 @@ pub fn of_request<'a>(
     let (id, channel, signing) = (Caller::of(extensions).access_key(), extensions.get::<Channel>(), extensions.get::<Signing>());
     // s3s takes an empty header for a missing one, so an empty If-None-Match sets no condition.
     let header = |name: &str| headers.get(name).filter(|value| !value.is_empty()).map(text);
+
     let common = [
         (context::CURRENT_TIME, Some(now.clone())),
         (context::EPOCH_TIME, Some(now)),
@@ -111,11 +112,13 @@ pub fn of_request<'a>(
         (context::VERSION_ID, need.version.filter(|id| !id.is_empty()).map(Into::into)),
     ];
     add_present(&mut facts, common);
+
     let user = Caller::of(extensions).signed_in().and_then(|signed_in| signed_in.variable().ok());
     add_present(&mut facts, [(context::OIDC_USER, user.map(Into::into))]);
     if policies.any(|policy| policy.needs_level_4) {
         add_level_4(&mut facts, extensions, header("x-amz-content-sha256"));
     }
+
     if let Some(CopySource::Bucket { bucket, key, .. }) = need.source {
         facts.add(context::COPY_SOURCE, format!("{bucket}/{key}"));
         add_present(&mut facts, [(context::METADATA_DIRECTIVE, header("x-amz-metadata-directive"))]);
@@ -129,6 +132,7 @@ pub fn of_request<'a>(
     if need.key.is_some() && need.action.without_version() == Action::DeleteObject {
         add_present(&mut facts, [(context::IF_MATCH, header("if-match"))]);
     }
+
     match need.kind {
         Kind::Listing { prefix, delimiter, max_keys } => {
             add_present(&mut facts, [(context::PREFIX, prefix.map(Into::into)), (context::DELIMITER, delimiter.map(Into::into))]);
@@ -157,6 +161,7 @@ pub fn of_request<'a>(
         }
         _ => {}
     }
+
     facts
 }
 

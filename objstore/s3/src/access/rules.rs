@@ -143,15 +143,18 @@ impl RulesCache {
             false => Box::pin(locate_in_steps(door, &session, name, known.as_ref().map(|(root, _)| *root))).await?,
         };
         crate::deleted_volume::refuse(&session, &bucket).await?;
+
         let known = known.filter(|(root, _)| *root == bucket.root);
         let stored =
             if attributes.0.is_empty() { Default::default() } else { ATTRIBUTES.each_ref().map(|name| attributes.get(name).cloned()) };
         if let Some((_, rules)) = known.filter(|(_, rules)| rules.stored == stored) {
             return Ok(Current { bucket, rules, object });
         }
+
         let bytes = ENTRY_BYTES + stored.iter().flatten().map(Bytes::len).sum::<usize>();
         // A copy does not keep the buffer of the whole message alive.
         let rules = Arc::new(Rules::new(name, stored.map(|value| value.as_deref().map(Bytes::copy_from_slice))));
+
         let mut entries = self.0.lock();
         if entries.bytes + bytes > CACHE_BYTES_MAX {
             *entries = Entries::default();

@@ -59,16 +59,19 @@ macro_rules! round {
 pub fn compress(states: [[u32; 4]; LANES], messages: [&[u8]; LANES]) -> [[u32; 4]; LANES] {
     let bytes = messages[0].len();
     assert!(bytes.is_multiple_of(64) && messages.iter().all(|message| message.len() == bytes));
+
     let starts = messages.map(<[u8]>::as_ptr);
     // SAFETY: both types are 128 bytes of integers.
     let [mut a, mut b, mut c, mut d] = unsafe { transmute::<[[u32; LANES]; 4], [__m256i; 4]>(transpose(states)) };
     let mut words = [_mm256_setzero_si256(); 16];
+
     for block in (0..bytes).step_by(64) {
         for (quarter, words) in words.as_chunks_mut().0.iter_mut().enumerate() {
             // SAFETY: every message has 64 bytes from `block` on.
             *words = unsafe { load_words(&starts, block + 16 * quarter) };
         }
         let before = [a, b, c, d];
+
         round!(words a b c d, steps [0 4 8 12], word (1, 0), shifts [7 12 17 22],
             ["vpxor {t}, {c}, {d}", "vpand {t}, {t}, {b}", "vpxor {t}, {t}, {d}"]);
         // The terms `c & !d` and `b & d` share no bit, so they can be added one at a time.
@@ -78,9 +81,11 @@ pub fn compress(states: [[u32; 4]; LANES], messages: [&[u8]; LANES]) -> [[u32; 4
             ["vpxor {t}, {c}, {d}", "vpxor {t}, {t}, {b}"]);
         round!(words a b c d, steps [48 52 56 60], word (7, 0), shifts [6 10 15 21],
             ["vpcmpeqd {t}, {t}, {t}", "vpxor {t}, {t}, {d}", "vpor {t}, {t}, {b}", "vpxor {t}, {t}, {c}"]);
+
         (a, b) = (_mm256_add_epi32(a, before[0]), _mm256_add_epi32(b, before[1]));
         (c, d) = (_mm256_add_epi32(c, before[2]), _mm256_add_epi32(d, before[3]));
     }
+
     // SAFETY: both types are 128 bytes of integers.
     transpose(unsafe { transmute::<[__m256i; 4], [[u32; LANES]; 4]>([a, b, c, d]) })
 }

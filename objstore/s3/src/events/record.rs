@@ -49,6 +49,7 @@ pub fn listener_line(bucket: &str, notification: &Notification) -> String {
 
 fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notification) -> Value {
     let mut object = json!({ "key": key, "sequencer": notification.sequencer() });
+
     if let Some((size, etag)) = &notification.content {
         object["size"] = (*size).into();
         object["eTag"] = etag.as_str().into();
@@ -64,6 +65,7 @@ fn minio_record(bucket: &str, rule_id: &str, key: &str, notification: &Notificat
     if notification.is_incomplete {
         object["incomplete"] = true.into();
     }
+
     let time_ns = notification.time.max(0).unsigned_abs();
     json!({
         "eventVersion": "2.0",

@@ -144,6 +144,7 @@ impl Authenticator {
             response::add_error_field(&mut refusal, "Region", &self.region);
             return Err(refusal);
         }
+
         let found = Arc::new(OnceLock::new());
         let mut verifier = S3ServiceBuilder::new(Verified);
         let is_console = head.extensions.get::<OnConsolePort>().is_some();
@@ -156,6 +157,7 @@ impl Authenticator {
         if head.extensions.get::<HostBucket>().is_some() {
             verifier.set_validation(AnyName);
         }
+
         let mut request = Request::from_parts(head.clone(), Body::empty());
         request
             .headers_mut()
@@ -232,10 +234,12 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
     if !signed::is_plain(raw_query) {
         return Err(s3_error!(InvalidArgument, "The names of query parameters are written without escapes."));
     }
+
     let authorization = headers.get(AUTHORIZATION);
     let is_v2 = signature_v2::is_used(headers, query);
     let signatures =
         headers.get_all(AUTHORIZATION).iter().count() + ["Signature", "X-Amz-Signature"].iter().filter_map(|name| query.get(name)).count();
+
     // Version 2 signs one value of each parameter.
     if is_v2 && (signatures > 1 || query.has_repeated_name()) {
         return Err(s3_error!(InvalidArgument, "A request takes one signature and each parameter once."));
@@ -258,6 +262,7 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
     if is_v2 && !head.method.is_safe() && ["retention", "legal-hold"].iter().any(|name| query.get(name).is_some()) {
         return Err(s3_error!(InvalidRequest, "A change of a retention or a legal hold needs Signature Version 4."));
     }
+
     if query.get("X-Amz-Signature").is_some_and(|s| s.len() != 64 || !s.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'))) {
         // s3s would report a missing field.
         return Err(s3_error!(SignatureDoesNotMatch, "The signature does not match the request."));
@@ -266,6 +271,7 @@ fn check_form(head: &Parts, query: &Query<'_>) -> S3Result<()> {
         let message = format!("X-Amz-Expires must be a number of seconds up to {PRESIGN_SECONDS_MAX}.");
         return Err(error::custom("AuthorizationQueryParametersError", 403, message));
     }
+
     if head.method == Method::POST && is_form_upload(headers) {
         return Err(s3_error!(NotImplemented, "A form is posted to the URL of its bucket, without a key or a query."));
     }

@@ -82,11 +82,13 @@ impl Decoder {
             self.state = if left == 0 { State::DataEnd } else { State::Data { left } };
             return Ok(data);
         }
+
         let line = input.split_to(input.iter().position(|byte| *byte == b'\n').map_or(input.len(), |at| at + 1));
         if self.text.len() + line.len() > TEXT_BYTES_MAX {
             return Err(malformed());
         }
         self.text.extend_from_slice(&line);
+
         if line.ends_with(b"\n") && self.state != State::Trailers {
             let text = std::mem::take(&mut self.text);
             let line = str::from_utf8(&text).ok().and_then(|line| line.strip_suffix("\r\n")).ok_or_else(malformed)?;

@@ -85,6 +85,7 @@ pub async fn answer(
         }
         None => as_download(s3(frontend, request, client).await, &path),
     };
+
     for (name, value) in ON_EVERY_RESPONSE {
         response.headers_mut().insert(HeaderName::from_static(name), HeaderValue::from_static(value));
     }
@@ -178,6 +179,7 @@ async fn call(
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
     let refusal = |status, message: &str| (status, json!({ "kind": "Invalid", "message": message }));
+
     let (status, reply) = match client {
         _ if head.method != Method::POST => refusal(StatusCode::METHOD_NOT_ALLOWED, "use POST"),
         Err(error) => refusal(StatusCode::BAD_REQUEST, error.message().unwrap_or_default()),
@@ -195,6 +197,7 @@ async fn call(
             console.call(call).await
         }
     };
+
     own(status, "application/json", reply.to_string().into())
 }
 

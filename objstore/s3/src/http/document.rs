@@ -111,9 +111,11 @@ pub async fn read(
         }
         document.extend_from_slice(&data);
     }
+
     let mut claims = if has_own_checksum { sums::said(headers)? } else { Vec::new() };
     let md5 = headers.get("content-md5").map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
     claims.extend(algorithm::by_name("MD5").zip(md5));
+
     for (algorithm, claimed) in claims {
         let mut sum = (algorithm.begin)();
         sum.update(&document);
@@ -121,6 +123,7 @@ pub async fn read(
             return Err(sums::mismatch(algorithm.name));
         }
     }
+
     limits.check_elements(&document)?;
     Ok(document)
 }

@@ -66,6 +66,7 @@ pub fn normalize(head: &mut Parts) {
         }
         return;
     }
+
     let mut verbatim = HeaderMap::new();
     for name in KEPT {
         // A repeated header stays, so that s3s refuses it.

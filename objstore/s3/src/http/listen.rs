@@ -91,12 +91,15 @@ impl Listener {
         if Caller::of(&head.extensions).is_anonymous() || authenticate::signing(&head.headers, query).is_version_2 {
             return Err(s3_error!(AccessDenied, "Listening needs a request with Signature Version 4."));
         }
+
         let listed = query.get("prefix").and_then(|prefix| Syntax::Minio.listed_prefixes(prefix).pop());
         let listing = Kind::Listing { prefix: listed.as_deref(), delimiter: None, max_keys: None };
         let need = Need::bucket(Action::ListenBucketNotification, &bucket, listing);
         let access = access::authorize(&door, &head.extensions, &head.headers, need).await?;
+
         let mut options = parse_options(query)?;
         access.limit_listener(&head.extensions, &head.headers, &mut options.filter)?;
+
         let subscription = readers::subscribe(&door, &access.bucket()?).await?;
         let session_token = authenticate::session_token(&head, query).map(Into::into);
         Ok(Self {

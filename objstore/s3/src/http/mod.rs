@@ -114,12 +114,14 @@ impl Frontend {
     async fn dispatch(&self, mut head: Parts, body: Incoming) -> S3Result<Response<Body>> {
         let uri = head.uri.clone();
         let query = Query::parse(uri.query().unwrap_or(""));
+
         if sts::is_call(&head) {
             return Ok(Box::pin(sts::answer(self, head, &query, body)).await);
         }
         if let Some(bucket) = form::bucket(&head, &query) {
             return Box::pin(form::upload(self, head, body, bucket)).await;
         }
+
         let caller = match Box::pin(self.authenticator.authenticate(&head, &query)).await {
             Ok(caller) => caller,
             Err(refusal) => return Ok(*refusal),
@@ -134,12 +136,14 @@ impl Frontend {
         }
         head.extensions.insert(caller.clone());
         crate::access_log::note(&head.extensions, None);
+
         if let Some(bucket) = listen::bucket(&head, &query) {
             return Box::pin(listen::answer(self, head, &query, bucket)).await;
         }
         if let Some(question) = console::question(&head, &query) {
             return Box::pin(console::answer_question(self, &head, question)).await;
         }
+
         if head.method == Method::POST {
             let url = address::Url::of(&head);
             head.extensions.insert(url);
@@ -176,6 +180,7 @@ impl Frontend {
                 (document.into(), charge)
             }
         };
+
         headers::normalize(&mut head);
         response::call(&self.operations, Request::from_parts(head, body)).await
     }

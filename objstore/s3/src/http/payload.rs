@@ -71,6 +71,7 @@ impl Encoding {
                 return Ok(Self::Hashed { hash: Sha256::new(), expected: expected.into() });
             }
         };
+
         let length: u64 = text("x-amz-decoded-content-length")
             .and_then(|length| length.parse().ok())
             .ok_or_else(|| s3_error!(InvalidArgument, "x-amz-decoded-content-length is not a number"))?;

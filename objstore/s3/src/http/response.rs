@@ -55,6 +55,7 @@ pub fn add_error_field(response: &mut Response<Body>, name: &str, text: &str) {
 pub fn finish(response: Response<Body>, request_id: u64) -> Response<Body> {
     let mut response = characters::carried(messages::complete(response));
     let (status, id) = (response.status(), format!("{request_id:016X}"));
+
     if status == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
         // s3s sets this status for GET but not for HEAD.
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
@@ -69,12 +70,14 @@ pub fn finish(response: Response<Body>, request_id: u64) -> Response<Body> {
     {
         *response.body_mut() = ordered.into();
     }
+
     if status.is_client_error() || status.is_server_error() {
         add_error_field(&mut response, "RequestId", &id);
     }
     if status == StatusCode::INTERNAL_SERVER_ERROR {
         tracing::warn!("S3 request {id} failed with an internal error");
     }
+
     response.headers_mut().insert("x-amz-request-id", HeaderValue::from_str(&id).expect("hex digits are a valid header value"));
     response
 }

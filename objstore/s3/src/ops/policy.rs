@@ -24,6 +24,7 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
     Setting::check_level_3(door)?;
     let access = Access::of(&r.extensions)?;
     let policy = Policy::parse(&r.input.policy, &r.input.bucket).map_err(malformed)?;
+
     if policy.names_listening {
         crate::events::require_level(door)?;
     }
@@ -36,6 +37,7 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
     if policy.has_condition(|key| policy::context::LEVEL_5_KEYS.contains(&key)) {
         Setting::require_identities(door)?;
     }
+
     if access.rules().block.block_policy && policy.is_public() {
         return Err(s3_error!(AccessDenied, "The policy is public, and the bucket's public access block has BlockPublicPolicy."));
     }
@@ -49,6 +51,7 @@ pub async fn put(door: &Inner, r: S3Request<PutBucketPolicyInput>) -> S3Result<S
             }
         }
     }
+
     Setting::Policy.set_on_root(door, &access.bucket()?, Some(policy::stored_text(&r.input.policy).into())).await?;
     Ok(S3Response::new(Default::default()))
 }

@@ -68,9 +68,11 @@ pub async fn list(door: &Inner, r: S3Request<ListObjectVersionsInput>) -> S3Resu
     if after.is_none() && matches!(version, Some(VersionId::Sequence(_))) {
         return Err(s3_error!(InvalidArgument, "version-id-marker needs a key-marker."));
     }
+
     let delimiter = i.delimiter.clone().filter(|delimiter| !delimiter.is_empty());
     let prefix = super::key(i.prefix.as_deref().unwrap_or(""));
     let query = VersionQuery { prefix, delimiter: delimiter.as_deref().map(super::key), after, items_max: max_keys as usize };
+
     let session = door.session().await?;
     let bucket = door.bucket(&session, &i.bucket).await?;
     let page = if versioning::has_history(door, &session, &bucket).await? {
@@ -78,6 +80,7 @@ pub async fn list(door: &Inner, r: S3Request<ListObjectVersionsInput>) -> S3Resu
     } else {
         null_versions(door, &session, &bucket, query).await?
     };
+
     let text = |text: Option<String>| text.map(|text| shown(text.as_bytes(), url));
     let mut response = S3Response::new(ListObjectVersionsOutput {
         is_truncated: Some(page.next.is_some()),
@@ -93,6 +96,7 @@ pub async fn list(door: &Inner, r: S3Request<ListObjectVersionsInput>) -> S3Resu
         encoding_type: encoding(url),
         ..Default::default()
     });
+
     let order = add_items(&mut response.output, page.items, url);
     response.extensions.insert(order);
     Ok(response)
@@ -110,6 +114,7 @@ fn add_items(output: &mut ListObjectVersionsOutput, items: Vec<VersionItem>, url
         };
         let (key, version_id, is_latest) = (Some(shown(&key, url)), Some(id.to_string()), Some(is_latest));
         let (last_modified, owner) = (Some(timestamp(modified)), Some(owner()));
+
         is_marker.push(object.is_none());
         match object {
             None => {
@@ -128,5 +133,6 @@ fn add_items(output: &mut ListObjectVersionsOutput, items: Vec<VersionItem>, url
             }),
         }
     }
+
     VersionOrder { is_marker }
 }

@@ -40,10 +40,12 @@ impl Condition {
     pub fn parse(operator: &str, name: &str, values: &[String], variables: bool) -> Result<Condition, String> {
         let key = name.to_lowercase();
         let key_type = context::value_type(&key).ok_or_else(|| format!("the condition key {name:?} is not supported"))?;
+
         let (quantifier, rest) = operator.split_once(':').map_or((None, operator), |(quantifier, rest)| (Some(quantifier), rest));
         let (base, if_exists) = rest.strip_suffix("IfExists").map_or((rest, false), |base| (base, true));
         let unknown = || format!("the condition operator {operator:?} is not supported");
         let negated = base.contains("Not");
+
         let text = |wildcards, ignore_case| {
             let patterns =
                 values.iter().map(|value| Pattern::parse(&comparable(&key, value), Syntax { wildcards, variables, ignore_case }));
@@ -70,6 +72,7 @@ impl Condition {
         if !fits {
             return Err(format!("the operator {operator} does not fit the values of {name}"));
         }
+
         let for_all = match quantifier {
             None => negated,
             Some("ForAllValues") => true,
@@ -93,6 +96,7 @@ impl Condition {
                     let syntax = Syntax { wildcards: operator.ends_with("Like"), variables: true, ignore_case: operator.ends_with("Case") };
                     *patterns = values.iter().map(|value| Pattern::parse(value, syntax)).collect::<Result<_, _>>()?;
                 }
+
                 // MinIO negates the result for all values, instead of the test of each.
                 condition.for_all = operator.starts_with("ForAllValues:") != condition.negated;
                 condition.if_absent = condition.for_all;

@@ -41,6 +41,7 @@ impl Policy {
         if stored_text(text).len() > BYTES_MAX {
             return Err(format!("it has more than {BYTES_MAX} bytes, not counting white space"));
         }
+
         let mut members = Json::parse(text)?.into_object("the policy")?;
         let variables = match members.remove("Version").map(|version| version.into_text("Version")).transpose()?.as_deref() {
             Some("2012-10-17") => true,
@@ -52,13 +53,16 @@ impl Policy {
         members.retain(|name, value| !(matches!(name.as_str(), "Id" | "ID") && matches!(value, Json::Text(_))));
         let listed = members.remove("Statement").map(Json::into_list).unwrap_or_default();
         check_no_more(&members)?;
+
         let names_listening = listed.iter().any(names_listening);
         let numbered = (1..).zip(listed).map(|(n, json)| statement(json, holder, variables).map_err(|why| format!("statement {n}: {why}")));
         let statements: Vec<Statement> = numbered.collect::<Result<_, _>>()?;
+
         let patterns = statements.iter().flat_map(|s| s.resources.listed.iter().chain(s.conditions.iter().flat_map(Condition::patterns)));
         if patterns.map(Pattern::backtracking).sum::<usize>() > BACKTRACKING_MAX {
             return Err(format!("its patterns have more than {BACKTRACKING_MAX} characters after a *"));
         }
+
         let needs_level_4 = statements.iter().flat_map(|statement| &statement.conditions).any(|condition| condition.needs_level_4);
         if statements.is_empty() {
             Err("it has no Statement".into())
@@ -190,12 +194,14 @@ fn actions(Negatable { listed, negated }: Negatable<Json>, holder: Holder<'_>) -
     let is_minio = holder == Holder::Key(Dialect::Minio);
     let mut names = listed.into_texts("Action")?;
     names.dedup();
+
     // Alone, s3:HeadBucket would seem to allow a request that needs s3:ListBucket. MinIO ignores it too.
     let ignores_head = is_minio || names.iter().any(|name| name == "s3:ListBucket");
     let is_unused = |pattern: &Pattern| {
         let mut unused = UNUSED_ACTIONS.into_iter().filter(|name| ignores_head || *name != "HeadBucket");
         matches!(holder, Holder::Key(_)) && unused.any(|name| pattern.matches(name, &Context::default()))
     };
+
     let mut named = Actions::default();
     for name in names {
         let unknown = || format!("the action {name:?} is unknown");
@@ -204,11 +210,13 @@ fn actions(Negatable { listed, negated }: Negatable<Json>, holder: Holder<'_>) -
             None if name == "*" => "*",
             _ => return Err(unknown()),
         };
+
         let pattern = |ignore_case| Pattern::parse(suffix, Syntax { wildcards: true, variables: false, ignore_case });
         let matching = |pattern: &Pattern| -> Actions {
             let known = Action::all().filter(|action| is_minio || *action != Action::DeleteBucketCors);
             known.filter(|action| pattern.matches(action.name(), &Context::default())).collect()
         };
+
         // MinIO heeds the case, and has no policy with a name that matches only without it.
         let mut found = if is_minio { matching(&pattern(false)?) } else { Actions::default() };
         if found == Actions::default() {
@@ -217,9 +225,11 @@ fn actions(Negatable { listed, negated }: Negatable<Json>, holder: Holder<'_>) -
         if found == Actions::default() && !is_unused(&pattern(false)?) {
             return Err(unknown());
         }
+
         let implied = (is_minio && suffix == "GetObjectVersion").then_some(Action::GetObject);
         named = named.iter().chain(found.iter()).chain(implied).collect();
     }
+
     // On AWS, s3:PutBucketCors also decides the removal of the rules.
     let deciding = |action| if action == Action::DeleteBucketCors && !is_minio { Action::PutBucketCors } else { action };
     Ok(Action::all().filter(|action| named.contains(deciding(*action)) != negated).collect())

@@ -102,6 +102,7 @@ impl Pattern {
                     context.values(name).next().and_then(|value| value.chars().try_fold(text, |text, wanted| self.strip(text, wanted)))
                 }
             };
+
             if let Some(rest) = rest {
                 (tokens, text) = (&tokens[1..], rest);
             } else {

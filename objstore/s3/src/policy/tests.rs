@@ -73,6 +73,7 @@ fn whatever_cannot_be_evaluated_is_refused() {
         let error = policy(std::slice::from_ref(&changes)).unwrap_err();
         assert!(error.contains(reason), "{changes}: {error}");
     }
+
     let twice = r#"{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*", "Effect": "Allow"}}"#;
     let unversioned = json!({"Statement": statement(json!({"Resource": "arn:aws:s3:::box/${aws:username}"}))}).to_string();
     for (text, reason) in [(twice, "twice"), (&unversioned, "2012-10-17"), ("{}", "no Statement"), ("{} x", "JSON"), ("[]", "object")] {
@@ -150,6 +151,7 @@ fn operators_follow_the_tables_of_iam() {
         ("Null", context::ACL, json!("false"), vec![""], vec![], false),
     ] {
         let policy = policy(&[json!({"Condition": {operator: {key.to_uppercase(): listed}}})]).unwrap();
+
         let holds = |values: &[&str]| {
             let facts = facts(&values.iter().map(|value| (key, *value)).collect::<Vec<_>>());
             policy.evaluate(ALICE, Action::GetObject, "box/a", &facts) != Silent

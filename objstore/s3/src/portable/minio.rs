@@ -74,6 +74,7 @@ fn lifecycle(text: &str, notes: &mut Vec<String>) -> Result<Option<String>, Stri
 
 fn rule(mut content: String, notes: &mut Vec<String>) -> Option<String> {
     let id = cut(&mut content.clone(), "ID").concat();
+
     for name in ["Transition", "NoncurrentVersionTransition", "DelMarkerExpiration"] {
         if !cut(&mut content, name).is_empty() {
             notes.push(format!("the {name} of the lifecycle rule {id} stays behind"));
@@ -82,6 +83,7 @@ fn rule(mut content: String, notes: &mut Vec<String>) -> Option<String> {
     if cut(&mut content, "ExpiredObjectAllVersions").concat() == "true" {
         notes.push(format!("the lifecycle rule {id} expires only current versions; add a NoncurrentVersionExpiration for the others"));
     }
+
     for mut expiration in cut(&mut content, "NoncurrentVersionExpiration") {
         if !expiration.contains("<NoncurrentDays>") {
             notes.push(format!("the lifecycle rule {id} removes surplus versions after one day, instead of at once"));
@@ -89,6 +91,7 @@ fn rule(mut content: String, notes: &mut Vec<String>) -> Option<String> {
         }
         content += &format!("<NoncurrentVersionExpiration>{expiration}</NoncurrentVersionExpiration>");
     }
+
     let rule = format!("<Rule>{}</Rule>", content.replace("<Expiration></Expiration>", ""));
     match rules(&configuration(&rule)) {
         Ok(_) => Some(rule),

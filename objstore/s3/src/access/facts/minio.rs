@@ -25,12 +25,14 @@ pub fn add_request(facts: &mut Context, extensions: &Extensions, headers: &Heade
     // The headers of a form upload were made from its fields.
     let no_headers = HeaderMap::new();
     let headers = if signing.is_some_and(|signing| signing.auth_type == "POST") { &no_headers } else { headers };
+
     let as_on_aws = |key: &str| facts.values(key).next().map(str::to_string);
     let version = match need.source {
         Some(CopySource::Bucket { version_id, .. }) => version_id.as_deref(),
         _ => need.version,
     };
     let has_trailer = headers.get("x-amz-content-sha256").is_some_and(|value| value.as_bytes().ends_with(b"-TRAILER"));
+
     let never_absent = [
         (context::REFERER, channel.and_then(|channel| channel.referer.as_ref()).map(text)),
         (context::USER_AGENT, channel.and_then(|channel| channel.user_agent.as_ref()).map(text)),
@@ -41,6 +43,7 @@ pub fn add_request(facts: &mut Context, extensions: &Extensions, headers: &Heade
     ];
     let mut values = Vec::from(never_absent.map(|(key, value)| (key, Some(value.unwrap_or_default()))));
     values.extend(OBJECT_HEADERS.into_iter().chain(OTHER_HEADERS).map(|(name, key)| (key, headers.get(name).map(text))));
+
     // MinIO authorizes an upload before it looks at the signature.
     if !matches!(need.kind, Kind::NewObject | Kind::Part { .. }) && signing.is_some_and(|signing| !signing.is_version_2) {
         values.push((context::SIGNATURE_AGE, as_on_aws(context::SIGNATURE_AGE)));
@@ -49,11 +52,13 @@ pub fn add_request(facts: &mut Context, extensions: &Extensions, headers: &Heade
         values.push((context::LOCK_MODE, Some(as_on_aws(context::LOCK_MODE).unwrap_or_default())));
         values.extend([context::RETAIN_UNTIL, context::RETENTION_DAYS].map(|key| (key, as_on_aws(key))));
     }
+
     for (key, value) in values {
         if let Some(value) = value {
             facts.add(own_key(key), value);
         }
     }
+
     match need.kind {
         Kind::Tags(set) => add_tags(facts, set.iter().map(|tag| (tag.key.as_deref().unwrap_or(""), tag.value.as_deref().unwrap_or("")))),
         _ => add_tags(facts, Tags::requested(headers).unwrap_or_default().iter()),

@@ -26,6 +26,7 @@ pub fn check(policy: &PostPolicy, fields: &Fields, now: OffsetDateTime) -> S3Res
     if OffsetDateTime::from(policy.expiration.clone()) <= now {
         return Err(denied("the policy has expired".into()));
     }
+
     let value_of = |field: &str| fields.get(field).map_or("", String::as_str);
     let (mut sizes, mut covered) = (0..=u64::MAX, Vec::new());
     for condition in &policy.conditions {
@@ -46,6 +47,7 @@ pub fn check(policy: &PostPolicy, fields: &Fields, now: OffsetDateTime) -> S3Res
         }
         covered.push(field);
     }
+
     match fields.keys().find(|field| needs_condition(field) && !covered.contains(field)) {
         Some(field) => Err(denied(format!("the policy has no condition on {field}"))),
         None => Ok(sizes),

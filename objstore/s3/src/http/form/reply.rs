@@ -12,6 +12,7 @@ pub fn finish(mut response: Response<Body>, fields: &Fields, location: &str) -> 
     let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok()).unwrap_or("").to_string();
     let object = [("bucket", field("bucket")), ("key", field("key")), ("etag", &etag)];
     let redirect = ["success_action_redirect", "redirect"].into_iter().find_map(|name| redirect(field(name), &object));
+
     *response.status_mut() = match field("success_action_status") {
         _ if redirect.is_some() => StatusCode::SEE_OTHER,
         "200" => StatusCode::OK,
@@ -20,6 +21,7 @@ pub fn finish(mut response: Response<Body>, fields: &Fields, location: &str) -> 
     };
     response.headers_mut().remove(CONTENT_LENGTH);
     response.headers_mut().extend(redirect.or_else(|| location.try_into().ok()).map(|url| (LOCATION, url)));
+
     if response.status() == StatusCode::CREATED {
         let mut xml = Vec::new();
         let mut serializer = Serializer::new(&mut xml);

@@ -155,6 +155,7 @@ fn conditions(members: &mut Members, holder: Option<Holder<'_>>, notes: &mut Vec
     let Some(given) = members.remove("Condition") else { return Ok(true) };
     let is_deny = denies(members);
     let mut kept = Members::new();
+
     for (operator, keys) in given.into_object("Condition")? {
         let mut kept_keys = Members::new();
         for (name, values) in keys.into_object("a condition")? {
@@ -173,6 +174,7 @@ fn conditions(members: &mut Members, holder: Option<Holder<'_>>, notes: &mut Vec
             kept.insert(operator, Json::Object(kept_keys));
         }
     }
+
     if !kept.is_empty() {
         members.insert("Condition".into(), Json::Object(kept));
     }
@@ -184,6 +186,7 @@ fn condition(operator: &str, name: &str, values: Vec<String>, holder: Option<Hol
     let values = values.map_err(|variable| format!("{variable} is not supported"))?;
     let as_on_aws = Condition::parse(operator, name, &values, true)?;
     let as_in_minio = Condition::parse_as_minio(operator, name, &values)?;
+
     let known = match as_on_aws.key.as_str() {
         context::USER_NAME | context::USER_ID => Some(holder.map_or("", |holder| holder.user)),
         context::PRINCIPAL_TYPE => holder.map_or(Some("Anonymous"), |holder| holder.principal_type),
@@ -194,6 +197,7 @@ fn condition(operator: &str, name: &str, values: Vec<String>, holder: Option<Hol
         facts.add(as_in_minio.key.clone(), value);
         return Ok(Outcome::Known(as_in_minio.holds(&facts).unwrap_or(is_deny)));
     }
+
     if holder.is_none() {
         // A bucket's policy is read as on AWS. MinIO reads a missing value of these keys as an empty one.
         for key in [context::REFERER, context::USER_AGENT, context::VERSION_ID, context::AUTH_TYPE, context::SIGNATURE_VERSION] {
@@ -219,11 +223,13 @@ fn for_anonymous(mut members: Members) -> Result<Option<Members>, String> {
         Action::PutBucketCors => named.contains(*action) && named.contains(Action::DeleteBucketCors),
         _ => permits(*action, |needed| named.contains(needed)),
     };
+
     let names = if is_deny && Action::all().all(|action| named.contains(action)) {
         vec!["s3:*".into()]
     } else {
         Action::all().filter(applies).map(|action| format!("s3:{}", action.name())).collect()
     };
+
     if is_deny {
         let mut conditions = members.remove("Condition").map_or(Ok(Members::new()), |json| json.into_object("Condition"))?;
         let mut equal = conditions.remove("StringEquals").map_or(Ok(Members::new()), |json| json.into_object("a condition"))?;
@@ -231,5 +237,6 @@ fn for_anonymous(mut members: Members) -> Result<Option<Members>, String> {
         conditions.insert("StringEquals".into(), Json::Object(equal));
         members.insert("Condition".into(), Json::Object(conditions));
     }
+
     Ok(put(&mut members, "Action", names, false, "s3:*").then_some(members))
 }
