@@ -69,6 +69,7 @@ impl Series {
             let mean = self.median(|sample| sample.latency_us.get(call)?.mean);
             Some((call.clone(), Latency { mean, p50: median(|l| l.p50)?, p99: median(|l| l.p99)?, p999: median(|l| l.p999)? }))
         };
+
         let per_byte = |pick: fn(&Sample) -> Option<u64>| {
             self.median(|sample| Some(100.0 * pick(sample)? as f64 / sample.bytes as f64)).map(|percent| percent.round() / 100.0)
         };
@@ -80,6 +81,7 @@ impl Series {
         let cpu_per_op = |pick: fn(&Sample) -> Option<f64>| {
             self.median(|sample| if sample.stream_mib_per_second.is_some() { None } else { Some(pick(sample)? / sample.ops as f64) })
         };
+
         Column {
             name: self.name.clone(),
             stats: Stats::of(&self.rounds().iter().map(|sample| sample.value).collect::<Vec<_>>()),
@@ -167,6 +169,7 @@ mod tests {
             };
             cell.samples(target).as_mut().unwrap().push(sample);
         }
+
         let row = cell.finish();
         let b = &row.columns[1];
         assert_eq!(b.stats, Some(Stats { median: 600.0, min: 300.0, max: 600.0 }));

@@ -34,10 +34,12 @@ pub struct CompareOptions {
 
 pub fn compare(common: Common, options: CompareOptions) -> anyhow::Result<()> {
     let fio = (!options.jobs.is_empty()).then(|| Fio::find(Path::new("fio"))).transpose()?;
+
     let mut session = Session::start(common)?;
     let (work, dirs) = (Scratch::make(&options.dir)?, [options.dir.clone()]);
     session.environment.filesystem = machine::mount_of(&work.path)?.fs_type;
     session.environment.drives.push(drive::probe(&work.path)?);
+
     let (mut targets, mut endpoints) = (Vec::new(), Vec::new());
     for (name, binary) in [("base", &options.base), ("head", &options.head)] {
         session.setting(name, binary.display());
@@ -46,6 +48,7 @@ pub fn compare(common: Common, options: CompareOptions) -> anyhow::Result<()> {
         targets.push(target);
     }
     session.describe(&targets[1]);
+
     let mut timed = None;
     if let Some(fio) = &fio {
         let file_bytes = place::file_bytes(options.fio.file_bytes, options.cluster.file_bytes_max(machine::free_bytes(&work.path)? / 2))?;
@@ -60,6 +63,7 @@ pub fn compare(common: Common, options: CompareOptions) -> anyhow::Result<()> {
         };
         timed = Some((ladder.plan(&mut session, targets.len())?, ladder));
     }
+
     let mut rows = counters::measure(&session, &targets, &endpoints)?;
     if let Some((mut cells, ladder)) = timed {
         for target in &targets {
@@ -68,6 +72,7 @@ pub fn compare(common: Common, options: CompareOptions) -> anyhow::Result<()> {
         ladder.climb(&mut session, &mut cells, &targets)?;
         rows.extend(cells.into_iter().map(Cell::finish));
     }
+
     rows.iter_mut().for_each(|row| row.regressed = regressed(row));
     let failed: Vec<String> = rows.iter().filter(|row| row.regressed == Some(true)).map(|row| row.job.clone()).collect();
     session.finish(Benchmark::Compare, rows)?;

@@ -49,6 +49,7 @@ pub fn measure(session: &Session, targets: &[Target], endpoints: &[Endpoint]) ->
     for (name, operation, count) in OPERATIONS {
         session.progress.label(name.into());
         let mut lowest = vec![[f64::MAX; COUNTERS.len()]; targets.len()];
+
         for round in 0..session.common.rounds {
             for i in rotation(round, targets.len()) {
                 let before = read(&targets[i])?;
@@ -59,6 +60,7 @@ pub fn measure(session: &Session, targets: &[Target], endpoints: &[Endpoint]) ->
                 session.progress.advance(TURN_SECONDS);
             }
         }
+
         for (index, (counter, ..)) in COUNTERS.iter().enumerate().filter(|(index, _)| lowest.iter().any(|costs| costs[*index] >= 0.1)) {
             let mut cell =
                 Cell::new(Row { job: format!("{name}: {counter}"), unit: PER_OPERATION.into(), depth: 1, ..Row::default() }, 0.0);
@@ -88,6 +90,7 @@ fn run(operation: Operation, count: u64, round: u32, target: &Target, endpoint: 
         block.fill(0x5a);
         file.map(|file| (file, block))
     };
+
     match operation {
         Operation::Write(bytes) => {
             let (file, block) = open(bytes)?;

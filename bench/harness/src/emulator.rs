@@ -30,6 +30,7 @@ impl<T: Send + 'static> Emulator<T> {
         file.iter().try_for_each(|file| store(file, Counters::default()))?;
         let (pacer, (timer, requests)) = (Arc::new(Mutex::new(Pacer::new(limits, Instant::now()))), mpsc::channel());
         let emulator = Emulator { reorders: limits.reorders(), pacer: pacer.clone(), timer };
+
         std::thread::Builder::new().name("emulator".into()).spawn(move || {
             let mut waiting = VecDeque::new();
             loop {
@@ -43,6 +44,7 @@ impl<T: Send + 'static> Emulator<T> {
                     waiting.pop_front().map(|(_, end, waiter)| (end, waiter))
                 };
                 let Some((end, _waiter)) = next else { return };
+
                 if let Some(file) = &file {
                     let counters = pacer.lock().counters;
                     // The page is allocated and in memory.
@@ -51,6 +53,7 @@ impl<T: Send + 'static> Emulator<T> {
                 std::thread::sleep(end.saturating_duration_since(Instant::now()));
             }
         })?;
+
         Ok(emulator)
     }
 

@@ -93,6 +93,7 @@ impl Parser<'_> {
 
     fn line(&mut self, path: &Path, line: &str) -> anyhow::Result<()> {
         let line = expand(line)?;
+
         if let Some(header) = line.strip_prefix('[') {
             let name = header.strip_suffix(']').context("the section name has no closing bracket")?.trim();
             let global = name.starts_with("global");
@@ -104,14 +105,17 @@ impl Parser<'_> {
             }
             return Ok(());
         }
+
         let in_global = self.in_global.context("expected a [section] first")?;
         if let Some(name) = line.strip_prefix("include").and_then(|rest| rest.strip_prefix([' ', '\t', '='])) {
             return self.include(path, Path::new(name.trim()));
         }
+
         let (key, value) = line.split_once('=').unwrap_or((&line, "1"));
         let (key, value) = (key.trim().to_ascii_lowercase(), value.trim());
         let key = ALIASES.iter().find(|(alias, _)| *alias == key).map_or(key.as_str(), |(_, name)| name);
         check_option(key, value)?;
+
         let section = self.sections.last_mut().filter(|_| !in_global).unwrap_or(&mut self.global);
         match (key, value) {
             ("buffered", "0") => section.set("direct", 1),

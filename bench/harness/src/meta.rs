@@ -81,26 +81,31 @@ impl Step {
 pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
     let names = STEPS.iter().map(|(name, _)| *name).chain([everyday::ALL]).chain(everyday::JOBS.iter().map(|job| job.name));
     select(names.collect(), &options.jobs, |name| name)?;
+
     let is_named = |name: &str| options.jobs.iter().any(|job| job == name);
     let selected: Vec<_> = STEPS.into_iter().filter(|(name, _)| options.jobs.is_empty() || is_named(name)).collect();
     let everyday: Vec<_> = everyday::JOBS.iter().filter(|job| is_named(everyday::ALL) || is_named(job.name)).collect();
     let runs = |step: Step| selected.iter().any(|(_, selected)| selected.needs(step));
+
     let mut session = Session::start(common)?;
     session.setting("files", options.files);
     session.setting("entries", options.entries);
     session.setting("settle", format!("{:?}", options.settle));
     session.note("Only create-fsync waits for durability. The other times end when the last call returns.");
+
     let targets = targets(&mut session, &options)?;
     let stop = session.common.stop.clone();
     let needs_tree = runs(Step::Untar) || everyday.iter().any(|job| job.input == Input::Tree);
     let tree = needs_tree.then(|| Tree::generate(options.entries, &stop)).transpose()?;
     tree.iter().filter(|_| runs(Step::GitStatus)).try_for_each(|tree| tree.commit(&stop))?;
     targets[0].settle(options.settle, &mut session)?;
+
     let empty = if runs(Step::Create) { options.files } else { 0 };
     let synced = if runs(Step::CreateFsync) { options.files.div_ceil(5) } else { 0 };
     let load = Load { empty, synced, entries: options.entries, tree, disk: options.dir.clone(), stop };
     let mut cells: Vec<(Step, Cell)> =
         STEPS.iter().filter(|(_, step)| runs(*step)).map(|&(name, step)| (step, load.cell(name, step))).collect();
+
     session.progress.plan(((cells.len() + everyday.len()) * targets.len()) as f64 * f64::from(session.common.rounds));
     for round in 0..session.common.rounds {
         for (step, cell) in &mut cells {
@@ -115,6 +120,7 @@ pub fn meta(common: Common, options: MetaOptions) -> anyhow::Result<()> {
             }
         }
     }
+
     cells.retain(|(step, _)| selected.iter().any(|(_, selected)| selected == step));
     let mut rows: Vec<Row> = cells.into_iter().map(|(_, cell)| cell.finish()).collect();
     rows.extend(Everyday { jobs: everyday, options: &options, tree: load.tree.as_ref() }.measure(&mut session, &targets)?);

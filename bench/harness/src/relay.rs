@@ -30,6 +30,7 @@ pub fn start(server: SocketAddr, round_trip: Duration, bytes_per_second: Option<
 fn forward(mut source: TcpStream, mut sink: TcpStream, delay: Duration, bytes_per_second: Option<NonZeroU64>) -> io::Result<()> {
     sink.set_nodelay(true)?;
     let (wire, arrivals) = mpsc::sync_channel::<(Instant, Vec<u8>)>(CHUNKS_MAX);
+
     thread::spawn(move || {
         let mut buffer = vec![0; CHUNK_BYTES];
         let mut sent = Instant::now();
@@ -41,6 +42,7 @@ fn forward(mut source: TcpStream, mut sink: TcpStream, delay: Duration, bytes_pe
             }
         }
     });
+
     thread::spawn(move || {
         for (due, bytes) in arrivals {
             thread::sleep(due.saturating_duration_since(Instant::now()));

@@ -81,6 +81,7 @@ pub fn s3(common: Common, options: S3Options) -> anyhow::Result<()> {
     let names: Vec<&str> = options.endpoints.iter().map(|endpoint| endpoint.name.as_str()).collect();
     check_unique(names.iter().copied())?;
     check_data("--server-data", &options.server_data, &names)?;
+
     if options.jobs.is_empty() && options.server_data.is_empty() {
         jobs.retain(|job| !matches!(job.request, Request::ColdGet));
     }
@@ -89,6 +90,7 @@ pub fn s3(common: Common, options: S3Options) -> anyhow::Result<()> {
             ensure!(!values_of(&options.server_data, name).is_empty(), "get-4m-cold needs --server-data NAME=DIR for the endpoint {name}");
         }
     }
+
     let payloads = SIZES.map(|(bytes, _)| Payload::random(bytes)).map(|p| if options.unsigned_payload { p.unsigned() } else { p });
     let mut sets = Vec::new();
     for endpoint in &options.endpoints {
@@ -98,6 +100,7 @@ pub fn s3(common: Common, options: S3Options) -> anyhow::Result<()> {
         Client::connect(endpoint).and_then(|mut client| client.list(&prefix, 1)).with_context(|| endpoint.name.clone())?;
         sets.push(std::array::from_fn(|size| Objects::new(endpoint, format!("{prefix}{}/", SIZES[size].0), &payloads[size])));
     }
+
     let mut session = Session::start(common)?;
     session.environment.round_seconds = options.runtime.as_secs_f64().ceil() as u32;
     session.setting("runtime", format!("{:?}", options.runtime));
@@ -107,14 +110,17 @@ pub fn s3(common: Common, options: S3Options) -> anyhow::Result<()> {
     session.setting("objects", options.objects);
     session.setting("unsigned-payload", options.unsigned_payload);
     session.progress.plan(options.runtime.as_secs_f64() * f64::from(session.common.rounds) * (jobs.len() * sets.len()) as f64);
+
     let servers: Vec<LocalServer> = options.endpoints.iter().map(|endpoint| LocalServer::of(endpoint, &options, &session.common)).collect();
     let rows: anyhow::Result<Vec<Row>> = jobs.iter().map(|job| measure(&mut session, job, &mut sets, &servers, &options)).collect();
+
     session.progress.label("deleting the objects".into());
     for objects in sets.iter_mut().flatten().filter(|_| !options.keep) {
         if let Err(error) = objects.delete(Burst { clients: 16, requests: u64::MAX, runtime: Duration::MAX, stop: &Stop::default() }) {
             session.failures.push(format!("objects remain below {} on {}: {error:#}", objects.prefix, objects.endpoint.name));
         }
     }
+
     let rows = rows.inspect_err(|_| session.failures.iter().for_each(|failure| eprintln!("{failure}")))?;
     session.finish(Benchmark::S3, rows)
 }
@@ -157,9 +163,11 @@ fn measure(
         Request::List => options.objects.min(PAGE_KEYS),
         Request::Get | Request::ColdGet | Request::Delete => options.objects.div_ceil(SIZES[job.size].1),
     };
+
     let title = format!("{}, {clients} clients", job.title);
     let row = Row { job: job.name.into(), title, unit: "objects/s".into(), depth: clients, ..Row::default() };
     let mut cell = Cell::new(row, options.runtime.as_secs_f64());
+
     for round in 0..session.common.rounds {
         for index in rotation(round, sets.len()) {
             let objects = &mut sets[index][job.size];
@@ -173,6 +181,7 @@ fn measure(
                         evict(dir);
                     }
                 }
+
                 let sample = Sample::observe(Some(&endpoint.pids[..]).filter(|pids| !pids.is_empty()), || {
                     Ok(match job.request {
                         Request::Put => objects.put(burst)?.sample("request", 1),

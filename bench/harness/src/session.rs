@@ -27,6 +27,7 @@ impl Session {
             // Finds an unwritable directory before the measurements instead of after them.
             crate::place::Scratch::make(out)?;
         }
+
         let environment = Environment {
             kernel: machine::kernel(),
             cpu: machine::cpu(),
@@ -42,6 +43,7 @@ impl Session {
             ..Environment::default()
         };
         let mut session = Session { common, environment, progress: Progress::start(), failures: Vec::new() };
+
         if cfg!(debug_assertions) {
             session.note("This is a test build. It is much slower than a release, so its figures say nothing about Holdfast's speed.");
         }

@@ -42,6 +42,7 @@ impl Tree {
         let mut dirs = vec![scratch.dir("tree")?];
         let mut bytes = 0;
         let mut files = Vec::new();
+
         for entry in 1..entries {
             stop.check()?;
             let last = dirs.len() - 1;
@@ -59,6 +60,7 @@ impl Tree {
                 file.set_modified(UNIX_EPOCH + Duration::from_secs(1_700_000_000))?;
             }
         }
+
         files.sort_by(|a, b| (a.parent(), a).cmp(&(b.parent(), b)));
         stop.run(tool("tar", &scratch.path).args(["--sort=name", "-cf", "tree.tar", "tree"]), Duration::MAX)?;
         Ok(Tree { archive: scratch.path.join("tree.tar"), repository: dirs[0].join(".git"), bytes, files, scratch })

@@ -66,6 +66,7 @@ impl Volume {
     pub fn create(dir: &Path, limits: Limits, wanted: u64, available: u64, common: &Common) -> anyhow::Result<Volume> {
         // SAFETY: geteuid has no preconditions.
         ensure!(unsafe { libc::geteuid() } == 0, "--volume needs root, because it creates a loop device");
+
         let (filesystem, served, memory) = (Scratch::make(dir)?, Scratch::make(dir)?, Scratch::make(Path::new(MEMORY))?);
         let bytes = wanted.max(4 * GIB).min(available) / MIB * MIB;
         let mut disk = File::create(memory.path.join("disk"))?;
@@ -76,16 +77,19 @@ impl Volume {
             disk.write_all(&zeros)?;
         }
         disk.set_len(bytes)?;
+
         let point = served.dir("volume")?;
         let mut serve = Command::new(&common.binary);
         serve.args(["bench", "serve", &format!("--volume={limits}")]).args([&memory.path, &point]);
         let server = Server::start(&mut serve, &served.path.join("log"), &common.stop)?;
         crate::pressure::count_as_own(server.pid());
+
         let device = PathBuf::from(run("losetup --find --show --direct-io=on", &[&point.join("disk")])?.trim());
         let attached = File::open(&device);
         // The kernel defers the detach until the last close, so the device goes away with its last user.
         run("losetup --detach", &[&device])?;
         let (attached, backing) = (attached?, memory.path.clone());
+
         let rotational = if limits.seeks() { Rotational::mark(&device) } else { None };
         Ok(Volume { device, bytes, backing, rotational, filesystem, _attached: attached, _server: server, _scratch: [served, memory] })
     }

@@ -50,6 +50,7 @@ impl Usage {
         let with_parity = row.percent.filter(|_| row.overhead.is_none()).map(|percent| percent * (1.0 + parity * self.written));
         let thread = row.busiest_thread.as_ref().zip(row.mount);
         let thread = thread.map(|(thread, rate)| (format!("the thread {}", thread.name), 100.0 * rate.median / thread.allows));
+
         Some(match thread {
             _ if row.link.is_some_and(|link| link.busy_percent >= SATURATED_PERCENT.start) => "the link".into(),
             _ if saturates(row.percent) || saturates(with_parity) => "the devices".into(),

@@ -47,6 +47,7 @@ fn combine_loaded(devices: &[Series], alike: usize, code: &str) -> Option<(f64, 
 pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
     let measured = cell.series.iter().take_while(|series| is_raw(&series.name)).count();
     let devices = measured * alike;
+
     if devices > 1 {
         cell.series[0].name = raw_name(0, devices);
         session.note("Disk is the sum of Disk 1, Disk 2 and so on. For writes it is divided by the code's overhead, (K+M)/K.");
@@ -60,21 +61,25 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
         cell.series.rotate_left(measured);
         cell.series.insert(0, Series { name: "raw".into(), samples });
     }
+
     let in_memory = Durability::Fdatasync.on(&session.environment.filesystem) == Durability::None;
     if in_memory {
         session.note("The filesystem is in memory, so no write is durable and there are no percentages.");
     }
     let comparable = !in_memory && !session.environment.other_device;
+
     // Limits and ceilings apply to rates.
     let is_rate = !cell.row.under_load;
     let usage = Usage::of(&cell).filter(|_| is_rate);
     cell.row.busiest_thread = busiest_thread(&cell).filter(|_| is_rate);
     cell.row.link = session.environment.link.filter(|_| is_rate).and_then(|measured| link::usage(&cell, measured));
+
     let mut row = cell.finish();
     for column in &mut row.columns {
         let on_one_of_several = devices > 1 && (is_raw(&column.name) || column.name == "pass");
         column.percent = column.percent.filter(|_| comparable && !on_one_of_several);
     }
+
     let [raw, pass, mount] = ["raw", "pass", "mount"].map(|name| row.column(name).cloned().unwrap_or_default());
     if is_rate && pass.percent.is_some_and(|percent| percent > 120.0) {
         session.note("FUSE only beat Disk by over 20 % in some jobs. Disk is no ceiling there, so compare Holdfast with FUSE only.");
@@ -89,6 +94,7 @@ pub fn finish(mut cell: Cell, alike: usize, session: &mut Session) -> Row {
         cpu_us_per_op: mount.client_cpu_us_per_op.zip(mount.server_cpu_us_per_op).map(|(client, server)| tenth(client + server)),
         ..row
     };
+
     let parity = parity_share(&session.environment.code).unwrap_or(0.0);
     Row { limited_by: usage.and_then(|usage| usage.limit(&row, parity)), ..row }
 }

@@ -54,17 +54,21 @@ pub fn timeline(row: &Row) -> String {
     const LEFT: f64 = 66.0;
     const TOP: f64 = 30.0;
     const BOTTOM: f64 = 130.0;
+
     let Some(rounds) = row.columns.iter().map(|column| column.timelines.len()).max().filter(|rounds| *rounds > 0) else {
         return String::new();
     };
     let all = || row.columns.iter().flat_map(|column| &column.timelines);
     let most = all().flat_map(|timeline| &timeline.rates).copied().fold(1e-9, f64::max);
     let longest_ms = all().map(|timeline| timeline.interval_ms * timeline.rates.len() as f64).fold(1e-9, f64::max);
+
     let pitch = (WIDTH - LEFT) / rounds as f64;
     let (left, panel) = (|round: usize| LEFT + round as f64 * pitch, pitch * 0.95);
+
     let mut body = text(LEFT - 6.0, TOP + 4.0, "end", &number(most)) + text(LEFT - 6.0, BOTTOM + 4.0, "end", "0").as_str();
     body += &text(LEFT, BOTTOM + 16.0, "start", &format!("one panel per round, each {} ms wide", number(longest_ms)));
     body.extend((0..rounds).map(|round| format!("<path class=\"axis\" d=\"M{:.1} {TOP}V{BOTTOM}h{panel:.1}V{TOP}z\"/>\n", left(round))));
+
     for (column, colour) in row.columns.iter().zip(COLOURS.iter().cycle()) {
         for (round, Timeline { interval_ms, rates }) in column.timelines.iter().enumerate() {
             let mut path = String::new();
@@ -75,5 +79,6 @@ pub fn timeline(row: &Row) -> String {
             body += &format!("<path stroke=\"{colour}\" stroke-width=\"2\" d=\"{path}\"><title>{}</title></path>\n", escape(&column.name));
         }
     }
+
     svg(&format!("{} over time", if row.lower_is_better() { "operations/s" } else { &row.unit }), BOTTOM + 22.0, &body)
 }

@@ -79,6 +79,7 @@ fn outcomes(results: &Results) -> Vec<String> {
         let passed = results.rows.iter().filter(|row| row.regressed == Some(false)).count();
         return vec![format!("{passed} of {} cells passed.", results.rows.len())];
     }
+
     let targets = targets(results);
     let sentence = |name: &&str| {
         let mut jobs: Vec<(f64, &str)> =
@@ -97,6 +98,7 @@ fn outcomes(results: &Results) -> Vec<String> {
         };
         Some(format!("{} reaches {median} % of the speed of {}{range}.", shown_name(results, name), shown_name(results, targets[0])))
     };
+
     targets.iter().filter(|name| **name != "pass").filter_map(sentence).collect()
 }
 
@@ -120,16 +122,19 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
         }
         line
     };
+
     let counts: Vec<String> = targets.iter().flat_map(|name| [format!("{name} commands/op"), format!("{name} reads/op")]).collect();
     let names = Vec::from_iter(targets.iter().map(|name| shown_name(results, name)));
     let mut head = vec!["job", "unit"];
     head.extend(names.iter().map(String::as_str).chain(["verdict", "limited by"]).chain(counts.iter().map(String::as_str)));
+
     let further_line = |row: &Row, labels: [&str; 2], pick: fn(&Column) -> Option<f64>| {
         let mut line = Vec::from(labels.map(String::from));
         line.extend(targets.iter().map(|name| optional(row.column(name).and_then(pick), "")));
         line.resize(head.len(), String::new());
         line
     };
+
     let mut lines = Vec::new();
     for (title, rows) in ceiling::groups(results) {
         if !title.is_empty() {
@@ -143,6 +148,7 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
             }
         }
     }
+
     Table::new(&head, lines.into_iter(), 2, 2 + targets.len())
 }
 
@@ -159,6 +165,7 @@ pub fn details(row: &Row) -> Table {
         line.extend([column.requests_per_round, column.stream_mib_per_second].map(|figure| optional(figure, "")));
         line
     };
+
     let head = [
         "target",
         &row.unit,

@@ -43,12 +43,14 @@ impl Turn {
     pub fn run(&self) -> anyhow::Result<(Sample, Written)> {
         let prepared = (0..self.writers).map(|writer| self.prepare(writer)).collect::<anyhow::Result<Vec<_>>>()?;
         let (mut written, has_ended) = (Written::default(), AtomicBool::new(false));
+
         let sample = Sample::observe(None, || {
             thread::scope(|scope| {
                 let start = Instant::now();
                 let spawn = |(writer, (file, records))| scope.spawn(move || self.write(writer, file, records, start));
                 let writers: Vec<_> = prepared.into_iter().enumerate().map(spawn).collect();
                 let observer = (self.job.writers == Writers::OneObserved).then(|| scope.spawn(|| self.observe(&has_ended)));
+
                 let outcomes: Vec<_> = writers.into_iter().map(join).collect();
                 let seconds = start.elapsed().as_secs_f64();
                 has_ended.store(true, Ordering::Relaxed);
@@ -56,6 +58,7 @@ impl Turn {
                     observer.thread().unpark();
                     written.observed_fault = join(observer).err().map(|error| format!("{error:#}"));
                 }
+
                 let mut all = Recorder::new(start);
                 for outcome in outcomes {
                     let (count, recorder) = outcome?;
@@ -66,6 +69,7 @@ impl Turn {
                 Ok(Sample { value: sample.ops as f64 / seconds, ..sample })
             })
         })?;
+
         Ok((sample, written))
     }
 
@@ -154,6 +158,7 @@ impl Turn {
         let unreadable = |path: &Path| format!("cannot read {}", path.display());
         let sharers = (0..self.writers).filter(|&other| self.path(writer + 1, other) == path);
         let mut records = Records::new(writer, self.job.record_bytes);
+
         if self.job.creates_files() {
             let expected: u64 = sharers.map(|other| counts[other]).sum();
             let names = count_names(&path).with_context(|| unreadable(&path))?;
@@ -165,10 +170,12 @@ impl Turn {
             }
             return Ok(());
         }
+
         let file = File::open(&path).with_context(|| unreadable(&path))?;
         let last_offset = sharers.map(|other| self.offset(other, counts[other] - 1)).max().unwrap_or(0);
         let (bytes, expected) = (file.metadata()?.len(), last_offset + self.job.record_bytes as u64);
         ensure!(bytes == expected, "{} has {bytes} bytes instead of {expected}", path.display());
+
         let mut found = vec![0; self.job.record_bytes];
         for index in 0..counts[writer] {
             self.stop.check()?;
