@@ -83,6 +83,7 @@ fn delegate_and_recall(worker: &mut Worker<'_>) -> Result {
     let run = worker.run;
     let is_flock = run.plan.has("flock");
     let name = format!("new{}", worker.number);
+
     while worker.continues_after(2000) {
         let holder = open(&run.path(worker.number, &name), libc::O_RDWR | libc::O_CREAT | libc::O_EXCL)?;
         let rival = open(&run.path(worker.number + 1, &name), libc::O_RDWR)?;
@@ -91,15 +92,18 @@ fn delegate_and_recall(worker: &mut Worker<'_>) -> Result {
             sys::unlock(&holder, is_flock)?;
             worker.continues_after(2000);
         }
+
         require!(sys::lock(&holder, is_flock, false)?, "the only user of a file is refused its lock");
         if worker.rng.below(2) == 0 {
             let is_held =
                 if worker.call("r-") == "r-query" { sys::has_conflicting_ofd_lock(&rival)? } else { !sys::lock(&rival, is_flock, false)? };
             require!(is_held, "a held lock is free for another descriptor");
         }
+
         sys::unlock(&holder, is_flock)?;
         require!(sys::lock(&rival, is_flock, worker.call("w-") == "w-wait")?, "a lock is refused after its unlock");
         require!(!sys::lock(&holder, is_flock, false)?, "two descriptors hold the lock");
+
         std::fs::remove_file(run.path(worker.number, &name))?;
         run.count_check();
     }

@@ -61,8 +61,10 @@ fn append(worker: &mut Worker<'_>, appended: &AtomicUsize) -> Result {
     if call == "w-append-setfl" {
         sys::set_append(&file)?;
     }
+
     let aio = Aio::new()?;
     let mut number = 0;
+
     while worker.continues_after(1000) {
         let padding_max = pick(&mut worker.rng, &[50, 300, 6000]);
         let line = record(worker.number, number, worker.rng.below(padding_max) as usize);
@@ -72,6 +74,7 @@ fn append(worker: &mut Worker<'_>, appended: &AtomicUsize) -> Result {
             "w-append-reopen" => open(&path, flags)?.write_all(line.as_bytes())?,
             _ => sys::whole(file.write(line.as_bytes())?, line.len())?,
         }
+
         appended.fetch_add(line.len(), SeqCst);
         number += 1;
         worker.run.count_change();
@@ -104,6 +107,7 @@ fn follow(worker: &mut Worker<'_>, appended: &AtomicUsize) -> Result<Vec<u8>> {
     let mut file = open(&path, if call == "r-read-write" { libc::O_RDWR } else { libc::O_RDONLY })?;
     let mut seen = Vec::new();
     let mut data = vec![0; READ_BYTES];
+
     while worker.continues_after(300) {
         let mut floor = appended.load(SeqCst);
         match worker.call("n-") {
@@ -117,12 +121,14 @@ fn follow(worker: &mut Worker<'_>, appended: &AtomicUsize) -> Result<Vec<u8>> {
             "n-drop" => sys::drop_pages(&file),
             _ => {}
         }
+
         if call == "r-reopen" {
             file = open(&path, libc::O_RDONLY)?;
         }
         let offset = seen.len();
         let (len, size) = read(&file, call, offset, &mut data)?;
         floor = floor.max(size);
+
         require!(len == READ_BYTES || offset + len >= floor, "{call} on mount {mount} ends at {} of at least {floor} bytes", offset + len);
         require!(!data[..len].contains(&0), "{call} on mount {mount} has zeros among {len} bytes at {offset}, of at least {floor}");
         seen.extend_from_slice(&data[..len]);

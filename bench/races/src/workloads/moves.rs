@@ -21,6 +21,7 @@ fn move_and_find(worker: &mut Worker<'_>) -> Result {
     let run = worker.run;
     let mut place = "a/0".to_string();
     let mut moves = 0;
+
     while worker.continues_after(2000) {
         moves += 1;
         let old = std::mem::replace(&mut place, format!("{}/{moves}", pick(&mut worker.rng, &PARENTS)));
@@ -29,6 +30,7 @@ fn move_and_find(worker: &mut Worker<'_>) -> Result {
             fs::create_dir(run.path(0, &old))?;
         }
         run.count_change();
+
         match worker.call("r-") {
             "r-list" => list(&run.path(1, &place))?,
             "r-list-parent" => list(&run.path(1, &place[..1]))?,
@@ -38,6 +40,7 @@ fn move_and_find(worker: &mut Worker<'_>) -> Result {
             }
             _ => {}
         }
+
         let data = fs::read(run.path(1, &format!("{place}/file")))?;
         require!(data == b"moved", "{place}/file has {data:?}");
         run.count_check();

@@ -26,11 +26,13 @@ fn append(worker: &mut Worker<'_>) -> Result {
     for (number, block) in data.chunks_mut(BLOCK).enumerate() {
         block[..8].copy_from_slice(&(number as u64).to_le_bytes());
     }
+
     let aio = Aio::new()?;
     while worker.continues_after(0) {
         let call = worker.call("w-");
         let direct = if call.starts_with("w-direct") { libc::O_DIRECT } else { 0 };
         let mut file = open(&run.path(0, FILE), libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | direct)?;
+
         if call.ends_with("aio") {
             aio.write(&file, &data, 0)?;
         } else {
@@ -38,11 +40,13 @@ fn append(worker: &mut Worker<'_>) -> Result {
         }
         drop(file);
         run.count_change();
+
         let stored = std::fs::read(run.path(usize::from(worker.call("r-") == "r-next-mount"), FILE))?;
         require!(stored.len() == data.len(), "{call} stored {} of {} bytes", stored.len(), data.len());
         let wrong = stored.chunks(BLOCK).zip(data.chunks(BLOCK)).position(|(stored, written)| stored != written);
         require!(wrong.is_none(), "{call} stored other bytes in block {}", wrong.unwrap_or_default());
         run.count_check();
+
         std::fs::remove_file(run.path(0, FILE))?;
     }
     Ok(())

@@ -27,6 +27,7 @@ fn replace(worker: &mut Worker<'_>, returned: &AtomicU64) -> Result {
     while worker.continues_after(4000) {
         let data = contents(returned.load(SeqCst) + 1);
         let call = worker.call("w-");
+
         if call == "w-s3" {
             run.s3()?.put(&name, &data)?;
         } else {
@@ -42,6 +43,7 @@ fn replace(worker: &mut Worker<'_>, returned: &AtomicU64) -> Result {
             }
             std::fs::rename(staged, run.path(worker.writing_mount(), &name))?;
         }
+
         returned.fetch_add(1, SeqCst);
         run.count_change();
     }

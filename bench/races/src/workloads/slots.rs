@@ -116,10 +116,12 @@ impl<'a> Routes<'a> {
             history.versions.push((value, call));
             value
         });
+
         self.buffer.fill(value);
         let file = &self.files[&flags];
         let data = &self.buffer[..];
         let offset = slot * data.len();
+
         match (call, &self.mapping) {
             ("w-map", Some(mapping)) => mapping.store(offset, data),
             ("w-msync", Some(mapping)) => {
@@ -142,6 +144,7 @@ impl<'a> Routes<'a> {
             }
             _ => sys::whole(file.write_at(data, offset as u64)?, data.len())?,
         }
+
         self.slots.history(slot, |history| history.returned += 1);
         self.run.count_change();
         Ok(())
@@ -150,6 +153,7 @@ impl<'a> Routes<'a> {
     fn check(&mut self, slot: usize, call: &str) -> Result {
         let flags = self.prepare(call)?;
         let oldest = self.slots.history(slot, |history| history.returned);
+
         let reopened = if call == "r-reopen" { Some(self.reopen(libc::O_RDONLY)?) } else { None };
         let file = reopened.as_ref().unwrap_or(&self.files[&flags]);
         let data = &mut self.buffer[..];
@@ -164,8 +168,10 @@ impl<'a> Routes<'a> {
             }
             _ => file.read_at(data, offset as u64)?,
         };
+
         let mount = self.mount % self.run.dirs.len();
         require!(len == data.len(), "{call} on mount {mount} got {len} of {} bytes", data.len());
+
         let allowed = self.slots.history(slot, |history| history.versions[oldest..].to_vec());
         let is_allowed = |byte: &u8| allowed.iter().any(|(value, _)| value == byte);
         // The comparison with itself is fast in an unoptimised build too.
@@ -175,6 +181,7 @@ impl<'a> Routes<'a> {
             let found = distinct[at];
             require!(false, "{call} on mount {mount}: byte {at} of slot {slot} is {found}; allowed are {allowed:?}, after {before:?}");
         }
+
         self.run.count_check();
         Ok(())
     }
@@ -202,6 +209,7 @@ fn run(run: &Run) -> Result {
     let len = lens.into_iter().find(|(word, _)| run.plan.has(word)).map_or(8192, |(_, len)| len);
     let slots = Slots { len, histories: std::array::from_fn(|_| Mutex::new(History { versions: vec![(0, "create")], returned: 0 })) };
     std::fs::write(run.path(0, FILE), vec![0; SLOTS * len])?;
+
     let write = |worker: &mut Worker<'_>| {
         let mut routes = Routes::new(run, &slots, worker.writing_mount())?;
         while worker.continues_after(1000) {
@@ -210,6 +218,7 @@ fn run(run: &Run) -> Result {
         }
         Ok(())
     };
+
     let read = |worker: &mut Worker<'_>| {
         let mut routes = Routes::new(run, &slots, worker.number)?;
         while worker.continues_after(400) {
@@ -220,7 +229,9 @@ fn run(run: &Run) -> Result {
         }
         Ok(())
     };
+
     run.in_parallel(&[(SLOTS, &write), (4, &read)]);
+
     // The cached bytes and the stored ones must both be the last version.
     for mount in 0..run.dirs.len() {
         let mut routes = Routes::new(run, &slots, mount)?;
