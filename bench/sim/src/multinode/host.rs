@@ -96,9 +96,11 @@ impl Host {
             offline: Vec::new(),
             process: None,
         };
+
         for id in admission.osds {
             host.add_osd(world, id).await?;
         }
+
         let (disk, dir, clock, log) = (Arc::new(host.devices.clone()), Path::new(META_DIR), world.clock(), host.log_config(world));
         if host.id == NodeId::FOUNDER {
             meta::format(disk, dir, CLUSTER.to_be_bytes(), clock, log).await.map_err(stuck)?;
@@ -159,13 +161,16 @@ impl Host {
         for (id, device) in &self.osds {
             osds.push(self.open_osd(world, *id, *device).await);
         }
+
         let network = world.network.endpoint(&self.member.address, Peer::Node(self.id));
         let (history, refusal) = self.files.0.lock().clone();
         let witness = Witness::new(self.files.clone(), history, refusal);
         announce(network.clone(), self.id, &self.member.address, ClusterMap::clone(&self.map), &witness).await.map_err(stuck)?;
+
         let gate = ReplicaGate::default();
         let raft: Arc<dyn Network> = if self.replica_in_doubt.is_some() { gate.around(network.clone()) } else { network.clone() };
         let replica = if self.member.roles.meta { Some(self.open_replica(world, raft).await?) } else { None };
+
         let unconfirmed = replica.is_some() && superblock::is_restored(&self.devices, Path::new(META_DIR)).map_err(stuck)?;
         if let Some(replica) = replica.as_ref().filter(|_| unconfirmed)
             && let Err(why) = refuse_beside_leader(&*network, self.id, &self.map, replica, &witness).await
@@ -177,8 +182,10 @@ impl Host {
             }
             return Err(stuck(why));
         }
+
         let (links, address) = (world.network.clone(), self.member.address.clone());
         self.devices.power().on_cut(move || links.crash(&address));
+
         let layout =
             layout::finish(false, CLUSTER, self.map.code, vec![folder(0)], self.osds.iter().map(|(id, _)| self.place(*id)).collect());
         let osds = OsdTable::new(layout, osds, Box::new(offline::InMemory));
@@ -196,6 +203,7 @@ impl Host {
             witness: witness.clone(),
             rotations: self.rotations,
         });
+
         let node = Node::start(NodeDeps {
             id: self.id,
             address: self.member.address.clone(),
@@ -220,6 +228,7 @@ impl Host {
             let node = node.clone();
             tokio::spawn(async move { gate.open_if_current(node.client(), node.id(), version).await });
         }
+
         let planted = match world.bug {
             Some(Bug::BlindFlush) => Some(planted::Bug::BlindFlush),
             Some(Bug::UnfencedDrop) => Some(planted::Bug::UnfencedDrop),
@@ -230,6 +239,7 @@ impl Host {
             let services = move || table.services();
             network.serve(Service::Shard, planted::plant(ShardServer::new(services.clone()), services, bug));
         }
+
         self.process = Some((node, hardware));
         Ok(())
     }

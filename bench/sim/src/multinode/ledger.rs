@@ -37,6 +37,7 @@ impl Ledger {
         let created = vfs.create(CALLER, CreateArgs { parent: ROOT, name: name(&file.to_string()), mode: 0o644, open }).await?;
         let (node, handle, data) = (created.entry.attr.node, created.open.handle, contents(file));
         let direct = !file.is_multiple_of(4);
+
         let synced = async {
             vfs.write(WriteArgs {
                 node,
@@ -53,6 +54,7 @@ impl Ledger {
             vfs.fsync(handle, false).await
         };
         let synced = synced.await;
+
         vfs.release(handle);
         vfs.forget(&[(node, 1)]);
         synced.map(|_| self.acknowledged.borrow_mut().push(file))

@@ -50,6 +50,7 @@ pub fn disk(placement: &Arc<Placement>, osd: OsdId, tail: Tail) -> anyhow::Resul
     let (disk, log) = (ModelDisk::new(DomainId(osd.0.into())), Path::new(DIR).join("log"));
     let (log_id, segment_bytes, shards) = (u128::from(osd.0) + 1, segment_bytes(CAPACITY_BYTES), placement.shards_on(osd));
     Osd::format(&*disk, Path::new(DIR), FormatOptions { segment_bytes, ..FormatOptions::new(1, osd, log_id, 1) })?;
+
     let blocks = (segment_bytes / BLOCK as u64) as u32;
     let per_segment = u64::from((blocks - DATA_START - 1) / RECORD_BLOCKS);
     let crcs = vec![crc32c(&[0; BLOCK]); PAYLOAD_BLOCKS as usize].into();
@@ -57,12 +58,14 @@ pub fn disk(placement: &Arc<Placement>, osd: OsdId, tail: Tail) -> anyhow::Resul
     let in_service = shards.div_ceil(per_segment) as u32 + 1;
     // A well-filled OSD has its reserves ready as free segments.
     let segments = in_service + in_service / 15;
+
     for number in 0..segments {
         let (life, state) = if number < in_service { (number + 1, segment::State::InService) } else { (1, segment::State::Free) };
         let seq_floor = (u64::from(life - 1) * per_segment).min(shards) + 1;
         let header = segment::Header { log_id, number, life, state, blocks, generation: 2, seq_floor };
         disk.add(&log.join(format!("{number:08}.segment")), segment_bytes, Some(aged.clone().segment(header)));
     }
+
     let position = Position { life: in_service, block: if matches!(tail, Tail::Long) { DATA_START } else { blocks - 1 } };
     let (content_bytes, mut crc) = (INDEX_HEADER_BYTES + shards * INDEX_ENTRY_BYTES, Crc32cSuffix::default());
     for offset in (0..content_bytes).step_by(1 << 20) {
@@ -70,6 +73,7 @@ pub fn disk(placement: &Arc<Placement>, osd: OsdId, tail: Tail) -> anyhow::Resul
         aged.index(BLOCK as u64 + offset, &mut piece);
         crc.update(&piece);
     }
+
     for generation in [1, 2] {
         let header = CheckpointHeader { log_id, generation, position, seq: shards + 1, content_bytes, content_crc: crc.after(&[]) };
         let (path, aged) = (log.join(format!("checkpoint.{}", generation % 2)), aged.clone());
@@ -79,6 +83,7 @@ pub fn disk(placement: &Arc<Placement>, osd: OsdId, tail: Tail) -> anyhow::Resul
         });
         disk.add(&path, BLOCK as u64 + block_up(content_bytes), Some(formula));
     }
+
     let root = Root { log_id, segment_bytes, epoch: 1, segments, life_next: in_service + 1, checkpointed: true };
     disk.write_small(&log.join("log"), &root.encode(), 0o644)?;
     Ok(disk)

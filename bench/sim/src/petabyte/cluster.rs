@@ -51,9 +51,11 @@ impl Cluster {
         let clock = Arc::new(SimClock::start());
         let service = metadata(clock.clone()).await?;
         let placement = publish(&service, model).await?;
+
         let ids = (0..model.hosts * model.disks_per_host).map(|osd| OsdId(osd as u16));
         let disks = ids.map(|osd| aged::disk(&placement, osd, aged::Tail::Short)).collect::<anyhow::Result<Vec<_>>>()?;
         let osds = try_join_all(disks.iter().map(aged::open)).await?;
+
         let (network, links, mut views) = (SimNetwork::new(1), Links::new(model.hosts), Vec::new());
         let view =
             |endpoint: Arc<dyn Network>, role| RemoteCluster::new(endpoint, role, Budget::new(BUDGET_BYTES), ObjectsConfig::networked());
@@ -65,16 +67,19 @@ impl Cluster {
             endpoint.serve(rpc::Service::Shard, Arc::new(Linked { links: links.clone(), host, handler }));
             views.push(sources);
         }
+
         let leader = view(network.endpoint("leader", Peer::Node(NodeId(1))), Role::Leader(Term { number: 1, leader: 1 }));
         views.push(leader.clone());
         let records = Arc::new(ServiceRecords(service.clone(), Arc::default(), None));
         let repair = Repair::new(leader.objects(), records, clock, Arc::new(Forgetful), Config::networked());
         leader.attach_repair(&repair.sink());
+
         let cluster = Cluster { placement, disks, links, repair, service, osds, views };
         cluster.announce(None).await;
         for osd in leader.services() {
             reconcile::fence(&*osd, &ServiceRanges(cluster.service.clone())).await.map_err(anyhow::Error::msg)?;
         }
+
         cluster.repair.start();
         until(|| cluster.repair.progress().settled()).await?;
         Counts::of(&cluster.disks);
@@ -153,12 +158,14 @@ async fn publish(service: &Service, model: Model) -> anyhow::Result<Arc<Placemen
     let owner = Owner { uid: 0, gid: 0 };
     ensure_home(service, model.code, owner).await?;
     let meta = service.connect("model", false, Arc::new(NoEvents)).await?;
+
     let Reply::Stripes(ids) = meta.submit(Command::GrantStripes { count: model.stripes.try_into()? }).await? else {
         bail!("no stripe ids")
     };
     let Reply::Inodes(inodes) = meta.submit(Command::GrantInodes { count: 1 }).await? else { bail!("no inode id") };
     let (dir, ino, name) = (meta.bucket(Bytes::from_static(HOME)).await?.root, inodes.first, Bytes::from_static(b"data"));
     meta.submit(Command::Create { dir, name, ino, kind: Kind::File, mode: 0o644, owner, rdev: 0, target: Bytes::new() }).await?;
+
     let (placement, mut size) = (Placement::new(model, ids.first), 0);
     for (number, first) in (1..).zip((0..model.stripes).step_by(STRIPES_PER_PUBLISH as usize)) {
         let numbers = first..(first + STRIPES_PER_PUBLISH).min(model.stripes);
@@ -172,6 +179,7 @@ async fn publish(service: &Service, model: Model) -> anyhow::Result<Arc<Placemen
         let publish = Publish { ino, number, extents, stripes, inline: Vec::new(), size, mtime: 1, ctime: 1, clear_suid: false };
         meta.submit(Command::Publish(publish)).await?;
     }
+
     meta.close_session().await;
     Ok(Arc::new(placement))
 }

@@ -106,6 +106,7 @@ pub fn names(command: &Command) -> (Feature, Vec<&'static str>) {
         Command::ChangeRange(range) => vec![range.content.name()],
         _ => Vec::new(),
     };
+
     let (feature, name) = describe(command);
     names.push(name);
     (feature, names)

@@ -147,9 +147,11 @@ impl Run {
         let reported = self.excuses.reported.take();
         let mut unreported = self.excuses.unreported.borrow_mut();
         unreported.retain(|file| !reported.contains(file));
+
         let own_reports = self.excuses.own_reports.take();
         let mut own_losses = self.excuses.own_losses.borrow_mut();
         own_losses.retain(|file| !own_reports.contains(file));
+
         for (number, writer) in self.excuses.writers.take() {
             let own = mounts.iter().find(|mount| mount.number == number);
             if own.is_some_and(|own| own.vfs.dropped_writes() > writer.dropped) {
@@ -160,10 +162,12 @@ impl Run {
                 self.model.borrow_mut().has_cut_off_writer = true;
             }
         }
+
         mounts.iter().for_each(|mount| self.excuses.watch(mount));
         let is_hurt = |site: usize| !self.site(site).hurt.borrow().is_empty();
         self.excuses.causes.borrow_mut().retain(|victim, _| matches!(victim, Victim::Site(site) if is_hurt(*site)));
         self.sites().filter(|(number, _)| !is_hurt(*number)).for_each(|(_, site)| site.may_drop_writes.set(false));
+
         self.model.borrow_mut().sessions.iter_mut().for_each(|session| session.is_struck = false);
         self.clients.releases.take();
         self.planted.heal();

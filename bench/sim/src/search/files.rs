@@ -225,9 +225,11 @@ impl<'a> User<'a> {
                 model.tree(self.place).begin_naming(path, Change { what: vec![*file], ..change.clone() }, doubts, now_ns);
             }
         });
+
         let result = self.call(call).await;
         let (outcome, answered) = self.outcome(&change, &result);
         self.run.note(format_args!("{}: {what} {bindings:?} at ticket {}: {outcome:?}", self.mount.address, change.called));
+
         let is_refused = matches!(result, Err(Error::NotFound | Error::Exists | Error::QuotaExceeded | Error::CrossesQuota));
         for (path, _) in bindings {
             let model = &mut *self.run.model.borrow_mut();
@@ -236,6 +238,7 @@ impl<'a> User<'a> {
             (own.outcome, own.answered, own.closed) = (outcome, answered, Some(answered));
             changes.pop_if(|_| is_refused);
         }
+
         match result {
             // The next read shows whether a loss or a rule explains it.
             Err(Error::NotFound | Error::Exists | Error::Stale) => Err(Stop::Skipped),
@@ -487,6 +490,7 @@ impl<'a> User<'a> {
         self.mount.kernel.write_back(open.node).await;
         self.run.doubts();
         self.pass_queue(open);
+
         let sync = self.begin(());
         self.call(self.vfs().fsync(open.handle, sync.called.is_multiple_of(2)))
             .await
@@ -494,6 +498,7 @@ impl<'a> User<'a> {
         self.run.excuses.end_own_loss(&self.mount, ino_of(open.node));
         self.run.note(format_args!("{}: fsync of file {} at ticket {}", self.mount.address, open.file, sync.called));
         let own = Some(self.run.author(&self.mount)).filter(|author| Some(*author) == sync.author);
+
         self.run.with(|model, doubts| {
             let tree = model.tree(self.place);
             let file = tree.files.get_mut(&open.file).expect("it is open");
@@ -507,6 +512,7 @@ impl<'a> User<'a> {
                     change.cover.get_or_insert(if doubts.lost.contains(&author) { "Told" } else { "Kept" });
                 }
             }
+
             let naming = tree.names.get_mut(&open.path).and_then(|name| name.changes.last_mut());
             if let Some(change) = naming
                 .filter(|change| own.is_some() && change.author == own && change.answered < sync.called && change.what == [Some(open.file)])
@@ -583,6 +589,7 @@ impl<'a> User<'a> {
         if replaced == Some(file) || links && replaced.is_some() {
             return Err(Stop::Skipped);
         }
+
         let before = self.run.model.borrow_mut().tree(self.place).names[from].clone();
         let moved = if links {
             let link = async {
@@ -599,6 +606,7 @@ impl<'a> User<'a> {
             };
             self.rebind("rename", &[(from, None), (to, Some(file))], rename).await
         };
+
         // A session may have ended while the call waited, and left another file under the old name.
         self.run.with(|model, doubts| {
             let (names, targets) = (&mut model.tree(self.place).names, before.targets(&doubts.lost));

@@ -9,10 +9,12 @@ pub fn count(site: &Site, coverage: &mut Coverage) {
         coverage.add(Kind::Event, "segments recycled", osd.metrics().log.segments_recycled.get());
         coverage.add(Kind::Event, "bytes moved by cleaning", osd.metrics().cleaned_bytes.get());
     }
+
     if let Some(running) = site.process().and_then(|process| process.running()) {
         coverage.add(Kind::Event, "databases rebuilt", running.is_rebuilt.into());
         coverage.add(Kind::Event, "late shards refused", running.network.fences.refused());
     }
+
     let Some(leader) = site.background() else { return };
     leader.workers().iter().for_each(|worker| coverage.add(Kind::Worker, &worker.name, worker.done));
     let (meta, repair, objects) = (leader.service.metrics(), leader.repair.metrics(), leader.packs.objects.metrics());

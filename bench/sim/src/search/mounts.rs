@@ -127,9 +127,11 @@ impl Run {
     pub async fn start_mount(&self, place: Place) -> Option<Rc<Mount>> {
         let (number, kernel, site) = (self.clients.new_number(), Kernel::new(self.settings.get("jitter")), site_of(place));
         let ((access, clock), name) = (self.connect(site, number).await?, self.primary_name(place)?);
+
         let tap = Tap::new(if self.settings.get("commits") > 1 { self.state_changed.clone() } else { Arc::default() });
         tap.drops_when_full.store(self.planted.drops_when_full(), std::sync::atomic::Ordering::Relaxed);
         let objects = Hung::over(access.objects.clone(), tap.clone());
+
         // Such a mount stays read-only until a step writes on it, as after `mount -o remount,rw`.
         let starts_read_only = number % 2 == 1;
         let config = Config { group: access.group.clone(), starts_read_only, ..self.site(site).setup.mount_config() };
@@ -143,10 +145,12 @@ impl Run {
             config,
         );
         let vfs = access.power.during(connect).await?.ok()?;
+
         kernel.attach(&vfs);
         // A dead process reaches nobody, so this only ends its tasks.
         let (dying, runtime) = (Arc::downgrade(&vfs), tokio::runtime::Handle::current());
         access.power.on_cut(move || drop(dying.upgrade().map(|vfs| runtime.spawn(async move { vfs.shutdown().await }))));
+
         self.note(format_args!("client{number} mounts place {place} as {}", vfs.session_id()));
         let (address, (kept, is_shut_down, has_failed_sync, stalled_session, dropped)) = (format!("client{number}"), Default::default());
         Some(Rc::new(Mount {

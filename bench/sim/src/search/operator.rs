@@ -41,6 +41,7 @@ impl Run {
                 answer = Box::pin(command(&leader)) => Some(answer).filter(|_| is_leading()),
                 replaced = poll(PATIENCE, || (!is_leading()).then_some(())) => replaced.map(|()| None).ok_or_else(|| stuck("a command hangs"))?,
             };
+
             match answer {
                 None => {}
                 Some(Err(

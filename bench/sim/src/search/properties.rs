@@ -47,30 +47,36 @@ pub async fn settle(run: &Run, is_thorough: bool) -> Result<(), Broken> {
         live::restore_service(run, site).await?;
         run.stop_gateway(number).await;
     }
+
     let is_synced = sync_mounts(run).await?;
     told::collect_local_losses(run).await?;
     run.note(format_args!("the clients are at rest"));
+
     for (number, site) in run.sites() {
         live::heal(run, site, is_thorough).await?;
         truthful::check_at_rest(run, site).await?;
         run.query(number, |service| Ok(crate::checkers::metadata(service))).await?.map_err(crate::stuck)??;
         metrics::count(site, &mut run.coverage.lock());
     }
+
     if !is_synced {
         live::check_write_back(run).await?;
     }
     run.note(format_args!("the audit begins"));
     kept::audit(run, is_synced).await?;
     replayed::check(run).await?;
+
     // A remedy may have cost a mount its session.
     sync_mounts(run).await?;
     run.await_withdrawals().await;
     run.end_excuses();
+
     versions::check_complete(run).await?;
     told::forget_removed_quotas(run).await?;
     harmless::check_holds(run).await?;
     harmless::check_copies(run).await?;
     harmless::check_growth(run).await?;
+
     run.space[0].has_shortage.set(false);
     space::recount(run).await
 }
@@ -129,8 +135,10 @@ pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
     settle(run, true).await?;
     let (site, mut rng) = (run.site(0), step.rng());
     let Some(shown) = site.status(0).await else { return Ok(()) };
+
     run.excuse_site(site, "the tolerance is used up");
     site.is_whole.set(false);
+
     if step.is("hosts") && shown.tolerance.data.hosts.min(shown.tolerance.metadata.hosts) > 0 {
         site.stop(rng.below(site.hosts() as u64) as usize, End::PowerCut).await?;
     } else if let Some(process) = site.process().filter(|_| step.is("hosts") && shown.tolerance.data.disks > 0) {
@@ -148,6 +156,7 @@ pub async fn inflict(run: &Run, step: &Values) -> Result<(), Broken> {
             }
         }
     }
+
     run.count("tolerated losses inflicted");
     if step.is("idle") {
         truthful::inspect(run, step).await?;

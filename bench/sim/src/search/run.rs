@@ -367,15 +367,18 @@ impl Run {
                 properties::shards::check_parity(self.site(0))?;
                 is_undisturbed = !step.action.may_stop_osds();
             }
+
             self.begun_steps.set(number);
             self.note(format_args!("step {number}: {step}"));
             let (mode, (finished, has_finished)) = (step.action.mode, tokio::sync::oneshot::channel::<()>());
             let work = (step.action.run)(self, &step.values)
                 .map(move |result| result.map_err(|(promise, why)| (promise, format!("step {number}, {}: {why}", step.action.name))));
+
             if mode == Mode::Alone {
                 beside(&mut jobs, within(work)).await??;
                 continue;
             }
+
             self.unfinished.borrow_mut().insert(number, (mode, step.to_string()));
             jobs.push(work.inspect(move |_| {
                 self.unfinished.borrow_mut().remove(&number);
@@ -385,6 +388,7 @@ impl Run {
             let wait = if mode != Mode::Call || step.values.is("overlap") { Duration::ZERO } else { STEP_WAIT };
             let _ = beside(&mut jobs, timeout(wait, has_finished)).await?;
         }
+
         if is_undisturbed {
             properties::shards::check_parity(self.site(0))?;
         }

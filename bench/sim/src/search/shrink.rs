@@ -14,6 +14,7 @@ pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -
         let failure = (begun.elapsed() < time).then(|| run(&plan, bug, false).err()).flatten();
         failure.filter(|failure| failure.promise == best.1.promise).map(|failure| *best = (plan, failure)).is_some()
     };
+
     // A run ends at its failure, so the failing episode alone is the cheapest attempt, and often enough.
     let failing = plan.steps[..best.1.steps.saturating_sub(1).min(plan.steps.len())].iter().filter(|step| ends_episode(step)).count();
     let episodes = Vec::from_iter(plan.steps.split_inclusive(ends_episode));
@@ -24,17 +25,20 @@ pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -
             }
         }
     }
+
     let features = BTreeSet::from_iter(best.0.steps.iter().map(|step| step.action.feature));
     for feature in features.into_iter().rev() {
         let mut shorter = best.0.clone();
         shorter.steps.retain(|step| step.action.feature != feature);
         attempt(&mut best, shorter);
     }
+
     for name in BTreeSet::from_iter(best.0.steps.iter().map(|step| step.action.name)) {
         let mut shorter = best.0.clone();
         shorter.steps.retain(|step| step.action.name != name);
         attempt(&mut best, shorter);
     }
+
     let mut len = best.0.steps.len().div_ceil(2).max(1);
     loop {
         let (before, mut end) = (best.0.steps.len(), best.0.steps.len());
@@ -49,11 +53,13 @@ pub fn shrink(plan: &Plan, failure: Failure, bug: Option<Bug>, time: Duration) -
         }
         len = len.min(best.0.steps.len()).div_ceil(2).max(1);
     }
+
     for name in ["overlap", "pause"] {
         let mut simpler = best.0.clone();
         simpler.steps.iter_mut().for_each(|step| step.values.set(name, 0));
         attempt(&mut best, simpler);
     }
+
     best
 }
 

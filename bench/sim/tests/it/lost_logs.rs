@@ -19,16 +19,19 @@ fn forget_a_commit(seed: u64, hosts: usize, bug: Option<Bug>) -> Result<(), Fail
         world.build(hosts, 1, Code::new(1, 2)).await?;
         await_voters(world, hosts).await?;
         let (ledger, mount, leader) = (Ledger::default(), world.mount("writer", "ledger").await?, world.leader().await?);
+
         let mut order: Vec<usize> = (0..hosts).map(|n| (leader + n) % hosts).collect();
         let behind = order.split_off(hosts / 2 + 1);
         behind.iter().for_each(|host| world.power_off(*host));
         ledger.fill(&mount.vfs, 4).await?;
         order.iter().for_each(|host| world.power_off(*host));
+
         let forgetful = order.remove(seed as usize % order.len());
         world.lose_metadata(forgetful).await?;
         for host in &behind {
             world.power_on(*host).await?;
         }
+
         // A restart must not give the vote back.
         for _ in 0..2 {
             world.power_off(forgetful);
@@ -38,6 +41,7 @@ fn forget_a_commit(seed: u64, hosts: usize, bug: Option<Bug>) -> Result<(), Fail
                 return Err(("durability", "a leader lacks committed files".into()));
             }
         }
+
         for host in &order {
             world.power_on(*host).await?;
         }
@@ -67,13 +71,16 @@ fn return_with_a_replaced_disk(seed: u64, hosts: usize, bug: Option<Bug>) -> Res
         world.build(hosts, 1, Code::new(1, 2)).await?;
         await_voters(world, hosts).await?;
         let (informed, behind, replaced) = (0..hosts / 2 + 1, hosts / 2 + 1..hosts, seed as usize % 2);
+
         let former = world.replace_metadata(replaced).await?;
         world.node(replaced).ready().await.unwrap();
         await_voters(world, hosts).await?;
+
         let (ledger, mount) = (Ledger::default(), world.mount("writer", "ledger").await?);
         behind.clone().for_each(|host| world.power_off(host));
         ledger.fill(&mount.vfs, 4).await?;
         informed.clone().for_each(|host| world.power_off(host));
+
         let latest = world.copy(replaced);
         world.start_copy(replaced, &former).await?;
         for host in behind.clone() {
@@ -83,6 +90,7 @@ fn return_with_a_replaced_disk(seed: u64, hosts: usize, bug: Option<Bug>) -> Res
         if behind.chain([replaced]).any(|host| world.node(host).leader().is_some()) {
             return Err(("durability", "a leader lacks committed files".into()));
         }
+
         // With its latest disk, the host completes the same majority.
         world.power_off(replaced);
         world.start_copy(replaced, &latest).await?;

@@ -178,19 +178,24 @@ fn a_survivor_recovers_the_cluster_and_the_old_voters_rejoin() {
         world.power_off(1);
         let status = world.node(2).status().await;
         assert!(status.leader.is_none() && status.reasons[0].contains("1 of 3 voters"), "{status:?}");
+
         world.power_off(2);
         world.recover(2).await?;
         ledger.verify(world).await?;
+
         // Together, the old voters elect a leader of their own.
         world.power_on(0).await?;
         world.power_on(1).await?;
         world.await_redundancy().await?;
+
         world.power_off(2);
         let leader = world.leader().await?;
         assert!(world.is_unconfirmed(leader));
+
         world.power_on(2).await?;
         world.confirm().await?;
         world.await_redundancy().await?;
+
         world.power_off(leader);
         assert!(!world.is_unconfirmed(world.leader().await?));
         Ok(())

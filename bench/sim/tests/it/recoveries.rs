@@ -12,11 +12,13 @@ fn a_running_majority_does_not_yield_to_a_restored_node() {
             world.build(3, 1, Code::new(1, 2)).await?;
             let (ledger, mount) = (Ledger::default(), world.mount("writer", "ledger").await?);
             let (backup, host) = (world.back_up().await?, (world.leader().await? + 1) % 3);
+
             world.power_off(host);
             ledger.fill(&mount.vfs, 4).await?;
             if is_partitioned {
                 world.network.isolate(&World::address(host));
             }
+
             let why = match world.restore(host, &backup).await {
                 Err((_, why)) => why,
                 Ok(()) => {
@@ -26,8 +28,10 @@ fn a_running_majority_does_not_yield_to_a_restored_node() {
                 }
             };
             assert!(why.contains("still leads the cluster"), "{why}");
+
             ledger.fill(&mount.vfs, 4).await?;
             assert!(world.power_on(host).await.is_err_and(|(_, why)| why.contains("an earlier startup")));
+
             world.replace(host, false).await?;
             world.await_redundancy().await?;
             ledger.verify(world).await

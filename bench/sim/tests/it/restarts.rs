@@ -149,18 +149,22 @@ fn a_lock_that_only_a_delegate_knew_passes_to_the_next_process() {
             let rival = world.mount("rival", "home").await?;
             let locked = open(&process.vfs, "locked").await;
             let contested = open(&rival.vfs, "locked").await;
+
             assert_eq!(lock(&process.vfs, locked, LockMode::Shared).await, Ok(LockReply::Done));
             world.network.isolate(&process.address);
             assert_eq!(lock(&process.vfs, locked, LockMode::Exclusive).await, Ok(LockReply::Done));
             let legacy = process.kill(world);
+
             let waiting = rival.vfs.clone();
             let waiter = tokio::spawn(async move { lock(&waiting, contested, LockMode::Shared).await });
+
             if is_failover {
                 world.power_off(world.leader().await?);
             }
             let next = Process::start(world, 1, legacy).await?;
             sleep(Duration::from_secs(20)).await;
             assert!(!waiter.is_finished());
+
             assert_eq!(lock(&next.vfs, locked, LockMode::Unlocked).await, Ok(LockReply::Done));
             assert_eq!(waiter.await.unwrap(), Ok(LockReply::Done));
             Ok(())

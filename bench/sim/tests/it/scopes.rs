@@ -172,6 +172,7 @@ async fn check_shards(raw: &Raw, target: &Target, home: &Target, rights: Rights)
             };
             assert!(is_expected, "{:?}: {op:?}: {result:?}", target.bucket.name);
         }
+
         if !rights.reads {
             let key = ShardKey { stripe: stripe.id, shard: 0 };
             let beyond_the_end = raw.shard(stripe.osds[0], Op::Get { key, offset: 1 << 20, len: 1 }).await;

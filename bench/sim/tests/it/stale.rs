@@ -70,9 +70,11 @@ fn the_voter_that_a_stale_majority_has_overtaken_keeps_its_changes() {
         world.power_off(1);
         ledger.fill(&mount.vfs, 8).await?;
         sleep(SETTLE).await;
+
         world.network.isolate("writer");
         world.power_off(0);
         world.power_off(2);
+
         world.start_copy(2, &old).await?;
         world.power_on(1).await?;
         for _ in 0..if stale_majority_restarts { 4 } else { 0 } {
@@ -81,12 +83,15 @@ fn the_voter_that_a_stale_majority_has_overtaken_keeps_its_changes() {
             world.power_off(leader);
             world.power_on(leader).await?;
         }
+
         sleep(Duration::from_secs(40)).await;
         world.power_on(0).await?;
         // The stale leader keeps running for a while, as in a slow shutdown.
         sleep(SETTLE).await;
+
         let (host, why) = world.await_refusal().await?;
         assert!(host != 0 && why.contains("node.1") && why.contains("cluster recover"), "{why}");
+
         (0..3).for_each(|host| world.power_off(host));
         world.recover(0).await?;
         ledger.verify(world).await

@@ -21,9 +21,11 @@ pub async fn back_up(run: &Run, step: &Values) -> Result<(), Broken> {
     if run.model.borrow().backups.len() == BACKUPS_MAX {
         return Ok(());
     }
+
     // A backup recalls nothing, so it has only what was durable when it began.
     let (since, before) = run.with(|model, _| (model.tick(), model.buckets.clone()));
     run.model.borrow_mut().freezes += 1;
+
     let made = run.command(0, async |leader| {
         let failed = |error: &dyn std::fmt::Display| MetaError::Failed(error.to_string());
         let (mut export, hold) = leader.service.back_up(CLUSTER.to_be_bytes(), KEEP, gives_way).await.map_err(|e| failed(&e))?;
@@ -35,6 +37,7 @@ pub async fn back_up(run: &Run, step: &Values) -> Result<(), Broken> {
         leader.service.change_hold(HoldChange::Complete { id }).await.map(|()| (file, id))
     });
     let Ok((file, hold)) = made.await? else { return Ok(()) };
+
     run.with(|model, doubts| {
         let doubts = Doubts { lost: (0..model.sessions.len()).collect(), ..*doubts };
         let at_first_site = model.buckets.iter().filter(|(place, _)| site_of(**place) == 0);
@@ -45,6 +48,7 @@ pub async fn back_up(run: &Run, step: &Values) -> Result<(), Broken> {
         let buckets: BTreeMap<_, _> = at_first_site.map(freeze).collect();
         model.backups.push(Backup { file, hold, gives_way, buckets });
     });
+
     run.effect_at(0, Feature::Backups);
     Ok(())
 }
@@ -61,9 +65,11 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some(world) = site.world().filter(|_| !run.model.borrow().backups.is_empty()) else { return Ok(()) };
     properties::settle(run, step.is("lose")).await?;
     let Some(backup) = run.with(|model, _| model.backups.drain(..).next()) else { return Ok(()) };
+
     run.excuse_site(site, "the metadata is restored");
     run.model.borrow_mut().has_cut_off_writer = true;
     run.clients.all().iter().filter(|mount| site_of(mount.place) == 0).for_each(|mount| mount.access.power.cut());
+
     let (disks, mut rng) = (site.disks(), step.rng());
     for disk in (0..site.parity()).filter(|_| step.is("lose")).map(|_| &disks[rng.below(disks.len() as u64) as usize]) {
         site.hurt.borrow_mut().insert((disk.host, disk.device));
@@ -74,6 +80,7 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     for host in 0..site.hosts() {
         site.stop(host, End::PowerCut).await?;
     }
+
     run.with(|model, _| {
         // A replica may have received a lifecycle rule that the backup lacks.
         for place in Vec::from_iter(model.buckets.keys().copied().filter(|place| site_of(*place) == 0)) {
@@ -88,10 +95,12 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
         let twins = Vec::from_iter(model.buckets.keys().map(|place| twin_of(*place)));
         model.buckets.iter_mut().filter(|(place, _)| twins.contains(place)).for_each(|(_, bucket)| bucket.has_authority = false);
     });
+
     run.races.is_replaced.set(true);
     world.restore(step.index("host") % site.hosts(), &backup.file).await.map_err(|(_, why)| stuck(format!("the restore fails: {why}")))?;
     site.leader().await?;
     live::start_hosts(site).await?;
+
     run.count("backups restored");
     if step.is("confirm") { live::confirm(run, site).await } else { Ok(()) }
 }

@@ -29,6 +29,7 @@ pub async fn clone(run: &Run, step: &Values) -> Result<(), Broken> {
     let snapshot =
         Some(snapshot_name(step.get("snapshot"))).filter(|snapshot| run.model.borrow().buckets[&place].snapshots.contains_key(snapshot));
     let is_flat = run.model.borrow_mut().bucket(place).is_flat && !step.is("tree");
+
     for clone in
         (FIRST_CLONE + step.index("first")..BUCKETS.len()).take(step.index("count")).filter(|clone| run.bucket_name(*clone).is_none())
     {
@@ -37,12 +38,14 @@ pub async fn clone(run: &Run, step: &Values) -> Result<(), Broken> {
             leader.service.clone_bucket_as(shape, &source, snapshot.as_deref().map(name), name(BUCKETS[clone]), ListedKeys::Guard).await
         };
         let _ = run.command(0, start).await?;
+
         let mut tree = run.with(|model, doubts| {
             model.freezes += 1;
             let bucket = model.bucket(place);
             snapshot.as_ref().map_or_else(|| bucket.tree.frozen(since, doubts), |snapshot| bucket.snapshots[snapshot].clone())
         });
         await_jobs(run, 0).await?;
+
         if exists(run, 0, BUCKETS[clone]).await? {
             tree.versions.clear();
             (tree.keeps_versions, tree.is_versioned) = (false, false);

@@ -87,6 +87,7 @@ pub async fn write_sparse(run: &Run, step: &Values) -> Result<(), Broken> {
         let vfs = user.vfs();
         let block = |part: u64| (((step.get("mib") / part).max(1) << 20) - CELL as u64, content::make(run.recorder.write_id(), 0, 8));
         let blocks = std::collections::BTreeMap::from([1, 2, 3].map(block));
+
         let compare = async {
             for (offset, data) in &blocks {
                 run.model.borrow_mut().written[site_of(user.place)] += data.len() as u64;
@@ -100,8 +101,10 @@ pub async fn write_sparse(run: &Run, step: &Values) -> Result<(), Broken> {
             Ok(is_equal)
         };
         let is_equal = user.call(compare).await;
+
         vfs.release(handle);
         vfs.forget(&[(node, 1)]);
+
         if is_equal.map_err(|error| user.fail("a sparse file", error))? {
             Ok(())
         } else {
@@ -121,6 +124,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
             Some(vfs.statfs())
                 .is_some_and(|space| step.get("percent") == 100 || 100 * space.bavail > (100 - step.get("percent")) * space.blocks)
         };
+
         let mut attempt = Attempt::begin(run, &user.mount);
         let filled = async {
             for offset in (0..BALLAST_PIECES_MAX)
@@ -134,8 +138,10 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
             vfs.fsync(handle, false).await
         };
         let filled = user.call(filled).await;
+
         vfs.release(handle);
         vfs.forget(&[(node, 1)]);
+
         if filled == Err(Error::NoSpace) {
             run.effect_at(site_of(user.place), Feature::Full);
             attempt.check_refusal(run, &user.mount).map_err(Stop::Broken)?;

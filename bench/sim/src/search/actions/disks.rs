@@ -60,6 +60,7 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
     let (site, mut rng, how) = (run.site(step.index("site")), step.rng(), step.get("how"));
     let Some(Disk { host, device, .. }) = choose(site, step.index("disk")) else { return Ok(()) };
     let (devices, running) = (site.devices(host), site.process().and_then(|process| process.running()));
+
     // The database of a single process is there or not. What it holds is right.
     let is_home = site.process().is_some_and(|process| process.home.get() == device) && how < 12;
     // A full OSD without a reserve takes no snapshot of the metadata. `status` then warns that the database is the only copy.
@@ -71,12 +72,14 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
     if matches!(busy, Some(None)) || is_home && site.setup.osds <= usize::from(site.setup.code.m) + 1 || !admit(site, host, device) {
         return Ok(());
     }
+
     run.effect_at(run.number_of(site), Feature::Degraded);
     note_lone_osd(run, site, None);
     // A device that hangs for long can cost a local mount its session.
     if !site.is_whole.get() || is_home || site.process().is_some() && how >= 10 {
         run.excuse_site(site, "a disk fails during an outage, has the database, or hangs");
     }
+
     let time = Duration::from_millis(100 + rng.below(40_000));
     match (if is_home { how % 4 } else { how }, &running) {
         (0..3, _) | (3, None) => devices.lose(device),
@@ -110,6 +113,7 @@ pub async fn hurt(run: &Run, step: &Values) -> Result<(), Broken> {
             devices.hang(device, false);
         }
     }
+
     if is_home {
         // The service answers nothing that counts any more, and is killed.
         sleep(Duration::from_millis(rng.below(200))).await;
@@ -124,6 +128,7 @@ pub async fn change(run: &Run, step: &Values) -> Result<(), Broken> {
     let site = run.site(0);
     let Some(disk) = choose(site, step.index("disk")) else { return Ok(()) };
     let is_home = site.process().is_some_and(|process| process.home.get() == disk.device);
+
     let changed = match step.get("how") {
         0 => site.drain(disk.osd, true).await.inspect(|_| note_lone_osd(run, site, Some(disk.osd))),
         1 => site.drain(disk.osd, false).await,
@@ -146,6 +151,7 @@ pub async fn change(run: &Run, step: &Values) -> Result<(), Broken> {
             site.replace(&disk, step.get("seed")).await
         }
     };
+
     run.note(format_args!("{}: {changed:?}", disk.osd));
     if changed.is_ok() {
         run.count(["osds drained", "drains ended", "osds removed", "osds added", "osds replaced"][step.index("how").min(4)]);
@@ -176,15 +182,18 @@ pub async fn wipe(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some(_busy) = (0..site.hosts()).map(|host| Busy::take(site, host)).collect::<Option<Vec<_>>>().filter(|_| is_covered) else {
         return Ok(());
     };
+
     begin_outage(run, site, true)?;
     site.hurt.borrow_mut().insert((host, 0));
     run.effect_at(0, Feature::Degraded);
+
     if step.get("how") == 2 {
         world.fail_metadata_disk(host);
         sleep(Duration::from_secs(step.rng().below(25))).await;
         world.lose_metadata(host).await?;
         return world.power_on(host).await;
     }
+
     let (old, roles, osds) = (world.node_id(host), world.roles(host), world.osds(host).len() as u16);
     let remove = async || {
         while world.leading().is_none_or(|(_, leader)| leader.manager.status().nodes.iter().any(|node| node.id == old)) {
@@ -193,16 +202,19 @@ pub async fn wipe(run: &Run, step: &Values) -> Result<(), Broken> {
             sleep(Duration::from_secs(3)).await;
         }
     };
+
     site.stop(host, End::PowerCut).await?;
     run.placements.clear();
     if step.get("how") == 0 {
         let _ = tokio::time::timeout(Duration::from_secs(20), remove()).await;
     }
+
     while let Err((_, why)) = world.join(host, roles, osds).await {
         run.note(format_args!("h{host} cannot join: {why}"));
         site.stop(host, End::Killed).await?;
         sleep(Duration::from_secs(3)).await;
     }
+
     remove().await;
     run.count("hosts replaced");
     Ok(())

@@ -216,6 +216,7 @@ pub async fn intrude(run: &Run, step: &Values) -> Result<(), Broken> {
         let path = path(step.get("path"));
         let (parent, last) = user.parent(&path).await?;
         let vfs = user.vfs();
+
         let call = async {
             let node = find(vfs, parent, last).await?.ok_or(Error::NotFound)?;
             let done = match step.get("how") {
@@ -229,6 +230,7 @@ pub async fn intrude(run: &Run, step: &Values) -> Result<(), Broken> {
             }
             done
         };
+
         match user.call(call).await {
             Ok(judged) => Ok(judged?),
             Err(Error::NotFound | Error::Stale) => Ok(()),
@@ -303,6 +305,7 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
                 let make = |kind| MknodArgs { parent, name: entry.clone(), kind, mode: 0o755, rdev: 0 };
                 let xattr =
                     SetXattrArgs { name: name("user.x"), value: entry.clone(), condition: XattrCondition::Always, clear_sgid: false };
+
                 match kind {
                     // Only the xattr of a new inode is queued.
                     0 => vfs.setxattr(vfs.mknod(CALLER, make(Kind::Dir)).await?.attr.node, xattr).await,
@@ -338,6 +341,7 @@ pub async fn misc(run: &Run, step: &Values) -> Result<(), Broken> {
                     }
                 }
             };
+
             match user.call(call).await {
                 Ok(()) | Err(Error::NotFound | Error::Exists | Error::NotDir | Error::IsDir | Error::NotEmpty | Error::Stale) => {}
                 // A file with a loss replaces no other. An exchange replaces nothing.

@@ -96,6 +96,7 @@ impl<'a> Client<'a> {
             let files = tree.targets(key, doubts).into_iter().flatten().filter(|_| is_flat && !has_versions);
             files.map(|file| (tree.files[&file].base.len() * CELL) as u64).max().unwrap_or(0)
         });
+
         run.with(|model, doubts| {
             let change = Change::new(targets, None, model.tick());
             run.note(format_args!("S3 on place {place}: {key} becomes {:?} at ticket {}", change.what, change.called));
@@ -103,10 +104,12 @@ impl<'a> Client<'a> {
             let versions = model.tree(place).versions.iter_mut().filter(|((of, _), _)| of == key);
             versions.for_each(|(_, version)| _ = version.superseded_ns.get_or_insert(now_ns));
         });
+
         // Only a request that gets a version id of its own surely leaves the null version alone.
         let null_id = (key.to_owned(), "null".to_owned());
         let null = run.model.borrow_mut().tree(place).versions.remove(&null_id);
         let result = self.call(call).await;
+
         if !matches!(result, Ok(None)) {
             // The former contents may stay as a null version that the reference state does not track.
             run.model.borrow_mut().unreferenced += unversioned_bytes;
@@ -117,6 +120,7 @@ impl<'a> Client<'a> {
             bucket.has_new_writes |= result.is_ok() && created.is_some();
             let change = bucket.tree.names.get_mut(key).and_then(|name| name.changes.last_mut()).expect("the key is claimed");
             (change.outcome, change.answered) = (if result.is_ok() { Outcome::Done } else { Outcome::Unsure }, now);
+
             let id = result.as_ref().ok().map(|id| id.as_deref().unwrap_or("null"));
             let tree = &mut bucket.tree;
             tree.versions.extend(null.filter(|_| id.is_some_and(|id| id != "null")).map(|null| (null_id, null)));
@@ -132,6 +136,7 @@ impl<'a> Client<'a> {
                 bucket.tree.versions.insert((key.into(), id.into()), version);
             }
         }
+
         let version = result.map_err(|error| self.fail(&error))?;
         run.effect(place, Feature::Objects);
         super::owner_quotas::witness(run, place, "S3 writes");
@@ -147,11 +152,13 @@ impl<'a> Client<'a> {
         let (_claimed, id, s3) = (self.claim(self.place, key)?, self.run.recorder.write_id(), self.gateway.door.operations());
         let (bucket, file) = (self.bucket.clone(), self.new_file(vec![id; cells].into()));
         self.run.model.borrow_mut().written[site_of(self.place)] += (cells * CELL + 16384) as u64;
+
         let put = async {
             if !in_parts || cells < 2 {
                 let input = PutObjectInput { bucket, key: key.into(), body: body(id, 0..cells), ..Default::default() };
                 return Ok(s3.put_object(request(input)).await?.output.version_id);
             }
+
             self.run.model.borrow_mut().fragmented.insert(file, (cells * CELL) as u64);
             let input = CreateMultipartUploadInput { bucket: bucket.clone(), key: key.into(), ..Default::default() };
             let (upload_id, mut parts) =
@@ -162,10 +169,12 @@ impl<'a> Client<'a> {
                 let e_tag = s3.upload_part(request(input)).await?.output.e_tag;
                 parts.push(CompletedPart { part_number: Some(part_number), e_tag, ..Default::default() });
             }
+
             let multipart_upload = Some(CompletedMultipartUpload { parts: Some(parts) });
             let input = CompleteMultipartUploadInput { bucket, key: key.into(), upload_id, multipart_upload, ..Default::default() };
             Ok(s3.complete_multipart_upload(request(input)).await?.output.version_id)
         };
+
         self.run.model.borrow_mut().unreferenced += (cells * CELL) as u64;
         self.rebind(key, vec![Some(file)], put).await?;
         self.run.model.borrow_mut().unreferenced -= (cells * CELL) as u64;
@@ -209,12 +218,15 @@ pub async fn download(run: &Run, step: &Values) -> Result<(), Broken> {
                 reply => reply.map(|reply| reply.output).map_err(|error| client.fail(&error)),
             }
         };
+
         let prompt = open().await?;
         let expected = client.call(receive(prompt.body)).await.map_err(|error| client.fail(&error))?;
         let slow = open().await?;
+
         drop(claimed);
         tokio::time::sleep(Duration::from_secs(step.get("seconds"))).await;
         let is_tree = !run.model.borrow_mut().bucket(client.place).is_flat;
+
         match client.call(receive(slow.body)).await {
             Ok(bytes) if slow.e_tag == prompt.e_tag && bytes != expected => {
                 return Err(Stop::Broken(("Kept", format!("a slow download of {key} has other bytes than its ETag"))));
@@ -269,17 +281,20 @@ pub async fn copy(run: &Run, step: &Values) -> Result<(), Broken> {
         let bucket = run.primary_name(source).filter(|_| site_of(source) == site_of(client.place)).ok_or(Stop::Skipped)?;
         let _gate = run.gates[source].try_read().map_err(|_| Stop::Skipped)?;
         let _claimed = (client.claim(source, &from)?, client.claim(client.place, &to)?);
+
         let contents = || {
             let (doubts, model) = (run.suspicions(), &mut *run.model.borrow_mut());
             let file = model.tree(source).target(&from, &doubts)??;
             model.tree(source).files[&file].contents(&doubts.lost)
         };
         let cells = contents().ok_or(Stop::Skipped)?;
+
         run.model.borrow_mut().written[site_of(source)] += (cells.len() * CELL + 8192) as u64;
         let copy_source =
             CopySource::Bucket { bucket: String::from_utf8_lossy(&bucket).into(), key: from.as_str().into(), version_id: None };
         let input =
             CopyObjectInput::builder().bucket(client.bucket.clone()).key(to.clone()).copy_source(copy_source).build().expect("it is whole");
+
         let copy = async {
             let copied = client.gateway.door.operations().copy_object(request(input)).await;
             // The source may have lost writes or expired meanwhile.
@@ -290,6 +305,7 @@ pub async fn copy(run: &Run, step: &Values) -> Result<(), Broken> {
                 copied => copied.map(|reply| reply.output.version_id.filter(|_| is_sure)),
             }
         };
+
         client.rebind(&to, vec![Some(client.new_file(cells))], copy).await?;
         run.effect(client.place, Feature::Copies);
         Ok(())
@@ -347,8 +363,10 @@ pub async fn change_version(run: &Run, step: &Values) -> Result<(), Broken> {
         }
         let (id, before) = versions.iter().nth(step.rng().below(versions.len().max(1) as u64) as usize).ok_or(Stop::Skipped)?;
         let _claimed = client.claim(client.place, &id.0)?;
+
         let edit = |edit: &dyn Fn(&mut Version)| run.model.borrow_mut().tree(client.place).versions.get_mut(id).map(edit);
         let (s3, bucket, key, version_id) = (client.gateway.door.operations(), client.bucket.clone(), id.0.clone(), Some(id.1.clone()));
+
         match step.get("how") {
             2 => {
                 let is_held = before.is_held != Some(true);
@@ -414,16 +432,19 @@ pub async fn expire(run: &Run, step: &Values) -> Result<(), Broken> {
             transitions: None,
             noncurrent_version_transitions: None,
         };
+
         let age_ns = step.get("days") * run.site(0).setup.day.as_nanos() as u64;
         run.with(|model, _| {
             model.tree(client.place).expiry_ns = Some(model.tree(client.place).expiry_ns.map_or(age_ns, |old| old.min(age_ns)))
         });
+
         let lifecycle_configuration = Some(BucketLifecycleConfiguration { rules: vec![rule] });
         let input = PutBucketLifecycleConfigurationInput { bucket: client.bucket.clone(), lifecycle_configuration, ..Default::default() };
         client
             .call(client.gateway.door.operations().put_bucket_lifecycle_configuration(request(input)))
             .await
             .map_err(|error| client.fail(&error))?;
+
         run.effect(client.place, Feature::Lifecycle);
         Ok(())
     })

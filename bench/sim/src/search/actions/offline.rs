@@ -48,12 +48,14 @@ pub async fn all(run: &Run, step: &Values) -> Result<(), Broken> {
     if disks.is_empty() || !site.hurt.borrow().is_empty() {
         return Ok(());
     }
+
     let first = step.index("disk") % disks.len();
     disks.rotate_left(first);
     join_all(disks.iter().map(|disk| close(run, disk, PATIENCE))).await;
     for disk in &disks {
         close(run, disk, PATIENCE).await;
     }
+
     let unreadable = async || {
         let facts = Facts::gather(site).await?;
         let stripe = facts.stripes.iter().find(|stripe| facts.tolerance(stripe, None).is_none())?;
@@ -61,6 +63,7 @@ pub async fn all(run: &Run, step: &Values) -> Result<(), Broken> {
     };
     // The facts are no snapshot, so they can lack a stripe that was written a moment ago.
     properties::truthful::eventually(RETRY_AFTER, unreadable).await.map_err(|why| ("Kept", why))?;
+
     properties::truthful::inspect(run, step).await?;
     for disk in &disks {
         reopen(run, disk).await?;

@@ -57,10 +57,12 @@ impl<'a> Home<'a> {
             model.written[site_of(self.user.place)] += u64::from(pieces + 2) * PIECE_BYTES;
             model.unreferenced += u64::from(pieces) * PIECE_BYTES;
         });
+
         let open = OpenFlags { flags: libc::O_WRONLY | libc::O_CREAT, kill_suidgid: false };
         let created = self.call("create", vfs.create(self.owner, CreateArgs { parent, name: name(entry), mode, open })).await?;
         let node = created.entry.attr.node;
         let handle = created.open.handle;
+
         let write = async {
             let mut count = 0;
             while count < pieces {
@@ -74,6 +76,7 @@ impl<'a> Home<'a> {
             vfs.fsync(handle, false).await.map(|()| count)
         };
         let written = self.call("write", write).await;
+
         vfs.release(handle);
         vfs.forget(&[(node, 1)]);
         written
@@ -136,13 +139,16 @@ pub async fn exceed_quota(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
         let has_versions = surely_keeps_versions(run, user.place);
         let bucket = run.primary_name(user.place).ok_or(Stop::Skipped)?;
+
         let home = Home::create(user).await?;
         user.sync_names().await?;
+
         let pieces = step.get("pieces") as u32;
         let limit = Some(u64::from(pieces + 1) * PIECE_BYTES);
         let set =
             run.command(site_of(user.place), async |leader| leader.service.set_quota(&bucket, name(&home.path), limit, None).await).await?;
         home.require(set == Ok(true), "Live", &format!("no quota can be set: {set:?}"))?;
+
         let admitted = home.write(home.node, "whole", 0o644, 1).await? + home.write(home.node, "cut", 0o644, pieces + 1).await?;
         if admitted <= pieces && run.model.borrow().buckets[&user.place].has_quota {
             return Err(Stop::Skipped);
@@ -150,6 +156,7 @@ pub async fn exceed_quota(run: &Run, step: &Values) -> Result<(), Broken> {
         home.require(admitted == pieces + 1, "Told", &format!("a quota of {} pieces has admitted {admitted}", pieces + 1))?;
         run.count("quotas reached");
         run.effect(user.place, Feature::Quotas);
+
         if has_versions {
             sleep(FINISH_TIME_MAX).await;
             let entries = versions::list(run, user.place, &home.path).await?;
@@ -171,14 +178,17 @@ pub async fn undo(run: &Run, step: &Values) -> Result<(), Broken> {
         if !surely_keeps_versions(run, user.place) || run.model.borrow().buckets[&user.place].has_quota {
             return Err(Stop::Skipped);
         }
+
         let mut rng = step.rng();
         let directory_mode = [0o700, 0o750, 0o755][rng.below(3) as usize];
         let file_mode = [0o600, 0o640, 0o644][rng.below(3) as usize];
+
         let home = Home::create(user).await?;
         let directory = home.mkdir("d", directory_mode).await?;
         for entry in ["earlier", "later"] {
             home.write(directory, entry, file_mode, 1).await?;
         }
+
         for entry in ["earlier", "later"] {
             // This also exceeds the pause that separates two deletions.
             sleep(FINISH_TIME_MAX).await;
@@ -188,13 +198,16 @@ pub async fn undo(run: &Run, step: &Values) -> Result<(), Broken> {
         if step.is("remake") {
             home.mkdir("d", 0o755).await?;
         }
+
         home.restore_last(STRANGER, true).await?;
         home.require_of_versions(!home.has("later").await?, "Kept", "a stranger has restored a file")?;
+
         home.restore_last(OWNER, step.is("overwrite")).await?;
         home.require_of_versions(!home.has("earlier").await?, "Kept", "--last has undone an earlier deletion")?;
         let returns = !step.is("remake") || step.is("overwrite") || directory_mode == 0o755;
         let why = if returns { "--last has not restored the file" } else { "a file has returned into a more open directory" };
         home.require_of_versions(home.has("later").await? == returns, "Kept", why)?;
+
         if returns {
             let mut node = home.node;
             for (entry, mode) in [("d", directory_mode), ("later", file_mode)] {
@@ -206,6 +219,7 @@ pub async fn undo(run: &Run, step: &Values) -> Result<(), Broken> {
             let cells = home.call("read", kept::read(user.vfs(), node)).await??;
             home.require_of_versions(*cells == [home.id; PIECE_CELLS as usize], "Kept", "the restored file has other bytes")?;
         }
+
         run.count("restores by users judged");
         Ok(())
     })

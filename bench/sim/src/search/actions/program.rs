@@ -51,11 +51,13 @@ impl Drop for Thread<'_> {
 pub async fn run(run: &Run, step: &Values, bytes_max: u64, work: impl AsyncFn(&mut Thread<'_>) -> Done) -> Result<(), Broken> {
     on_mount(run, step, async |first| {
         let _claimed = claim_ballast(first)?;
+
         let (file, node, handle) = create_ballast(first).await?;
         let synced = first.call(first.vfs().fsync(handle, false)).await;
         first.vfs().release(handle);
         first.vfs().forget(&[(node, 1)]);
         synced.map_err(|error| first.fail("fsync", error))?;
+
         let mut users = Vec::new();
         for slot in 0..step.index("mounts").min(MOUNTS) {
             let Some(user) = run.user(step.index("mount") + slot).await.filter(|user| user.place == first.place) else { continue };
@@ -64,18 +66,22 @@ pub async fn run(run: &Run, step: &Values, bytes_max: u64, work: impl AsyncFn(&m
             users.push((user, author, dropped));
         }
         let program = Program { name: file, users, has_failed: false.into() };
+
         run.with(|model, _| {
             model.last_file += 1;
             model.fragmented.insert(model.last_file, bytes_max);
         });
+
         let thread = async |user: &User<'_>, number: usize| {
             let parent = user.parent("ballast/").await?.0;
             let node = user.call(find(user.vfs(), parent, &program.name)).await.map_err(|error| user.fail("lookup", error))?;
             let rng = Rng::new(step.get("seed") << 8 | number as u64);
             work(&mut Thread { program: &program, step, number, user, node: node.ok_or(Stop::Skipped)?, handle: None, rng }).await
         };
+
         let threads = program.users.iter().cycle().take(step.index("count")).enumerate();
         try_join_all(threads.map(|(number, (user, ..))| user.perform(thread(user, number)))).await?;
+
         let parent = first.parent("ballast/").await?.0;
         first.call(first.vfs().unlink(parent, name(&program.name))).await.map_err(|error| first.fail("unlink", error))
     })

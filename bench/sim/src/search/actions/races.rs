@@ -33,6 +33,7 @@ pub async fn race(run: &Run, step: &Values) -> Result<(), Broken> {
     let (races, mut rng, calls) = (&run.races, step.rng(), step.get("calls"));
     let Some(_running) = races.running.try_lock().ok().filter(|_| races.count.get() < RACES_PER_LIFE) else { return Ok(()) };
     races.count.set(races.count.get() + 1);
+
     let mut users = Vec::new();
     for slot in 0..MOUNTS - 1 {
         if run.clients.running(slot).is_some_and(|mount| mount.place != HOME) {
@@ -47,6 +48,7 @@ pub async fn race(run: &Run, step: &Values) -> Result<(), Broken> {
             users.push((user, rng.next_u64()));
         }
     }
+
     let mounts = users.iter().map(|(user, seed)| {
         let (mount, recorder) = (&user.mount, run.recorder.with_power(user.mount.access.power.clone()));
         mount.access.power.during(async move {
@@ -54,6 +56,7 @@ pub async fn race(run: &Run, step: &Values) -> Result<(), Broken> {
             if step.is("contend") { client.contend(5 * calls).await } else { client.run(calls).await }
         })
     });
+
     let gateway = async {
         let (number, setup) = (run.clients.new_number(), &run.site(0).setup);
         let (_gate, (access, _)) = (run.gates[HOME].try_read().ok()?, run.connect(0, number).await.filter(|_| !users.is_empty())?);
@@ -70,10 +73,12 @@ pub async fn race(run: &Run, step: &Values) -> Result<(), Broken> {
         access.end();
         Some(())
     };
+
     // Each call writes at most 300 KiB, and may leave a file that compaction copies.
     let bytes_max = 15 * calls * (150 << 10);
     run.model.borrow_mut().written[0] += bytes_max;
     join(join_all(mounts), Box::pin(gateway)).await;
+
     // The history lacks the uploads that broke off.
     let needed = 2 * run.recorder.written_bytes() + calls * (300 << 10);
     run.space[0].unneeded.update(|bytes| bytes + bytes_max.saturating_sub(needed));
@@ -87,11 +92,13 @@ pub async fn judge(run: &Run, auditor: &Vfs, is_synced: bool) -> Result<(), Brok
     if races.count.take() == 0 && races.begin.borrow().names.is_empty() && !races.is_replaced.get() {
         return Ok(());
     }
+
     let (found, events) = (clients::look(auditor).await?, run.recorder.take());
     let is_lost = |(mount, ended): &(Rc<Mount>, u64)| {
         mount.access.power.is_off() && !mount.is_shut_down.get() || mount.vfs.sessions_ended() > *ended || mount.has_failed_sync.get()
     };
     let evicted = races.mounts.take().into_iter().filter(is_lost).map(|(mount, _)| mount.number).collect();
+
     let io_error = Answer::Unsure(Error::Io.to_string());
     for event in events.iter().filter(|event| event.answer() == Some(&io_error)) {
         let reports = match event.op {
@@ -106,6 +113,7 @@ pub async fn judge(run: &Run, auditor: &Vfs, is_synced: bool) -> Result<(), Brok
             &format!("{:?} fails with EIO", event.op),
         )?;
     }
+
     let life = Life { begin: races.begin.replace(found.clone()), events, end: if is_synced { End::Stopped } else { End::Killed }, evicted };
     if races.is_replaced.take() { Ok(()) } else { checkers::judge(&life, &found) }
 }

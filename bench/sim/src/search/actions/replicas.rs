@@ -80,6 +80,7 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
     let (site, shown) = (site_of(place), async || {
         Ok::<_, Broken>(run.query(site_of(place), |service| shown_point(service, &bucket)).await?.ok().flatten())
     });
+
     let change = match step.get("how") {
         2 => ReplicationChange::RequestVerification { is_deep: step.get("seed").is_multiple_of(2) },
         3 => {
@@ -93,6 +94,7 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
     let Ok(asked) = run.command(site, async |leader| leader.service.change_replica(&bucket, |_| change.clone()).await).await? else {
         return Ok(());
     };
+
     let now = || run.site(site).background()?.service.replica_status(&bucket).ok();
     let ended = poll(ROUND_WAIT, || {
         now().filter(|status| status.failure.is_some() || !status.replica.has_request() && status.replica.verifying.is_none())
@@ -100,10 +102,12 @@ pub async fn sync(run: &Run, step: &Values) -> Result<(), Broken> {
     .await;
     run.note(format_args!("the replica has {:?}", ended.as_ref().map(|status| (&status.failure, &status.held, status.replica.rounds))));
     let Some(ended) = ended.filter(|status| status.failure.is_none()) else { return Ok(()) };
+
     if let Some(verified) = ended.replica.verified.filter(|verified| verified.differences > 0) {
         return Err(("Kept", format!("the replica differs from its source: {:?}", verified.examples)));
     }
     [place, twin_of(place)].into_iter().for_each(|place| run.effect(place, Feature::Replicas));
+
     let (Some(before), Some(after)) = (before, shown().await?) else { return Ok(()) };
     if ended.replica.rounds != asked.replica.rounds + 1 {
         return Ok(());
@@ -146,10 +150,12 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
     let _operator = run.operator.lock().await;
     let Some((place, bucket)) = with_role(run, step.index("place"), true) else { return Ok(()) };
     let (site, _gate, failures) = (site_of(place), run.gates[place].write().await, run.sources.failures.get());
+
     let points =
         run.query(site, |service| service.bucket(&bucket).and_then(|b| service.read(|kv| replication::newest_points(kv, b.id, 2)))).await?;
     let earlier = points.unwrap_or_default().get(1).filter(|_| step.is("earlier")).map(|point| point.snapshot.name.clone());
     let (is_forced, was_calm) = (step.is("force") || earlier.is_some(), run.is_calm());
+
     let promote = async |leader: &holdfast_fs_node::Background| {
         if !is_forced {
             leader.service.check_promotion(&bucket).await?;
@@ -158,6 +164,7 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
         leader.service.promote(&bucket, earlier.as_ref(), if step.get("seed").is_multiple_of(2) { Some(&keep) } else { None }).await
     };
     let promoted = run.command(site, promote).await?;
+
     let Some(status) = status(run, place, &bucket).await?.filter(|status| status.replica.is_promoted) else { return Ok(()) };
     let point = run.query(site, |service| service.read(|kv| replication::point(kv, status.replica.bucket, status.replica.base))).await?;
     // A promotion that locks have turned into a restore shows a mixture.
@@ -179,6 +186,7 @@ pub async fn promote(run: &Run, step: &Values) -> Result<(), Broken> {
         model.bucket(twin_of(place)).has_authority = false;
         model.note_promotion(place, run.recorder.last_write_id(), doubts);
     });
+
     run.note(format_args!("place {place} is promoted"));
     run.count("replicas promoted");
     Ok(())
@@ -189,6 +197,7 @@ pub async fn demote(run: &Run, step: &Values) -> Result<(), Broken> {
     let Some((place, bucket)) = with_role(run, step.index("place"), false).filter(|(place, _)| *place != HOME) else { return Ok(()) };
     let (site, _gate, config) = (site_of(place), run.exclusive(place, true).await?, config(twin_of(place), step.is("slow")));
     run.stop_gateway(site).await;
+
     let demote = async |leader: &holdfast_fs_node::Background| {
         let service = &leader.service;
         service.source_shape(&config).await?;
@@ -202,12 +211,15 @@ pub async fn demote(run: &Run, step: &Values) -> Result<(), Broken> {
         let (id, number) = (service.bucket(&bucket)?.id, service.snapshots(&bucket)?.iter().find(|s| s.name == snapshot).map(|s| s.number));
         service.read(|kv| replication::point(kv, id, number.unwrap_or(0)))?.ok_or(MetaError::NotFound)
     };
+
     let demoted = run.command(site, demote).await?;
     if status(run, place, &bucket).await?.is_none_or(|status| status.replica.is_promoted) {
         return Ok(());
     }
+
     run.note(format_args!("place {place} is demoted"));
     run.count("buckets demoted");
+
     run.with(|model, doubts| {
         let (now, is_twin_primary) = (model.tick(), !model.bucket(twin_of(place)).is_replica);
         let own = model.bucket(place);
@@ -218,6 +230,7 @@ pub async fn demote(run: &Run, step: &Values) -> Result<(), Broken> {
         if is_twin_primary {
             (model.bucket(place).has_authority, model.bucket(twin_of(place)).has_authority) = (false, !is_later);
         }
+
         model.has_received[site] = true;
         model.points.extend(demoted.map(|point| ((point.id.0, point.id.1), Tree { expiry_ns: None, ..tree })));
         match is_later && is_twin_primary && !step.is("force") {

@@ -50,17 +50,20 @@ pub async fn quota(run: &Run, step: &Values) -> Result<(), Broken> {
 pub async fn code(run: &Run, step: &Values) -> Result<(), Broken> {
     let (_operator, place) = (run.operator.lock().await, step.index("place"));
     let (site, Some(bucket)) = (run.site(site_of(place)), run.bucket_name(place)) else { return Ok(()) };
+
     let (first, disks) =
         (site.setup.code, site.disks().iter().filter(|disk| !disk.state.as_ref().is_some_and(|state| state.draining())).count());
     let has_room = |code: &Code| !run.is_small(site_of(place)) || code.n() * usize::from(first.k) <= first.n() * usize::from(code.k);
     let fits = |code: &Code| code.n() <= disks && has_room(code) && usize::from(code.m) >= site.hurt.borrow().len();
     let choices = Vec::from_iter(CODES.into_iter().filter(fits));
     let Some(code) = choices.get(step.rng().below(choices.len().max(1) as u64) as usize).copied() else { return Ok(()) };
+
     site.codes.borrow_mut().push(code);
     // Until the data has the new code, a failed host may take more than either code survives.
     if !site.is_whole.get() {
         run.excuse_site(site, "the code changes during an outage");
     }
+
     let change = async |leader: &holdfast_fs_node::Background| {
         propose(&leader.service, Command::ChangeCodes(CodeChange::Bucket(leader.service.bucket(&bucket)?.id, code))).await?;
         leader.repair.look_at_all();
@@ -69,6 +72,7 @@ pub async fn code(run: &Run, step: &Values) -> Result<(), Broken> {
         }
         Ok(())
     };
+
     if run.command(site_of(place), change).await?.is_ok() {
         run.note(format_args!("place {place} has the code {code}"));
         run.effect(place, Feature::Codes);
@@ -82,6 +86,7 @@ pub async fn configure(run: &Run, step: &Values) -> Result<(), Broken> {
     let (disks, class) = (site.disks(), [None, Some(DeviceClass::Hdd), Some(DeviceClass::Ssd)][rng.below(3) as usize]);
     let Some(disk) = disks.get(rng.below(disks.len().max(1) as u64) as usize) else { return Ok(()) };
     let key = Box::new(StoredKey { key: AccessKey { id: format!("KEY{}", rng.below(3)), ..AccessKey::default() }, ..StoredKey::default() });
+
     let map_change = match step.get("what") {
         0 => Some(Change::SetRebuildAfter(Duration::from_secs(2 + rng.below(20)))),
         1 => site.world().map(|world| Change::SetMaintenance(world.node_id(disk.host), Duration::from_secs(30))),
@@ -93,6 +98,7 @@ pub async fn configure(run: &Run, step: &Values) -> Result<(), Broken> {
         run.note(format_args!("{changed:?}"));
         return Ok(());
     }
+
     let configure = async |leader: &holdfast_fs_node::Background| {
         let commands = match step.get("what") {
             3 => vec![Command::SetRepairShare(10 + step.get("seed") as u8 % 80)],
@@ -124,6 +130,7 @@ pub async fn configure(run: &Run, step: &Values) -> Result<(), Broken> {
         }
         Ok(())
     };
+
     if run.command(site_of(place), configure).await?.is_ok() {
         run.effect_at(site_of(place), Feature::Operating);
     }

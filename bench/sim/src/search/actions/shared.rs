@@ -47,6 +47,7 @@ async fn call_once(user: &User<'_>, slot: usize, file: usize, call: u64, rng: &m
     let (open, _claimed) = kept(user, file).await?;
     // Each mount has its own blocks, so that it can claim them.
     let own = (rng.below(4) as usize * MOUNTS + slot) * PAGE_CELLS;
+
     match call {
         0..7 => user.write(&open, own, PAGE_CELLS, 0).await?,
         7 => user.write(&open, rng.below(90) as usize, 1 + rng.below(20) as usize, libc::O_DIRECT).await?,
@@ -71,6 +72,7 @@ async fn call_once(user: &User<'_>, slot: usize, file: usize, call: u64, rng: &m
             user.close(&open).await?;
         }
     }
+
     if user.vfs().metrics().vfs_claimed_ranges.get() > 0 {
         user.run.effect(user.place, Feature::SharedWrites);
     }

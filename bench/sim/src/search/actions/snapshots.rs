@@ -45,17 +45,20 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
     let (_operator, place, snapshot) = (run.operator.lock().await, step.index("place"), snapshot_name(step.get("name")));
     let Some(bucket) = run.primary_name(place) else { return Ok(()) };
     let Some(from) = run.model.borrow_mut().bucket(place).snapshots.get(&snapshot).cloned() else { return Ok(()) };
+
     let is_flat = run.model.borrow_mut().bucket(place).is_flat;
     let (path, prefix) = match (step.is("part") && !is_flat, place == HOME) {
         (true, _) => ("m/a", "m/a/"),
         (_, true) => ("m", "m/"),
         _ => ("", "m/"),
     };
+
     let (_gate, now_ns) = (run.exclusive(place, false).await?, run.clock.now_ns());
     let restored = run
         .command(site_of(place), async |leader| leader.service.restore_snapshot(&bucket, snapshot.as_bytes(), &name(path)).await?.outcome)
         .await?;
     let is_sure = restored.is_ok_and(|counts| counts.skipped == 0);
+
     run.with(|model, doubts| {
         let (now, mut ids) = (model.tick(), model.last_file);
         let bucket = model.bucket(place);
@@ -63,6 +66,7 @@ pub async fn restore(run: &Run, step: &Values) -> Result<(), Broken> {
         bucket.tree.versions.values_mut().for_each(|version| _ = version.superseded_ns.get_or_insert(now_ns));
         (model.last_file, model.freezes) = (ids, model.freezes + 1);
     });
+
     if is_sure {
         run.count("snapshots restored");
         super::owner_quotas::witness(run, place, "restores");

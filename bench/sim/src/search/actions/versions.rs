@@ -77,9 +77,11 @@ pub async fn note_finished(run: &Run, place: Place) -> Result<(), Broken> {
     if !surely_keeps_versions(run, place) {
         return Ok(());
     }
+
     let gateway = run.gateway(site_of(place)).await.ok_or_else(|| stuck("no gateway starts"))?;
     let bucket = run.model.borrow().buckets[&place].name.clone();
     let begun = Instant::now();
+
     for key in (0..PATHS).map(path).chain(["m/k0/1".into(), "m/c/1".into()]) {
         loop {
             let asked_ns = run.clock.now_ns();
@@ -98,6 +100,7 @@ pub async fn note_finished(run: &Run, place: Place) -> Result<(), Broken> {
             }
         }
     }
+
     await_finished(run, site_of(place)).await
 }
 
@@ -165,12 +168,14 @@ pub async fn purge(run: &Run, step: &Values) -> Result<(), Broken> {
 async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
     let Some(top) = find(vfs, ROOT, "m").await? else { return Ok(()) };
     let files = kept::list(vfs).await?;
+
     let directory = |parent, entry: &str| MknodArgs { parent, name: name(entry), kind: Kind::Dir, mode: 0o755, rdev: 0 };
     let attics = match find(vfs, ROOT, "attic").await? {
         Some(node) => node,
         None => vfs.mknod(CALLER, directory(ROOT, "attic")).await?.attr.node,
     };
     let attic = vfs.mknod(CALLER, directory(attics, &run.clients.new_number().to_string())).await?.attr.node;
+
     for directory in ["a", "b", "c", "k0"] {
         let Some(parent) = find(vfs, top, directory).await? else { continue };
         let fate = rng.below(3);
@@ -179,6 +184,7 @@ async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
             let _ =
                 vfs.rename(RenameArgs { parent: top, name: name(directory), new_parent: attic, new_name: name(directory), flags: 0 }).await;
         }
+
         for (entry, node) in files.iter().filter_map(|(path, node)| Some((path.strip_prefix(&format!("m/{directory}/"))?, *node))) {
             if rng.coin() {
                 let flags = libc::O_RDWR | if rng.coin() { libc::O_TRUNC } else { 0 };
@@ -188,6 +194,7 @@ async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
                 let _ = vfs.write(buffered(node, handle, 0, data)).await;
                 vfs.release(handle);
             }
+
             let moved =
                 RenameArgs { parent, name: name(entry), new_parent: attic, new_name: name(&format!("{directory}-{entry}")), flags: 0 };
             if rng.below(3) == 0 && vfs.rename(moved).await.is_ok() {
@@ -197,6 +204,7 @@ async fn vandalise(run: &Run, vfs: &Vfs, rng: &mut Rng) -> Result<(), Error> {
                 vfs.unlink(parent, name(entry)).await?;
             }
         }
+
         if fate == 1 {
             vfs.rmdir(top, name(directory)).await?;
         }
@@ -226,18 +234,22 @@ pub async fn undelete(run: &Run, step: &Values) -> Result<(), Broken> {
     }
     properties::settle(run, false).await?;
     let Some(bucket) = run.primary_name(place).filter(|_| surely_keeps_versions(run, place)) else { return Ok(()) };
+
     sleep(MARGIN).await;
     let at = run.clock.wall_ns() as i64;
     sleep(MARGIN).await;
+
     let access = run.connect_surely(0).await?;
     let vfs = kept::mount(run, &access, bucket.clone(), None).await?;
     let damaged = vandalise(run, &vfs, &mut step.rng()).await.and(vfs.shutdown().await);
     run.note(format_args!("the damage has ended with {damaged:?}"));
     access.end();
+
     if step.is("restart") && run.has_faults {
         faults::power_cut(run, &Values(vec![("host", 4), ("seed", step.get("seed"))])).await?;
         properties::live::restore_service(run, run.site(0)).await?;
     }
+
     let restore = async |leader: &holdfast_fs_node::Background| {
         let how = VersionRestore { target: RestoreTarget::At(at), overwrites: true, is_dry_run: false };
         let mut query = HistoryQuery { bucket: leader.service.bucket(&bucket)?.id, path: b"m", cursor: Default::default(), user: None };
@@ -248,6 +260,7 @@ pub async fn undelete(run: &Run, step: &Values) -> Result<(), Broken> {
     };
     run.command(0, restore).await?.map_err(|error| ("Kept", format!("the versions cannot be restored: {error}")))?;
     run.count("trees undeleted");
+
     let access = run.connect_surely(0).await?;
     let vfs = kept::mount(run, &access, bucket, None).await?;
     empty_attic(&vfs).await.and(vfs.shutdown().await).map_err(stuck)?;

@@ -81,6 +81,7 @@ async fn walk_tree(user: &User<'_>, files: &[(String, String)], how: u64) -> Don
 async fn check_listing(user: &User<'_>, dir: NodeId, prefix: &str, paths: &[String]) -> Done {
     let claimed = Vec::from_iter(paths.iter().filter_map(|path| Some((path, user.claim_name(path).ok()?, user.target(path).ok()?))));
     let sessions_ended = user.vfs().sessions_ended();
+
     let mut names = Vec::new();
     let mut after = 0;
     loop {
@@ -97,6 +98,7 @@ async fn check_listing(user: &User<'_>, dir: NodeId, prefix: &str, paths: &[Stri
         after = *last;
         names.extend(page.into_iter().map(|(_, name)| format!("{prefix}{name}")));
     }
+
     // A DELETE or a lost session may have replaced the directory.
     if user.parent(prefix).await?.0 != dir || user.vfs().sessions_ended() != sessions_ended {
         return Err(Stop::Skipped);

@@ -40,13 +40,16 @@ impl Plan {
             ("lease", 5),
             ("node_parity", u64::from(hosts > 1) * node_parity(seed)),
         ]);
+
         let mut generator = Generator { rng, focus: [0; 3], is_small: true };
         let mut steps = Vec::new();
+
         if generator.rng.below(4) == 0 {
             let mut versioning = generator.named("versioning");
             versioning.values = Values(vec![("tree", 1)]);
             steps.push(versioning);
         }
+
         for _ in 0..EPISODES {
             steps.extend(generator.episode());
         }
@@ -60,15 +63,18 @@ impl Generator {
         let is_on = |action: &Action| features.contains(&action.feature) && action.mode == Mode::Call && !LEFT_OUT.contains(&action.name);
         let weight = |action: &Action| if action.feature == Feature::Files { action.weight } else { 2 * action.weight };
         let weights = Vec::from_iter(ACTIONS.iter().map(|action| if is_on(action) { weight(action) } else { 0 }));
+
         let files = [0, pick(&mut self.rng, &[1, 3])];
         let first = self.rng.below(MOUNTS as u64);
         let mounts = [first, first, (first + 1) % MOUNTS as u64];
+
         let mut steps = if self.rng.coin() { self.behind_the_queue(&files, first) } else { Vec::new() };
         for _ in 0..4 + self.rng.below(6) {
             let mut step = self.weighted(&weights);
             self.confine(&mut step, &files, &mounts);
             steps.push(step);
         }
+
         // A later place comes first, so that an insertion moves none of the others.
         let mut places = Vec::from_iter((0..1 + self.rng.below(3)).map(|_| self.rng.below(steps.len() as u64 - 1) as usize));
         places.sort_unstable();
@@ -76,15 +82,18 @@ impl Generator {
             if self.rng.below(4) > 0 {
                 self.add_intruder(&mut steps, place);
             }
+
             let is_gateway = steps[place].action.feature == Feature::Objects;
             let name = if self.rng.below(12) == 0 { "strike-in-call" } else { "hold" };
             let mut pause = self.named(name);
             pause.values.set("mount", if is_gateway { MOUNTS as u64 } else { steps[place].values.get("mount") });
             pause.values.set("pause", 0);
+
             steps[place].values.set("overlap", 1);
             steps[place + 1].values.set("pause", pick(&mut self.rng, &[1, 10, 30]));
             steps.insert(place, pause);
         }
+
         if self.rng.below(5) == 0 {
             self.add_shortage(&mut steps, first);
         }

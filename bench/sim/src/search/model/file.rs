@@ -181,6 +181,7 @@ impl File {
         if self.changes.is_empty() && *self.base == *seen {
             return Ok(());
         }
+
         let certain = Vec::from_iter(self.changes.iter().map(|change| change.is_certain(lost)));
         let (least, most) = self.sizes(lost);
         if !(least..=most).contains(&seen.len()) {
@@ -188,6 +189,7 @@ impl File {
             let why = format!("it has {} cells, not {least} to {most}; {}", seen.len(), newest.map(Change::describe).unwrap_or_default());
             return Err((newest.map_or("Kept", Change::promise), why));
         }
+
         'cells: for (n, id) in seen.iter().enumerate() {
             let mut hiding = None;
             for (change, is_certain) in self.changes.iter().zip(&certain).rev() {
@@ -197,6 +199,7 @@ impl File {
                 }
                 hiding = hiding.or(is_certain.then_some((change, value)));
             }
+
             let base = self.base.get(n).copied().unwrap_or(0);
             match hiding {
                 Some((change, value)) => {

@@ -187,7 +187,9 @@ impl Tree {
                 }
             }
         }
+
         order.check()?;
+
         let (old, mut by_inode) = (std::mem::take(&mut self.names), BTreeMap::new());
         (self.files, self.is_unknown) = (BTreeMap::new(), false);
         for (path, (inode, cells)) in found {

@@ -59,11 +59,13 @@ pub async fn drop_history(run: &Run) -> Result<bool, Broken> {
         model.backups.clear();
         model.buckets.values_mut().for_each(|bucket| (bucket.snapshots, bucket.good_points) = Default::default());
     });
+
     versions::await_finished(run, 0).await?;
     for place in run.places().into_iter().filter(|place| site_of(*place) == 0 && !run.model.borrow().buckets[place].is_flat) {
         versions::purge_below(run, place, "").await?;
         run.model.borrow_mut().tree(place).versions.retain(|_, version| version.is_held != Some(false) || version.retained_ns > 0);
     }
+
     let drop = async |leader: &holdfast_fs_node::Background| {
         let (service, mut is_left) = (&leader.service, false);
         for hold in service.holds()? {
@@ -83,6 +85,7 @@ pub async fn drop_history(run: &Run) -> Result<bool, Broken> {
         }
         service.set_repacking_paused(false).await.map(|()| is_left)
     };
+
     run.command(0, drop).await?.map_err(stuck)
 }
 
@@ -101,10 +104,12 @@ pub fn scan_now_and_then(site: &Site, begun: Instant) {
 pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
     let (site, deadline) = (run.site(0), Instant::now() + SETTLE_TIME_MAX);
     bulk::remove_all_ballast(run).await?;
+
     let is_known = !has_history && run.model.borrow().buckets.iter().all(|(place, bucket)| site_of(*place) != 0 || !bucket.is_replica);
     let live = distinct_bytes(run, 0);
     // The reference state knows neither unfinished uploads nor the versions of failed requests.
     let most = FACTOR * live + run.model.borrow().unreferenced + SLACK_BYTES + 3 * facts::own_bytes(site);
+
     let begun = Instant::now();
     let check = async || {
         scan_now_and_then(site, begun);
@@ -118,7 +123,9 @@ pub async fn check_at_rest(run: &Run, has_history: bool) -> Result<(), Broken> {
             format!("at rest, the OSDs hold {stored} bytes for {live} distinct live bytes: {owners:?} of {buckets:?}; {stats:?}")
         })
     };
+
     eventually(SETTLE_TIME_MAX, check).await.map_err(|why| ("Bounded", why))?;
+
     loop {
         let service = site.leader().await?.service.clone();
         let before = copied_bytes(&service);
@@ -138,6 +145,7 @@ pub async fn check_empty(run: &Run) -> Result<(), Broken> {
     for (number, _) in run.sites() {
         run.stop_gateway(number).await;
     }
+
     for place in run.places().into_iter().filter(|place| site_of(*place) == 0) {
         let deadline = Instant::now() + Duration::from_secs(60);
         // The session of a dead mount, and a retention, end within this time.
@@ -150,6 +158,7 @@ pub async fn check_empty(run: &Run) -> Result<(), Broken> {
             sleep(Duration::from_secs(10)).await;
         }
     }
+
     let begun = Instant::now();
     let check = async || {
         let (stored, leader) = (facts::stored(site).await, site.background()?);
@@ -162,5 +171,6 @@ pub async fn check_empty(run: &Run) -> Result<(), Broken> {
         (is_excess || !left.is_empty())
             .then(|| format!("every bucket is deleted, and {} stripes remain: {left:?}; {:?}", stored.len(), leader.service.status().stats))
     };
+
     eventually(PATIENCE / 2, check).await.map_err(|why| ("Bounded", why))
 }

@@ -53,13 +53,16 @@ pub fn check_placements(run: &Run) -> Result<(), Broken> {
         let mut known = run.placements.0.borrow_mut();
         known.values_mut().flat_map(|(_, stripes)| stripes).filter(|stripe| **stripe == old).for_each(|stripe| *stripe = new.clone());
     }
+
     let Some(leader) = site.background().filter(|_| site.world().is_some()) else { return Ok(()) };
     if site.is_whole.get() || site.codes.borrow().len() > 1 || may_be_full(run, 0) {
         run.placements.clear();
         return Ok(());
     }
+
     let intact = site.disks().into_iter().filter(|disk| !site.hurt.borrow().contains(&(disk.host, disk.device)));
     let hosts: BTreeMap<OsdId, usize> = intact.map(|disk| (disk.osd, disk.host)).collect();
+
     let tolerance = |stripes: &Stripes| {
         let of = |stripe: &Arc<StripeMeta>| {
             let mut shards = vec![0; site.hosts()];
@@ -69,6 +72,7 @@ pub fn check_placements(run: &Run) -> Result<(), Broken> {
         };
         stripes.iter().map(of).min()
     };
+
     let (model, mut known) = (run.model.borrow(), run.placements.0.borrow_mut());
     let before = std::mem::take(&mut *known);
     for bucket in model.buckets.iter().filter(|(place, _)| site_of(**place) == 0).map(|(_, bucket)| bucket).take(3) {

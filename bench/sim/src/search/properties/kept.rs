@@ -178,12 +178,14 @@ async fn audit_history(run: &Run, access: &Access, place: Place) -> Result<(), B
     if !bucket.is_replica {
         check_versions(run, place, &bucket.tree).await?;
     }
+
     let listed = run.query(site_of(place), |service| service.snapshots(&name)).await?.map_err(stuck)?;
     if let Some(gone) =
         bucket.snapshots.keys().chain(&bucket.good_points).find(|wanted| listed.iter().all(|snapshot| snapshot.name != **wanted))
     {
         return Err(("Kept", format!("the snapshot {gone} is gone")));
     }
+
     if let Ok(status) = run.query(site_of(place), |service| service.replica_status(&name)).await?
         && bucket.is_replica
     {
@@ -195,12 +197,14 @@ async fn audit_history(run: &Run, access: &Access, place: Place) -> Result<(), B
             return Err(("Kept", format!("a round has destroyed most of the point {point}, which is not held")));
         }
     }
+
     // A snapshot of a flat bucket is read through its clones and restores.
     for (snapshot, tree) in bucket.snapshots.iter_mut().filter(|_| !bucket.is_flat) {
         run.note(format_args!("the audit reads the snapshot {snapshot} of place {place}"));
         let found = read_mounted(run, access, &name, Some(snapshot)).await;
         found.and_then(|found| judge(run, tree, &found)).map_err(about(format!("the snapshot {snapshot}")))?;
     }
+
     run.model.borrow_mut().bucket(place).snapshots = bucket.snapshots;
     Ok(())
 }

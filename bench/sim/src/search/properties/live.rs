@@ -106,6 +106,7 @@ async fn restart(run: &Run, site: &Site, host: usize) -> Result<(), Broken> {
 async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broken> {
     let number = run.number_of(site);
     run.note(format_args!("site {number} is not well: {reasons}"));
+
     let working = facts::working_disks(site);
     for disk in site.disks() {
         let _ = site.drain(disk.osd, false).await;
@@ -113,6 +114,7 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             restart(run, site, disk.host).await?;
         }
     }
+
     if let Some((world, (_, leader))) = site.world().and_then(|world| Some((world, world.leading()?))) {
         // Restored metadata may know nodes and OSDs that have left since the backup.
         let status = leader.manager.status();
@@ -120,6 +122,7 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             let _ = site.change_map(holdfast_fs_node::Change::RemoveNode(node.id)).await;
         }
     }
+
     // Nothing can be deleted from a bucket that is a replica on both sites, so a full site must grow.
     let lacks_primary = |place| site_of(place) == number && run.primary_name(place).is_none() && run.primary_name(twin_of(place)).is_none();
     let must_grow = reasons.contains("no room") && may_be_full(run, number) && run.places().into_iter().any(lacks_primary);
@@ -134,6 +137,7 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             run.note(format_args!("a further OSD: {added:?}"));
         }
     }
+
     super::harmless::check_holds(run).await?;
     if reasons.contains("hold") {
         run.model.borrow_mut().backups.retain(|_| number != 0);
@@ -145,6 +149,7 @@ async fn try_remedies(run: &Run, site: &Site, reasons: &str) -> Result<(), Broke
             let _ = run.command(number, async |leader| leader.service.change_hold(HoldChange::Release { id: hold.id }).await).await?;
         }
     }
+
     if may_be_full(run, number) {
         super::kept::audit_histories(run).await?;
         super::bounded::drop_history(run).await?;
@@ -169,12 +174,14 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
         if site.world().is_some_and(|world| (0..site.hosts()).any(|host| world.is_unconfirmed(host))) {
             confirm(run, site).await?;
         }
+
         let shown = site.status(0).await.ok_or_else(|| stuck("a host has stopped by itself"))?;
         let has_voters = site.world().is_none() || shown.tolerance.metadata.hosts > 0;
         let repair = site.leader().await?.repair.progress();
         if shown.is_ok && has_voters && repair.settled() && facts::working_disks(site).len() == site.disks().len() {
             break;
         }
+
         let reasons = format!("{:?}; {repair:?}", shown.reasons);
         if begun.elapsed() > HEAL_TIME_MAX {
             let lacking = facts::Facts::gather(site).await.and_then(|facts| facts.lacking());
@@ -182,12 +189,14 @@ pub async fn heal(run: &Run, site: &Site, is_thorough: bool) -> Result<(), Broke
             let osds = reports(run, number);
             return Err(("Live", format!("site {number} does not heal: {reasons}; up: {:?}; {lacking:?}; the OSDs: {osds:?}", shown.up)));
         }
+
         if remedied.elapsed() > REMEDY_WAIT {
             try_remedies(run, site, &reasons).await?;
             remedied = Instant::now();
         }
         sleep(POLL).await;
     }
+
     let (disks, renewed) = (site.disks(), site.renewed.take());
     site.hurt.borrow_mut().retain(|key| !renewed.contains(key) && disks.iter().any(|disk| (disk.host, disk.device) == *key));
     site.is_whole.set(true);
@@ -223,6 +232,7 @@ pub async fn check_rounds(run: &Run) -> Result<(), Broken> {
                 break;
             }
         }
+
         let has_cause = |why: &String| {
             (why.contains("space") || why == "this cluster is full") && may_be_full(run, site)
                 || why.contains("retention")

@@ -120,16 +120,19 @@ pub async fn check(run: &Run) -> Result<(), Broken> {
 
 async fn difference(run: &Run, site: usize, bucket: BucketId) -> Result<Option<String>, Broken> {
     catch_up(run, site, bucket).await?;
+
     let read = |service: &holdfast_meta_server::Service| {
         let lost = service.read(|kv| events::webhook(kv, WEBHOOK))?.map_or(0, |webhook| webhook.lost);
         Ok((service.read(|kv| list(kv, bucket))??, lost > 0 && run.consumers.may_trim.get() || service.event_status()?.is_held))
     };
     let Ok((listing, is_excused)) = run.query(site, read).await? else { return Ok(None) };
+
     let feeds = run.consumers.feeds.borrow();
     let Some(feed) = feeds.get(&(site, bucket)) else { return Ok(None) };
     if let Some(key) = first_difference(&feed.listing, &listing) {
         return Ok(Some(format!("the feed gives {:?} for {key:?}, and a listing {:?}", feed.listing.get(key), listing.get(key))));
     }
+
     if let Some((from, expected)) = feed.expected.as_ref().filter(|_| !is_excused) {
         let mut received =
             run.consumers.receivers[site].received.lock().get(&(bucket, feed.cursor.incarnation)).cloned().unwrap_or_default();
@@ -140,6 +143,7 @@ async fn difference(run: &Run, site: usize, bucket: BucketId) -> Result<Option<S
         }
         run.count("webhooks compared with their feeds");
     }
+
     run.count("feeds replayed");
     Ok(None)
 }

@@ -50,15 +50,18 @@ fn choose_cell(run: &Run, trees: &[Place], rng: &mut Rng) -> Option<(Bytes, Vec<
             files.extend(tree.names.keys().filter_map(with_cells).filter(|(_, _, cells)| !cells.is_empty()));
         }
     });
+
     let (place, path, cells) = files.get(rng.below(files.len().max(1) as u64) as usize)?;
     let at = rng.below(cells.len() as u64);
     let offset = at * CELL as u64;
+
     let service = run.site(0).background()?.service.clone();
     let bucket = service.bucket(&run.bucket_name(*place)?).ok()?.id;
     let (attr, _) = service.read(|kv| read::resolve(kv, bucket, &name(path))).ok()?.ok()?;
     let extents = service.committed_extents(attr.ino, 0..u32::MAX).ok()?;
     let extent = extents.iter().find(|extent| (extent.offset..extent.offset + u64::from(extent.len)).contains(&offset))?;
     let shard = (u64::from(extent.stripe_offset) + offset - extent.offset) / u64::from(extent.stripe.shard_bytes());
+
     let mut osds = extent.stripe.osds.to_vec();
     if !osds.is_empty() {
         osds.rotate_left(shard as usize);

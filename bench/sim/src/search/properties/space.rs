@@ -79,9 +79,11 @@ pub fn watch(run: &Run, number: usize) {
     let site = run.site(number);
     let space = &run.space[number];
     let disks = site.disks();
+
     if space.osd_bytes.get() == 0 {
         space.osd_bytes.set(disks.iter().filter_map(|disk| Some(disk.state.as_ref()?.service().space().free)).max().unwrap_or(0));
     }
+
     let written = run.model.borrow().written[number];
     let new = written - space.seen.replace(written);
     let is_draining = disks.iter().any(|disk| site.is_draining(disk));
@@ -89,9 +91,11 @@ pub fn watch(run: &Run, number: usize) {
         space.narrowed.update(|bytes| bytes + new);
         space.is_uneven.set(true);
     }
+
     if disks.len() != site.setup.osds * if number == 0 { run.settings.index("hosts") } else { 1 } {
         space.is_uneven.set(true);
     }
+
     let leader = site.background();
     if run.is_small(number) && site.world().is_some_and(|world| world.automatic_code.get()) {
         let home = leader.as_ref().and_then(|leader| leader.service.bucket(&run.bucket_name(HOME)?).ok());

@@ -113,6 +113,7 @@ pub async fn collect_local_losses(run: &Run) -> Result<(), Broken> {
         if !(may_have_guessed || may_have_missed_withdrawal) || vfs.has_unsynced() {
             continue;
         }
+
         let sync_each = async {
             for (path, node) in kept::list_below(vfs, "").await.unwrap_or_default() {
                 if !path[1..].starts_with(BULK_PREFIX)
@@ -129,6 +130,7 @@ pub async fn collect_local_losses(run: &Run) -> Result<(), Broken> {
             }
             Ok::<(), Broken>(())
         };
+
         mount.access.power.during(sync_each).await.transpose()?;
     }
     Ok(())

@@ -68,9 +68,11 @@ pub async fn check_at_rest(run: &Run, site: &Site) -> Result<(), Broken> {
             if !site.hurt.borrow().is_empty() {
                 return None;
             }
+
             let stored = facts.stripes.iter().filter_map(|stripe| facts.tolerance(stripe, None));
             let disks = stored.clone().map(|real| real.disks as usize).fold(site.parity(), usize::min);
             let hosts = stored.map(|real| real.hosts as usize).fold(site.protected_hosts(&site.codes.borrow()), usize::min);
+
             let is_draining = site.disks().iter().any(|disk| disk.state.as_ref().is_some_and(|state| state.draining()))
                 || shown.up.len() < site.disks().len();
             let is_modest =
@@ -78,6 +80,7 @@ pub async fn check_at_rest(run: &Run, site: &Site) -> Result<(), Broken> {
             let modesty = is_modest.then(|| format!("it shows {shown:?}, but the data survives {hosts} hosts or {disks} disks"));
             exaggeration(site, &facts, &shown).or(facts.lacking()).or(modesty)
         };
+
         eventually(DELAY_MAX, check)
             .await
             .map_err(|why| ("Truthful", format!("at rest, on h{host} of site {}: {why}", run.number_of(site))))?;

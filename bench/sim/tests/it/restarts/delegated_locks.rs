@@ -64,12 +64,14 @@ fn search(seed: u64, rounds: u64) {
     let _reached = holdfast_objstore_base::failpoint::must_reach(&["meta.locks_recalled"]);
     scenario(seed, async |world| {
         world.build(3, 1, Code::new(2, 1)).await?;
+
         let mut rng = Rng::new(seed);
         let first = Process::start(world, 0, None).await?;
         first.vfs.release(open(&first.vfs, "locked").await.1);
         let mut delegate = Locker::new(first).await;
         let mut rival = Locker::new(Process::start(world, 1, None).await?).await;
         world.network.set_faults(Faults { delay_max: Duration::from_millis(seed % 3 * 20), ..Faults::default() });
+
         for round in 2..2 + rounds {
             // The delegate works alone for longer than the quiet period.
             rival.unlock_all().await;
@@ -78,11 +80,13 @@ fn search(seed: u64, rounds: u64) {
                 sleep(Duration::from_millis(rng.below(2) * 300)).await;
                 delegate.request(rival.held, &mut rng).await;
             }
+
             let failed_leader = if round % 4 != 0 && rng.coin() { Some(world.leader().await?) } else { None };
             if let Some(leader) = failed_leader {
                 world.power_off(leader);
                 delegate.request(rival.held, &mut rng).await;
             }
+
             match round % 4 {
                 1 => {
                     let legacy = delegate.process.kill(world);
@@ -96,10 +100,12 @@ fn search(seed: u64, rounds: u64) {
                 }
                 _ => {}
             }
+
             for _ in 0..6 {
                 rival.request(delegate.held, &mut rng).await;
                 delegate.request(rival.held, &mut rng).await;
             }
+
             if let Some(leader) = failed_leader {
                 world.power_on(leader).await?;
             }

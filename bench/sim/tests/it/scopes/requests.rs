@@ -250,6 +250,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         Call::Lookup { dir: SnapshotTag::LIST.inode(dir), name: "first".into() },
     ]);
     readable.extend(target.snapshot.into_iter().flat_map(|tag| reads(tag.bucket(), tag.inode(dir), tag.inode(ino))));
+
     let mut all = vec![
         (Right::Session, Call::Submit(Box::new(Command::CloseSession))),
         (Right::Session, Call::Buckets),
@@ -339,6 +340,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
             parts: vec![Part { from: stripe.clone(), bytes: 0..1, at: 0 }],
         })),
     ];
+
     // A held shard, a free place of a published stripe, another session's id and one that is not granted yet.
     let future = StripeId { counter: 1 << 40, ..stripe.id };
     for (stripe, shard) in [(stripe.id, 0), (stripe.id, 1), (target.unused.1, 0), (future, 0)] {
@@ -351,6 +353,7 @@ pub fn shard_ops(stripe: &Arc<StripeMeta>, target: &Target, home: &Target) -> Ve
             }
         }
     }
+
     ops
 }
 
