@@ -33,6 +33,7 @@ fn root_names(text: &str, depth: usize) -> Vec<&str> {
     // For each open brace, the depth of its module and that of the path which it continues.
     let mut braces = vec![(depth, None)];
     let (mut names, mut path) = (Vec::new(), None);
+
     for (at, token) in tokens.iter().copied().enumerate() {
         let (module, group) = *braces.last().expect("the braces are balanced");
         path = match token {
@@ -52,6 +53,7 @@ fn root_names(text: &str, depth: usize) -> Vec<&str> {
             }
         };
     }
+
     names
 }
 
