@@ -23,6 +23,7 @@ fn main() {
             freed.read_volatile();
         }
     }
+
     let races = bug == "thread";
     let guarded = Arc::new(Mutex::new(0));
     std::thread::scope(|scope| {
