@@ -2,6 +2,7 @@
 
 use crate::delegations::locks::{LockArgs, LockReply};
 use crate::loss::Loss;
+use crate::losses::paths::LostPaths;
 use crate::metrics::Metrics;
 use crate::types::{
     AttrReply, Caller, DirItem, EntryReply, Error, HandleId, KernelFeatures, LookupReply, MknodArgs, NodeId, ReadArgs, ReadKind,
@@ -98,7 +99,7 @@ impl Vfs {
             pub fn last_loss_age(&self) -> Option<Duration>;
             pub fn unreadable_files(&self) -> usize;
             pub fn is_stopped(&self) -> bool;
-            pub fn lost_paths(&self) -> crate::LostPaths;
+            pub fn lost_paths(&self) -> LostPaths;
             pub fn loss(&self) -> Option<Loss>;
             pub async fn stopped(&self) -> Loss;
         }
