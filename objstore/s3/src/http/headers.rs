@@ -59,7 +59,7 @@ pub fn normalize(head: &mut Parts) {
         if headers.get(RANGE).is_some_and(|value| !value.to_str().is_ok_and(is_range)) {
             headers.remove(RANGE);
         }
-        for name in [IF_MODIFIED_SINCE, IF_RANGE, IF_UNMODIFIED_SINCE] {
+        for name in [IF_MODIFIED_SINCE, IF_UNMODIFIED_SINCE] {
             if headers.get(&name).is_some_and(|value| dates::parse(value).is_none()) {
                 headers.remove(name);
             }
