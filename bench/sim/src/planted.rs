@@ -42,6 +42,8 @@ pub enum Bug {
     RenumberedRetry,
     /// A flush succeeds although the OSD lost the write in a restart.
     BlindFlush,
+    /// A put that asks for a flush is answered as durable without one.
+    UnflushedPut,
     /// A delayed drop removes a shard that was rebuilt meanwhile.
     UnfencedDrop,
     /// While one mount is struck, the others fail with EIO.
@@ -69,7 +71,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [(&'static str, Bug); 19] = [
+    pub const ALL: [(&'static str, Bug); 20] = [
         ("ack-before-flush", Bug::AckBeforeFlush),
         ("shard-ack-before-flush", Bug::ShardAckBeforeFlush),
         ("purge-before-checkpoint", Bug::PurgeBeforeCheckpoint),
@@ -82,6 +84,7 @@ impl Bug {
         ("unchecked-replace", Bug::UncheckedReplace),
         ("renumbered-retry", Bug::RenumberedRetry),
         ("blind-flush", Bug::BlindFlush),
+        ("unflushed-put", Bug::UnflushedPut),
         ("unfenced-drop", Bug::UnfencedDrop),
         ("bystander-error", Bug::BystanderError),
         ("error-after-healing", Bug::ErrorAfterHealing),
@@ -98,7 +101,7 @@ impl Bug {
 
     /// Whether the bug is planted in a networked cluster. The others are planted in a single process.
     pub fn is_networked(self) -> bool {
-        matches!(self, Bug::RenumberedRetry | Bug::BlindFlush | Bug::UnfencedDrop | Bug::ForgetfulVote)
+        matches!(self, Bug::RenumberedRetry | Bug::BlindFlush | Bug::UnflushedPut | Bug::UnfencedDrop | Bug::ForgetfulVote)
     }
 }
 

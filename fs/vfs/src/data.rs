@@ -9,7 +9,7 @@ pub(crate) mod background;
 pub(crate) mod batch;
 pub(crate) mod behind;
 pub(crate) mod blocks;
-mod due;
+pub(crate) mod due;
 mod extent;
 mod faults;
 mod fragments;
@@ -113,6 +113,8 @@ pub(crate) struct Writer {
     flights: Semaphore,
     /// The same for the small stripes of syncs, which must not wait behind those of streams.
     urgent_flights: Semaphore,
+    /// See [`inline::LongTurn`].
+    long_inline_turn: Arc<Semaphore>,
     pacing: pacing::Pacing,
     early: full::EarlyPublishes,
     retries: refused::Retries,
@@ -142,6 +144,7 @@ impl Writer {
             pressable: Mutex::default(),
             flights: Semaphore::new(tables.config.stripes_in_flight_max),
             urgent_flights: Semaphore::new(2 * tables.config.stripes_in_flight_max),
+            long_inline_turn: Arc::new(Semaphore::new(1)),
             pacing: Default::default(),
             early: Default::default(),
             retries: Default::default(),

@@ -3,6 +3,7 @@
 //! A session follows the leader by itself, so a failover only delays its calls. A mount waits for a leader without limit.
 //! Calls of other sessions fail at a deadline: reads with `Retry`, commands with `OutcomeUnknown`.
 
+mod allowance;
 mod calls;
 mod commands;
 mod discovery;

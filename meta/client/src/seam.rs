@@ -380,6 +380,13 @@ pub trait Meta: Send + Sync + 'static {
         false
     }
 
+    /// Whether a synced write of `bytes` may travel inside its command, although it is too long for [`Meta::inline_room`].
+    /// It spends the session's allowance. A refusal asks the leader for more. Cheap.
+    fn take_inline_allowance(&self, bytes: usize) -> bool {
+        let _ = bytes;
+        false
+    }
+
     /// The rate, in bytes per second, that writes of this size to this file must keep to while compaction is behind. Cheap.
     fn write_rate_limit(&self, _ino: InodeId, _bytes: u32) -> Option<std::num::NonZeroU64> {
         None

@@ -528,9 +528,14 @@ impl State {
         lost
     }
 
+    /// The memory of the inline bytes that are staged or on their way.
+    pub(crate) fn staged_memory(&self) -> usize {
+        self.staged_bytes.load(Ordering::Relaxed) + self.arriving_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether so many inline bytes more are within the bounds of memory and of the log.
     pub(crate) fn staged_room(&self, bytes: usize) -> bool {
-        let taken = self.staged_bytes.load(Ordering::Relaxed) + self.arriving_bytes.load(Ordering::Relaxed);
+        let taken = self.staged_memory();
         let held = self.held_bytes.load(Ordering::Relaxed);
         taken.saturating_add(bytes + STRIPE_BYTES) <= self.config.staged_bytes_max && held < self.config.held_bytes_max
     }

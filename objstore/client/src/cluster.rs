@@ -9,6 +9,7 @@ mod build;
 mod cache;
 mod config;
 mod confirm;
+mod confirmed;
 mod decode;
 mod delegate;
 mod delete;
@@ -70,6 +71,7 @@ use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
+use put::Flush;
 use slot::{Slot, Slots};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -83,10 +85,13 @@ pub struct Cluster {
     metrics: Metrics,
     write_times: Arc<recent::Recent>,
     flush_times: Arc<recent::Recent>,
+    /// Of writes whose puts carry their flush.
+    flushed_write_times: Arc<recent::Recent>,
     /// Of other devices, and of hard disks.
     get_times: [recent::Recent; 2],
     read_hedges: hedges::Allowance,
     late: Arc<late::Late>,
+    confirmed: confirmed::Confirmed,
     cache: cache::Cache,
     disk_cache: OnceLock<(Arc<DiskCache>, Charge)>,
     workers: holdfast_objstore_base::exec::ThreadSet,
@@ -147,9 +152,11 @@ impl Cluster {
             metrics,
             write_times: Arc::new(recent::Recent::new()),
             flush_times: Arc::new(recent::Recent::new()),
+            flushed_write_times: Arc::new(recent::Recent::new()),
             get_times: [recent::Recent::new(), recent::Recent::new()],
             read_hedges: hedges::Allowance::default(),
             late: Arc::new(late::Late::default()),
+            confirmed: Default::default(),
             cache,
             disk_cache: OnceLock::new(),
             workers: holdfast_objstore_base::exec::ThreadSet::default(),
@@ -247,7 +254,12 @@ impl Objects for Cluster {
         if let Some(store) = self.external() {
             return Box::pin(self.write_external(&**store, write));
         }
-        Box::pin(self.write_stripe(write))
+        Box::pin(self.write_stripe(write, Flush::Later))
+    }
+
+    fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        // Local OSDs save no round trip, and one flush after all puts serves a whole device.
+        if self.is_networked() { Box::pin(self.write_stripe(write, Flush::WithPut)) } else { self.write(write) }
     }
 
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {

@@ -39,6 +39,8 @@ const POINTS: usize = 4;
 pub struct Counts {
     pub writes: u64,
     pub written_bytes: u64,
+    /// Calls of [`Objects::write_before_flush`]. Their stripes still need the flush, as on nodes of earlier releases.
+    pub writes_before_flush: u64,
     pub flushes: u64,
     pub reads: u64,
     pub read_bytes: u64,
@@ -291,6 +293,11 @@ impl Objects for Fake {
             }
             self.store(write)
         })
+    }
+
+    fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        self.state.lock().counts.writes_before_flush += 1;
+        self.write(write)
     }
 
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {

@@ -83,6 +83,12 @@ pub trait Objects: Send + Sync + 'static {
     /// missing ones named in the answer.
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>>;
 
+    /// Like [`Objects::write`], for a stripe that the caller will flush at once and alone. Remote OSDs flush with their puts.
+    /// The caller must still call [`Objects::flush`], which then asks only the OSDs that have not confirmed their shard.
+    fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        self.write(write)
+    }
+
     /// Makes stripes that were written stable: one flush per flush domain. Answers them again, in order, with what a failed flush
     /// left missing; an error when one is below its quorum.
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>>;

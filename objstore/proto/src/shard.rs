@@ -288,11 +288,15 @@ pub trait ShardService: Send + Sync + 'static {
     /// Appends a shard; returns when the device has it (it is readable at once, but not yet stable). Putting a key that
     /// is already held is answered Ok without a second append when the digests agree, and `Corrupt` otherwise.
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>>;
+    /// As `put`, and a remote OSD flushes before it replies. After `true`, the shard is durable. After `false`, it still needs a flush.
+    fn put_and_flush(&self, put: ShardPut) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { self.put(put).await.map(|()| false) })
+    }
     /// Returns when every put and delete that was answered before this call is on stable media.
     fn flush(&self) -> BoxFuture<'_, Result<()>>;
     /// Makes the named shards durable, and returns the keys of those that the OSD does not hold.
     ///
-    /// A remote OSD can restart between a put and its flush, so only this call proves that its shard is durable.
+    /// A remote OSD can restart between a put and its flush, so a plain `flush` does not prove that its shard is durable.
     /// A local OSD cannot restart unnoticed, and by default only flushes.
     fn flush_shards(&self, tokens: Vec<FlushToken>) -> BoxFuture<'_, Result<Vec<ShardKey>>> {
         let _ = tokens;

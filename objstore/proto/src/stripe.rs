@@ -17,6 +17,8 @@ pub const SHARD_BYTES_MAX: u32 = 8 << 20;
 pub const COPIES_BYTES_MAX: u32 = 64 << 10;
 /// Bytes that a writer sends inside its command instead of in a stripe of its own, at most.
 pub const INLINE_BYTES_MAX: usize = 16 << 10;
+/// The same for a lone synced write, within its mount's allowance. Longer data is coded, and then crosses the client's link only 1.5 times.
+pub const SYNCED_INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// Shape and home of one stripe. Immutable once published, except by repair's compare-and-swap.
 ///

@@ -33,28 +33,37 @@ impl Hung {
     async fn awake(&self) {
         self.hangs.until(|h| (!h).then_some(())).await;
     }
+
+    async fn write_with<'a>(
+        &'a self,
+        write: StripeWrite,
+        call: impl FnOnce(StripeWrite) -> BoxFuture<'a, Result<Arc<StripeMeta>>>,
+    ) -> Result<Arc<StripeMeta>> {
+        self.awake().await;
+        let stripe = write.id;
+        let is_dropped = write.claim == Claim::Accepted && self.tap.drops_when_full.load(Ordering::Relaxed);
+
+        let has_space = self.tap.shortages.load(Ordering::Relaxed) == 0;
+        let written = if has_space { call(write) } else { Box::pin(async { Err(Error::Full) }) };
+        match self.tap.around(Point::Write, written).await {
+            Err(Error::Full) if is_dropped => Err(Error::Lost { stripe, why: "there is no space".into() }),
+            Err(Error::Full) => {
+                *self.tap.refused_at.lock() = Some(Instant::now());
+                Err(Error::Full)
+            }
+            other => other,
+        }
+    }
 }
 
 // A method that is left to the trait's default would hide a path of the product from the search.
 #[deny(clippy::missing_trait_methods)]
 impl Objects for Hung {
     fn write(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
-        Box::pin(async move {
-            self.awake().await;
-            let stripe = write.id;
-            let is_dropped = write.claim == Claim::Accepted && self.tap.drops_when_full.load(Ordering::Relaxed);
-
-            let has_space = self.tap.shortages.load(Ordering::Relaxed) == 0;
-            let written = if has_space { self.inner.write(write) } else { Box::pin(async { Err(Error::Full) }) };
-            match self.tap.around(Point::Write, written).await {
-                Err(Error::Full) if is_dropped => Err(Error::Lost { stripe, why: "there is no space".into() }),
-                Err(Error::Full) => {
-                    *self.tap.refused_at.lock() = Some(Instant::now());
-                    Err(Error::Full)
-                }
-                other => other,
-            }
-        })
+        Box::pin(self.write_with(write, |write| self.inner.write(write)))
+    }
+    fn write_before_flush(&self, write: StripeWrite) -> BoxFuture<'_, Result<Arc<StripeMeta>>> {
+        Box::pin(self.write_with(write, |write| self.inner.write_before_flush(write)))
     }
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
         Box::pin(async move {

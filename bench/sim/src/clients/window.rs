@@ -160,6 +160,7 @@ impl Meta for Session {
         fn upload_parts(bucket: BucketId, upload: UploadId, after: u16, max: usize) -> BoxFuture<'_, MetaResult<(Upload, Vec<UploadPart>)>>;
         fn stripes_live(stripes: Vec<StripeId>) -> BoxFuture<'_, MetaResult<Vec<bool>>>;
         fn inline_room(bytes: usize) -> bool;
+        fn take_inline_allowance(bytes: usize) -> bool;
         fn write_rate_limit(ino: InodeId, bytes: u32) -> Option<std::num::NonZeroU64>;
         fn acquire(ino: InodeId, using: Use) -> BoxFuture<'_, MetaResult<(Attr, Grant)>>;
         fn progress(ino: InodeId) -> ();

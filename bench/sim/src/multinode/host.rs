@@ -231,6 +231,7 @@ impl Host {
 
         let planted = match world.bug {
             Some(Bug::BlindFlush) => Some(planted::Bug::BlindFlush),
+            Some(Bug::UnflushedPut) => Some(planted::Bug::UnflushedPut),
             Some(Bug::UnfencedDrop) => Some(planted::Bug::UnfencedDrop),
             _ => None,
         };

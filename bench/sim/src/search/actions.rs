@@ -126,6 +126,9 @@ actions! {
     Files 14 Call "write" files::write { mount: MOUNT, path: Path, kib: Kib, sync: Percent(30), direct: Percent(25) }
     Files 2 Call "stream" files::stream { mount: MOUNT, path: Path, kib: Kib, gap: OneOf(&[30, 300, 1200]), direct: Percent(70) }
     Files 1 Call "log" files::log { mount: MOUNT, path: Path, count: OneOf(&[2, 4]) }
+    Files 3 Call "commit" files::commit {
+        mount: MOUNT, path: Path, count: OneOf(&[2, 5, 8]), kib: OneOf(&[4, 18, 24, 64, 70, 300]), direct: Percent(60)
+    }
     Files 6 Call "update" files::update { mount: MOUNT, path: Path, count: OneOf(&[1, 3, 12]), sync: Percent(30) }
     Files 2 Call "scan" files::scan {
         mount: MOUNT, path: Path, kib: OneOf(&[70, 300]), count: OneOf(&[12, 24]), gap: OneOf(&[0, 600, 1500]), misses: OneOf(&[0, 1, 4])

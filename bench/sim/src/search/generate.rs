@@ -100,7 +100,7 @@ fn add_flash(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
 fn features_of(bug: Bug) -> &'static [Feature] {
     match bug {
         Bug::UncheckedReplace => &[Feature::Operating],
-        Bug::BlindFlush | Bug::UnfencedDrop | Bug::RenumberedRetry => &[Feature::Outages],
+        Bug::BlindFlush | Bug::UnflushedPut | Bug::UnfencedDrop | Bug::RenumberedRetry => &[Feature::Outages],
         Bug::StaleMirror => &[Feature::Degraded, Feature::Outages],
         Bug::MissingFence => &[Feature::LostMounts],
         Bug::FullAtHalf | Bug::OverstatedSpace => &[Feature::Full],

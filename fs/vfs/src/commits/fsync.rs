@@ -2,6 +2,7 @@
 
 use crate::commits::Commits;
 use crate::data::background::Departure;
+use crate::data::due::SyncFor;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
@@ -61,7 +62,7 @@ impl Commits {
     /// For a program's own sync, which may overtake the queued changes of other files.
     async fn sync_with_path(&self, inode: &Arc<Inode>) -> Result<()> {
         let s = self.delegations.session().await?;
-        self.sync_data(&s, inode, true).await?;
+        self.sync_data(&s, inode, SyncFor::Program).await?;
         dequeue(&s, inode).await?;
         s.queue.commit_directory_renames().await
     }
@@ -92,10 +93,10 @@ impl Commits {
 
     /// Publishes each write after the entries that precede it. When the session is over, what is there is the next one's and stays.
     pub(crate) async fn sync_inode_in(&self, s: &Arc<Session>, inode: &Arc<Inode>) -> Result<()> {
-        self.sync_data(s, inode, false).await
+        self.sync_data(s, inode, SyncFor::Mount).await
     }
 
-    async fn sync_data(&self, s: &Arc<Session>, inode: &Arc<Inode>, may_overtake: bool) -> Result<()> {
+    async fn sync_data(&self, s: &Arc<Session>, inode: &Arc<Inode>, asker: SyncFor) -> Result<()> {
         let (queued, errors) = {
             let mut st = inode.state.lock();
             if st.namespace.queued() > 0 {
@@ -118,9 +119,10 @@ impl Commits {
             if s.is_over() {
                 return Err(Error::Io);
             }
-            (self.writer.depart_all(s, inode, &mut st), st.data.begin_sync(inode))
+            (self.writer.depart_all(s, inode, &mut st, asker), st.data.begin_sync(inode))
         };
 
+        let may_overtake = asker == SyncFor::Program;
         let departure = (!may_overtake).then(|| Departure { mark, position: s.queue.last() });
         let written = async {
             self.writer.fly_all(s, departed).await;

@@ -3,6 +3,8 @@
 //! The append first stores that data, and seals the file's entries. It displaces none of those extents, so the batch can publish exactly them.
 
 use crate::data::Writer;
+use crate::data::due::SyncFor;
+use crate::data::writeback::Storage;
 use crate::inode::{Inode, State};
 use crate::tables::rewrites::Seal;
 use crate::tables::session::Session;
@@ -43,10 +45,10 @@ impl Writer {
             if s.is_over() {
                 return;
             }
-            self.depart_all(s, inode, &mut st)
+            self.depart_all(s, inode, &mut st, SyncFor::Mount)
         };
         if s.queue.sealed_entries() >= INLINE_SEALS_MAX {
-            departed.iter_mut().for_each(|flight| flight.inline = false);
+            departed.iter_mut().for_each(|flight| flight.storage = Storage::Stripe);
         }
         self.fly_all(s, departed).await;
         inode.until(|st| st.data.has_landed_before(mark).then_some(())).await;

@@ -2,13 +2,21 @@
 
 use super::FileData;
 use super::Writer;
-use super::writeback::Departed;
+use super::writeback::{Departed, Storage};
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use std::sync::Arc;
 
 /// The first tick this long after a close makes the file durable. The delay spares short-lived temporary files.
 const CLOSE_DELAY_NS: u64 = 250_000_000;
+
+/// Who has asked for a sync.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SyncFor {
+    /// It may overtake the queued changes of other files, so its flush follows its puts at once.
+    Program,
+    Mount,
+}
 
 /// Counts a sync from the departure of its pages. Not to be dropped under the inode's lock.
 pub(crate) struct Syncing<'a>(&'a Inode);
@@ -73,12 +81,19 @@ impl FileData {
 
 impl Writer {
     /// Turns all dirty pages into flights. Also returns the mark for [`FileData::has_landed_before`].
-    pub(crate) fn depart_all(&self, s: &Session, inode: &Arc<Inode>, st: &mut State) -> (Vec<Departed>, u64) {
+    pub(crate) fn depart_all(&self, s: &Session, inode: &Arc<Inode>, st: &mut State, asker: SyncFor) -> (Vec<Departed>, u64) {
         let runs = st.data.pages.take_all();
         st.data.unpublished_since = None;
-        let inline = self.may_inline(s, st, runs.iter().map(|r| r.data.len()).sum());
+
+        let bytes = runs.iter().map(|run| run.data.len()).sum();
+        let storage = match asker {
+            SyncFor::Program => self.storage_for_sync(s, st, bytes),
+            SyncFor::Mount if self.may_inline(s, st, bytes) => Storage::Inline(None),
+            SyncFor::Mount => Storage::Stripe,
+        };
+
         let mut departed = st.depart_runs(inode, runs);
-        departed.iter_mut().for_each(|d| d.inline = inline);
+        storage.assign(&mut departed);
         (departed, st.data.unpublished.mark())
     }
 }

@@ -191,6 +191,11 @@ impl Unpublished {
         Some(bytes)
     }
 
+    /// The same with `bytes` more. `None` also if there are none, or if a flight is in the air.
+    pub fn inline_bytes_with(&self, bytes: usize) -> Option<usize> {
+        (bytes > 0 && self.flights.is_empty()).then(|| Some(self.inline_bytes()? + bytes)).flatten()
+    }
+
     /// Inserts one live range as extents that cross neither chunks nor stripes. All stripes but the last have the same length.
     fn lay(&mut self, range: Range<u64>, piece: &Piece, stripes: &[Arc<StripeMeta>], inline: &Option<Inlined>) {
         let mut at = range.start;

@@ -7,7 +7,7 @@ use crate::data::Writer;
 use crate::data::extent::Place;
 use crate::data::inline::Keeper;
 use crate::data::publish::Snapshot;
-use crate::data::writeback::Departed;
+use crate::data::writeback::{Departed, Put};
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use bytes::Bytes;
@@ -232,7 +232,8 @@ impl Writer {
         let first = members[0].flight.inode.clone();
         let _encoding = self.reserve_encoding(s, first.ino, &data).await;
         // The members keep their reservations. After any failure, each is written again under its own.
-        let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, 0, Claim::New).await else { return (None, members) };
+        let put = Put { chunk: 0, claim: Claim::New, carries_flush: false };
+        let Ok(Some(stripe)) = self.put_stripe(s, &first, &data, put).await else { return (None, members) };
         for member in &mut members {
             member.flight.leave_backlog();
             member.ids = s.ids.stripe().await.ok().map(|id| (stripe.clone(), id));

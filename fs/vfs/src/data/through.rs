@@ -3,6 +3,7 @@
 use crate::data::Writer;
 use crate::data::publish::refused;
 use crate::data::write::{Admitted, FILE_BYTES_MAX};
+use crate::data::writeback::Put;
 use crate::garbage::Unnamed;
 use crate::inode::Inode;
 use crate::tables::session::unexpected;
@@ -29,7 +30,7 @@ impl Writer {
         let (mut inline, mut bare) = (Vec::new(), None);
         let mut from = 0;
         if data.len() <= INLINE_BYTES_MAX && s.meta.inline_room(data.len()) {
-            let (stripe, inlined) = self.inline_stripe(&s, std::slice::from_ref(data)).await?;
+            let (stripe, inlined) = self.inline_stripe(&s, std::slice::from_ref(data), None).await?;
             inline.push(Inline { stripe: stripe.id, data: inlined.data });
             bare = Some(stripe);
             from = data.len();
@@ -38,7 +39,8 @@ impl Writer {
             let part = data.slice(from..data.len().min(from + STRIPE_BYTES_MAX as usize));
             from += part.len();
             let chunk = (offset.unwrap_or(0) / CHUNK_BYTES) as u32;
-            written.stripes.extend(self.put_stripes(&s, inode, vec![part], chunk, Claim::New).await?);
+            let put = Put { chunk, claim: Claim::New, carries_flush: part.len() == data.len() };
+            written.stripes.extend(self.put_stripes(&s, inode, vec![part], put).await?);
         }
         let (stripes, lost) = self.stabilise(&s, written.stripes.clone()).await;
         if lost {

@@ -7,6 +7,7 @@ use crate::data::Writer;
 use crate::data::batch::BATCHED_WRITE_BYTES_MAX;
 use crate::data::pending::whole;
 use crate::data::route::Durability;
+use crate::data::writeback::Storage;
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::ordering::ChangeId;
@@ -242,13 +243,14 @@ impl Writer {
                 let below = st.data.pages.take_overlapping(range.clone());
                 let below = st.depart_runs(inode, below);
                 self.touch_for(write, st);
-                let inline = write.durability != Durability::Later && self.may_inline(&s, st, data.len());
+                let is_synced = write.durability == Durability::Now && data.len() == a.data.len();
+                let storage = if is_synced { self.storage_for_sync(&s, st, data.len()) } else { Storage::Stripe };
                 let mut departed = st.depart(inode, whole(range.start, data), Vec::new(), false);
-                departed.inline = inline;
+                departed.storage = storage;
                 (departed, below)
             };
             self.launch(&s, below);
-            if !departed.inline && departed.bytes() <= BATCHED_WRITE_BYTES_MAX {
+            if !departed.storage.is_inline() && departed.bytes() <= BATCHED_WRITE_BYTES_MAX {
                 self.write_batched(&s, inode, departed, a.kill_suidgid).await?;
             } else {
                 let landed = |st: &mut State, end: Option<u64>| st.wrote(end.unwrap_or(0), self.tables.now(), a.kill_suidgid);

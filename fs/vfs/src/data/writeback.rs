@@ -5,6 +5,7 @@
 //! What it leaves out: making stripes stable and reachable (publish).
 
 use crate::budget::DirtyCharge;
+use crate::data::inline::LongTurn;
 use crate::data::outage::RETRY;
 use crate::data::pages::Frozen;
 use crate::data::pending::Piece;
@@ -44,6 +45,38 @@ const OWN_STRIPE_BYTES: usize = 1 << 20;
 /// Runs in one stripe: bounds the extents one landing brings.
 const PACK_RUNS_MAX: usize = 1024;
 
+/// How the bytes of a flight are stored.
+#[derive(Clone)]
+pub(crate) enum Storage {
+    Stripe,
+    /// The only stripe that the coming flush names. Its puts carry that flush.
+    FlushedStripe,
+    /// They travel in the Publish, so there is nothing to write.
+    Inline(Option<LongTurn>),
+}
+
+impl Storage {
+    pub fn is_inline(&self) -> bool {
+        matches!(self, Storage::Inline(_))
+    }
+
+    /// Several stripes share one flush after their puts.
+    pub(super) fn assign(self, flights: &mut [Departed]) {
+        if self.is_inline() || flights.len() == 1 {
+            flights.iter_mut().for_each(|flight| flight.storage = self.clone());
+        }
+    }
+}
+
+/// What a put needs to know besides its data.
+#[derive(Clone, Copy)]
+pub(super) struct Put {
+    pub chunk: u32,
+    pub claim: Claim,
+    /// See [`Storage::FlushedStripe`].
+    pub carries_flush: bool,
+}
+
 /// A stripe that has departed and is to be written. Dropped before it landed, wherever that is, its flight ends as failed: nobody waits for it for
 /// ever, and lost data that a write has acknowledged is an error of the handles. Not to be dropped under the inode's lock.
 pub(crate) struct Departed {
@@ -55,8 +88,7 @@ pub(crate) struct Departed {
     /// Data of the stripe, in order.
     pub(super) data: SmallVec<[Bytes; 1]>,
     chunk: u32,
-    /// It is to travel in the Publish: there is nothing to write.
-    pub inline: bool,
+    pub storage: Storage,
     /// Counts the loss, once the flight has started.
     losses: Option<LossCounter>,
     _departing: Option<InFlight>,
@@ -120,7 +152,7 @@ impl State {
             buffered,
             data,
             chunk,
-            inline: false,
+            storage: Storage::Stripe,
             losses: None,
             _departing: None,
             space: Reservation::default(),
@@ -132,7 +164,7 @@ impl Departed {
     /// From now on its bytes count as departing, and its loss is recorded.
     pub(super) fn start(&mut self, writer: &Writer) {
         self.losses = Some(writer.losses.loss_counter.clone());
-        if self._departing.is_none() && !self.inline {
+        if self._departing.is_none() && !self.storage.is_inline() {
             self._departing = Some(writer.pacing.backlog.depart(self.bytes() as u64));
         }
     }
@@ -203,16 +235,15 @@ impl Writer {
         s: &Session,
         inode: &Inode,
         data: Vec<Bytes>,
-        chunk: u32,
-        claim: Claim,
+        put: Put,
     ) -> Result<SmallVec<[Arc<StripeMeta>; 1]>> {
-        if let Some(stripe) = self.put_stripe(s, inode, &data, chunk, claim).await? {
+        if let Some(stripe) = self.put_stripe(s, inode, &data, put).await? {
             return Ok([stripe].into());
         }
         let (len, mut written) = (data.iter().map(Bytes::len).sum(), Unnamed { garbage: &self.garbage, stripes: Vec::new() });
-        for (chunk, start) in (chunk..).zip((0..len).step_by(STRIPE_BYTES_MAX as usize)) {
+        for (chunk, start) in (put.chunk..).zip((0..len).step_by(STRIPE_BYTES_MAX as usize)) {
             let part = slice(&data, start, STRIPE_BYTES_MAX as usize);
-            written.stripes.push(self.put_stripe(s, inode, &part, chunk, claim).await?.ok_or(Error::Io)?);
+            written.stripes.push(self.put_stripe(s, inode, &part, Put { chunk, carries_flush: false, ..put }).await?.ok_or(Error::Io)?);
         }
         Ok(written.named().into())
     }
@@ -224,8 +255,7 @@ impl Writer {
         s: &Session,
         inode: &Inode,
         data: &[Bytes],
-        chunk: u32,
-        claim: Claim,
+        Put { chunk, claim, carries_flush }: Put,
     ) -> Result<Option<Arc<StripeMeta>>> {
         let next_deadline = || self.tables.clock.boot_ns().saturating_add(self.tables.config.unavailable_wait.as_nanos() as u64);
         let mut deadline = next_deadline();
@@ -249,7 +279,8 @@ impl Writer {
                 self.note_wait_for_osds(s);
                 true
             };
-            match s.telling_while(inode.ino, waits, self.tables.objects.write(write)).await {
+            let written = if carries_flush { self.tables.objects.write_before_flush(write) } else { self.tables.objects.write(write) };
+            match s.telling_while(inode.ino, waits, written).await {
                 Ok(meta) => {
                     attempt.id.take();
                     self.tables.metrics().vfs_stripes_written.inc();
@@ -289,12 +320,17 @@ impl Writer {
     /// Writes one or more flights of one inode as one stripe. `landed` runs in the critical section that makes them pending extents, with the end
     /// of their last live byte. The error is the caller's to record.
     pub(super) async fn fly(&self, s: &Session, flights: &mut [Departed], landed: impl FnOnce(&mut State, Option<u64>)) -> Result<()> {
-        let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].inline);
+        let (inode, chunk, is_inline) = (flights[0].inode.clone(), flights[0].chunk, flights[0].storage.is_inline());
         let data: Vec<Bytes> = flights.iter().flat_map(|d| d.data.iter().cloned()).collect();
         let claim = if flights[0].buffered { Claim::Accepted } else { Claim::New };
-        let (stripes, inline) = match is_inline {
-            true => self.inline_stripe(s, &data).await.map(|(stripe, data)| (SmallVec::from([stripe]), Some(data)))?,
-            false => (self.put_stripes(s, &inode, data, chunk, claim).await?, None),
+        let (stripes, inline) = match flights[0].storage.clone() {
+            Storage::Inline(turn) => {
+                self.inline_stripe(s, &data, turn).await.map(|(stripe, data)| (SmallVec::from([stripe]), Some(data)))?
+            }
+            storage => {
+                let put = Put { chunk, claim, carries_flush: matches!(storage, Storage::FlushedStripe) };
+                (self.put_stripes(s, &inode, data, put).await?, None)
+            }
         };
         let mut st = inode.state.lock();
         if s.is_over() {
@@ -410,11 +446,13 @@ impl Writer {
     pub(crate) async fn write_files(&self, s: &Arc<Session>, files: &BTreeMap<InodeId, Arc<Inode>>) {
         let (mut departed, mut marks) = (Vec::new(), Vec::new());
         let mut inline_bytes: usize = files.values().filter_map(|file| file.state.lock().data.unpublished.inline_bytes()).sum();
+        let mut has_earlier_stripes = false;
         for file in files.values() {
             let mut st = file.state.lock();
             if s.is_over() {
                 break;
             }
+            has_earlier_stripes |= st.data.unpublished.in_flight() > 0 || st.data.unpublished.inline_bytes().is_none();
             if st.seal(s, file.ino).is_some() {
                 continue;
             }
@@ -426,10 +464,15 @@ impl Writer {
             inline_bytes += if inline { bytes } else { 0 };
             st.data.unpublished_since = None;
             for mut flight in st.depart_runs(file, runs) {
-                flight.inline = inline;
+                flight.storage = if inline { Storage::Inline(None) } else { Storage::Stripe };
                 departed.push(flight);
             }
             marks.push((file, st.data.unpublished.mark()));
+        }
+
+        let mut stripes = departed.iter_mut().filter(|flight| !flight.storage.is_inline());
+        if let (Some(only), None, false) = (stripes.next(), stripes.next(), has_earlier_stripes) {
+            only.storage = Storage::FlushedStripe;
         }
         self.fly_all(s, departed).await;
         for (file, mark) in marks {

@@ -13,9 +13,11 @@ use crate::recalls::claims::RangeClaim;
 use crate::types::{Error, Result, WriteArgs};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
-use holdfast_objstore_proto::stripe::INLINE_BYTES_MAX;
 use std::pin::pin;
 use std::sync::Arc;
+
+/// The longest direct write that is synced in advance, if its handle has that habit. The kernel cuts longer ones into several requests.
+const FOLLOWED_BYTES_MAX: usize = 1 << 20;
 
 impl Vfs {
     /// Writes all of `data` and answers its length. Errors of earlier background writes come first, once.
@@ -121,8 +123,8 @@ impl Vfs {
             return Err(Error::FileTooLarge);
         }
 
-        // The sync that will follow runs within the write. Started after the answer, it costs the thread more sleeps than it saves time.
-        let is_followed = handle.is_some_and(Handle::writes) && args.direct && args.data.len() <= INLINE_BYTES_MAX;
+        // The sync that will follow runs within the write, so the data can go inline, or its puts can carry their flush.
+        let is_followed = handle.is_some_and(Handle::writes) && args.direct && args.data.len() <= FOLLOWED_BYTES_MAX;
         // Only a sync that the program has asked for may overtake queued changes.
         let is_followed = is_followed && self.tables.current_session().queue.is_drained();
         let durability = match handle {

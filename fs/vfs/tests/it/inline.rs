@@ -133,3 +133,56 @@ async fn inline_bytes_do_not_wait_for_devices_that_fail() {
     assert_eq!(attr.size, 5);
     assert!(rig.fake.stripes().is_empty() && rig.fake.osds().iter().all(|(_, why)| why.is_none()));
 }
+
+#[tokio::test]
+async fn a_lone_synced_write_of_up_to_64_kib_is_inline_until_the_table_is_half_full() {
+    let _reached = holdfast_objstore_base::failpoint::must_reach(&["vfs.long_inline"]);
+    let rig = Rig::with_inline_room(ROOM).await;
+    let m = rig.mount().await;
+    let f = m.file("f").await;
+    let commit = async |offset: u64, len: usize| {
+        let before = m.metrics().vfs_inline.get();
+        m.put(f, offset, vec![len as u8 | 1; len]).await;
+        m.fsync(f.1, true).await.unwrap();
+        assert_eq!(m.get(f, offset, len as u32).await, vec![len as u8 | 1; len]);
+        m.metrics().vfs_inline.get() > before
+    };
+    assert!(!commit(0, (64 << 10) + 1).await);
+
+    let mut inline = 0;
+    while commit(inline << 16, 64 << 10).await {
+        inline += 1;
+    }
+    assert_eq!(inline, 7, "the records take some of the room");
+    assert!(commit(0, 4096).await, "the other half is for short writes");
+
+    rig.pack().await;
+    assert!(commit(0, 64 << 10).await);
+}
+
+#[tokio::test]
+async fn only_the_sole_stripe_of_a_sync_carries_its_flush() {
+    let rig = Rig::new().await;
+    let m = rig.mount().await;
+    let f = m.make(ROOT, "f", libc::O_RDWR | libc::O_DIRECT).await;
+    m.fsync(f.1, true).await.unwrap();
+    let carried = || rig.fake.counts().writes_before_flush;
+
+    m.put(f, 0, vec![1; 200_000]).await;
+    m.fsync(f.1, true).await.unwrap();
+    assert_eq!(carried(), 1);
+
+    m.put_direct(f, 0, vec![2; 4096]).await;
+    m.put(f, 100_000, vec![3; 200_000]).await;
+    m.fsync(f.1, true).await.unwrap();
+    assert_eq!(carried(), 1, "the earlier stripe needs a flush anyway");
+
+    for n in 0..5 {
+        m.put_direct(f, n << 20, vec![4; 1 << 20]).await;
+        m.fsync(f.1, true).await.unwrap();
+    }
+    assert_eq!(carried(), 4, "two direct writes show the habit");
+
+    rig.fake.crash();
+    assert_eq!(m.get(f, 4 << 20, 4096).await, [4; 4096]);
+}

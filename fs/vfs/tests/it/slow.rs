@@ -175,6 +175,9 @@ impl Meta for SlowMeta {
     fn inline_room(&self, bytes: usize) -> bool {
         self.inner.inline_room(bytes)
     }
+    fn take_inline_allowance(&self, bytes: usize) -> bool {
+        self.inner.take_inline_allowance(bytes)
+    }
     fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>> {
         self.inner.bucket(name)
     }

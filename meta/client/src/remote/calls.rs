@@ -368,6 +368,15 @@ impl Meta for Remote {
         self.0.state.lock().limits.inline_room
     }
 
+    fn take_inline_allowance(&self, bytes: usize) -> bool {
+        let mut state = self.0.state.lock();
+        let is_allowed = state.limits.inline_room && state.inline_allowance.take(bytes as u64);
+        if state.limits.inline_room && state.inline_allowance.take_request() {
+            self.0.beat.notify_one();
+        }
+        is_allowed
+    }
+
     fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<NonZeroU64> {
         let state = self.0.state.lock();
         NonZeroU64::new(state.limits.rate).filter(|_| bytes < state.limits.unlimited_bytes_min && state.throttled.contains(&ino))

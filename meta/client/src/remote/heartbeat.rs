@@ -127,6 +127,7 @@ impl Session {
                     is_refused: Appended(space.asked > space.answered),
                     awaits_space: Appended(awaits_space),
                     presence: Appended(presence),
+                    inline_wanted: Appended(state.inline_allowance.take_wanted()),
                 }
             };
 
@@ -191,6 +192,7 @@ impl Session {
         }
         self.notify(|holdings| holdings.confirm(&update.notices, &renewal.stale));
         self.state.lock().limits = renewal.limits;
+        self.state.lock().inline_allowance.renew(renewal.inline_allowance.0, update.inline_wanted.0 > 0);
         if renewal.has_lost_mount.0 {
             self.state.lock().heard_of_lost_mount = Some(Instant::now());
         }

@@ -1,5 +1,6 @@
 //! The state of a remote session, and the loop that resends a call until the current leader answers it.
 
+use super::allowance::InlineAllowance;
 use super::commands::Commands;
 use super::holdings::Holdings;
 use super::locks::SessionLocks;
@@ -54,6 +55,7 @@ pub(super) struct State {
     pub holdings: Holdings,
     pub commands: Commands,
     pub limits: WriteLimits,
+    pub inline_allowance: InlineAllowance,
     pub throttled: BTreeSet<InodeId>,
     pub has_peers: bool,
     /// How long this leader has lately taken to answer a heartbeat.

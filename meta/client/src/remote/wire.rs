@@ -176,6 +176,8 @@ pub struct Update {
     /// See [`SessionEvents::awaits_space`](crate::SessionEvents::awaits_space).
     pub awaits_space: Appended<bool>,
     pub presence: Appended<Presence>,
+    /// The bytes for which the mount has asked its inline allowance since the last update. Releases before 0.8.0 lack it.
+    pub inline_wanted: Appended<u64>,
 }
 
 /// The part of an update that concerns pauses. Releases before 0.8.0 lack it.
@@ -280,6 +282,8 @@ pub struct Renewal {
     pub newest_recall: Appended<Option<u64>>,
     /// Only for a mount that has sent [`Presence::may_linger`]. No other field but `contacts` then has a meaning.
     pub missed: Appended<Option<Missed>>,
+    /// The bytes of long synced writes that the mount may send inline until the next renewal. Releases before 0.8.0 lack it.
+    pub inline_allowance: Appended<u64>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]

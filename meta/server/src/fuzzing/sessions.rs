@@ -55,6 +55,7 @@ pub fn requests() -> Vec<Vec<u8>> {
                 writes,
                 delegated_locks,
                 presence: Appended(holdfast_meta_client::remote::wire::Presence { may_linger: true, resumes: 2 }),
+                inline_wanted: Appended(65_536),
                 is_refused: Appended(true),
                 awaits_space: Appended(true),
             },

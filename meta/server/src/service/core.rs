@@ -11,7 +11,7 @@ use super::losses::Losses;
 use super::notes::Note;
 use super::opens::Opens;
 use super::protection::Pins;
-use super::remote::Credits;
+use super::remote::{Credits, InlineAllowances, Room};
 use super::session::Session;
 use crate::ballast::Ballast;
 use crate::config::Config;
@@ -81,6 +81,7 @@ pub(crate) struct Core {
     /// The sessions that have outlived their lease, until they have resumed or their end is committed.
     pub lingering: Told<BTreeSet<SessionId>>,
     pub credits: Mutex<Credits>,
+    pub inline_allowances: Mutex<InlineAllowances>,
     pub reclaimer: Mutex<super::reclaimer::Progress>,
     /// An older release holds it shared to open a session. An upgrade holds it exclusively.
     pub older_sessions: Arc<tokio::sync::RwLock<()>>,
@@ -157,6 +158,7 @@ impl Core {
             grace: Grace::default(),
             lingering: Told::default(),
             credits: Mutex::default(),
+            inline_allowances: Mutex::default(),
             reclaimer: Mutex::default(),
             older_sessions: Arc::default(),
         }
@@ -258,6 +260,13 @@ impl Core {
     /// Whether a writer may send this many bytes inline.
     pub(crate) fn inline_room(&self, bytes: usize) -> bool {
         self.accepts_inline.load(Ordering::Relaxed) && self.config.external.is_none() && self.state.staged_room(bytes)
+    }
+
+    /// Long inline writes stop at half of the table, so that short ones always find room.
+    pub(crate) fn room_for_long_inline(&self) -> Room {
+        let bytes_max = self.config.state.staged_bytes_max / 2;
+        let free_bytes = if self.inline_room(0) { bytes_max.saturating_sub(self.state.staged_memory()) } else { 0 };
+        Room { bytes_max: bytes_max as u64, free_bytes: free_bytes as u64 }
     }
 
     /// Refuses what an ended session asks, and everything once the service has failed.

@@ -240,6 +240,10 @@ impl Meta for Local {
         self.core.inline_room(bytes)
     }
 
+    fn take_inline_allowance(&self, bytes: usize) -> bool {
+        bytes as u64 <= self.core.room_for_long_inline().free_bytes
+    }
+
     fn write_rate_limit(&self, ino: InodeId, bytes: u32) -> Option<std::num::NonZeroU64> {
         self.core.effects.fragments.write_rate_limit(ino, bytes)
     }

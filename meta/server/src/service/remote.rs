@@ -1,5 +1,6 @@
 //! The server side of the `Lease` and `Meta` protocols. `docs/dev/formats/sessions.md` describes them.
 
+mod allowances;
 mod calls;
 mod commands;
 mod credits;
@@ -10,6 +11,7 @@ mod marks;
 mod recalls;
 mod relay;
 
+pub(super) use allowances::{InlineAllowances, Room};
 pub(super) use credits::Credits;
 pub(super) use leases::Lease;
 pub(super) use lingering::loss_of;

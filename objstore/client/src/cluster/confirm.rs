@@ -1,7 +1,8 @@
 //! Flushing remote OSDs.
 //!
-//! A shard counts only if its OSD confirms that it holds the shard and has flushed it. A stripe below its write quorum is read back
-//! from the confirmed shards and made redundant again. While too few shards are reachable for that, the flush waits.
+//! A shard counts only if its OSD confirms that it holds the shard and has flushed it, in the reply to a flush or to the put.
+//! A stripe below its write quorum is read back from the confirmed shards and made redundant again. While too few shards are reachable
+//! for that, the flush waits.
 
 use super::Cluster;
 use super::flush::below;
@@ -72,15 +73,20 @@ impl Cluster {
         }
     }
 
-    /// Flushes every OSD of the stripes. Shards that the write skipped are named too, because they may have arrived since.
+    /// Flushes every OSD with an unconfirmed shard of the stripes. Shards that the write skipped are named too, because they may have arrived since.
     async fn confirm(&self, stripes: &[Arc<StripeMeta>], slots: &Slots, may_bypass: bool) -> Vec<Shards> {
-        let mut replies: Vec<_> = stripes.iter().map(|s| Shards { unconfirmed: s.code.all_shards(), absent: 0 }).collect();
+        let unconfirmed = |stripe: &StripeMeta| stripe.code.all_shards() & !self.confirmed.take(stripe, slots);
+        let mut replies: Vec<_> = stripes.iter().map(|stripe| Shards { unconfirmed: unconfirmed(stripe), absent: 0 }).collect();
         let mut asked: BTreeMap<OsdId, Vec<(usize, FlushToken)>> = BTreeMap::new();
         for (at, stripe) in stripes.iter().enumerate() {
-            for (shard, osd) in (0..).zip(&stripe.osds) {
+            for (shard, osd) in (0u8..).zip(&stripe.osds).filter(|(shard, _)| replies[at].unconfirmed >> shard & 1 == 1) {
                 asked.entry(*osd).or_default().push((at, FlushToken { key: ShardKey { stripe: stripe.id, shard }, digest: stripe.digest }));
             }
         }
+        if asked.is_empty() {
+            return replies;
+        }
+
         let mut flushes = FuturesUnordered::new();
         for (osd, tokens) in &asked {
             if let Some(slot) = slots.get(*osd) {
@@ -93,8 +99,10 @@ impl Cluster {
         }
         self.metrics.osd_flushes.inc_by(flushes.len() as u64);
 
-        let mut hedge = self.hedge(&self.flush_times, asked.keys().copied());
-        let mut late: Asked = asked.keys().map(|osd| (*osd, slots.get(*osd).is_some())).collect();
+        // A late OSD is judged beside all others of the stripes, also those that had nothing left to flush.
+        let homes = BTreeSet::from_iter(stripes.iter().flat_map(|stripe| stripe.osds.iter().copied()));
+        let mut hedge = self.hedge(&self.flush_times, homes.iter().copied());
+        let mut late: Asked = homes.iter().map(|osd| (*osd, asked.contains_key(osd) && slots.get(*osd).is_some())).collect();
         let mut check_at = Instant::now() + hedge.delay;
         let mut patience = Patience::new(stripes.iter().map(|stripe| u64::from(stripe.len)).sum());
         while !flushes.is_empty() {

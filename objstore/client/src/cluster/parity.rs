@@ -8,6 +8,7 @@ mod chooser;
 mod early_flush;
 
 use super::encoded::Encoded;
+use super::put::Flush;
 use super::slot::Slot;
 use super::{Cluster, Config};
 use crate::StripeWrite;
@@ -53,6 +54,8 @@ impl Drop for Measured<'_> {
 pub(super) struct Route {
     cluster: Arc<Cluster>,
     way: Way,
+    /// No other measured stripe was in flight at its start. Its way is then `Direct`.
+    is_alone: bool,
     homes: Vec<OsdId>,
     /// The parity shard whose node encodes.
     encoder: u8,
@@ -112,6 +115,7 @@ impl Cluster {
         let route = Route {
             cluster: self.me.upgrade()?,
             way,
+            is_alone: measured.as_ref().is_some_and(|measured| measured.flight.is_alone),
             homes: homes.iter().map(|home| home.osd).collect(),
             encoder: code.k + (write.id.counter % u64::from(code.m)) as u8,
             begun,
@@ -122,23 +126,27 @@ impl Cluster {
 }
 
 impl Route {
-    /// Has the result of a plain put of the shard.
-    pub async fn put(&self, home: &Slot, put: ShardPut) -> shard::Result<()> {
+    pub fn is_alone(&self) -> bool {
+        self.is_alone
+    }
+
+    /// Has the result of [`Slot::put`].
+    pub async fn put(&self, home: &Slot, put: ShardPut, flush: Flush) -> shard::Result<bool> {
         let (head, bytes) = (put.head, put.data.len() as u64);
         let is_data = head.key.shard < head.code.k;
         let result = match self.way {
-            Way::Direct => home.service.put(put).await,
-            Way::Nodes if is_data => home.service.put_source(put).await,
-            Way::Nodes => self.put_parity(home, put).await,
+            Way::Direct => home.put(put, flush).await,
+            Way::Nodes if is_data => home.service.put_source(put).await.map(|()| false),
+            Way::Nodes => self.put_parity(home, put).await.map(|()| false),
         };
 
         let now = Instant::now();
         let patience = (2 * (now - self.begun)).max(PATIENCE_MIN);
         self.state.tell(|state| match result {
-            Ok(()) => state.deadline = (now + patience).min(self.begun + PARITY_WAIT_MAX),
+            Ok(_) => state.deadline = (now + patience).min(self.begun + PARITY_WAIT_MAX),
             Err(_) => state.is_abandoned = true,
         });
-        if let (Ok(()), Some(chooser)) = (&result, self.cluster.choice.0.get()) {
+        if let (Ok(_), Some(chooser)) = (&result, self.cluster.choice.0.get()) {
             let sent_bytes = if is_data || self.way == Way::Direct { bytes } else { 0 };
             chooser.lock().progress(now, Progress { bytes: u64::from(head.stripe_len) / head.code.n() as u64, sent_bytes });
         }

@@ -27,10 +27,46 @@ use tokio::time::Instant;
 /// Between two looks whether those that a round waits for hang.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
+/// When the OSDs flush the shards of a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flush {
+    Later,
+    WithPut,
+}
+
+/// How shards reach their first homes.
+#[derive(Clone)]
+pub(super) struct Sending {
+    route: Option<Arc<Route>>,
+    flush: Flush,
+}
+
+impl Sending {
+    const PLAIN: Sending = Sending { route: None, flush: Flush::Later };
+
+    /// Stripes that are in flight together measure the link. A flush would count against one way of the parity only.
+    pub fn new(route: Option<Arc<Route>>, flush: Flush) -> Self {
+        let flush = if route.as_ref().is_none_or(|route| route.is_alone()) { flush } else { Flush::Later };
+        Self { route, flush }
+    }
+}
+
+impl Slot {
+    /// Returns whether the shard is durable.
+    pub(super) async fn put(&self, put: ShardPut, flush: Flush) -> shard::Result<bool> {
+        match flush {
+            Flush::Later => self.service.put(put).await.map(|()| false),
+            Flush::WithPut => self.service.put_and_flush(put).await,
+        }
+    }
+}
+
 /// What became of a round.
 pub(crate) struct Round {
     /// Bit i: shard i is acknowledged by `homes[i]`.
     pub acked: u64,
+    /// Those of them that their home has also flushed.
+    pub durable: u64,
     pub homes: SmallVec<[Arc<Slot>; 6]>,
     pub refused: SmallVec<[(Arc<Slot>, u8, shard::Error); 2]>,
     spares: SmallVec<[Arc<Slot>; 6]>,
@@ -41,12 +77,17 @@ pub(crate) struct Round {
 
 impl Round {
     /// Takes an answer; the slot to try next for the same shard, if any.
-    fn answer(&mut self, shard: u8, result: shard::Result<()>) -> Option<Arc<Slot>> {
+    fn answer(&mut self, shard: u8, result: shard::Result<bool>) -> Option<Arc<Slot>> {
         let at = shard as usize;
-        let Err(error) = result else {
-            self.acked |= 1 << at;
-            return None;
+        let error = match result {
+            Ok(is_durable) => {
+                self.acked |= 1 << at;
+                self.durable |= u64::from(is_durable) << at;
+                return None;
+            }
+            Err(error) => error,
         };
+
         let elsewhere = matches!(error, shard::Error::Full { .. } | shard::Error::Down { .. });
         self.refused.push((self.homes[at].clone(), shard, error));
         let spare = elsewhere.then(|| self.spare_for(at)).flatten()?;
@@ -98,14 +139,15 @@ impl Round {
     }
 }
 
-type Answer = (u8, shard::Result<()>);
+/// The number of a shard, and whether it is durable.
+type Answer = (u8, shard::Result<bool>);
 
-async fn put_on(slot: Arc<Slot>, put: ShardPut, route: Option<Arc<Route>>) -> Answer {
+async fn put_on(slot: Arc<Slot>, put: ShardPut, Sending { route, flush }: Sending) -> Answer {
     let (ShardKey { stripe, shard }, digest) = (put.head.key, put.head.digest);
     let (begun, bytes, is_demand) = (Instant::now(), put.data.len(), !crate::demand::is_maintenance());
     let result = match route {
-        Some(route) => Box::pin(route.put(&slot, put)).await,
-        None => slot.service.put(put).await,
+        Some(route) => Box::pin(route.put(&slot, put, flush)).await,
+        None => slot.put(put, flush).await,
     };
     if is_demand {
         slot.demand.record(begun, bytes);
@@ -118,16 +160,10 @@ async fn put_on(slot: Arc<Slot>, put: ShardPut, route: Option<Arc<Route>>) -> An
 
 impl Cluster {
     /// Puts all shards of `encoded` as planned. A spare always gets a plain put.
-    pub(super) async fn put_all(
-        &self,
-        write: &StripeWrite,
-        encoded: &Encoded,
-        plan: Plan,
-        known: &Known,
-        route: Option<&Arc<Route>>,
-    ) -> Round {
+    pub(super) async fn put_all(&self, write: &StripeWrite, encoded: &Encoded, plan: Plan, known: &Known, sending: Sending) -> Round {
         let mut round = Round {
             acked: 0,
+            durable: 0,
             homes: plan.homes,
             refused: SmallVec::new(),
             spares: plan.spares,
@@ -140,18 +176,18 @@ impl Cluster {
             // A set of futures would only cost.
             let mut slot = Some(round.homes[0].clone());
             while let Some(to) = slot {
-                let (_, result) = put_on(to, self.shard_put(write, encoded, 0), None).await;
+                let (_, result) = put_on(to, self.shard_put(write, encoded, 0), Sending::PLAIN).await;
                 slot = self.answer(&mut round, 0, result);
             }
             return round;
         }
         let puts: FuturesUnordered<_> = (0..encoded.code.n() as u8)
-            .map(|shard| put_on(round.homes[shard as usize].clone(), self.shard_put(write, encoded, shard), route.cloned()))
+            .map(|shard| put_on(round.homes[shard as usize].clone(), self.shard_put(write, encoded, shard), sending.clone()))
             .collect();
         if one_domain {
             exec::side_by_side(self.all_answers(write, encoded, &mut round, puts)).await;
         } else {
-            exec::side_by_side(Box::pin(self.quorum_of_answers(write, encoded, &mut round, puts, known, route))).await;
+            exec::side_by_side(Box::pin(self.quorum_of_answers(write, encoded, &mut round, puts, known, &sending))).await;
         }
         round
     }
@@ -166,7 +202,7 @@ impl Cluster {
         let mut again = FuturesUnordered::new();
         while let Some((shard, result)) = next_of(&mut puts, &mut again).await {
             if let Some(spare) = self.answer(round, shard, result) {
-                again.push(put_on(spare, self.shard_put(write, encoded, shard), None));
+                again.push(put_on(spare, self.shard_put(write, encoded, shard), Sending::PLAIN));
             }
         }
     }
@@ -178,10 +214,11 @@ impl Cluster {
         round: &mut Round,
         mut puts: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
         known: &Known,
-        route: Option<&Arc<Route>>,
+        sending: &Sending,
     ) {
         let mut patience = Patience::new(0);
-        let mut hedge = self.hedge(&self.write_times, round.homes.iter().map(|home| home.osd));
+        let times = if sending.flush == Flush::WithPut { &self.flushed_write_times } else { &self.write_times };
+        let mut hedge = self.hedge(times, round.homes.iter().map(|home| home.osd));
         let transfer = Transfer { bytes: encoded.shards[0].0.len() as u64, is_put: true, is_background: crate::demand::is_maintenance() };
         let look = tokio::time::sleep(LOOK_EVERY);
         tokio::pin!(look);
@@ -191,7 +228,7 @@ impl Cluster {
             let asked = if enough { round.asked() } else { Asked::new() };
             let may_bypass = known.may_bypass && !enough && round.acked.count_ones() >= encoded.code.k.into();
             let due = async {
-                if let Some(route) = route {
+                if let Some(route) = &sending.route {
                     route.settled().await;
                 }
                 hedge.due(self, &asked, transfer).await
@@ -206,7 +243,7 @@ impl Cluster {
                     Some((shard, result)) => {
                         patience.note_answer();
                         if let Some(spare) = self.answer(round, shard, result) {
-                            again.push(put_on(spare, self.shard_put(write, encoded, shard), None));
+                            again.push(put_on(spare, self.shard_put(write, encoded, shard), Sending::PLAIN));
                         }
                     }
                 },
@@ -267,7 +304,7 @@ impl Cluster {
         });
     }
 
-    fn answer(&self, round: &mut Round, shard: u8, result: shard::Result<()>) -> Option<Arc<Slot>> {
+    fn answer(&self, round: &mut Round, shard: u8, result: shard::Result<bool>) -> Option<Arc<Slot>> {
         let spare = round.answer(shard, result)?;
         failpoint::reached("client.put_replaced");
         self.metrics.replaced_puts.inc();

@@ -8,7 +8,7 @@
 //! process that ended meanwhile go when reconciling finds them.
 
 use super::plan::Known;
-use super::put::Round;
+use super::put::{Flush, Round, Sending};
 use super::{Cluster, encoded, write_quorum};
 use crate::space::Claim;
 use crate::{Error, Result, StripeWrite};
@@ -31,10 +31,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 type Left = SmallVec<[(OsdId, u8); 6]>;
 
 impl Cluster {
-    pub(crate) async fn write_stripe(&self, write: StripeWrite) -> Result<Arc<StripeMeta>> {
+    pub(super) async fn write_stripe(&self, write: StripeWrite, flush: Flush) -> Result<Arc<StripeMeta>> {
         self.pace(&write).await;
         let mut left = Left::new();
-        let done = self.write_until(&write, &mut left).await;
+        let done = self.write_until(&write, flush, &mut left).await;
         self.drop_left(&write, left, &done).await;
         done
     }
@@ -57,10 +57,10 @@ impl Cluster {
         }
     }
 
-    async fn write_until(&self, write: &StripeWrite, left: &mut Left) -> Result<Arc<StripeMeta>> {
+    async fn write_until(&self, write: &StripeWrite, flush: Flush, left: &mut Left) -> Result<Arc<StripeMeta>> {
         let (mut wait_until, mut is_exhausted) = (None, false);
         loop {
-            match self.write_rounds(write, left).await {
+            match self.write_rounds(write, flush, left).await {
                 // Smaller shards may still fit.
                 Err(Error::Full)
                     if !write.claim.is_background() && write.data.iter().map(Bytes::len).sum::<usize>() > STRIPE_BYTES_MAX as usize =>
@@ -84,7 +84,7 @@ impl Cluster {
                     let now = Instant::now();
                     let until = *wait_until.get_or_insert(now + self.config.unavailable_wait);
                     if self.has_waited(until) {
-                        return self.write_rounds(write, left).await;
+                        return self.write_rounds(write, flush, left).await;
                     }
                     tokio::time::sleep(LOOK_AGAIN.min(until - now)).await;
                 }
@@ -93,7 +93,7 @@ impl Cluster {
         }
     }
 
-    async fn write_rounds(&self, write: &StripeWrite, left: &mut Left) -> Result<Arc<StripeMeta>> {
+    async fn write_rounds(&self, write: &StripeWrite, flush: Flush, left: &mut Left) -> Result<Arc<StripeMeta>> {
         let len: usize = write.data.iter().map(Bytes::len).sum();
         assert!(len > 0 && len <= LARGE_STRIPE_BYTES_MAX as usize, "a stripe has 1 to {LARGE_STRIPE_BYTES_MAX} bytes, not {len}");
         let len = len as u32;
@@ -126,7 +126,8 @@ impl Cluster {
             let done = {
                 // After a failed round, the nodes may still keep shards under the same keys.
                 let routed = if round == 0 { self.route(write, &encoded, &plan.homes) } else { None };
-                self.put_all(write, &encoded, plan, &known, routed.as_ref().map(|(route, _)| route)).await
+                let sending = Sending::new(routed.as_ref().map(|(route, _)| route.clone()), flush);
+                self.put_all(write, &encoded, plan, &known, sending).await
             };
             if done.fenced() {
                 failpoint::reached("client.write_fenced");
@@ -139,7 +140,9 @@ impl Cluster {
                 if self.is_networked() && (encoded.code != wanted || round > 0 || !done.refused.is_empty() || self.has_outage()) {
                     self.repair.degraded(write.id);
                 }
-                return Ok(self.written(write, &encoded, &done));
+                let stripe = self.written(write, &encoded, &done);
+                self.confirmed.insert(&stripe, &done);
+                return Ok(stripe);
             }
             let there = (0..encoded.code.n() as u8).filter(|shard| done.acked >> shard & 1 == 1);
             left.extend(there.map(|shard| (done.homes[shard as usize].osd, shard)));

@@ -87,7 +87,7 @@ fn requests() -> Vec<Vec<u8>> {
 
     let calls = ops.into_iter().map(|op| Request::Call { term, osd: OsdId(1), op });
     let sender = Some(Sender { bucket: BucketId(3), process: 7, may_decline: true, is_source: true });
-    calls.map(|call| encode(&(call, false, sender))).chain([encode(&Request::Probe { term: None, reports: reports() })]).collect()
+    calls.map(|call| encode(&(call, false, sender, true))).chain([encode(&Request::Probe { term: None, reports: reports() })]).collect()
 }
 
 fn request(bytes: &[u8]) {
@@ -122,6 +122,7 @@ fn replies() -> Vec<Vec<u8>> {
         Ok(Answer::Blocks { head: head(), crcs: vec![crc32c(BODY)] }),
         Ok(Answer::Ranges { heads: vec![None, Some(head())], crc: crc32c(BODY) }),
         Ok(Answer::Keys(vec![KEY])),
+        Ok(Answer::Durable),
         Err(Error::Full { osd: OsdId(1) }),
     ];
     let reply = |result| CallReply { status: Status::default(), result, sure: Appended(9), is_crowded: Appended(true) };

@@ -1,11 +1,12 @@
 //! A test double that removes one safeguard from the shard handler, to show that a test detects the resulting data loss.
 
 use super::server::LocalOsds;
-use super::wire::{Op, Request};
+use super::wire::{Answer, Asking, CallReply, Op, Request};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_proto::shard::ShardService;
-use holdfast_objstore_rpc::{Error, Handler, Message, Peer};
+use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::shard::{ShardKey, ShardService};
+use holdfast_objstore_rpc::{Appended, Error, Handler, Message, Peer};
 use std::sync::Arc;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -14,6 +15,10 @@ pub enum Bug {
     BlindFlush,
     /// A drop ignores its term and its versions.
     UnfencedDrop,
+    /// A put that asks for a flush is answered as durable without one.
+    UnflushedPut,
+    /// The same, but only if the OSD already holds the shard.
+    UnflushedResentPut,
 }
 
 /// Wraps a shard handler. `osds` returns the OSDs that it serves.
@@ -21,15 +26,54 @@ pub fn plant(inner: Arc<dyn Handler>, osds: impl Fn() -> Vec<Arc<dyn ShardServic
     Arc::new(Planted { inner, osds: Box::new(osds), bug })
 }
 
+/// Wraps a shard handler so that it ignores the flush of a put, as release 0.7.0 does.
+pub fn before_flushed_puts(inner: Arc<dyn Handler>) -> Arc<dyn Handler> {
+    Arc::new(BeforeFlushedPuts(inner))
+}
+
 /// Whether a shard request is a drop. Tests use this to delay drops.
 pub fn is_drop(request: &Message) -> bool {
     matches!(request.value(), Ok(Request::Call { op: Op::Drop(_), .. }))
+}
+
+/// The same request without the flush of a put.
+fn without_flush(request: Message) -> Result<Message, Error> {
+    let (call, is_maintenance, sender, _): Asking = request.value()?;
+    Message::new(&(call, is_maintenance, sender), request.body)
+}
+
+struct BeforeFlushedPuts(Arc<dyn Handler>);
+
+impl Handler for BeforeFlushedPuts {
+    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
+        Box::pin(async move { self.0.handle(peer, without_flush(request)?).await })
+    }
 }
 
 struct Planted {
     inner: Arc<dyn Handler>,
     osds: LocalOsds,
     bug: Bug,
+}
+
+impl Planted {
+    fn osd(&self, id: OsdId) -> Option<Arc<dyn ShardService>> {
+        (self.osds)().into_iter().find(|service| service.osd() == id)
+    }
+
+    async fn holds(&self, osd: OsdId, key: ShardKey) -> bool {
+        let Some(service) = self.osd(osd) else { return false };
+        service.head(key).await.is_ok()
+    }
+
+    async fn answer_before_flush(&self, peer: Peer, request: Message) -> Result<Message, Error> {
+        let (.., Appended(wants_flush)): Asking = request.value()?;
+        let mut reply: CallReply = self.inner.handle(peer, without_flush(request)?).await?.value()?;
+        if wants_flush && matches!(reply.result, Ok(Answer::Done)) {
+            reply.result = Ok(Answer::Durable);
+        }
+        Message::new(&reply, Bytes::new())
+    }
 }
 
 impl Handler for Planted {
@@ -41,10 +85,13 @@ impl Handler for Planted {
                 }
                 (Bug::UnfencedDrop, Request::Call { osd, op: Op::Drop(versions), .. }) => {
                     let keys = versions.shards.iter().map(|(key, _)| *key).collect();
-                    let found = (self.osds)().into_iter().find(|service| service.osd() == osd);
-                    if let Some(service) = found {
+                    if let Some(service) = self.osd(osd) {
                         let _ = service.drop_shards(keys).await;
                     }
+                }
+                (Bug::UnflushedPut, Request::Call { op: Op::Put { .. }, .. }) => return self.answer_before_flush(peer, request).await,
+                (Bug::UnflushedResentPut, Request::Call { osd, op: Op::Put { head, .. }, .. }) if self.holds(osd, head.key).await => {
+                    return self.answer_before_flush(peer, request).await;
                 }
                 _ => {}
             }

@@ -14,6 +14,7 @@ use crate::{Cluster, DownOsd};
 use bytes::Bytes;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::{NodeId, Term, TokenId};
@@ -194,7 +195,8 @@ impl ShardServer {
     }
 
     async fn serve(&self, peer: Peer, message: Message) -> Result<Message, Error> {
-        let (request, Appended(is_maintenance), Appended(sender)): Asking = message.value().map_err(|e| Error::Refused(e.to_string()))?;
+        let (request, Appended(is_maintenance), Appended(sender), Appended(wants_flush)): Asking =
+            message.value().map_err(|e| Error::Refused(e.to_string()))?;
         let (Request::Probe { term, .. } | Request::Call { term, .. }) = request;
         if term.is_some_and(|term| peer != Peer::Node(NodeId(term.leader))) {
             return Err(Error::Refused("the sender is not the leader of the term that it names".into()));
@@ -269,7 +271,12 @@ impl ShardServer {
         let wanted = Wanted::of(&op, client).filter(|_| term.is_none() && Caller::current().address.is_some());
         let mut room = None;
 
-        let executed = match (op, limits) {
+        let to_flush = match &op {
+            Op::Put { head, .. } if wants_flush => Some(FlushToken { key: head.key, digest: head.digest }),
+            _ => None,
+        };
+
+        let mut executed = match (op, limits) {
             (op, limits) if let Some(wanted) = wanted => {
                 let read = async || match &limits {
                     Some(limits) => Box::pin(limits.execute(&*osd, &gate, op.clone(), Bytes::new())).await,
@@ -288,6 +295,10 @@ impl ShardServer {
             (op, None) => origin.scope(execute(&*osd, &gate, term, op, body)).await,
         };
         drop(memory);
+
+        if let (Some(token), Ok((answer @ Answer::Done, _))) = (to_flush, &mut executed) {
+            *answer = Box::pin(origin.scope(flush_put(&*osd, token))).await;
+        }
 
         if is_demand {
             gate.demand.record(begun, received + executed.as_ref().map_or(0, |(_, body)| body.len()));
@@ -444,6 +455,18 @@ pub(super) async fn execute(
     };
 
     Ok((answer, Bytes::new()))
+}
+
+/// Also flushes if the OSD held the shard before, because an earlier copy of the put may have asked for no flush, or still wait for it.
+/// After a failure, the writer's own flush learns the reason.
+async fn flush_put(osd: &dyn ShardService, token: FlushToken) -> Answer {
+    match flush(osd, vec![token]).await {
+        Ok(absent) if absent.is_empty() => {
+            failpoint::reached("client.put_flushed");
+            Answer::Durable
+        }
+        _ => Answer::Done,
+    }
 }
 
 /// Checks first and flushes afterwards, so the flush covers every shard that was found. Recent headers are cached.

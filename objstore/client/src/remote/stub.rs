@@ -14,6 +14,7 @@ use crate::HANGS;
 use crate::cluster::PARITY_WAIT_MAX;
 use crate::demand::is_maintenance;
 use bytes::Bytes;
+use futures::TryFutureExt;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::latency::Latencies;
@@ -50,16 +51,17 @@ const ECHO_TIMEOUT: Duration = Duration::from_secs(60);
 
 static PROCESS: LazyLock<u32> = LazyLock::new(std::process::id);
 
-/// The fields of [`Sender`] that concern a put.
+/// The fields at the end of a request that concern a put.
 #[derive(Clone, Copy, Default)]
 struct PutFlags {
     may_decline: bool,
     is_source: bool,
+    wants_flush: bool,
 }
 
 impl PutFlags {
     fn sender(self) -> Option<Sender> {
-        let PutFlags { may_decline, is_source } = self;
+        let PutFlags { may_decline, is_source, .. } = self;
         Some(Sender { bucket: BucketId(Origin::current().bucket), process: *PROCESS, may_decline, is_source })
     }
 }
@@ -136,7 +138,8 @@ impl RemoteOsd {
         let transfer = Transfer { bytes: bytes as u64, is_put, is_background: origin.is_maintenance };
 
         // Releases before 0.5.0 ignore the flag, and count the call as client demand.
-        let request = (Request::Call { term: self.link.role.term(), osd: self.osd, op }, origin.is_maintenance, flags.sender());
+        let request =
+            (Request::Call { term: self.link.role.term(), osd: self.osd, op }, origin.is_maintenance, flags.sender(), flags.wants_flush);
         let request = Message::new(&request, body).map_err(|e| self.down(e))?;
         let (reply, message) = tokio::select! {
             biased;
@@ -160,33 +163,39 @@ impl RemoteOsd {
         waited < QUEUED_MAX && self.waits() < HANGS && call.explains(waited)
     }
 
-    /// Sends a shard once the node has memory for it. The leader's work has bounds of its own.
-    async fn store(&self, put: ShardPut, is_source: bool) -> Result<()> {
+    /// Sends a shard once the node has memory for it. The leader's work has bounds of its own. Returns whether the shard is durable.
+    async fn store(&self, put: ShardPut, flags: PutFlags) -> Result<bool> {
         let ShardPut { head, data, crcs, background } = put;
         let op = Op::Put { head, crcs, background };
         if self.link.role != Role::Client || self.queue().is_none() {
-            return self.change(op, data).await;
+            return self.change(op, data).await.map(|()| false);
         }
 
         let has_room = self.had_room_at.lock().is_some_and(|at| at.elapsed() < ROOM_TRUSTED);
         if has_room || data.len() < BULK_BYTES_MIN {
-            match self.call_as(op.clone(), data.clone(), PutFlags { may_decline: true, is_source }).await?.0 {
-                Answer::Done => return Ok(()),
+            match self.call_as(op.clone(), data.clone(), PutFlags { may_decline: true, ..flags }).await?.0 {
                 Answer::Declined => {}
-                _ => return self.unexpected(),
+                answer => return self.is_durable(answer),
             }
         }
 
         let in_bucket = Origin { bucket: head.hint.bucket, ..Origin::current() };
         Box::pin(in_bucket.scope(self.ask(Op::Reserve { key: head.key, bytes: data.len() as u32 }))).await?;
-        let (Answer::Done, _) = self.call_as(op, data, PutFlags { may_decline: false, is_source }).await? else { return self.unexpected() };
-        Ok(())
+        self.is_durable(self.call_as(op, data, PutFlags { may_decline: false, ..flags }).await?.0)
+    }
+
+    fn is_durable(&self, answer_to_put: Answer) -> Result<bool> {
+        match answer_to_put {
+            Answer::Done => Ok(false),
+            Answer::Durable => Ok(true),
+            _ => self.unexpected(),
+        }
     }
 
     /// Returns the body of the answer `Done`. It neither resends the request nor concludes anything about the node from a failure.
     async fn try_once(&self, op: Op, body: Bytes, lane: Lane, timeout: Duration) -> Option<Bytes> {
         let _in_use = self.link.activity.begin_call();
-        let sender = PutFlags { may_decline: true, is_source: false }.sender();
+        let sender = PutFlags { may_decline: true, ..PutFlags::default() }.sender();
         let request = Message::new(&(Request::Call { term: None, osd: self.osd, op }, false, sender), body).ok()?;
 
         let channel = self.link.channel(self.osd, lane);
@@ -289,11 +298,15 @@ impl ShardService for RemoteOsd {
     }
 
     fn put(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.store(put, false))
+        Box::pin(self.store(put, PutFlags::default()).map_ok(drop))
+    }
+
+    fn put_and_flush(&self, put: ShardPut) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(self.store(put, PutFlags { wants_flush: true, ..PutFlags::default() }))
     }
 
     fn put_source(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.store(put, true))
+        Box::pin(self.store(put, PutFlags { is_source: true, ..PutFlags::default() }).map_ok(drop))
     }
 
     fn put_parity(&self, put: ParityPut) -> BoxFuture<'_, bool> {

@@ -163,6 +163,8 @@ pub enum Answer {
         heads: Vec<Option<ShardHead>>,
         crc: u32,
     },
+    /// The OSD holds the shard of a put, and has flushed it. Only a sender that has asked for the flush gets this answer.
+    Durable,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -197,8 +199,9 @@ pub type Queues = Vec<(OsdId, QueueReport)>;
 /// The whole reply to a probe.
 pub type Probed = (ProbeReply, Appended<Profiles>, Appended<Runs>, Appended<SureBytes>, Appended<Queues>);
 
-/// A whole request. The flag marks background work, and releases before 0.5.0 lack it.
-pub type Asking = (Request, Appended<bool>, Appended<Option<Sender>>);
+/// A whole request. The first flag marks background work, and releases before 0.5.0 lack it.
+/// The second asks for a flush after a put. Releases before 0.8.0 ignore it, and answer [`Answer::Done`].
+pub type Asking = (Request, Appended<bool>, Appended<Option<Sender>>, Appended<bool>);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Status {

@@ -3,7 +3,8 @@
 //! A record takes its place only in reserved blocks, so a full filesystem refuses it before it has a sequence number.
 //! The reservation window grows with recent traffic: a busy log reserves a segment with one call, and an idle log holds about 2 MiB.
 //! Retired segments stay allocated for reuse, as many as recent traffic would fill. Rewriting their blocks needs no allocation, no extent
-//! conversion and no discard. New segments come from this pool first, so the pool does not raise the log's peak size.
+//! conversion and no discard, and they share the flush of their device.
+//! New segments come from this pool first, so the pool does not raise the log's peak size.
 //! Only the holder of `State::preparing` changes the reservation of a segment that is in one of the state's lists.
 
 use super::format::DATA_START;
@@ -29,11 +30,21 @@ pub(super) struct Backing {
     reserved: AtomicU32,
     unwritten: AtomicBool,
     written: AtomicU32,
+    /// The end of the records that this process has put into the file. Unlike zeroes, they leave no gap.
+    records_end: AtomicU32,
+    /// The record blocks before this one have been written, and the file's own flush has committed their place in its block map.
+    mapped: AtomicU32,
 }
 
 impl Backing {
     pub fn new(reserved: u32, unwritten: bool) -> Arc<Self> {
-        Arc::new(Self { reserved: reserved.into(), unwritten: unwritten.into(), written: 0.into() })
+        Arc::new(Self {
+            reserved: reserved.into(),
+            unwritten: unwritten.into(),
+            written: 0.into(),
+            records_end: 0.into(),
+            mapped: 0.into(),
+        })
     }
 
     /// Blocks from the start of the file that have space.
@@ -55,8 +66,27 @@ impl Backing {
         self.written.fetch_max(end, Ordering::Relaxed);
     }
 
+    /// A record that ends before the block `end` has taken its place.
+    pub fn note_record(&self, end: u32) {
+        self.note_written(end);
+        self.records_end.fetch_max(end, Ordering::AcqRel);
+    }
+
+    /// Call it when all records are complete, and a later flush of this very file has ended.
+    pub fn note_own_flush(&self) {
+        self.mapped.store(self.records_end.load(Ordering::Acquire), Ordering::Release);
+    }
+
+    /// Whether records that end before the block `end` leave the block map unchanged. Any flush of the domain then makes them stable.
+    pub fn is_mapped(&self, end: u32) -> bool {
+        !self.is_unwritten() || end <= self.mapped.load(Ordering::Acquire)
+    }
+
+    /// Call it before a punch.
     pub fn set_reserved(&self, blocks: u32) {
-        self.written.fetch_min(blocks, Ordering::Relaxed);
+        for mark in [&self.written, &self.records_end, &self.mapped] {
+            mark.fetch_min(blocks, Ordering::AcqRel);
+        }
         self.unwritten.store(true, Ordering::Release);
         self.reserved.store(blocks, Ordering::Release);
     }

@@ -6,7 +6,7 @@
 use super::segment::Segment;
 use super::state::State;
 use super::{Error, Log, Result};
-use holdfast_objstore_base::failpoint;
+use holdfast_objstore_base::{BoxFuture, disk, failpoint};
 use smallvec::SmallVec;
 use std::sync::Arc;
 
@@ -14,6 +14,25 @@ use std::sync::Arc;
 pub(super) struct Unflushed {
     pub segment: Arc<Segment>,
     pub last_seq: u64,
+    /// The block after its last record.
+    pub end: u32,
+}
+
+/// The flush of one segment file.
+struct FileFlush {
+    segment: Arc<Segment>,
+    /// A flush through any file of the domain will do, so the logs of one device need only one.
+    is_shared: bool,
+}
+
+impl FileFlush {
+    fn covers(&self, other: &FileFlush) -> bool {
+        self.is_shared && other.is_shared && self.segment.file.domain() == other.segment.file.domain()
+    }
+
+    fn run(&self) -> BoxFuture<'_, disk::Result<()>> {
+        if self.is_shared { self.segment.file.flush() } else { self.segment.file.flush_own() }
+    }
 }
 
 impl Log {
@@ -52,17 +71,18 @@ impl Log {
         let (prefix, files) = {
             let st = shared.state.lock();
             st.alive()?;
-            let mut files: SmallVec<[Arc<Segment>; 2]> = SmallVec::new();
+            let mut files: SmallVec<[FileFlush; 2]> = SmallVec::new();
             for u in st.unflushed.iter().take_while(|u| u.segment.life() <= last_life) {
-                if !files.iter().any(|f| f.flush_covers(&u.segment)) {
-                    files.push(u.segment.clone());
+                let flush = FileFlush { segment: u.segment.clone(), is_shared: u.segment.backing.is_mapped(u.end) };
+                if !files.iter().any(|earlier| earlier.covers(&flush)) {
+                    files.push(flush);
                 }
             }
             (if last_life == u32::MAX { st.prefix() } else { target }, files)
         };
         let began = tokio::time::Instant::now();
         // Concurrent flushes share one journal commit of the host filesystem.
-        if let Err(e) = futures::future::try_join_all(files.iter().map(|segment| segment.flush())).await {
+        if let Err(e) = futures::future::try_join_all(files.iter().map(FileFlush::run)).await {
             failpoint::reached("osd.log.flush_failed");
             return Err(shared.fail_write(format!("a flush failed: {e}"), e.is_disk_fault()));
         }

@@ -48,6 +48,8 @@ impl Log {
             }
             match written {
                 Ok(free) => {
+                    // The header was flushed through this file, after its last record.
+                    free.backing.note_own_flush();
                     let free = Arc::new(free);
                     if !this.state.lock().keeps_allocated(&this.config, &free) {
                         free.backing.set_reserved(DATA_START);

@@ -5,6 +5,7 @@ mod crash;
 mod decoders;
 mod recovery;
 mod room;
+mod shared_flushes;
 mod write_through;
 mod zeroes;
 

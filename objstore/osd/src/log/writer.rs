@@ -342,8 +342,8 @@ impl State {
         let active = self.active.as_mut().expect("the caller saw an active segment");
         let position = Position { life: active.segment.life(), block: active.next_block };
         active.next_block += blocks;
-        active.segment.backing.note_written(active.next_block);
-        let segment = active.segment.clone();
+        active.segment.backing.note_record(active.next_block);
+        let (segment, end) = (active.segment.clone(), active.next_block);
         let seq = self.seq_next;
         self.seq_next += 1;
         self.recent_blocks = self.recent_blocks.saturating_add(blocks);
@@ -353,8 +353,8 @@ impl State {
         let in_service = self.segments.get_mut(&position.life).expect("the active segment is in service");
         in_service.first_seq.get_or_insert(seq);
         match self.unflushed.last_mut() {
-            Some(u) if u.segment.life() == position.life => u.last_seq = seq,
-            _ => self.unflushed.push(Unflushed { segment: segment.clone(), last_seq: seq }),
+            Some(u) if u.segment.life() == position.life => (u.last_seq, u.end) = (seq, end),
+            _ => self.unflushed.push(Unflushed { segment: segment.clone(), last_seq: seq, end }),
         }
         Place { shared: shared.clone(), segment, seq, position, durable: self.durable, open: true }
     }
@@ -428,6 +428,12 @@ impl Place {
         if !head.crcs.is_empty() {
             self.shared.heads.insert(self.position, Arc::new(head));
         }
+
+        // Whoever finds the record through `then` may flush at once, on another thread. That flush must wait for the record.
+        {
+            let mut st = self.shared.state.lock();
+            st.completed_max = st.completed_max.max(self.seq);
+        }
         then(appended);
         self.complete(is_stable);
         self.shared.counters.appends.inc();
@@ -452,7 +458,6 @@ impl Place {
     fn complete(&self, is_stable: bool) {
         let mut st = self.shared.state.lock();
         st.in_flight.remove(&self.seq);
-        st.completed_max = st.completed_max.max(self.seq);
         if is_stable && st.failed.is_none() {
             st.made_stable(self.seq);
             self.shared.counters.flushes.inc();

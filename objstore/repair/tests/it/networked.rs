@@ -3,6 +3,7 @@
 mod costs;
 mod distribution;
 mod flash;
+mod flushed_puts;
 pub mod membership;
 mod outages;
 mod pacing;

@@ -152,6 +152,20 @@ pub async fn update(run: &Run, step: &Values) -> Result<(), Broken> {
     .await
 }
 
+/// A database syncs each of its writes. The mount learns that habit, and gets an allowance for long inline writes.
+pub async fn commit(run: &Run, step: &Values) -> Result<(), Broken> {
+    on_mount(run, step, async |user| {
+        let ((open, _claimed), mut rng) = (user.open(&path(step.get("path")), true).await?, step.rng());
+        for _ in 0..step.get("count") {
+            let at = rng.below(user.sizes(&open).1.min(2048) as u64 + 1) as usize;
+            user.write(&open, at, 2 * step.index("kib").max(1), if step.is("direct") { libc::O_DIRECT } else { 0 }).await?;
+            user.fsync(&open).await?;
+        }
+        user.close(&open).await
+    })
+    .await
+}
+
 /// A database overwrites scattered blocks and scans its file a few times, `gap` ms apart. Compaction may move the data meanwhile.
 pub async fn scan(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {

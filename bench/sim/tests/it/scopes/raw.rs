@@ -90,6 +90,7 @@ impl Raw {
             is_refused: Default::default(),
             awaits_space: Default::default(),
             presence: Default::default(),
+            inline_wanted: Default::default(),
         };
         self.lease(LeaseRequest::Update(self.key.get(), update)).await.value().unwrap()
     }
@@ -144,6 +145,7 @@ impl Raw {
             is_refused: Default::default(),
             awaits_space: Default::default(),
             presence: Default::default(),
+            inline_wanted: Default::default(),
         };
         let report =
             holdfast_meta_client::remote::wire::Report { host: String::new(), rate: Default::default(), missing_osds: Default::default() };

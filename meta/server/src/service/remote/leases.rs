@@ -343,6 +343,7 @@ impl Core {
         if !(updates.number..=updates.number + 1).contains(&update.number) || update.notices.len() > BATCH_MAX {
             return Err(MetaError::Invalid("the update is out of order or too large".into()));
         }
+        let inline_wanted = if update.number > updates.number { update.inline_wanted.0 } else { 0 };
         if update.number > updates.number {
             updates.number = update.number;
             updates.stale.clear();
@@ -379,6 +380,9 @@ impl Core {
         let peers = Appended(updates.peers.clone());
         let delegated_locks = Appended(updates.delegated_locks.clone());
 
+        let inline_wanted = if may_write { inline_wanted } else { 0 };
+        let inline_allowance = self.inline_allowances.lock().renew(session.id, inline_wanted, self.room_for_long_inline(), Instant::now());
+
         let mut limits = self.write_limits();
         let is_idle = updates.idle_time(session.calls()) >= IDLE_AFTER;
         limits.delegations.crowded |= is_idle && self.grants.lock().table().is_crowded_for_idle();
@@ -395,6 +399,7 @@ impl Core {
             contacts: Appended(ContactAges::of(&updates.peers.lost)),
             newest_recall: Appended(Some(lease.recalls.newest())),
             missed: Appended(None),
+            inline_allowance: Appended(inline_allowance),
         })
     }
 

@@ -46,6 +46,7 @@ pub(super) enum Outcome {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Flight {
     pub way: Way,
+    pub is_alone: bool,
     /// The number of trials that had begun before it, without one whose baseline it belongs to.
     trials: u64,
 }
@@ -171,7 +172,7 @@ impl Chooser {
         }
         self.in_flight += 1;
         self.stripe_bytes = bytes.max(self.stripe_bytes / 8 * 7);
-        Flight { way: if is_alone { Way::Direct } else { self.way() }, trials }
+        Flight { way: if is_alone { Way::Direct } else { self.way() }, is_alone, trials }
     }
 
     pub fn progress(&mut self, now: Instant, Progress { bytes, sent_bytes }: Progress) {
