@@ -3,6 +3,7 @@
 use crate::filesystem::{Context, Filesystem};
 use crate::op::Op;
 use holdfast_objstore_base::exec::{InHand, SPREAD_CORES_MIN};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 /// Requests read before the first of them is handled. More would only make the first one wait.
 const REQUESTS_MAX: usize = 64;
@@ -16,6 +17,11 @@ const SPREAD_NAMES_MIN: usize = 2;
 const SOLE_CALLER_AFTER: u32 = 512;
 /// Smaller direct writes share stripes.
 const LARGE_WRITE_BYTES: usize = (64 << 10) + 1;
+
+/// Large writes after which a small request is no longer expected.
+const DRAINED_WRITES: u32 = 128;
+/// The most payload of a batch that empties the device. Copying it takes a few milliseconds.
+const DRAINED_BYTES_MAX: usize = 16 << 20;
 
 /// What waits for its turn, in the order it was read.
 pub(super) enum Taken {
@@ -36,6 +42,8 @@ pub(super) enum Next {
 pub(super) struct Batch {
     taken: Vec<Taken>,
     totals: Totals,
+    /// See [`SmallRequests`].
+    pub empties_device: bool,
 }
 
 #[derive(Default)]
@@ -43,7 +51,10 @@ struct Totals {
     reads: usize,
     read_bytes: usize,
     large_write_bytes: usize,
+    large_writes: u32,
     has_large_append: bool,
+    /// A program waits for a request that moves little data. A sync is none, because a stream may sync each of its writes.
+    has_small: bool,
     names: usize,
     /// Requests that a program waits for, and the thread that sent the last one.
     awaited: usize,
@@ -91,18 +102,47 @@ impl Callers {
     }
 }
 
+/// Tells whether small requests arrive beside a stream of large writes.
+///
+/// The kernel's queue is in order. If each write were coded before the next is read, a small request would wait for all of them.
+/// The writes then wait in the mount instead, where their coding gives way. A lone stream is coded while its data is in the processor's cache.
+#[derive(Default)]
+pub(super) struct SmallRequests {
+    writes_left: AtomicU32,
+}
+
+impl SmallRequests {
+    pub fn are_expected(&self) -> bool {
+        self.writes_left.load(Relaxed) > 0
+    }
+
+    /// Only the listener may call it.
+    pub fn note(&self, batch: &Batch) {
+        let left = self.writes_left.load(Relaxed).saturating_sub(batch.totals.large_writes);
+        self.writes_left.store(if batch.totals.has_small { DRAINED_WRITES } else { left }, Relaxed);
+    }
+}
+
 impl Batch {
     pub fn push(&mut self, taken: Taken) {
         if let Taken::Op(context, op, _) = &taken {
             let totals = &mut self.totals;
             match op {
                 Op::Read(read) => (totals.reads, totals.read_bytes) = (totals.reads + 1, totals.read_bytes + read.size as usize),
-                Op::Write(write) if moves_data(op) => totals.large_write_bytes += write.data.len(),
+                Op::Write(write) if moves_data(op) => {
+                    totals.large_writes += 1;
+                    totals.large_write_bytes += write.data.len();
+                }
                 Op::Write(write) if write.data.len() >= LARGE_WRITE_BYTES => totals.has_large_append = true,
                 _ => {}
             }
             if !matches!(op, Op::Release(_) | Op::Releasedir(_)) {
                 (totals.awaited, totals.caller) = (totals.awaited + 1, context.pid);
+                totals.has_small |= match op {
+                    Op::Read(read) => (read.size as usize) < LARGE_WRITE_BYTES,
+                    Op::Write(write) => write.data.len() < LARGE_WRITE_BYTES,
+                    _ => !matches!(op, Op::Fsync(_)),
+                };
                 totals.names += usize::from(!matches!(op, Op::Read(_) | Op::Write(_) | Op::Fsync(_)));
             }
         }
@@ -124,7 +164,8 @@ impl Batch {
 
     /// A second heavy request is better left to the next thread.
     pub fn is_full(&self) -> bool {
-        self.taken.len() >= REQUESTS_MAX || self.has_enough_reads() || self.totals.large_write_bytes >= HEAVY_BYTES
+        let write_bytes_max = if self.empties_device && !self.totals.has_small { DRAINED_BYTES_MAX } else { HEAVY_BYTES };
+        self.taken.len() >= REQUESTS_MAX || self.has_enough_reads() || self.totals.large_write_bytes >= write_bytes_max
     }
 
     /// The calling thread, if the batch is one light request.
@@ -178,6 +219,26 @@ mod tests {
         let mut batch = Batch::default();
         batch.push(Taken::Op(Context { uid: 0, gid: 0, pid: 7, unique: 1 }, write(libc::O_APPEND), InHand::new()));
         assert_eq!((batch.next_listener(true, 4), batch.lone_caller()), (Next::Same, None));
+    }
+
+    #[test]
+    fn large_writes_are_read_together_only_while_small_requests_arrive() {
+        let small = SmallRequests::default();
+        let writes_in_batch = |mut batch: Batch| {
+            batch.empties_device = small.are_expected();
+            while !batch.is_full() {
+                let (ino, handle, data, flags) = (NodeId(2), Handle(1), vec![0u8; 1 << 20].into(), libc::O_DIRECT);
+                let write = Write { ino, handle, offset: 0, data, flags, cached: false, kill_suidgid: false, lock_owner: None };
+                batch.push(Taken::Op(Context { uid: 0, gid: 0, pid: 7, unique: 1 }, Op::Write(write), InHand::new()));
+            }
+            small.note(&batch);
+            batch.totals.large_writes
+        };
+        assert_eq!([reads(1, 1 << 20), Batch::default()].map(writes_in_batch), [1, 1]);
+
+        assert_eq!([reads(1, 4096), reads(1, 4096)].map(writes_in_batch), [1, 1], "a small request waits for no further write");
+        let stream = [(); 10].map(|()| writes_in_batch(Batch::default()));
+        assert_eq!(stream, [16, 16, 16, 16, 16, 16, 16, 16, 1, 1]);
     }
 
     #[test]

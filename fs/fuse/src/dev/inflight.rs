@@ -5,7 +5,7 @@
 //! An abandoned request that has not started is dropped, and one that has started runs to its end. The kernel no longer holds its inode
 //! locks then, so later requests for the same nodes wait here, and no node is forgotten meanwhile.
 
-use super::batch::{Callers, is_large_write};
+use super::batch::{Callers, SmallRequests, is_large_write};
 use super::carried;
 use super::fd::DevFd;
 use super::recv::{Got, Receiver};
@@ -44,6 +44,7 @@ pub(super) struct InFlight {
     /// The latest batch had a large write.
     pub expects_large_writes: AtomicBool,
     pub callers: Mutex<Callers>,
+    pub small_requests: SmallRequests,
     /// How often the loop has asked for a request.
     turns: AtomicU64,
     /// FORGET requests that were read and have not been applied.
@@ -118,6 +119,7 @@ impl InFlight {
             strays,
             expects_large_writes,
             callers: Mutex::default(),
+            small_requests: SmallRequests::default(),
             turns,
             forgets,
             state,

@@ -210,6 +210,8 @@ impl<'a> Serving<'a> {
             }
             let was_idle = exec::policy() == Policy::Idle;
             let expects_one = self.seat == HOME && was_idle && colocate::expects_lone_request();
+            // With many threads, each reads a write of its own.
+            self.batch.empties_device = self.requests.small_requests.are_expected() && !self.requests.relay.is_wide();
             let next = match self.fill(&mut ready, expects_one).map_err(LoopError::Read)? {
                 Filled::Batch => {
                     let is_shared = self.requests.relay.is_wide() && self.requests.callers.lock().are_several(&self.batch);
@@ -218,6 +220,7 @@ impl<'a> Serving<'a> {
                 Filled::NotOurs => Next::Home,
                 Filled::Ended(mount) => return Ok(mount),
             };
+            self.requests.small_requests.note(&self.batch);
             if self.seat == HOME && self.batch.awaited() > 0 {
                 colocate::note_request(self.batch.lone_caller().filter(|_| was_idle), self.colocate);
             }

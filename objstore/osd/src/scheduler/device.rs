@@ -53,13 +53,22 @@ impl DeviceShare {
     }
 
     pub fn note_small(&self, took: Duration) {
-        self.device.window.lock().note_small(took);
+        let mut window = self.device.window.lock();
+        if self.is_osd {
+            window.note_small_transfer(took)
+        } else {
+            window.note_small(took)
+        }
+        self.publish_limit(&window);
     }
 
     pub(super) fn note_large(&self, bytes: u64) {
         let mut window = self.device.window.lock();
         window.note_large(Instant::now(), bytes);
+        self.publish_limit(&window);
+    }
 
+    fn publish_limit(&self, window: &Window) {
         let limit_bytes = window.limit_bytes().unwrap_or(0);
         if self.device.limit_bytes.swap(limit_bytes, Relaxed) != limit_bytes {
             tracing::debug!(limit_bytes, "the window of a device has changed");

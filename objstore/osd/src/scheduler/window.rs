@@ -2,6 +2,7 @@
 //!
 //! The window halves until the small requests are quick, and doubles again if the large transfers have lost more than a tenth of their
 //! rate. Nothing is assumed about the device: a volume that needs a deep queue keeps one.
+//! Finding the limit takes about a second, so the window remembers it, and returns to it at the first slow transfer of a client.
 
 #[cfg(test)]
 mod tests;
@@ -16,7 +17,7 @@ const QUICK: Duration = Duration::from_millis(2);
 const PERIOD: Duration = Duration::from_millis(160);
 /// A longer gap between two completions is a flush, a stall or a pause of the writer, and says nothing about the window.
 const GAP_MAX: Duration = Duration::from_millis(40);
-/// After a gap of this length, earlier rates no longer apply.
+/// After a gap of this length, a new stream begins with an open window.
 pub(super) const IDLE: Duration = Duration::from_secs(2);
 /// The first limit holds the work of this time. The window opens fully at four times as much.
 const FIRST_LIMIT: Duration = Duration::from_millis(10);
@@ -40,6 +41,7 @@ struct Period {
     slow: u64,
 }
 
+#[derive(Clone, Copy)]
 struct Narrow {
     limit_bytes: u64,
     /// In bytes per second.
@@ -50,6 +52,8 @@ struct Narrow {
 #[derive(Default)]
 pub(super) struct Window {
     narrow: Option<Narrow>,
+    /// The last limit, if the window has opened because the stream or the small requests ended.
+    remembered: Option<Narrow>,
     period: Period,
     large_at: Option<Instant>,
     /// Of the latest periods since the window last opened, widened or began to narrow. The newest is first.
@@ -71,10 +75,21 @@ impl Window {
         *if took <= QUICK { &mut self.period.quick } else { &mut self.period.slow } += 1;
     }
 
+    /// The same for a transfer of an OSD. Unlike a commit, it is hardly ever part of the stream itself.
+    pub fn note_small_transfer(&mut self, took: Duration) {
+        self.note_small(took);
+        if let Some(narrow) = self.remembered.take_if(|_| took > QUICK) {
+            self.narrow = Some(narrow);
+            self.demand = self.demand.max(DEMAND_TO_STAY_NARROW);
+            self.period = Period::default();
+            self.rates.clear();
+        }
+    }
+
     /// The device has completed a large transfer, or a piece of one.
     pub fn note_large(&mut self, now: Instant, bytes: u64) {
         let Some(gap) = self.large_at.replace(now).map(|at| now - at).filter(|gap| *gap < IDLE) else {
-            *self = Self { large_at: Some(now), ..Self::default() };
+            *self = Self { large_at: Some(now), remembered: self.narrow.or(self.remembered), ..Self::default() };
             return;
         };
 
@@ -100,6 +115,7 @@ impl Window {
         let Some(narrow) = &mut self.narrow else {
             if should_narrow && has_mean && self.demand >= DEMAND_TO_NARROW {
                 self.narrow = Some(Narrow { limit_bytes: first_limit(mean), open_rate: mean, periods: 0 });
+                self.remembered = None;
                 self.rates.clear();
             }
             return;
@@ -108,7 +124,7 @@ impl Window {
         narrow.periods += 1;
         let rate_min = RATE_KEPT * narrow.open_rate;
         if self.demand < DEMAND_TO_STAY_NARROW || narrow.periods >= NARROW_PERIODS_MAX {
-            self.narrow = None;
+            self.remembered = self.narrow.take().filter(|narrow| narrow.periods < NARROW_PERIODS_MAX);
             self.hold_periods /= 2;
             self.rates.clear();
         } else if has_mean && mean.max(rate).max(self.rates[1]) < rate_min {

@@ -22,6 +22,7 @@ struct Run {
     /// The pause between two small requests.
     think: f64,
     has_stalls: bool,
+    has_only_commits: bool,
 }
 
 struct Outcome {
@@ -54,7 +55,15 @@ impl Device {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        Self { window: Window::default(), rng: Rng::new(seed), start: Instant::now(), now: 0.0, think: 0.01, has_stalls: false }
+        Self {
+            window: Window::default(),
+            rng: Rng::new(seed),
+            start: Instant::now(),
+            now: 0.0,
+            think: 0.01,
+            has_stalls: false,
+            has_only_commits: false,
+        }
     }
 
     fn serve(&mut self, device: Device, seconds: f64) -> Outcome {
@@ -74,7 +83,8 @@ impl Run {
             self.window.note_large(self.start + Duration::from_secs_f64(seen_at), window_bytes as u64 / 3);
 
             if self.now >= small_at {
-                self.window.note_small(Duration::from_secs_f64(wait + stall));
+                let note = if self.has_only_commits { Window::note_small } else { Window::note_small_transfer };
+                note(&mut self.window, Duration::from_secs_f64(wait + stall));
                 waits.push(wait);
                 small_at = self.now + wait + self.think;
             }
@@ -119,9 +129,35 @@ fn the_window_opens_when_only_the_commits_of_the_stream_remain() {
         let device = Device::nvme(&mut run.rng);
         assert!(run.serve(device, 3.0).narrow > 0.5, "seed {seed}");
 
-        run.think = 0.5;
+        (run.think, run.has_only_commits) = (0.5, true);
         run.serve(device, 4.0);
         assert_eq!(run.serve(device, 30.0).narrow, 0.0, "seed {seed}");
+    }
+}
+
+#[test]
+fn the_first_slow_transfer_brings_back_the_last_limit() {
+    for seed in 0..10 {
+        let mut run = Run::new(seed);
+        let device = Device::nvme(&mut run.rng);
+        run.serve(device, 3.0);
+
+        run.now += 60.0;
+        let Outcome { kept, median_wait, narrow } = run.serve(device, 0.3);
+        assert!(kept > 0.98 && median_wait <= QUICK.as_secs_f64() && narrow > 0.9, "seed {seed}: {kept} {median_wait} {narrow}");
+    }
+}
+
+#[test]
+fn a_remembered_limit_does_not_hold_back_a_device_that_has_changed() {
+    for seed in 0..10 {
+        let mut run = Run::new(seed);
+        let quick = Device::nvme(&mut run.rng);
+        run.serve(quick, 3.0);
+
+        run.now += 60.0;
+        let kept = run.serve(Device { latency: 0.02, ..quick }, 90.0).kept;
+        assert!(kept >= 0.85, "seed {seed}: {kept}");
     }
 }
 
