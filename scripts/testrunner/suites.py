@@ -52,7 +52,7 @@ LONG = [
     Suite("faults-shared-databases", e2e("shared_databases"), workers=2),
     Suite("faults-successors", e2e("successors"), workers=2, tools=("databases",)),
     Suite("space", e2e("space lost_space stalled_mounts background_copies footprint memory quotas owner_quotas"), workers=2),
-    Suite("mounts", e2e("cache several_mounts shares model main_job latency kernel_counts"), workers=2),
+    Suite("mounts", e2e("cache several_mounts shares model main_job latency kernel_counts posix_differences"), workers=2),
     Suite("threads", e2e("many_cores"), workers=2),
     Suite("stripes", e2e("large_stripes codes compaction"), workers=2),
     Suite("versions", e2e("tree_versions undelete history_limits"), workers=2),

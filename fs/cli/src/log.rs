@@ -21,6 +21,7 @@ static DESTINATION: OnceLock<Destination> = OnceLock::new();
 /// A background process without a file logs to syslog.
 pub fn redirect(file: Option<&Path>, background: bool) -> anyhow::Result<()> {
     if let Some(path) = file {
+        holdfast_objstore_host::volatile::refuse_missing_device(path)?;
         let opened = File::options().append(true).create(true).mode(0o640).open(path);
         let _ = DESTINATION.set(Destination::File(opened.with_context(|| format!("cannot open the log file {}", path.display()))?));
     } else if background {

@@ -65,6 +65,7 @@ pub fn take_in(layout: &mut Layout, disk: &dyn Disk, locks: &Locks) -> anyhow::R
     }
     for index in new {
         let dir = &layout.dirs[index];
+        crate::unmounted::warn(dir);
         disk.create_data_dir(dir)?;
         locks.take(dir)?;
         layout.give_back(disk, index)?;

@@ -20,6 +20,11 @@ pub fn alone_on_root(dir: &Path) -> String {
     format!("{} is on the root filesystem, unlike the other OSDs; the path may be mistyped, or its disk not mounted", dir.display())
 }
 
+/// Logs the warning of [`by_fstab`] for a path that is about to be created. Blocks.
+pub fn warn(path: &Path) {
+    by_fstab(path).inspect(|doubt| tracing::warn!("{doubt}"));
+}
+
 /// A warning if `/etc/fstab` has a filesystem for `dir` that is not mounted. Blocks.
 pub fn by_fstab(dir: &Path) -> Option<String> {
     let (table, real) = (mounts().ok()?, resolved(dir));

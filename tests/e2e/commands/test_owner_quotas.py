@@ -2,6 +2,7 @@
 import json
 import os
 import re
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -135,6 +136,29 @@ def test_the_tools_of_root_keep_the_owner_of_a_file_that_fills_its_quota(cluster
         assert {(path.stat().st_uid, path.stat().st_gid) for path in Path(cluster.mnt).iterdir()} == {(ALICE, ALICE)}, tool
     assert REFUSAL in as_user(ALICE, cluster.mnt, "head -c 1 /dev/zero >> file", check=False).stderr
     cli("meta", "check")
+
+
+@pytest.mark.full
+def test_a_rightful_refusal_beside_other_deletions_costs_no_later_save(cluster, cli):
+    def save(mib):
+        return as_user(ALICE, cluster.mnt, f"rm -f checkpoint; head -c {mib}M /dev/zero > checkpoint; sync checkpoint", check=False).stderr
+
+    def delete_others():
+        while not is_done.wait(0.2):
+            as_user(BOB, cluster.mnt, "echo text > other; sync other; rm other")
+
+    cli("quota", "set", "home", "--user", ALICE, "--bytes", "30M")
+    is_done = threading.Event()
+    with ThreadPoolExecutor() as pool:
+        deleting = pool.submit(delete_others)
+        try:
+            assert save(20) == ""
+            with open(cluster.path("checkpoint"), "rb"):
+                assert REFUSAL in save(20)
+            assert [save(20) for _ in range(3)] == [""] * 3
+        finally:
+            is_done.set()
+        deleting.result()
 
 
 def upload_in_one_part(s3, key, size):

@@ -32,6 +32,7 @@ def test_no_command_creates_anything_below_dev(lab):
         "up drives/ata-typo", "up new --cache-dir /dev/sdb", "up new --s3 127.0.0.1:0 --access-log /dev/sdb",
         "init /srv/new --meta-backup-dir /dev/sdb", "disk replace 2 /dev/sdx --yes --data data",
         "disk add /dev/disk/by-id/ata-typo --data data", "disk add drives/ata-typo --data data", "meta backup /dev/sdb --data data",
+        "mount 127.0.0.1:1/home /mnt --token-file /dev/null --log-file /dev/sdb",
     ]:
         assert "below /dev" in machines.refusal("a", f"timeout 20 holdfast {command}"), command
     assert machines("a", "find /dev") == before and in_memory(machines, "a", "data") == []
@@ -73,3 +74,15 @@ def test_init_and_join_ask_about_a_disk_that_is_not_mounted(lab):
 
     machines("b", "systemctl start holdfast-node")
     assert "b: osd.1 in /mnt/disk3/holdfast/osd.1" in in_memory(machines, "a", "/mnt/disk1/holdfast")
+
+
+def test_other_commands_warn_of_a_disk_that_is_not_mounted(lab):
+    machines = installed(lab, "a")
+    machines("a", "mkdir /mnt/absent; echo 'LABEL=absent /mnt/absent ext4 nofail 0 2' >> /etc/fstab; (umask 77; openssl rand -hex 32 > key)")
+    machines("a", UP.format("data --osds 3"))
+
+    for command in [
+        "meta backup /mnt/absent/backup --data data", "meta restore /mnt/absent/backup --data /mnt/absent/restored",
+        "disk encrypt /mnt/absent/encrypted --disk-key-file key", "up /mnt/absent/recovered --recover",
+    ]:
+        assert "/mnt/absent of /etc/fstab is not mounted" in machines("a", f"timeout 20 holdfast {command} || true"), command

@@ -2,6 +2,8 @@
 import json
 import os
 import shutil
+import socketserver
+import threading
 import time
 
 import pytest
@@ -54,6 +56,32 @@ def test_restore_and_recover_refuse_while_another_voter_runs(site):
         assert refused.returncode == 1 and "other voters are running: a (" in refused.stderr and "node remove" in refused.stderr
     verify(b.start().s3(), [0])
     assert voters(status_when(c)) == ["a", "b", "c"]
+
+
+class RefusingServer(socketserver.TCPServer):
+    """Answers every TLS handshake with the fatal alert `protocol_version`, as an incompatible release might."""
+    allow_reuse_address = True
+
+    def finish_request(self, request, _):
+        request.recv(1 << 16)
+        request.sendall(bytes([21, 3, 3, 0, 2, 2, 70]))
+
+
+@pytest.mark.full
+def test_restore_and_recover_refuse_while_a_voter_s_address_refuses_the_handshake(site):
+    a, b, c = site.three_voters()
+    meta(a, "backup", site.work / "backup")
+    for node in (a, b, c):
+        node.kill()
+
+    host, port = address("b").split(":")
+    with RefusingServer((host, int(port)), None) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        results = [cli(a, *words, "--yes", check=False) for words in (["meta", "restore", site.work / "backup"], ["cluster", "recover"])]
+        server.shutdown()
+
+    assert all(result.returncode == 1 and "refuses the TLS handshake" in result.stderr for result in results), results
+    cli(a, "cluster", "recover", "--yes")
 
 
 @pytest.mark.parametrize("command", ["restore", "recover"])

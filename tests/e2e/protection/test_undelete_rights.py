@@ -187,6 +187,20 @@ def test_a_member_of_a_team_hears_what_does_not_return_and_root_restores_the_res
         assert database.execute("select count(*) from t").fetchone() == (3,)
 
 
+@pytest.mark.full
+def test_root_restores_into_the_directory_that_a_colleague_has_made_again(home, top):
+    top.chmod(0o755)
+    make(top / "team", ALICE, 0o2770, group=TEAM)
+    make(top / "team/p", ALICE, 0o2770, group=TEAM)
+    make(top / "team/p/file", ALICE, 0o660, "kept", group=TEAM)
+    finish(home)
+    before = rights(top / "team/p/file")
+
+    run_as(BOB, "sh", "-ec", f"cd {top}/team; umask 7; rm -r p; mkdir p")
+    versions("restore", top / "team", "--last")
+    assert (top / "team/p/file").read_text() == "kept" and rights(top / "team/p/file") == before
+
+
 def test_a_directory_that_is_opened_to_a_team_shows_only_the_names_that_it_has_had_since(home, top):
     make(top / "opened", BOB, 0o700)
     make(top / "opened/secret", BOB, 0o660, "secret", group=TEAM)

@@ -27,9 +27,9 @@ use holdfast_meta_server::image::{self, BackupHold};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
-use holdfast_objstore_host::credentials;
 use holdfast_objstore_host::layout::{self, State};
 use holdfast_objstore_host::volatile::refuse_missing_device;
+use holdfast_objstore_host::{credentials, unmounted};
 use holdfast_objstore_proto::cluster::ClusterMap;
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
@@ -63,6 +63,7 @@ async fn backup(file: &Path, keep: Option<Period>, removal: Removal, cluster: Ta
         return backup_to_stdout(keep, removal, cluster).await;
     }
     refuse_missing_device(file)?;
+    unmounted::warn(file);
     // A link is followed, and what is no file is not replaced by one.
     let file = &Some(trusted_path(file)?).filter(|real| real.exists()).unwrap_or_else(|| file.to_path_buf());
     ensure!(!file.exists() || file.is_file(), "{} is not a regular file; pass a file name for the backup", file.display());
@@ -214,6 +215,7 @@ fn bring_back(kept: &Path, data: &Path, disk: &RealDisk) -> anyhow::Result<()> {
     let Some(bytes) = disk.read_small(kept)?.filter(|_| empty) else { return Ok(()) };
     layout::decode(&bytes, kept)?;
     refuse_missing_device(data)?;
+    unmounted::warn(data);
     let real = trusted_path(data)?;
     if nix::unistd::geteuid().is_root() && Service::of_directory(data).is_some_and(|service| service.unit == Unit::Node) {
         Account::of_service(false)?.take_directory(&real)?;

@@ -15,7 +15,7 @@ use holdfast_fs_daemon::storage::ownership::trusted_path;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_base::real::device::is_block_device;
-use holdfast_objstore_host::{devices, layout, pattern, volatile};
+use holdfast_objstore_host::{devices, layout, pattern, unmounted, volatile};
 use new_place::Prepared;
 use std::path::{Path, PathBuf};
 
@@ -73,6 +73,7 @@ fn encrypt(dir: &Path, keys: &DiskKeyOptions) -> anyhow::Result<()> {
     let encryption = Encryption::new(keys, false)?;
     trusted_path(dir)?;
     volatile::refuse_missing_device(dir)?;
+    unmounted::warn(dir);
     encryption.check_new(dir)?;
     let disk = encryption.disk();
     anyhow::ensure!(!layout::is_in_use(&disk, dir), "{} is not empty; nothing was changed", dir.display());

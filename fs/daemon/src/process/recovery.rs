@@ -20,7 +20,7 @@ use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
 use holdfast_objstore_client::external::External;
 use holdfast_objstore_host::layout::{self, Layout};
-use holdfast_objstore_host::{pattern, room};
+use holdfast_objstore_host::{pattern, room, unmounted};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,6 +61,7 @@ impl Plan {
             return Ok(None);
         }
         pattern::refuse(layout.home())?;
+        unmounted::warn(layout.home());
         encryption.check_layout(&layout)?;
 
         let plan = store::Plan::open(&options.store, None, options.memory, options.limits)?.context("--recover needs --store")?;

@@ -106,6 +106,7 @@ impl Homeless {
         };
 
         tracing::warn!("{} is missing or empty; this node's identity is restored from its devices", home.display());
+        holdfast_objstore_host::unmounted::warn(&home);
         disk.create_data_dir(&home)?;
         let _lock = lock::take(&home)?;
         home.parent().map_or(Ok(()), |parent| disk.sync_dir(parent))?;

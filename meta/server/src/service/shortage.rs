@@ -12,7 +12,7 @@ use holdfast_meta_core::quota::{self, deletions};
 use holdfast_meta_core::read;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
-    Amount, Command, MetaError, MetaResult, Owner, QuotaChange, QuotaShortage, QuotaTarget, QuotaView, Request, WINDOW_BYTES_MIN,
+    AccountId, Amount, Command, MetaError, MetaResult, Owner, QuotaChange, QuotaShortage, QuotaTarget, QuotaView, Request, WINDOW_BYTES_MIN,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::sync::Arc;
@@ -61,12 +61,17 @@ impl Core {
         let check = || self.view_applied(|kv| quota::shortage(kv, index, now, request).map(Ok));
         // An orphan may have to wait for the grace period of earlier ones, and then for its own.
         let mut polls_left = (2 * self.config.orphan_grace + Duration::from_secs(1)).as_millis() / REAPER_POLL.as_millis();
+        let mut exhausted = Vec::new();
 
         loop {
             let shortage = check()?;
             let Some(QuotaShortage { bucket, .. }) = shortage.filter(QuotaShortage::may_end_with_deletions) else { return Ok(shortage) };
-            if self.release_deleted(session, bucket).await? == Deleted::Released || polls_left == 0 {
-                return check();
+            if self.release_deleted(session, bucket, &exhausted).await? == Deleted::Released || polls_left == 0 {
+                match check()? {
+                    Some(left) if self.has_lingering() && !exhausted.contains(&left.account) => exhausted.push(left.account),
+                    left => return Ok(left),
+                }
+                continue;
             }
 
             // The reaper does not start before all sessions have reported their open files.
@@ -89,25 +94,35 @@ impl Core {
             return Ok(QuotaView { is_reaping: false, ..view });
         }
 
-        let is_reaping = Box::pin(self.release_deleted(session, bucket)).await? == Deleted::AwaitReaper;
+        let is_reaping = Box::pin(self.release_deleted(session, bucket, &[])).await? == Deleted::AwaitReaper;
         if is_reaping {
             // The mount waits only as long as a running reaper needs.
             self.grace.ended().await;
+        } else if self.has_lingering() {
+            let view = self.quota_view(session, bucket, target, Some(owner))?;
+            let exhausted = view.accounts().filter(|(_, usage)| usage.lacks_room_beside_deletions(WINDOW_MIN));
+            Box::pin(self.release_deleted(session, bucket, &Vec::from_iter(exhausted.map(|(account, _)| account)))).await?;
         }
         Ok(QuotaView { is_reaping, ..self.quota_view(session, bucket, target, Some(owner))? })
     }
 
     /// Its cost grows with the reaper's backlog, and with the number of deleted files that are open.
-    async fn release_deleted(self: &Arc<Self>, session: &Session, bucket: BucketId) -> MetaResult<Deleted> {
+    ///
+    /// An eviction loses unsynced changes. A lingering mount therefore gives way only for the accounts that are still `exhausted`
+    /// after an earlier call has released the closed files.
+    async fn release_deleted(self: &Arc<Self>, session: &Session, bucket: BucketId, exhausted: &[AccountId]) -> MetaResult<Deleted> {
         self.pass_grace(Some(session.id), Subject::Bucket(bucket)).await?;
         let may_release = self.view_applied(|kv| deletions::are_released(kv).map(Ok))?;
 
         let mut after = None;
         loop {
             let page = self.view_applied(|kv| read::orphans(kv, after, REAP_ORPHANS_MAX))?;
-            let mut inos = self.view_applied(|kv| deletions::charged_among(kv, bucket, &page).map(Ok))?;
+            let charged = |accounts: &[AccountId]| self.view_applied(|kv| deletions::charged_among(kv, bucket, accounts, &page).map(Ok));
+            let mut inos = charged(&[AccountId::Bucket])?;
             if may_release {
-                self.displace_keepers(session.id, &inos).await;
+                if !exhausted.is_empty() {
+                    self.displace_keepers(session.id, &charged(exhausted)?).await;
+                }
                 inos.retain(|ino| !self.is_open_on_a_mount(*ino));
                 if !inos.is_empty() {
                     self.propose_own(Command::Quota(QuotaChange::Release { inos })).await?;

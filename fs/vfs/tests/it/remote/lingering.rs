@@ -8,7 +8,7 @@ use futures::future::join;
 use holdfast_fs_vfs::locks::LockArgs;
 use holdfast_fs_vfs::locks::LockMode::{Exclusive, Unlocked};
 use holdfast_fs_vfs::locks::LockReply::{Done, WouldBlock};
-use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, WriteArgs};
+use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, SetAttrArgs, WriteArgs};
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::failpoint::must_reach;
 use holdfast_objstore_base::level::FormatLevel;
@@ -353,6 +353,33 @@ async fn a_deleted_file_of_a_lingering_mount_gives_way_in_its_quota() {
 
     assert_eq!(c.lingering(), 1);
     assert_eq!((save(&b, "second").await, c.lingering()), (Ok(()), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quota_evicts_no_lingering_mount_whose_deleted_files_it_does_not_need() {
+    // The small file is refused by the mount itself, and the large one by the leader.
+    for (keeper, mib) in [(2, 1), (2, 16), (1, 1), (1, 16)] {
+        let c = Cluster::new(1).await;
+        let (a, b) = (c.mount("a").await, c.mount("b").await);
+        let resize = SetAttrArgs { size: Some(mib << 20), ..Default::default() };
+        c.limit_owner("home", User(1), mib << 20, 0).await;
+        let kept = create(&a, user(keeper), ROOT, "kept").await.unwrap();
+        a.fsync(kept.1, false).await.unwrap();
+        b.unlink(ROOT, name("kept")).await.unwrap();
+        let (old, new) = (create(&b, user(1), ROOT, "old").await.unwrap(), create(&b, user(1), ROOT, "new").await.unwrap());
+        b.setattr(user(1), old.0, resize.clone()).await.unwrap();
+        b.syncfs().await.unwrap();
+        c.pause("a").await;
+
+        b.unlink(ROOT, name("old")).await.unwrap();
+        if keeper == 2 {
+            assert_eq!(b.setattr(user(1), new.0, resize.clone()).await.err(), Some(Error::QuotaExceeded), "an open file counts");
+        }
+        b.release(old.1);
+        b.forget(&[(old.0, 1)]);
+        b.setattr(user(1), new.0, resize).await.unwrap();
+        assert_eq!(c.lingering(), 1, "user {keeper}, {mib} MiB");
+    }
 }
 
 #[tokio::test(start_paused = true)]

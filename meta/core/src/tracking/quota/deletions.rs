@@ -12,6 +12,7 @@ use crate::state::tx::Tx;
 use crate::tracking::usage::Charge;
 use crate::{KvRead, StateError, format_level};
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_proto::meta::{AccountId, QuotaOwner};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
 /// Whether the format level has released orphans.
@@ -23,11 +24,17 @@ fn charged_orphan(kv: &dyn KvRead, ino: InodeId) -> Result<Option<Inode>, StateE
     Ok(load::<Inode>(kv, &keys::inode(ino))?.filter(|inode| Charge::of(inode).is_some_and(|charge| charge.is_unlinked)))
 }
 
-/// Those of `orphans` that count for the quotas of `bucket`.
-pub fn charged_among(kv: &dyn KvRead, bucket: BucketId, orphans: &[InodeId]) -> Result<Vec<InodeId>, StateError> {
+/// Those of `orphans` that count for one of these accounts of `bucket`.
+pub fn charged_among(kv: &dyn KvRead, bucket: BucketId, accounts: &[AccountId], orphans: &[InodeId]) -> Result<Vec<InodeId>, StateError> {
+    let counts_for = |inode: &Inode, account: &AccountId| match *account {
+        AccountId::Bucket => true,
+        AccountId::Directory(project) => inode.project == project,
+        AccountId::Owner(owner) => [QuotaOwner::User(inode.uid), QuotaOwner::Group(inode.gid)].contains(&owner),
+    };
+
     let mut charged = Vec::new();
     for &ino in orphans {
-        if charged_orphan(kv, ino)?.is_some_and(|inode| inode.bucket == bucket) {
+        if charged_orphan(kv, ino)?.is_some_and(|inode| inode.bucket == bucket && accounts.iter().any(|id| counts_for(&inode, id))) {
             charged.push(ino);
         }
     }
