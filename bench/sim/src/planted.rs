@@ -58,6 +58,8 @@ pub enum Bug {
     OvertakingSync,
     /// A mount gives up accepted data that finds no space.
     DroppedWhenFull,
+    /// A mount that was evicted while it lingered writes its lost data again, after others have read the file.
+    LateWrite,
     /// An unlink waits for the accepted data that lacks space. Only a scripted test plants it.
     UnlinkAwaitsSpace,
     /// ENOSPC takes three seconds. Only a scripted test plants it.
@@ -92,6 +94,7 @@ impl Bug {
         ("overstated-space", Bug::OverstatedSpace),
         ("overtaking-sync", Bug::OvertakingSync),
         ("dropped-when-full", Bug::DroppedWhenFull),
+        ("late-write", Bug::LateWrite),
     ];
 
     /// Whether the search looks for the bug in episodes, which draw either layout.
@@ -101,7 +104,7 @@ impl Bug {
 
     /// Whether the bug is planted in a networked cluster. The others are planted in a single process.
     pub fn is_networked(self) -> bool {
-        matches!(self, Bug::RenumberedRetry | Bug::BlindFlush | Bug::UnflushedPut | Bug::UnfencedDrop | Bug::ForgetfulVote)
+        matches!(self, Bug::RenumberedRetry | Bug::BlindFlush | Bug::UnflushedPut | Bug::UnfencedDrop | Bug::ForgetfulVote | Bug::LateWrite)
     }
 }
 

@@ -10,6 +10,7 @@ mod forgotten;
 mod fsync;
 mod order;
 mod pipeline;
+mod survival;
 mod sync;
 mod user_sync;
 

@@ -8,6 +8,8 @@ import threading
 import pytest
 
 from cluster import suspend, wait_for
+from support import loopback
+from support.losses import Program
 from support.servers import etcd_servers
 from support.servers.etcd_servers import PREFIX, check_files, cli, refusal, save_files, trim
 from support.servers.s3_servers import Proxy
@@ -111,3 +113,34 @@ def test_a_leader_paused_in_garbage_collection_commits_and_deletes_nothing(site,
     shutil.rmtree(f"{new.data}/meta")
     check_files(new.start(), files)
     assert os.path.exists(new.path("from-the-old-leader")) == (late.returncode == 0)
+
+
+def test_a_mount_lingers_and_the_next_leader_ends_its_session(site):
+    site.start_etcd()
+    site.start_store()
+    a = site.node("a", "--lease", "3s", mount=False).start()
+    b = site.node("b", "--lease", "3s", join=a, mount=False).start()
+    token = site.work / "client.token"
+    token.write_text(cli(a, "cluster", "token", "--client"))
+    clients = site.enter_context(loopback.Site(site.work))
+    x = clients.process("x", "mount", f"{a.address},{b.address}/home", "mnt", "--token-file", token, mount=True)
+    writer = Program(x.start().mnt).do("fd = os.open('log', os.O_CREAT | os.O_WRONLY); os.write(fd, b'old'); os.fsync(fd)")
+    site.callback(writer.kill)
+
+    def write_and_linger(text):
+        writer.do(f"os.write(fd, b'{text}'); os.kill({x.process.pid}, {signal.SIGSTOP:d})")
+        wait_for("the session lingers", lambda: any(session["lingering"] for session in a.status()["sessions"]))
+
+    def stored():
+        return b.s3().get_object(Bucket="home", Key="log")["Body"].read()
+
+    write_and_linger(" kept")
+    x.process.send_signal(signal.SIGCONT)
+    assert writer("os.fsync(fd)") == "ok"
+
+    write_and_linger(" lost")
+    a.kill()
+    wait_for("another leader", lambda: leads(b))
+    assert stored() == b"old kept"
+    x.process.send_signal(signal.SIGCONT)
+    assert (writer("os.fsync(fd)"), stored()) == ("EIO", b"old kept")

@@ -1,5 +1,7 @@
 """Programs on a mount that is cut off or stopped for longer than its lease."""
+import ast
 import json
+import os
 import sys
 import time
 from pathlib import Path
@@ -36,6 +38,19 @@ db.execute("insert into t values (1)")
 wait()
 db.execute("insert into t values (2)")
 assert db.execute("select sum(n) from t").fetchone() == (3,)
+"""
+READER = WAIT + """
+import mmap
+os.chdir(sys.argv[1])
+fds = {name: os.open(name, os.O_RDONLY) for name in ("open", "mapped", "deleted", "replaced")}
+mapping = mmap.mmap(fds["mapped"], 0, prot=mmap.PROT_READ)
+def view():
+    named = {name: open(name).read(3) for name in os.listdir()}
+    opened = {name: os.pread(fd, 3, 0).decode() for name, fd in fds.items()}
+    return named, opened, mapping[:3], os.path.exists("created"), os.stat("closed").st_size
+view()
+wait()
+print(view())
 """
 LOGGER = 'n=0; while [ ! -e "$2" ]; do n=$((n + 1)); echo $n >> "$1" || exit 1; sleep 0.05; done; echo $n'
 
@@ -98,6 +113,40 @@ def test_programs_outlive_a_pause_while_others_work_elsewhere(lab, fault, hosts,
     assert states(node) == ["active", "active"] and "evicted" not in x.output
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("fault", ["cut", "stop"])
+def test_a_lingering_mount_reads_nothing_stale_from_the_kernel(lab, fault):
+    [node] = lab.cluster("a", osds=1, code="1+0", options=["--lease", "3s"])
+    x, y = lab.mount("x"), lab.mount("y")
+    go, log = Path(lab.work, "go"), Path(lab.work, "reader.log")
+    for name in ("open", "mapped", "deleted", "replaced", "closed"):
+        Path(y.path(name)).write_text("old")
+    reader = lab.spawn([sys.executable, "-c", READER, x.mnt, go], log)
+    wait_for("the reader is ready", lambda: "ready" in log.read_text(), PATIENCE)
+    # The root counts too.
+    wait_for("the leader knows the open files", lambda: max(session["open"] for session in node.status()["sessions"]) >= 5, PATIENCE)
+
+    (x.isolate if fault == "cut" else x.pause)()
+    wait_for("the session lingers", lambda: states(node) == ["active", "lingering"], PATIENCE)
+    for name, text in {"open": "new", "mapped": "new", "closed": "newer"}.items():
+        with open(y.path(name), "r+") as file:
+            file.write(text)
+    for name in ("created", "next"):
+        Path(y.path(name)).write_text("new")
+    os.rename(y.path("next"), y.path("replaced"))
+    os.unlink(y.path("deleted"))
+    run(HOLDFAST, "admin", "sync", y.mnt)
+
+    # Its calls begin during the pause.
+    go.touch()
+    (x.rejoin if fault == "cut" else x.resume)()
+    assert reader.wait(PATIENCE) == 0, log.read_text()
+    named, opened, *rest = ast.literal_eval(log.read_text().splitlines()[-1])
+    assert named == dict.fromkeys(["open", "mapped", "replaced", "closed", "created"], "new")
+    assert (opened, rest) == ({"open": "new", "mapped": "new", "deleted": "old", "replaced": "old"}, [b"new", True, 5])
+    assert "evicted" not in x.output
+
+
 def test_a_reader_evicts_a_lingering_mount_which_names_what_it_has_lost(lab):
     [node] = lab.cluster("a", osds=1, code="1+0", options=["--lease", "3s"])
     x = lab.mount("x")
@@ -124,3 +173,25 @@ def test_with_syncclose_a_move_has_stored_its_files_when_it_ends(lab):
     run("sh", "-c", 'mv "$1" "$2" && kill -9 "$3"', "sh", source, x.mnt, x.process.pid)
     x.kill()
     assert {name: node.s3().get_object(Bucket="shared", Key=f"photos/{name}")["Body"].read() for name in PHOTOS} == PHOTOS
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("moved", [0, 1, 20])
+def test_with_syncclose_a_move_that_is_evicted_keeps_each_file_somewhere(lab, moved):
+    [node] = lab.cluster("a", osds=1, code="1+0", options=["--lease", "3s"])
+    x, y = lab.mount("x", options=["-o", "syncclose"]), lab.mount("y")
+    source, files = Path(lab.work, "photos"), {f"{n:03}.jpg": os.urandom(50_000) for n in range(300)}
+    source.mkdir()
+    for name, data in files.items():
+        (source / name).write_bytes(data)
+
+    mover = lab.spawn(["mv", *(source / name for name in files), x.mnt], Path(lab.work, "mv.log"))
+    wait_for("the move is under way", lambda: len(os.listdir(source)) <= len(files) - moved, PATIENCE)
+    x.pause()
+    wait_for("the session lingers", lambda: states(node) == ["active", "lingering"], PATIENCE)
+    node.cli("snapshot", "create", "shared", "now")
+    contents(y.mnt)
+    x.resume()
+
+    mover.wait(PATIENCE)
+    assert contents(y.mnt) | contents(source) == files

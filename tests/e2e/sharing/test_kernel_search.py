@@ -8,6 +8,7 @@ import pytest
 
 from cluster import wait_for
 from support.search_programs import build_programs
+from support.tiers import full
 from support.workloads.kernel_search import IDLE_PLAN, PLANS_PER_SETUP, Mounts, Setup, first_seed, race, search
 
 pytestmark = pytest.mark.root
@@ -85,9 +86,11 @@ def test_the_pause_of_a_plan_lets_the_mounts_downgrade(programs, memory):
         wait_for("a mount downgrades during a plan", has_downgraded, 240)
 
 
-@pytest.mark.parametrize("plans", [1, pytest.param(20, marks=pytest.mark.full)])
-def test_plans_pass_on_a_mount_that_is_stopped_beyond_its_lease(programs, memory, plans):
-    with Mounts(programs, Setup(is_remote=True, lingers=True), memory / "mounts") as mounts:
+@pytest.mark.parametrize(("plans", "meanwhile", "is_on_etcd"), [
+    (1, "nothing", False), full(7, "nothing", True), full(7, "schedule", False), full(7, "drain", False),
+])
+def test_plans_pass_on_a_mount_that_is_stopped_beyond_its_lease(programs, memory, plans, meanwhile, is_on_etcd):
+    with Mounts(programs, Setup(is_remote=True, lingers=True, meanwhile=meanwhile, is_on_etcd=is_on_etcd), memory / "mounts") as mounts:
         for seed in range(IDLE_PLAN, plans * PLANS_PER_SETUP, PLANS_PER_SETUP):
             fault = mounts.race(seed, 1000)
             assert not fault, fault

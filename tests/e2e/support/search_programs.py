@@ -3,6 +3,7 @@ import os
 from pathlib import Path
 
 from cluster import HOLDFAST, REPO, run
+from support.servers.etcd_servers import program
 from support.workloads.kernel_search import Programs
 
 RACES = os.environ.get("RACES", str(REPO / "target/release/races"))
@@ -11,4 +12,4 @@ RACES = os.environ.get("RACES", str(REPO / "target/release/races"))
 def build_programs(work):
     library = f"{work}/pauses.so"
     run("gcc", "-O1", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("pauses.c"))
-    return Programs(HOLDFAST, RACES, library)
+    return Programs(HOLDFAST, RACES, library, program("etcd"))

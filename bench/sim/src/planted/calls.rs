@@ -28,6 +28,10 @@ impl Calls {
         self.bug == Some(Bug::DroppedWhenFull)
     }
 
+    pub fn writes_late(&self) -> bool {
+        self.bug == Some(Bug::LateWrite)
+    }
+
     pub fn strike(&self, mount: usize) {
         self.struck.borrow_mut().insert(mount);
     }

@@ -12,7 +12,7 @@ mod events;
 pub mod faults;
 mod files;
 mod flash;
-mod lingering;
+pub mod lingering;
 mod objects;
 mod offline;
 pub mod owner_quotas;
@@ -90,7 +90,7 @@ pub struct Action {
 impl Action {
     pub fn may_stop_osds(&self) -> bool {
         matches!(self.feature, Feature::Degraded | Feature::Outages)
-            || matches!(self.name, "change-disk" | "restart" | "restore-metadata" | "strike-in-call")
+            || matches!(self.name, "change-disk" | "restart" | "restore-metadata" | "strike-in-call" | "linger")
     }
 
     /// These use a promise, so every plan with their feature ends with them.
@@ -231,7 +231,10 @@ actions! {
     Outages 1 Fault "hold-drops" disks::hold_drops { disk: Below(12) }
     LostMounts 5 Fault "crash" faults::crash { mounts: OneOf(&[1, 2, 4, 1, 2, 4, 3, 5, 6, 7]) }
     LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }
-    LostMounts 3 Alone "linger" lingering::linger { mount: MOUNT, kib: OneOf(&[1, 40, 300]), seconds: OneOf(&[0, 5, 60]) }
+    LostMounts 3 Alone "linger" lingering::linger {
+        mount: MOUNT, kib: OneOf(&[1, 40, 300]), direct: Percent(50), seconds: OneOf(&[0, 5, 60]), meanwhile: Below(lingering::KINDS),
+        disk: Below(12)
+    }
     LostMounts 2 Fault "stall-kernel" faults::stall_kernel { mount: MOUNT, seconds: OneOf(&[1, 4, 20, 40]), evict: Percent(50) }
     LostMounts 0 Fault "strike-in-call" pauses::strike { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), ms: OneOf(&[0, 0, 30]), how: OneOf(&[0, 0, 0, 1, 1, 1, 1, 2]) }
     LostMounts 2 Alone "hinder" properties::contained::hinder {

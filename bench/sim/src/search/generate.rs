@@ -102,7 +102,7 @@ fn features_of(bug: Bug) -> &'static [Feature] {
         Bug::UncheckedReplace => &[Feature::Operating],
         Bug::BlindFlush | Bug::UnflushedPut | Bug::UnfencedDrop | Bug::RenumberedRetry => &[Feature::Outages],
         Bug::StaleMirror => &[Feature::Degraded, Feature::Outages],
-        Bug::MissingFence => &[Feature::LostMounts],
+        Bug::MissingFence | Bug::LateWrite => &[Feature::LostMounts],
         Bug::FullAtHalf | Bug::OverstatedSpace => &[Feature::Full],
         _ => &[],
     }

@@ -173,7 +173,7 @@ impl Run {
     fn new(plan: &Plan, bug: Option<Bug>, clock: SimClock, trace: Arc<Trace>) -> Run {
         Run {
             clients: Clients::new(plan.settings.index("place")),
-            has_faults: plan.steps.iter().any(|step| step.action.mode == Mode::Fault),
+            has_faults: plan.steps.iter().any(|step| step.action.mode == Mode::Fault || step.action.name == "linger"),
             has_large_commands: plan.steps.iter().any(|step| step.action.name == "make-many"),
             settings: plan.settings.clone(),
             bug,
@@ -404,6 +404,7 @@ impl Run {
         // The joining rule requires each event that a report lists, also with a count of 0.
         REQUIRED_EVENTS.iter().for_each(|event| self.coverage.lock().add(Kind::Event, event, 0));
         self.coverage.lock().add(Kind::Event, properties::contained::JUDGED, 0);
+        super::actions::lingering::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         super::actions::owner_quotas::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         let (digest, seconds) = (self.trace.digest().0, self.clock.now_ns() / 1_000_000_000);
         Report { digest, seconds, coverage: self.coverage.lock().clone(), lines: self.trace.lines() }

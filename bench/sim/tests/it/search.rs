@@ -130,6 +130,28 @@ fn every_hindrance_delays_only_the_calls_that_touch_its_changes() {
     }
 }
 
+fn linger(settings: &str, kinds: std::ops::Range<u64>) -> Plan {
+    let steps = String::from_iter(kinds.map(|n| format!("linger meanwhile={n} mount={} kib=70 direct={} seed={n}\n", n % 3, n / 2 % 2)));
+    format!("settings seed=1 hosts=3 pace=10 checkpoint_kib=256 day=20 lease=5 {settings}\n{steps}").parse().unwrap()
+}
+
+#[test]
+fn a_mount_lingers_beside_snapshots_a_drain_a_reader_a_failover_and_a_full_cluster() {
+    let mut coverage = pass(&linger("disks=2 k=2 m=1 segment_kib=1024 segments=64", 0..6)).coverage;
+    coverage.join(&pass(&linger("disks=1 k=1 m=1 segment_kib=4352 segments=12", 6..7)).coverage);
+
+    let events = Vec::from_iter(coverage.of(Kind::Event).filter(|(event, _)| event.starts_with("pauses with")));
+    assert!(events.len() == 7 && events.iter().all(|(_, count)| *count == 1), "{events:?}");
+    assert_eq!((coverage.count(Kind::Mark, "meta.resumed"), coverage.count(Kind::Event, "osds removed")), (3, 1));
+}
+
+#[test]
+fn a_late_write_is_not_excused_by_its_eviction() {
+    let plan = linger("disks=1 k=1 m=1 segment_kib=1024 segments=64", 3..4);
+    let failure = on_deep_stack(|| run(&plan, Some(Bug::LateWrite), false)).unwrap_err();
+    assert!(failure.why.contains("arrived after another client"), "{failure}");
+}
+
 #[test]
 fn fixed_seeds_keep_every_property() {
     let outcome = Campaign { first: 1, seeds: 3, threads: 1, ..Campaign::default() }.run(&|_| {});

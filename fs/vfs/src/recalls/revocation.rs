@@ -8,9 +8,9 @@ use crate::recalls::Recalls;
 use crate::tables::session::Session;
 use futures::{StreamExt, stream};
 use holdfast_objstore_base::{BoxFuture, failpoint};
-use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -18,8 +18,6 @@ use tokio::time::timeout;
 const KERNEL_WAIT: Duration = Duration::from_secs(1);
 /// Invalidations in flight. One that waits for a locked page must not hold up the others.
 const DROPS_AT_ONCE: usize = 64;
-/// OSDs that do not answer in this time prove no loss, and the stripes were durable before the pause.
-const CONFIRM_WAIT: Duration = Duration::from_secs(5);
 
 impl Recalls {
     /// See [`SessionEvents::resume`](holdfast_meta_client::SessionEvents::resume).
@@ -29,6 +27,8 @@ impl Recalls {
         revoked: &[(InodeId, u64)],
         unsent: Vec<Arc<StripeMeta>>,
     ) -> BoxFuture<'static, bool> {
+        s.last_entry_at_resume.store(s.queue.last(), Ordering::Release);
+
         let mut dropped = Vec::new();
         for &(ino, stamp) in revoked {
             self.delegations.recent.lock().note(ino, stamp);
@@ -49,7 +49,7 @@ impl Recalls {
 
         Box::pin(async move {
             let _ = timeout(KERNEL_WAIT, drops).await;
-            unsent.is_empty() || self.have_survived(unsent).await
+            self.commits.have_survived(unsent).await
         })
     }
 
@@ -72,14 +72,5 @@ impl Recalls {
         self.garbage.bury(st.discard());
         inode.changed.notify_waiters();
         Some(true)
-    }
-
-    /// Repair and drains know only committed stripes, so these may have lost their shards during the pause.
-    async fn have_survived(&self, stripes: Vec<Arc<StripeMeta>>) -> bool {
-        let confirmed = timeout(CONFIRM_WAIT, self.tables.objects.flush(stripes)).await;
-        let Ok(Err(error @ (objects::Error::Lost { .. } | objects::Error::Gone { .. }))) = confirmed else { return true };
-
-        tracing::error!(%error, "unsynced data was lost on the OSDs while the mount was cut off");
-        false
     }
 }

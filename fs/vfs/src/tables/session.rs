@@ -14,7 +14,7 @@ use holdfast_objstore_proto::meta::{Command, Reply};
 use holdfast_objstore_proto::{InodeId, SessionEpoch, SessionId};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// How long a refused command is repeated. Also the wait for a new session in a stop, and after an outage deadline.
@@ -35,6 +35,8 @@ pub struct Session {
     pub epoch: SessionEpoch,
     /// Counts this mount's sessions.
     pub generation: u64,
+    /// The queue's newest entry when the session last resumed after lingering.
+    pub(crate) last_entry_at_resume: AtomicU64,
     over: AtomicBool,
 }
 
@@ -50,6 +52,7 @@ impl Session {
             id,
             epoch,
             generation,
+            last_entry_at_resume: AtomicU64::new(0),
             over: AtomicBool::new(false),
         }
     }

@@ -59,7 +59,8 @@ impl Session {
         for loss in missed.lost {
             self.runtime.spawn(self.events.writes_lost(contacts.add_to(loss)));
         }
-        if resumed.await {
+        // After a whole lease, the session would linger again, and no attempt would ever end in a renewal.
+        if tokio::time::timeout(self.lease() / 2, resumed).await.unwrap_or(true) {
             return Ok(());
         }
 

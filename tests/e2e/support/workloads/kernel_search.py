@@ -33,6 +33,8 @@ class Programs:
     races: str
     # The library of pauses.c.
     pauses: str
+    # Without it, every set-up uses Raft.
+    etcd: str | None = None
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,10 @@ class Setup:
     is_remounted: bool = False
     # The only mount is stopped beyond its lease in one plan of the set-up.
     lingers: bool = False
+    # What the operator does meanwhile: "nothing", "schedule" or "drain".
+    meanwhile: str = "nothing"
+    # It applies only to a set-up that lingers.
+    is_on_etcd: bool = False
 
     @classmethod
     def draw(cls, seed):
@@ -62,6 +68,8 @@ class Setup:
             has_cache_rw=is_remote and rng.random() < 0.35,
             is_remounted=is_remote and rng.random() < 0.5,
             lingers=is_remote and mounts == 1 and rng.random() < 0.5,
+            meanwhile=rng.choice(["nothing", "schedule", "drain"]),
+            is_on_etcd=rng.random() < 0.3,
         )
 
     def limits(self):
@@ -120,6 +128,20 @@ class Mounts(contextlib.ExitStack):
         texts = [self.holdfast("admin", "metrics", "--data", point).decode() for point in self.points]
         return sum(int(count) for text in texts for count in re.findall(rf"^holdfast_{counter}_total\S* (\d+)", text, re.MULTILINE))
 
+    def start_etcd(self):
+        """Returns its address."""
+        client, peer = f"http://{free_address()}", f"http://{free_address()}"
+        flags = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
+        with (self.work / "etcd.log").open("w") as log:
+            process = subprocess.Popen([self.programs.etcd, "--data-dir", self.work / "etcd", *flags], stdout=log, stderr=log)
+        self.callback(process.wait)
+        self.callback(process.kill)
+
+        while "ready to serve client requests" not in (self.work / "etcd.log").read_text():
+            assert process.poll() is None, (self.work / "etcd.log").read_text()
+            time.sleep(0.05)
+        return client
+
     def start(self):
         self.work.mkdir()
         self.callback(shutil.rmtree, self.work)
@@ -127,10 +149,12 @@ class Mounts(contextlib.ExitStack):
         options = ["-o", f"binding={self.setup.binding}" + ",cache_rw" * self.setup.has_cache_rw]
         for point in self.points:
             point.mkdir()
-        server = ["up", data, "--osds", 1, "--s3", "127.0.0.1:0"]
+        disks = ["--osds", 2, "--code", "1+0"] if self.setup.lingers and self.setup.meanwhile == "drain" else ["--osds", 1]
+        server = ["up", data, *disks, "--s3", "127.0.0.1:0"]
+        if self.setup.lingers and self.setup.is_on_etcd and self.programs.etcd:
+            server += ["--etcd", f"{self.start_etcd()}/search"]
         if self.setup.is_remote:
-            with socket.create_server(("127.0.0.1", 0)) as free:
-                address = f"127.0.0.1:{free.getsockname()[1]}"
+            address = free_address()
             # The lease outlasts the stalls of a busy or emulated machine.
             printed = self.spawn(*server, "--init", "--listen", address, "--lease", "3s" if self.setup.lingers else "120s")
             token.write_bytes(self.holdfast("cluster", "token", "--client", "--data", data))
@@ -154,14 +178,33 @@ class Mounts(contextlib.ExitStack):
         status, text = raw(self, "PUT", "/home?policy=", headers, policy)
         assert status < 300, text
 
+    def operate(self, *arguments):
+        return self.holdfast(*arguments, "--data", self.work / "data")
+
+    def await_output(self, wanted, *arguments):
+        deadline = time.monotonic() + 300
+        while not wanted(output := self.operate(*arguments, "--json")):
+            assert time.monotonic() < deadline, output
+            time.sleep(0.5)
+
+    def work_beside_lingering_mount(self):
+        if self.setup.meanwhile == "schedule":
+            earlier = self.operate("snapshot", "list", "home", "--json")
+            self.operate("snapshot", "schedule", "home", "--every", "1s", "--keep", "2s")
+            self.await_output(lambda output: output != earlier, "snapshot", "list", "home")
+            self.operate("snapshot", "schedule", "home", "--every", "1s", "--remove")
+        elif self.setup.meanwhile == "drain":
+            self.operate("disk", "drain", 1)
+            self.await_output(lambda output: b'"drained"' in output, "status")
+            self.operate("disk", "drain", 1, "--cancel")
+
     def stop_until_it_lingers(self, delay):
         time.sleep(delay)
-        mount, deadline = self.processes[-1], time.monotonic() + 300
+        mount = self.processes[-1]
         mount.send_signal(signal.SIGSTOP)
         try:
-            while b'"lingering"' not in self.holdfast("client", "list", "--json", "--data", self.work / "data"):
-                assert time.monotonic() < deadline, "the session does not linger"
-                time.sleep(0.5)
+            self.await_output(lambda output: b'"lingering"' in output, "client", "list")
+            self.work_beside_lingering_mount()
         finally:
             mount.send_signal(signal.SIGCONT)
 
@@ -181,6 +224,11 @@ class Mounts(contextlib.ExitStack):
         if fault:
             return "\n".join([f"seed {seed} on {self.setup}", fault, *(log.read_text()[-1500:] for log in self.logs)])
         return None
+
+
+def free_address():
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        return f"127.0.0.1:{free.getsockname()[1]}"
 
 
 def race(programs, directories, seed, millis, *arguments):

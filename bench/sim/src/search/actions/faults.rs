@@ -39,9 +39,12 @@ impl Drop for Busy<'_> {
     }
 }
 
+/// The first number that means the leader.
+pub const LEADER: u64 = 4;
+
 /// Half of the numbers mean the leader.
 pub fn choose_host(site: &Site, number: usize) -> usize {
-    site.world().and_then(World::leading).filter(|_| number >= 4).map_or(number % site.hosts(), |(host, _)| host)
+    site.world().and_then(World::leading).filter(|_| number as u64 >= LEADER).map_or(number % site.hosts(), |(host, _)| host)
 }
 
 /// Notes an outage. The guarantees hide the loss of one host from programs, if nothing else is wrong and the layout protects the codes.
@@ -161,7 +164,7 @@ pub async fn lossy(run: &Run, step: &Values) -> Result<(), Broken> {
     Ok(())
 }
 
-fn strike(run: &Run, slot: usize) -> Option<Rc<Mount>> {
+pub fn strike(run: &Run, slot: usize) -> Option<Rc<Mount>> {
     let mount = run.clients.running(slot)?;
     let author = run.author(&mount);
     run.model.borrow_mut().sessions[author].is_struck = true;

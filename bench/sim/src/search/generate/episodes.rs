@@ -53,6 +53,9 @@ impl Plan {
         for _ in 0..EPISODES {
             steps.extend(generator.episode());
         }
+        if hosts > 1 {
+            generator.add_lingering(&mut steps);
+        }
         Plan { settings, steps }
     }
 }
@@ -99,6 +102,16 @@ impl Generator {
         }
         steps.push(Step { values: Values(vec![("pause", pick(&mut self.rng, &[30, 200]))]), ..self.named("check") });
         steps
+    }
+
+    /// One further episode, in which a mount is cut off beyond its lease.
+    fn add_lingering(&mut self, steps: &mut Vec<Step>) {
+        let ends = Vec::from_iter((1..=steps.len()).filter(|end| steps[end - 1].action.name == "check"));
+        let place = pick(&mut self.rng, &ends);
+
+        let mut linger = self.named("linger");
+        linger.values.set("seconds", 0);
+        steps.splice(place..place, [linger, self.named("check")]);
     }
 
     /// Space goes away before one of the steps. Small files mostly fit into reserved blocks, so a full filesystem is the rarer kind.

@@ -1,7 +1,8 @@
-//! Explores every interleaving of a pause: one mount, one inode, another client, and a failover.
+//! Explores every interleaving of a pause: one mount, one inode, another client, a failover, snapshots, a drain and a lack of space.
 //!
 //! The leader's [`Row`] and the holder's [`Lease`] are the shipped state machines. The model supplies the phases of a session, the
 //! stored mark, and messages that arrive late or never. The mount's lease lapses before the leader counts it as expired.
+//! A commit is one step, so the model holds for Raft and for etcd.
 
 use crate::delegations::lease::{Granted, Lease};
 use holdfast_meta_client::{Grant, Use};
@@ -22,6 +23,8 @@ enum Bug {
     AcceptNewsOfEarlierPause,
     ReplyWhileLingering,
     ReclaimDespiteMark,
+    /// The returning mount does not confirm the stripe of its pending change.
+    TrustStripes,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -71,6 +74,8 @@ struct World {
     // The stored state.
     committed: u8,
     is_marked: bool,
+    /// A drain has removed the OSDs that had the stripe of the pending change.
+    has_lost_stripe: bool,
     // The mount.
     lease: Lease,
     is_lapsed: bool,
@@ -85,12 +90,14 @@ struct World {
     /// The other client has seen or changed the inode while the mount had a pending change.
     has_passed_pending_change: bool,
     has_late_write: bool,
+    has_unreadable_commit: bool,
 }
 
 impl World {
     fn commit(&mut self) {
         if std::mem::take(&mut self.is_dirty) {
             self.has_late_write |= self.has_passed_pending_change;
+            self.has_unreadable_commit |= self.has_lost_stripe;
             self.committed = self.cached;
         }
     }
@@ -102,6 +109,7 @@ impl World {
             committed: self.committed,
             is_lapsed: true,
             has_late_write: self.has_late_write,
+            has_unreadable_commit: self.has_unreadable_commit,
             ..World::default()
         };
     }
@@ -127,6 +135,13 @@ impl World {
             return self.evict();
         }
         self.row.answered(MOUNT.session, hold.stamp, None);
+    }
+
+    /// A scheduled snapshot has called the writer before it began to linger. It leaves that callback open, and takes the committed state.
+    fn call_for_schedule(&mut self) {
+        if let Answer::Recall(holds) = self.row.ask(OTHER, Ask::Look, None) {
+            self.messages.extend(holds.iter().map(|hold| Message::Recall(hold.stamp)));
+        }
     }
 
     fn heartbeat(&mut self, resumes: u8, bug: Option<Bug>) {
@@ -172,6 +187,7 @@ impl World {
             }
             Message::Returned(stamp) if self.phase == Phase::Present => return self.row.answered(MOUNT.session, stamp, None),
             Message::Returned(_) => message,
+            Message::News { .. } if self.has_lost_stripe && bug != Some(Bug::TrustStripes) => return self.evict(),
             Message::News { pause, revoked } => {
                 revoked.into_iter().for_each(|stamp| _ = self.lease.revoke(stamp));
                 Message::Resumes(pause)
@@ -241,6 +257,14 @@ impl World {
         let is_committing = matches!(self.phase, Phase::Marking | Phase::Unmarking);
         add(is_committing || self.is_lapsed && self.pause < PAUSES_MAX, &World::advance_phase);
         add(!self.has_failed_over, &|w| w.fail_over(bug));
+
+        let lingers = self.phase == Phase::Lingering;
+        add(self.phase == Phase::Marking, &World::call_for_schedule);
+        // A removal takes longer than any message.
+        let has_news_under_way = self.messages.iter().any(|message| matches!(message, Message::News { .. } | Message::Resumes(_)));
+        add(lingers && self.is_dirty && !has_news_under_way, &|w| w.has_lost_stripe = true);
+        // A snapshot by hand, or a writer on a full cluster.
+        add(lingers, &World::evict);
         all
     }
 
@@ -248,23 +272,29 @@ impl World {
         if self.has_late_write {
             return Err("late write");
         }
+        if self.has_unreadable_commit {
+            return Err("unreadable commit");
+        }
         let serves_cache = !self.is_lapsed && self.lease.is_held() && !self.is_dirty;
         if serves_cache && self.cached != self.committed { Err("stale cache") } else { Ok(()) }
     }
 }
 
 /// The mount and the other client each send up to `requests_max` requests. Short histories come first, so a finding ends the search early.
-fn explore(requests_max: u8, bug: Option<Bug>) -> Result<HashSet<World>, &'static str> {
+/// With `wanted`, the search goes on past other findings.
+fn explore(requests_max: u8, bug: Option<Bug>, wanted: Option<&str>) -> Result<HashSet<World>, &'static str> {
     let (mut seen, mut open) = (HashSet::new(), VecDeque::from([World::default()]));
     while let Some(world) = open.pop_front() {
-        world.check()?;
+        if let Some(finding) = world.check().err().filter(|finding| wanted.is_none_or(|wanted| wanted == *finding)) {
+            return Err(finding);
+        }
         open.extend(world.successors(requests_max, bug).into_iter().filter(|next| seen.insert(next.clone())));
     }
     Ok(seen)
 }
 
 fn check_coherence(requests_max: u8) {
-    let states = explore(requests_max, None).expect("the protocol is coherent");
+    let states = explore(requests_max, None, None).expect("the protocol is coherent");
     let has_resumed = |world: &&World| world.pause == PAUSES_MAX && !world.is_lapsed;
 
     assert!(states.iter().filter(has_resumed).any(|world| world.is_dirty), "a pending change outlives two pauses");
@@ -285,14 +315,14 @@ fn every_interleaving_of_a_pause_and_two_requests_each_is_coherent() {
 #[test]
 fn each_broken_variant_of_lingering_is_caught() {
     for (bug, finding) in [
-        (Bug::RevokeWriter, None),
-        (Bug::RevokeBeforeMark, Some("stale cache")),
-        (Bug::UnmarkBeforeNews, Some("stale cache")),
-        (Bug::AcceptNewsOfEarlierPause, Some("stale cache")),
-        (Bug::ReplyWhileLingering, Some("stale cache")),
-        (Bug::ReclaimDespiteMark, Some("stale cache")),
+        (Bug::RevokeWriter, "late write"),
+        (Bug::RevokeBeforeMark, "stale cache"),
+        (Bug::UnmarkBeforeNews, "stale cache"),
+        (Bug::AcceptNewsOfEarlierPause, "stale cache"),
+        (Bug::ReplyWhileLingering, "stale cache"),
+        (Bug::ReclaimDespiteMark, "stale cache"),
+        (Bug::TrustStripes, "unreadable commit"),
     ] {
-        let found = (1..=2).find_map(|requests_max| explore(requests_max, Some(bug)).err());
-        assert!(found.is_some() && finding.is_none_or(|finding| found == Some(finding)), "{bug:?}: {found:?}");
+        assert!((1..=2).any(|requests_max| explore(requests_max, Some(bug), Some(finding)).is_err()), "{bug:?}");
     }
 }

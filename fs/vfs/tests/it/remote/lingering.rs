@@ -400,6 +400,59 @@ async fn a_stripe_that_is_lost_during_the_pause_is_reported_and_not_committed() 
     assert!(read(&b, "log").await == noise(1, 1 << 20));
 }
 
+/// Closes new files, which share stripes.
+async fn save_photos(mount: &Mount, numbers: std::ops::Range<u64>) {
+    for number in numbers {
+        let photo = mount.make(ROOT, &format!("{number}.jpg"), libc::O_WRONLY).await;
+        mount.put(photo, 0, noise(number, 200_000)).await;
+        mount.flush(photo.1).await.unwrap();
+        mount.release(photo.1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stripe_that_was_written_ahead_and_is_lost_during_the_pause_is_not_committed() {
+    let c = Cluster::new(1).await;
+    c.fake.set_stripe_bytes(1 << 20);
+    let a = c.mount("a").await;
+    save_photos(&a, 0..2).await;
+    a.syncfs().await.unwrap();
+    let earlier = Vec::from_iter(c.fake.stripes().iter().map(|stripe| stripe.id));
+
+    // The batch that waits for the leader has no stripe.
+    c.net.isolate("a");
+    a.mkdir(ROOT, "first").await;
+    assert!(timeout(SECOND / 10, a.fsyncdir(ROOT)).await.is_err());
+    timeout(AT_ONCE, save_photos(&a, 2..24)).await.unwrap();
+    sleep(PAUSE).await;
+
+    let ahead = Vec::from_iter(c.fake.stripes().into_iter().filter(|stripe| !earlier.contains(&stripe.id)));
+    assert!(ahead.iter().any(|stripe| c.fake.flushed(stripe.id) == Some(true)));
+    ahead.iter().for_each(|stripe| c.fake.lose(stripe.id));
+    c.end_pause().await;
+
+    assert_eq!(c.mount("b").await.names(ROOT).await.iter().filter(|name| name.ends_with(".jpg")).count(), 2);
+    assert!(a.lost_paths().paths.contains(&"2.jpg".into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mount_with_a_short_lease_resumes_although_the_osds_do_not_confirm_its_stripes() {
+    let c = Cluster::configured(1, |config| config.session_lease = 3 * SECOND).await;
+    let (a, b, log) = with_pending_write(&c, Config::default()).await;
+    a.put(log, 0, noise(1, 1 << 20)).await;
+    a.fsync(log.1, false).await.unwrap();
+    a.put(log, 0, noise(2, 1 << 20)).await;
+
+    let pause = async {
+        c.pause("a").await;
+        let _unanswered = c.fake.hold(holdfast_objstore_client::fake::Point::Flush);
+        c.end_pause().await;
+        assert_eq!(timeout(AT_ONCE, a.getattr(log.0, None)).await.map(|attr| attr.is_ok()), Ok(true));
+    };
+    assert_eq!(join(pause, a.fsync(log.1, false)).await.1, Ok(()));
+    assert!(read(&b, "log").await == noise(2, 1 << 20));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_silent_mount_changes_no_name_and_delays_only_the_close_of_a_writer() {
     let c = Cluster::new(1).await;
