@@ -1,6 +1,6 @@
 //! Answers [`Guess`]: the attributes, upgrades and listings that a walk expects to need.
 //!
-//! A guess gets only what needs no callback. It never waits for another session, and takes nothing from one.
+//! A guess gets only what needs no callback. It never waits for another session, and takes nothing that one can use.
 //! Holders that are in its way may get a [`Hint`], of which the table keeps no record.
 
 use super::cold::Rows;
@@ -66,6 +66,7 @@ impl Core {
                 }
             }
             Guess::Upgrades { inos } => {
+                self.revoke_for_guess(session, inos);
                 reply.inodes = self.upgrades(session, inos).await?.into_iter().map(|file| (file.attr, file.grant)).collect();
                 self.send_hints(session, inos, Using::Write);
             }

@@ -19,6 +19,7 @@ enum Bug {
     /// The late write: another client passes a lingering writer, whose change arrives afterwards.
     RevokeWriter,
     RevokeBeforeMark,
+    GuessRevokesBeforeMark,
     UnmarkBeforeNews,
     AcceptNewsOfEarlierPause,
     ReplyWhileLingering,
@@ -144,6 +145,16 @@ impl World {
         }
     }
 
+    /// A guess of the other client. It revokes without a callback, and evicts nobody.
+    fn guess(&mut self, bug: Option<Bug>) {
+        let may_revoke = self.phase == Phase::Lingering || self.phase == Phase::Marking && bug == Some(Bug::GuessRevokesBeforeMark);
+        let is_idle_reader = |hold: &Hold| hold.using == Using::Read && !hold.called;
+        if let Some(hold) = self.row.hold(MOUNT.session).copied().filter(|hold| may_revoke && is_idle_reader(hold)) {
+            self.revoked = Some(hold.stamp);
+            self.row.answered(MOUNT.session, hold.stamp, None);
+        }
+    }
+
     fn heartbeat(&mut self, resumes: u8, bug: Option<Bug>) {
         let is_informed = resumes == self.pause || resumes > 0 && bug == Some(Bug::AcceptNewsOfEarlierPause);
         match self.phase {
@@ -251,6 +262,7 @@ impl World {
             (w.has_written, w.is_dirty, w.cached) = (true, true, w.cached + 10)
         });
         add(self.is_dirty && self.phase == Phase::Present, &World::commit);
+        add(self.others < requests_max, &|w| w.guess(bug));
         add(true, &|w| w.is_lapsed = true);
         add(true, &|w| w.heartbeat(0, bug));
 
@@ -322,6 +334,7 @@ fn each_broken_variant_of_lingering_is_caught() {
         (Bug::ReplyWhileLingering, "stale cache"),
         (Bug::ReclaimDespiteMark, "stale cache"),
         (Bug::TrustStripes, "unreadable commit"),
+        (Bug::GuessRevokesBeforeMark, "stale cache"),
     ] {
         assert!((1..=2).any(|requests_max| explore(requests_max, Some(bug), Some(finding)).is_err()), "{bug:?}");
     }

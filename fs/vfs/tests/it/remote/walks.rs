@@ -322,6 +322,35 @@ async fn guesses_and_hints_neither_wait_for_a_silent_mount_nor_end_its_session()
 }
 
 #[tokio::test(start_paused = true)]
+async fn files_that_a_lingering_mount_has_read_are_removed_in_batches() {
+    let _reached = must_reach(&["meta.revoked_for_guess"]);
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let dir = b.fill_directory(ROOT, "d", 600).await;
+    let log = a.file("log").await;
+    a.walk_all(a.node(ROOT, "d").await, Job::Read, 600).await;
+    let spared = a.node(dir, "500").await;
+    sleep(10 * SECOND).await;
+    a.put(log, 0, "pending").await;
+    c.net.isolate("a");
+    sleep(60 * SECOND).await;
+
+    let remove = async {
+        for file in 0..500 {
+            b.work_on(dir, &file.to_string(), Job::Remove).await;
+        }
+    };
+    let calls = c.calls_of(remove).await;
+    assert!(calls <= 50, "{calls} calls");
+    b.chmod(dir, 500, 0o600).await;
+
+    c.net.heal();
+    assert_eq!(a.getattr(spared, None).await.unwrap().attr.mode & 0o777, 0o600);
+    assert!(a.find(dir, "499").await.is_none());
+    assert_eq!((a.fsync(log.1, false).await, a.sessions_ended()), (Ok(()), 0));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_cold_walk_waits_for_few_of_its_directories() {
     let _reached = must_reach(&["vfs.listed_ahead"]);
     let c = Cluster::new(1).await;

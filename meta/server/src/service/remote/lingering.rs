@@ -33,6 +33,8 @@ use tokio::time::Instant;
 const MARKED_FILES_MAX: usize = 16_384;
 /// The revocations that fit into one reply. A session that would miss more is evicted.
 const REVOKED_MAX: usize = 1 << 17;
+/// Guesses stop revoking here, so that they leave room for the changes that programs make.
+const GUESSED_REVOCATIONS_MAX: usize = REVOKED_MAX / 8 * 7;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Phase {
@@ -68,6 +70,13 @@ impl Pause {
     fn begin_lingering(&mut self) {
         self.phase = Phase::Lingering;
         self.number += 1;
+    }
+
+    /// Records a revocation, if the session lingers and has fewer than `count_max`.
+    fn revoke(&mut self, ino: InodeId, stamp: u64, count_max: usize) -> bool {
+        let is_possible = self.phase == Phase::Lingering && self.revoked.len() < count_max;
+        self.revoked.extend(is_possible.then_some((ino, stamp)));
+        is_possible
     }
 
     fn lost_files(&self) -> usize {
@@ -301,15 +310,36 @@ impl Core {
         }
 
         lease.pause.tell(|pause| {
-            let is_possible = pause.phase == Phase::Lingering && pause.revoked.len() < REVOKED_MAX;
+            let is_possible = pause.revoke(ino, stamp, REVOKED_MAX);
             if is_possible {
                 failpoint::reached("meta.revoked");
-                pause.revoked.push((ino, stamp));
             } else if pause.phase == Phase::Lingering {
                 self.evict_in_background(session.clone());
             }
             is_possible
         })
+    }
+
+    /// Takes the read delegations of lingering sessions that keep `writer` from `inos`. Such a session cannot follow a hint.
+    pub(in crate::service) fn revoke_for_guess(&self, writer: &Session, inos: &[InodeId]) {
+        if !self.has_lingering() {
+            return;
+        }
+
+        for &ino in inos {
+            let holds = self.grants.lock().table().holds_to_hint(ino, writer.id, Using::Write);
+            for hold in holds.filter(|hold| hold.using == Using::Read) {
+                let Some((_, lease)) = self.leased_by_id(hold.session) else { continue };
+
+                // No callback guards the hold, so the table stays locked from the check to the removal.
+                let mut rows = self.grants.lock();
+                let is_unchanged = rows.table().row(ino).hold(hold.session) == Some(&hold);
+                if is_unchanged && lease.pause.tell(|pause| pause.revoke(ino, hold.stamp, GUESSED_REVOCATIONS_MAX)) {
+                    failpoint::reached("meta.revoked_for_guess");
+                    rows.answered(ino, hold.session, hold.stamp, None);
+                }
+            }
+        }
     }
 
     /// Keeps a report for the mount's return. A mount whose programs may be using one of the files is evicted instead.
