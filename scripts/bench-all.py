@@ -8,6 +8,8 @@ scripts/bench-docs.py turns the results into the tables of the manual.
 network  Holdfast, CephFS and GlusterFS on gigabit links; it needs `scripts/deps.sh .venv cluster-peers`
 fleet    many mounts that write and read at once, on six emulated slow disks
 
+shortwrites  short writes beside streams on emulated hard disks, without and with a fast class; it needs 3 GiB of memory
+
 Each of these three runs the job of that name on raw storage, Holdfast and JuiceFS:
 
 harddisks  many streams and small files on six emulated hard disks; it needs 9 GiB of memory
@@ -50,7 +52,7 @@ from types import ModuleType
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from jobs import cache, fleet, harddisks, hosts, layouts, network, published, serial, sharing, store, updated
+from jobs import cache, fleet, harddisks, hosts, layouts, network, published, serial, sharing, shortwrites, store, updated
 from jobs.common import MIB, Holdfast, Report
 from jobs.peers import CodedMinio, find_program, measured_round_trip, program
 from jobs.results import read_results, run_bench
@@ -69,6 +71,7 @@ FLAGS = {
     "network": {"rounds": "3 1 1", "mib": "512 512 4", "seconds": "6 3 1", "mbit": "1000 1000 1000", "outage": "12 12 1"},
     "fleet": {"rounds": "3 1 1", "mib": "8 8 1", "clients": "32 32 3"},
     "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
+    "shortwrites": {"rounds": "3 2 1", "mib": "192 192 3", "seconds": "15 5 1"},
     "updated": {"rounds": "3 2 1", "mib": "10240 10240 8", "runtime": "5s 3s 100ms", "sustain": "30s 30s 300ms"},
     "sharing": {"rounds": "3 3 1", "size": "4G 2G 2M", "runtime": "5s 2s 100ms", "settle": "60s 10s 100ms"},
     "mount": FIO,
@@ -162,6 +165,9 @@ class Part:
         settings = self.settings() | {"jobs": f"^({'|'.join(published.HARD_DISK_JOBS)})$"}
         reports = [self.job(harddisks, published.HARD_DISK_COLUMNS, settings) for _ in range(int(settings.pop("rounds")))]
         self.save(published.harddisks(reports, int(settings["mib"])))
+
+    def shortwrites(self) -> None:
+        self.save(self.job(shortwrites, {}, self.settings()))
 
     def layouts(self) -> None:
         settings = self.settings()

@@ -15,7 +15,7 @@ from typing import Any
 from bench_charts import Bar, Panel, chart, number
 
 # These parts have markers of their own on the performance page.
-WORKLOADS = ("harddisks", "updated", "sharing", "everyday")
+WORKLOADS = ("harddisks", "shortwrites", "updated", "sharing", "everyday")
 # These have markers too, which include their headings and stay empty without results.
 CLUSTERS = ("network", "fleet")
 # These parts have targets, and costs per operation.
@@ -26,6 +26,7 @@ PARTS = {
     "network": "Limited links",
     "fleet": "Many mounts",
     "harddisks": "Hard disks",
+    "shortwrites": "Short writes on flash",
     "updated": "A large file",
     "sharing": "Several mounts",
     "everyday": "Everyday programs",
@@ -207,7 +208,16 @@ class Part:
     def figures(self) -> str:
         if self.name in CHARTS:
             return f"![{PARTS[self.name]}: the results of each job as bars](../charts/{CHARTS[self.name]})"
-        return self.rates()
+        return self.waits() if self.name == "shortwrites" else self.rates()
+
+    def waits(self) -> str:
+        """The times of writes beside streams."""
+
+        def entry(cell: Json) -> str:
+            return f"{figure(cell['stats'])}<br><sub>p99 {number(cell['p99_ms'])}<br>streams {number(cell['stream_mib_s'])} MiB/s</sub>"
+
+        rows = [[row["title"], row["unit"], *map(entry, row["columns"])] for row in self.rows.values()]
+        return table(["Job", "Unit", *self.columns], rows)
 
     def latency(self, job: str, column: str) -> str:
         """A slower stream leaves the disk more time, so its rate stands beside the latency."""

@@ -392,6 +392,18 @@ def test_one_run_fills_the_leading_workloads(work):
 
 
 @pytest.mark.full
+def test_one_run_fills_the_short_writes_and_only_the_fast_class_uses_the_flash(work: str) -> None:
+    generate = copy_docs(work)
+    run(sys.executable, REPO / "scripts/bench-all.py", work, "shortwrites", "--preset=tiny", f"--out={work}/bench/results", timeout=550)
+    run(*generate)
+    assert Path(work, "docs/reference/performance.md").read_text().count("<br>streams ") == 8
+
+    rows = {row["job"]: row["columns"] for row in json.loads(Path(work, "bench/results/shortwrites.json").read_text())["rows"]}
+    assert [without["flash_bytes_per_byte"] for without, _ in rows.values()] == [0] * 4
+    assert rows["sync-64k"][1]["flash_bytes_per_byte"] > 0
+
+
+@pytest.mark.full
 def test_one_run_fills_the_everyday_programs_and_the_serial_times(work):
     generate = copy_docs(work)
     flags = ["--preset", "tiny", "--without", "JuiceFS", "--out", f"{work}/bench/results"]

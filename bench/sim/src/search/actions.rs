@@ -196,7 +196,8 @@ actions! {
     Backups 1 Call "release" backups::release {}
     Backups 0 Alone "restore-metadata" backups::restore { host: Below(3), lose: Percent(40), confirm: Percent(50) }
     Repacking 5 Call "repack" settings::repack { site: Site, how: OneOf(&[0, 0, 0, 0, 1, 2]) }
-    Flash 0 Call "fast-class" flash::set { place: Place, off: Percent(30) }
+    Flash 0 Call "fast-class" flash::set { place: Place, off: Percent(30), class: Percent(60) }
+    Flash 0 Call "flood-flash" flash::flood { mount: MOUNT, count: OneOf(&[450, 800]) }
     Events 4 Call "follow" events::follow { place: Place, webhook: Percent(50) }
     Events 1 Call "neglect-events" events::neglect { place: Place, how: Below(4) }
     Quotas 3 Call "quota" settings::quota { place: Place, directory: Percent(50), kib: OneOf(&[0, 300, 4000, 100_000]) }

@@ -84,7 +84,8 @@ fn node_parity(seed: u64) -> u64 {
 }
 
 /// One seed in three begins with a fast class, and later sets or removes one. It takes nothing from the plan's random stream.
-fn add_flash(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
+/// On the small devices of a plan that `fills` the cluster, short writes also fill the flash.
+fn add_flash(seed: u64, focus: [u64; 3], fills: bool, steps: &mut Vec<Step>) {
     let mut generator = Generator { rng: Rng::new(seed ^ 0xf1a54), focus, is_small: true };
     if generator.rng.below(3) > 0 {
         return;
@@ -94,6 +95,9 @@ fn add_flash(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
     first.values.set("off", 0);
     first.values.set("overlap", 0);
     steps.insert(generator.rng.below(steps.len() as u64) as usize, later);
+    if fills {
+        steps.insert(generator.rng.below(steps.len() as u64) as usize, generator.named("flood-flash"));
+    }
     steps.insert(0, first);
 }
 
@@ -344,7 +348,7 @@ impl Plan {
             steps.push(generator.named("settle"));
         }
         if bug.is_none() {
-            add_flash(seed, focus, &mut steps);
+            add_flash(seed, focus, has(Feature::Full), &mut steps);
         }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";

@@ -104,6 +104,26 @@ fn ordinary_steps_reach_the_paths_of_idle_mounts_small_files_and_updated_files()
     assert!(unreached.is_empty(), "{unreached:?}");
 }
 
+#[test]
+fn a_full_flash_is_bypassed_and_drained_beside_snapshots_and_clones() {
+    let _reached = must_reach(&["client.flash_full", "meta.flash_drained"]);
+    let plan = "settings seed=1 hosts=3 disks=2 k=2 m=1 segment_kib=1024 segments=24 pace=10 checkpoint_kib=256 day=5
+                fast-class class=1
+                repack how=1
+                write kib=40 direct=1 sync=1
+                snapshot
+                clone count=1
+                flood-flash count=500
+                write path=1 kib=40 direct=1 sync=1
+                repack how=2
+                change-disk disk=0 how=0
+                idle seconds=25";
+    let coverage = pass(&plan.parse().unwrap()).coverage;
+    for mark in ["client.write_on_flash", "client.flash_full", "meta.flash_drained"] {
+        assert!(coverage.count(Kind::Mark, mark) > 0, "{mark}");
+    }
+}
+
 /// Returns how often a mount has reported waiting names.
 fn hinder(layout: &str, steps: &[String]) -> u64 {
     let settings = format!("settings seed=1 {layout} k=1 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5");

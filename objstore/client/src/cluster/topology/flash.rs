@@ -7,6 +7,7 @@ use super::ClassSet;
 use crate::Cluster;
 use crate::cluster::plan::{Known, Plan};
 use crate::cluster::slot::Slot;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_ec::placement::Survival;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId};
@@ -48,13 +49,7 @@ impl Cluster {
     /// A plan for `copies` that uses only the flash. `None` if the write must go elsewhere.
     pub(in crate::cluster) fn plan_on_flash(&self, id: StripeId, copies: Code, len: u32, known: &Known) -> Option<Plan> {
         let fast = known.fast_class?;
-        let takes_part = |slot: &Slot| {
-            let has_space = || {
-                let space = slot.service.space();
-                space.free >= (space.live + space.free) / FREE_PARTS
-            };
-            slot.class() == Some(fast) && !slot.hangs() && !slot.lags() && has_space()
-        };
+        let takes_part = |slot: &Slot| slot.class() == Some(fast) && !slot.hangs() && !slot.lags() && takes_short_writes(slot);
         let plan = self.plan_with(&self.slots(), takes_part, id, copies, len, &Known { class: Some(fast), ..known.clone() }).ok()?;
 
         let elsewhere = self.rule(copies, self.avoided(copies, known.class)).survival();
@@ -105,4 +100,13 @@ impl Cluster {
         let is_avoided = |osd: &OsdId| self.slot(*osd).is_some_and(|slot| slot.position(avoided).is_other_class);
         !(self.rule(code, avoided).fits_class() && osds.iter().all(is_avoided))
     }
+}
+
+fn takes_short_writes(flash: &Slot) -> bool {
+    let space = flash.service.space();
+    let has_space = space.free >= (space.live + space.free) / FREE_PARTS;
+    if !has_space {
+        failpoint::reached("client.flash_full");
+    }
+    has_space
 }

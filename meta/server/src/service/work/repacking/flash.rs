@@ -5,6 +5,7 @@
 use super::super::packs::Packer;
 use super::Pass;
 use holdfast_meta_core::Repacking;
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::BucketId;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -41,6 +42,10 @@ impl Packer {
     }
 
     pub(super) fn end_draining(&mut self, pass: &Pass) {
+        if pass.has_moved {
+            failpoint::reached("meta.flash_drained");
+        }
+
         let draining = &mut self.repacker.draining;
         draining.rests_until = Some(Instant::now() + if pass.has_moved { PAUSE } else { FRUITLESS_PAUSE });
 
