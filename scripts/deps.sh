@@ -17,6 +17,7 @@
 #   mpi                MPICH
 #   qemu-img           QEMU's tools for disk images
 #   kernel             QEMU and cryptsetup
+#   exports            QEMU, and a Debian root with the NFS and SMB servers, if this user is root
 #   arm64              QEMU, a cross compiler, and the kernel and programs of an arm64 guest
 #   systemd            a Debian root with systemd, if this user is root
 #   kubernetes-tests   the set `kubernetes`, if this user can install it
@@ -24,7 +25,7 @@
 set -euo pipefail
 venv=${1:-}
 set=${2:-quickstart}
-sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|cluster-peers|databases|minio|mpi|qemu-img|kernel|arm64|systemd|kubernetes-tests|full'
+sets='build|toolchain|image|dist|book|quickstart|kubernetes|test|sanitizers|clients|cluster-peers|databases|minio|mpi|qemu-img|kernel|exports|arm64|systemd|kubernetes-tests|full'
 [[ -n $venv && $set =~ ^($sets)$ ]] || { echo "usage: $0 VENV [$sets]" >&2; exit 2; }
 
 # wants SET...: whether one of these sets, or `full`, was asked for.
@@ -131,15 +132,14 @@ unpack_arm64() (
   unpack_tree arm64/guest busybox-static fio python3
 )
 
-# Installs this machine's release of Debian into a directory, from the mirror that apt uses.
+# bootstrap_root DIRECTORY PACKAGE,...: installs this machine's release of Debian with systemd, from the mirror that apt uses.
 bootstrap_root() {
-  local root=$venv/debian-root release mirror
-  local packages=systemd,systemd-sysv,dbus,fuse3,openssh-server,openssh-client,sudo,rsync,acl,xfsprogs
+  local root=$venv/$1 packages=systemd,systemd-sysv,dbus,fuse3,$2 release mirror
   [ "$(cat "$root/.holdfast" 2>/dev/null)" != "$packages" ] || return 0
   release=$(. /etc/os-release && echo "$VERSION_CODENAME")
   # shellcheck disable=SC2016
   mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI)' "Release: $release" | sed -n 1p)
-  [ -n "$mirror" ] || { echo "apt has no source for $release: the systemd tests will be skipped" >&2; return 0; }
+  [ -n "$mirror" ] || { echo "apt has no source for $release: the tests under systemd will be skipped" >&2; return 0; }
   echo "installing into $root: Debian $release"
   rm -rf --one-file-system "$root" "$root.new"
   # Its mounts, and any process that a package starts, end with these namespaces.
@@ -176,7 +176,7 @@ if [ "$set" = sanitizers ]; then
   fi
   exit
 fi
-! wants dist clients systemd || need dpkg-shlibdeps dpkg-dev
+! wants dist clients systemd exports || need dpkg-shlibdeps dpkg-dev
 ! wants dist clients || need rpmbuild rpm
 if wants image dist kubernetes kubernetes-tests clients kernel arm64; then
   need busybox busybox-static
@@ -234,19 +234,17 @@ fi
 if wants qemu-img; then
   need qemu-img qemu-utils
 fi
-if wants kernel; then
+if wants kernel exports; then
   need qemu-system-x86_64 qemu-system-x86
   need /sbin/cryptsetup cryptsetup-bin
   need /usr/bin/python3 python3
-  # The kernel tests download a package, which needs current lists even when nothing is missing.
-  [ ${#missing[@]} -gt 0 ] || as_root apt-get update -qq || echo "could not update apt's lists" >&2
 fi
 if wants arm64; then
   need qemu-system-aarch64 qemu-system-arm
   need aarch64-linux-gnu-gcc gcc-aarch64-linux-gnu
   [ -e /usr/aarch64-linux-gnu/include/stdio.h ] || missing+=(libc6-dev-arm64-cross)
 fi
-if wants systemd; then
+if wants systemd exports; then
   need debootstrap debootstrap
   need ssh-keygen openssh-client
   need strip binutils
@@ -282,7 +280,10 @@ if wants arm64; then
   unpack_arm64
 fi
 if wants systemd && [ "$(id -u)" = 0 ]; then
-  bootstrap_root
+  bootstrap_root debian-root openssh-server,openssh-client,sudo,rsync,acl,xfsprogs
+fi
+if wants exports && [ "$(id -u)" = 0 ]; then
+  bootstrap_root exports-root kmod,iproute2,procps,python3,nfs-kernel-server,nfs-ganesha,nfs-ganesha-vfs,samba,cifs-utils
 fi
 if wants cluster-peers; then
   # Ceph's telemetry is a module of its manager, which the benchmark never starts. GlusterFS has none.

@@ -12,6 +12,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
+from support.without_io_uring import refuse_io_uring
 from support.workloads import kernel_search, restart_load, several_mounts
 from support.workloads.kernel_cases import CASES, Directory, opened, request
 
@@ -70,7 +71,7 @@ def start_encrypted() -> Server:
 
 def syncfs_is_refused() -> None:
     refused = subprocess.run(["holdfast", "up", "/disk/refused", "--mount", "/mnt", "-o", "syncfs"], capture_output=True, text=True)
-    assert refused.returncode != 0 and "needs Linux 6.18 or later, and this is 6.1." in refused.stderr, refused.stderr
+    assert refused.returncode != 0 and f"needs Linux 6.18 or later, and this is {os.uname().release}" in refused.stderr, refused.stderr
     assert not Path("/disk/refused").exists()
 
 
@@ -93,6 +94,11 @@ def get_objects() -> None:
 
 def holdfast(data: Path, *arguments: str) -> str:
     return subprocess.check_output(["holdfast", *arguments, "--data", str(data)], text=True)
+
+
+def uses_the_expected_engine(data: Path) -> None:
+    engine = json.loads(holdfast(data, "status", "--json"))["io_engine"]
+    assert engine == os.environ["engine"], engine
 
 
 def bytes_read() -> int:
@@ -149,6 +155,7 @@ def check_several_mounts(kind: str) -> None:
     for point in points:
         os.mkdir(point)
     server = Server(data, "--osds", "1", "--mount", points[0], *network)
+    report(f"{kind}-engine", uses_the_expected_engine, data)
     source = [str(data)]
     if kind == "remote":
         Path("/token").write_bytes(subprocess.check_output(["holdfast", "cluster", "token", "--client", "--data", str(data)]))
@@ -212,6 +219,8 @@ def first_boot() -> None:
 
 
 if __name__ == "__main__":
+    if os.environ["engine"] == "threads":
+        refuse_io_uring()
     if sys.argv[1] == "first":
         first_boot()
     elif sys.argv[1] == "second":

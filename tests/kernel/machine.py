@@ -1,6 +1,5 @@
-"""An emulated machine with Debian 12's Linux 6.1, two disks and no network.
+"""An emulated machine with one of Debian's kernels, two disks and no network.
 
-The kernel package is unpacked, never installed.
 The root filesystem is an initramfs with busybox, cryptsetup, Python, holdfast, the kernel search and guest.py.
 """
 import json
@@ -10,14 +9,15 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import debian_kernels
 from support.workloads.kernel_search import Programs
 
 HERE = Path(__file__).resolve().parent
 PYTHON = "/usr/bin/python3"
 PYTHONPATH = f"{HERE}:{HERE.parent / 'e2e'}"
 CRYPTSETUP = "/sbin/cryptsetup"
-TOOLS = ("apt-get", "qemu-system-x86_64", "busybox", "strip", CRYPTSETUP, PYTHON)
-# They are loaded in this order.
+TOOLS = ("dpkg-deb", "qemu-system-x86_64", "busybox", "strip", CRYPTSETUP, PYTHON)
+# They are loaded in this order, unless they are part of the kernel.
 MODULES = ("fuse", "ecb", "cbc", "cts", "xts", "sha512_generic", "dm-mod", "dm-crypt")
 
 INIT = """#!/bin/busybox sh
@@ -36,14 +36,20 @@ poweroff -n -f
 
 
 def output(*command: str | Path, cwd: Path | None = None) -> str:
-    return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True, timeout=1200).stdout
+    return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True, timeout=2400).stdout
 
 
-def kernel_package() -> str | None:
-    """The current 6.1 kernel in apt's lists, if this host uses Debian 12's archive."""
-    listed = subprocess.run(["apt-cache", "depends", "linux-image-cloud-amd64"], capture_output=True, text=True)
-    found = re.search(r"linux-image-6\.1\.\S+", listed.stdout)
-    return found[0] if found else None
+def emulator(kernel: Path, arguments: str, cpu: str = "Westmere", memory_mib: int = 1024) -> list[str | Path]:
+    """The command for a machine without devices. Without Westmere's AES instructions, TLS is very slow."""
+    return [
+        "qemu-system-x86_64", "-accel", "tcg", "-cpu", cpu, "-m", str(memory_mib),
+        "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot",
+        # The guest's clock counts instructions while it is busy, so other work on the host cannot make it miss a deadline.
+        "-icount", "shift=1",
+        "-kernel", next(kernel.glob("boot/vmlinuz-*")),
+        "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests {arguments}",
+        "-serial", "file:console",
+    ]
 
 
 def python_files() -> list[str]:
@@ -61,10 +67,10 @@ def libraries(programs: list[str]) -> set[str]:
 
 
 class Machine:
-    def __init__(self, work: Path, package: str, programs: Programs) -> None:
-        self.work = work
-        output("apt-get", "download", package, cwd=work)
-        output("dpkg-deb", "--extract", next(work.glob("*.deb")), work / "kernel")
+    def __init__(self, work: Path, series: str, engine: str, programs: Programs) -> None:
+        """With the engine `threads`, the guest refuses io_uring."""
+        self.work, self.engine = work, engine
+        debian_kernels.unpack(series, work / "kernel")
         self.build_initramfs(programs)
         output("/sbin/mkfs.ext4", "-q", "-b", "4096", "-m", "0", "-O", "encrypt", work / "disk", "512M")
         output("truncate", "--size", "512M", work / "blank")
@@ -90,16 +96,11 @@ class Machine:
 
     def boot(self, phase: str, variables: str = "", cpu: str = "qemu64") -> dict[str, str]:
         """Runs one phase of guest.py, which ends with a power cut. Returns "ok" or a traceback for each check."""
-        # The guest's clock runs on while other tests take its CPU. Without root, nice only warns.
-        command: list[str | Path] = [
-            "nice", "-n", "-10",
-            "qemu-system-x86_64", "-accel", "tcg", "-cpu", cpu, "-m", "1024",
-            "-nodefaults", "-nic", "none", "-display", "none", "-no-reboot",
-            "-kernel", next(self.work.glob("kernel/boot/vmlinuz-*")), "-initrd", "initramfs",
-            "-append", f"console=ttyS0 quiet panic=-1 no_timer_check mitigations=off cryptomgr.notests phase={phase} {variables}",
+        command = [
+            *emulator(self.work / "kernel", f"phase={phase} engine={self.engine} {variables}", cpu), "-initrd", "initramfs",
             "-drive", "file=disk,format=raw,if=none,id=disk,cache=unsafe", "-device", "nvme,drive=disk,serial=disk",
             "-drive", "file=blank,format=raw,if=none,id=blank,cache=unsafe", "-device", "nvme-ns,drive=blank,nsid=2,shared=off",
-            "-serial", "file:console", "-serial", "file:results",
+            "-serial", "file:results",
         ]
         try:
             output(*command, cwd=self.work)

@@ -121,7 +121,7 @@ def test_samba(exported):
 
 def start_ganesha(machines, protocols="Protocols = 4;"):
     # A new server has no clients to wait for.
-    config = blocks(PAGE, "NFS-Ganesha", "ini").replace("Protocols = 4;", protocols) + "NFSv4 { Graceless = true; }\n"
+    config = blocks(PAGE, "NFS-Ganesha", "ini").replace("Protocols = 4;", protocols).replace("NFSv4 {", "NFSv4 { Graceless = true;")
     machines.start("NFS-Ganesha", 2049, "> /etc/ganesha/ganesha.conf", config)
 
 

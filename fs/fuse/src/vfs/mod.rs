@@ -13,6 +13,7 @@ mod ranges;
 mod read_only;
 mod repeat;
 mod root_squash;
+mod set_id;
 mod system_call;
 mod translate;
 mod user_sync;
@@ -48,6 +49,7 @@ pub struct VfsAdapter {
     exchanges: versions::Exchanges,
     announced: user_sync::Announced,
     root_squash: Option<root_squash::RootSquash>,
+    set_id: set_id::SetIdMarker,
 }
 
 impl VfsAdapter {
@@ -61,6 +63,7 @@ impl VfsAdapter {
             exchanges: Default::default(),
             announced: Default::default(),
             root_squash: None,
+            set_id: Default::default(),
         }
     }
 
@@ -105,6 +108,7 @@ fn later<'a>(work: impl Future<Output = Reply> + Send + 'a) -> Answer<'a> {
 impl Filesystem for VfsAdapter {
     fn init(&self, kernel: &KernelInfo) -> InitReply {
         self.vfs.set_kernel(translate::features(kernel));
+        self.set_id.set_kernel(kernel);
         let mut reply = InitReply::default();
         reply.flags |= flags::POSIX_ACL | flags::DONT_MASK | flags::EXPORT_SUPPORT;
         // Storing a size zeroes the cached bytes beyond it. The kernel must then drop those pages, because the size can be a late one.
@@ -119,7 +123,8 @@ impl Filesystem for VfsAdapter {
         reply
     }
 
-    fn handle(&self, c: Context, op: Op) -> Answer<'_> {
+    fn handle(&self, c: Context, mut op: Op) -> Answer<'_> {
+        self.set_id.mark(c, &mut op);
         repeat::across_sessions(&self.vfs, op, move |op| self.dispatch_if_permitted(c, op))
     }
 

@@ -105,6 +105,13 @@ impl Legacy {
         !self.unsynced.is_empty()
     }
 
+    /// Makes the mount stop although it may have lost no change. The crash has ended its descriptors and their locks.
+    pub fn stop_for_ended_connection(&mut self) {
+        if self.loss.is_none() && !self.has_unsynced() {
+            self.loss = Some(Loss { cause: Cause::Crash, inodes: 0, locks: self.locks.len() as u64, names: Bytes::new() });
+        }
+    }
+
     /// The inodes that have lost changes which no descriptor has reported.
     pub(crate) fn unreported(&self) -> impl Iterator<Item = InodeId> {
         let unseen = self.errors.iter().filter(|(_, state)| **state & 1 != 0).map(|(ino, _)| ino);

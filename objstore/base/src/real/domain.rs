@@ -15,22 +15,21 @@ const EXT4_MAGIC: i64 = 0xef53;
 /// The device number to share flushes by, or `None` for a domain per file.
 pub(super) fn shared_device(file: &File) -> Option<u64> {
     let meta = file.metadata().ok()?;
-    if !meta.is_file() {
+    if !meta.is_file() || !is_on_ext4(file) || !confirms_direct_io(file) {
         return None;
     }
+    let mounts = super::mounts().ok()?;
+    flushes_whole_device(&mounts, meta.dev()).then_some(meta.dev())
+}
+
+fn is_on_ext4(file: &File) -> bool {
     let mut fs: libc::statfs = {
         // SAFETY: statfs is plain data; zero is a valid value of it.
         unsafe { std::mem::zeroed() }
     };
     // SAFETY: the descriptor is open and `fs` is a valid place for the answer.
-    if unsafe { libc::fstatfs(file.as_raw_fd(), &mut fs) } != 0 {
-        return None;
-    }
-    if fs.f_type as i64 != EXT4_MAGIC || !confirms_direct_io(file) {
-        return None;
-    }
-    let mounts = super::mounts().ok()?;
-    flushes_whole_device(&mounts, meta.dev()).then_some(meta.dev())
+    let result = unsafe { libc::fstatfs(file.as_raw_fd(), &mut fs) };
+    result == 0 && fs.f_type as i64 == EXT4_MAGIC
 }
 
 /// Whether the kernel confirms that block-aligned I/O on this file bypasses the page cache.
@@ -39,21 +38,37 @@ pub(super) fn shared_device(file: &File) -> Option<u64> {
 /// writes those pages out. Kernels before 6.1 cannot confirm anything.
 fn confirms_direct_io(file: &File) -> bool {
     let fits = |alignment: u32| (1..=BLOCK as u32).contains(&alignment);
-    direct_io_alignments(file).is_some_and(|alignments| alignments.into_iter().all(fits))
+    statx(file).as_ref().and_then(direct_io_alignments).is_some_and(|alignments| alignments.into_iter().all(fits))
 }
 
-/// Whether the kernel says that it serves direct I/O on this regular file from the page cache.
+/// Whether the kernel serves direct I/O on this regular file from the page cache.
+///
+/// A kernel before 6.1 does not say so. It buffers the files that are encrypted or have journalled data.
 pub fn buffers_direct_io(file: &File) -> bool {
-    direct_io_alignments(file).is_some_and(|alignments| alignments.contains(&0))
+    let Some(stat) = statx(file) else { return false };
+    match direct_io_alignments(&stat) {
+        Some(alignments) => alignments.contains(&0),
+        None => stat.stx_attributes & libc::STATX_ATTR_ENCRYPTED as u64 != 0 || journals_data(file, &stat),
+    }
+}
+
+fn journals_data(file: &File, stat: &libc::statx) -> bool {
+    let device = format!("{}:{}", stat.stx_dev_major, stat.stx_dev_minor);
+    let journals = |mount: &MountLine| mount.device == device && mount.super_options.split(',').any(|option| option == "data=journal");
+    is_on_ext4(file) && super::mounts().is_ok_and(|mounts| mounts.iter().any(journals))
 }
 
 /// For offsets and for memory. Zero means that the file has no direct I/O.
-fn direct_io_alignments(file: &File) -> Option<[u32; 2]> {
+fn direct_io_alignments(stat: &libc::statx) -> Option<[u32; 2]> {
+    (stat.stx_mask & libc::STATX_DIOALIGN != 0).then_some([stat.stx_dio_offset_align, stat.stx_dio_mem_align])
+}
+
+fn statx(file: &File) -> Option<libc::statx> {
     // SAFETY: statx is plain data; zero is a valid value of it.
     let mut stat: libc::statx = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open, the path is a C string and `stat` is a valid place for the answer.
     let result = unsafe { libc::statx(file.as_raw_fd(), c"".as_ptr(), libc::AT_EMPTY_PATH, libc::STATX_DIOALIGN, &mut stat) };
-    (result == 0 && stat.stx_mask & libc::STATX_DIOALIGN != 0).then_some([stat.stx_dio_offset_align, stat.stx_dio_mem_align])
+    (result == 0).then_some(stat)
 }
 
 /// Whether every mount of `dev` is ext4 with options under which one file's fdatasync flushes all.

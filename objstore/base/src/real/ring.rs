@@ -84,7 +84,7 @@ pub(super) struct Call {
 
 /// Gives this thread a ring, driven by a task of the current-thread runtime it is called in; does nothing when it has one.
 ///
-/// Fails when called outside a runtime, or where the kernel has no io_uring: worker threads then make the disk calls.
+/// Fails when called outside a runtime, or where the kernel has no suitable io_uring: worker threads then make the disk calls.
 pub fn install() -> io::Result<()> {
     if current().is_some() {
         return Ok(());
@@ -99,9 +99,8 @@ pub fn install() -> io::Result<()> {
     };
     // What cannot be done without waiting is done by workers of the kernel: four for each CPU, unless told otherwise, and one hung device
     // would soon hold them all.
-    if let Err(e) = uring.submitter().register_iowq_max_workers(&mut [KERNEL_MAX, 0]) {
-        tracing::warn!(error = %e, "a device that hangs may hold up others: the kernel's workers stay few");
-    }
+    // This call came with Linux 5.15, so it also shows that the kernel has the timeout of `wait_for` (5.11).
+    uring.submitter().register_iowq_max_workers(&mut [KERNEL_MAX, 0])?;
     let ring = Ring::new(uring);
     // SAFETY: `RingFd` holds the ring, so its descriptor stays open, and answers with the same one for its whole life.
     let fd = unsafe { AsyncFd::register_with_interest(RingFd::new(ring.clone()), Interest::READABLE) }

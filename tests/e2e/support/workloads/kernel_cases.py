@@ -1,6 +1,6 @@
 """Checks whose result depends on the kernel's FUSE driver.
 
-test_kernel_cases.py runs them on the host, and tests/kernel runs them on Linux 6.1. They use only the standard library.
+test_kernel_cases.py runs them on the host, and tests/kernel runs them on older kernels. They use only the standard library.
 """
 import contextlib
 import errno

@@ -1,6 +1,6 @@
 """The random search through the real kernel. A seed draws the mounts, and bench/races draws the calls that run on them.
 
-It uses only the standard library, because tests/kernel also runs it on Linux 6.1.
+It uses only the standard library, because tests/kernel also runs it on older kernels.
 """
 import contextlib
 import json

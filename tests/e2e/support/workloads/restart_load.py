@@ -1,4 +1,4 @@
-"""Programs that use a mount while its process is replaced. They use only the standard library, so that Linux 6.1 can run them too.
+"""Programs that use a mount while its process is replaced. They use only the standard library, so that tests/kernel can run them too.
 
 They run in a process of their own, because starting a command closes its copies of the descriptors, which waits for the mount.
 """

@@ -1,6 +1,6 @@
 """Checks of what the kernel caches when several mounts share a bucket. They use only the standard library, and need root.
 
-Each check takes the same directory on three mounts. test_several_mounts.py runs them on the host, and tests/kernel on Linux 6.1.
+Each check takes the same directory on three mounts. test_several_mounts.py runs them on the host, and tests/kernel on older kernels.
 """
 import contextlib
 import ctypes
@@ -199,6 +199,36 @@ def a_former_owner_cannot_change_the_mode(directories, rounds):
             os.chown(a / "file", OWNER, OWNER)
             assert errno_as(OTHER, os.chmod, "file", 0o666, dir_fd=top) == errno.EPERM
             assert (a / "file").stat().st_mode & 0o777 == 0o600
+
+
+@check
+def another_users_change_clears_set_id_bits(directories, _rounds):
+    """The bits are set after the writer has opened the file, on its own mount or on another one."""
+    path = directories[1] / "program"
+    path.write_bytes(bytes(PAGE))
+    aligned = mmap.mmap(-1, PAGE)
+    changes = {
+        "write": (os.O_RDWR, lambda fd: os.pwrite(fd, b"x", 0)),
+        "append": (os.O_WRONLY | os.O_APPEND, lambda fd: os.write(fd, b"x")),
+        "direct write": (os.O_WRONLY | os.O_DIRECT, lambda fd: os.pwrite(fd, aligned, 0)),
+        "truncate": (os.O_WRONLY, lambda fd: os.ftruncate(fd, PAGE)),
+        "fallocate": (os.O_WRONLY, lambda fd: os.posix_fallocate(fd, 0, 2 * PAGE)),
+    }
+
+    def modes():
+        return {(directory / "program").stat().st_mode & 0o7777 for directory in reversed(directories)}
+
+    for (name, (flags, change)), setter in itertools.product(changes.items(), directories[:2]):
+        with descriptors([path.parent], "program", flags) as [fd]:
+            (setter / "program").chmod(0o6777)
+            change(fd)
+            assert modes() == {0o6777}, f"root's {name} has cleared the bits"
+
+            path.chmod(0o777)
+            assert errno_as(OTHER, change, fd) == 0, name
+            (setter / "program").chmod(0o6777)
+            assert errno_as(OTHER, change, fd) == 0, name
+            assert modes() == {0o777}, f"{name} has kept the bits of {setter}"
 
 
 @check

@@ -2,7 +2,7 @@
 
 use super::{Mount, Opened, Plan, Server};
 use crate::frontends::Backend;
-use crate::settings::LossOptions;
+use crate::settings::{AfterLoss, LossOptions};
 use crate::supervision::{Kept, SharedMemory, Supervisor};
 use anyhow::{Context, bail, ensure};
 use holdfast_fs_fuse::{Adopted, Connection, Mounted, OnLoss, Pauser};
@@ -127,12 +127,19 @@ pub(crate) fn inherited(supervisor: Option<&Supervisor>, loss: LossOptions) -> a
             bail!("a mount's description is unreadable")
         };
         let ledger = SharedMemory::open(ledger)?;
-        let legacy = Arc::new(Legacy::new(ledger::read(ledger.words()).with_context(|| connection.place.path.display().to_string())?));
+        let mut legacy = Legacy::new(ledger::read(ledger.words()).with_context(|| connection.place.path.display().to_string())?);
         if let Some(moved) = connection.place.find().filter(|point| *point != connection.place.path) {
             plan.options.mountpoint = moved;
         }
         let is_replaced = legacy.loss.is_some() && supervisor.history.restarts > restarts && connection.is_mounted();
-        let mount = Inherited { plan, adopted: Adopted::new(device, connection)?, legacy, ledger, is_replaced };
+
+        // Services that are bound to this process would keep the dead mount if a new one silently took its place.
+        let exits = loss.after_loss == AfterLoss::Exit && plan.options.on_loss.or(loss.on_loss) != Some(OnLoss::Continue);
+        if exits && legacy.follows_crash() && !connection.survives_crash() {
+            legacy.stop_for_ended_connection();
+        }
+
+        let mount = Inherited { plan, adopted: Adopted::new(device, connection)?, legacy: Arc::new(legacy), ledger, is_replaced };
         mounts.extend(match mount.legacy.follows_crash() {
             false => Some(mount),
             true if mount.adopted.connection().survives_crash() => Some(Inherited { adopted: mount.adopted.after_crash()?, ..mount }),

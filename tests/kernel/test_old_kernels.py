@@ -1,5 +1,6 @@
-"""Holdfast on Debian 12's Linux 6.1. One boot runs the checks of one mount and ends in a power cut; a second boot reads what survived.
+"""Holdfast on Linux 6.1, and on Linux 5.10 with and without io_uring.
 
+One boot runs the checks of one mount and ends in a power cut; a second boot reads what survived.
 The checks of several mounts have boots of their own.
 """
 import os
@@ -12,21 +13,22 @@ import pytest
 from guest import WRITEBACK_CHECKS, WRITEBACK_OPTIONS
 from support.workloads.kernel_cases import CASES
 from support.workloads.kernel_search import first_seed
-from machine import TOOLS, Machine, kernel_package
+from machine import TOOLS, Machine
 from support.workloads.several_mounts import CHECKS
 from support.search_programs import build_programs
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(3000)]
 
+# The series of Linux, and the I/O engine.
+MACHINES = {"6.1": ("6.1", "io_uring"), "5.10": ("5.10", "io_uring"), "no_io_uring": ("5.10", "threads")}
 
-@pytest.fixture(scope="module")
-def machine():
+
+@pytest.fixture(scope="module", params=MACHINES)
+def machine(request):
     if missing := [tool for tool in TOOLS if not shutil.which(tool)]:
         pytest.skip(f"not installed: {', '.join(missing)}")
-    if not (package := kernel_package()):
-        pytest.skip("apt lists no Linux 6.1: these tests need Debian 12 on amd64, after apt-get update")
     with tempfile.TemporaryDirectory(prefix="holdfast-kernel.", dir=os.environ.get("HOLDFAST_TEST_DIR", "/var/tmp")) as work:
-        yield Machine(Path(work), package, build_programs(work))
+        yield Machine(Path(work), *MACHINES[request.param], build_programs(work))
 
 
 @pytest.fixture(scope="module")
@@ -54,12 +56,12 @@ def require(results, name):
 
 @pytest.mark.parametrize("name", CASES)
 @pytest.mark.parametrize("binding", ["dev", "fuser"])
-def test_kernel_case_on_linux_6_1(results, binding, name):
+def test_kernel_case_on_old_kernels(results, binding, name):
     require(results, f"{binding}-{name}")
 
 
 @pytest.mark.parametrize("name", CHECKS)
-def test_several_mounts_on_linux_6_1(mounts, name):
+def test_several_mounts_on_old_kernels(mounts, name):
     kind, results = mounts
     require(results, kind)
     require(results, f"{kind}-{name}")
@@ -67,28 +69,33 @@ def test_several_mounts_on_linux_6_1(mounts, name):
 
 @pytest.mark.parametrize("name", WRITEBACK_CHECKS)
 @pytest.mark.parametrize("options", WRITEBACK_OPTIONS)
-def test_recalls_wait_for_writeback_on_linux_6_1(writeback, options, name):
+def test_recalls_wait_for_writeback_on_old_kernels(writeback, options, name):
     require(writeback, options)
     require(writeback, f"{options}-{name}")
 
 
-def test_planned_restarts_on_linux_6_1(mounts):
+def test_the_engine_is_io_uring_unless_it_is_refused(mounts):
+    kind, results = mounts
+    require(results, f"{kind}-engine")
+
+
+def test_planned_restarts_on_old_kernels(mounts):
     kind, results = mounts
     require(results, f"{kind}-restarts")
 
 
-def test_fresh_seeds_of_the_search_on_linux_6_1(machine):
+def test_fresh_seeds_of_the_search_on_old_kernels(machine):
     # QEMU's default processor lacks AES instructions. TLS is then so slow that an append of 24 MiB looks like a hang.
     require(machine.boot("search", f"seed={first_seed()} seconds=300", cpu="Westmere"), "search")
 
 
-def test_a_disk_key_and_luks_on_linux_6_1(machine):
+def test_a_disk_key_and_luks_on_old_kernels(machine):
     found = machine.boot("encryption")
     require(found, "fscrypt")
     require(found, "luks")
 
 
-def test_syncfs_is_refused_on_linux_6_1(results):
+def test_syncfs_is_refused_on_old_kernels(results):
     require(results, "syncfs")
 
 
