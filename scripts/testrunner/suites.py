@@ -55,6 +55,7 @@ LONG = [
     Suite("mounts", e2e("cache several_mounts shares model main_job latency kernel_counts posix_differences"), workers=2),
     Suite("threads", e2e("many_cores"), workers=2),
     Suite("stripes", e2e("large_stripes codes compaction"), workers=2),
+    Suite("compression", e2e("compression.py"), workers=2),
     Suite("versions", e2e("tree_versions undelete history_limits"), workers=2),
     Suite("replicas", e2e("replicas"), workers=2),
     Suite("security", e2e("disk_encryption sign_in rotation"), workers=2),

@@ -9,13 +9,15 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from support.disks.power_cuts import CUTS, KINDS, cut_points, losses, record
+from support.tiers import full
 
 pytestmark = pytest.mark.root
 
 
 @pytest.mark.timeout(900)
-def test_acknowledged_work_survives_power_cuts(work):
-    log, marks = record(work)
+@pytest.mark.parametrize("compress", [False, full(True)])
+def test_acknowledged_work_survives_power_cuts(work, compress):
+    log, marks = record(work, compress=compress)
 
     def after(cuts):
         place = os.path.join(work, f"from{cuts[0][0]}")
@@ -29,8 +31,9 @@ def test_acknowledged_work_survives_power_cuts(work):
 
 
 @pytest.mark.timeout(600)
-def test_acknowledged_work_on_a_block_device_survives_power_cuts(work):
-    log, marks = record(work, device=True)
+@pytest.mark.parametrize("compress", [False, full(True)])
+def test_acknowledged_work_on_a_block_device_survives_power_cuts(work, compress):
+    log, marks = record(work, device=True, compress=compress)
     bad = []
     for i, cut in enumerate(cut_points(marks, CUTS // 4, seed=12)):
         lost = losses(work, log, marks, cut, seed=i, device=True)

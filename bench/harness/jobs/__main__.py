@@ -14,6 +14,7 @@ from pathlib import Path
 
 # Each is a module with `flags(parser)` and `measure(work, args)`. That returns the report, or `None` if it has printed its own.
 JOBS = "files rebuild hosts voter store cache sustained overwrite checkpoints snapshots quotas restarts counts datapath layouts".split()
+JOBS += ["compression", "terabyte"]
 JOBS += ["cliffs", "harddisks", "largefile", "petabyte", "pgbench", "updated", "sharing", "replica", "everyday", "serial", "owners"]
 JOBS += ["network", "fleet", "shortwrites"]
 

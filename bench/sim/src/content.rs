@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 use holdfast_objstore_base::sim::Rng;
+use std::cell::Cell;
 
 /// Bytes of a cell: smaller than a block, so that writes share blocks.
 pub const CELL: usize = 512;
@@ -12,10 +13,31 @@ pub const CELL: usize = 512;
 /// Names a write of a run; 0 stands for a hole.
 pub type WriteId = u32;
 
+thread_local! {
+    /// Whether some writes of this thread's run repeat themselves, so that OSDs can compress them.
+    pub static IS_COMPRESSIBLE: Cell<bool> = const { Cell::new(false) };
+}
+
 fn cell(id: WriteId, at: u32, out: &mut [u8]) {
     out[..4].copy_from_slice(&id.to_le_bytes());
     out[4..8].copy_from_slice(&at.to_le_bytes());
     Rng::new(u64::from(id) << 32 | u64::from(at)).fill(&mut out[8..]);
+
+    // A third of the writes stay random, and the others shrink to a half or an eighth.
+    if IS_COMPRESSIBLE.get() {
+        let period = [CELL, CELL / 2, CELL / 8][id as usize % 3];
+        (period..CELL).step_by(period).for_each(|start| out.copy_within(..period, start));
+    }
+}
+
+/// Bytes that fill a cluster. They shrink by a quarter at most.
+pub fn ballast(len: usize) -> Bytes {
+    let mut out = vec![1; len];
+    if IS_COMPRESSIBLE.get() {
+        let mut rng = Rng::new(1);
+        out.chunks_exact_mut(CELL).for_each(|cell| rng.fill(&mut cell[CELL / 4..]));
+    }
+    out.into()
 }
 
 /// What the write `id` puts into `count` cells from cell `at`.

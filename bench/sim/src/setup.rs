@@ -69,6 +69,11 @@ impl Setup {
             is_hard_disk: self.has_hard_disks,
             cache_bytes: 64 << 10,
             window_bytes_max: if self.seed % 3 == 2 && !self.has_shipped_limits { self.segment_bytes / 8 } else { u64::MAX },
+            compressed_bytes_min: if self.seed % 5 < 3 && !self.has_shipped_limits {
+                8 << 10
+            } else {
+                OsdConfig::default().compressed_bytes_min
+            },
             blocking: Blocking::Here,
             ..OsdConfig::default()
         }

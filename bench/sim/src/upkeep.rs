@@ -7,10 +7,11 @@ use holdfast_meta_log::Blocking;
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
+use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::cluster::ClusterMap;
 use holdfast_objstore_repair::{ScrubState, ScrubStore};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -38,8 +39,20 @@ impl Directories for Home {
     }
 }
 
+/// The object client of a process, once it has one. It receives the cluster's setting for compression.
+pub type Objects = Arc<OnceLock<Weak<Cluster>>>;
+
 /// Watches the disks of a process until its power goes.
-pub fn watch(devices: &Devices, clock: SimClock, osds: Arc<OsdTable>, single: Option<Arc<Single>>, replica: Option<Arc<Replica>>) {
+pub fn watch(
+    devices: &Devices,
+    clock: SimClock,
+    osds: Arc<OsdTable>,
+    single: Option<Arc<Single>>,
+    replica: Option<Arc<Replica>>,
+) -> Objects {
+    let objects =
+        Objects::new(single.as_ref().map_or_else(OnceLock::new, |single| Arc::downgrade(&single.background.packs.objects).into()));
+    let known = objects.clone();
     let (power, disks) = (devices.power().clone(), DiskWatch::new(osds.clone(), Arc::new(devices.clone()), Blocking::Here));
     if let Some(single) = single.clone() {
         let power = power.clone();
@@ -50,6 +63,9 @@ pub fn watch(devices: &Devices, clock: SimClock, osds: Arc<OsdTable>, single: Op
         loop {
             tokio::time::sleep(WATCH_EVERY).await;
             osds.look(single.is_none());
+            if let Some(objects) = known.get().and_then(Weak::upgrade) {
+                osds.apply_compression(objects.topology().compression);
+            }
             for osd in osds.list().iter().filter_map(|state| state.osd.as_ref()) {
                 osd.look_for_room();
                 osd.tick();
@@ -61,4 +77,5 @@ pub fn watch(devices: &Devices, clock: SimClock, osds: Arc<OsdTable>, single: Op
         }
     };
     tokio::spawn(async move { power.during(futures::future::join(disks.run(&Home(replica)), checks)).await.map(|((), ())| ()) });
+    objects
 }

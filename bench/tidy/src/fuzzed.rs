@@ -29,6 +29,8 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/osd/src/log/format/checkpoint.rs", &["log_checkpoint_header"]),
     ("objstore/client/src/remote/wire.rs", &["shard_request", "shard_reply"]),
     ("objstore/client/src/disk_cache/format.rs", &["disk_cache"]),
+    ("objstore/osd/src/service/compression/table.rs", &["osd_frames"]),
+    ("objstore/osd/src/service/compression/codec.rs", &["osd_frames"]),
     ("objstore/osd/src/service/record.rs", &["osd_record"]),
     ("objstore/osd/src/service/snapshot.rs", &["osd_snapshot"]),
     ("objstore/osd/src/service/superblock.rs", &["osd_superblock"]),

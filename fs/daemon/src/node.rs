@@ -5,6 +5,7 @@
 mod bucket_rules;
 pub(crate) mod buckets;
 pub mod call;
+mod compression;
 pub(crate) mod data;
 pub(crate) mod debt;
 mod directories;
@@ -65,7 +66,7 @@ use prometheus_client::registry::Registry;
 pub use repacking::Repacking;
 use status::Reporter;
 pub use status::causes::{Audience, causes};
-pub use status::document::{Osd, Session, Status};
+pub use status::document::{Osd, RawSpace, Session, Status};
 use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 

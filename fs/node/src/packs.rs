@@ -132,6 +132,11 @@ impl PackStore for Packs {
         Room { total: space.total, free: space.free, own: space.free_own }
     }
 
+    fn compressed_footprint(&self) -> Option<u64> {
+        let osds = self.objects.usage();
+        osds.iter().any(|osd| osd.space.saved > 0).then(|| osds.iter().map(|osd| osd.space.live).sum())
+    }
+
     fn lender(&self) -> Option<(Arc<dyn Lender>, Code)> {
         Some((self.objects.admission().clone(), self.code))
     }

@@ -136,6 +136,8 @@ pub enum Feature {
     RangeReads,
     /// A bucket has a device class for its short writes.
     FastClasses,
+    /// OSDs compress shards.
+    Compression,
     /// Tokens whose mounts refuse changes by root.
     RootSquash,
     /// The commit of a background copy leaves out what has become shared since it was planned.
@@ -168,6 +170,7 @@ impl Feature {
             Events | TreeHistory | WholeLookups => FormatLevel::V6,
             RootSquash | UnsharedCopies => FormatLevel::V9,
             KeyRotation => FormatLevel::V8,
+            Compression => FormatLevel::V9,
             SignIn => FormatLevel::V7,
             NodeParity | Echoes => FormatLevel::V8,
             Undelete => FormatLevel::V7,

@@ -282,6 +282,9 @@ impl OsdState {
         registry.register("osd_up", "Whether the OSD is in service", up);
         if let Some(osd) = &self.osd {
             osd.metrics().register(&mut registry);
+            let saved: Gauge = Gauge::default();
+            saved.set(i64::try_from(osd.space().saved).unwrap_or(i64::MAX));
+            registry.register("osd_saved_bytes", "Bytes that compression saves on the OSD", saved);
         }
         registry
     }

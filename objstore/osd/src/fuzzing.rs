@@ -6,15 +6,17 @@ use crate::log::format::head::{HEAD_FIXED, Head, head_blocks};
 use crate::log::format::root::{ROOT_BYTES, Root};
 use crate::log::format::segment::{Header, State};
 use crate::log::format::{Location, Position};
+use crate::service::compression::frames::{self, Check};
+use crate::service::compression::table::{self, FrameTable};
 use crate::service::record::{self, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD, KIND_TERM};
 use crate::service::snapshot;
 use crate::service::superblock::{SUPERBLOCK_BYTES, Superblock};
 use bytes::Bytes;
-use holdfast_objstore_base::checksum::{crc32c, crc32c_parts};
+use holdfast_objstore_base::checksum::{block_crcs, crc32c, crc32c_parts};
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
-use holdfast_objstore_proto::shard::{Hint, ShardHead, ShardKey};
+use holdfast_objstore_proto::shard::{Hint, ShardHead, ShardKey, ShardPut};
 use holdfast_objstore_proto::{Code, Codec, InodeId, OsdId, SessionEpoch, SessionId, StripeId, StripeRange};
 
 pub const TARGETS: &[Target] = &[
@@ -24,6 +26,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "log_checkpoint_header", samples: checkpoints, body: checkpoint },
     Target { name: "osd_superblock", samples: superblocks, body: superblock },
     Target { name: "osd_record", samples: records, body: one_record },
+    Target { name: "osd_frames", samples: compressed_records, body: compressed_record },
     Target { name: "osd_snapshot", samples: snapshot::samples, body: snapshot::fuzz },
 ];
 
@@ -180,4 +183,34 @@ fn one_record(bytes: &[u8]) {
         }
         _ => {}
     }
+}
+
+fn compress(data: Vec<u8>) -> Option<frames::Record> {
+    let put = ShardPut { head: shard(), crcs: block_crcs(&data).into(), data: data.into(), background: false };
+    frames::compress(&put).expect("the compressor is right")
+}
+
+/// The `meta`, and then the payload without its padding.
+fn compressed_records() -> Vec<Vec<u8>> {
+    let text =
+        |blocks: usize| Vec::from_iter((0..).flat_map(|n| format!("line {} of a log\n", n * n % 97).into_bytes()).take(blocks * BLOCK));
+    let records = [text(2), text(9), vec![0; 16 * BLOCK]].map(|data| compress(data).expect("it shrinks"));
+    records.map(|record| trimmed([record.meta, record.payload].concat())).to_vec()
+}
+
+/// The bytes as a record, whose ranges agree with the whole. Then as the start of a shard, which comes back unchanged.
+fn compressed_record(bytes: &[u8]) {
+    let shard_bytes = record::compressed_shard_bytes(bytes).ok().flatten().unwrap_or(0) as usize;
+    let (meta, payload) = bytes.split_at(table::meta_bytes(shard_bytes).min(bytes.len()));
+    let payload = padded(payload, payload.len().next_multiple_of(BLOCK));
+    if let Ok(table) = FrameTable::decode(Bytes::copy_from_slice(meta), payload.len()) {
+        let read =
+            |range: std::ops::Range<usize>, check| frames::decode(&table, range.clone(), &payload[table.stored_blocks(range)], check);
+        assert_eq!(read(0..shard_bytes, Check::Here).is_ok(), frames::verify(&table, &payload, None).is_ok());
+
+        let (last, whole) = (read(shard_bytes - BLOCK..shard_bytes, Check::ByReceiver), read(0..shard_bytes, Check::ByReceiver));
+        assert!(whole.is_err() || whole.is_ok_and(|whole| last.is_ok_and(|last| last.len() == BLOCK && whole.ends_with(&last))));
+    }
+
+    compress(padded(bytes, bytes.len().next_multiple_of(BLOCK) + BLOCK));
 }

@@ -7,6 +7,7 @@
 //! What it leaves out: the folder's lock.
 
 mod clean;
+pub(crate) mod compression;
 mod config;
 mod delete;
 mod drop;

@@ -6,6 +6,7 @@
 pub mod access;
 pub mod cluster;
 pub mod code;
+pub mod compression;
 pub mod csi;
 pub mod disks;
 pub mod events;

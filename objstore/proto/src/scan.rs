@@ -54,7 +54,7 @@ pub fn stripe_digest(stripe: &StripeMeta) -> u64 {
 pub struct HeldSpan {
     pub first: StripeId,
     pub digest: u64,
-    /// The shards' bytes, with one block for each header.
+    /// The shards' bytes before compression, with one block for each header.
     pub bytes: u64,
 }
 

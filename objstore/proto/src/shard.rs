@@ -168,6 +168,19 @@ pub struct OsdSpace {
     /// The part of `free` that fits whatever the sizes of the shards are. The shard protocol sends it after the released fields.
     #[serde(skip)]
     pub sure: u64,
+    /// What the live shards would take beyond `live` without compression. It travels like `sure`.
+    #[serde(skip)]
+    pub saved: u64,
+}
+
+impl OsdSpace {
+    /// What these bytes of its shards take on the device, if they compress like the average.
+    pub fn compressed(&self, bytes: u64) -> u64 {
+        if self.saved == 0 {
+            return bytes;
+        }
+        (u128::from(bytes) * u128::from(self.live) / (u128::from(self.live) + u128::from(self.saved))) as u64
+    }
 }
 
 /// The properties of an OSD that decide the size of its shards and the way they are read.

@@ -1,9 +1,12 @@
 //! Zones and device classes. They are stored from format level 5 on, and guide only the choice of OSDs.
+//! The setting for compression travels with them, because every OSD needs it.
 //!
 //! No read depends on them. A writer with an old copy stores a valid stripe, which repair moves later.
 
 use crate::cluster::{HostId, MapVersion};
+use crate::compression::Compression;
 use crate::{BucketId, OsdId};
+use serde::ser::SerializeStruct;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,7 +17,7 @@ pub const CLASSED_BUCKETS_MAX: usize = 16_384;
 /// The length of a Kubernetes label's value.
 const ZONE_BYTES_MAX: usize = 63;
 
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 pub struct Topology {
     /// The metadata's incarnation, and the number of changes.
     pub version: MapVersion,
@@ -22,13 +25,37 @@ pub struct Topology {
     /// Only the classes that an operator has set. The other OSDs have the class that their node detects.
     pub osds: BTreeMap<OsdId, DeviceClass>,
     pub buckets: BTreeMap<BucketId, DeviceClass>,
-    /// The class for each bucket's short writes. Needs format level 9. While it is empty, the encoding ends before this field.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty", deserialize_with = "empty_if_absent")]
+    /// The class for each bucket's short writes. Needs format level 9.
+    #[serde(default, deserialize_with = "default_if_absent")]
     pub fast_buckets: BTreeMap<BucketId, DeviceClass>,
+    /// Needs format level 9.
+    #[serde(default, deserialize_with = "default_if_absent")]
+    pub compression: Compression,
 }
 
-fn empty_if_absent<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<BucketId, DeviceClass>, D::Error> {
-    Ok(BTreeMap::deserialize(deserializer).unwrap_or_default())
+fn default_if_absent<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(deserializer: D) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
+}
+
+/// The encoding ends after the last field of format level 9 that is in use, so that earlier releases can read it until then.
+impl Serialize for Topology {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let has_compression = self.compression != Compression::Never;
+        let has_fast_buckets = has_compression || !self.fast_buckets.is_empty();
+
+        let mut fields = serializer.serialize_struct("Topology", 4 + usize::from(has_fast_buckets) + usize::from(has_compression))?;
+        fields.serialize_field("version", &self.version)?;
+        fields.serialize_field("zones", &self.zones)?;
+        fields.serialize_field("osds", &self.osds)?;
+        fields.serialize_field("buckets", &self.buckets)?;
+        if has_fast_buckets {
+            fields.serialize_field("fast_buckets", &self.fast_buckets)?;
+        }
+        if has_compression {
+            fields.serialize_field("compression", &self.compression)?;
+        }
+        fields.end()
+    }
 }
 
 /// `None` removes the entry.
@@ -39,6 +66,8 @@ pub enum TopologyChange {
     BucketClass(BucketId, Option<DeviceClass>),
     /// Needs format level 9.
     BucketFastClass(BucketId, Option<DeviceClass>),
+    /// Turns compression on or off. Needs format level 9.
+    Compress(bool),
 }
 
 impl Topology {

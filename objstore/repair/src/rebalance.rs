@@ -2,6 +2,9 @@
 //!
 //! The usage that OSDs report only triggers a pass. The bytes come from the census of a scan, so garbage and pending drops
 //! cause no moves. Rebalancing yields to repair, and waits while an OSD is unavailable.
+//!
+//! The census counts shards before compression, so each OSD's bytes are scaled by what it saves. A move counts at its full size, which
+//! never takes it too far. Further passes move the rest.
 
 mod loads;
 
@@ -126,7 +129,8 @@ impl Shared {
         }
 
         let census = self.walks.census.lock().clone().unwrap_or_default();
-        let (mut loads, mut page) = (Loads::new(osds, weights, |u| census.bytes.get(&u.osd).copied().unwrap_or(0)), Vec::new());
+        let (mut loads, mut page) =
+            (Loads::new(osds, weights, |u| u.space.compressed(census.bytes.get(&u.osd).copied().unwrap_or(0))), Vec::new());
         let (mut moved, mut tried) = (0, 0);
 
         while !loads.is_even() && self.next_page(&mut page).await? {

@@ -289,6 +289,12 @@ def test_a_scoped_token_is_refused_because_mounts_reach_the_store_themselves(sit
     assert result.returncode == 1 and "their own credentials" in result.stderr and not result.stdout
 
 
+def test_compression_is_refused(site):
+    c = site.process(mount=False).start(120)
+    result = run(HOLDFAST, "cluster", "set", "--compress", "zstd", "--data", c.data, check=False)
+    assert result.returncode == 1 and "S3 store" in result.stderr and c.status()["compression"] == "off"
+
+
 @pytest.mark.full
 def test_a_leader_paused_during_garbage_collection_deletes_nothing_live(site):
     def node(name, *flags):

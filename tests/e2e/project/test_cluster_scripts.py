@@ -50,6 +50,20 @@ def test_the_rebuild_job_repairs_every_file_beside_each_load(work, hosts):
 
 
 @pytest.mark.full
+def test_the_compression_job_meets_the_targets_for_space(work):
+    report = job("compression", work, "--mib", 48, "--rounds", 1)
+    source, log, noise = (report["space"][f"{kind}_stored_mib"]["percent"] for kind in ["source", "log", "random"])
+    assert source <= 60 and log <= 50 and noise <= 100, report
+    assert report["harddisks"]["write_device_mib"]["percent"] < 70 and report["rates"]["random_write_mib_s"]["zstd"] > 0, report
+
+
+@pytest.mark.full
+def test_the_terabyte_job_stores_rebuilds_and_deletes(work):
+    report = job("terabyte", work, "--mib", 256)
+    assert report["verify"]["saved_mib"] > 370 and report["delete"]["saved_mib"] == 0, report
+
+
+@pytest.mark.full
 def test_the_snapshots_job_runs_each_workload_with_snapshots(work):
     report = job("snapshots", work, "--seconds", 2, "--every", 1, "--mib", 8)
     assert all(report[name]["percent_with_snapshots"] > 0 for name in ["seq-write", "rand-write", "untar"])

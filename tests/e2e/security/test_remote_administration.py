@@ -53,7 +53,7 @@ COMMANDS = [
         "token create all{n} --client", "token create all{n} --client --read-only", "token revoke {admin_token}",
         "cluster set --code 2+1", "cluster set --rebuild-after {n}h", "cluster set --repair-share {n}", "cluster voters 3",
         "cluster export --with-secrets", "cluster import {work}/settings.json", "cluster set --new-buckets tree --disks-encrypted",
-        "key create --import {work}/credentials",
+        "key create --import {work}/credentials", "cluster set --compress zstd",
         "admin repack --resume", "admin repack",
         "admin drop-caches", "scrub --detach", "admin upgrade", "client evict {session} --yes",
         "meta backup {work}/backup{n}", "meta release {hold}", "meta snapshot", "meta confirm",

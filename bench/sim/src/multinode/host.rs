@@ -189,7 +189,7 @@ impl Host {
         let layout =
             layout::finish(false, CLUSTER, self.map.code, vec![folder(0)], self.osds.iter().map(|(id, _)| self.place(*id)).collect());
         let osds = OsdTable::new(layout, osds, Box::new(offline::InMemory));
-        upkeep::watch(&self.devices, world.clock, osds.clone(), None, replica.clone());
+        let objects = upkeep::watch(&self.devices, world.clock, osds.clone(), None, replica.clone());
         let hardware = Arc::new(Hardware {
             id: self.id,
             osds,
@@ -224,6 +224,7 @@ impl Host {
             seed: world.draw(),
         });
         network.set_authorizer(node.authorizer());
+        objects.get_or_init(|| Arc::downgrade(&node.client().objects()));
         if let Some(version) = self.replica_in_doubt {
             let node = node.clone();
             tokio::spawn(async move { gate.open_if_current(node.client(), node.id(), version).await });

@@ -7,6 +7,7 @@ mod appends;
 mod backups;
 pub mod buckets;
 pub mod bulk;
+mod compression;
 pub mod disks;
 mod events;
 pub mod faults;
@@ -206,6 +207,7 @@ actions! {
     Quotas 4 Call "change-owners" owner_quotas::change_owners { mount: MOUNT, pieces: OneOf(&[1, 3, 20]) }
     Quotas 3 Call "refill-quota" refills::quota { mount: MOUNT, account: Below(3), kib: OneOf(&[16, 80, 3000]) }
     Full 1 Alone "refill-space" refills::space { mount: MOUNT, percent: OneOf(&[60, 100]) }
+    Compression 0 Call "compress" compression::set { site: Site, off: Percent(60) }
     Codes 2 Call "code" settings::code { place: Place }
     Replicas 4 Call "replicate" replicas::replicate { place: Place, slow: Percent(20) }
     Replicas 4 Call "sync-replica" replicas::sync { place: Place, how: OneOf(&[0, 0, 0, 0, 0, 1, 2, 3]) }

@@ -72,7 +72,7 @@ changes! {
         Confirm Verified Promote Follow;
     RestoreStep: Copy Link Remove Attributes;
     SnapshotChange: Create Delete Purge Schedule CreateBeforeRestore;
-    TopologyChange: Zone OsdClass BucketClass BucketFastClass;
+    TopologyChange: Zone OsdClass BucketClass BucketFastClass Compress;
     VersionChange: Delete Header Retention LegalHold Restore RestoreAs;
     HistoryChange: IndexNames Finish MarkIncomplete Walk Separate Purge WriteRefused;
     S3Change: CreateKey NewBuckets DisksEncrypted ReplaceKey CopyKeys;

@@ -35,7 +35,8 @@ features!(
     Degraded,
     Outages,
     LostMounts,
-    Flash
+    Flash,
+    Compression
 );
 
 impl Feature {

@@ -101,6 +101,21 @@ fn add_flash(seed: u64, focus: [u64; 3], fills: bool, steps: &mut Vec<Step>) {
     steps.insert(0, first);
 }
 
+/// One seed in three begins with compression, and later sets it again. It takes nothing from the plan's random stream.
+fn add_compression(seed: u64, focus: [u64; 3], steps: &mut Vec<Step>) {
+    let mut generator = Generator { rng: Rng::new(seed ^ 0x257d), focus, is_small: true };
+    if generator.rng.below(3) > 0 {
+        return;
+    }
+
+    let [mut first, later] = ["compress"; 2].map(|name| generator.named(name));
+    for name in ["site", "off", "overlap"] {
+        first.values.set(name, 0);
+    }
+    steps.insert(generator.rng.below(steps.len() as u64) as usize, later);
+    steps.insert(0, first);
+}
+
 fn features_of(bug: Bug) -> &'static [Feature] {
     match bug {
         Bug::UncheckedReplace => &[Feature::Operating],
@@ -233,7 +248,7 @@ impl Plan {
         let needed = bug.map_or(&[][..], features_of);
         let is_on = |feature: &&Feature| match feature {
             Feature::Files => true,
-            Feature::Flash => false,
+            Feature::Flash | Feature::Compression => false,
             _ if needed.contains(feature) => true,
             _ if is_about_space && SPACE.contains(feature) => rng.below(5) > 0,
             _ if is_about_space => (has_faults || !feature.is_fault()) && rng.below(4) == 0,
@@ -293,7 +308,7 @@ impl Plan {
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factor = |feature: &Feature| match feature {
-            Feature::Flash => 0,
+            Feature::Flash | Feature::Compression => 0,
             _ => u64::from(has(*feature)) << (least(feature) + rng.below(3)),
         };
         let factors: Vec<u64> = Feature::ALL.iter().map(factor).collect();
@@ -349,6 +364,9 @@ impl Plan {
         }
         if bug.is_none() {
             add_flash(seed, focus, has(Feature::Full), &mut steps);
+        }
+        if bug.is_none() {
+            add_compression(seed, focus, &mut steps);
         }
         // A run ends by using a promise.
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";

@@ -6,6 +6,7 @@ use crate::coverage::{Coverage, Kind};
 pub fn count(site: &Site, coverage: &mut Coverage) {
     for osd in site.disks().iter().filter_map(|disk| disk.state.as_ref()?.osd.as_ref()) {
         coverage.add(Kind::Event, "osd checkpoints", osd.metrics().checkpoints.get());
+        coverage.add(Kind::Event, "shards compressed", osd.metrics().compressed_puts.get());
         coverage.add(Kind::Event, "segments recycled", osd.metrics().log.segments_recycled.get());
         coverage.add(Kind::Event, "bytes moved by cleaning", osd.metrics().cleaned_bytes.get());
     }

@@ -171,6 +171,7 @@ fn observe(coverage: Arc<Mutex<Coverage>>, copies: Arc<Mutex<Copies>>, finishes:
 
 impl Run {
     fn new(plan: &Plan, bug: Option<Bug>, clock: SimClock, trace: Arc<Trace>) -> Run {
+        crate::content::IS_COMPRESSIBLE.set(plan.steps.iter().any(|step| step.action.name == "compress"));
         Run {
             clients: Clients::new(plan.settings.index("place")),
             has_faults: plan.steps.iter().any(|step| step.action.mode == Mode::Fault || step.action.name == "linger"),

@@ -70,6 +70,24 @@ fn an_exhausted_cluster_keeps_its_reservations_and_refuses_promptly() {
 }
 
 #[test]
+fn compressed_shards_survive_rot_and_power_cuts() {
+    for layout in ["hosts=1 disks=3", "hosts=3 disks=1"] {
+        let plan = format!(
+            "settings seed=1 {layout} k=2 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5 cold_ms=300
+             compress
+             make-many count=12 kib=70
+             power-cut
+             hurt-disk disk=1 how=4 seed=1
+             scrub deep=1
+             compress off=1
+             make-many count=30 kib=8
+             idle seconds=10"
+        );
+        assert!(pass(&plan.parse().unwrap()).coverage.count(Kind::Event, "shards compressed") > 0, "{layout}");
+    }
+}
+
+#[test]
 fn nodes_that_spoil_parity_break_no_property() {
     let settings = "settings seed=2 hosts=3 disks=2 k=4 m=2 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5 node_parity=1";
     let steps = (0..6).rev().map(|how| {

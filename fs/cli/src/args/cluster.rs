@@ -111,7 +111,7 @@ pub enum Cluster {
     /// Change cluster-wide settings. Without flags, print them
     #[command(after_help = "Example:\n  holdfast cluster set --code 4+2 --data ./data")]
     #[command(
-        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [--new-buckets <SHAPE>]\n           [--disks-encrypted] [DIR]"
+        override_usage = "holdfast cluster set [--code <K+M>] [--rebuild-after <DURATION>]\n           [--repair-share <PERCENT>] [--new-buckets <SHAPE>]\n           [--compress <METHOD>] [--disks-encrypted] [DIR]"
     )]
     Set {
         /// The erasure code of new buckets. `holdfast bucket set` changes that of an existing bucket
@@ -123,6 +123,9 @@ pub enum Cluster {
         /// The part of a device's time that repair takes while clients saturate it, from 1% to 100% [default: 30%]
         #[arg(long, value_name = "PERCENT", value_parser = percentage)]
         repair_share: Option<u8>,
+        /// Compress new data on the disks. Stored data stays as it is [default: off]
+        #[arg(long, value_name = "METHOD", value_parser = ["zstd", "off"], ignore_case = true)]
+        compress: Option<String>,
         /// What S3's CreateBucket makes. A tree mounts read-write [default: flat]
         #[arg(long, value_name = "SHAPE", value_parser = ["flat", "tree"], ignore_case = true)]
         new_buckets: Option<String>,

@@ -22,7 +22,15 @@ const POLLS_PER_REPORT: u64 = 20;
 pub async fn run(command: Cluster) -> anyhow::Result<()> {
     match command {
         Cluster::Token(args) => super::token::run_released(*args).await,
-        Cluster::Set { code: None, rebuild_after: None, repair_share: None, new_buckets: None, disks_encrypted: None, data } => {
+        Cluster::Set {
+            code: None,
+            rebuild_after: None,
+            repair_share: None,
+            compress: None,
+            new_buckets: None,
+            disks_encrypted: None,
+            data,
+        } => {
             let mut client = data.connect().await?;
             let status = status_from_leader(&mut client).await?;
             print_settings(&status);
@@ -31,7 +39,7 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             }
             Ok(())
         }
-        Cluster::Set { code, rebuild_after, repair_share, new_buckets, disks_encrypted, data } => {
+        Cluster::Set { code, rebuild_after, repair_share, compress, new_buckets, disks_encrypted, data } => {
             let mut client = data.connect().await?;
 
             if let Some(code) = code {
@@ -42,6 +50,9 @@ pub async fn run(command: Cluster) -> anyhow::Result<()> {
             }
             if let Some(percent) = repair_share {
                 println!("{}", client.call(api::SetRepairShareRequest { percent: percent.into() }).await?.message);
+            }
+            if let Some(method) = compress {
+                println!("{}", client.call(api::SetCompressionRequest { method }).await?.message);
             }
             if new_buckets.is_some() || disks_encrypted.is_some() {
                 print_s3_settings(&client.call(api::SetS3SettingsRequest { new_buckets, disks_encrypted }).await?);
@@ -113,6 +124,9 @@ fn print_settings(status: &Status) {
     }
     if let Some(percent) = Some(status.repair.share_percent).filter(|percent| *percent > 0) {
         println!("repair-share   {percent}%");
+    }
+    if let Some(method) = status.more["compression"].as_str() {
+        println!("compress       {method}");
     }
 }
 

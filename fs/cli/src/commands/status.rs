@@ -5,7 +5,7 @@ use crate::args::duration::counted;
 use crate::output::{ago, human, size, span, text, version, when};
 use crate::table::printable;
 use holdfast_fs_daemon::api::Bucket;
-use holdfast_fs_daemon::node::{Audience, Osd, Session, Status as Document, causes};
+use holdfast_fs_daemon::node::{Audience, Osd, RawSpace, Session, Status as Document, causes};
 use holdfast_fs_daemon::{Severity, WorkerStatus, for_terminal};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
@@ -114,6 +114,13 @@ fn cause_lines(status: &Document, all: bool) -> Lines {
     lines
 }
 
+/// `None` while compression is off and saves nothing.
+fn compression_line(method: &Value, RawSpace { live, saved, .. }: &RawSpace) -> Option<String> {
+    let method = method.as_str().filter(|method| *method != "off" || *saved > 0)?;
+    let percent = (saved * 100).checked_div(live + saved).unwrap_or(0);
+    Some(format!("{method}; saves {} on the disks ({percent} %)", human(*saved)))
+}
+
 fn space_lines(Document { space, more: s, .. }: &Document) -> Lines {
     let code = s["code"].as_str().filter(|_| s["store"].is_null()).map_or(String::new(), |code| format!(" in the code {code}"));
     let [used, total, free] = [space.usable_used, space.usable_total, space.usable_free].map(human);
@@ -129,6 +136,7 @@ fn space_lines(Document { space, more: s, .. }: &Document) -> Lines {
     if space.unreachable_osds > 0 {
         lines.push(("", format!("this includes the last known space of {} unreachable OSDs", space.unreachable_osds)));
     }
+    lines.extend(compression_line(&s["compression"], &space.raw).map(|line| ("compress", line)));
     lines.extend(store_line(&s["store"]).map(|store| ("store", store)));
     lines.extend(serde_json::from_value(s["cache"].clone()).ok().map(|cache| ("cache", super::cache::summary(&cache))));
     lines
@@ -345,13 +353,17 @@ fn format_line(status: &Value, all: bool) -> Option<String> {
 pub fn osd_table(osds: &[Osd], all: bool) -> String {
     let has_classes = osds.iter().any(|osd| osd.device_class.as_ref().is_some_and(|class| class != "ssd"));
     let class_cell = |text: &str| if has_classes { format!("{text:<7}") } else { String::new() };
-    let mut out = format!("{:<8} {:<10} {:>10} {:>10}  {}PATH\n", "OSD", "STATE", "USED", "FREE", class_cell("CLASS"));
+    let has_savings = osds.iter().any(|osd| osd.space.saved > 0);
+    let saved_cell = |text: &str| if has_savings { format!(" {text:>10}") } else { String::new() };
+    let mut out =
+        format!("{:<8} {:<10} {:>10} {:>10}{}  {}PATH\n", "OSD", "STATE", "USED", "FREE", saved_cell("SAVED"), class_cell("CLASS"));
     for osd @ Osd { id, space, free, host, path, why, device_class, drives, errors, .. } in osds {
         let state = osd.shown_state();
         let class = class_cell(device_class.as_deref().unwrap_or("-"));
         let (used, free) = (human(space.allocated.unwrap_or(space.used)), human(*free));
+        let saved = saved_cell(&human(space.saved));
         out += &format!(
-            "{id:<8} {state:<10} {used:>10} {free:>10}  {class}{}{path}\n",
+            "{id:<8} {state:<10} {used:>10} {free:>10}{saved}  {class}{}{path}\n",
             host.as_ref().map_or(String::new(), |host| format!("{host}:"))
         );
         out.extend(why.iter().map(|why| format!("         {why}\n")));

@@ -42,6 +42,8 @@ fn gauges(r: &LocalNode, status: &Status) -> Registry {
     register("health", "0: ok, 1: degraded, 2: failed; status says why", status.verdict.health as u64);
     register("space_usable_bytes", "Capacity for data, in the cluster's code", status.space.usable_total);
     register("space_usable_free_bytes", "Free space for data, in the cluster's code", status.space.usable_free);
+    register("space_live_bytes", "Bytes that the live shards take on all OSDs, with parity and after compression", status.space.raw.live);
+    register("space_saved_bytes", "Bytes that compression saves on all OSDs", status.space.raw.saved);
 
     let overdue = status.snapshots.unwrap_or_default().overdue_schedules;
     register("snapshot_schedules_overdue", "Snapshot schedules whose last snapshot has failed or is late; 0 on followers", overdue);

@@ -132,7 +132,7 @@ fn document(json: &Value, dirs: &[PathBuf], clients: Vec<api::Client>, rates: Ra
     let osd = |osd @ Osd { id, host, free, space, device_class, drives, .. }: &Osd| {
         // The allocated bytes count as used, as in `holdfast status`. The status field `used` counts whole segments.
         json!({ "id": id, "host": host, "state": osd.shown_state(), "used": space.allocated, "free": free, "total": space.total,
-                "device_class": device_class, "drives": Value::from_iter(drives.iter().filter_map(drive_label)) })
+                "saved": space.saved, "device_class": device_class, "drives": Value::from_iter(drives.iter().filter_map(drive_label)) })
     };
     let bucket = |b: api::Bucket| {
         json!({ "name": b.name, "code": b.code, "shape": b.shape, "bytes": b.bytes, "files": b.files, "quota": b.quota,

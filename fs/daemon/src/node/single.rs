@@ -53,7 +53,9 @@ pub async fn open(storage: &mut Storage, log: &LogOptions, registry: &mut Regist
 
     let (scrubs, unconfirmed, clock) = (upkeep::scrub_file(osds.clone()), storage.unconfirmed.clone(), Arc::new(RealClock));
     let deps = BackgroundDeps { service, code, clock, scrubs, unconfirmed, guard, osds: Arc::new(move || osds.services()) };
-    store.objects.set_topology(deps.service.topology().await?);
+    let topology = deps.service.topology().await?;
+    storage.osds.apply_topology(topology.clone());
+    store.objects.set_topology(topology);
     let background = Background::new(&store, deps);
     background.service.make_snapshots(background.packs.clone(), storage.roots.clone(), code);
 

@@ -26,6 +26,7 @@ use holdfast_meta_log::Mirror;
 use holdfast_meta_server::{SessionStatus, Status as MetaStatus};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_client::{Impairment, Upkeep};
+use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::{Code, OsdId};
 use holdfast_objstore_repair::{Harm, Progress};
 use serde_json::{Value, json};
@@ -136,6 +137,7 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     own.extend(leading.as_deref().map(reencoding::conditions).unwrap_or_default());
     let mut status = r.mode.topology(&meta, leading.as_deref(), health_of(&own) == Health::Ok).await;
 
+    super::compression::add_status(&mut status, r, leading.as_deref());
     add_space(&mut status, r, &meta, leading.as_deref());
     super::topology::add_status(&mut status, r, leading.as_deref());
     super::disks::add_status(&mut status, r);
@@ -196,7 +198,8 @@ fn add_impaired_disks(status: &mut Status, leading: &Background) {
 fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Option<&Background>) {
     let sum = |part: fn(&RawSpace) -> u64| status.osds.iter().map(|osd| part(&osd.space)).sum::<u64>();
     let allocated = Some(sum(|space| space.allocated.unwrap_or(0)));
-    let raw = RawSpace { total: sum(|space| space.total), used: sum(|space| space.used), live: sum(|space| space.live), allocated };
+    let (live, saved) = (sum(|space| space.live), sum(|space| space.saved));
+    let raw = RawSpace { total: sum(|space| space.total), used: sum(|space| space.used), live, allocated, saved };
     let codes: Vec<Code> = meta.buckets.iter().map(|(bucket, _)| bucket.code).collect();
     let metadata_full = leading.is_some_and(|leading| leading.service.tight());
     let (state, warnings) = fullness::judge(&r.mode.objects(), r.mode.code(), &codes, &status.osds, metadata_full);
@@ -207,7 +210,8 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
         && let Some(code) = r.mode.code().narrowed(status.osds.len())
     {
         let space = &mut status.space;
-        space.usable_used = space.usable_used.max(census.bytes.values().sum::<u64>() / code.n() as u64 * u64::from(code.k));
+        let stored = OsdSpace { live, saved, ..OsdSpace::default() }.compressed(census.bytes.values().sum());
+        space.usable_used = space.usable_used.max(stored / code.n() as u64 * u64::from(code.k));
         space.usable_total = space.usable_total.max(space.usable_used);
     }
     let outgrown =

@@ -45,7 +45,7 @@ async fn leading_with_osds(node: &LocalNode) -> Result<Arc<Background>> {
 }
 
 /// On its own task, so that the steps after the commit run even if the caller disconnects.
-async fn commit(node: &LocalNode, leading: Arc<Background>, change: TopologyChange) -> Result<()> {
+pub(super) async fn commit(node: &LocalNode, leading: Arc<Background>, change: TopologyChange) -> Result<()> {
     let leader = node.mode.member().and_then(|member| member.node.leader());
     let committed = node.data.spawn(async move {
         match leader {

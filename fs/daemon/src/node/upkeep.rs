@@ -87,7 +87,7 @@ pub async fn watch(node: &LocalNode) {
         worker.advance(1);
         look_at_state(node);
         super::limits::divide_cache(node);
-        osds.apply_classes(node.mode.objects().topology());
+        osds.apply_topology(node.mode.objects().topology());
         let settings = node.mode.member().map_or_else(|| defaults.clone(), |member| member.map());
         for state in losses.check(osds, &*node.mode, &settings, RealClock.wall_ns()) {
             worker.fail(format!("{} is lost: {}", state.id, state.failure().unwrap_or_default()));

@@ -8,6 +8,7 @@ use holdfast_meta_log::raft::mirror::Reached;
 use holdfast_objstore_host::layout::{Layout, Life, LogEnd, OsdPlace, Standing};
 use holdfast_objstore_host::state::{OsdState, PATIENCE};
 use holdfast_objstore_proto::OsdId;
+use holdfast_objstore_proto::compression::Compression;
 use holdfast_objstore_proto::disks::{DiskReport, Opening};
 use holdfast_objstore_proto::shard::ShardService;
 use holdfast_objstore_proto::topology::{DeviceClass, Topology};
@@ -43,7 +44,7 @@ pub struct OsdTable {
     recording: Mutex<()>,
     /// A change of the layout was given up, which some folders may have or get yet.
     unsaved: AtomicBool,
-    /// The classes that an operator has set.
+    /// The classes and the compression that an operator has set.
     topology: Mutex<Arc<Topology>>,
     /// The tasks that close OSDs which hung while they went offline.
     pub(super) closing: Mutex<BTreeMap<OsdId, tokio::task::JoinHandle<()>>>,
@@ -88,6 +89,8 @@ impl OsdTable {
     /// Puts a state in the place of the one with its number, or beside the others.
     pub fn put(&self, state: OsdState) {
         let closed = self.get(state.id).and_then(|old| old.opening());
+        // Repair may fill a new OSD at once.
+        state.osd.iter().for_each(|osd| osd.set_compression(self.topology.lock().compression));
         let mut inner = self.inner.lock();
         inner.closed.extend(closed.map(|opening| (state.id, opening)));
         inner.states.retain(|s| s.id != state.id);
@@ -119,14 +122,21 @@ impl OsdTable {
         self.inner.lock().layout.place(id)?.life.offline_until_ns
     }
 
-    /// Gives each open OSD the class that an operator has set, or else its detected one. Call it every few seconds.
-    pub fn apply_classes(&self, topology: Arc<Topology>) {
+    /// Gives each open OSD the class that an operator has set, or else its detected one, and the setting for compression.
+    /// Call it every few seconds.
+    pub fn apply_topology(&self, topology: Arc<Topology>) {
+        self.apply_compression(topology.compression);
         for state in self.list() {
             if let Some(osd) = &state.osd {
                 osd.set_class(topology.osds.get(&state.id).copied());
             }
         }
         *self.topology.lock() = topology;
+    }
+
+    /// The part of [`Self::apply_topology`] that concerns compression.
+    pub fn apply_compression(&self, compression: Compression) {
+        self.list().iter().filter_map(|state| state.osd.as_ref()).for_each(|osd| osd.set_compression(compression));
     }
 
     /// The class that an operator has set for an OSD.

@@ -34,6 +34,10 @@ pub(crate) fn change(tx: &mut Tx, change: &TopologyChange) -> Done<Reply> {
             bucket::by_id(tx, *id)?;
             set(&mut topology.fast_buckets, *id, *class);
         }
+        TopologyChange::Compress(is_on) => {
+            format_level(tx)?.require(Feature::Compression)?;
+            topology.compression = topology.compression.turned(*is_on);
+        }
     }
     for classes in [&mut topology.buckets, &mut topology.fast_buckets] {
         for (id, class) in std::mem::take(classes) {
@@ -79,5 +83,15 @@ mod tests {
         topology.fast_buckets.insert(BucketId(7), DeviceClass::Ssd);
         let extended = [&released[..], &[1, 7, 1]].concat();
         assert_eq!((&encode(&topology)[..], decode::<Topology>(&extended).unwrap()), (&extended[..], topology));
+    }
+
+    #[test]
+    fn the_row_records_that_compression_has_been_on() {
+        let mut topology = Topology::default();
+        for (is_on, end) in [(false, &[][..]), (true, &[0, 1]), (false, &[0, 2]), (false, &[0, 2]), (true, &[0, 1])] {
+            topology.compression = topology.compression.turned(is_on);
+            let row = [&[1, 0, 0, 0, 0, 0], end].concat();
+            assert_eq!((&encode(&topology)[..], &decode::<Topology>(&row).unwrap()), (&row[..], &topology));
+        }
     }
 }

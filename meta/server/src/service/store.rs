@@ -85,6 +85,11 @@ pub trait PackStore: Send + Sync + 'static {
         self.room()
     }
 
+    /// The bytes that all live shards take on their devices. `None` unless some are compressed.
+    fn compressed_footprint(&self) -> Option<u64> {
+        None
+    }
+
     /// The ledger of free space, and the cluster's own code.
     fn lender(&self) -> Option<(Arc<dyn Lender>, Code)> {
         None

@@ -12,6 +12,7 @@ pub(super) mod events;
 mod external;
 mod finishing;
 mod freezes;
+mod growth;
 mod lifecycle;
 mod orphans;
 mod packs;

@@ -125,10 +125,10 @@ fn replies() -> Vec<Vec<u8>> {
         Ok(Answer::Durable),
         Err(Error::Full { osd: OsdId(1) }),
     ];
-    let reply = |result| CallReply { status: Status::default(), result, sure: Appended(9), is_crowded: Appended(true) };
+    let reply = |result| CallReply { status: Status::default(), result, sure: Appended(9), is_crowded: Appended(true), saved: Appended(7) };
     let probe = ProbeReply { osds: vec![(OsdId(1), Status::default())], reports: reports() };
     let queues = Appended(vec![(OsdId(1), QueueReport { bulk_ms: 40, ..QueueReport::default() })]);
-    let probed: Probed = (probe, Appended::default(), Appended::default(), Appended::default(), queues);
+    let probed: Probed = (probe, Appended::default(), Appended::default(), Appended::default(), queues, Appended(vec![7]));
     results.into_iter().map(|result| encode(&reply(result))).chain([encode(&probed)]).collect()
 }
 
@@ -141,7 +141,7 @@ fn reply(bytes: &[u8]) {
     if let Ok((CallReply { result: Ok(Answer::Data { crc, .. }), .. }, _)) = verified(message(bytes)) {
         assert_eq!(crc, crc32c(BODY));
     }
-    if let Ok((probe, .., Appended(queues))) = message(bytes).value::<Probed>() {
+    if let Ok((probe, .., Appended(queues), _)) = message(bytes).value::<Probed>() {
         Reports::default().add(probe.reports);
         for (_, queue) in queues {
             assert!(queue.time_for(Transfer { bytes: 1 << 20, is_put: true, is_background: false }) >= queue.time_for(Transfer::default()));

@@ -213,8 +213,9 @@ impl Link {
     }
 
     fn probe_replied(&self, message: Probed) {
-        let (mut reply, Appended(profiles), Appended(runs), Appended(sure), Appended(queues)) = message;
+        let (mut reply, Appended(profiles), Appended(runs), Appended(sure), Appended(queues), Appended(saved)) = message;
         reply.osds.iter_mut().zip(sure).for_each(|((_, status), sure)| status.space.sure = sure);
+        reply.osds.iter_mut().zip(saved).for_each(|((_, status), saved)| status.space.saved = saved);
         {
             let mut state = self.state.lock();
             state.profiles = profiles;

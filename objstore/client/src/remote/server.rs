@@ -8,7 +8,9 @@ use super::parity::NodeParity;
 use super::ranges;
 use super::reports::Reports;
 use super::scope::{Limits, ScopeSource, Scopes};
-use super::wire::{Answer, Asking, CallReply, Op, ProbeReply, Profiles, Queues, Report, Request, Runs, Sender, Status, SureBytes};
+use super::wire::{
+    Answer, Asking, CallReply, Op, ProbeReply, Profiles, Queues, Report, Request, Runs, SavedBytes, Sender, Status, SureBytes,
+};
 use crate::demand::maintenance;
 use crate::{Cluster, DownOsd};
 use bytes::Bytes;
@@ -211,7 +213,8 @@ impl ShardServer {
                 let runs: Runs = (self.osds)().iter().filter_map(|osd| Some((osd.osd(), osd.run()?))).collect();
                 let reply = self.probe(term);
                 let sure: SureBytes = reply.osds.iter().map(|(_, status)| status.space.sure).collect();
-                return Message::new(&(reply, profiles, runs, sure, self.queues()), Bytes::new());
+                let saved: SavedBytes = reply.osds.iter().map(|(_, status)| status.space.saved).collect();
+                return Message::new(&(reply, profiles, runs, sure, self.queues(), saved), Bytes::new());
             }
             Request::Call { osd, op, .. } => (osd, op),
         };
@@ -315,7 +318,10 @@ impl ShardServer {
 
         let status = self.status(osd);
         let is_crowded = Appended(gate.memory.is_crowded());
-        Message::new(&CallReply { sure: Appended(status.space.sure), is_crowded, status, result }, body)
+        Message::new(
+            &CallReply { sure: Appended(status.space.sure), is_crowded, saved: Appended(status.space.saved), status, result },
+            body,
+        )
     }
 
     fn osd_and_gate(&self, id: OsdId) -> (Arc<dyn ShardService>, Arc<Gate>) {

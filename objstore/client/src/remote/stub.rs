@@ -279,6 +279,7 @@ impl RemoteOsd {
 pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Message), rpc::Error> {
     let mut reply: CallReply = message.value()?;
     reply.status.space.sure = reply.sure.0;
+    reply.status.space.saved = reply.saved.0;
     match reply.result {
         Ok(Answer::Data { crc, .. } | Answer::Ranges { crc, .. }) if crc != crc32c(&message.body) => {
             Err(rpc::Error::OutcomeUnknown("checksum mismatch in a reply".into()))

@@ -175,6 +175,8 @@ pub struct CallReply {
     pub sure: Appended<u64>,
     /// A large put should ask for a reservation first. Releases before 0.7.0 lack it.
     pub is_crowded: Appended<bool>,
+    /// [`OsdSpace::saved`]. Releases before 0.8.0 lack it.
+    pub saved: Appended<u64>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -196,8 +198,11 @@ pub type SureBytes = Vec<u64>;
 /// Follows the [`SureBytes`]. Releases before 0.7.0 lack it.
 pub type Queues = Vec<(OsdId, QueueReport)>;
 
+/// Follows the [`Queues`]: [`OsdSpace::saved`] for each OSD of the reply. Releases before 0.8.0 lack it.
+pub type SavedBytes = Vec<u64>;
+
 /// The whole reply to a probe.
-pub type Probed = (ProbeReply, Appended<Profiles>, Appended<Runs>, Appended<SureBytes>, Appended<Queues>);
+pub type Probed = (ProbeReply, Appended<Profiles>, Appended<Runs>, Appended<SureBytes>, Appended<Queues>, Appended<SavedBytes>);
 
 /// A whole request. The first flag marks background work, and releases before 0.5.0 lack it.
 /// The second asks for a flush after a put. Releases before 0.8.0 ignore it, and answer [`Answer::Done`].

@@ -96,12 +96,18 @@ impl Log {
 
     /// Reads a whole record from the device, its head too whatever is cached, and verifies all of it.
     pub async fn verify(&self, at: &Location) -> Result<Arc<Head>> {
+        Ok(self.read_verified(at).await?.0)
+    }
+
+    /// As [`Log::verify`], and returns the blocks of the payload too.
+    pub async fn read_verified(&self, at: &Location) -> Result<(Arc<Head>, Bytes)> {
         let segment = self.segment_of(at.position)?;
         let count = at.head_blocks + at.payload_bytes.div_ceil(BLOCK as u32);
         let all = self.read_from_device(&segment, at.position.block, count).await?;
         let head = self.head_from(&all, at)?;
-        self.verify_blocks(&head, 0, &all[at.head_blocks as usize * BLOCK..])?;
-        Ok(head)
+        let payload = all.slice(at.head_blocks as usize * BLOCK..);
+        self.verify_blocks(&head, 0, &payload)?;
+        Ok((head, payload))
     }
 
     /// Blocks of one segment, unverified and past the cache.
@@ -121,6 +127,10 @@ impl Log {
     pub fn limit_header_cache(&self, bytes: u64) -> u64 {
         self.0.heads.set_capacity(bytes.max(1));
         self.0.heads.weight()
+    }
+
+    pub fn has_cached_head(&self, at: &Location) -> bool {
+        self.cached(at).is_some()
     }
 
     fn cached(&self, at: &Location) -> Option<Arc<Head>> {
@@ -189,7 +199,7 @@ impl Log {
     }
 
     /// What is not what it should be is corrupt, unless its segment went away during the read.
-    fn corrupt(&self, at: Position, block: Option<u32>, why: String) -> Error {
+    pub(crate) fn corrupt(&self, at: Position, block: Option<u32>, why: String) -> Error {
         if !self.0.state.lock().segments.contains_key(&at.life) {
             return Error::Gone(at);
         }

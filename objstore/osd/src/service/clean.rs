@@ -457,7 +457,7 @@ impl Inner {
                 return Ok(Copied::Stuck);
             }
         };
-        if self.check(key.into(), &head).is_err() {
+        if self.check(key.into(), entry, &head).is_err() {
             return Ok(Copied::Stuck);
         }
         let append =
@@ -465,7 +465,7 @@ impl Inner {
         let this = self.clone();
         let appended = self.log.append_then(append, move |appended| {
             {
-                let entry = Entry::new(&appended.location).expect("as long as the shard it copies");
+                let entry = Entry::at(&appended.location, entry.decoded_blocks).expect("as long as the shard it copies");
                 let mut st = this.state.lock();
                 st.keeping.copied(&appended.location);
                 st.index.insert(key, entry);

@@ -45,6 +45,8 @@ pub struct Config {
     pub is_hard_disk: bool,
     /// Caps the scheduler's window. Simulations lower it, so that their small shards are queued and cut too.
     pub window_bytes_max: u64,
+    /// A client's shorter shards stay plain until they are packed, so that small writes wait for no worker. Simulations lower it.
+    pub compressed_bytes_min: usize,
 }
 
 impl Default for Config {
@@ -59,6 +61,7 @@ impl Default for Config {
             device: None,
             is_hard_disk: false,
             window_bytes_max: u64::MAX,
+            compressed_bytes_min: 128 << 10,
         }
     }
 }

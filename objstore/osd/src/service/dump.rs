@@ -47,7 +47,12 @@ impl Describe for Shards {
                         .show("code", h.code);
                     let line = line.with("codec", h.codec).with("stripe_bytes", h.stripe_len).show("digest", format!("{:016x}", h.digest));
                     let line = line.with("session", h.session.0).with("session_epoch", h.epoch.0);
-                    line.with("bucket", h.hint.bucket).with("inode", h.hint.inode.0).with("chunk", h.hint.chunk)
+                    let line = line.with("bucket", h.hint.bucket).with("inode", h.hint.inode.0).with("chunk", h.hint.chunk);
+                    match record::compressed_shard_bytes(meta) {
+                        Ok(Some(bytes)) => line.with("compression", "zstd").with("shard_bytes", bytes),
+                        Ok(None) => line,
+                        Err(bad) => line.bad(bad),
+                    }
                 }
                 Err(bad) => line.named("shard").bad(bad),
             },

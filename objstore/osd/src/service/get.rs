@@ -1,11 +1,13 @@
 //! Reading shards and their heads.
 
+use super::compression::frames::Check;
+use super::compression::table::writer_crcs;
 use super::index::{Entry, Key};
 use super::osd::{CORRUPT_MAX, Inner};
-use super::record::{KIND_COPY, KIND_SHARD, decode_shard};
+use super::record::{KIND_COPY, KIND_SHARD, compressed_shard_bytes, decode_shard};
 use super::shared_reads::{Blocks, Lead, Source, Span};
+use crate::log;
 use crate::log::format::head::Head;
-use crate::log::{self, Location};
 use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::origin::Origin;
@@ -22,7 +24,12 @@ impl Inner {
 
     pub(super) async fn get_blocks(&self, key: ShardKey, offset: u32, len: u32) -> Result<ShardBlocks> {
         let (head, record, data) = self.read(key, offset, len, false).await?;
-        let crcs = record.crcs.iter().skip(offset as usize / BLOCK).take(data.len() / BLOCK).copied().collect();
+        let (first, count) = (offset as usize / BLOCK, data.len() / BLOCK);
+        let crcs = match compressed_shard_bytes(&record.meta) {
+            // Only a read of some bytes has checked the table.
+            Ok(Some(bytes)) if count > 0 => writer_crcs(&record.meta, bytes as usize, first).take(count).collect(),
+            _ => record.crcs.iter().skip(first).take(count).copied().collect(),
+        };
         Ok(ShardBlocks { head, data, crcs })
     }
 
@@ -31,13 +38,12 @@ impl Inner {
             self.alive()?;
             let entry = self.state.lock().index.shards.get(&Key::from(key)).copied();
             let entry = entry.ok_or(Error::NotFound { osd: self.id(), key })?;
-            let at = entry.location();
-            if offset.checked_add(len).is_none_or(|end| end > at.payload_bytes) {
-                return Err(self.corrupt(key, format!("it has {} bytes; {len} from {offset} were asked for", at.payload_bytes)));
+            if offset.checked_add(len).is_none_or(|end| end > entry.shard_bytes()) {
+                return Err(self.corrupt(key, format!("it has {} bytes; {len} from {offset} were asked for", entry.shard_bytes())));
             }
-            match self.read_record(&at, offset, len, verifies).await {
+            match self.read_record(entry, offset, len, verifies).await {
                 Ok((record, data)) => {
-                    let head = self.check(key, &record)?;
+                    let head = self.check(key, entry, &record)?;
                     self.metrics.gets.inc();
                     self.metrics.get_bytes.inc_by(len as u64);
                     return Ok((head, record, data));
@@ -50,7 +56,8 @@ impl Inner {
     }
 
     /// Only what the device answers counts for its health.
-    async fn read_record(&self, at: &Location, offset: u32, len: u32, verifies: bool) -> log::Result<(Arc<Head>, Bytes)> {
+    async fn read_record(&self, entry: Entry, offset: u32, len: u32, verifies: bool) -> log::Result<(Arc<Head>, Bytes)> {
+        let at = &entry.location();
         if len == 0 {
             // A read of a header alone is not measured, because the cache may answer it.
             let head = self.log.read_head(at).await?;
@@ -72,12 +79,20 @@ impl Inner {
             return Ok((blocks.head.clone(), blocks.slice(offset, len)));
         }
 
-        let _busy = self.health.begin(len.into());
-        let (head, data) = self.log.read_unverified(at, offset, len).await?;
-        let lead = lead.filter(Lead::is_wanted);
-        if verifies || lead.is_some() {
-            self.log.verify_blocks(&head, span.first_block(), &data)?;
-        }
+        let (head, data, lead) = if entry.is_compressed() {
+            // Others may ask for these blocks while they are decoded.
+            let check = if verifies || lead.is_some() { Check::Here } else { Check::ByReceiver };
+            let (head, data) = Box::pin(self.read_compressed(entry, span.bytes(), check)).await?;
+            (head, data, lead.filter(Lead::is_wanted))
+        } else {
+            let _busy = self.health.begin(len.into());
+            let (head, data) = self.log.read_unverified(at, offset, len).await?;
+            let lead = lead.filter(Lead::is_wanted);
+            if verifies || lead.is_some() {
+                self.log.verify_blocks(&head, span.first_block(), &data)?;
+            }
+            (head, data, lead)
+        };
         self.read_errors.store(0, Relaxed);
 
         let blocks = Blocks { span, head, data };
@@ -98,12 +113,10 @@ impl Inner {
             if !whole && self.state.lock().corrupt.contains(&key.into()) {
                 return Err(self.corrupt(key, "an earlier read of it failed".into()));
             }
-            let at = entry.location();
-            let _busy = whole.then(|| self.health.begin(at.payload_bytes.into()));
-            match if whole { self.log.verify(&at).await } else { self.log.reread_head(&at).await } {
+            match if whole { self.verify_record(entry).await } else { self.log.reread_head(&entry.location()).await } {
                 Ok(head) => {
                     self.read_errors.store(0, Relaxed);
-                    return self.check(key, &head);
+                    return self.check(key, entry, &head);
                 }
                 Err(log::Error::Gone(_)) if self.moved(key, entry) => {}
                 Err(e) => return Err(self.read_failed(key, e).await),
@@ -111,13 +124,26 @@ impl Inner {
         }
     }
 
+    async fn verify_record(&self, entry: Entry) -> log::Result<Arc<Head>> {
+        let at = entry.location();
+        let busy = self.health.begin(at.payload_bytes.into());
+        let (head, payload) = self.log.read_verified(&at).await?;
+        drop(busy);
+
+        self.verify_frames(entry, &head, payload).await?;
+        Ok(head)
+    }
+
     pub(super) fn moved(&self, key: ShardKey, entry: Entry) -> bool {
         self.state.lock().index.shards.get(&Key::from(key)) != Some(&entry)
     }
 
     /// The record must be the shard asked for: an index that points elsewhere answers nothing wrong.
-    pub(super) fn check(&self, key: ShardKey, head: &Head) -> Result<ShardHead> {
+    pub(super) fn check(&self, key: ShardKey, entry: Entry, head: &Head) -> Result<ShardHead> {
         match decode_shard(&head.meta) {
+            Ok(_) if Entry::decoded_blocks_of(&head.meta) != Some(entry.decoded_blocks) => {
+                Err(self.found_corrupt(key, "its header and the index disagree about its compression".into()))
+            }
             Ok(shard) if matches!(head.kind, KIND_SHARD | KIND_COPY) && shard.key == key => Ok(shard),
             Ok(shard) => Err(self.found_corrupt(key, format!("shard {} lies in its place", shard.key))),
             Err(bad) => Err(self.found_corrupt(key, bad.to_string())),

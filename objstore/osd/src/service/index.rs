@@ -9,10 +9,11 @@
 //!
 //! Memory: 29 bytes of key and place in a B-tree filled to about two thirds: some 45 bytes a shard.
 
+use super::compression::table;
 use super::shard_map::ShardMap;
 use crate::log::format::head::head_blocks;
 use crate::log::{Location, Position};
-use crate::service::record::SHARD_META_BYTES;
+use crate::service::record::{SHARD_META_BYTES, compressed_shard_bytes};
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::scan::{HeldSpan, first_of, key_hash};
@@ -65,26 +66,54 @@ impl From<Key> for ShardKey {
 pub(super) struct Entry {
     pub position: Position,
     pub payload_blocks: u16,
+    /// The blocks of a compressed shard before its compression, or 0. The length of its header follows from them.
+    pub decoded_blocks: u16,
 }
 
 const _: () = assert!(std::mem::size_of::<Key>() == 17 && std::mem::size_of::<Entry>() == 12);
 
 impl Entry {
-    /// `None`: no shard has such a location.
-    pub fn new(at: &Location) -> Option<Self> {
+    /// `None`: no shard has such a location and `meta`.
+    pub fn new(at: &Location, meta: &[u8]) -> Option<Self> {
+        Self::at(at, Self::decoded_blocks_of(meta)?)
+    }
+
+    pub fn at(at: &Location, decoded_blocks: u16) -> Option<Self> {
         let blocks = at.payload_bytes / BLOCK as u32;
-        let entry = Self { position: at.position, payload_blocks: u16::try_from(blocks).ok()? };
+        let entry = Self { position: at.position, payload_blocks: u16::try_from(blocks).ok()?, decoded_blocks };
         (entry.location() == *at).then_some(entry)
+    }
+
+    pub fn decoded_blocks_of(meta: &[u8]) -> Option<u16> {
+        u16::try_from(compressed_shard_bytes(meta).ok()?.unwrap_or(0) / BLOCK as u32).ok()
+    }
+
+    pub fn is_compressed(&self) -> bool {
+        self.decoded_blocks > 0
+    }
+
+    /// The length of the shard as its readers see it.
+    pub fn shard_bytes(&self) -> u32 {
+        u32::from(if self.is_compressed() { self.decoded_blocks } else { self.payload_blocks }) * BLOCK as u32
+    }
+
+    fn saved_bytes(&self) -> u64 {
+        if !self.is_compressed() {
+            return 0;
+        }
+        let plain = Entry { payload_blocks: self.decoded_blocks, decoded_blocks: 0, ..*self };
+        plain.location().stored_bytes().saturating_sub(self.location().stored_bytes())
     }
 
     /// Its part of [`HeldSpan::bytes`].
     fn span_bytes(&self) -> u64 {
-        (u64::from(self.payload_blocks) + 1) * BLOCK as u64
+        u64::from(self.shard_bytes()) + BLOCK as u64
     }
 
     pub fn location(&self) -> Location {
         let payload_bytes = self.payload_blocks as u32 * BLOCK as u32;
-        Location { position: self.position, head_blocks: head_blocks(SHARD_META_BYTES, payload_bytes), payload_bytes }
+        let meta_bytes = if self.is_compressed() { table::meta_bytes(self.shard_bytes() as usize) } else { SHARD_META_BYTES };
+        Location { position: self.position, head_blocks: head_blocks(meta_bytes, payload_bytes), payload_bytes }
     }
 }
 
@@ -112,6 +141,8 @@ pub(super) struct Index {
     pub shards: ShardMap,
     pub lives: BTreeMap<u32, Life>,
     pub live_bytes: u64,
+    /// What the live shards would take beyond `live_bytes` without compression.
+    pub saved_bytes: u64,
     /// Refused ranges, by first id.
     pub fences: BTreeMap<StripeId, u64>,
     /// The newest leader term. The default means that none was recorded.
@@ -148,6 +179,7 @@ impl Index {
         let bytes = entry.location().stored_bytes();
         self.lives.entry(entry.position.life).or_default().live_bytes += bytes;
         self.live_bytes += bytes;
+        self.saved_bytes += entry.saved_bytes();
         self.groups.entry(entry.position.life).or_default().insert(key.group());
         add_to_span(&mut self.spans, key, entry);
         if let Some(old) = self.shards.insert(key, entry) {
@@ -179,6 +211,7 @@ impl Index {
         remove_from_span(&mut self.spans, key, entry);
         let bytes = entry.location().stored_bytes();
         self.live_bytes -= bytes;
+        self.saved_bytes -= entry.saved_bytes();
         if let Some(life) = self.lives.get_mut(&entry.position.life) {
             life.live_bytes -= bytes;
         }
@@ -282,6 +315,7 @@ impl Index {
     /// Counts live bytes anew.
     pub fn recount(&mut self) {
         self.live_bytes = 0;
+        self.saved_bytes = 0;
         self.lives.values_mut().for_each(|l| l.live_bytes = 0);
         self.groups.clear();
         self.spans.clear();
@@ -300,6 +334,7 @@ impl Index {
             }
             let bytes = entry.location().stored_bytes();
             self.live_bytes += bytes;
+            self.saved_bytes += entry.saved_bytes();
             self.lives.entry(entry.position.life).or_default().live_bytes += bytes;
         }
     }
@@ -316,7 +351,7 @@ mod tests {
         ShardKey { stripe: stripe(counter), shard: 2 }.into()
     }
     fn entry(life: u32, block: u32) -> Entry {
-        Entry { position: Position { life, block }, payload_blocks: 1 }
+        Entry { position: Position { life, block }, payload_blocks: 1, decoded_blocks: 0 }
     }
     fn at(life: u32, block: u32) -> Position {
         Position { life, block }

@@ -15,6 +15,10 @@ pub struct Metrics {
     pub puts: Counter,
     /// Bytes of their payloads.
     pub put_bytes: Counter,
+    /// Those of the shards that were stored compressed.
+    pub compressed_puts: Counter,
+    /// Shards that were stored plain because the compressor's output was wrong.
+    pub compression_failures: Counter,
     /// Reads answered.
     pub gets: Counter,
     /// Bytes they answered.
@@ -60,6 +64,12 @@ impl Metrics {
             .register_durations(r.sub_registry_with_prefix("transfer"), "device transfers, with their time in the queue,");
         r.register("puts", "Shards appended", self.puts.clone());
         r.register("put_bytes", "Payload bytes of the shards appended", self.put_bytes.clone());
+        r.register("compressed_puts", "Shards appended in compressed form", self.compressed_puts.clone());
+        r.register(
+            "compression_failures",
+            "Shards stored plain because the compressor's output was wrong",
+            self.compression_failures.clone(),
+        );
         r.register("gets", "Reads answered", self.gets.clone());
         r.register("get_bytes", "Bytes answered to reads", self.get_bytes.clone());
         r.register("shared_read_bytes", "Bytes answered from a transfer that another client had started", self.shared_bytes.clone());

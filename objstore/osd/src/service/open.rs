@@ -136,6 +136,7 @@ impl Osd {
             scheduler,
             shared_reads: super::shared_reads::SharedReads::new(config.cache_bytes / 2),
             config,
+            compression: Default::default(),
             maintenance: holdfast_objstore_base::exec::maintenance_runtime().unwrap_or_else(|| log.runtime().clone()),
             cleaner: holdfast_objstore_base::worker::Worker::new("cleaner", "bytes").enter(),
             indexer: holdfast_objstore_base::worker::Worker::new("osd-index", "checkpoints").enter(),

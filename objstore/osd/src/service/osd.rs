@@ -34,6 +34,7 @@ pub struct Osd(pub(super) Arc<Inner>);
 pub(super) struct Inner {
     pub superblock: Superblock,
     pub config: Config,
+    pub compression: super::compression::Setting,
     pub log: Log,
     pub kind: DeviceKind,
     pub scheduler: Arc<Scheduler>,
@@ -293,12 +294,16 @@ impl ShardService for Osd {
 
     fn space(&self) -> OsdSpace {
         let s = self.0.log.space();
-        let live = self.0.state.lock().index.live_bytes;
+        let (live, saved) = {
+            let index = &self.0.state.lock().index;
+            (index.live_bytes, index.saved_bytes)
+        };
         let (free, free_own) = match self.0.log.is_out_of_space() {
             true => (0, 0),
             false => (self.0.free_after_cleaning(&s, live), self.0.free_in_background(&s, live)),
         };
-        OsdSpace { total: s.total, live, used: s.used, free, free_own, debt: self.0.debt(), sure: self.0.surely_free(&s, live).min(free) }
+        let sure = self.0.surely_free(&s, live).min(free);
+        OsdSpace { total: s.total, live, used: s.used, free, free_own, debt: self.0.debt(), sure, saved }
     }
 
     fn pace(&self, bytes: u64) -> BoxFuture<'_, ()> {

@@ -1,5 +1,6 @@
 //! Putting a shard.
 
+use super::compression::frames::Record;
 use super::index::{Entry, Key};
 use super::osd::{Inner, wait_for};
 use super::record::{KIND_SHARD, encode_shard};
@@ -48,22 +49,26 @@ impl Inner {
         if put.data.is_empty() || !put.data.len().is_multiple_of(BLOCK) || put.crcs.len() != blocks || blocks > u16::MAX as usize {
             return Err(self.corrupt(key, format!("{} bytes with {} checksums are no shard", put.data.len(), put.crcs.len())));
         }
+
+        let compressed = if self.tries_compression(&put) { Box::pin(self.compress(&put)).await } else { None };
+        let stored_bytes = compressed.as_ref().map_or(put.data.len(), |record| record.payload.len()) as u64;
+
         let mut tries = 0;
         loop {
-            let result = self.put_once(&put).await;
+            let result = self.put_once(&put, compressed.as_ref()).await;
             if !matches!(result, Err(Error::Full { .. })) || tries >= TRIES_MAX * ROUNDS_PER_TRY {
                 return result;
             }
-            if !self.make_room(put.data.len() as u64).await {
+            if !self.make_room(stored_bytes).await {
                 let mut st = self.state.lock();
                 st.cleaning.exhausted_at = Some(st.keeping.changes);
                 return result;
             }
-            tries += if put.background || self.log.space().free >= put.data.len() as u64 { ROUNDS_PER_TRY } else { 1 };
+            tries += if put.background || self.log.space().free >= stored_bytes { ROUNDS_PER_TRY } else { 1 };
         }
     }
 
-    async fn put_once(self: &Arc<Self>, put: &ShardPut) -> Result<()> {
+    async fn put_once(self: &Arc<Self>, put: &ShardPut, compressed: Option<&Record>) -> Result<()> {
         let key = put.head.key;
         let pending = loop {
             match self.look(key, put.head.session)? {
@@ -82,14 +87,17 @@ impl Inner {
                 }
             }
         };
-        let _busy = self.health.begin(put.data.len() as u64);
+        let (meta, payload, crcs, decoded_blocks) = match compressed {
+            Some(record) => (record.meta.clone(), record.payload.clone(), record.crcs.clone(), put.crcs.len() as u16),
+            None => (encode_shard(&put.head), put.data.clone(), put.crcs.clone(), 0),
+        };
+        let _busy = self.health.begin(payload.len() as u64);
         let need = if put.background { Need::Background } else { Need::Ordinary };
-        let (meta, crcs) = (encode_shard(&put.head), Some(put.crcs.clone()));
-        let append = Append { kind: KIND_SHARD, meta, payload: put.data.clone(), crcs, need };
+        let append = Append { kind: KIND_SHARD, meta, payload, crcs: Some(crcs), need };
         let (this, fenced) = (self.clone(), Arc::new(AtomicBool::new(false)));
         let (late, session) = (fenced.clone(), put.head.session);
         let appended = self.log.append_then(append, move |appended| {
-            late.store(!this.indexed(key, session, appended), Relaxed);
+            late.store(!this.indexed(key, session, appended, decoded_blocks), Relaxed);
             drop(pending);
         });
         Origin { bucket: put.head.hint.bucket, client: session.0, ..Origin::current() }
@@ -101,6 +109,9 @@ impl Inner {
         }
         self.metrics.puts.inc();
         self.metrics.put_bytes.inc_by(put.data.len() as u64);
+        if compressed.is_some() {
+            self.metrics.compressed_puts.inc();
+        }
         self.housekeep();
         Ok(())
     }
@@ -123,8 +134,8 @@ impl Inner {
     }
 
     /// The device has the shard: it is readable from now on. False when its range was fenced meanwhile.
-    fn indexed(&self, shard: ShardKey, session: SessionId, appended: Appended) -> bool {
-        let entry = Entry::new(&appended.location).expect("its length was checked");
+    fn indexed(&self, shard: ShardKey, session: SessionId, appended: Appended, decoded_blocks: u16) -> bool {
+        let entry = Entry::at(&appended.location, decoded_blocks).expect("its length was checked");
         let mut st = self.state.lock();
         st.keeping.appended(&appended.location);
         if self.refuses(&st.index, shard.stripe, session) {

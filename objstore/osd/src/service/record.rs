@@ -3,12 +3,13 @@
 //! ```text
 //! shard (kind 1), or the copy of one that cleaning made (kind 5), 72 bytes; the payload is the shard
 //!  off size
-//!    0    1  version, 1
+//!    0    1  version: 1, or 2 if the payload is compressed. A frame table then follows (see `compression::table`)
 //!    1    1  shard number
 //!    2    1  codec
 //!    3    1  k
 //!    4    1  m
-//!    5    3  0
+//!    5    1  0, or in version 2 the method: 1, Zstandard in frames of 16 KiB
+//!    6    2  0
 //!    8   16  stripe id, big-endian (incarnation, group, counter)
 //!   24    4  data bytes of the stripe
 //!   28    4  hint: bucket
@@ -17,7 +18,7 @@
 //!   48    8  session epoch
 //!   56    8  hint: inode
 //!   64    4  hint: chunk
-//!   68    4  0
+//!   68    4  0, or in version 2 the bytes of the shard
 //!
 //! delete (kind 2)                          fence (kind 3), 32 bytes
 //!  off size                                 off size
@@ -43,8 +44,10 @@
 
 use crate::log::format::{Bad, Fields};
 use bytes::Bytes;
+use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::shard::{Hint, ShardHead, ShardKey};
+use holdfast_objstore_proto::stripe::SHARD_BYTES_MAX;
 use holdfast_objstore_proto::{Code, Codec, InodeId, SessionEpoch, SessionId, StripeId, StripeRange};
 
 pub const KIND_SHARD: u8 = 1;
@@ -62,11 +65,43 @@ pub const DELETE_STRIPES_MAX: usize = 4095;
 /// Shards one drop record names at most.
 pub const DROP_SHARDS_MAX: usize = 3854;
 const VERSION: u8 = 1;
+const VERSION_COMPRESSED: u8 = 2;
+const METHOD_ZSTD: u8 = 1;
 
 const _: () = assert!(8 + 16 * DELETE_STRIPES_MAX <= crate::log::META_BYTES_MAX);
 const _: () = assert!(8 + 17 * DROP_SHARDS_MAX <= crate::log::META_BYTES_MAX);
 
 pub fn encode_shard(head: &ShardHead) -> Bytes {
+    Bytes::copy_from_slice(&shard_fields(head))
+}
+
+/// The part of the `meta` before the frame table.
+pub fn encode_compressed_shard(head: &ShardHead, shard_bytes: u32) -> [u8; SHARD_META_BYTES] {
+    let mut b = shard_fields(head);
+    b[0] = VERSION_COMPRESSED;
+    b[5] = METHOD_ZSTD;
+    b[68..72].copy_from_slice(&shard_bytes.to_le_bytes());
+    b
+}
+
+/// The length of a compressed shard before its compression. `None` for a plain shard.
+pub fn compressed_shard_bytes(meta: &[u8]) -> Result<Option<u32>, Bad> {
+    let raw = meta.get(..SHARD_META_BYTES).ok_or(Bad::Short)?;
+    if raw[0] != VERSION_COMPRESSED {
+        return Ok(None);
+    }
+    if raw[5] != METHOD_ZSTD {
+        return Err(Bad::Bounds("compression method"));
+    }
+
+    let bytes = Fields(&raw[68..]).u32();
+    if !(1..=SHARD_BYTES_MAX).contains(&bytes) || !bytes.is_multiple_of(BLOCK as u32) {
+        return Err(Bad::Bounds("shard length"));
+    }
+    Ok(Some(bytes))
+}
+
+fn shard_fields(head: &ShardHead) -> [u8; SHARD_META_BYTES] {
     let mut b = [0u8; SHARD_META_BYTES];
     b[0] = VERSION;
     b[1] = head.key.shard;
@@ -81,14 +116,14 @@ pub fn encode_shard(head: &ShardHead) -> Bytes {
     b[48..56].copy_from_slice(&head.epoch.0.to_le_bytes());
     b[56..64].copy_from_slice(&head.hint.inode.0.to_le_bytes());
     b[64..68].copy_from_slice(&head.hint.chunk.to_le_bytes());
-    Bytes::copy_from_slice(&b)
+    b
 }
 
 pub fn decode_shard(meta: &[u8]) -> Result<ShardHead, Bad> {
     let raw = meta.get(..SHARD_META_BYTES).ok_or(Bad::Short)?;
     let mut f = Fields(raw);
     let version = f.u8();
-    if version != VERSION {
+    if version != VERSION && version != VERSION_COMPRESSED {
         return Err(Bad::Newer(version as u32));
     }
     let shard = f.u8();

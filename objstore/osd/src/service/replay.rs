@@ -72,7 +72,7 @@ impl Visitor for Replay {
         self.bytes += r.location.stored_bytes();
         let at = r.location.position;
         match r.kind {
-            KIND_SHARD | KIND_COPY => match (record::decode_shard(r.meta), Entry::new(&r.location)) {
+            KIND_SHARD | KIND_COPY => match (record::decode_shard(r.meta), Entry::new(&r.location, r.meta)) {
                 (Ok(head), Some(entry)) if r.kind == KIND_COPY || head.session == TASK_SESSION || !self.index.fenced(head.key.stripe) => {
                     self.index.insert(head.key.into(), entry);
                 }

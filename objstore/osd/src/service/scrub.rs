@@ -6,7 +6,8 @@
 use super::index::{Entry, Key};
 use super::osd::Inner;
 use super::record::{KIND_COPY, KIND_SHARD, decode_shard};
-use crate::log::{Head, Position};
+use crate::log::Position;
+use bytes::Bytes;
 use futures::stream::{FuturesOrdered, StreamExt};
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::scrub::{ScrubCursor, ScrubStep, Scrubbed};
@@ -27,25 +28,28 @@ pub(super) struct Remainder {
 }
 
 /// One read.
-struct Run {
+pub(super) struct Run {
     start: Position,
     blocks: u32,
-    shards: Vec<(Key, Entry)>,
+    /// What its compressed shards decode to. It counts towards the limits, so that a step stays short whatever they save.
+    decoded_blocks: u32,
+    pub shards: Vec<(Key, Entry)>,
 }
 
 impl Remainder {
-    fn next_run(&mut self, blocks_min: u32) -> Option<Run> {
+    pub fn next_run(&mut self, blocks_min: u32) -> Option<Run> {
         let first = self.shards.front()?.1.position;
         let end = &mut self.cursor.block;
         if first.block.checked_sub(*end).is_none_or(|gap| gap > GAP_BLOCKS) {
             *end = first.block;
         }
-        let mut run = Run { start: Position { block: *end, ..first }, blocks: 0, shards: Vec::new() };
-        while run.blocks < blocks_min
+        let mut run = Run { start: Position { block: *end, ..first }, blocks: 0, decoded_blocks: 0, shards: Vec::new() };
+        while run.blocks.max(run.decoded_blocks) < blocks_min
             && let Some((key, entry)) = self.shards.pop_front_if(|(_, entry)| entry.position.block <= *end + GAP_BLOCKS)
         {
             *end = (*end).max(entry.position.block + entry.location().blocks());
             run.blocks = *end - run.start.block;
+            run.decoded_blocks += u32::from(entry.decoded_blocks);
             run.shards.push((key, entry));
         }
         Some(run)
@@ -69,7 +73,7 @@ impl Inner {
                 && reads.len() < limits.runs_in_flight
                 && let Some(run) = rest.next_run(limits.run_blocks)
             {
-                blocks += run.blocks;
+                blocks += run.blocks.max(run.decoded_blocks);
                 let start = next_start.max(Instant::now());
                 next_start = start + limits.lead_per_block * run.blocks;
                 reads.push_back(self.verify_run(run, start));
@@ -129,8 +133,11 @@ impl Inner {
         let mut done = Scrubbed::default();
         for (key, entry) in run.shards {
             let (key, offset) = (ShardKey::from(key), (entry.position.block - run.start.block) as usize * BLOCK);
-            let record = bytes.as_ref().and_then(|bytes| self.log.intact_record(&bytes[offset..], &entry.location()));
-            match record.and_then(|record| digest_of(key, &record)) {
+            let digest = match &bytes {
+                Some(bytes) => self.intact_digest(key, entry, bytes.slice(offset..)).await,
+                None => None,
+            };
+            match digest {
                 Some(digest) => done.intact.push((key, digest)),
                 // Its segment may have been reused during the read.
                 None if self.moved(key, entry) => {}
@@ -139,10 +146,14 @@ impl Inner {
         }
         done
     }
-}
 
-/// `None` if the record is not this shard.
-fn digest_of(key: ShardKey, record: &Head) -> Option<u64> {
-    let shard = decode_shard(&record.meta).ok()?;
-    (matches!(record.kind, KIND_SHARD | KIND_COPY) && shard.key == key).then_some(shard.digest)
+    /// `None` unless `bytes` begin with an intact record of this shard.
+    async fn intact_digest(&self, key: ShardKey, entry: Entry, bytes: Bytes) -> Option<u64> {
+        let record = self.log.intact_record(&bytes, &entry.location())?;
+        self.verify_frames(entry, &record, bytes.slice(record.location.head_blocks as usize * BLOCK..)).await.ok()?;
+
+        let shard = decode_shard(&record.meta).ok()?;
+        let is_indexed = Entry::new(&record.location, &record.meta) == Some(entry);
+        (matches!(record.kind, KIND_SHARD | KIND_COPY) && shard.key == key && is_indexed).then_some(shard.digest)
+    }
 }

@@ -94,7 +94,7 @@ mod tests {
         let key = |n: u64| Key([n as u8; 17]);
         let (mut rng, mut map, mut tree) = (Rng::new(1), ShardMap::default(), BTreeMap::new());
         for round in 0..2000 {
-            let entry = Entry { position: Position { life: 1, block: round }, payload_blocks: 1 };
+            let entry = Entry { position: Position { life: 1, block: round }, payload_blocks: 1, decoded_blocks: 0 };
             let n = if round < 20 { u64::from(round) * 10 } else { rng.below(220) };
             if round < 20 {
                 let part = BTreeMap::from_iter((n..n + 5).map(|n| (key(n), entry)));

@@ -26,7 +26,7 @@ const BULK_BYTES_MIN: u32 = 768 << 10;
 /// The bookkeeping of a kept range, and the header that may share its buffer.
 const OVERHEAD_BYTES: u64 = 2 * BLOCK as u64;
 
-/// Whole blocks of one record's payload.
+/// Whole blocks of one record's shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Span {
     record: Position,
@@ -43,6 +43,10 @@ impl Span {
 
     pub fn first_block(self) -> u32 {
         self.start / BLOCK as u32
+    }
+
+    pub fn bytes(self) -> std::ops::Range<usize> {
+        self.start as usize..self.end as usize
     }
 
     fn cost(self) -> u64 {
@@ -69,7 +73,7 @@ pub(super) struct Blocks {
 }
 
 impl Blocks {
-    /// The offset is that in the record's payload.
+    /// The offset is that in the shard.
     pub fn slice(&self, offset: u32, len: u32) -> Bytes {
         let from = (offset - self.span.start) as usize;
         self.data.slice(from..from + len as usize)

@@ -3,15 +3,16 @@
 //! ```text
 //!  off size
 //!    0    8  "HfIndex\0"
-//!    8    4  version: 1, or 2 once a leader term is recorded
+//!    8    4  version: 1, 2 once a leader term is recorded, or 3 with a compressed shard
 //!   12    4  0
 //!   16    8  shards
 //!   24    8  segments with pins
 //!   32    8  fences
 //!   40       shards, 27 bytes each: stripe id (16, big-endian), shard (1), life (4), block (4), payload blocks (2)
+//!                version 3: a compressed shard has the top bit of that field set, and then its blocks before compression (2)
 //!            segments: life (4), fence lies here (1), last record: life (4) and block (4), targets (4), their lives (4 each)
 //!            fences: first stripe id (16, big-endian), how many (8)
-//!            version 2 only: term number (8), node id of the leader (8)
+//!            from version 2: term number (8), node id of the leader (8)
 //! ```
 //! The log checksums the whole.
 
@@ -29,6 +30,10 @@ use std::ops::Bound;
 const MAGIC: [u8; 8] = *b"HfIndex\0";
 const VERSION: u32 = 1;
 const VERSION_WITH_TERM: u32 = 2;
+const VERSION_WITH_COMPRESSION: u32 = 3;
+/// No payload has this many blocks.
+const COMPRESSED: u16 = 1 << 15;
+const DECODED_BLOCKS: usize = 2;
 const TERM: usize = 16;
 const HEADER: usize = 40;
 const SHARD: usize = 27;
@@ -39,6 +44,7 @@ const FENCE: usize = 24;
 pub(super) struct Writer {
     out: Vec<u8>,
     shards: u64,
+    has_compressed: bool,
     after: Option<Key>,
     /// The greatest key at the mark. Greater ones are left to their records, so the writer never chases new shards.
     last: Option<Key>,
@@ -52,13 +58,22 @@ impl Writer {
     /// Begins right after the log's mark was taken.
     pub fn new(index: &Index) -> Self {
         let last = index.shards.last_key();
-        Self { out: vec![0; HEADER], shards: 0, after: None, last, header: [0; HEADER], fences: index.fences.clone() }
+        Self {
+            out: vec![0; HEADER],
+            shards: 0,
+            has_compressed: false,
+            after: None,
+            last,
+            header: [0; HEADER],
+            fences: index.fences.clone(),
+        }
     }
 
-    /// The length of the checkpoint if the index does not change.
+    /// The length of the checkpoint if the index does not change. With compressed shards, it is an upper bound.
     pub fn expected_bytes(index: &Index) -> u64 {
         let pins: usize = index.lives.values().filter(|l| l.last.is_some()).map(|l| SEGMENT + 4 * l.targets.len()).sum();
-        (HEADER + index.shards.len() * SHARD + pins + index.fences.len() * FENCE + TERM) as u64
+        let shard = SHARD + if index.saved_bytes > 0 { DECODED_BLOCKS } else { 0 };
+        (HEADER + index.shards.len() * shard + pins + index.fences.len() * FENCE + TERM) as u64
     }
 
     /// Moves what has been written so far to `out`.
@@ -79,7 +94,13 @@ impl Writer {
             self.out.extend_from_slice(&key.0);
             self.out.extend_from_slice(&e.position.life.to_le_bytes());
             self.out.extend_from_slice(&e.position.block.to_le_bytes());
-            self.out.extend_from_slice(&e.payload_blocks.to_le_bytes());
+            if e.is_compressed() {
+                self.out.extend_from_slice(&(e.payload_blocks | COMPRESSED).to_le_bytes());
+                self.out.extend_from_slice(&e.decoded_blocks.to_le_bytes());
+                self.has_compressed = true;
+            } else {
+                self.out.extend_from_slice(&e.payload_blocks.to_le_bytes());
+            }
             self.shards += 1;
             self.after = Some(*key);
         }
@@ -113,8 +134,9 @@ impl Writer {
             self.out.extend_from_slice(&first.to_bytes());
             self.out.extend_from_slice(&count.to_le_bytes());
         }
-        let version = if index.term == Term::default() { VERSION } else { VERSION_WITH_TERM };
-        if version == VERSION_WITH_TERM {
+        let plain_version = if index.term == Term::default() { VERSION } else { VERSION_WITH_TERM };
+        let version = if self.has_compressed { VERSION_WITH_COMPRESSION } else { plain_version };
+        if version >= VERSION_WITH_TERM {
             self.out.extend_from_slice(&index.term.number.to_le_bytes());
             self.out.extend_from_slice(&index.term.leader.to_le_bytes());
         }
@@ -163,13 +185,14 @@ impl Reader {
             self.header = Some(decode_header(split(&mut rest, HEADER)?)?);
         }
         if let Some(header) = &mut self.header {
-            let count = header.shards.min((rest.len() / SHARD) as u64);
-            header.shards -= count;
-            let shards = split(&mut rest, count as usize * SHARD)?.chunks_exact(SHARD).map(|raw| {
-                let mut f = Fields(raw);
-                (Key(f.take()), Entry { position: Position { life: f.u32(), block: f.u32() }, payload_blocks: f.u16() })
-            });
-            self.index.load(shards.collect());
+            let mut shards = Vec::with_capacity(header.shards.min((rest.len() / SHARD) as u64) as usize);
+            while header.shards > 0
+                && let Some(shard) = decode_shard(&mut rest, header.version)?
+            {
+                header.shards -= 1;
+                shards.push(shard);
+            }
+            self.index.load(BTreeMap::from_iter(shards));
         }
         let decoded = self.undecoded.len() - rest.len();
         self.undecoded.drain(..decoded);
@@ -181,13 +204,31 @@ impl Reader {
     }
 }
 
+/// Takes one shard off the front. `None` if it is incomplete.
+fn decode_shard(rest: &mut &[u8], version: u32) -> Result<Option<(Key, Entry)>, Bad> {
+    if rest.len() < SHARD {
+        return Ok(None);
+    }
+    let mut f = Fields(rest);
+    let (key, position, blocks) = (Key(f.take()), Position { life: f.u32(), block: f.u32() }, f.u16());
+
+    let decoded_blocks = match blocks & COMPRESSED {
+        0 => 0,
+        _ if version < VERSION_WITH_COMPRESSION => return Err(Bad::Bounds("payload length")),
+        _ if f.0.len() < DECODED_BLOCKS => return Ok(None),
+        _ => f.u16(),
+    };
+    *rest = f.0;
+    Ok(Some((key, Entry { position, payload_blocks: blocks & !COMPRESSED, decoded_blocks })))
+}
+
 fn decode_header(raw: &[u8]) -> Result<Header, Bad> {
     let mut f = Fields(raw);
     if f.take::<8>() != MAGIC {
         return Err(Bad::Foreign);
     }
     let version = f.u32();
-    if version != VERSION && version != VERSION_WITH_TERM {
+    if !(VERSION..=VERSION_WITH_COMPRESSION).contains(&version) {
         return Err(Bad::Newer(version));
     }
     f.u32();
@@ -209,7 +250,7 @@ fn decode_end(mut index: Index, Header { version, segments, fences, .. }: Header
         let mut f = Fields(split(&mut rest, FENCE)?);
         index.add_fence(StripeRange { first: StripeId::from_bytes(f.take()), count: f.u64() });
     }
-    if version == VERSION_WITH_TERM {
+    if version >= VERSION_WITH_TERM {
         let mut f = Fields(split(&mut rest, TERM)?);
         index.term = Term { number: f.u64(), leader: f.u64() };
     }
@@ -228,9 +269,9 @@ pub(super) fn dump(line: Line, content: &[u8], sink: &mut Sink<'_>) -> io::Resul
     let part = |kind| line.part(kind);
     for (key, e) in index.shards.iter() {
         let key = ShardKey::from(*key);
-        sink(
-            part("index-shard").show("stripe", key.stripe).with("shard", key.shard).show("at", e.position).with("blocks", e.payload_blocks),
-        )?;
+        let shard = part("index-shard").show("stripe", key.stripe).with("shard", key.shard).show("at", e.position);
+        let shard = shard.with("blocks", e.payload_blocks);
+        sink(if e.is_compressed() { shard.with("decoded_blocks", e.decoded_blocks) } else { shard })?;
     }
     for (life, l) in index.lives.iter().filter(|(_, l)| l.last.is_some()) {
         sink(
@@ -256,7 +297,11 @@ pub(crate) fn samples() -> Vec<Vec<u8>> {
     let mut index = Index::default();
     let stripe = |counter| StripeId { incarnation: 1, group: 2, counter };
     for n in 0..6u64 {
-        let entry = Entry { position: Position { life: 1 + n as u32 / 4, block: 2 + n as u32 }, payload_blocks: 1 };
+        let entry = Entry {
+            position: Position { life: 1 + n as u32 / 4, block: 2 + n as u32 },
+            payload_blocks: 1,
+            decoded_blocks: n as u16 % 3 * 4,
+        };
         index.insert(ShardKey { stripe: stripe(n / 2), shard: (n % 2) as u8 }.into(), entry);
     }
     index.delete(stripe(1), Position { life: 9, block: 2 });
@@ -303,7 +348,11 @@ mod tests {
         let mut i = Index::default();
         let stripe = |counter| StripeId { incarnation: 1, group: 2, counter };
         for n in 0..100u64 {
-            let entry = Entry { position: Position { life: 1 + n as u32 / 40, block: 2 + n as u32 }, payload_blocks: 1 };
+            let entry = Entry {
+                position: Position { life: 1 + n as u32 / 40, block: 2 + n as u32 },
+                payload_blocks: 1,
+                decoded_blocks: n as u16 % 3 * 4,
+            };
             i.insert(ShardKey { stripe: stripe(n / 2), shard: (n % 2) as u8 }.into(), entry);
         }
         i.delete(stripe(3), Position { life: 9, block: 2 });

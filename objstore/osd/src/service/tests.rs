@@ -1,6 +1,7 @@
 //! What the tests of the service share.
 
 mod cleaning;
+mod compression;
 mod deletes;
 mod dumps;
 mod faults;

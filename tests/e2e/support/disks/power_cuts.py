@@ -5,7 +5,7 @@ import signal
 import subprocess
 import time
 
-from cluster import REPO, Cluster, run, wait_for
+from cluster import HOLDFAST, REPO, Cluster, run, wait_for
 from support.disks.filesystems import unmount
 
 FAULTDISK = os.environ.get("FAULTDISK", str(REPO / "target/release/faultdisk"))
@@ -74,21 +74,21 @@ def cluster(work, point, device, env=None, key=None):
     return c
 
 
-def workload(c, disk, rounds, rng):
+def workload(c, disk, rounds, rng, scale=1):
     """Acknowledged steps of four kinds, each marked in the disk's own record before and after."""
     s3 = c.s3()
     f = os.open(c.path("file"), os.O_RDWR | os.O_CREAT)
     d = os.open(c.mnt, os.O_RDONLY)
     for n in range(1, rounds + 1):
         disk.mark(f"begin file {n}")
-        body = version(n, rng.choice([104, 4096, 9000, 150_000]))  # whole units of eight bytes
+        body = version(n, rng.choice([104, 4096, 9000, 150_000 * scale]))  # whole units of eight bytes
         os.pwrite(f, body, 0)
         os.ftruncate(f, len(body))
         os.fsync(f)
         disk.mark(f"done file {n}")
 
         disk.mark(f"begin put {n}")
-        s3.put_object(Bucket="home", Key="put", Body=version(n, rng.choice([10, 5000, 200_000])))
+        s3.put_object(Bucket="home", Key="put", Body=version(n, rng.choice([10, 5000, 200_000 * scale])))
         disk.mark(f"done put {n}")
 
         disk.mark(f"begin create {n}")
@@ -122,16 +122,19 @@ def number(data):
     return n if data == version(n, len(data)) else None
 
 
-def record(work, env=None, rounds=14, seed=1, device=False, key=None):
+def record(work, env=None, rounds=14, seed=1, device=False, key=None, compress=False):
     """Runs the workload on a recording disk; answers the log and [(record number, mark)]."""
     disk = RecordingDisk(work, device, features=key and "encrypt")
     c = cluster(work, disk.point, disk.device, env, key)
     try:
         c.start()
+        if compress:
+            run(HOLDFAST, "cluster", "set", "--compress", "zstd", "--data", c.data)
         # Only this filesystem: sync(2) would wait for the hung devices of concurrent tests.
         run("sync", "-f", disk.point)
         disk.mark("start")
-        workload(c, disk, rounds, random.Random(seed))
+        workload(c, disk, rounds, random.Random(seed), 4 if compress else 1)
+        assert not compress or any(count for name, count in c.metrics().items() if "osd_compressed_puts" in name)
         c.kill()
     finally:
         c.destroy()

@@ -12,7 +12,6 @@ use crate::search::properties::kept;
 use crate::search::properties::space::Attempt;
 use crate::search::run::Run;
 use crate::{Broken, stuck};
-use bytes::Bytes;
 use holdfast_fs_vfs::{CreateArgs, Error, HandleId, NodeId, OpenFlags, ROOT, ReadArgs};
 
 /// One step writes at most this many KiB, so that a run stays short and a small cluster keeps room for repair.
@@ -119,7 +118,7 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
     on_mount(run, step, async |user| {
         let (_, node, handle) = create_ballast(user).await?;
         let vfs = user.vfs();
-        let piece = Bytes::from(vec![1; BALLAST_PIECE_BYTES]);
+        let piece = content::ballast(BALLAST_PIECE_BYTES);
         let has_room = || {
             Some(vfs.statfs())
                 .is_some_and(|space| step.get("percent") == 100 || 100 * space.bavail > (100 - step.get("percent")) * space.blocks)

@@ -13,7 +13,6 @@ use crate::search::files::{Done, Stop, User, buffered};
 use crate::search::model::site_of;
 use crate::search::plan::Values;
 use crate::search::run::Run;
-use bytes::Bytes;
 use holdfast_fs_vfs::{Caller, Error, HandleId, NodeId, OpenFlags, RenameArgs, SetAttrArgs};
 use holdfast_objstore_proto::meta::{OwnerLimits, QuotaOwner};
 use std::time::Duration;
@@ -216,7 +215,7 @@ impl<'a> Filler<'a> {
 
     /// Writes from `start` up to `end` or ENOSPC, and returns the size. All are in MiB.
     async fn append(&self, start: u64, end: u64) -> Done<u64> {
-        let (user, piece) = (self.user, Bytes::from(vec![1; MIB as usize]));
+        let (user, piece) = (self.user, crate::content::ballast(MIB as usize));
         for at in start..end {
             user.run.model.borrow_mut().written[site_of(user.place)] += MIB;
             match user.call(user.write_request(buffered(self.node, self.handle, at * MIB, piece.clone()))).await {

@@ -5,13 +5,14 @@
  * @typedef {object} Status
  * @property {{health: string, release: string, node: ?number, code: ?string, bucket: ?string}} process
  * @property {Cause[]} causes
- * @property {{usable_total: number, usable_used: number, usable_free: number, unreachable_osds?: number}} space
+ * @property {{usable_total: number, usable_used: number, usable_free: number, unreachable_osds?: number, live?: number,
+ *   saved?: number}} space
  * @property {?Record<string, Tolerance>} tolerance
  * @property {?Record<string, number>} zone_tolerance
  * @property {Repair} repair
  * @property {{id: number, host: string, state: string, voter: boolean, leader: boolean, release: string, zone: ?string}[]} nodes
  * @property {{id: string, host: ?string, state: string, used: number, free: number, total: number, device_class: ?string,
- *   drives: string[]}[]} osds
+ *   saved: number, drives: string[]}[]} osds
  * @property {(Usage & {name: string, code: string, shape: string, marks: string[]})[]} buckets
  * @property {(Usage & {bucket: string})[]} directory_quotas
  * @property {?{count: number, held_bytes: number, overdue_schedules: number}} snapshots
@@ -282,10 +283,13 @@ function draw({ process, causes, space, tolerance, nodes, osds, buckets, ...rest
 
   const { usable_total: total, usable_used: used, usable_free: free } = space;
   const stale = space.unreachable_osds ? `, with the last known space of ${space.unreachable_osds} unreachable OSDs` : "";
+  const { live = 0, saved = 0 } = space;
+  const saving = `Compression saves ${bytes(saved)} on the disks (${Math.floor((100 * saved) / (live + saved))} %)`;
   card("capacity", [
     element("p", "figure", `${bytes(free)} free`),
     usage(used, free),
     element("p", "muted", `${bytes(used)} used of ${bytes(total)}${stale}`),
+    ...(saved ? [element("p", "muted", saving)] : []),
   ]);
   byId("capacity").className = tolerance ? "card third" : "card wide";
   drawTolerance(tolerance, rest.zone_tolerance, nodes.length > 0, osds.length > 0);
@@ -327,11 +331,13 @@ function draw({ process, causes, space, tolerance, nodes, osds, buckets, ...rest
   /** @param {typeof osds[0]} o */
   const label = (o) => (hasClasses && o.device_class ? `${o.id} (${o.device_class})` : o.id);
   const hasDrives = osds.some((o) => o.drives.length > 0);
+  /** @param {typeof osds[0]} o */
+  const details = (o) => [...(saved ? [bytes(o.saved)] : []), ...(hasDrives ? [o.drives.join(", ")] : [])];
   card(
     "osds",
     table(
-      ["OSD", "Host", "State", "Used", "Free", "Fill", ...(hasDrives ? ["Drive"] : [])],
-      osds.map((o) => [label(o), o.host, state(o.state), ...fill(o), ...(hasDrives ? [o.drives.join(", ")] : [])]),
+      ["OSD", "Host", "State", "Used", "Free", "Fill", ...(saved ? ["Saved"] : []), ...(hasDrives ? ["Drive"] : [])],
+      osds.map((o) => [label(o), o.host, state(o.state), ...fill(o), ...details(o)]),
     ),
   );
   // The tables of failed hosts and disks move up, below the reasons.

@@ -59,6 +59,6 @@ fn local_osd(r: &Single, o: &OsdState, settled: bool) -> Osd {
     let harm = r.background.repair.harm(o.id);
     let (id, path, state, domain) = (o.id.to_string(), o.path.display().to_string(), state.into(), o.device().map(|device| device.0));
     let (space, free, debt) =
-        (RawSpace { total: s.total, used: s.used, live: s.live, allocated: Some(o.allocated_bytes()) }, s.free, s.debt);
+        (RawSpace { total: s.total, used: s.used, live: s.live, allocated: Some(o.allocated_bytes()), saved: s.saved }, s.free, s.debt);
     Osd { id, path, state, why, remedy, space, free, debt, domain, corrupt_met: harm.corrupt, missing_met: harm.missing, ..Osd::default() }
 }

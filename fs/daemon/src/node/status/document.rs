@@ -239,7 +239,7 @@ impl From<OsdStatus> for Osd {
             remedy,
         } = osd;
         let (node, host, domain) = (Some(node), Some(host), Some(domain));
-        let space = RawSpace { total, used, live, allocated: Some(allocated) };
+        let space = RawSpace { total, used, live, allocated: Some(allocated), saved: 0 };
         Self { id, node, host, path, state, why, remedy, space, free, debt, domain, corrupt_met, missing_met, ..Self::default() }
     }
 }
@@ -254,6 +254,8 @@ pub struct RawSpace {
     pub live: u64,
     /// What the filesystem counts. Release 0.1.0 does not report it.
     pub allocated: Option<u64>,
+    /// What the live shards would take beyond `live` without compression.
+    pub saved: u64,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

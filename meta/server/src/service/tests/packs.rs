@@ -38,6 +38,8 @@ pub struct Store {
     /// Storage nodes build stripes, but reach too few OSDs for the wanted code.
     pub has_isolated_builders: AtomicBool,
     pub builds: AtomicUsize,
+    /// What a stripe takes on the devices, if they compress.
+    compressed_bytes: Mutex<Option<fn(&[u8]) -> u64>>,
 }
 
 /// The service's two ways to it.
@@ -108,6 +110,11 @@ impl PackStore for To {
         let used: usize = self.0.stripes.lock().values().map(Bytes::len).sum();
         let free = total.saturating_sub(used as u64);
         Room { total, free, own: free }
+    }
+
+    fn compressed_footprint(&self) -> Option<u64> {
+        let size = (*self.0.compressed_bytes.lock())?;
+        Some(self.0.stripes.lock().values().map(|data| size(data)).sum())
     }
 
     fn neighbours(&self, stripes: Vec<StripeId>) -> BoxFuture<'_, Vec<Option<u64>>> {
@@ -621,6 +628,33 @@ async fn worn_stripes_are_rewritten_when_room_is_short_and_not_before() {
     assert!(a.bytes(f, &store).await.expect("reads") == want);
     assert_eq!(service.worn_bytes(), 0);
     service.shutdown().await.expect("stops");
+}
+
+#[tokio::test]
+async fn rewriting_stops_when_its_copies_compress_worse_than_their_sources() {
+    const MIB: usize = 1 << 20;
+    // The sources begin with zeros.
+    let copies_are_larger: fn(&[u8]) -> u64 = |data| if data[0] == 0 { 4096 } else { data.len() as u64 };
+    let copies_are_equal: fn(&[u8]) -> u64 = |data| if data[0] == 0 { MIB as u64 } else { data.len() as u64 };
+    for (size, copied_mib) in [(copies_are_larger, 4), (copies_are_equal, 8)] {
+        let service = Service::in_memory_with(without_compaction(), Arc::new(clock()));
+        let store = Arc::new(Store { compressed_bytes: Mutex::new(Some(size)), room: AtomicUsize::new(1 << 30), ..Store::default() });
+        store.serve(&service);
+        let a = Client::mount(&service, "a").await;
+        let f = a.file(home(&a).await, "f").await;
+        for n in 0..8 {
+            a.lay(&store, f, n * 4 * MIB as u64, [vec![0; 3 * MIB], vec![1; MIB]].concat()).await;
+            a.lay(&store, f, n * 4 * MIB as u64, vec![2; 3 * MIB]).await;
+        }
+        assert_eq!(service.worn_bytes(), 24 * MIB as u64);
+
+        // Space stays short, whatever is freed.
+        store.room.store(MIB, Ordering::SeqCst);
+        service.hurry_returning();
+        until("rewriting has ended", || service.worn_bytes() == 0 && service.returning() == 0).await;
+        assert_eq!(service.metrics().worn_copied_bytes.get(), copied_mib * MIB as u64);
+        service.shutdown().await.expect("stops");
+    }
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@
 //! out of the room that copies need (the OSDs').
 
 use super::dead_bytes::worth_min;
+use super::growth::Footprint;
 use super::packs::Packer;
 use super::rewriter::{Content, Job, Purpose};
 use super::runner::Fault;
@@ -98,6 +99,8 @@ struct Pass {
     moved: u64,
     /// The dead bytes when it chose its victims.
     dead: u64,
+    /// At that time.
+    footprint: Option<Footprint>,
     /// The victims come from the list.
     is_listed: bool,
     /// Only these maps are read. All others follow if these have nothing to move.
@@ -167,7 +170,8 @@ impl Packer {
         while let Some(below) = self.worn_below() {
             if self.worn.pass.as_ref().is_none_or(|p| p.below < below) {
                 let dead = self.space.dead_bytes(&self.ctx.view(|kv| read::stats(kv))?);
-                self.worn.pass = Some(Pass { dead, ..self.begin_pass(below).await? });
+                let footprint = self.footprint();
+                self.worn.pass = Some(Pass { dead, footprint, ..self.begin_pass(below).await? });
             }
             let Some(pass) = &self.worn.pass else { break };
             let (found, runs, next) = self.gather_worn(pass).await?;
@@ -179,12 +183,12 @@ impl Packer {
                 (Some(pass), None) if pass.left > 0 && pass.files.is_some() => {
                     // Writers may have overwritten the rest meanwhile. That needs no search.
                     if pass.moved > 0 {
-                        self.end_pass();
+                        self.end_pass().await?;
                     } else {
                         (pass.cursor, pass.files) = (Cursor::default(), None);
                     }
                 }
-                _ => self.end_pass(),
+                _ => self.end_pass().await?,
             }
             self.drain_if_due().await?;
             tokio::task::yield_now().await;
@@ -267,14 +271,22 @@ impl Packer {
         }
     }
 
-    /// A pass that moved something is followed by another; one that did not, by a rest.
-    fn end_pass(&mut self) {
-        let Some(pass) = self.worn.pass.take() else { return };
+    /// A pass that moved something is followed by another; one that did not, or that cost space, by a rest.
+    async fn end_pass(&mut self) -> Result<(), Fault> {
+        let Some(pass) = self.worn.pass.take() else { return Ok(()) };
         self.ctx.metrics().worn_passes.inc();
         tracing::debug!(victims = pass.victims.len(), pass.moved, pass.dead, pass.below, "a pass over worn stripes has ended");
         self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
         // The pass has not looked at what died while it ran. On a full cluster it can run for long.
         *self.space.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((pass.dead, pass.below));
+
+        if let Some(before) = pass.footprint.filter(|_| pass.moved > 0)
+            && self.has_grown(before).await?
+        {
+            tracing::info!("rewriting partly overwritten stripes pauses, because their copies compress worse than they do");
+            *self.space.worn_rest.0.lock() = Some((pass.dead, WORN_MAX));
+        }
+        Ok(())
     }
 
     /// Runs for one new stripe, as many as fit, of what they are, and where to go on.

@@ -6,6 +6,7 @@
 use super::*;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_proto::compression::Compression;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
@@ -163,12 +164,13 @@ async fn read(osd: &Osd, n: u64) -> Option<Version> {
 }
 
 /// Answers how many segments were cleaned.
-async fn one_seed(seed: u64) -> u64 {
+async fn one_seed(seed: u64, compressed: &mut u64) -> u64 {
     let mut rng = Rng::new(seed ^ 0x05d);
     let mut disk = SimDisk::new(seed);
     Osd::format(&disk, &dir(), options()).unwrap();
     let config =
         Config { capacity_bytes: Some((12 + rng.below(20)) * SEGMENT), checkpoint_bytes: (1 + rng.below(8)) * SEGMENT, ..config() };
+    let config = Config { compressed_bytes_min: 8 << 10, ..config };
     let (model, mut version, mut cleaned) = (Reference::default(), 0, 0);
     for round in 0..5 {
         if rng.below(3) == 0 {
@@ -184,6 +186,8 @@ async fn one_seed(seed: u64) -> u64 {
             }
         };
         assert!(start.recovery.faults.is_empty() || disk.is_cut(), "seed {seed} round {round}: {:?}", start.recovery.faults);
+        // Odd seeds turn it on and off between their rounds.
+        osd.set_compression(if seed % 2 == 1 && round % 3 != 2 { Compression::Zstd } else { Compression::Never });
         let mut held = Vec::new();
         for n in 0..60 {
             let Some(got) = read(&osd, n).await else {
@@ -203,6 +207,7 @@ async fn one_seed(seed: u64) -> u64 {
             assert_eq!(osd.list(None, 1000).await.unwrap(), held);
             work(&disk, &osd, &model, &mut rng, &mut version).await;
             cleaned += osd.metrics().segments_cleaned.get();
+            *compressed += osd.metrics().compressed_puts.get();
         }
         if rng.below(4) == 0 && !disk.is_cut() && osd.close().await.is_ok() {
             model.flushed(&model.lengths());
@@ -252,11 +257,12 @@ fn an_osd_is_what_the_reference_is_by_seed() {
         Ok(s) => (s.parse().unwrap(), s.parse::<u64>().unwrap() + 1),
         Err(_) => (0, count),
     };
-    let mut cleaned = 0;
+    let (mut cleaned, mut compressed) = (0, 0);
     for seed in from..to {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        cleaned += runtime.block_on(one_seed(seed));
+        cleaned += runtime.block_on(one_seed(seed, &mut compressed));
     }
+    assert!(to - from == 1 || compressed > to - from, "only {compressed} shards were compressed");
     let cleaned_min = if is_long { 300 } else { 0 };
     assert!(to - from == 1 || cleaned > cleaned_min, "cleaning was hardly tried: {cleaned} segments");
 }
