@@ -16,7 +16,7 @@ help:
 	@echo "make test-SUITE   long tests: faults, simulation, compatibility, clients, kubernetes, kernel and more (scripts/run_tests.py --help)"
 	@echo "make test-full    every suite; ARGS=--resume continues an interrupted run"
 	@echo "make dist         the files of a release with their checksums, in target/dist"
-	@echo "make book         the manual with a sidebar and search, in target/book"
+	@echo "make book         the manual and the developers' book, each with a sidebar and search, in target/book"
 	@echo "make check        formatting and lints, looks only;  make fix edits"
 
 deps:
@@ -43,7 +43,7 @@ dist: build
 
 book:
 	@scripts/deps.sh "$(VENV)" book
-	PATH="$(VENV)/mdbook/bin:$$PATH" mdbook build
+	PATH="$(VENV)/mdbook/bin:$$PATH" scripts/books.sh target/book
 
 demo: deps toolchain
 	@CARGO="$(CARGO)" scripts/test-build.py

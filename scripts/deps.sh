@@ -13,7 +13,7 @@
 #   clients            Chromium, Prometheus, runc, Docker Compose, OpenTofu, Samba, Ganesha, mdBook and more S3 clients
 #   cluster-peers      CephFS and GlusterFS, for the benchmark on limited links
 #   databases          MariaDB and PostgreSQL
-#   minio              MinIO
+#   minio              MinIO and its client
 #   mpi                MPICH
 #   qemu-img           QEMU's tools for disk images
 #   kernel             QEMU and cryptsetup
@@ -131,6 +131,9 @@ unpack_arm64() (
   extract "$venv/arm64/kernel" "$(apt-cache depends linux-image-6.12-arm64-16k | awk '$1 == "Depends:" { print $2 }')"
   unpack_tree arm64/guest busybox-static fio python3
 )
+
+# The programs that the manual's examples run. debootstrap cannot resolve the virtual package that the first one provides.
+MANUAL_PROGRAMS=python3-cffi-backend,awscli,attr,curl,fio,git,jq,openssl,rclone,unzip
 
 # bootstrap_root DIRECTORY PACKAGE,...: installs this machine's release of Debian with systemd, from the mirror that apt uses.
 bootstrap_root() {
@@ -270,7 +273,6 @@ if wants clients; then
   pip_install .holdfast-minio minio==7.2.20
   pip_install .holdfast-receivers aws-lambda-powertools==3.37.0 pydantic==2.14.4 standardwebhooks==1.1.0
   pip_install .holdfast-barman barman==3.19.1 psycopg2-binary==2.9.13
-  conda_install mc mc minio-client=2025.08.13.08.35.41
   ! command -v npm >/dev/null || npm_install javascript @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
   ! command -v npm >/dev/null || npm_install oidc oidc-provider@8.8.1
   conda_install compose docker-compose docker-compose=5.5.1
@@ -280,7 +282,7 @@ if wants arm64; then
   unpack_arm64
 fi
 if wants systemd && [ "$(id -u)" = 0 ]; then
-  bootstrap_root debian-root openssh-server,openssh-client,sudo,rsync,acl,xfsprogs
+  bootstrap_root debian-root openssh-server,openssh-client,sudo,rsync,acl,xfsprogs,$MANUAL_PROGRAMS
 fi
 if wants exports && [ "$(id -u)" = 0 ]; then
   bootstrap_root exports-root kmod,iproute2,procps,python3,nfs-kernel-server,nfs-ganesha,nfs-ganesha-vfs,samba,cifs-utils
@@ -291,6 +293,9 @@ if wants cluster-peers; then
 fi
 if wants databases; then
   unpack_tree databases mariadb-server-core mariadb-client-core postgresql-15 postgresql-client-15 || [ "$(id -u)" != 0 ]
+fi
+if wants clients minio; then
+  conda_install mc mc minio-client=2025.08.13.08.35.41
 fi
 if wants minio; then
   conda_install minio minio minio-server=2025.01.20.14.49.07

@@ -75,6 +75,7 @@ LONG = [
     Suite("benchmarks-clusters", e2e("bench_clusters"), workers=1, tools=("cluster-peers",)),
     Suite("benchmarks-rest", e2e("bench cluster_scripts protection_costs"), workers=2, tools=("minio",)),
     Suite("systemd-upgrade", e2e("systemd_upgrade"), workers=1, tools=("systemd",)),
+    Suite("systemd-pages", e2e("systemd_pages"), workers=2, tools=("systemd", "minio")),
     Suite("systemd-hosts", e2e("systemd"), workers=2, tools=("systemd",)),
     Suite("kubernetes-driver", e2e("csi helm"), workers=2, tools=("kubernetes-tests",)),
     Suite("kubernetes-demo", e2e("kubernetes.py::test_the_demo"), workers=1, tools=("kubernetes-tests",)),

@@ -26,7 +26,7 @@ fn links_lead_to_existing_pages_and_headings() {
             assert!(root().join(&target).is_file(), "{page:?} links to {link}: no such file");
             let real = |path: &Path| root().join(path).canonicalize().unwrap();
             let is_shipped = real(&target).starts_with(real(Path::new("docs"))) || target == Path::new("CHANGELOG.md");
-            assert!(is_shipped, "{page:?} links to {link}, which the book or the package lacks");
+            assert!(is_shipped, "{page:?} links to {link}, which the books lack");
             let found = fragment.is_empty() || read(&target).lines().any(|line| line.starts_with('#') && anchor(line) == fragment);
             assert!(found, "{page:?} links to {link}: no such heading");
         }
@@ -34,11 +34,14 @@ fn links_lead_to_existing_pages_and_headings() {
 }
 
 #[test]
-fn the_book_lists_every_page() {
-    let summary = read("docs/SUMMARY.md");
+fn every_page_is_in_exactly_one_book() {
+    let (manual, developers) = (read("docs/SUMMARY.md"), read("docs/dev/SUMMARY.md").replace("](", "](dev/").replace("dev/../", ""));
+
     for page in files("docs", ".md").iter().filter(|page| !page.ends_with("SUMMARY.md")) {
         let link = format!("]({})", page.strip_prefix("docs").unwrap().display());
-        assert!(summary.contains(&link), "docs/SUMMARY.md lacks {page:?}");
+        let is_for_developers = page.starts_with("docs/design") || page.starts_with("docs/dev");
+        assert_eq!(manual.contains(&link), !is_for_developers, "{page:?} in docs/SUMMARY.md");
+        assert_eq!(developers.contains(&link), is_for_developers, "{page:?} in docs/dev/SUMMARY.md");
     }
 }
 

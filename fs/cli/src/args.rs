@@ -159,7 +159,7 @@ pub enum Command {
     Meta(AdminMeta),
     /// Check stored shards, repair damage and delete unreferenced shards
     #[command(
-        after_help = "Example:\n  holdfast scrub --deep --data ./data\n\nA header scrub checks the header of every shard; a deep scrub also reads every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
+        after_help = "Example:\n  holdfast scrub --deep --data ./data\n\nA light scrub checks the OSDs' indexes and, without --quick, the header of every shard. A deep scrub also reads every block. Interrupting the command leaves the scrub running. Exits with 1 if any damage is beyond repair."
     )]
     Scrub {
         /// Read every block and verify its checksum

@@ -195,7 +195,9 @@ impl LocalNode {
 
     /// For the calls that only a networked cluster has.
     pub fn member(&self) -> Result<&Member, &'static str> {
-        self.mode.member().ok_or("this cluster is a single process; restart it with --listen ADDRESS:PORT to make it a networked cluster")
+        self.mode
+            .member()
+            .ok_or("this cluster is a standalone process; restart it with --listen ADDRESS:PORT to make it a networked cluster")
     }
 }
 

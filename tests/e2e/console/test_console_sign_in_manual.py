@@ -8,13 +8,13 @@ import pytest
 
 from cluster import run
 from support.console_page import Page, Relay, console_url
-from support.manual import Reader
+from support.manual import one_host
 from support.s3.access import policy_key
 from support.servers.identity_providers import real_provider, real_tokens
 from support.sign_in import HOMES, load, sign_in
 from support.transcripts import blocks
 
-pytestmark = pytest.mark.full
+pytestmark = [pytest.mark.full, pytest.mark.root]
 PAGE = "secure/sign-in.md"
 SECRET = "s3cret"
 # It is also the token's subject.
@@ -25,11 +25,8 @@ ALICE = "alice+staff"
 def c(module_work):
     """The relay stands for the public address of the console."""
     work = Path(module_work)
-    reader = Reader(module_work, "data", "unused")
-    reader.mnt = None
     with Relay("") as relay, real_provider(f"{relay.url}/_console/", SECRET, claims_in="token") as issuer:
-        try:
-            reader.enter("holdfast up ./data --s3 127.0.0.1:9000")
+        with one_host(module_work) as reader:
             tokens = real_tokens(issuer, f"{relay.url}/_console/", SECRET, ALICE)
             (work / "id.jwt").write_text(tokens["id_token"] + "\n")
             (work / "oidc.secret").write_text(SECRET + "\n")
@@ -40,16 +37,13 @@ def c(module_work):
             rules = blocks(PAGE, "Set it up", "toml").replace("KEY_ID", key)
             rules = rules.replace("https://id.example.org/realms/main", issuer).replace("https://files.example.org", relay.url)
             assert "example.org" not in rules
-            reader.rules = work / "oidc.toml"
-            reader.rules.write_text(rules)
-            reader.stop()
+            (work / "oidc.toml").write_text(rules)
             assert f'role staff: matches, as the user "{ALICE}"' in reader.enter("\n".join(commands))
 
+            reader.rules = reader.settings.with_name("oidc.toml")
             relay.target, reader.url, reader.key = console_url(reader), relay.url, key
             reader.s3().put_object(Bucket="home", Key="bob/private", Body=b"")
             yield reader
-        finally:
-            reader.destroy()
 
 
 def stored(c, name):

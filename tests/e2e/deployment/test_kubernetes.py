@@ -287,7 +287,7 @@ def test_a_second_driver_uses_the_cluster_from_outside(k8s):
     # The first release is the cluster outside, so the second one needs names of its own.
     values = "driver.name=other.csi,driver.prefix=other-,storageClass.name=other,storageClass.parameters.code=1+1"
     script = blocks(PAGE, "Use a cluster outside Kubernetes", "sh")
-    for shown, here in [("holdfast token", "kubectl exec holdfast-0 -- holdfast token"), ("k8s- --data ./data", "other-"),
+    for shown, here in [("holdfast token", "kubectl exec holdfast-0 -- holdfast token"), ("--prefix k8s-", "--prefix other-"),
                         ("install holdfast", f"install other --set {values},driver.cache.hostPath={k8s.work}/cache"),
                         ("10.0.0.1,10.0.0.2,10.0.0.3", ",".join(f"{name}.holdfast-nodes.default.svc.cluster.local" for name in NODES))]:
         assert shown in script

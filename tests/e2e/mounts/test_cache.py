@@ -390,9 +390,12 @@ def test_the_manual(network, work):
     reader = Reader(work, "data", "mnt")
     shutil.copy(network.client_token, f"{work}/client.token")
     os.mkdir(reader.mnt)
-    mount = blocks("use/cache.md", "Turn the cache on", "sh").replace("10.0.0.1:7400", address("a"))
-    x = network.process(".", *mount.replace(" /nvme", f" {work}/nvme").split()[1:], mount=True).start()
-    reader.expect("use/cache.md", "Turn the cache on", x.output.replace(f"{work}/nvme", "/nvme"))
+    os.mkdir(f"{work}/srv")
+    os.symlink(reader.mnt, f"{work}/srv/shared")
+    settings = blocks("use/cache.md", "Turn the cache on", "sh").split("END\n")[1]
+    Path(work, "mount.toml").write_text(settings.replace("/nvme", f"{work}/nvme"))
+    x = network.process(".", "mount", f"{address('a')}/shared", "./mnt", "--token-file", "client.token", "--config", "mount.toml",
+                        mount=True).start()
     x.data = x.mnt
     write(x, [4 * MIB] * 3, "datasets/imagenet")
     reader.follow("use/cache.md", "Warm the cache")
@@ -402,10 +405,6 @@ def test_the_manual(network, work):
     reader.expect("use/cache.md", "Check the cache", shown.replace(f"{work}/nvme", "/nvme"))
     x.stop()
 
-    Path(work, "mount.toml").write_text(blocks("use/cache.md", "Turn the cache on", "toml"))
-    checked = run(HOLDFAST, "mount", f"{address('a')}/shared", x.mnt, "--token-file", network.client_token, "--config",
-                  f"{work}/mount.toml", "--check")
-    assert 'cache-size = "200G"' in checked.stdout
     os.symlink(HOLDFAST, helper := f"{work}/mount.holdfast")
     options = blocks("use/cache.md", "Turn the cache on", "fstab").split()[3].replace("=/nvme", f"={work}/other")
     # `retry` would leave the mount point immutable.

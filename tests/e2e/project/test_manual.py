@@ -14,7 +14,7 @@ import pytest
 from cluster import HOLDFAST, run
 from support.disks.loop_devices import Loops
 from support.loopback import Site, status_when, voters
-from support.manual import CONTENT, Reader
+from support.manual import CONTENT, Reader, one_host
 from support.releases.fixtures import NEWEST_LEVEL, unpacked
 from support.s3.access import create_key, key_command
 from support.tiers import serial_devices
@@ -54,21 +54,17 @@ def test_getting_started(work):
         assert "hello" in output and "health     ok" in output
         assert "/_console/#link=" in reader.follow("start/quick-start.md", "See the files in a browser")
         reader.stop()
-        assert "/_console/#link=" in reader.follow("use/console.md", "Open it")
-        reader.stop()
     finally:
         reader.destroy()
 
 
 def test_snapshots_and_quotas(work):
-    reader = Reader(work, "data", "mnt")
-    try:
-        reader.follow("start/quick-start.md", "Start a cluster")
+    with one_host(work) as reader:
         reader.follow("use/buckets.md", "Set a quota")
         reader.follow("use/buckets.md", "Change or remove a quota")
         for heading in ["Limit users and groups", "See your own usage"]:
             reader.follow("use/buckets.md", heading, figures_vary=True)
-        assert "teams/ml" not in reader.shell("holdfast quota list --data ./data")
+        assert "teams/ml" not in reader.shell("holdfast quota list")
         for heading in ["Take a snapshot", "Get a deleted file back", "See what has changed", "Restore a directory or a bucket",
                         "Take snapshots on a schedule", "Space", "Backing up a snapshot"]:
             reader.follow("use/snapshots.md", heading)
@@ -77,22 +73,17 @@ def test_snapshots_and_quotas(work):
         assert "before-upgrade" not in names and any(name.startswith("before-restore-") for name in names)
         assert {path.name: path.read_text() for path in pathlib.Path(reader.path("project")).iterdir()} == {
             "app.conf": "port = 80\n", "notes.txt": "first draft\n"}
-    finally:
-        reader.destroy()
 
 
 def test_buckets(work):
-    reader = Reader(work, "data", "mnt")
-    try:
-        reader.follow("start/quick-start.md", "Start a cluster")
+    with one_host(work) as reader:
         for heading in ["Clone a bucket", "Rename a bucket", "Delete a bucket", "Watch a clone or a deletion"]:
             reader.follow("use/buckets.md", heading)
+        assert "/_console/#link=" in reader.follow("use/console.md", "Open it")
         reader.follow("operate/monitor.md", "Find out where a file is stored")
         assert "2+1" in reader.follow("use/buckets.md", "Create a bucket")
         reader.follow("use/buckets.md", "Change the code")
         assert {bucket["name"]: bucket["code"] for bucket in reader.status()["buckets"]} == {"home": "4+2", "scratch": "4+2"}
-    finally:
-        reader.destroy()
 
 
 def test_replacing_and_retiring_disks(six_disks):
@@ -136,7 +127,7 @@ def test_upgrading(work):
         reader = Reader(cluster.work, "data", "mnt")
         (cluster.root / "backup").mkdir()
         cluster.start()
-        reader.follow("operate/upgrade.md", "Without the package")
+        reader.follow("deploy/by-hand.md", "Upgrade one host")
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
         cluster.restart().assert_level(6)
         reader.follow("operate/upgrade.md", "Raise the format level")

@@ -1,5 +1,4 @@
 """Follows the pages whose examples are transcripts, on one host and on several."""
-import contextlib
 import json
 import os
 import re
@@ -13,7 +12,7 @@ import pytest
 
 from cluster import AWS, HOLDFAST, run, wait_for
 from support.loopback import SUBNET, Site, cli, status_when, voters
-from support.manual import CONTENT, Reader, confirming_terminal
+from support.manual import CONTENT, Reader, confirming_terminal, one_host
 from support.s3.access import client, create_key, http, outcome
 from support.transcripts import blocks, missing, replay
 
@@ -38,7 +37,7 @@ class Terminal:
 
     def __call__(self, _host, command):
         if command.startswith(("export ", "cd ")):
-            self.prelude += command + "\n"
+            self.prelude += self.reader.localize(command) + "\n"
             return ""
         with confirming_terminal() as terminal:
             script = f"exec 2>&1\n{self.prelude}{self.reader.localize(command)}"
@@ -49,22 +48,25 @@ class Terminal:
 
 
 class Hosts(Site):
-    """The machines of deploy/by-hand.md, each with a directory and a loopback address."""
+    """The machines of deploy/by-hand.md, each with a directory and a loopback address. They also stand in for packaged ones."""
 
     def __init__(self, work):
         super().__init__(work)
         self.running, self.terminals = {}, {}
 
     def __call__(self, host, command):
-        command, host = command.replace("10.0.0.", SUBNET), host or "a"
+        command, host = command.replace("10.0.0.", SUBNET).replace("/srv/shared", "./mnt"), host or "a"
         (self.work / host).mkdir(exist_ok=True)
         if not command.startswith(("holdfast up", "holdfast mount")):
-            return self.terminals.setdefault(host, Terminal(Reader(self.work / host, "data", "mnt")))(host, command)
+            return self.terminals.setdefault(host, Terminal(self.reader(host)))(host, command)
         for token in self.work.glob("a/*.token") if host != "a" else ():
             assert token.stat().st_mode & 0o077 == 0
             shutil.copy(token, self.work / host)
         self.running[host] = self.process(host, *command.split()[1:], mount=host == "x")
         return self.running[host].start(120).output + "\n"
+
+    def reader(self, host: str) -> Reader:
+        return Reader(self.work / host, "data", "mnt", **({} if host == "x" else {"HOLDFAST_DATA": str(self.work / host / "data")}))
 
     def form_cluster(self):
         output = replay("deploy/by-hand.md", "Form the cluster", self)
@@ -72,20 +74,11 @@ class Hosts(Site):
         return status_when(self.running["c"], lambda status: all(kind["hosts"] == 1 for kind in status["tolerance"].values()))
 
     def blur(self, text):
-        """Shortens paths, and hides which node leads, and the names of this machine and its Python."""
-        text = re.sub(rf"{re.escape(str(self.work))}/\w/", "/srv/", text).replace(f" {socket.gethostname()} ", " x ")
+        """Hides the disks, which node leads, and the names of this machine and its Python."""
+        text = text.replace(f"{self.work}/x/mnt", "/srv/shared").replace("./mnt", "/srv/shared").replace(f" {socket.gethostname()} ", " x ")
+        text = re.sub(r":/\S+/osd", ":osd", re.sub(r"(?m)(^data .* or )\d", r"\1N", text))
         text = re.sub(r"python[\d.]*", "python", text)
         return re.sub(r"(?<=[ (])[abc](?=[ :)])", "NODE", re.sub(r"(?<= )(leader|voter)(?= +meta)", "VOTE", text))
-
-
-@contextlib.contextmanager
-def getting_started(work):
-    reader = Reader(work, "data", "mnt")
-    try:
-        reader.follow("start/quick-start.md", "Start a cluster")
-        yield reader
-    finally:
-        reader.destroy()
 
 
 def key_in(path):
@@ -114,7 +107,7 @@ def test_the_first_screen_of_the_readme(work: str) -> None:
 
 
 def test_getting_a_deleted_file_back(work: str) -> None:
-    with getting_started(work) as reader:
+    with one_host(work) as reader:
         terminal = Terminal(reader)
         for heading in ["From a version", "From a snapshot"]:
             assert replay("use/undelete.md", heading, terminal) == "draft\n"
@@ -141,9 +134,9 @@ def test_forming_and_monitoring_several_hosts(work):
             finally:
                 build.kill()
 
-        assert "laptop" in Reader(hosts.work / "b", "data", "mnt").shell(blocks("secure/tokens.md", "Create a token", "sh"))
-        asking = blocks("operate/upgrade.md", "Several hosts without the package", "sh")
-        assert "can stop" in Reader(hosts.work / "a", "data", "mnt").shell(asking)
+        assert "laptop" in hosts.reader("b").shell(blocks("secure/tokens.md", "Create a token", "sh"))
+        asking = blocks("deploy/by-hand.md", "Upgrade several hosts", "sh")
+        assert "can stop" in hosts.reader("a").shell(asking)
 
 
 @pytest.mark.full
@@ -151,7 +144,7 @@ def test_restarting_a_mount(work):
     with Hosts(work) as hosts:
         hosts("a", "holdfast up ./data --osds 3 --listen 10.0.0.1:7400 --init")
         hosts("a", "holdfast fs create shared --data ./data && holdfast cluster token --client --data ./data > client.token")
-        replay("use/mount.md", "Start a supervised mount", hosts)
+        replay("deploy/by-hand.md", "Supervise a mount", hosts)
         x = hosts.running["x"]
         try:
             with open(x.path("open"), "wb", buffering=0) as file:
@@ -175,14 +168,14 @@ def test_remote_administration(work):
 
         def journal(host, command):
             (hosts.work / "a/log").write_text(hosts.running["a"].output + "\n")
-            return hosts(host, command.replace("journalctl -u holdfast -o cat", "cat log"))
+            return hosts(host, command.replace("journalctl -u 'holdfast*' -o cat", "cat log"))
 
         replay(page, "The audit log", journal, repeat_seconds=30)
 
 
 @pytest.mark.full
 def test_the_examples_of_the_command_line_page(work):
-    with getting_started(work) as reader:
+    with one_host(work) as reader:
         os.mkdir(reader.path("docs"))
         cli(reader, "snapshot", "create", "home", "monday")
         for heading in ["Durations", "Paths in a bucket", "Destructive commands"]:
@@ -190,10 +183,9 @@ def test_the_examples_of_the_command_line_page(work):
 
 
 def test_a_team_gets_a_limited_bucket(work):
-    with getting_started(work) as reader:
+    with one_host(work) as reader:
         Path(work, "keep.json").write_text(blocks("use/buckets.md", "Give a team a limited bucket", "json"))
-        with reader.selecting_as_on("use/buckets.md"):
-            assert "home" not in replay("use/buckets.md", "Give a team a limited bucket", Terminal(reader))
+        assert "home" not in replay("use/buckets.md", "Give a team a limited bucket", Terminal(reader))
         team = client(reader, key_in(f"{work}/design.credentials"))
         assert [outcome(call, Bucket="design") for call in (team.delete_bucket_policy, team.delete_bucket)] == ["AccessDenied"] * 2
         assert [outcome(team.put_object, Bucket=name, Key="a", Body=CONTENT) for name in ("design", "home")] == ["ok", "AccessDenied"]
@@ -204,7 +196,7 @@ def test_a_team_gets_a_limited_bucket(work):
 @pytest.mark.full
 def test_bucket_policies(work):
     page, heading = "secure/keys-and-policies.md", "Give a key one prefix"
-    with getting_started(work) as reader:
+    with one_host(work) as reader:
         terminal = Terminal(reader)
 
         def execute(host, command):
@@ -232,13 +224,13 @@ def test_bucket_policies(work):
         assert outcome(writer.delete_bucket_policy, Bucket="home") == "AccessDenied"
         set_policy(public)
         assert [http(reader, "GET", f"/home/{key}").status for key in ("public/a", "alice/hello.txt")] == [200, 403]
-        reader.enter("export AWS_SHARED_CREDENTIALS_FILE=./data/credentials\n" + blocks(page, "Public access block", "sh"))
+        reader.enter(blocks("use/s3.md", "Clients", "sh") + blocks(page, "Public access block", "sh"))
         assert http(reader, "GET", "/home/public/a").status == 403
 
 
 @pytest.mark.full
 def test_versions_locks_and_rules(work):
-    with getting_started(work) as reader:
+    with one_host(work) as reader:
         headings = ["Clients", "Keep versions", "Lock objects", "Expire objects"]
         reader.enter("".join(blocks("use/s3.md", heading, "sh") for heading in headings))
         s3 = reader.s3()

@@ -21,8 +21,8 @@ class Host(Reader):
 
     def __init__(self, rack):
         super().__init__(str(rack.work), "mnt/disk1/holdfast", "srv/files", HOLDFAST_TEST_FOLDERS_ARE_DEVICES="1")
-        self.rack, self.key = rack, rack.key
-        self.key.unlink()
+        self.rack, self.key = rack, self.settings.with_name("disk.key")
+        rack.key.unlink()
         (rack.work / "mnt").mkdir()
         for name in [*(f"mnt/disk{number}" for number in range(1, 7)), "backup"]:
             rack.disks.append(Disk(rack.work, name, "encrypt", "defaults", None))
@@ -32,8 +32,7 @@ class Host(Reader):
     def lose(self):
         """Only the disks survive."""
         self.kill()
-        for key in self.rack.work.glob("*.key"):
-            key.unlink()
+        shutil.rmtree(self.settings.parent)
         self.rack.lock()
 
     def key_warnings(self):
@@ -50,19 +49,10 @@ def host(work):
         yield host
 
 
-def flag_in(page, name):
-    """A flag that the page tells the reader to add."""
-    return re.search(rf"[Aa]dd `({name} \S+)`", (REPO / "docs" / page).read_text())[1]
-
-
 def back_up(host):
     """Starts with the hourly backups, because their directory is encrypted only while it is empty."""
-    host.stop()
     host.follow(BACK_UP, "Back up the metadata every hour")
-    flag = host.localize(flag_in(BACK_UP, "--meta-backup-dir"))
-    host.up += f" {flag}"
-    host.start()
-    hourly = Path(flag.split()[1])
+    hourly = Path(host.work, "backup/meta")
     wait_for("the hourly backup", lambda: list(hourly.glob("*.meta")))
     assert ATTRIBUTE in os.listxattr(hourly)
 
@@ -124,10 +114,10 @@ def test_no_recipe_overwrites_a_key_and_an_overwritten_one_has_a_way_out(host):
     recipes = {line for page in pages for line in re.findall(r"^.*openssl rand -hex 32 *> *\S+\.key.*$", page, re.M)}
     key = host.key.read_text()
     for recipe in recipes:
-        assert run("bash", "-c", re.sub(r"\S+\.key", "disk.key", recipe), cwd=host.work, check=False).returncode == 1, recipe
+        assert run("bash", "-c", re.sub(r"\S+\.key", "disk.key", recipe), cwd=host.key.parent, check=False).returncode == 1, recipe
     assert recipes and host.key.read_text() == key
 
-    host.enter("openssl rand -hex 32 > disk.key")
+    host.enter("openssl rand -hex 32 > /etc/holdfast/disk.key")
     assert "do not reboot" in wait_for("the warning", host.key_warnings)[0]
     host.stop()
     host.follow(ENCRYPT, "The key file was overwritten")

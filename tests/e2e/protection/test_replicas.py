@@ -50,8 +50,9 @@ def points(node, bucket="copy"):
 
 
 def follow_manual(site: Site, nodes: dict, prompts: list[tuple[str, str, list[str]]]) -> None:
-    for host, command, shown in prompts:
-        command = command.replace("10.0.0.1", address("a")).replace("10.1.0.1", address("b")).replace("holdfast", HOLDFAST, 1)
+    """Both sites have one working directory, so no token needs copying."""
+    for host, command, shown in (prompt for prompt in prompts if not prompt[1].startswith("scp ")):
+        command = command.replace("10.0.0.1", address("a")).replace("10.0.0.2", address("b")).replace("holdfast", HOLDFAST, 1)
         output = run("bash", "-ec", command, cwd=site.work, input="", env={**os.environ, "HOLDFAST_DATA": nodes[host].data}).stdout
         assert not missing(shown, output), (command, output)
 

@@ -18,7 +18,7 @@ from cluster import HOLDFAST, run, wait_for
 from support import backends
 from support.commands import refusal
 from support.loopback import cli
-from support.manual import Reader
+from support.manual import one_host
 from support.releases.fixtures import unpacked
 from support.s3.access import Authority, assume_role, client, create_key, gateway, http, identity, outcome, policy_key, post_form
 from support.s3.calls import set_rules
@@ -345,13 +345,10 @@ def test_the_manual_and_its_receiver(work, receiver):
             return getattr(error, "code", None)
 
     page, printed = "use/events.md", Path(work, "printed")
-    reader = Reader(work, "data", "mnt")
-    with contextlib.ExitStack() as stack:
-        stack.callback(reader.destroy)
+    with one_host(work) as reader, contextlib.ExitStack() as stack:
         port = str(stack.enter_context(reserve_port()).getsockname()[1])
         program = [sys.executable, "-c", blocks(page, "Write a receiver", "python").replace("8080", port)]
         stack.callback(stack.enter_context(subprocess.Popen(program, cwd=work, stdout=stack.enter_context(printed.open("w")))).kill)
-        reader.enter("mkdir mnt\nholdfast up ./data --osds 1 --mount ./mnt --s3 127.0.0.1:9000")
         reader.env |= {name: value for name, value in reader.s3_env.items() if name.startswith("AWS_")}
         wait_for("the receiver", lambda: post({}, None))
 

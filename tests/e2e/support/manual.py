@@ -5,13 +5,15 @@ import pathlib
 import re
 import shutil
 import socket
+from collections.abc import Iterator
 
-from cluster import AWS, HOLDFAST, REPO, Cluster, run, wait_for
-from support.transcripts import TIME, blocks, missing
+from cluster import AWS, HOLDFAST, Cluster, run, wait_for
+from support.transcripts import TIME, blocks, missing, steps
 
 CONTENT = bytes(range(256)) * 4096
 # The lines that start or stop Holdfast. A reader keeps the process itself, in place of the service.
-CONTROL = r"^((?:target/release/)?holdfast up .*|holdfast init .*|systemctl (?:stop|start|enable --now) holdfast)$"
+CONTROL = (r"^((?:target/release/)?holdfast up .*|holdfast init .*"
+           r"|systemctl (?:stop|start|try-restart|enable --now) holdfast(?: holdfast-node)?)$")
 CONFIGURED = "holdfast up --config /etc/holdfast/node.toml"
 
 
@@ -36,12 +38,16 @@ class Reader(Cluster):
         self.env = {name: value for name, value in self.env.items() if not name.startswith("AWS_")} | {"AWS_EC2_METADATA_DISABLED": "true"}
         self.mnt = f"{work}/{mount}"
         self.up = None
+        # It has only the settings that a page has added. Those of `holdfast init` are in `up`.
+        self.settings = pathlib.Path(work, "etc/holdfast/node.toml")
 
     def command(self):
-        return ["env", "-C", self.work, "bash", "-c", f"exec {self.up}"]
+        config = f" --config {self.settings}" if self.settings.exists() else ""
+        return ["env", "-C", self.work, "bash", "-c", f"exec {self.up}{config}"]
 
     def localize(self, text):
-        text = re.sub(r" /(mnt/|srv/|backup\b|dev/sd)", rf" {self.work}/\1", text).replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0")
+        text = re.sub(r'(?<=[ "=])/(mnt/|srv/|backup\b|dev/sd|etc/holdfast)', rf"{self.work}/\1", text)
+        text = text.replace("--s3 127.0.0.1:9000", "--s3 127.0.0.1:0").replace("install -o holdfast ", "install ")
         text = text.replace("--console 127.0.0.1:9001", "--console 127.0.0.1:0")
         assert "/dev/sd" not in text.replace(f"{self.work}/dev/", ""), "an example would format a real disk"
         return text.replace("http://127.0.0.1:9000", str(self.endpoint))
@@ -60,15 +66,16 @@ class Reader(Cluster):
 
     def control(self, line):
         if line.startswith("holdfast init "):
-            os.makedirs(self.mnt, exist_ok=True)
+            for directory in (self.mnt, self.settings.parent):
+                os.makedirs(directory, exist_ok=True)
             self.up = line.replace("init", "up", 1)
             return ""
+        if line.startswith(("systemctl stop ", "systemctl try-restart ")) and self.process and self.process.poll() is None:
+            self.stop()
         if line.startswith("systemctl stop "):
-            if self.process and self.process.poll() is None:
-                self.stop()
             return ""
 
-        command = self.up if line.startswith("systemctl ") else line.replace(CONFIGURED, self.up or "")
+        command = self.up if line.startswith("systemctl ") else line.replace(self.localize(CONFIGURED), self.up or "")
         with confirming_terminal() as terminal:
             self.up = f"{command} < {os.ttyname(terminal)}"
             output = self.start().output + "\n"
@@ -85,13 +92,14 @@ class Reader(Cluster):
 
     @contextlib.contextmanager
     def selecting_as_on(self, page):
-        """Sets HOLDFAST_DATA if the page says to."""
-        if "HOLDFAST_DATA" in (REPO / "docs" / page).read_text():
-            self.env["HOLDFAST_DATA"] = self.data
+        """HOLDFAST_DATA stands in for the settings of the service, which the other pages assume."""
+        before = self.env
+        if page != "deploy/by-hand.md":
+            self.env = before | {"HOLDFAST_DATA": self.data}
         try:
             yield
         finally:
-            self.env.pop("HOLDFAST_DATA", None)
+            self.env = before
 
     def expect(self, page, heading, output, figures_vary=False):
         if figures_vary:
@@ -111,3 +119,15 @@ class Reader(Cluster):
 
     def kept_file(self):
         return pathlib.Path(self.path("kept"))
+
+
+@contextlib.contextmanager
+def one_host(work: str) -> Iterator[Reader]:
+    """The cluster of deploy/one-host.md, without systemd. tests/e2e/systemd has the real one."""
+    reader = Reader(work, "mnt/disk1/holdfast", "srv/files", HOLDFAST_DATA=f"{work}/mnt/disk1/holdfast")
+    init, enable, _ = (command for _, command, _ in steps("deploy/one-host.md", "Set up the service"))
+    try:
+        reader.enter(f"mkdir -p /mnt/disk{{1..6}}\n{init}\n{enable}")
+        yield reader
+    finally:
+        reader.destroy()

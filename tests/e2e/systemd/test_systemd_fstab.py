@@ -41,7 +41,7 @@ def test_a_client_boots_while_its_node_is_down(site):
 def test_a_second_bucket_waits_for_late_disks_and_follows_its_service(site):
     a = deployments.one_host(site)
     a("holdfast bucket create scratch")
-    add_line(a, LOCAL.replace("/var/lib/holdfast", "/mnt/disk1/holdfast"))
+    add_line(a, LOCAL)
     a("systemctl daemon-reload; systemctl start srv-scratch.mount")
 
     a.reboot(missing=SIX_DISKS).wait_for_a_retry("holdfast")

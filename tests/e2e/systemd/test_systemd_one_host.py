@@ -57,7 +57,6 @@ def test_an_ordinary_user_syncs_a_mount(a):
 
 def test_the_backups_of_the_manual(a):
     a.follow(BACK_UP, "Back up the metadata every hour")
-    a("""echo 'meta-backup-dir = "/backup/meta"' >> /etc/holdfast/node.toml; systemctl restart holdfast""")
     a.wait("ls /backup/meta/*.meta")
 
     a("holdfast key create app > app.credentials")

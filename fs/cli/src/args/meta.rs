@@ -95,7 +95,7 @@ pub enum AdminMeta {
 
 #[derive(Args)]
 #[command(
-    after_help = "Examples:\n  holdfast dump ./data/osd.0\n  holdfast dump /backup/holdfast.meta\n  holdfast dump ./data --json | jq 'select(.error)'\n  holdfast dump ./data --prefix 20    # all inodes; see docs/dev/formats/metadata.md"
+    after_help = "Examples:\n  holdfast dump ./data/osd.0\n  holdfast dump /backup/holdfast.meta\n  holdfast dump ./data --json | jq 'select(.error)'\n  holdfast dump ./data --prefix 20    # all inodes; see docs/recover/the-metadata.md"
 )]
 pub struct Dump {
     /// A data directory, OSD directory, block device, meta directory or metadata backup

@@ -120,7 +120,7 @@ pub struct BackupFlags {
     /// The interval between those backups. It grows to four times the duration of a slow backup [default: 1h]
     #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
     meta_backup_every: Option<Period>,
-    /// How long each is kept and holds its data, even on a full cluster [default: 7d, but the data is given up when space is short]
+    /// How long each is kept and holds its data, even on a full cluster [default: 7d, but the hold ends early when space is short]
     #[arg(long, value_name = "DURATION", value_parser = interval, requires = "meta_backup_dir")]
     meta_backup_keep: Option<Period>,
     /// Keep only one backup per day after the first day

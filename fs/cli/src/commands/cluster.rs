@@ -111,7 +111,7 @@ async fn list_nodes(mut client: Client, json: bool) -> anyhow::Result<()> {
         return crate::table::print_json(&status.nodes);
     }
     if status.nodes.is_empty() {
-        println!("this cluster is a single process; restart it with --listen ADDRESS:PORT to let nodes join");
+        println!("this cluster is a standalone process; restart it with --listen ADDRESS:PORT to let nodes join");
     }
     print!("{}", super::status::node_table(&status).trim_start());
     Ok(())

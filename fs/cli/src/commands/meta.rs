@@ -86,7 +86,7 @@ async fn backup(file: &Path, keep: Option<Period>, removal: Removal, cluster: Ta
     if let Some(data) = cluster.dir()
         && backups::copy_cluster_file(&data_directory(data), file)?
     {
-        println!("{}: the cluster map, which lists the devices; keep it with the backup", cluster_file(file).display());
+        println!("{}: the cluster file, which lists the devices; keep it with the backup", cluster_file(file).display());
     }
     Ok(())
 }

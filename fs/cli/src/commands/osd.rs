@@ -170,7 +170,7 @@ fn losses(change: Change, dir: Option<&Path>, status: &Status) -> anyhow::Result
         let fate = match (change, dir) {
             (Change::Remove(_), _) => "leaves the cluster for good",
             (_, None) => "is erased and rebuilt from the other OSDs",
-            (_, Some(_)) => "is given up and rebuilt from the other OSDs in the new place",
+            (_, Some(_)) => "is discarded and rebuilt from the other OSDs in the new place",
         };
         lines.push(format!("{name} ({state}, in {path}) {fate}, unless the cluster refuses that as unsafe"));
     }

@@ -17,6 +17,6 @@ async fn measure(_: MeasureBandwidth, process: &Process) -> Result<Bandwidth> {
         return Err("the data is in an S3 store, and does not go to the nodes".into());
     }
 
-    let client = backend.cluster.clone().ok_or("a single process has no link")?;
+    let client = backend.cluster.clone().ok_or("a standalone process has no link")?;
     Ok(client.remote_osds().measure_bandwidth().await?)
 }

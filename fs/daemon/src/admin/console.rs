@@ -192,7 +192,7 @@ async fn authenticate(control: &Cluster, bearer: &str, address: IpAddr, needs_le
     }
 
     let Some(member) = control.node.mode.member() else {
-        return Err(refuse("a single process has no admin tokens; run `holdfast console` on its host for a sign-in link"));
+        return Err(refuse("a standalone process has no admin tokens; run `holdfast console` on its host for a sign-in link"));
     };
     let token = match bearer.starts_with(tokens::PREFIX) {
         true => tokens::open(control, bearer).ok_or_else(|| refuse("the session has ended; sign in again"))?,

@@ -156,7 +156,7 @@ pub fn upgrade_stopped(data: &Path) -> anyhow::Result<FormatLevel> {
         for (id, device) in layout.osds.iter().filter(|_| layout.is_on_devices()) {
             // The read-back decides whether a failed copy stops the upgrade.
             if let Err(e) = layout.write_copy(&disk, device) {
-                tracing::warn!("cannot write the cluster map to {id}: {e:#}");
+                tracing::warn!("cannot write the cluster file to {id}: {e:#}");
             }
         }
         Ok(layout.clone())

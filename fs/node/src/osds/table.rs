@@ -278,7 +278,7 @@ impl OsdTable {
             }
         }
         if let Err(e) = self.remember(metadata) {
-            trouble.push(format!("writing the cluster map: {e:#}"));
+            trouble.push(format!("writing the cluster file: {e:#}"));
         }
         trouble
     }

@@ -246,7 +246,7 @@ fn sum_line(behind: &[u8]) -> String {
 /// The bytes of a cluster file.
 pub fn encode(file: &ClusterFile) -> anyhow::Result<Vec<u8>> {
     let text = serde_json::to_vec_pretty(file)?;
-    let fields = text.strip_prefix(b"{\n").context("a cluster map has no fields")?;
+    let fields = text.strip_prefix(b"{\n").context("a cluster file has no fields")?;
     Ok([sum_line(fields).as_bytes(), fields].concat())
 }
 

@@ -14,9 +14,10 @@ needs_mc = pytest.mark.skipif(not shutil.which("mc", path=PATH), reason="mc is n
 
 
 def shell(work, script, **aliases):
-    """Each alias is a server with its root key."""
+    """Each alias is a server with its root key. `holdfast` administers the one named `new`."""
     hosts = {f"MC_HOST_{name}": server.endpoint.replace("//", f"//{':'.join(server.keys)}@") for name, server in aliases.items()}
     environment = {"PATH": PATH, "HOME": work, "MC_UPDATE": "off", **hosts}
+    environment |= {"HOLDFAST_DATA": aliases["new"].data} if "new" in aliases else {}
     return run("bash", "-eo", "pipefail", "-c", script, cwd=work, env=environment, timeout=300)
 
 

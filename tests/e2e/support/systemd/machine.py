@@ -7,23 +7,29 @@ import contextlib
 import json
 import os
 import shlex
+import shutil
+import sys
+import tempfile
 from pathlib import Path
+
+import pytest
 
 from cluster import run, wait_for
 from support.manual import confirming_terminal
 from support.multihost import PATIENCE
 from support.sizes import MIB
 from support.systemd import packages, system_disk
-from support.transcripts import blocks
+from support.transcripts import blocks, missing
 
 BOOT = Path(__file__).with_name("boot.sh")
 # These act on the whole kernel. Without sys_boot, systemd exits at the end of a shutdown.
 CAPABILITIES = "-sys_boot,-sys_module,-sys_time,-sys_rawio,-syslog,-wake_alarm,-audit_control,-audit_read,-mac_admin,-mac_override"
 ENVIRONMENT = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root", "LANG": "C.UTF-8",
-               "AWS_EC2_METADATA_DISABLED": "true"}
+               "AWS_EC2_METADATA_DISABLED": "true", "MC_UPDATE": "off"}
 
 DISK_MIB = 512
 MKFS = {"ext4": "mkfs.ext4 -q -m 0 -b 4096 -N 8192", "xfs": "mkfs.xfs -q"}
+MKFS["encrypting"] = MKFS["ext4"] + " -O encrypt"
 
 
 class Machine:
@@ -121,12 +127,19 @@ class Machine:
             return wait_for(script, lambda: (result := self.execute(script)).returncode == 0 and [result.stdout], seconds)[0]
         return self(script)
 
-    def follow(self, page, heading):
-        """Runs the `sh` blocks of a section of the manual, unchanged."""
-        assert (script := blocks(page, heading, "sh")), f"{page} has no commands under {heading}"
-        output = self(script, terminal=True)
-        print(f"{self.name}$ {script}{output}", end="")
+    def follow(self, page, *headings, after=""):
+        """Runs the `sh` blocks of sections of the manual, unchanged, in one shell. `after` is what the reader has typed there before."""
+        scripts = [blocks(page, heading, "sh") for heading in headings]
+        assert all(scripts), f"{page} has no commands under one of {headings}"
+        output = self(after + "".join(scripts), terminal=True)
+        print(f"{self.name}$ {''.join(scripts)}{output}", end="")
         return output
+
+    def compare(self, page: str, *headings: str) -> None:
+        """Follows each section, and finds the lines of its `text` block in the output."""
+        for heading in headings:
+            output = self.follow(page, heading)
+            assert missing(blocks(page, heading, "text").splitlines(), output) == [], output
 
     @contextlib.contextmanager
     def running(self, command):
@@ -146,6 +159,16 @@ class Machine:
     def offer(self, package):
         """Puts a package into root's home, in place of any other."""
         self(f"rm -f holdfast_*.deb; ln -s /media/{package.relative_to(packages.KEPT)} .")
+
+    def provide(self, name: str, environment: str = "") -> None:
+        """Installs a single-file program from the tests' virtual environment, or from one of its conda environments."""
+        source = Path(sys.prefix, environment, "bin", name)
+        if not source.exists():
+            pytest.skip(f"needs {name} from scripts/deps.sh")
+
+        with tempfile.TemporaryDirectory(dir=packages.KEPT) as shared:
+            shutil.copy(source, shared)
+            self(f"install /media/{Path(shared).name}/{name} /usr/local/bin")
 
     def install(self, package):
         self.offer(package)

@@ -11,7 +11,7 @@ from support.disks.loop_devices import Loops
 from support.multihost import Lab
 from support.systemd import packages
 from support.systemd.machine import Machine
-from support.transcripts import replay
+from support.transcripts import blocks, replay
 
 DEBIAN_ROOT = Path(os.environ.get("HOLDFAST_DEBIAN_ROOT", f"{sys.prefix}/debian-root"))
 # The tests of a module share their machines, and run in order.
@@ -60,13 +60,28 @@ class Site:
     def each(self, names):
         return [self.machines[name] for name in names]
 
-    def replay(self, page, heading, repeat_seconds=0):
-        """Runs the `console` blocks of a section of the manual, each command on the machine that its prompt names."""
-        def execute(name, command):
-            output = self[name].wait(command) if repeat_seconds and command == "holdfast status" else self[name](command, terminal=True)
-            return output.replace("Type yes: ", "Type yes: yes\n")
+    def replay(self, page, heading, repeat_seconds=0, blur=str, prepare=str):
+        """Runs the `console` blocks of a section of the manual, each command on the machine that its prompt names, or else on `a`.
 
-        return replay(page, heading, execute, repeat_seconds)
+        `prepare` sees each command first, to do what the text between the blocks asks for.
+        """
+        exports = []
+
+        def execute(name, command):
+            machine = self[name or "a"]
+            prepare(command)
+            if command.startswith("export "):
+                exports.append(command)
+            if repeat_seconds and command == "holdfast status":
+                return machine.wait(command)
+
+            result = machine.execute("\n".join([*exports, command]), terminal=True)
+            # A page shows the message of a command that it expects to be denied.
+            assert result.returncode == 0 or "denied" in result.stdout.lower() and "denied" in shown, f"{name}$ {command}\n{result.stdout}"
+            return result.stdout.replace("Type yes: ", "Type yes: yes\n")
+
+        shown = blocks(page, heading, "console").lower()
+        return replay(page, heading, execute, repeat_seconds, blur)
 
     def journal_sizes(self):
         return {log: log.stat().st_size for host in self.lab.hosts for log in host.logs}

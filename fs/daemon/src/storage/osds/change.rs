@@ -67,7 +67,7 @@ impl OsdManager {
         self.unlock_directory(dir.as_deref().or(state.path.parent()).unwrap_or(&state.path)).await?;
         answers::refuse_hung(dir.as_deref().unwrap_or(&state.path)).await?;
         let layout = set.layout();
-        let place = layout.place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
+        let place = layout.place(id).with_context(|| format!("{id} is not in the cluster file"))?.clone();
         let (home, path) = match &dir {
             // The same asked again, of a change that a start has ended.
             Some(dir) if state.failure().is_none() && dir.join(format!("osd.{}", id.0)) == state.path => {

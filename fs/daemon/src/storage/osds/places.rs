@@ -97,7 +97,7 @@ impl OsdManager {
         let Ok(_one) = self.osds.change.try_lock() else { return };
         let manager = self.clone();
         if let Ok(Err(e)) = tokio::task::spawn_blocking(move || manager.osds.remember(reached)).await {
-            worker.warn(format!("the cluster map was not written: {e:#}"));
+            worker.warn(format!("the cluster file was not written: {e:#}"));
         }
     }
 }

@@ -113,7 +113,7 @@ impl OsdManager {
             false => answers::refuse_hung(&state.path).await?,
         }
         let layout = set.layout();
-        let place = layout.place(id).context("it is not in the cluster map")?;
+        let place = layout.place(id).context("it is not in the cluster file")?;
         let opened = self.open_there(&layout, place, &state.path).await?;
         self.bring_back(state, opened).await
     }
@@ -123,7 +123,7 @@ impl OsdManager {
         self.authority.fence(&opened).await?;
         let (set, id) = (&self.osds, state.id);
         let layout = set.layout();
-        let place = layout.place(id).context("it is not in the cluster map")?;
+        let place = layout.place(id).context("it is not in the cluster file")?;
         if place.device.is_none() {
             set.locks.take(&layout.dirs[place.dir])?;
         }

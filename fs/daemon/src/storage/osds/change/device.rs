@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 impl OsdManager {
     pub(super) async fn replace_device(&self, id: OsdId, device: Option<PathBuf>, format: bool) -> anyhow::Result<String> {
         let (set, state) = (&self.osds, self.osds.known(id)?);
-        let place = set.layout().place(id).with_context(|| format!("{id} is not in the cluster map"))?.clone();
+        let place = set.layout().place(id).with_context(|| format!("{id} is not in the cluster file"))?.clone();
         ensure!(
             device.is_some() || state.failure().is_some() && is_block_device(&state.path),
             "pass the device to replace {id} with; nothing was changed"

@@ -91,7 +91,7 @@ impl OsdManager {
         let disk = self.osds.disk.clone();
         let file = answers::in_time(&state.path, move || layout::read_at(&*disk, &cluster_file)).await??;
         let layout = self.osds.layout();
-        let place = layout.place(state.id).context("it is not in the cluster map")?;
+        let place = layout.place(state.id).context("it is not in the cluster file")?;
         // This process writes to a directory as soon as it is mounted, but to a device only once its OSD serves.
         let epoch = if place.device.is_some() { epoch } else { layout.epoch };
         ensure!(file.is_none_or(|file| file.epoch <= epoch), "it knows of changes that the other disks have missed");
