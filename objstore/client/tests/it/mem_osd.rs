@@ -234,6 +234,7 @@ impl ShardService for MemOsd {
     fn space(&self) -> OsdSpace {
         let s = self.state.lock();
         OsdSpace {
+            saved: 0,
             total: s.total,
             live: s.total - s.free,
             used: s.total - s.free,
