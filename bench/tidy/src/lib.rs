@@ -17,6 +17,8 @@ mod fuzzed;
 #[cfg(test)]
 mod layers;
 #[cfg(test)]
+mod replies;
+#[cfg(test)]
 mod sources;
 #[cfg(test)]
 mod workers;

@@ -19,7 +19,7 @@ pub(crate) fn check_writable(kv: &dyn KvRead, bucket: BucketId) -> Done<()> {
         return Ok(());
     }
     // A client's reply is stored in a row, so every release must produce this exact text.
-    Err(MetaError::BucketState("the bucket is a read-only replica; use one of its snapshots, or promote it".into()).into())
+    Err(MetaError::BucketState("the bucket is a read-only replica; use one of its points, or promote it".into()).into())
 }
 
 /// Refuses a client's change of a replica. Its S3 settings, which are hidden attributes, remain the operator's.

@@ -298,7 +298,7 @@ impl Receiver {
     fn share(&mut self, tx: &mut Tx, file: FileId, chunk: u32, source: InodeId) -> Done<()> {
         let pieces = of_inode(tx.before(), source, |kv, source, numbers| match dir::inode(kv, source)? {
             inode if numbers.is_in_snapshot() && inode.bucket == self.files.bucket => Ok(map_in(kv, source, &inode, chunk)?),
-            _ => invalid("a replica shares data only with its own snapshots"),
+            _ => invalid("a replica shares data only with its own points"),
         })?;
         let (ino, inode) = self.known(tx, file)?;
         if map_in(tx, ino, &inode, chunk)? == pieces {

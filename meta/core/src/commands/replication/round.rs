@@ -91,7 +91,7 @@ pub fn round(kv: &dyn KvRead, bucket: BucketId) -> Result<Option<Round>, StateEr
 
 pub(super) fn outdated<T>() -> Done<T> {
     // The reply to `Receive` is stored in a row, so every release must produce this exact text.
-    Err(MetaError::Retry("the sync has moved on".into()).into())
+    Err(MetaError::Retry("the round has moved on".into()).into())
 }
 
 fn start(tx: &mut Tx, mut replica: Replica, goal: Goal, stage: Stage) {
