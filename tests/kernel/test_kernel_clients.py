@@ -43,6 +43,22 @@ on_node bucket create shared --data data
 on_node token create a --client --bucket shared --data data > /etc/holdfast/mounts/client.token
 on_node mount 10.0.0.2/shared /other --token-file /etc/holdfast/mounts/client.token --memory 128M --background
 """
+AUTOMOUNT = """
+systemctl stop holdfast-mount@files
+trap 'ip link set to-n up; systemctl start holdfast-mount@files' EXIT
+ip link set to-n down
+systemctl daemon-reload
+systemctl start srv-shared.automount
+
+sh -c 'echo stored > /srv/shared/automounted' &
+until journalctl --unit srv-shared.mount | grep 'trying again in'; do kill -0 $!; sleep 3; done
+ip link set to-n up
+wait $!
+grep stored /other/automounted
+
+systemctl stop srv-shared.automount srv-shared.mount
+[ -z "$(ls -A /srv/shared)" ]
+"""
 TYPE_PASSWORD = f'smbpasswd() {{ printf "%s\\n" {PASSWORD} {PASSWORD} | command smbpasswd -s "$@"; }}\n'
 
 
@@ -107,6 +123,14 @@ def check(a, *arguments):
     if status:
         pytest.fail(text + a.execute("journalctl --lines 80; tail node.log")[1], pytrace=False)
     return text.rstrip().rpartition("\n")[2]
+
+
+def test_an_automount_makes_its_first_user_wait_for_the_node(a):
+    """The machines of the suite `systemd` share the host's kernel, which may lack autofs."""
+    line = blocks("use/mount.md", "mount(8) and fstab", "fstab").splitlines()[1]
+    line = line.replace("a,b,c", "10.0.0.2").replace("client.token", "mounts/client.token,memory=128M,x-systemd.automount")
+    a.append("/etc/fstab", f"{line}\n")
+    a(AUTOMOUNT)
 
 
 def test_clients_write_and_rename(a, server):

@@ -86,7 +86,8 @@ def test_planned_restarts_on_old_kernels(mounts):
 
 def test_fresh_seeds_of_the_search_on_old_kernels(machine):
     # QEMU's default processor lacks AES instructions. TLS is then so slow that an append of 24 MiB looks like a hang.
-    require(machine.boot("search", f"seed={first_seed()} seconds=300", cpu="Westmere"), "search")
+    seconds = os.environ.get("HOLDFAST_KERNEL_SECONDS", 300)
+    require(machine.boot("search", f"seed={first_seed()} seconds={seconds}", cpu="Westmere"), "search")
 
 
 def test_a_disk_key_and_luks_on_old_kernels(machine):
