@@ -10,7 +10,6 @@ mod forgotten;
 mod fsync;
 mod order;
 mod pipeline;
-mod survival;
 mod sync;
 mod user_sync;
 
@@ -36,7 +35,7 @@ pub(crate) struct Commits {
     losses: Arc<Losses>,
     kernel: Arc<Kernel>,
     delegations: Arc<Delegations>,
-    writer: Arc<Writer>,
+    pub writer: Arc<Writer>,
     lingering: Semaphore,
     /// The progress at which `sync_all` gave up. Later steps of the stop do not wait for the same outage again.
     gave_up_at: Mutex<Option<u64>>,

@@ -33,6 +33,7 @@ mod seek;
 pub(crate) mod shared;
 mod shorten;
 mod strides;
+mod survival;
 mod throttle;
 mod through;
 mod waits;

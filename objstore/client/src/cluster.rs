@@ -278,6 +278,15 @@ impl Objects for Cluster {
         }
     }
 
+    fn await_readable(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
+        // Only OSDs of other hosts can leave without this process.
+        if self.external().is_none() && self.is_networked() {
+            Box::pin(self.await_readable_remote(stripes))
+        } else {
+            Box::pin(async { Ok(()) })
+        }
+    }
+
     fn expects_return(&self) -> bool {
         match self.external() {
             Some(_) => true,

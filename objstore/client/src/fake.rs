@@ -318,6 +318,10 @@ impl Objects for Fake {
         })
     }
 
+    fn await_readable(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.flush(stripes).await.map(drop) })
+    }
+
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<Bytes>>> {
         Box::pin(async move {
             assert!(range.start <= range.end && range.end <= stripe.len, "{range:?} lies in the stripe's {} bytes", stripe.len);

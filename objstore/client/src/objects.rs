@@ -98,6 +98,10 @@ pub trait Objects: Send + Sync + 'static {
         self.flush(stripes)
     }
 
+    /// Waits until the OSDs confirm enough shards to read each of these flushed stripes, or show that one is lost.
+    /// A flush may replace a stripe's shards. This call never does, so the caller can still publish the records that it has.
+    fn await_readable(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>>;
+
     /// Whether `Unavailable` may end by itself: the data is in a store, or an OSD is away and the cluster expects it back.
     fn expects_return(&self) -> bool {
         false

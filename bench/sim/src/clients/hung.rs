@@ -77,6 +77,12 @@ impl Objects for Hung {
             self.tap.around(Point::Flush, self.inner.flush_without_limit(stripes)).await
         })
     }
+    fn await_readable(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.awake().await;
+            self.inner.await_readable(stripes).await
+        })
+    }
     fn expects_return(&self) -> bool {
         self.inner.expects_return()
     }

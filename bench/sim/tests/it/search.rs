@@ -169,7 +169,9 @@ fn every_hindrance_delays_only_the_calls_that_touch_its_changes() {
 }
 
 fn linger(settings: &str, kinds: std::ops::Range<u64>) -> Plan {
-    let steps = String::from_iter(kinds.map(|n| format!("linger meanwhile={n} mount={} kib=70 direct={} seed={n}\n", n % 3, n / 2 % 2)));
+    let steps = String::from_iter(
+        kinds.map(|n| format!("linger meanwhile={n} mount={} kib=70 direct={} walk={} seed={n}\n", n % 3, n / 2 % 2, n % 4)),
+    );
     format!("settings seed=1 hosts=3 pace=10 checkpoint_kib=256 day=20 lease=5 {settings}\n{steps}").parse().unwrap()
 }
 
@@ -181,6 +183,7 @@ fn a_mount_lingers_beside_snapshots_a_drain_a_reader_a_failover_and_a_full_clust
     let events = Vec::from_iter(coverage.of(Kind::Event).filter(|(event, _)| event.starts_with("pauses with")));
     assert!(events.len() == 7 && events.iter().all(|(_, count)| *count == 1), "{events:?}");
     assert_eq!((coverage.count(Kind::Mark, "meta.resumed"), coverage.count(Kind::Event, "osds removed")), (3, 1));
+    assert!(coverage.count(Kind::Mark, "meta.revoked_for_guess") > 0);
 }
 
 #[test]

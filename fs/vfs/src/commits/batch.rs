@@ -205,9 +205,8 @@ impl Commits {
         let first_replacement = steps.iter().position(|step| step.change.replacement().is_some()).unwrap_or(steps.len());
         let mut spare = steps[first_replacement..].to_vec();
 
-        self.confirm_after_pause(s, &steps).await?;
         self.tables.metrics().vfs_batches.inc();
-        let Reply::Batch(outcomes) = s.submit(Command::Batch(steps)).await? else {
+        let Reply::Batch(outcomes) = self.writer.submit_flushed(s, Command::Batch(steps), s.resumptions()).await? else {
             return Err(MetaError::Failed("unexpected reply to a batch".into()));
         };
 

@@ -55,7 +55,7 @@ impl Writer {
         s.standstill.note(self.tables.metrics().vfs_stripes_written.get());
     }
 
-    async fn keep_noting_wait(&self, s: &Session) -> Infallible {
+    pub(super) async fn keep_noting_wait(&self, s: &Session) -> Infallible {
         loop {
             tokio::time::sleep(NOTE_EVERY).await;
             self.note_wait_for_osds(s);

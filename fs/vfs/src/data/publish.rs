@@ -236,7 +236,7 @@ impl Writer {
     }
 
     pub(crate) async fn publish_one(&self, s: &Session, inode: &Inode, mut snap: Snapshot) -> Result<()> {
-        let all = std::mem::take(&mut snap.stripes);
+        let (all, resumptions) = (std::mem::take(&mut snap.stripes), s.resumptions());
         let stripes = match snap.stable.take() {
             Some(stable) => stable,
             None => s.telling(inode.ino, self.stabilise(s, all.clone())).await.0,
@@ -269,7 +269,7 @@ impl Writer {
             let publish = snap.to_publish(inode.ino, stripes.clone());
             let command = if is_share { Command::Write(WriteMode::Claimed, publish) } else { Command::Publish(publish) };
             self.tables.metrics().vfs_publishes.inc();
-            match s.submit(command).await {
+            match self.submit_flushed(s, command, resumptions).await {
                 Ok(Reply::Attr(attr)) => {
                     self.tables.metrics().vfs_extents_published.inc_by(snap.extents.len() as u64);
                     self.published(s, inode, &attr, &stripes, snap.attr_changes, snap.clear_suid);

@@ -42,6 +42,7 @@ impl Writer {
             let put = Put { chunk, claim: Claim::New, carries_flush: part.len() == data.len() };
             written.stripes.extend(self.put_stripes(&s, inode, vec![part], put).await?);
         }
+        let resumptions = s.resumptions();
         let (stripes, lost) = self.stabilise(&s, written.stripes.clone()).await;
         if lost {
             return Err(Error::Io);
@@ -73,7 +74,7 @@ impl Writer {
             self.tables.metrics().vfs_publishes.inc();
             written.named();
 
-            let answer = s.submit(command).await;
+            let answer = self.submit_flushed(&s, command, resumptions).await;
             if answer.as_ref().is_err_and(refused) {
                 written.stripes = stripes.clone();
             }

@@ -10,7 +10,6 @@ use futures::{StreamExt, stream};
 use holdfast_objstore_base::{BoxFuture, failpoint};
 use holdfast_objstore_proto::{InodeId, StripeMeta};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -27,7 +26,7 @@ impl Recalls {
         revoked: &[(InodeId, u64)],
         unsent: Vec<Arc<StripeMeta>>,
     ) -> BoxFuture<'static, bool> {
-        s.last_entry_at_resume.store(s.queue.last(), Ordering::Release);
+        s.note_resumption();
 
         let mut dropped = Vec::new();
         for &(ino, stamp) in revoked {
@@ -39,9 +38,9 @@ impl Recalls {
             }
         }
 
-        let (kernel, delegations, s) = (self.kernel.clone(), self.delegations.clone(), s.clone());
+        let (kernel, delegations, pinning, s) = (self.kernel.clone(), self.delegations.clone(), s.clone(), s.clone());
         let open = dropped.iter().filter(|inode| inode.state.lock().needs_pin()).cloned().collect();
-        self.tables.runtime.spawn(async move { delegations.pin_all(&s, open).await });
+        self.tables.runtime.spawn(async move { delegations.pin_all(&pinning, open).await });
         let drops = self.tables.runtime.spawn(async move {
             let kernel = &kernel;
             stream::iter(dropped).for_each_concurrent(DROPS_AT_ONCE, |inode| async move { kernel.drop_revoked(&inode).await }).await;
@@ -49,7 +48,7 @@ impl Recalls {
 
         Box::pin(async move {
             let _ = timeout(KERNEL_WAIT, drops).await;
-            self.commits.have_survived(unsent).await
+            self.commits.writer.have_survived(&s, unsent).await
         })
     }
 

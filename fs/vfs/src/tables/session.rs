@@ -36,7 +36,8 @@ pub struct Session {
     /// Counts this mount's sessions.
     pub generation: u64,
     /// The queue's newest entry when the session last resumed after lingering.
-    pub(crate) last_entry_at_resume: AtomicU64,
+    last_entry_at_resume: AtomicU64,
+    resumptions: AtomicU64,
     over: AtomicBool,
 }
 
@@ -53,6 +54,7 @@ impl Session {
             epoch,
             generation,
             last_entry_at_resume: AtomicU64::new(0),
+            resumptions: AtomicU64::new(0),
             over: AtomicBool::new(false),
         }
     }
@@ -67,6 +69,20 @@ impl Session {
         let is_first = !self.over.swap(true, Ordering::AcqRel);
         self.queue.close();
         is_first
+    }
+
+    pub(crate) fn note_resumption(&self) {
+        self.last_entry_at_resume.store(self.queue.last(), Ordering::Release);
+        self.resumptions.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Grows whenever the session returns from lingering.
+    pub(crate) fn resumptions(&self) -> u64 {
+        self.resumptions.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn has_entries_from_before_pause(&self) -> bool {
+        self.resumptions() > 0 && !self.queue.is_committed(self.last_entry_at_resume.load(Ordering::Acquire))
     }
 
     /// Awaits what has to do with the OSDs. Waiting for them is no reason to lose everything to a recall, which has a deadline of its own.

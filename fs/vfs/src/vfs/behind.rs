@@ -42,6 +42,9 @@ impl Objects for BehindMount {
     fn flush(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<Vec<Arc<StripeMeta>>>> {
         self.unless_hung(self.objects.flush(stripes))
     }
+    fn await_readable(&self, stripes: Vec<Arc<StripeMeta>>) -> BoxFuture<'_, Result<()>> {
+        self.unless_hung(self.objects.await_readable(stripes))
+    }
     fn read<'a>(&'a self, stripe: &'a Arc<StripeMeta>, range: Range<u32>) -> BoxFuture<'a, Result<Vec<bytes::Bytes>>> {
         self.unless_hung(self.objects.read(stripe, range))
     }

@@ -182,8 +182,10 @@ impl Session {
         let (sent_ns, mut renewal) = loop {
             let (sent_ns, mut renewal) = self.exchange(leader, &update).await?;
             let Some(missed) = renewal.missed.0.take() else { break (sent_ns, renewal) };
-            update.presence.0.resumes = missed.pause;
-            self.catch_up(leader, missed, &renewal.contacts.0).await?;
+            let pause = missed.pause;
+            if self.catch_up(leader, missed, &renewal.contacts.0).await? {
+                update.presence.0.resumes = pause;
+            }
         };
 
         {

@@ -9,6 +9,9 @@ use std::time::Duration;
 
 /// A heartbeat is overdue when its answer is this much later than usual.
 const OVERDUE_AFTER: Duration = Duration::from_secs(1);
+/// A mount that waits for the OSDs sends a heartbeat after this many leases, to learn whether it was evicted.
+/// Its session lingers again before that, so other clients wait for one lease at most.
+const ATTEMPT_LEASES: u32 = 2;
 
 impl Session {
     /// The time from sending one heartbeat to the answer of the next, beyond which that answer is overdue.
@@ -47,7 +50,8 @@ impl Session {
     }
 
     /// Applies what the session has missed. The leader renews the lease only afterwards.
-    pub async fn catch_up(&self, leader: &Leader, missed: Missed, contacts: &ContactAges) -> MetaResult<()> {
+    /// False if the OSDs have not answered for the unsent commands, which the renewal would release.
+    pub async fn catch_up(&self, leader: &Leader, missed: Missed, contacts: &ContactAges) -> MetaResult<bool> {
         tracing::info!(session = %self.opened.session, revoked = missed.revoked.len(), "the session has outlived its lease, and resumes");
 
         let unsent = {
@@ -59,9 +63,14 @@ impl Session {
         for loss in missed.lost {
             self.runtime.spawn(self.events.writes_lost(contacts.add_to(loss)));
         }
-        // After a whole lease, the session would linger again, and no attempt would ever end in a renewal.
-        if tokio::time::timeout(self.lease() / 2, resumed).await.unwrap_or(true) {
-            return Ok(());
+
+        match tokio::time::timeout(ATTEMPT_LEASES * self.lease(), resumed).await {
+            Ok(true) => return Ok(true),
+            Ok(false) => {}
+            Err(_) => {
+                tracing::warn!(session = %self.opened.session, "the session cannot resume until the OSDs confirm its unsynced data");
+                return Ok(false);
+            }
         }
 
         // If this request is lost, the session lingers until somebody needs what it holds.

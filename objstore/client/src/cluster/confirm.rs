@@ -73,6 +73,36 @@ impl Cluster {
         }
     }
 
+    /// See [`Objects::await_readable`](crate::Objects::await_readable).
+    pub(super) async fn await_readable_remote(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Result<()> {
+        loop {
+            let slots = self.slots();
+            let replies = self.confirm(&stripes, &slots, false).await;
+
+            for (stripe, shards) in std::mem::take(&mut stripes).into_iter().zip(replies) {
+                let (k, m) = (usize::from(stripe.code.k), u32::from(stripe.code.m));
+                if shards.absent.count_ones() > m {
+                    return Err(Error::Lost { stripe: stripe.id, why: "too many OSDs lost its shards after the flush".into() });
+                }
+
+                if shards.unconfirmed.count_ones() <= m {
+                    if shards.unconfirmed != 0 || has_leaving_home(&stripe, &slots) {
+                        self.repair.degraded(stripe.id);
+                    }
+                } else if self.is_closed() {
+                    return Err(Error::Unavailable { up: stripe.code.n() - shards.unconfirmed.count_ones() as usize, need: k });
+                } else {
+                    stripes.push(stripe);
+                }
+            }
+
+            if stripes.is_empty() {
+                return Ok(());
+            }
+            sleep(RETRY_AFTER_MAX).await;
+        }
+    }
+
     /// Flushes every OSD with an unconfirmed shard of the stripes. Shards that the write skipped are named too, because they may have arrived since.
     async fn confirm(&self, stripes: &[Arc<StripeMeta>], slots: &Slots, may_bypass: bool) -> Vec<Shards> {
         let unconfirmed = |stripe: &StripeMeta| stripe.code.all_shards() & !self.confirmed.take(stripe, slots);
@@ -154,7 +184,7 @@ impl Cluster {
         let Some(short) = below(stripe, missing, slots) else {
             self.metrics.missing_shards.inc_by((missing & !stripe.missing).count_ones() as u64);
             self.metrics.late_shards.inc_by((stripe.missing & !missing).count_ones() as u64);
-            if stripe.osds.iter().any(|osd| slots.get(*osd).is_none_or(|s| s.leaving())) {
+            if has_leaving_home(stripe, slots) {
                 self.repair.degraded(stripe.id);
             }
             return Ok(if missing == stripe.missing { stripe.clone() } else { Arc::new(StripeMeta { missing, ..(**stripe).clone() }) });
@@ -179,4 +209,8 @@ impl Cluster {
         let missing = self.make_again(&mut rebuilt, shards.unconfirmed, shards.absent).await;
         below(&rebuilt, missing, slots).is_none().then_some(rebuilt)
     }
+}
+
+fn has_leaving_home(stripe: &StripeMeta, slots: &Slots) -> bool {
+    stripe.osds.iter().any(|osd| slots.get(*osd).is_none_or(|slot| slot.leaving()))
 }

@@ -4,6 +4,7 @@
 //! not arrive afterwards.
 
 use super::files::{on_mount, tolerate, write_file};
+use super::walks::{tree_files, walk_tree, write_tree};
 use super::{bulk, disks, faults, snapshots};
 use crate::content;
 use crate::search::files::{Done, Open, Stop, User, buffered, find, read_all};
@@ -57,6 +58,7 @@ pub fn required_events() -> impl Iterator<Item = String> {
 }
 
 /// The paused mount has also cached another file, which a second mount changes meanwhile.
+/// With `walk`, the second mount also reads (1), changes (2) or removes (3) a tree that the paused one has cached.
 pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
     let is_quiet = || run.unfinished.borrow().is_empty() && !run.excuses.has_causes();
     if run.site(0).world().is_some() && !is_quiet() {
@@ -67,6 +69,8 @@ pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
     let meanwhile = match Meanwhile::ALL[step.index("meanwhile") % Meanwhile::ALL.len()] {
         _ if run.is_small(0) && step.get("seed").is_multiple_of(2) => Meanwhile::Filling,
         Meanwhile::Filling if !run.is_small(0) => Meanwhile::Reader,
+        // A drain ignores unpublished stripes.
+        Meanwhile::Drain if run.site(0).parity() == 0 => Meanwhile::Nothing,
         drawn => drawn,
     };
 
@@ -83,7 +87,8 @@ pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
         let finished = async {
             user.read(SEEN).await?;
             user.fsync(&pending).await?;
-            user.close(&pending).await
+            user.close(&pending).await?;
+            if step.is("walk") { walk_tree(user, &tree_files(false), 0).await } else { Ok(()) }
         };
         match seen? {
             None => finished.await?,
@@ -100,6 +105,9 @@ pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
 
 /// Returns the file with the pending write. With `direct`, that write is on the OSDs already.
 async fn prepare(user: &User<'_>, step: &Values) -> Done<Open> {
+    if step.is("walk") {
+        write_tree(user, &tree_files(false)).await?;
+    }
     write_file(user, SEEN, step.index("kib"), 0, true).await?;
     let (pending, _claimed) = user.open(PENDING, true).await?;
     user.fsync(&pending).await?;
@@ -115,6 +123,9 @@ async fn work_beside(user: &User<'_>, other: &User<'_>, step: &Values, meanwhile
     let (run, place) = (user.run, ("place", user.place as u64));
     let with = |values: &[(&'static str, u64)]| Values([values, &[("seed", step.get("seed"))]].concat());
     other.perform(write_file(other, SEEN, step.index("kib") + 1, 0, true)).await?;
+    if let Some(how) = step.get("walk").checked_sub(1) {
+        other.perform(walk_tree(other, &tree_files(false), how)).await?;
+    }
 
     if meanwhile.may_evict() {
         faults::strike(run, step.index("mount"));

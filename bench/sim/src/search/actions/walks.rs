@@ -38,15 +38,8 @@ pub async fn walk(run: &Run, step: &Values) -> Result<(), Broken> {
 
 /// One mount writes a small tree, and two mounts walk it in turn. Their guesses list ahead and send hints.
 pub async fn hand_over(run: &Run, step: &Values) -> Result<(), Broken> {
-    let directory = |file: usize| format!("{TREE}{}/", if step.is("nested") { file } else { 0 });
-    let files = Vec::from_iter((0..TREE_FILES).map(|file| (directory(file), file.to_string())));
-    on_mount(run, step, async |user| {
-        for (prefix, name) in until_timeout(files.iter()) {
-            tolerate(write_file(user, &format!("{prefix}{name}"), 1, 0, false).await)?;
-        }
-        user.sync_names().await
-    })
-    .await?;
+    let files = tree_files(step.is("nested"));
+    on_mount(run, step, async |user| write_tree(user, &files).await).await?;
 
     for (mount, how) in [("other", "how"), ("third", "then")] {
         let Some(user) = run.user(step.index(mount)).await else { continue };
@@ -55,8 +48,21 @@ pub async fn hand_over(run: &Run, step: &Values) -> Result<(), Broken> {
     Ok(())
 }
 
+/// The directory and the name of each file.
+pub(super) fn tree_files(is_nested: bool) -> Vec<(String, String)> {
+    let directory = |file: usize| format!("{TREE}{}/", if is_nested { file } else { 0 });
+    (0..TREE_FILES).map(|file| (directory(file), file.to_string())).collect()
+}
+
+pub(super) async fn write_tree(user: &User<'_>, files: &[(String, String)]) -> Done {
+    for (prefix, name) in until_timeout(files.iter()) {
+        tolerate(write_file(user, &format!("{prefix}{name}"), 1, 0, false).await)?;
+    }
+    user.sync_names().await
+}
+
 /// Reads the files (0), changes their modes (1) or removes them (2).
-async fn walk_tree(user: &User<'_>, files: &[(String, String)], how: u64) -> Done {
+pub(super) async fn walk_tree(user: &User<'_>, files: &[(String, String)], how: u64) -> Done {
     check_listing(user, user.parent(TREE).await?.0, TREE, &[]).await?;
 
     let mut listed = None;

@@ -12,6 +12,7 @@ use holdfast_fs_vfs::{Config, Error, HandleId, NodeId, ROOT, SetAttrArgs, WriteA
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::failpoint::must_reach;
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::QuotaOwner::User;
 use holdfast_objstore_proto::meta::{Command, CurrentExpiry, Lifecycle, ProtectionChange, Rule};
 use holdfast_objstore_rpc::Service;
@@ -436,21 +437,37 @@ async fn a_stripe_that_was_written_ahead_and_is_lost_during_the_pause_is_not_com
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mount_with_a_short_lease_resumes_although_the_osds_do_not_confirm_its_stripes() {
-    let c = Cluster::configured(1, |config| config.session_lease = 3 * SECOND).await;
-    let (a, b, log) = with_pending_write(&c, Config::default()).await;
-    a.put(log, 0, noise(1, 1 << 20)).await;
-    a.fsync(log.1, false).await.unwrap();
-    a.put(log, 0, noise(2, 1 << 20)).await;
+async fn a_mount_commits_no_stripe_from_before_its_pause_while_the_osds_are_silent() {
+    for then in ["confirmed", "lost", "read"] {
+        let c = Cluster::new(1).await;
+        let (a, b, log) = with_pending_write(&c, Config::default()).await;
+        a.put(log, 0, noise(1, 1 << 20)).await;
+        a.fsync(log.1, false).await.unwrap();
+        let earlier = Vec::from_iter(c.fake.stripes().iter().map(|stripe| stripe.id));
+        a.put(log, 0, noise(2, 1 << 20)).await;
 
-    let pause = async {
-        c.pause("a").await;
-        let _unanswered = c.fake.hold(holdfast_objstore_client::fake::Point::Flush);
-        c.end_pause().await;
-        assert_eq!(timeout(AT_ONCE, a.getattr(log.0, None)).await.map(|attr| attr.is_ok()), Ok(true));
-    };
-    assert_eq!(join(pause, a.fsync(log.1, false)).await.1, Ok(()));
-    assert!(read(&b, "log").await == noise(2, 1 << 20));
+        let mut sync = pin!(a.fsync(log.1, false));
+        c.net.isolate("a");
+        assert!(timeout(PAUSE, &mut sync).await.is_err());
+        let silence = c.fake.hold(Point::Flush);
+        c.net.heal();
+        assert!(timeout(10 * LEASE, &mut sync).await.is_err(), "{then}");
+        timeout(LEASE + 2 * SECOND, b.mkdir(ROOT, "beside")).await.unwrap();
+
+        if then == "read" {
+            assert!(timeout(LEASE + 2 * SECOND, read(&b, "log")).await.unwrap() == noise(1, 1 << 20));
+            assert_eq!(timeout(3 * LEASE, sync).await, Ok(Err(Error::Io)), "the mount learns of its eviction");
+            continue;
+        }
+        if then == "lost" {
+            c.fake.stripes().iter().filter(|stripe| !earlier.contains(&stripe.id)).for_each(|stripe| c.fake.lose(stripe.id));
+        }
+        drop(silence);
+
+        let (synced, kept) = if then == "lost" { (Err(Error::Io), 1) } else { (Ok(()), 2) };
+        assert_eq!(timeout(AT_ONCE, sync).await, Ok(synced));
+        assert!(read(&b, "log").await == noise(kept, 1 << 20), "{then}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -64,6 +64,29 @@ async fn a_flush_after_power_loss_never_acknowledges_lost_shards() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_check_of_flushed_stripes_replaces_no_shard_and_takes_silence_for_no_answer() {
+    let mut lab = Lab::new(&[2, 2, 2]).await;
+    let written = lab.write(2, CODE, CODED).await;
+    let flushed = lab.client.flush(written).await.unwrap();
+    let rewrites = || ["client.flush_narrowed", "client.flush_made_elsewhere"].map(holdfast_objstore_base::failpoint::count);
+
+    lab.net.isolate("host1");
+    lab.net.isolate("host2");
+    let mut check = lab.client.await_readable(flushed.clone());
+    assert!(tokio::time::timeout(Duration::from_secs(600), &mut check).await.is_err());
+
+    lab.net.heal();
+    lab.net.isolate("host1");
+    check.await.unwrap();
+    assert_eq!(rewrites(), [0, 0]);
+    lab.client.flush(flushed.clone()).await.unwrap();
+    assert_ne!(rewrites(), [0, 0], "a flush writes these stripes again");
+
+    lab.users[0].set_layout(lab.layout[..2].to_vec());
+    assert!(matches!(lab.client.await_readable(flushed).await, Err(Error::Lost { .. })));
+}
+
+#[tokio::test(start_paused = true)]
 async fn reads_writes_and_flushes_wait_out_a_brief_outage() {
     let mut lab = Lab::new(&[2, 2, 2]).await;
     let (old, unflushed) = (lab.fill(1, CODED).await, lab.write(2, CODE, CODED).await);
