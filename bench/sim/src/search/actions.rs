@@ -236,7 +236,7 @@ actions! {
     LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }
     LostMounts 3 Alone "linger" lingering::linger {
         mount: MOUNT, kib: OneOf(&[1, 40, 300]), direct: Percent(50), seconds: OneOf(&[0, 5, 60]), meanwhile: Below(lingering::KINDS),
-        disk: Below(12), walk: Below(4)
+        disk: Below(12), walk: Below(4), sync: Percent(40)
     }
     LostMounts 2 Fault "stall-kernel" faults::stall_kernel { mount: MOUNT, seconds: OneOf(&[1, 4, 20, 40]), evict: Percent(50) }
     LostMounts 0 Fault "strike-in-call" pauses::strike { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), ms: OneOf(&[0, 0, 30]), how: OneOf(&[0, 0, 0, 1, 1, 1, 1, 2]) }

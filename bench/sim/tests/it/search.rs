@@ -169,9 +169,9 @@ fn every_hindrance_delays_only_the_calls_that_touch_its_changes() {
 }
 
 fn linger(settings: &str, kinds: std::ops::Range<u64>) -> Plan {
-    let steps = String::from_iter(
-        kinds.map(|n| format!("linger meanwhile={n} mount={} kib=70 direct={} walk={} seed={n}\n", n % 3, n / 2 % 2, n % 4)),
-    );
+    let step =
+        |n| format!("linger meanwhile={n} mount={} kib=70 direct={} walk={} sync={} seed={n}\n", n % 3, n / 2 % 2, n % 4, (n + 1) % 2);
+    let steps = String::from_iter(kinds.map(step));
     format!("settings seed=1 hosts=3 pace=10 checkpoint_kib=256 day=20 lease=5 {settings}\n{steps}").parse().unwrap()
 }
 

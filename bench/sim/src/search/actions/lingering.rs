@@ -15,6 +15,8 @@ use crate::search::run::Run;
 use crate::search::site::poll;
 use crate::{Broken, stuck};
 use holdfast_fs_vfs::{Error, OpenFlags};
+use holdfast_objstore_rpc::Service;
+use holdfast_objstore_rpc::sim::{SimNetwork, Verdict};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -25,6 +27,7 @@ const SEEN: &str = "m/a/seen";
 const IDLE: Duration = Duration::from_secs(10);
 /// Longer than any lease with its margin.
 const EXPIRY: Duration = Duration::from_secs(18);
+const FLUSH_TIME: Duration = Duration::from_millis(300);
 /// Shorter than any lease.
 const AT_ONCE: Duration = Duration::from_secs(3);
 
@@ -59,6 +62,7 @@ pub fn required_events() -> impl Iterator<Item = String> {
 
 /// The paused mount has also cached another file, which a second mount changes meanwhile.
 /// With `walk`, the second mount also reads (1), changes (2) or removes (3) a tree that the paused one has cached.
+/// With `sync`, an `fsync` of the pending write lasts through the pause.
 pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
     let is_quiet = || run.unfinished.borrow().is_empty() && !run.excuses.has_causes();
     if run.site(0).world().is_some() && !is_quiet() {
@@ -79,12 +83,17 @@ pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
         let Some(world) = run.site(site).world().filter(|_| other.place == user.place && !may_be_full(run, site)) else { return Ok(()) };
         let pending = prepare(user, step).await?;
 
-        world.network.isolate(&user.mount.address);
-        sleep(EXPIRY).await;
-        let seen = Box::pin(work_beside(user, &other, step, meanwhile)).await;
-        world.network.rejoin(&user.mount.address);
+        let pause = async {
+            cut_off(&world.network, &user.mount.address, step.is("sync")).await;
+            sleep(EXPIRY).await;
+            let seen = Box::pin(work_beside(user, &other, step, meanwhile)).await;
+            world.network.rejoin(&user.mount.address);
+            seen
+        };
+        let (seen, synced) = futures::join!(pause, async { if step.is("sync") { user.fsync(&pending).await } else { Ok(()) } });
 
         let finished = async {
+            synced?;
             user.read(SEEN).await?;
             user.fsync(&pending).await?;
             user.close(&pending).await?;
@@ -110,12 +119,25 @@ async fn prepare(user: &User<'_>, step: &Values) -> Done<Open> {
     }
     write_file(user, SEEN, step.index("kib"), 0, true).await?;
     let (pending, _claimed) = user.open(PENDING, true).await?;
+    // It reports what an earlier pause has lost.
+    tolerate(user.fsync(&pending).await)?;
     user.fsync(&pending).await?;
     user.read(SEEN).await?;
     sleep(IDLE).await;
 
     user.write(&pending, 0, 2 * step.index("kib"), if step.is("direct") { libc::O_DIRECT } else { 0 }).await?;
     Ok(pending)
+}
+
+/// With `lets_flush`, the mount loses the OSDs a moment after the leader. A sync then waits with stripes that are already durable.
+async fn cut_off(network: &SimNetwork, mount: &str, lets_flush: bool) {
+    if lets_flush {
+        let mount = mount.to_owned();
+        network.intercept(move |sent| if sent.from == mount && sent.service != Service::Shard { Verdict::Drop } else { Verdict::Deliver });
+        sleep(FLUSH_TIME).await;
+        network.clear_intercept();
+    }
+    network.isolate(mount);
 }
 
 /// If the mount may have been evicted, returns what the other mount has then read of its file.
