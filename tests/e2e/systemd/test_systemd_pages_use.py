@@ -129,7 +129,8 @@ def test_the_console_the_metrics_and_other_settings(a: Machine) -> None:
     a.follow(MONITOR, "Serve the metrics")
     a.follow(S3, "Serve other machines")
     a.follow(TLS, "Policy conditions")
-    a.follow("operate/space.md", "Capacity")
+    a.follow("operate/space.md", "Capacity", "Compression")
+    assert "zstd" in a("holdfast status")
     assert "holdfast_health 0" in a.wait("curl --fail --silent http://10.0.0.1:9400/metrics")
     a("curl --fail http://10.0.0.1:9000/_readyz")
 
