@@ -139,6 +139,16 @@ def test_the_tools_of_root_keep_the_owner_of_a_file_that_fills_its_quota(cluster
 
 
 @pytest.mark.full
+def test_an_editor_of_root_that_gives_its_copy_away_first_fails_and_keeps_the_file(cluster, cli):
+    cli("quota", "set", "home", "--user", ALICE, "--bytes", "5M")
+    as_user(ALICE, cluster.mnt, "yes | head -c 3M > file")
+
+    edit = run("perl", "-pi", "-e", "s/y/n/ if $. == 1", "file", cwd=cluster.mnt, check=False)
+    assert edit.returncode != 0 and REFUSAL in edit.stderr
+    assert Path(cluster.path("file")).read_bytes() == b"y\n" * (3 * MIB // 2) and os.stat(cluster.path("file")).st_uid == ALICE
+
+
+@pytest.mark.full
 def test_a_rightful_refusal_beside_other_deletions_costs_no_later_save(cluster, cli):
     def save(mib):
         return as_user(ALICE, cluster.mnt, f"rm -f checkpoint; head -c {mib}M /dev/zero > checkpoint; sync checkpoint", check=False).stderr

@@ -1,5 +1,7 @@
 """Common programs meet the differences that docs/reference/posix.md lists. Each gives the right result, or fails visibly."""
+import errno
 import fcntl
+import mmap
 import os
 import subprocess
 import sys
@@ -8,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import run, wait_for
+from cluster import Cluster, filesystem, run, wait_for
 from support.loopback import Site, cli
 
 pytestmark = [pytest.mark.root, pytest.mark.full]
@@ -52,6 +54,27 @@ def test_fallocate_extends_and_digs_holes_without_changing_data(both, tmp_path):
     assert sh(x, "fallocate -c -l 4096 f", check=False).returncode == 1
 
 
+def test_a_write_to_an_allocated_range_reports_a_full_cluster(work):
+    with filesystem(work, 128) as point:
+        c = Cluster(work, dirs=[f"{point}/data"], osds=1).start()
+        try:
+            sh(c.mnt, "fallocate -l 24M written; fallocate -l 24M mapped")
+            assert "No space left" in sh(c.mnt, "cat /dev/zero > filler", check=False).stderr
+            assert "No space left" in sh(c.mnt, "dd if=/dev/zero of=written bs=1M count=24 conv=notrunc", check=False).stderr
+
+            # Linkers write their output in this way, without msync.
+            descriptor = os.open(c.path("mapped"), os.O_RDWR)
+            with pytest.raises(OSError) as refusal:
+                try:
+                    with mmap.mmap(descriptor, 0) as pages:
+                        pages[:] = b"x" * len(pages)
+                finally:
+                    os.close(descriptor)
+            assert refusal.value.errno == errno.ENOSPC
+        finally:
+            c.destroy()
+
+
 def test_tail_follows_a_file_that_another_mount_writes(both, tmp_path):
     x, y = both
     (x / "log").write_text("first\n")
@@ -67,7 +90,8 @@ def test_tail_follows_a_file_that_another_mount_writes(both, tmp_path):
 
 def test_programs_report_the_missing_ioctls_or_do_without(both):
     sh(both[0], "head -c 1M /dev/urandom > f; cp --reflink=auto f copy; cmp f copy")
-    for command in ["chattr +i f", "lsattr f", "filefrag f", "cp --reflink=always f clone"]:
+    sh(both[0], "mkdir tree; cp f tree; mkfs.ext4 -q -d tree image 8M; debugfs -R 'cat f' image | cmp - f")
+    for command in ["chattr +i f", "lsattr f", "cp --reflink=always f clone"]:
         assert sh(both[0], command, check=False).returncode != 0, command
 
 
@@ -141,6 +165,14 @@ def test_copies_within_the_bucket_have_the_unsynced_data_of_a_sparse_file(both, 
 
         is_equal = (reader / "out" / name).read_bytes() == bytes(5 * MIB + 100) + b"data" + bytes(3 * MIB - 104)
         assert is_equal, (reader, copier)
+
+
+def test_a_set_id_bit_survives_a_copy_by_root_but_no_write_by_a_user(both):
+    x, y = both
+    sh(x, "chmod 777 .; cp /bin/true program; chmod 6777 program; cp -p program copy")
+
+    sh(y, "setpriv --reuid 4100 --regid 4100 --clear-groups sh -c 'echo >> program'")
+    assert sh(x, "stat -c %a program copy").stdout.split() == ["777", "6777"]
 
 
 def test_programs_tell_a_file_from_its_snapshot_and_find_hard_links(site, both):
