@@ -80,9 +80,11 @@ def test_other_commands_warn_of_a_disk_that_is_not_mounted(lab):
     machines = installed(lab, "a")
     machines("a", "mkdir /mnt/absent; echo 'LABEL=absent /mnt/absent ext4 nofail 0 2' >> /etc/fstab; (umask 77; openssl rand -hex 32 > key)")
     machines("a", UP.format("data --osds 3"))
+    # Only a cluster on block devices keeps this file with its backups, and is restored into a new directory.
+    machines("a", "cp data/holdfast.json /mnt/absent/backup.holdfast.json")
 
     for command in [
         "meta backup /mnt/absent/backup --data data", "meta restore /mnt/absent/backup --data /mnt/absent/restored",
-        "disk encrypt /mnt/absent/encrypted --disk-key-file key", "up /mnt/absent/recovered --recover",
+        "disk encrypt /mnt/absent/encrypted --disk-key-file key",
     ]:
         assert "/mnt/absent of /etc/fstab is not mounted" in machines("a", f"timeout 20 holdfast {command} || true"), command

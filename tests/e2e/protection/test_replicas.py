@@ -233,6 +233,18 @@ def test_tokens_refusals_and_monitoring(site, a, b):
     assert list(objects(b.s3(), "copy")) == ["secret-name"]
 
 
+@pytest.mark.full
+def test_a_promotion_warns_of_a_source_that_runs_but_refuses_its_token(site, a, b):
+    token = site.token(a, "create", "peer", "--replica", "--bucket", "home")
+    cli(b, "replica", "create", "copy", "--from", f"{address('a')}/home", "--token-file", token)
+    replica(b, "sync")
+    cli(a, "token", "revoke", "peer")
+    a.s3().put_object(Bucket="home", Key="newer", Body=b"text")
+
+    warning = cli(b, "replica", "promote", "copy").stderr
+    assert "was not checked for newer writes" in warning and "revoked" in warning
+
+
 def test_a_change_of_role_discards_newer_writes_only_by_force(site, a):
     def source(node, host):
         return "--from", f"{address(host)}/home", "--token-file", site.token(node, "create", "peer", "--replica", "--bucket", "home")

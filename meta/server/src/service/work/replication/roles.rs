@@ -5,7 +5,7 @@
 
 use super::source::BASES_MAX;
 use super::wire::{SiteRole, Standing, inspect};
-use super::{Site, stopped};
+use super::{Site, sentence, stopped};
 use crate::Service;
 use holdfast_meta_core::read;
 use holdfast_meta_core::replication::{self, Goal, Point, Promotions, Role};
@@ -52,7 +52,11 @@ impl Service {
         let id = self.bucket(bucket)?.id;
         let replica = self.work.site.replica(id)?;
         let points = self.work.site.recent_points(id)?;
-        let answer = tokio::time::timeout(ANSWER_TIMEOUT, self.work.site.standing_of(&replica.config, &points)).await;
+        let answer = match tokio::time::timeout(ANSWER_TIMEOUT, self.work.site.standing_of(&replica.config, &points)).await {
+            Ok(Ok(standing)) => standing.ok_or_else(|| "its release cannot tell".to_string()),
+            Ok(Err(error)) => Err(sentence(error)),
+            Err(_) => Err("it does not answer".into()),
+        };
 
         let refuse = || {
             stopped(
@@ -60,11 +64,18 @@ impl Service {
                  --force promotes this bucket without them",
             )
         };
-        let Ok(Ok(Some(source))) = answer else {
-            // A demoted bucket begins a round only after the other site was promoted.
-            let has_rolled_back = self.read(|kv| replication::shown(kv, id))?.is_some_and(|shown| shown.snapshot.number != replica.base);
-            let has_begun = has_rolled_back || self.read(|kv| replication::round(kv, id))?.is_some();
-            return if replica.is_demoted && has_begun { refuse() } else { Ok(Vec::new()) };
+        let source = match answer {
+            Ok(source) => source,
+            Err(why) => {
+                // A demoted bucket begins a round only after the other site was promoted.
+                let shown = self.read(|kv| replication::shown(kv, id))?;
+                let has_rolled_back = shown.is_some_and(|shown| shown.snapshot.number != replica.base);
+                let has_begun = has_rolled_back || self.read(|kv| replication::round(kv, id))?.is_some();
+
+                // A source that refuses the token, or has other keys, is still running.
+                let warning = format!("the source was not checked for newer writes, and may still take more ({why})");
+                return if replica.is_demoted && has_begun { refuse() } else { Ok(vec![warning]) };
+            }
         };
 
         let common = points.iter().find(|point| Some(point.id) == source.common);
