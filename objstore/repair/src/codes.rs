@@ -5,6 +5,7 @@
 
 use crate::records::{BucketCode, Failure};
 use crate::repair::Shared;
+use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for, full_stripe_bytes, shard_bytes};
 use holdfast_objstore_proto::{Code, StripeId, StripeMeta};
 use parking_lot::Mutex;
@@ -94,7 +95,13 @@ impl Shared {
 
     fn has_space(&self, stripe: &StripeMeta, code: Code) -> bool {
         let space = self.objects.space(code);
-        u64::from(shard_bytes(code, stripe.len)) * code.n() as u64 <= stripe.stored_bytes() || space.free >= space.total / FREE_PARTS
+        space.free >= space.total / FREE_PARTS || is_no_larger(stripe, code, &self.all_shards())
+    }
+
+    /// The live and the saved bytes of all OSDs.
+    fn all_shards(&self) -> OsdSpace {
+        let (live, saved) = self.objects.usage().iter().fold((0, 0), |(live, saved), osd| (live + osd.space.live, saved + osd.space.saved));
+        OsdSpace { live, saved, ..OsdSpace::default() }
     }
 
     /// What keeps the stripe from being rewritten in the whole of its bucket's changed `code`.
@@ -146,9 +153,28 @@ impl Shared {
     }
 }
 
+/// Whether the stripe takes no more space in `code`. Its data and whole copies are assumed to compress like `all`, and parity not at all.
+fn is_no_larger(stripe: &StripeMeta, code: Code, all: &OsdSpace) -> bool {
+    let size = |code: Code| {
+        let [data, parity] = [code.k, code.m].map(|shards| u64::from(shard_bytes(code, stripe.len)) * u64::from(shards));
+        if code.k == 1 { all.compressed(data + parity) } else { all.compressed(data) + parity }
+    };
+    size(code) <= size(stripe.code)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parity_can_be_larger_than_compressed_copies() {
+        let fits = |from, saved| {
+            let stripe = StripeMeta { code: from, ..StripeMeta::bare(StripeId::default(), 4 << 20) };
+            is_no_larger(&stripe, Code::new(4, 2), &OsdSpace { live: 100, saved, ..OsdSpace::default() })
+        };
+        assert_eq!([0, 100, 900].map(|saved| fits(Code::new(1, 2), saved)), [true, true, false]);
+        assert_eq!([Code::new(2, 2), Code::new(4, 1)].map(|from| fits(from, 900)), [true, false]);
+    }
 
     #[test]
     fn a_code_improves_on_one_that_keeps_less_or_takes_more() {

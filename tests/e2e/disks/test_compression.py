@@ -204,6 +204,22 @@ def test_three_hosts_compress_and_rebuild(work: str) -> None:
         check(c, "a", mib=8)
 
 
+@pytest.mark.full
+def test_copies_that_other_nodes_build_stay_compressed_after_compression_is_off(work: str) -> None:
+    with Site(work) as site:
+        nodes = a, b, c = site.three_voters()
+        compress(a)
+        compress(a, "off")
+        names = [f"a{number}" for number in range(48)]
+        for name in names:
+            put(a, name, 2)
+
+        cli(a, "admin", "repack")
+        assert sum(node.metrics()["holdfast_meta_repacked_bytes_total"] for node in nodes) >= 64 * MIB
+        wait_for("compressed copies", lambda: sum(saved(b)) > 64 * MIB)
+        check(c, *names[::10], mib=2)
+
+
 def compress_and_crash(node: Cluster) -> None:
     compress(node.start())
     put(node, "a")

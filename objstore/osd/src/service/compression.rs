@@ -12,6 +12,7 @@ use super::osd::{Inner, Osd};
 use crate::log::{self, Blocking, Head};
 use bytes::Bytes;
 use frames::{Check, Record};
+use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::real::runtime::cores;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::compression::Compression;
@@ -52,7 +53,9 @@ impl Osd {
 
 impl Inner {
     pub(super) fn tries_compression(&self, put: &ShardPut) -> bool {
-        if !put.background && put.head.session != TASK_SESSION {
+        // A node that builds a stripe for the leader writes as a client, so only its origin marks the copy.
+        let is_copy = put.background || put.head.session == TASK_SESSION || Origin::current().is_maintenance;
+        if !is_copy {
             return self.compression.is(Compression::Zstd)
                 && put.data.len() >= self.config.compressed_bytes_min
                 && frames::is_promising(&put.data);
@@ -133,6 +136,8 @@ impl Inner {
     /// Cancel-safe. It fails if the runtime is shutting down, or if `work` panics.
     async fn on_worker<T: Send + 'static>(&self, threads: &'static Semaphore, work: impl FnOnce() -> T + Send + 'static) -> log::Result<T> {
         if self.config.blocking == Blocking::Here {
+            // Simulations thus let other calls overtake this one, as they do a worker's.
+            tokio::task::yield_now().await;
             return Ok(work());
         }
 

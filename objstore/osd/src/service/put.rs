@@ -5,6 +5,7 @@ use super::index::{Entry, Key};
 use super::osd::{Inner, wait_for};
 use super::record::{KIND_SHARD, encode_shard};
 use crate::log::{Append, Appended, Need};
+use bytes::Bytes;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::units::BLOCK;
@@ -42,7 +43,7 @@ impl Drop for Pending {
 }
 
 impl Inner {
-    pub(super) async fn put(self: &Arc<Self>, put: ShardPut) -> Result<()> {
+    pub(super) async fn put(self: &Arc<Self>, mut put: ShardPut) -> Result<()> {
         let key = put.head.key;
         self.writable()?;
         let blocks = put.data.len() / BLOCK;
@@ -52,6 +53,10 @@ impl Inner {
 
         let compressed = if self.tries_compression(&put) { Box::pin(self.compress(&put)).await } else { None };
         let stored_bytes = compressed.as_ref().map_or(put.data.len(), |record| record.payload.len()) as u64;
+        if compressed.is_some() {
+            // The memory for puts counts each shard once, and the record may wait long for its disk.
+            put.data = Bytes::new();
+        }
 
         let mut tries = 0;
         loop {
@@ -108,7 +113,7 @@ impl Inner {
             return Err(Error::Fenced { osd: self.id(), key });
         }
         self.metrics.puts.inc();
-        self.metrics.put_bytes.inc_by(put.data.len() as u64);
+        self.metrics.put_bytes.inc_by((put.crcs.len() * BLOCK) as u64);
         if compressed.is_some() {
             self.metrics.compressed_puts.inc();
         }

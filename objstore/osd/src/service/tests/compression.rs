@@ -11,6 +11,7 @@ use holdfast_objstore_base::disk::{Disk, Open};
 use holdfast_objstore_base::origin::Origin;
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_base::units::BLOCK;
+use holdfast_objstore_proto::StripeRange;
 use holdfast_objstore_proto::compression::Compression;
 use holdfast_objstore_proto::scrub::ScrubStep;
 use holdfast_objstore_proto::shard::TASK_SESSION;
@@ -219,6 +220,39 @@ async fn the_setting_the_sender_and_the_size_decide_what_is_compressed() {
         assert_eq!(space.live + space.saved, ((blocks + 1) * BLOCK) as u64);
         assert!(holds(&osd, &put).await);
     }
+}
+
+#[tokio::test]
+async fn a_copy_that_another_node_builds_is_compressed_after_compression_is_off() {
+    let (_disk, osd) = compressing().await;
+    osd.set_compression(Compression::Off);
+    Origin::MAINTENANCE.scope(osd.put(mixed(1))).await.unwrap();
+    assert!(osd.space().saved > 0 && holds(&osd, &mixed(1)).await);
+}
+
+#[tokio::test]
+async fn a_flush_covers_an_answered_put_while_another_is_compressed() {
+    let (disk, osd) = compressing().await;
+    osd.put(mixed(1)).await.unwrap();
+    let mut other = osd.put(mixed(2));
+    assert!(futures::poll!(&mut other).is_pending());
+    osd.flush().await.unwrap();
+    assert!(matches!(osd.head(key(2)).await, Err(Error::NotFound { .. })), "a writer's flush learns that its put is absent");
+    assert!(osd.get(key(1), 0, 1).await.is_ok(), "a small read does not wait");
+
+    other.await.unwrap();
+    osd.flush().await.unwrap();
+    let osd = start(&disk.crash(1), Compression::Zstd).await;
+    assert!(holds(&osd, &mixed(1)).await && holds(&osd, &mixed(2)).await);
+}
+
+#[tokio::test]
+async fn a_fence_refuses_a_put_that_is_being_compressed() {
+    let (_disk, osd) = compressing().await;
+    let mut put = osd.put(mixed(1));
+    assert!(futures::poll!(&mut put).is_pending());
+    osd.fence(vec![StripeRange { first: stripe(1), count: 1 }]).await.unwrap();
+    assert!(matches!(put.await, Err(Error::Fenced { .. })) && osd.shards() == 0);
 }
 
 #[tokio::test]
