@@ -553,21 +553,22 @@ def test_two_osds_start_on_a_filesystem_that_another_program_keeps_full(work, pa
             c.kill()
 
 
-def test_a_startup_that_cannot_open_the_metadata_on_a_full_filesystem_waits_for_space(pair):
-    c, device = pair
+def test_a_startup_that_cannot_open_the_metadata_on_a_full_filesystem_waits_for_space(work, pair):
+    c, _ = pair
     c.kill()
-    # The other program has won the race for everything that the metadata had reserved.
-    for reserve in ("ballast.*", "wal/*.room"):
-        for path in pathlib.Path(c.data, "meta").glob(reserve):
-            path.unlink()
-    with ThreadPoolExecutor(1) as pool:
-        with kept_full(device):
+    # The OSDs are elsewhere, because the metadata could take blocks that they free at their startup.
+    with filesystem(work, 256, "own") as own, moved(c, "meta", own) as meta, ThreadPoolExecutor(1) as pool:
+        # The other program has won the race for everything that the metadata had reserved.
+        for reserve in ("ballast.*", "wal/*.room"):
+            for path in pathlib.Path(meta).glob(reserve):
+                path.unlink()
+        with kept_full(own):
             started = pool.submit(c.start, 120)
             wait_for("the notice", lambda: "of free space in" in c.output or started.done())
             assert not started.done(), c.output
         started.result()
-    assert pathlib.Path(c.path("file")).read_bytes() == bytes([7]) * 100_000
-    write(c.path("new"), 100_000, 8)
+        assert pathlib.Path(c.path("file")).read_bytes() == bytes([7]) * 100_000
+        write(c.path("new"), 100_000, 8)
 
 
 @pytest.mark.full
