@@ -111,6 +111,10 @@ impl PackStore for Packs {
         !unwritable.is_empty() && unwritable.iter().all(|osd| osd.leaving)
     }
 
+    fn is_crowded(&self, stripe: &StripeMeta) -> bool {
+        self.objects.crowded(stripe) != 0
+    }
+
     fn redundancy(&self, stripes: &[&StripeMeta]) -> Vec<Redundancy> {
         let sites = BTreeMap::from_iter(self.objects.usage().into_iter().map(|osd| (osd.osd, osd.site)));
         let zones = Upkeep::topology(&*self.objects).zone_ids();

@@ -125,6 +125,11 @@ pub trait PackStore: Send + Sync + 'static {
         false
     }
 
+    /// Whether the OSDs that take shards now could spread a stripe better. Its writer may have reached fewer of them.
+    fn is_crowded(&self, _: &StripeMeta) -> bool {
+        false
+    }
+
     /// That of each stripe once every OSD is back.
     fn redundancy(&self, stripes: &[&StripeMeta]) -> Vec<Redundancy> {
         vec![Redundancy::default(); stripes.len()]

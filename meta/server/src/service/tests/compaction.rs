@@ -181,13 +181,28 @@ async fn compaction_waits_while_its_copy_would_be_less_safe() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_builds_a_chunk_that_a_storage_node_has_narrowed() {
+async fn a_weaker_copy_is_discarded_before_the_outage_is_noticed() {
     let mut s = Scene::new(quick()).await;
-    s.store.has_isolated_builders.store(true, Ordering::SeqCst);
+    s.store.has_unnoticed_outage.store(true, Ordering::SeqCst);
     s.fragments(0, 600).await;
+    assert_eq!(s.settle().await.len(), 600);
+    assert!(s.store.writes.load(Ordering::SeqCst) > 0);
+
+    s.store.has_unnoticed_outage.store(false, Ordering::SeqCst);
     assert_eq!(s.settle().await.len(), 1);
-    assert_eq!((s.store.builds.load(Ordering::SeqCst), s.store.writes.load(Ordering::SeqCst)), (1, 1));
-    assert_eq!(s.client.meta.extents(s.file, 0..1).await.unwrap()[0].stripe.code.k, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_builds_a_chunk_that_a_storage_node_has_narrowed_or_crowded() {
+    for is_crowded in [false, true] {
+        let mut s = Scene::new(quick()).await;
+        s.store.has_isolated_builders.store(true, Ordering::SeqCst);
+        s.store.do_builders_crowd.store(is_crowded, Ordering::SeqCst);
+        s.fragments(0, 600).await;
+        assert_eq!(s.settle().await.len(), 1);
+        assert_eq!((s.store.builds.load(Ordering::SeqCst), s.store.writes.load(Ordering::SeqCst)), (1, 1));
+        assert_eq!(s.client.meta.extents(s.file, 0..1).await.unwrap()[0].stripe.code.k, 1);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -33,10 +33,14 @@ pub struct Store {
     segments: Mutex<BTreeMap<StripeId, u64>>,
     /// A host is down, and the stripes that are written meanwhile survive no failure.
     pub has_outage: AtomicBool,
+    /// The same, but the OSDs still count as writable.
+    pub has_unnoticed_outage: AtomicBool,
     unprotected: Mutex<BTreeSet<StripeId>>,
     pub lacks_credit: AtomicBool,
     /// Storage nodes build stripes, but reach too few OSDs for the wanted code.
     pub has_isolated_builders: AtomicBool,
+    /// Those nodes keep the code, and put all shards on one host.
+    pub do_builders_crowd: AtomicBool,
     pub builds: AtomicUsize,
     /// What a stripe takes on the devices, if they compress.
     compressed_bytes: Mutex<Option<fn(&[u8]) -> u64>>,
@@ -59,7 +63,8 @@ impl PackStore for To {
             let data: Bytes = w.data.concat().into();
             let len = data.len() as u32;
             self.0.stripes.lock().insert(w.id, data);
-            self.0.unprotected.lock().extend(self.0.has_outage.load(Ordering::SeqCst).then_some(w.id));
+            let has_outage = self.0.has_outage.load(Ordering::SeqCst) || self.0.has_unnoticed_outage.load(Ordering::SeqCst);
+            self.0.unprotected.lock().extend(has_outage.then_some(w.id));
             self.0.writes.fetch_add(1, Ordering::SeqCst);
             tokio::task::yield_now().await;
             Ok(Arc::new(stored(w.id, w.code.unwrap_or(Code::new(1, 0)), len)))
@@ -86,7 +91,10 @@ impl PackStore for To {
     fn build(&self, build: StripeBuild) -> BoxFuture<'_, Option<Arc<StripeMeta>>> {
         Box::pin(async move {
             let data = self.assemble(&build.parts).await.ok()?;
-            let stripe = stored(build.id, Code::new(build.code.k + 1, 0), data.len() as u32);
+            let (len, is_crowded) = (data.len() as u32, self.0.do_builders_crowd.load(Ordering::SeqCst));
+            let code = if is_crowded { holdfast_objstore_proto::stripe::code_for(build.code, len) } else { Code::new(build.code.k + 1, 0) };
+            let stripe = stored(build.id, code, len);
+            self.0.unprotected.lock().extend(is_crowded.then_some(build.id));
             self.0.stripes.lock().insert(build.id, data);
             self.0.builds.fetch_add(1, Ordering::SeqCst);
             Some(Arc::new(stripe))
@@ -99,6 +107,10 @@ impl PackStore for To {
 
     fn unwritable_osds(&self) -> Vec<OsdId> {
         Vec::from_iter(self.0.has_outage.load(Ordering::SeqCst).then_some(OsdId(1)))
+    }
+
+    fn is_crowded(&self, stripe: &StripeMeta) -> bool {
+        !self.0.has_outage.load(Ordering::SeqCst) && self.0.unprotected.lock().contains(&stripe.id)
     }
 
     fn redundancy(&self, stripes: &[&StripeMeta]) -> Vec<crate::Redundancy> {

@@ -149,9 +149,11 @@ impl Rewriter {
             let first = writer.stripes(&ctx, stripes.len() as u64).await?;
             let (session, epoch, hint) = (writer.id, writer.epoch, Hint { bucket: job.bucket.0, ..Hint::default() });
 
-            // A node that reaches fewer OSDs than the leader narrows the code without need.
+            // A node that reaches fewer OSDs than the leader narrows the code, or crowds the shards, without need.
             let is_narrowed = store.stripe_sizes(job.code).is_some_and(|sizes| sizes.is_narrowed);
-            let is_wanted = move |stripe: &Arc<StripeMeta>| is_narrowed || stripe.code == code_for(code, stripe.len);
+            let store = &*store;
+            let is_wanted =
+                move |stripe: &Arc<StripeMeta>| (is_narrowed || stripe.code == code_for(code, stripe.len)) && !store.is_crowded(stripe);
             let build = |(counter, parts)| {
                 let built = store.build(StripeBuild { id: StripeId { counter, ..first }, code, session, epoch, hint, parts });
                 built.map(move |stripe| stripe.filter(is_wanted))

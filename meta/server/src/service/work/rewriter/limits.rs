@@ -125,8 +125,9 @@ impl Rewriter {
         if job.purpose.is_urgent() || !self.keeps_redundancy(job) {
             return false;
         }
-        let is_incomplete = stripes.iter().any(|stripe| stripe.missing != 0);
-        if !is_incomplete && !self.is_weakened(job, &self.outage.osds) && !self.is_weakened(job, &self.store.unwritable_osds()) {
+        // A write can miss an OSD before the leader counts that as an outage.
+        let has_missed_osds = stripes.iter().any(|stripe| stripe.missing != 0 || self.store.is_crowded(stripe));
+        if !has_missed_osds && !self.is_weakened(job, &self.outage.osds) && !self.is_weakened(job, &self.store.unwritable_osds()) {
             return false;
         }
         let stripes = Vec::from_iter(stripes.iter().map(|stripe| &**stripe));
