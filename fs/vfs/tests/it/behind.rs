@@ -47,7 +47,8 @@ async fn four_large_direct_writes_are_answered_early_and_the_fifth_and_a_sync_wa
 async fn the_failure_of_an_answered_write_reaches_the_sync_once_and_leaves_no_hole() {
     let rig = Rig::new().await;
     let mount = rig.mount().await;
-    let file = prepared(&mount).await;
+    // After two synced writes, the next one would wait for the devices.
+    let file = mount.file("f").await;
     mount.write(large(&mount, file, 0)).await.unwrap();
     mount.fsync(file.1, false).await.unwrap();
     let busy = rig.fake.hold(Point::Write);
