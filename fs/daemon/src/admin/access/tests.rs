@@ -55,7 +55,8 @@ fn visible<R: Call>(list: &str, rows: serde_json::Value) -> usize {
 fn messages() -> Vec<Vec<u8>> {
     (1..=4u8).fold(vec![Vec::new()], |messages, field| {
         let text = |text: &str| [&[field << 3 | 2, text.len() as u8], text.as_bytes()].concat();
-        let values = [Vec::new(), vec![field << 3, 1], text("web-a"), text("2+1"), text("/x"), text("ssd"), text("http://127.0.0.1")];
+        let texts = ["web-a", "2+1", "/x", "ssd", "zstd", "http://127.0.0.1"].map(text);
+        let values = [&[Vec::new(), vec![field << 3, 1]][..], &texts].concat();
         messages.iter().flat_map(|message| values.iter().map(move |value| [&message[..], value].concat())).collect()
     })
 }
