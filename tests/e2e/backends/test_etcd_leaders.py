@@ -123,7 +123,8 @@ def test_a_mount_lingers_and_the_next_leader_ends_its_session(site):
     token = site.work / "client.token"
     token.write_text(cli(a, "cluster", "token", "--client"))
     clients = site.enter_context(loopback.Site(site.work))
-    x = clients.process("x", "mount", f"{a.address},{b.address}/home", "mnt", "--token-file", token, mount=True)
+    access = ["--token-file", token, "--store-credentials", site.store.credentials]
+    x = clients.process("x", "mount", f"{a.address},{b.address}/home", "mnt", *access, mount=True)
     writer = Program(x.start().mnt).do("fd = os.open('log', os.O_CREAT | os.O_WRONLY); os.write(fd, b'old'); os.fsync(fd)")
     site.callback(writer.kill)
 
