@@ -74,10 +74,10 @@ class Hosts(Site):
         return status_when(self.running["c"], lambda status: all(kind["hosts"] == 1 for kind in status["tolerance"].values()))
 
     def blur(self, text):
-        """Hides the disks, which node leads, and the names of this machine and its Python."""
+        """Hides the disks, the scope of the token, which node leads, and the names of this machine and its Python."""
         text = text.replace(f"{self.work}/x/mnt", "/srv/shared").replace("./mnt", "/srv/shared").replace(f" {socket.gethostname()} ", " x ")
         text = re.sub(r":/\S+/osd", ":osd", re.sub(r"(?m)(^data .* or )\d", r"\1N", text))
-        text = re.sub(r"python[\d.]*", "python", text)
+        text = re.sub(r"python[\d.]*", "python", text).replace(" rw:shared", " -")
         return re.sub(r"(?<=[ (])[abc](?=[ :)])", "NODE", re.sub(r"(?<= )(leader|voter)(?= +meta)", "VOTE", text))
 
 

@@ -50,8 +50,8 @@ def points(node, bucket="copy"):
 
 
 def follow_manual(site: Site, nodes: dict, prompts: list[tuple[str, str, list[str]]]) -> None:
-    """Both sites have one working directory, so no token needs copying."""
-    for host, command, shown in (prompt for prompt in prompts if not prompt[1].startswith("scp ")):
+    """Both sites have one working directory, so no token needs copying. Neither has the mount of a packaged host."""
+    for host, command, shown in (prompt for prompt in prompts if not prompt[1].startswith(("scp ", "umount "))):
         command = command.replace("10.0.0.1", address("a")).replace("10.0.0.2", address("b")).replace("holdfast", HOLDFAST, 1)
         output = run("bash", "-ec", command, cwd=site.work, input="", env={**os.environ, "HOLDFAST_DATA": nodes[host].data}).stdout
         assert not missing(shown, output), (command, output)

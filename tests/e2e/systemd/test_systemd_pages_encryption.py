@@ -52,7 +52,7 @@ def test_the_service_unlocks_its_disks_and_a_stopped_one_is_unlocked_by_hand(a: 
 def test_a_changed_key_and_its_backup_open_the_disks_on_a_new_host(a: Machine) -> None:
     former = a("cat /etc/holdfast/disk.key")
     a.follow(ENCRYPT, "Change the key")
-    assert a("cat /etc/holdfast/disk.key") != former and "no longer" in a.journal("holdfast")
+    assert a("cat /etc/holdfast/disk.key") != former and "opens every directory" in a.journal("holdfast")
     a.follow(BACK_UP, "Back up the disk key")
 
     lose_the_system_disk(a)

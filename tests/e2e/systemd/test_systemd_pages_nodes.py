@@ -34,7 +34,8 @@ def hosts(site: Site) -> list[Machine]:
 
 
 def without_names(text: str) -> str:
-    """Hides which node leads, and the version of Python."""
+    """Hides which node leads, the version of Python, and the class that loop devices can have."""
+    text = re.sub(r" (CLASS|hdd) ", " ", text)
     text = re.sub(r"(?<= )(leader|voter)(?= +meta)", "VOTE", re.sub(r"python[\d.]*", "python", text))
     return re.sub(r"(?<=[ (])[abc](?=[ :)])", "NODE", text)
 

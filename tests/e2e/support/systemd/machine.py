@@ -138,7 +138,7 @@ class Machine:
     def compare(self, page: str, *headings: str) -> None:
         """Follows each section, and finds the lines of its `text` block in the output."""
         for heading in headings:
-            output = self.follow(page, heading)
+            output = self.follow(page, heading).replace("Type yes: ", "Type yes: yes\n")
             assert missing(blocks(page, heading, "text").splitlines(), output) == [], output
 
     @contextlib.contextmanager
