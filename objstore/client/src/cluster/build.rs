@@ -7,15 +7,16 @@ use super::cache::Room;
 use super::{Cluster, Slot};
 use crate::demand::maintenance;
 use crate::space::Claim;
-use crate::{Objects, StripeWrite};
+use crate::{Error, Objects, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::exec;
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::gather::{Part, assemble};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
+use holdfast_objstore_proto::{OsdId, StripeMeta};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::task::JoinSet;
@@ -49,8 +50,17 @@ impl Cluster {
     /// [`assemble`] for background work. Drop the bytes before a flush, which may need their memory to narrow the stripe.
     pub async fn assemble(&self, parts: &[Part]) -> Result<Bytes, Vec<usize>> {
         let memory = self.reserve_memory(parts.last().map_or(0, Part::end)).await;
-        let data = maintenance(assemble(parts, |stripe, range| self.read_bypassing_disk_cache(stripe, range))).await?;
+        let data = maintenance(assemble(parts, |stripe, range| self.read_source(stripe, range))).await?;
         Ok(Bytes::from_owner(Assembled { data, _memory: memory }))
+    }
+
+    /// Does not wait for a stripe whose OSDs are all down and out. A lost fast class leaves thousands of those, and would stall the packer.
+    async fn read_source(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) -> Result<Vec<Bytes>, Error> {
+        let is_lost = |osd: &OsdId| self.slot(*osd).is_some_and(|slot| slot.leaving() && slot.failure().is_some());
+        if !stripe.osds.is_empty() && stripe.osds.iter().all(is_lost) {
+            return Err(Error::Unavailable { up: 0, need: stripe.code.k.into() });
+        }
+        self.read_bypassing_disk_cache(stripe, range).await
     }
 
     /// Waits until background work may hold a stripe of `len` bytes. A large one displaces read-ahead.

@@ -3,6 +3,7 @@
 use super::*;
 use holdfast_objstore_client::FlashObstacle;
 use holdfast_objstore_proto::BucketId;
+use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::topology::DeviceClass;
 
 const SHORT: u32 = 32 << 10;
@@ -51,6 +52,25 @@ async fn short_writes_use_the_flash_while_all_its_hosts_are_up_and_repair_leaves
     lab.change_topology(&repair, |topology| topology.fast_buckets.clear());
     pass(90).await;
     assert_eq!(shards_on_flash(&lab.records()), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn repacking_does_not_wait_for_lost_flash() {
+    let mut lab = Lab::new(&[3, 3, 3]).await;
+    let repair = lab.repair().await;
+    lab.use_flash(&repair, &FLASH, Some(DeviceClass::Ssd));
+    let stripes = [lab.fill(20, SHORT).await, lab.fill(1, CODED).await].concat();
+    let parts = Vec::from_iter(stripes.into_iter().zip(0..).map(|(from, number)| Part { from, bytes: 0..SHORT, at: number * SHORT }));
+
+    for (host, osd) in (0..).zip(FLASH.map(usize::from)) {
+        (lab.dead, lab.layout[osd].leaving) = (Some(osd), true);
+        lab.serve(host);
+    }
+    lab.announce().await;
+    pass(5).await;
+
+    let assembled = tokio::time::timeout(Duration::from_secs(5), lab.client.assemble(&parts)).await;
+    assert_eq!(assembled, Ok(Err(Vec::from_iter(0..20))));
 }
 
 #[tokio::test(start_paused = true)]
