@@ -1,6 +1,7 @@
 """Short writes land on a bucket's fast class, and repacking drains it."""
 import contextlib
 import json
+import mmap
 import os
 import shutil
 from pathlib import Path
@@ -20,13 +21,14 @@ def live(node):
     return {of["class"]: of["live"] for of in node.status()["classes"]}
 
 
-def append_synced(path, count):
-    """Each write becomes a stripe of its own."""
-    data = os.urandom(count * SHORT)
-    with open(path, "ab", 0) as file:
+def write_short(path, count):
+    """Each direct write becomes a stripe of its own. With a sync after each, they would go to the metadata log."""
+    data, aligned = os.urandom(count * SHORT), mmap.mmap(-1, SHORT)
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DIRECT), "wb", 0) as file:
         for start in range(0, len(data), SHORT):
-            file.write(data[start:start + SHORT])
-            os.fdatasync(file.fileno())
+            aligned[:] = data[start:start + SHORT]
+            file.write(aligned)
+        os.fdatasync(file.fileno())
     return data
 
 
@@ -69,14 +71,14 @@ def test_short_writes_land_on_flash_until_they_are_repacked(work):
         c.sync()
         assert live(c)["ssd"] == 0
 
-        files["log"] = append_synced(c.path("log"), 20)
+        files["log"] = write_short(c.path("log"), 20)
         assert live(c)["ssd"] == 20 * 2 * COPY
         assert "ssd 2.5 MiB stored" in cli(c, "status").stdout
 
         cli(c, "admin", "repack")
         wait_for("an empty flash", lambda: live(c)["ssd"] == 0)
         cli(c, "bucket", "set", "home", "--fast-class", "none")
-        files["later"] = append_synced(c.path("later"), 3)
+        files["later"] = write_short(c.path("later"), 3)
         assert live(c)["ssd"] == 0
         assert_stored(c, files)
 
@@ -88,16 +90,16 @@ def test_writes_go_on_without_the_flash_and_only_its_files_are_lost(work):
         c.start()
         set_classes(c, [3, 4], 5)
         cli(c, "bucket", "set", "home", "--class", "hdd", "--fast-class", "ssd")
-        files = {"drained": append_synced(c.path("drained"), 5)}
+        files = {"drained": write_short(c.path("drained"), 5)}
         cli(c, "admin", "repack")
         wait_for("an empty flash", lambda: live(c)["ssd"] == 0)
-        append_synced(c.path("recent"), 5)
+        write_short(c.path("recent"), 5)
 
         c.stop()
         for flash in c.dirs[3:]:
             shutil.rmtree(flash)
         c.start()
-        files["later"] = append_synced(c.path("later"), 5)
+        files["later"] = write_short(c.path("later"), 5)
         assert_stored(c, files)
 
         def unreadable():
@@ -120,7 +122,7 @@ def test_three_times_the_flash_is_written_and_drained(work):
         count = c.status()["osds"][3]["total"] // SHORT
 
         cli(c, "admin", "repack", "--pause")
-        files = {"overflowing": append_synced(c.path("overflowing"), count)}
+        files = {"overflowing": write_short(c.path("overflowing"), count)}
         full = live(c)
         assert full["hdd"] > 0 and full["ssd"] > count * COPY // 2
 
@@ -128,7 +130,7 @@ def test_three_times_the_flash_is_written_and_drained(work):
         cli(c, "admin", "repack", "--resume")
         wait_for("the flash to drain", lambda: live(c)["ssd"] <= 2 * COPY, 120)
 
-        files["more"] = append_synced(c.path("more"), 2 * count)
+        files["more"] = write_short(c.path("more"), 2 * count)
         cli(c, "admin", "repack")
         wait_for("an empty flash", lambda: live(c)["ssd"] <= 2 * COPY, 120)
         assert_stored(c, files)
@@ -148,12 +150,12 @@ def test_one_ssd_in_each_of_three_hosts(work):
         cli(a, "bucket", "set", "home", "--class", "hdd", "--fast-class", "ssd")
 
         mount = site.mount("x", "abc", "home", site.token(a, "--client")).start()
-        files = {"log": append_synced(Path(mount.mnt, "log"), 20)}
+        files = {"log": write_short(Path(mount.mnt, "log"), 20)}
         wait_for("three copies of each write", lambda: live(a)["ssd"] == 20 * 3 * COPY)
 
         c.kill()
         assert_stored(mount, files)
-        files["later"] = append_synced(Path(mount.mnt, "later"), 5)
+        files["later"] = write_short(Path(mount.mnt, "later"), 5)
         c.start()
         status_when(a, lambda status: status["health"] == "ok")
 
