@@ -2,7 +2,7 @@
 
 Three nodes at 4+2 each have two emulated hard disks and one emulated NVMe drive. Metadata lies in DIR. The bucket has the class `hdd`.
 One mount reads six large files, while another updates a file with direct writes. The two settings take turns on one cluster.
-`value` is the median time of a write in ms. `flash_bytes_per_byte` is what the NVMe drives stored for each written byte.
+`value` is the median time of an update in ms. `flash_bytes_per_byte` is what the NVMe drives stored for each written byte.
 """
 
 import argparse
@@ -14,6 +14,7 @@ import statistics
 import threading
 import time
 from pathlib import Path
+from typing import NamedTuple
 
 from cluster import wait_for
 
@@ -32,11 +33,25 @@ HARD_DISK = f"bps={RATE},latency=0,seek={SEEK_SECONDS}s,flush={SEEK_SECONDS}s,qu
 HOSTS = 3
 CLASSES_IN_HOST = ["hdd", "hdd", "nvme"]
 STREAMS = 6
-WRITES_PER_SECOND = 20
+UPDATES_PER_SECOND = 20
 # The value of --fast-class in each column.
 COLUMNS = {"Hard disks only": "none", "With a fast class": "nvme"}
-# The KiB of each write, and whether fdatasync follows it.
-JOBS = {"direct-4k": (4, False), "sync-4k": (4, True), "sync-32k": (32, True), "sync-64k": (64, True)}
+
+
+class Job(NamedTuple):
+    title: str
+    kib: int
+    writes: int
+    is_synced: bool
+
+
+JOBS = {
+    "direct-4k": Job("a direct 4 KiB write", 4, 1, False),
+    "sync-2x16k": Job("two 16 KiB writes and a sync", 16, 2, True),
+    "sync-4k": Job("a durable 4 KiB write", 4, 1, True),
+    "sync-32k": Job("a durable 32 KiB write", 32, 1, True),
+    "sync-64k": Job("a durable 64 KiB write", 64, 1, True),
+}
 
 
 class Bench:
@@ -65,19 +80,18 @@ class Bench:
         self.node.cli("bucket", "set", BUCKET, "--fast-class", fast_class)
         write_noise(self.writer / "updated", self._updated_mib())
 
-    def observe(self, job: str) -> Figures:
-        kib, is_synced = JOBS[job]
+    def observe(self, job: Job) -> Figures:
         flash_before, start = self._flash_bytes(), time.monotonic()
         with beside(STREAMS, self._stream) as streamed_mib:
-            times = self._update(kib << 10, is_synced)
+            times = self._update(job)
         seconds = time.monotonic() - start
 
         return {
             "value": statistics.median(times),
             "p99_ms": sorted(times)[len(times) * 99 // 100],
-            "writes": len(times),
+            "updates": len(times),
             "stream_mib_s": sum(streamed_mib) / seconds,
-            "flash_bytes_per_byte": (self._flash_bytes() - flash_before) / (len(times) * kib << 10),
+            "flash_bytes_per_byte": (self._flash_bytes() - flash_before) / (len(times) * job.writes * job.kib << 10),
         }
 
     def _add_disk(self, home: Path, kind: str) -> Path:
@@ -99,18 +113,20 @@ class Bench:
                 mib += 1
         return mib
 
-    def _update(self, size: int, is_synced: bool) -> list[float]:
-        """Returns the time of each write in ms."""
+    def _update(self, job: Job) -> list[float]:
+        """Returns the time of each update in ms."""
+        size = job.kib << 10
         data, places, times = memoryview(ALIGNED_NOISE)[:size], self._updated_mib() * MIB // size, []
         end = time.monotonic() + self.args.seconds
 
         with open(os.open(self.writer / "updated", os.O_WRONLY | os.O_DIRECT), "wb", buffering=0) as file:
             while (start := time.monotonic()) < end:
-                os.pwrite(file.fileno(), data, random.randrange(places) * size)
-                if is_synced:
+                for _ in range(job.writes):
+                    os.pwrite(file.fileno(), data, random.randrange(places) * size)
+                if job.is_synced:
                     os.fdatasync(file)
                 times.append(1000 * (time.monotonic() - start))
-                time.sleep(max(start + 1 / WRITES_PER_SECOND - time.monotonic(), 0))
+                time.sleep(max(start + 1 / UPDATES_PER_SECOND - time.monotonic(), 0))
             os.fdatasync(file)
         return times
 
@@ -123,20 +139,22 @@ def flags(parser: argparse.ArgumentParser) -> None:
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
     samples: Samples = {column: {job: [] for job in JOBS} for column in COLUMNS}
-    table = Table(28, ["value", "p99_ms", "writes", "stream_mib_s", "flash_bytes_per_byte"], [])
+    table = Table(30, ["value", "p99_ms", "updates", "stream_mib_s", "flash_bytes_per_byte"], [])
     with contextlib.ExitStack() as stack:
         bench = Bench(work, args, stack)
         for column in in_turns(args.rounds, COLUMNS):
             bench.begin_turn(COLUMNS[column])
-            for job in JOBS:
-                samples[column][job].append(bench.observe(job))
-                table.add(f"{column}/{job}", samples[column][job][-1])
+            for name, job in JOBS.items():
+                samples[column][name].append(bench.observe(job))
+                table.add(f"{column}/{name}", samples[column][name][-1])
 
-    titles = {job: (f"a {'durable' if is_synced else 'direct'} {kib} KiB write", "ms") for job, (kib, is_synced) in JOBS.items()}
+    titles = {name: (job.title, "ms") for name, job in JOBS.items()}
     notes = [
         "Three hosts at 4+2 each have two emulated hard disks and one emulated NVMe drive. Metadata is on the virtual disk.",
         f"The hard disks move {RATE // 10**6} MB/s each, seek in {SEEK_SECONDS * 1000:.0f} ms and reorder 32 requests.",
-        f"One mount reads six files at once. Another makes up to {WRITES_PER_SECOND} random direct writes a second, one at a time.",
-        "A durable write includes its `fdatasync`. With at most 100 writes in a round, the 99th percentile is the slowest write.",
+        "One mount reads six files at once. "
+        f"Another makes up to {UPDATES_PER_SECOND} random updates a second with direct writes, one at a time.",
+        "A durable write includes its `fdatasync`. In both columns, most of those go to the metadata log.",
+        "With at most 100 updates in a round, the 99th percentile is the slowest one.",
     ]
     return detailed_results(titles, samples, notes, args.mib * MIB, runtime=f"{args.seconds}s")

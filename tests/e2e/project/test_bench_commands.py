@@ -396,11 +396,11 @@ def test_one_run_fills_the_short_writes_and_only_the_fast_class_uses_the_flash(w
     generate = copy_docs(work)
     run(sys.executable, REPO / "scripts/bench-all.py", work, "shortwrites", "--preset=tiny", f"--out={work}/bench/results", timeout=550)
     run(*generate)
-    assert Path(work, "docs/reference/performance.md").read_text().count("<br>streams ") == 8
+    assert Path(work, "docs/reference/performance.md").read_text().count("<br>streams ") == 10
 
     rows = {row["job"]: row["columns"] for row in json.loads(Path(work, "bench/results/shortwrites.json").read_text())["rows"]}
-    assert [without["flash_bytes_per_byte"] for without, _ in rows.values()] == [0] * 4
-    assert rows["sync-64k"][1]["flash_bytes_per_byte"] > 0
+    assert [without["flash_bytes_per_byte"] for without, _ in rows.values()] == [0] * 5
+    assert rows["direct-4k"][1]["flash_bytes_per_byte"] > 0
 
 
 @pytest.mark.full
