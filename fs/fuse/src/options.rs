@@ -217,6 +217,10 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         // What mount(8) itself acts on.
         "auto" | "noauto" | "user" | "nouser" | "users" | "owner" | "group" | "nofail" => {}
         x if x.starts_with("x-") => {}
+        "retry" => return Err("mount option 'retry' works only in /etc/fstab and with `mount -t holdfast`".into()),
+        "root_squash" | "root-squash" | "rootsquash" => {
+            return Err(format!("'{key}' is not a mount option: mount with a token of `holdfast token create --root-squash`"));
+        }
         _ => return Err(format!("unknown mount option '{key}'")),
     }
     Ok(())

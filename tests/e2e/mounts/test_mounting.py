@@ -73,6 +73,8 @@ def test_a_bad_mount_request_changes_nothing(shared):
         ([shared.data, directory(shared.mnt, "inner")], "contain each other"),
         ([shared.data, free, "--bucket", "absent"], "holdfast bucket create absent"),
         ([shared.data, free, "-o", "nonsense"], "unknown mount option"),
+        ([shared.data, free, "-o", "retry"], "only in /etc/fstab"),
+        ([shared.data, free, "-o", "root_squash"], "token create --root-squash"),
         ([shared.data, free, "--memory", "1G"], "--token-file"),
         (["127.0.0.1/shared", free], "--token-file"),
     ]:
