@@ -60,6 +60,8 @@ class Run:
     def __init__(self, servers: Servers, mib: int) -> None:
         self.servers, self.mib = servers, mib
         self.node, self.files = servers.nodes[0], Files(servers.mount, mib)
+        # A node ends with the thread that has started it, so these threads stay until the job exits.
+        self.starters = ThreadPoolExecutor(len(servers.nodes))
 
     def write(self) -> None:
         self.files.for_each(self.files.write)
@@ -68,8 +70,7 @@ class Run:
         for process in self.servers.processes:
             process.stop(LIMIT_SECONDS)
         # No node is ready before a majority runs.
-        with ThreadPoolExecutor(len(self.servers.nodes)) as pool:
-            list(pool.map(lambda node: node.start(LIMIT_SECONDS), self.servers.nodes))
+        list(self.starters.map(lambda node: node.start(LIMIT_SECONDS), self.servers.nodes))
         wait_for("a healthy cluster", lambda: is_healthy(self.node), LIMIT_SECONDS)
         self.servers.client.start(LIMIT_SECONDS)
 
