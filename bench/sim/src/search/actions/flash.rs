@@ -66,6 +66,7 @@ pub async fn flood(run: &Run, step: &Values) -> Result<(), Broken> {
         let write = async {
             for number in until_timeout(0..step.get("count")) {
                 run.model.borrow_mut().written[site_of(user.place)] += SHORT_WRITE_BYTES;
+                run.space[site_of(user.place)].note_whole_copies(SHORT_WRITE_BYTES);
                 user.write_request(WriteArgs { direct: true, ..buffered(node, handle, number * SHORT_WRITE_BYTES, piece.clone()) }).await?;
             }
             vfs.fsync(handle, false).await

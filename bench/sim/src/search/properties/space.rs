@@ -34,7 +34,7 @@ pub struct Space {
     pub unneeded: Cell<u64>,
     /// The written bytes at the last look.
     seen: Cell<u64>,
-    /// The part of them that was written during a fault, and may be stored as whole copies.
+    /// The part of them that may be stored as whole copies: what was written during a fault, or as a flood of short writes.
     narrowed: Cell<u64>,
     /// An OSD has been out of service or was added, so the OSDs may be unevenly full.
     is_uneven: Cell<bool>,
@@ -50,6 +50,10 @@ pub struct Space {
 }
 
 impl Space {
+    pub fn note_whole_copies(&self, bytes: u64) {
+        self.narrowed.update(|narrowed| narrowed + bytes);
+    }
+
     pub fn note_shortage(&self) {
         self.has_shortage.set(true);
         self.is_uneven.set(true);
