@@ -78,7 +78,8 @@ def test_init_and_join_ask_about_a_disk_that_is_not_mounted(lab):
 
 def test_other_commands_warn_of_a_disk_that_is_not_mounted(lab):
     machines = installed(lab, "a")
-    machines("a", "mkdir /mnt/absent; echo 'LABEL=absent /mnt/absent ext4 nofail 0 2' >> /etc/fstab; (umask 77; openssl rand -hex 32 > key)")
+    machines("a", "mkdir /mnt/absent; echo 'LABEL=absent /mnt/absent ext4 nofail 0 2' >> /etc/fstab")
+    machines("a", "(umask 77; openssl rand -hex 32 > key)")
     machines("a", UP.format("data --osds 3"))
     # Only a cluster on block devices keeps this file with its backups, and is restored into a new directory.
     machines("a", "cp data/holdfast.json /mnt/absent/backup.holdfast.json")
