@@ -283,3 +283,27 @@ def test_a_dry_run_changes_no_owner_and_no_handover_enters_a_mount(work, data):
         assert owners(data / "meta") == {USER} and owners(other) == {0}
     finally:
         run("umount", below)
+
+
+@pytest.mark.full
+def test_the_files_of_a_disk_that_root_has_added_return(work, data):
+    added = Path(work, "added")
+    added.mkdir()
+    os.chown(added, USER, USER)
+    with gateway(work, mount=True) as cluster:
+        run(HOLDFAST, "disk", "add", added, "--data", data)
+        cluster.stop()
+
+    run(HOLDFAST, "meta", "check", "--data", added)
+    assert owners(added) == {USER}
+
+
+@pytest.mark.full
+def test_the_files_of_metadata_on_its_own_mount_return(work, data):
+    run("mount", "--bind", data / "meta", data / "meta")
+    try:
+        with gateway(work, mount=True) as cluster:
+            cluster.stop()
+        assert owners(data) == {USER}
+    finally:
+        run("umount", data / "meta")

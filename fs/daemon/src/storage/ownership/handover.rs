@@ -67,8 +67,9 @@ pub(super) fn unreadable_file(dir: &Path) -> Option<PathBuf> {
     unreadable
 }
 
+/// A directory that root has added to the owner's cluster has only root's files.
 fn is_of(dir: &Path, owner: &Owner) -> bool {
-    Owner::of(dir).is_some_and(|found| found.uid == owner.uid)
+    Owner::of(dir).or_else(|| Owner::of_directory(dir)).is_some_and(|found| found.uid == owner.uid)
 }
 
 fn give_or_warn(dir: &Path, owner: &Owner) {
@@ -97,10 +98,13 @@ fn visit_roots_files(dir: &File, path: &Path, visit: &mut dyn FnMut(&File, &Path
     for entry in std::fs::read_dir(path_of(dir))? {
         let entry = entry?;
         let handle = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(entry.path())?;
-        if mount_id(&handle)? != mount {
+        let (found, path) = (handle.metadata()?, path.join(entry.file_name()));
+        // The owner may have given the metadata or an OSD its own filesystem.
+        let is_part = entry.file_name().to_str().is_some_and(|name| name == "meta" || name.starts_with("osd."));
+        let is_owners_part = is_part && found.uid() != 0 && found.uid() == dir.metadata()?.uid();
+        if mount_id(&handle)? != mount && !is_owners_part {
             continue;
         }
-        let (found, path) = (handle.metadata()?, path.join(entry.file_name()));
         let is_directory = found.is_dir() && entry.file_name() != "lost+found";
 
         if is_directory {
