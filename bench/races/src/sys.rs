@@ -5,6 +5,7 @@ use std::io::{Error, ErrorKind, Result};
 use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::fs::FileExt;
 use std::ptr::null_mut;
+use std::sync::LazyLock;
 
 fn checked(result: impl Into<i64>) -> Result<usize> {
     usize::try_from(result.into()).map_err(|_| Error::last_os_error())
@@ -115,6 +116,15 @@ pub fn punch(file: &File, offset: usize, len: usize) -> Result<()> {
 pub fn zero(file: &File, offset: usize, len: usize) -> Result<()> {
     // SAFETY: the call takes only integers.
     checked(unsafe { libc::fallocate(file.as_raw_fd(), libc::FALLOC_FL_ZERO_RANGE, offset as i64, len as i64) }).map(drop)
+}
+
+/// FUSE refuses `FALLOC_FL_ZERO_RANGE` before Linux 5.14.
+pub fn can_zero() -> bool {
+    static CAN: LazyLock<bool> = LazyLock::new(|| {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").expect("the kernel's release");
+        Vec::from_iter(release.split('.').map_while(|part| part.parse::<u32>().ok())) >= vec![5, 14]
+    });
+    *CAN
 }
 
 /// Copies the first `len` bytes of `source`.

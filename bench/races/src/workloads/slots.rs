@@ -133,7 +133,7 @@ impl<'a> Routes<'a> {
             ("w-punch", _) => {
                 sys::punch(file, offset, data.len())?;
                 // Zeroing a hole takes another route, without a commit.
-                if slot.is_multiple_of(2) {
+                if slot.is_multiple_of(2) && sys::can_zero() {
                     sys::zero(file, offset, data.len())?;
                 }
             }

@@ -2,6 +2,7 @@
 
 It uses only the standard library, because tests/kernel also runs it on older kernels.
 """
+import collections
 import contextlib
 import json
 import os
@@ -231,6 +232,17 @@ def free_address():
         return f"127.0.0.1:{free.getsockname()[1]}"
 
 
+def blocked_threads():
+    """The kernel stacks of the threads that wait inside FUSE, for a page or for a lock."""
+    stacks = collections.Counter()
+    for task in Path("/proc").glob("[0-9]*/task/*"):
+        with contextlib.suppress(OSError):
+            calls = " ".join(re.findall(r"\] ([\w.]+)", (task / "stack").read_text()))
+            if re.search("fuse|page|folio|rwsem", calls):
+                stacks[f"{task.parts[2]} {(task / 'comm').read_text().strip()}: {calls}"] += 1
+    return "".join(f"{count} of {stack}\n" for stack, count in stacks.items())
+
+
 def race(programs, directories, seed, millis, *arguments):
     """Runs one plan in a new directory. Returns the description of a fault, or None."""
     directories[0].mkdir()
@@ -239,6 +251,7 @@ def race(programs, directories, seed, millis, *arguments):
         # A process with a hung thread cannot exit, so only its output says when it has ended.
         output = process.stdout.readline() + process.stdout.readline()
         if "hangs" in output:
+            output += blocked_threads()
             subprocess.run(["umount", "-f", *(directory.parent for directory in directories)], capture_output=True)
         output += process.stdout.read()
     if process.returncode:
