@@ -186,6 +186,10 @@ impl KernelCache {
         self.pages.has_filled(range)
     }
 
+    pub fn admit_fill(&mut self, range: &Range<u64>) {
+        self.pages.admit_fill(range);
+    }
+
     /// The parts of `range` around the filled ranges of at least `skipped_min` bytes. The kernel may have evicted those.
     pub fn unfilled(&self, range: &Range<u64>, skipped_min: u64) -> Vec<Range<u64>> {
         self.pages.unfilled(range, skipped_min)

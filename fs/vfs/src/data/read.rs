@@ -104,7 +104,7 @@ impl Reader {
             handle.readahead.lock().note_refill();
         }
         let _fill = fills_cache.then(|| inode.begin_fill(range.clone(), fills_shared_cache));
-        inode.until(|st| st.session.admits_readers().then_some(())).await;
+        inode.until(|st| st.session.admits_readers().then(|| st.kernel.admit_fill(&range))).await;
         let bypasses_pages = kind == ReadKind::Plain && !handle.is_paged() && handle.flags & libc::O_DIRECT == 0;
         // On a remote mount, a read after a write makes the kernel drop all pages of the file.
         let loses_pages = fills_cache && self.tables.config.cache_rw && self.tables.leased && handle.is_paged() && handle.writable();

@@ -53,6 +53,8 @@ struct Transfer {
     id: u64,
     range: Range<u64>,
     is_write_back: bool,
+    /// It is a fill whose locked pages have no bytes, because no fill of them has begun to read.
+    is_blank: bool,
 }
 
 /// An unfinished invalidation, with what it has taken from the two sets.
@@ -172,8 +174,27 @@ impl Pages {
             self.refilled.insert(range.clone());
         }
         let id = self.next_id();
-        self.transfers.push(Transfer { id, range, is_write_back: false });
+        self.transfers.push(Transfer { id, range, is_write_back: false, is_blank: true });
         id
+    }
+
+    /// A fill of `range` begins to read. An overlapping fill may be one that the kernel no longer waits for.
+    pub fn admit_fill(&mut self, range: &Range<u64>) {
+        let overlapping = self.transfers.iter_mut().filter(|transfer| overlap(&transfer.range, range).is_some());
+        overlapping.for_each(|transfer| transfer.is_blank = false);
+    }
+
+    /// What remains of `range` without the pages of fills that have not begun to read.
+    pub fn without_blank_pages(&self, range: Range<u64>, page_bytes: u64) -> Vec<Range<u64>> {
+        let mut parts = vec![range];
+        for fill in self.transfers.iter().filter(|transfer| transfer.is_blank) {
+            let blank = fill.range.start.next_multiple_of(page_bytes)..fill.range.end - fill.range.end % page_bytes;
+            if !blank.is_empty() {
+                let around = |part: Range<u64>| [part.start..part.end.min(blank.start), part.start.max(blank.end)..part.end];
+                parts = parts.into_iter().flat_map(around).filter(|part| !part.is_empty()).collect();
+            }
+        }
+        parts
     }
 
     /// Also returns the parts to store. The kernel sends whole pages, and the old bytes of a stale one would undo a change.
@@ -193,7 +214,7 @@ impl Pages {
             parts = parts.into_iter().flat_map(around).filter(|part| !part.is_empty()).collect();
         }
         let id = self.next_id();
-        self.transfers.push(Transfer { id, range, is_write_back: true });
+        self.transfers.push(Transfer { id, range, is_write_back: true, is_blank: false });
         stored.extend(parts.iter().map(|part| part_of(data, offset, part)));
         (id, stored)
     }
@@ -260,6 +281,19 @@ mod tests {
             pages.end_invalidation(invalidation, is_done);
             assert_eq!(pages.stale(Route::Bypassing, &WRITE).is_none(), is_done);
         }
+    }
+
+    #[test]
+    fn a_page_is_blank_until_any_fill_of_it_reads() {
+        let (mut pages, all) = (Pages::default(), 0..16_384);
+        pages.begin_fill(PAGE, true);
+        assert_eq!(pages.without_blank_pages(all.clone(), 4096), [0..4096, 8192..16_384]);
+        assert_eq!(pages.without_blank_pages(all.clone(), 16_384), std::slice::from_ref(&all));
+
+        let later = pages.begin_fill(0..8192, true);
+        pages.admit_fill(&(0..8192));
+        pages.end_transfer(later);
+        assert_eq!(pages.without_blank_pages(all.clone(), 4096), [all]);
     }
 
     #[test]

@@ -4,6 +4,8 @@ use crate::inode::Inode;
 use crate::kernel::Kernel;
 use crate::kernel::range_set::hull;
 use crate::types::PageInvalidation;
+use futures::FutureExt;
+use futures::future::join_all;
 use holdfast_objstore_base::BoxFuture;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -95,6 +97,12 @@ impl Kernel {
     /// Completes when the kernel has written back and dropped the pages of `range`. It waits for their locks.
     pub(crate) fn drop_pages(&self, inode: &Arc<Inode>, range: Range<u64>) -> BoxFuture<'static, ()> {
         self.invalidation(inode, range).done
+    }
+
+    /// Like [`Self::drop_pages`], but it does not wait for reads at a recall's gate. Their pages have nothing to drop.
+    pub(crate) fn drop_pages_beside_gated_reads(&self, inode: &Arc<Inode>, range: Range<u64>) -> BoxFuture<'static, ()> {
+        let parts = inode.state.lock().kernel.pages.without_blank_pages(range, self.features().page_bytes);
+        Box::pin(join_all(parts.into_iter().map(|part| self.drop_pages(inode, part))).map(drop))
     }
 
     /// Like [`Self::drop_pages`], for a request whose answer the invalidation may need. A slow invalidation is awaited without a limit.

@@ -19,6 +19,8 @@ use std::time::Duration;
 const OPEN_ROUNDS: usize = 2;
 /// How long an invalidation may wait for pages that those at the gate hold, before the gate opens for them.
 const GATE_WAIT: Duration = Duration::from_millis(200);
+/// Lets a read that the kernel has just sent reach the gate. Otherwise one page fault could block the invalidation of every round.
+const ARRIVAL_WAIT: Duration = Duration::from_millis(5);
 /// Requests at the gate can fill the kernel's slots and so hold back mapped pages. Later rounds keep it shut, so that the recall ends.
 const ROUNDS_OPENED_FOR_WRITEBACK: usize = 4;
 
@@ -140,6 +142,7 @@ impl Recalls {
         }
         let mapped_pages = || yielding.session.telling(inode.ino, self.kernel.mapped_pages_arrived(inode));
         mapped_pages().await;
+        let mut was_blocked = false;
         for round in 0.. {
             // From here on nothing new becomes dirty but what mappings have dirtied, so that there is little to write however slow the devices are. Not
             // before the invalidation: a writer at the gate may hold the lock of a page that the kernel is to drop.
@@ -154,6 +157,9 @@ impl Recalls {
                     return;
                 }
                 self.beside_reads(yielding, inode.until(|st| (!st.data.is_being_read() || !yielding.goes_on(st)).then_some(()))).await;
+                if was_blocked {
+                    tokio::time::sleep(ARRIVAL_WAIT).await;
+                }
             }
             let read = {
                 let mut st = inode.state.lock();
@@ -172,8 +178,9 @@ impl Recalls {
                 read
             };
             let Some(read) = read else { continue };
-            let mut inval = self.kernel.drop_pages(inode, read);
-            if tokio::time::timeout(GATE_WAIT, &mut inval).await.is_err() {
+            let mut inval = self.kernel.drop_pages_beside_gated_reads(inode, read);
+            was_blocked = tokio::time::timeout(GATE_WAIT, &mut inval).await.is_err();
+            if was_blocked {
                 // Its pages belong to readers or writers who wait at the gate: let them through, they count as a new round.
                 yielding.open();
                 self.beside_reads(yielding, inval).await;

@@ -3,6 +3,9 @@
 use crate::rig::*;
 use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, ReadArgs, ReadKind, WriteArgs};
 use holdfast_objstore_client::fake::Point;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 impl Mount {
@@ -97,4 +100,42 @@ async fn no_reply_lets_the_kernel_subtract_a_link_twice() {
     tokio::task::yield_now().await;
     m.find(ROOT, "second").await.unwrap();
     assert_eq!(m.invalidations(), []);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_page_fault_that_follows_every_invalidation_does_not_stall_a_recall() {
+    let rig = Rig::new().await;
+    let (reader, writer) = (rig.mount().await, rig.mount().await);
+    let written = writer.file("f").await;
+    writer.put_direct(written, 0, vec![1; 4096]).await;
+    writer.fsync(written.1, false).await.unwrap();
+    let node = reader.find(ROOT, "f").await.unwrap().attr.node;
+    let mapped = (node, reader.open_as(node, libc::O_RDONLY).await);
+    reader.fault(mapped, 0).await;
+    reader.invalidations();
+
+    // One fault overtakes each invalidation unless the gate is shut. The next one locks the page at once, and arrives a moment later.
+    let (page, faulting, moment) = (Arc::new(tokio::sync::Mutex::new(())), reader.clone(), Duration::from_millis(1));
+    let has_ended = AtomicBool::new(false);
+    *reader.kernel.hook.lock() = Some(Box::new(move |_, offset| {
+        // The recall invalidates the attributes last.
+        has_ended.fetch_or(offset < 0, Relaxed);
+        let (page, faulting) = (page.clone(), faulting.clone());
+        let invalidation = async move {
+            let locked = page.lock_owned().await;
+            let _ = tokio::time::timeout(moment, faulting.fault(mapped, 0)).await;
+            tokio::spawn(async move {
+                tokio::time::sleep(moment).await;
+                faulting.fault(mapped, 0).await;
+                drop(locked);
+            });
+        };
+        (!has_ended.load(Relaxed)).then(|| Box::pin(invalidation) as _)
+    }));
+
+    soon(writer.put_direct(written, 0, vec![2; 4096])).await;
+    reader.kernel.hook.lock().take();
+    let rounds = reader.invalidations().iter().take_while(|(offset, _)| *offset >= 0).count();
+    assert_eq!((rounds, reader.sessions_ended()), (4, 0));
+    assert_eq!(reader.get(mapped, 0, 2).await, [2, 2]);
 }
