@@ -2,11 +2,13 @@
 import itertools
 import os
 import tempfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from cluster import wait_for
+from support.releases.fixtures import RELEASE_8, releases, require_release
 from support.search_programs import build_programs
 from support.tiers import full
 from support.workloads.kernel_search import IDLE_PLAN, PLANS_PER_SETUP, Mounts, Setup, first_seed, race, search
@@ -40,6 +42,10 @@ SAVED_PLANS = {
         "slots w-plain w-aio w-map r-sendfile one-page all-mounts-write",
     ]),
 }
+OLDER_MOUNT_PLANS = [
+    "walks w-overwrite-same-time w-link r-read r-stat all-mounts-write flat",
+    "walks w-overwrite w-chmod r-read n-list one-mount-writes nested",
+]
 
 
 @pytest.fixture
@@ -97,6 +103,20 @@ def test_plans_pass_on_a_mount_that_is_stopped_beyond_its_lease(programs, memory
         assert mounts.total("vfs_evictions") == 0
 
 
+@pytest.mark.full
+@pytest.mark.parametrize("older_mount", [0, 1])
+def test_plans_pass_beside_a_mount_of_92ac6178(programs, memory, older_mount):
+    programs = replace(programs, released=require_release(RELEASE_8))
+    with Mounts(programs, Setup(is_remote=True, mounts=2, older_mount=older_mount), memory / "mounts") as mounts:
+        binaries = [process.args[0] for process in mounts.processes if process.poll() is None]
+        assert [binary == programs.released for binary in binaries] == [False, older_mount == 0, older_mount == 1]
+
+        faults = [mounts.race(seed, 1000, "--plan", plan) for seed, plan in enumerate(OLDER_MOUNT_PLANS)]
+        faults += [mounts.race(seed, 400) for seed in range(100 * older_mount + 100, 100 * older_mount + 120)]
+        assert not any(faults), "\n\n".join(filter(None, faults))
+        assert mounts.total("vfs_guesses") > 0 and mounts.total("vfs_hinted") == 0
+
+
 @pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.full)])
 def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
     for seed in range(seeds):
@@ -108,6 +128,7 @@ def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
 @pytest.mark.timeout(4 * 3600)
 def test_fresh_seeds_pass(programs, memory):
     first = first_seed()
+    programs = replace(programs, released=releases.binary(RELEASE_8))
     plans = search(programs, memory, first, int(os.environ.get("HOLDFAST_KERNEL_SECONDS", 1200)), 1500)
     print(f"{plans} plans from seed {first}")
     assert plans > 0

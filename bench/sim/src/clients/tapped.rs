@@ -1,5 +1,6 @@
 //! The metadata service behind a [`Tap`].
 
+use super::older::Events;
 use super::tap::{Point, Tap};
 use super::window::as_they_are;
 use bytes::Bytes;
@@ -43,11 +44,11 @@ impl MetaService for Tapped<dyn MetaService> {
     }
 
     fn connect_mount(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> Connecting<'_> {
-        self.wrap(self.inner.connect_mount(client, bucket, events))
+        self.wrap(self.inner.connect_mount(client, bucket, Arc::new(Events { inner: events, tap: self.tap.clone() })))
     }
 
     fn connect_reader(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> Connecting<'_> {
-        self.wrap(self.inner.connect_reader(client, bucket, events))
+        self.wrap(self.inner.connect_reader(client, bucket, Arc::new(Events { inner: events, tap: self.tap.clone() })))
     }
 }
 
@@ -87,6 +88,7 @@ impl Meta for Tapped<dyn Meta> {
     }
 
     fn guess(&self, guess: Guess) -> BoxFuture<'_, MetaResult<GuessReply>> {
+        assert!(!self.tap.is_older(), "a mount guesses without the feature");
         let asked = if guess.using() == Use::Read { Vec::new() } else { guess.inodes().to_vec() };
         self.tap.prefetching.lock().extend(&asked);
         let call = self.inner.guess(guess).inspect(move |reply| {
@@ -100,6 +102,14 @@ impl Meta for Tapped<dyn Meta> {
     fn claim(&self, ino: InodeId, claim: Claim) -> BoxFuture<'_, MetaResult<Claimed>> {
         self.tap.writable.lock().insert(ino);
         self.tap.around(Point::Delegation, self.inner.claim(ino, claim))
+    }
+
+    fn has(&self, feature: Feature) -> bool {
+        self.inner.has(feature) && !(feature == Feature::Guesses && self.tap.is_older())
+    }
+
+    fn take_inline_allowance(&self, bytes: usize) -> bool {
+        !self.tap.is_older() && self.inner.take_inline_allowance(bytes)
     }
 
     pausable! {
@@ -154,9 +164,7 @@ impl Meta for Tapped<dyn Meta> {
         fn upload_parts(bucket: BucketId, upload: UploadId, after: u16, parts_max: usize) -> BoxFuture<'_, MetaResult<(Upload, Vec<UploadPart>)>>;
         fn stripes_live(stripes: Vec<StripeId>) -> BoxFuture<'_, MetaResult<Vec<bool>>>;
         fn inline_room(bytes: usize) -> bool;
-        fn take_inline_allowance(bytes: usize) -> bool;
         fn write_rate_limit(ino: InodeId, bytes: u32) -> Option<std::num::NonZeroU64>;
-        fn has(feature: Feature) -> bool;
         fn delegations() -> Delegations;
         fn progress(ino: InodeId) -> ();
         fn release(inos: Vec<InodeId>) -> ();

@@ -26,6 +26,7 @@ use holdfast_objstore_base::sim::Rng;
 /// | `small_mounts` | Mounts cache almost nothing, and publish few extents at a time |
 /// | `lease` | The seconds of a lease. 0 keeps the shipped one |
 /// | `node_parity` | Remote clients have `parity=nodes`. Otherwise they choose, and few plans write enough for a trial |
+/// | `older_mounts` | One bit for each mount that walks and syncs as release 0.7.0 does |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -49,6 +50,7 @@ pub const SETTINGS: &[&str] = &[
     "small_mounts",
     "lease",
     "node_parity",
+    "older_mounts",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -81,6 +83,12 @@ fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
 /// Two seeds in three. It takes nothing from the random stream, and is independent of the settings that `Setup` derives from the seed.
 fn node_parity(seed: u64) -> u64 {
     Rng::new(seed ^ 0x9a217).below(3).min(1)
+}
+
+/// One seed in three has one or two older mounts. It takes nothing from the plan's random stream.
+fn older_mounts(seed: u64) -> u64 {
+    let mut rng = Rng::new(seed ^ 0x01de7);
+    if rng.below(3) == 0 { 1 + rng.below(6) } else { 0 }
 }
 
 /// One seed in three begins with a fast class, and later sets or removes one. It takes nothing from the plan's random stream.
@@ -305,6 +313,7 @@ impl Plan {
         ];
         let mut settings = Values(SETTINGS.iter().copied().zip(values).collect());
         settings.set("node_parity", u64::from(hosts > 1) * node_parity(seed));
+        settings.set("older_mounts", u64::from(hosts > 1 && bug.is_none()) * older_mounts(seed));
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factor = |feature: &Feature| match feature {

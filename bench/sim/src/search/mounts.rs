@@ -183,6 +183,10 @@ impl Run {
         let place = [wanted, twin_of(wanted)].into_iter().find(is_mountable).unwrap_or(HOME);
         let gate = self.gates[place].try_read().ok()?;
         let mount = self.start_mount(place).await?;
+        if self.settings.get("older_mounts") >> slot & 1 == 1 {
+            mount.tap.older.get_or_init(|| self.coverage.clone());
+        }
+
         self.excuses.watch(&mount);
         clients.slots[slot].replace(Some(mount.clone()));
         Some(User::new(self, gate, mount))

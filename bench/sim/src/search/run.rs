@@ -405,6 +405,7 @@ impl Run {
         // The joining rule requires each event that a report lists, also with a count of 0.
         REQUIRED_EVENTS.iter().for_each(|event| self.coverage.lock().add(Kind::Event, event, 0));
         self.coverage.lock().add(Kind::Event, properties::contained::JUDGED, 0);
+        self.coverage.lock().add(Kind::Event, crate::clients::IGNORED_HINTS, 0);
         super::actions::lingering::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         super::actions::owner_quotas::required_events().for_each(|event| self.coverage.lock().add(Kind::Event, &event, 0));
         let (digest, seconds) = (self.trace.digest().0, self.clock.now_ns() / 1_000_000_000);

@@ -36,6 +36,8 @@ class Programs:
     pauses: str
     # Without it, every set-up uses Raft.
     etcd: str | None = None
+    # The binary of the last release. Without it, no set-up has an older mount.
+    released: str | None = None
 
 
 @dataclass(frozen=True)
@@ -54,6 +56,8 @@ class Setup:
     meanwhile: str = "nothing"
     # It applies only to a set-up that lingers.
     is_on_etcd: bool = False
+    # The number of the mount that the last release runs. The cluster then has the format level of that release.
+    older_mount: int | None = None
 
     @classmethod
     def draw(cls, seed):
@@ -71,6 +75,7 @@ class Setup:
             lingers=is_remote and mounts == 1 and rng.random() < 0.5,
             meanwhile=rng.choice(["nothing", "schedule", "drain"]),
             is_on_etcd=rng.random() < 0.3,
+            older_mount=rng.choice([0, 1, None, None, None, None]) if is_remote and mounts > 1 else None,
         )
 
     def limits(self):
@@ -94,6 +99,7 @@ class Mounts(contextlib.ExitStack):
         super().__init__()
         self.programs, self.setup, self.work = programs, setup, Path(work)
         self.points = [self.work / f"mount{number}" for number in range(setup.mounts)]
+        self.older_point = self.points[setup.older_mount] if programs.released and setup.older_mount is not None else None
         self.logs = []
         self.processes = []
 
@@ -105,13 +111,14 @@ class Mounts(contextlib.ExitStack):
             raise
         return self
 
-    def spawn(self, *arguments):
+    def spawn(self, *arguments, is_older=False):
         """Returns what the process has printed before it was ready."""
         environment = os.environ | ({"LD_PRELOAD": self.programs.pauses} if self.setup.has_pauses else {})
         log = self.work / f"{len(self.logs)}.log"
         self.logs.append(log)
         with log.open("w") as output:
-            command = [self.programs.holdfast, *map(str, arguments), "--threads", str(self.setup.threads), "--memory", "256M"]
+            binary = self.programs.released if is_older else self.programs.holdfast
+            command = [binary, *map(str, arguments), "--threads", str(self.setup.threads), "--memory", "256M"]
             process = subprocess.Popen(command, stdout=output, stderr=output, env=environment)
         self.processes.append(process)
         self.callback(process.wait)
@@ -157,16 +164,22 @@ class Mounts(contextlib.ExitStack):
         if self.setup.is_remote:
             address = free_address()
             # The lease outlasts the stalls of a busy or emulated machine.
-            printed = self.spawn(*server, "--init", "--listen", address, "--lease", "3s" if self.setup.lingers else "120s")
+            server += ["--listen", address, "--lease", "3s" if self.setup.lingers else "120s"]
+            printed = self.spawn(*server, "--init", is_older=bool(self.older_point))
+            if self.older_point:
+                self.processes[-1].terminate()
+                self.processes[-1].wait()
+                printed = self.spawn(*server)
             token.write_bytes(self.holdfast("cluster", "token", "--client", "--data", data))
         else:
             printed = self.spawn(*server, "--mount", self.points[0], *options)
         for point in self.points:
+            is_older = point == self.older_point
             if self.setup.is_remounted and point == self.points[-1]:
-                self.spawn("mount", f"{address}/home", point, "--token-file", token, "-o", options[1] + ",ro")
+                self.spawn("mount", f"{address}/home", point, "--token-file", token, "-o", options[1] + ",ro", is_older=is_older)
                 subprocess.run(["mount", "-i", "-o", "remount,rw", point], check=True)
             elif self.setup.is_remote:
-                self.spawn("mount", f"{address}/home", point, "--token-file", token, *options)
+                self.spawn("mount", f"{address}/home", point, "--token-file", token, *options, is_older=is_older)
             elif point != self.points[0]:
                 self.holdfast("mount", data, point, "--background", *options)
             # The first call also ends the requests of a thread that hangs.
