@@ -362,7 +362,7 @@ impl FileData {
     /// For a file that nobody can read any more.
     pub fn drop_dirty(&mut self) {
         self.pages.truncate(0);
-        self.unpublished.truncate(0);
+        self.unpublished.drop_unnamed();
         self.attr_published = self.attr_changes;
         self.clear_suid = false;
     }

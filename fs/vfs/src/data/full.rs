@@ -79,8 +79,11 @@ pub(crate) struct RoomWait {
 }
 
 impl State {
-    fn is_deleted_with_landed_data(&self) -> bool {
-        self.is_nameless() && self.opens == 0 && !self.data.unpublished.pending.is_empty()
+    /// The OSDs count a stripe before its flight lands. The flights of a stalled session wait for space themselves.
+    fn is_deleted_with_stripes(&self, s: &Session) -> bool {
+        let unpublished = &self.data.unpublished;
+        let has_stripes = !unpublished.pending.is_empty() || unpublished.in_flight() > 0 && !s.stall.is_active();
+        has_stripes && self.is_nameless() && self.opens == 0 && s.queue.is_committed(self.namespace.last_essential_step())
     }
 
     /// Whether a Publish would free committed data, without waiting for the queue as that of a share does.
@@ -152,8 +155,8 @@ impl Writer {
             self.commit_deletions(&s, inode).await?;
             let until = tokio::time::Instant::now() + WAIT_MAX;
             loop {
-                // The mount keeps the unpublished data of a deleted file until the leader has freed that file.
-                let keeps_deleted = self.active_inodes().iter().any(|inode| inode.state.lock().is_deleted_with_landed_data());
+                // A stripe goes from the mount to the leader, and then leaves the OSDs. In any other order, all three answers could miss it.
+                let keeps_deleted = self.hurry_own_deletions(&s);
                 let is_freeing = self.tables.objects.admission().await_reclaimer(s.id, Claim::New).await;
                 self.tables.objects.refresh_space().await;
                 if fits(space()) {
@@ -166,6 +169,17 @@ impl Writer {
             }
         };
         if bytes > space().total { Err(Error::NoSpace) } else { Box::pin(s.telling(inode.ino, deletions)).await }
+    }
+
+    /// Starts to delete the dead stripes. Returns whether the mount still has stripes that will go, and of which the leader knows nothing.
+    fn hurry_own_deletions(&self, s: &Session) -> bool {
+        let mut keeps_deleted = false;
+        for inode in self.active_inodes() {
+            keeps_deleted |= inode.state.lock().is_deleted_with_stripes(s);
+            self.bury_dead(&inode);
+        }
+
+        keeps_deleted || self.garbage.has_shards()
     }
 
     /// `NoSpace` if that would wait during a stall. The caller learns of an ended session at its next step.
@@ -208,7 +222,7 @@ impl Writer {
     }
 
     /// After a refusal for want of room: has what has landed published, and answers whether another try is worth it.
-    pub(super) async fn room_may_come(&self, s: &Session, inode: &Inode, wait: &mut RoomWait) -> bool {
+    pub(super) async fn room_may_come(&self, s: &Session, inode: &Inode, claim: Claim, wait: &mut RoomWait) -> bool {
         let now = self.tables.clock.boot_ns();
         let until = *wait.until.get_or_insert(now.saturating_add(WAIT_MAX.as_nanos() as u64));
         let steps = std::mem::replace(&mut wait.steps, self.freeing_steps());
@@ -220,10 +234,10 @@ impl Writer {
             return true;
         }
 
-        // The leader knows nothing of stripes that were overwritten before their Publish.
-        self.active_inodes().iter().for_each(|inode| self.bury_dead(inode));
+        // Accepted data may belong to a deleted file itself. It waits in a stall, which drops such data.
+        let keeps_deleted = self.hurry_own_deletions(s) && claim == Claim::New && !s.stall.is_active();
         let is_publishing = self.make_room(s);
-        if !is_publishing && !self.garbage.has_shards() {
+        if !keeps_deleted && !is_publishing && !self.garbage.has_shards() {
             return self.freeing_steps() != wait.steps;
         }
         s.meta.progress(inode.ino);

@@ -249,6 +249,18 @@ impl Unpublished {
         self.recount(gone);
     }
 
+    /// Forgets all bytes but those of a running Publish. They stay until its end, so that a writer that lacks space finds their stripes.
+    pub fn drop_unnamed(&mut self) {
+        self.flights.values_mut().for_each(|flight| flight.live.clear());
+
+        let unnamed = self.pending.iter().filter(|(_, p)| p.born > self.named);
+        let mut gone = Vec::new();
+        for range in Vec::from_iter(unnamed.map(|(offset, p)| offset..offset + u64::from(p.len))) {
+            self.pending.cut(range, |p| gone.push(p));
+        }
+        self.recount(gone);
+    }
+
     /// Forgets everything, flights too; answers the stripes that no Publish has named.
     #[must_use]
     pub fn clear(&mut self) -> Vec<Arc<StripeMeta>> {

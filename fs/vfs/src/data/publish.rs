@@ -289,10 +289,11 @@ impl Writer {
                 }
                 // Nobody can reach the inode any more: its bytes may go with it.
                 Err(MetaError::Stale) => {
-                    self.unpublishable(inode, None);
+                    // The stripes must be garbage before they stop being pending, or a writer that lacks space could miss them.
                     if snap.fresh {
                         self.garbage.bury(stripes);
                     }
+                    self.unpublishable(inode, None);
                     return Ok(());
                 }
                 Err(e) => {
@@ -301,10 +302,10 @@ impl Writer {
                     let consumed = matches!(e, MetaError::NoSpace).then_some(snap.number);
                     let refused = refused(&e);
                     let e = self.delegations.meta_error(s, e);
-                    self.unpublishable(inode, consumed);
                     if refused && snap.fresh {
                         self.garbage.bury(stripes);
                     }
+                    self.unpublishable(inode, consumed);
                     self.losses.record_loss(s, inode, e, |_| snap.extents.iter().filter(|_| refused).map(range_of).collect());
                     return Err(e);
                 }

@@ -302,7 +302,7 @@ impl Writer {
                     tokio::time::sleep(RETRY).await
                 }
                 Err(e) if self.delegations.outlasted_outage(&e).await => {}
-                Err(objects::Error::Full) if self.room_may_come(s, inode, &mut full).await => {}
+                Err(objects::Error::Full) if self.room_may_come(s, inode, claim, &mut full).await => {}
                 Err(objects::Error::Full) if claim == Claim::Accepted => {
                     drop(attempt);
                     Box::pin(self.await_space(s, inode, &mut refused)).await;

@@ -143,8 +143,10 @@ impl Core {
         owner: Option<Owner>,
     ) -> MetaResult<QuotaView> {
         self.admits(session)?;
+        // The usage is read last, so that it includes the work of a reaper that has just finished.
+        let is_reaping = self.effects.orphans.queued() > 0;
         let view = self.view_applied(|kv| quota::view_for(kv, bucket, target, owner).map(Ok))?;
-        Ok(QuotaView { is_reaping: self.effects.orphans.queued() > 0, ..view })
+        Ok(QuotaView { is_reaping, ..view })
     }
 
     pub(super) async fn quota_window(

@@ -66,7 +66,7 @@ impl Reclaimer for Service {
     fn is_freeing(&self, shortage: Shortage) -> bool {
         let metrics = self.metrics();
         let counts = Counts {
-            pending: self.returning() + u64::from(self.has_yielding_holds()),
+            pending: u64::from(self.has_yielding_holds()) + self.returning(),
             worn: self.worn_bytes(),
             deleted: metrics.stripes_deleted.get(),
             copied: metrics.worn_copied_bytes.get() + metrics.repacked_bytes.get() + metrics.packs_rewritten.get(),

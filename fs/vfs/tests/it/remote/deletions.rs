@@ -1,11 +1,13 @@
 //! A call fails for quota or space only if it would not fit after all pending deletions.
 
 use super::owner_quotas::{add_mib, create, fill, user};
-use super::{Cluster, SECOND};
+use super::{CODE, Cluster, SECOND};
 use crate::rig::*;
 use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, SetAttrArgs, WriteArgs};
 use holdfast_meta_client::{MetaService, NoEvents};
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
+use holdfast_objstore_client::Objects;
+use holdfast_objstore_client::fake::Point;
 use holdfast_objstore_proto::meta::QuotaOwner::{Group, User};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
@@ -139,4 +141,55 @@ async fn a_write_is_not_refused_for_space_before_the_leader_has_the_queued_delet
     m.unlink(ROOT, name("old")).await.unwrap();
     let write = WriteArgs { direct: true, ..m.args(file, 0, noise(1, 2 * MIB as usize)) };
     assert_eq!((m.write(write).await, named_files()), (Err(Error::NoSpace), Some(1)));
+}
+
+/// Runs `call` just after the close of a deleted file with 4 MiB of unpublished stripes, whose next step at `point` takes ten seconds.
+async fn after_slow_deletion(point: Point, call: impl AsyncFnOnce(&Cluster, &Mount, (NodeId, HandleId)) -> Result<(), Error>) {
+    let c = Cluster::new(1).await;
+    let m = c.mount("m").await;
+    let (old, new) = (m.file("old").await, m.file("new").await);
+    m.unlink(ROOT, name("old")).await.unwrap();
+    m.fsyncdir(ROOT).await.unwrap();
+    m.put_direct(old, 0, noise(1, 4 * MIB as usize)).await;
+    sleep(SECOND).await;
+    assert_eq!(c.fake.space(CODE).used, 4 * MIB);
+
+    let hold = c.fake.hold(point);
+    if point == Point::Write {
+        m.put(old, 4 * MIB, noise(2, MIB as usize)).await;
+    }
+    c.fake.parked(point, 1).await;
+    close(&m, old);
+
+    let devices = async {
+        sleep(10 * SECOND).await;
+        drop(hold);
+    };
+    assert_eq!(tokio::join!(call(&c, &m, new), devices).0, Ok(()), "{point:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn fallocate_gets_the_space_of_a_file_that_was_deleted_during_its_write_back_or_its_publish() {
+    for point in [Point::Write, Point::Flush] {
+        after_slow_deletion(point, async |c, m, new| m.fallocate(new.1, 0, 0, c.fake.space(CODE).total - 2 * MIB).await).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_beside_a_busy_queue_gets_the_space_of_a_file_that_was_deleted_during_its_publish() {
+    after_slow_deletion(Point::Flush, async |c, m, new| {
+        c.fake.set_bytes_max(8 * MIB);
+        let busy = async {
+            for number in 0.. {
+                m.mkdir(ROOT, &number.to_string()).await;
+                sleep(SECOND / 20).await;
+            }
+        };
+        let write = async {
+            sleep(SECOND / 10).await;
+            m.write(WriteArgs { direct: true, ..m.args(new, 0, noise(3, 4 * MIB as usize)) }).await
+        };
+        tokio::select! { biased; written = write => written.map(drop), () = busy => unreachable!() }
+    })
+    .await;
 }

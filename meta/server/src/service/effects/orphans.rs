@@ -14,7 +14,7 @@ const QUEUE_MAX: usize = 16_384;
 pub(crate) struct Orphans {
     queue: Mutex<Queue>,
     signal: Notify,
-    /// Taken from the queue and waiting out their grace, or their turn.
+    /// Taken from the queue and waiting out their grace, or their turn. An unfinished look at all counts as one.
     pub in_hand: AtomicUsize,
 }
 
@@ -55,16 +55,33 @@ impl Orphans {
     /// What waits to be freed as far as is known: not what somebody has open.
     pub(crate) fn queued(&self) -> usize {
         let q = self.queue.lock();
-        q.inos.len() + q.all as usize + self.in_hand.load(Ordering::Relaxed)
+        q.inos.len() + q.all as usize + self.in_hand.load(Ordering::Acquire)
     }
 
-    pub(crate) fn take(&self) -> VecDeque<InodeId> {
+    /// Returns the queued inodes, and whether a look at all begins. Both count as work in hand from the same moment, as does a running look.
+    pub(crate) fn take(&self, is_sweeping: bool) -> (VecDeque<InodeId>, bool) {
         let mut q = self.queue.lock();
-        q.known.clear();
-        std::mem::take(&mut q.inos)
-    }
+        let begins_sweep = !is_sweeping && std::mem::take(&mut q.all);
+        self.in_hand.store(q.inos.len() + usize::from(is_sweeping || begins_sweep), Ordering::Release);
 
-    pub(crate) fn take_all(&self) -> bool {
-        std::mem::take(&mut self.queue.lock().all)
+        q.known.clear();
+        (std::mem::take(&mut q.inos), begins_sweep)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn work_still_counts_when_the_reaper_has_taken_it() {
+        let orphans = Orphans::default();
+        orphans.look_at([InodeId(7)]);
+        assert_eq!((orphans.take(false), orphans.queued()), (([InodeId(7)].into(), false), 1));
+
+        orphans.look_at_all();
+        assert_eq!((orphans.take(false).1, orphans.queued()), (true, 1));
+        assert_eq!((orphans.take(true).1, orphans.queued()), (false, 1));
+        assert_eq!((orphans.take(false).1, orphans.queued()), (false, 0));
     }
 }

@@ -72,7 +72,7 @@ impl Worker for OrphanReaper {
         let queue = &ctx.effects().orphans;
         // What was taken from the queue is among all.
         let due = due(ctx, &self.clients, &mut self.sweep).await.inspect_err(|_| queue.look_at_all());
-        queue.in_hand.store(due.as_ref().map_or(0, Vec::len), Ordering::Relaxed);
+        queue.in_hand.store(due.as_ref().map_or(0, Vec::len) + usize::from(self.sweep.is_some()), Ordering::Release);
         let batches = Vec::from_iter(due?.chunks(REAP_ORPHANS_MAX).map(<[InodeId]>::to_vec));
         // Who found a name just before it went may still be on the way to open it. What is queued meanwhile waits for its own turn.
         let grace = ctx.config().orphan_grace;
@@ -84,7 +84,7 @@ impl Worker for OrphanReaper {
         let begun = stream::iter(batches).take_while(|_| ready(!ctx.is_stopping()));
         let freed = begun.map(|batch| async move {
             let freed = free(ctx, clients, &batch).await.inspect_err(|_| queue.look_at(batch.clone()));
-            let _ = queue.in_hand.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(batch.len()));
+            let _ = queue.in_hand.fetch_update(Ordering::Release, Ordering::Relaxed, |n| n.checked_sub(batch.len()));
             freed
         });
         let results: Vec<_> = freed.buffer_unordered(BATCHES_AT_ONCE).collect().await;
@@ -104,12 +104,10 @@ impl Worker for OrphanReaper {
 /// What is an orphan at this moment, of what was queued and, during a look at all, of the next part of all.
 /// What was queued with a name (its last handle was closed) is queued again when it loses it.
 async fn due(ctx: &Context, clients: &Clients, sweep: &mut Sweep) -> Result<Vec<InodeId>, MetaError> {
-    let queued = ctx.effects().orphans.take();
-    if sweep.is_none() && ctx.effects().orphans.take_all() {
+    let (queued, begins_sweep) = ctx.effects().orphans.take(sweep.is_some());
+    if begins_sweep {
         *sweep = Some(None);
     }
-    // Until it is known what they are, all of them count as work.
-    ctx.effects().orphans.in_hand.store(queued.len(), Ordering::Relaxed);
     let mut due = Vec::new();
     for page in Vec::from(queued).chunks(PAGE) {
         due.extend(ctx.view(|kv| orphans_among(kv, page).map(Ok))?);

@@ -40,8 +40,11 @@ pub(super) fn applied_stats(ctx: &Context) -> Stats {
 impl Service {
     /// Stripes and inodes that nobody can reach any more and that are not deleted yet; what somebody has open does not count.
     pub fn returning(&self) -> u64 {
+        // Each kind of work turns into the next. In another order, the sum could miss work that has just moved on.
+        let purges = u64::from(self.work.is_purging());
+        let orphans = self.ctx.effects().orphans.queued() as u64;
         let retired = if keeps_all_retired(&self.ctx) { 0 } else { applied_stats(&self.ctx).retired };
-        retired + self.ctx.effects().orphans.queued() as u64 + u64::from(self.work.is_purging())
+        purges + orphans + retired
     }
 
     /// Asks for them to be deleted now: space is short.
