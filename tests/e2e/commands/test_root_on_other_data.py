@@ -45,6 +45,12 @@ def link_as_owner(link, target):
     os.lchown(link, USER, USER)
 
 
+def run_and_stay_root(work, data):
+    os.chmod(work, CLOSED)
+    run(HOLDFAST, "meta", "check", "--data", data)
+    os.chmod(work, OPEN)
+
+
 def run_as_owner(*args):
     with open(HOLDFAST, "rb") as binary:
         user = {"user": USER, "group": USER, "extra_groups": [], "pass_fds": [binary.fileno()]}
@@ -114,6 +120,7 @@ def test_new_keys_include_nothing_that_only_root_can_read(work, data):
 
 
 def test_files_that_root_has_left_return_unless_they_have_another_name(work, data):
+    run_and_stay_root(work, data)
     run("chown", "-R", "0:0", data / "meta")
     os.link(f"{work}/backup", data / "second-name")
 
@@ -139,6 +146,32 @@ def test_roots_cluster_in_a_users_directory_stays_roots(work, data):
     run("chown", "-R", "0:0", *data.iterdir())
     run(HOLDFAST, "meta", "restore", f"{work}/backup", "--data", data, "--yes")
     assert {path.lstat().st_uid for path in data.rglob("*")} == {0}
+
+
+@pytest.mark.parametrize("replaced", ["lock", "holdfast.json"])
+def test_roots_cluster_is_not_given_to_a_user_who_has_replaced_a_file(work, data, replaced):
+    run("chown", "-R", "0:0", *data.iterdir())
+    os.chown(data / replaced, USER, USER)
+    roots = [path for path in data.rglob("*") if path.name != replaced]
+
+    for mode in (OPEN, CLOSED):
+        os.chmod(work, mode)
+        for command in (["meta", "check", "--data"], ["up"]):
+            refused = run(HOLDFAST, *command, data, check=False, timeout=20)
+            assert {path.lstat().st_uid for path in roots} == {0}
+            assert refused.returncode == 1 and "may have replaced its files" in refused.stderr
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_new", [False, True], ids=["taken", "new"])
+def test_roots_earlier_work_for_a_user_does_not_count_for_roots_own_cluster(work, data, is_new):
+    run_and_stay_root(work, data)
+    run(*(["rm", "-r"] if is_new else ["chown", "-R", "0:0"]), *data.iterdir())
+    with gateway(work) as cluster:
+        cluster.stop()
+
+    os.chown(data / "lock", USER, USER)
+    assert "may have replaced its files" in run(HOLDFAST, "meta", "check", "--data", data, check=False).stderr
 
 
 def test_block_devices_that_only_root_can_open_are_used(work):
@@ -271,6 +304,7 @@ def test_a_dry_run_changes_no_owner_and_no_handover_enters_a_mount(work, data):
     other.mkdir()
     (other / "file").touch()
     below.mkdir()
+    run_and_stay_root(work, data)
     run("chown", "-R", "0:0", data / "meta")
 
     run("mount", "--bind", other, below)

@@ -101,6 +101,26 @@ def test_root_reaches_a_node_whose_first_disk_is_lost_and_the_unit_binds_no_disk
 
 
 @pytest.mark.full
+def test_a_node_changes_its_owner_without_other_mounts_and_the_targets_of_links(lab):
+    machines, node = installed(lab, "a"), "/mnt/disk1/holdfast"
+    init = f"holdfast init {node} --listen 10.0.0.1"
+    machines("a", f"{init}; {START}; end_unit KILL holdfast-node; chown -R 12345 {node}")
+    machines("a", f"""
+        mkdir -p /mnt/disk1/other/below {node}/mounted; touch /mnt/disk1/other/{{file,linked}}
+        mount --bind /mnt/disk1/other {node}/mounted; mount --bind {node}/meta {node}/meta
+        ln -s /mnt/disk1/other {node}/link; ln /mnt/disk1/other/linked {node}/second-name""")
+    foreign = f"find {node} -name mounted -prune -o ! -user holdfast -print"
+
+    machines("a", init)
+    assert machines("a", "find /mnt/disk1/other ! -user root") == ""
+    assert machines("a", foreign).split() == [f"{node}/second-name"]
+
+    # An earlier release has left root's files.
+    machines("a", f"chown root {node}/holdfast.json; chown -R root {node}/meta/*; holdfast meta check --data {node}")
+    assert machines("a", foreign).split() == [f"{node}/second-name"]
+
+
+@pytest.mark.full
 def test_the_parent_of_an_access_log_keeps_its_owner(lab):
     machines = installed(lab, "a")
     machines("a", "mkdir -m 777 /srv/logs; holdfast init /srv/new --listen 10.0.0.1 --s3 9000 --access-log /srv/logs/s3.log")

@@ -275,6 +275,7 @@ fn lock_all(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<Arc<lock::Locks>
     for (_, dir) in layout.dirs.iter().enumerate().filter(|(index, dir)| !layout.is_idle(*index) && !layout.is_foreign(disk, dir)) {
         if layout.fresh {
             disk.create_data_dir(dir)?;
+            ownership::unmark(dir);
         }
         if !layout.fresh && disk.exists(dir) && layout::takes_no_writes(dir) {
             // A start goes on without it, if it can.

@@ -3,11 +3,13 @@
 //! Root first opens what only it can read, such as keys, backups and block devices. It keeps its rights only if it mounts, or if the
 //! owner cannot reach the directories, as with the volume of a container. It then refuses the links that it finds.
 
+mod consent;
 mod handover;
 mod owner;
 mod paths;
 
-pub use handover::ReturnToOwner;
+pub(crate) use consent::{mark_like, unmark};
+pub use handover::{ReturnToOwner, give_node};
 pub use paths::{create_directory, path_of, trusted_path};
 
 use crate::settings::Options;
@@ -47,6 +49,9 @@ pub(crate) fn enter(
     let by_name = named.iter().find_map(|dir| Some((Owner::of(dir)?, Some(dir))));
     let Some((owner, named)) = by_name.or_else(|| Some((dirs.iter().find_map(|dir| Owner::of(dir))?, None))) else {
         // The files are root's, and stay so. The owner of a directory can still put links among them.
+        if needs() != Needs::NoChange {
+            dirs.iter().for_each(|dir| unmark(dir));
+        }
         let host = dirs.iter().find_map(|dir| Owner::of_directory(dir));
         return host.map(|owner| stay_root(layout, dirs, &[], owner)).transpose();
     };
@@ -58,6 +63,7 @@ pub(crate) fn enter(
         Needs::NoChange => dirs.iter().any(|dir| handover::has_roots_files(dir)),
     };
     let to_return = if needs == Needs::NoChange { &[] } else { dirs };
+    to_return.iter().try_for_each(|dir| consent::check(dir, &owner))?;
 
     // The owner could list an unreachable directory in the cluster file, so only a named one counts.
     if !must_stay && named.is_none_or(|dir| owner.can_reach(dir)) {
@@ -69,6 +75,7 @@ pub(crate) fn enter(
 
 fn stay_root(layout: &Layout, dirs: &[&Path], to_return: &[&Path], owner: Owner) -> anyhow::Result<ReturnToOwner> {
     refuse_exits(layout, dirs, &owner).with_context(|| format!("root does not follow the links and paths of user {}", owner.uid))?;
+    to_return.iter().for_each(|dir| consent::mark(dir, &owner));
     Ok(ReturnToOwner::new(to_return, owner))
 }
 

@@ -1,7 +1,7 @@
 //! The user of the unit `holdfast-node`, and the directories that it gets.
 
 use anyhow::{Context, ensure};
-use holdfast_fs_daemon::storage::ownership::{create_directory, path_of};
+use holdfast_fs_daemon::storage::ownership::{create_directory, give_node, path_of};
 use holdfast_objstore_host::layout;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 use std::fs::Permissions;
@@ -67,10 +67,8 @@ impl Account {
         let dir = &path_of(&opened);
 
         if dir.join(layout::FILE).exists() {
-            // The disk may come from a system with other ids. chown(1) follows no link, even one that appears while it runs.
-            let owner = format!("+{}:+{}", self.uid, self.gid);
-            let status = Command::new("chown").args(["-R", "-h", &owner, "."]).current_dir(dir).status()?;
-            ensure!(status.success(), "chown ended with {status}");
+            // The disk may come from a system with other ids.
+            give_node(&opened, path, self.uid, self.gid)?;
         } else if std::fs::read_dir(dir)?.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found")) {
             chown(dir, Some(self.uid.as_raw()), Some(self.gid.as_raw()))?;
             std::fs::set_permissions(dir, Permissions::from_mode(0o700))?;

@@ -349,6 +349,7 @@ impl OsdHost for OsdManager {
             // The one that was there before is not this one.
             self.osds.locks.release(dir);
         }
+        crate::storage::ownership::mark_like(dir, &self.osds.layout().dirs);
         self.osds.locks.take(dir)
     }
 

@@ -4,10 +4,15 @@ use super::owner::Owner;
 use super::paths::path_of;
 use anyhow::{Context, ensure};
 use holdfast_objstore_host::{layout, lock};
-use std::fs::File;
+use nix::fcntl::AtFlags;
+use nix::unistd::{Gid, Uid, fchownat};
+use std::fs::{File, Metadata};
+use std::io::ErrorKind;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
+
+type Visitor<'a> = dyn FnMut(&File, &Metadata, &Path) -> anyhow::Result<()> + 'a;
 
 /// Changes the owners when it is dropped, also after a failure.
 pub struct ReturnToOwner {
@@ -67,6 +72,33 @@ pub(super) fn unreadable_file(dir: &Path) -> Option<PathBuf> {
     unreadable
 }
 
+/// A file that a handover would change, and that not every user can read.
+pub(super) fn secret_of_root(dir: &Path) -> anyhow::Result<Option<PathBuf>> {
+    let mut secret = None;
+    visit_roots_files(&open(dir)?, dir, &mut |handle, path| {
+        if handle.metadata()?.mode() & libc::S_IROTH == 0 {
+            secret.get_or_insert_with(|| path.into());
+        }
+        Ok(())
+    })?;
+    Ok(secret)
+}
+
+/// Gives an open directory and the node in it to the packaged service, whoever has them. `path` is only for messages.
+pub fn give_node(dir: &File, path: &Path, uid: Uid, gid: Gid) -> anyhow::Result<()> {
+    let give = |handle: &File| fchownat(handle, "", Some(uid), Some(gid), AtFlags::AT_EMPTY_PATH | AtFlags::AT_SYMLINK_NOFOLLOW);
+
+    visit_entries(dir, path, Some(dir.metadata()?.uid()), &mut |handle, found, path| {
+        if !has_second_name(found) {
+            give(handle).with_context(|| format!("cannot change the owner of {}", path.display()))?;
+        } else if found.uid() != uid.as_raw() {
+            eprintln!("warning: {} has a second name, so it keeps its owner", path.display());
+        }
+        Ok(())
+    })?;
+    Ok(give(dir)?)
+}
+
 /// A directory that root has added to the owner's cluster has only root's files.
 fn is_of(dir: &Path, owner: &Owner) -> bool {
     Owner::of(dir).or_else(|| Owner::of_directory(dir)).is_some_and(|found| found.uid == owner.uid)
@@ -91,30 +123,47 @@ fn open(dir: &Path) -> anyhow::Result<File> {
     Ok(File::options().read(true).custom_flags(libc::O_DIRECTORY).open(dir)?)
 }
 
-/// Leaves out links, other mounts, and files that have a second name, which may be outside the directory. `path` is only for messages.
+/// Leaves out links, and files that have a second name.
 fn visit_roots_files(dir: &File, path: &Path, visit: &mut dyn FnMut(&File, &Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let user = Some(dir.metadata()?.uid()).filter(|uid| *uid != 0);
+
+    visit_entries(dir, path, user, &mut |handle, found, path| {
+        let is_roots = found.uid() == 0 && (found.is_dir() || found.is_file()) && !has_second_name(found);
+        if is_roots { visit(handle, path) } else { Ok(()) }
+    })
+}
+
+/// Follows no link, and leaves out `lost+found` and other mounts. The metadata or an OSD may have its own mount, if that is `part_owner`'s.
+/// `path` is only for messages.
+fn visit_entries(dir: &File, path: &Path, part_owner: Option<u32>, visit: &mut Visitor<'_>) -> anyhow::Result<()> {
     let mount = mount_id(dir)?;
 
     for entry in std::fs::read_dir(path_of(dir))? {
         let entry = entry?;
-        let handle = File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(entry.path())?;
+        let handle = match File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(entry.path()) {
+            // A running node deletes files.
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            opened => opened?,
+        };
         let (found, path) = (handle.metadata()?, path.join(entry.file_name()));
-        // The owner may have given the metadata or an OSD its own filesystem.
+
         let is_part = entry.file_name().to_str().is_some_and(|name| name == "meta" || name.starts_with("osd."));
-        let is_owners_part = is_part && found.uid() != 0 && found.uid() == dir.metadata()?.uid();
-        if mount_id(&handle)? != mount && !is_owners_part {
+        let is_owners_part = is_part && Some(found.uid()) == part_owner;
+        if mount_id(&handle)? != mount && !is_owners_part || found.is_dir() && entry.file_name() == "lost+found" {
             continue;
         }
-        let is_directory = found.is_dir() && entry.file_name() != "lost+found";
 
-        if is_directory {
-            visit_roots_files(&handle, &path, visit)?;
+        if found.is_dir() {
+            visit_entries(&handle, &path, None, visit)?;
         }
-        if found.uid() == 0 && (is_directory || found.is_file() && found.nlink() == 1) {
-            visit(&handle, &path)?;
-        }
+        visit(&handle, &found, &path)?;
     }
     Ok(())
+}
+
+/// That name may be outside the directory.
+fn has_second_name(found: &Metadata) -> bool {
+    !found.is_dir() && found.nlink() > 1
 }
 
 /// The device number would miss a bind mount from the same filesystem.
