@@ -2,7 +2,8 @@
 
 The files are highly compressible: each MiB is one repeated byte after a stamp with its place. They take about 6 GiB of DIR per TiB.
 The job therefore shows how the indexes, the metadata and the memory grow, and nothing about disks.
-Each step reports its time, the CPU seconds of the nodes and the mount per GiB, and their peak memory so far.
+Each step reports its time, the CPU seconds of the nodes and the mount per GiB, and their peak memory since they started.
+`job_cpu_s_per_gib` is what the job's own writes, reads and comparisons cost.
 """
 
 import argparse
@@ -23,6 +24,8 @@ THREADS = 2
 FILE_MIB_MAX = 1024
 # Every node applies a new setting within about a second.
 SPREAD_SECONDS = 3
+# A look at the cluster starts processes, so long waits make one look in this many seconds per TiB.
+LOOK_SECONDS_PER_TIB = 20
 
 
 class Files:
@@ -63,6 +66,13 @@ class Run:
         # A node ends with the thread that has started it, so these threads stay until the job exits.
         self.starters = ThreadPoolExecutor(len(servers.nodes))
 
+    def await_long(self, what: str, condition: Callable[[], bool]) -> None:
+        def after_a_pause() -> bool:
+            time.sleep(LOOK_SECONDS_PER_TIB * self.mib / (1 << 20))
+            return condition()
+
+        wait_for(what, after_a_pause, 10 * LIMIT_SECONDS)
+
     def write(self) -> None:
         self.files.for_each(self.files.write)
 
@@ -76,29 +86,35 @@ class Run:
 
     def rebuild(self) -> None:
         def is_rebuilt() -> bool:
-            return sum(counter(node, "repair_bytes") for node in self.servers.nodes) >= self.mib * MIB and is_healthy(self.node)
+            # The OSD has one shard of every stripe. Repair does not count those that repacking rewrites first.
+            osd = self.node.status()["osds"][1]
+            is_filled = osd["live"] + osd["saved"] >= self.mib * MIB // 4
+            return is_filled and any(counter(node, "repair_bytes") for node in self.servers.nodes) and is_healthy(self.node)
 
         self.node.cli("disk", "replace", "1", "--yes")
-        wait_for("the rebuild", is_rebuilt, 10 * LIMIT_SECONDS)
+        self.await_long("the rebuild", is_rebuilt)
 
     def verify(self) -> None:
         self.files.for_each(self.files.verify)
 
     def delete(self) -> None:
         self.files.for_each(self.files.delete)
-        wait_for("the deletions", lambda: self.node.status()["space"]["saved"] < self.mib * MIB // 1000, LIMIT_SECONDS)
+        self.await_long("the deletions", lambda: self.node.status()["space"]["saved"] < self.mib * MIB // 1000)
         self.servers.settle()
 
     def observe(self, step: Callable[[], None]) -> Report:
         processes = self.servers.processes
         start, cpu_before = time.monotonic(), {process.process.pid: cpu_seconds(process) for process in processes}
+        own_before = time.process_time()
         step()
+        own = time.process_time() - own_before
         cpu = sum(cpu_seconds(process) - cpu_before.get(process.process.pid, 0) for process in processes)
 
         space = self.node.status()["space"]
         return {
             "seconds": round(time.monotonic() - start, 1),
             "cpu_s_per_gib": round(cpu * 1024 / self.mib, 2),
+            "job_cpu_s_per_gib": round(own * 1024 / self.mib, 2),
             "node_peak_mib": max(map(memory_mib, self.servers.nodes)),
             "mount_peak_mib": memory_mib(self.servers.client),
             "live_mib": space["live"] >> 20,
