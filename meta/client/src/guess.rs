@@ -14,12 +14,14 @@ pub enum Guess {
     Upgrades { inos: Vec<InodeId> },
     /// Asks for the whole listings of directories that have no other writer. A directory counts as one entry itself.
     Listings { dirs: Vec<InodeId>, entries_max: usize },
+    /// Like `Upgrades`, for files that a program is about to open for writing. If the session ends, they count as being written.
+    Opens { inos: Vec<InodeId> },
 }
 
 impl Guess {
     pub fn inodes(&self) -> &[InodeId] {
         match self {
-            Self::Attributes { inos, .. } | Self::Upgrades { inos } | Self::Listings { dirs: inos, .. } => inos,
+            Self::Attributes { inos, .. } | Self::Upgrades { inos } | Self::Listings { dirs: inos, .. } | Self::Opens { inos } => inos,
         }
     }
 
@@ -27,7 +29,7 @@ impl Guess {
     pub fn using(&self) -> Use {
         match self {
             Self::Attributes { .. } | Self::Listings { .. } => Use::Read,
-            Self::Upgrades { .. } => Use::Write,
+            Self::Upgrades { .. } | Self::Opens { .. } => Use::Write,
         }
     }
 }

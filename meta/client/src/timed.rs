@@ -37,7 +37,7 @@ impl Timed {
             Call::Extents { .. } | Call::MapPart { .. } | Call::ReadMap { .. } | Call::NextChunk { .. } => Self::Extents,
             Call::Resolve { .. } | Call::Version { .. } | Call::Locate(_, Some(_)) => Self::Resolve,
             Call::Guess(Guess::Attributes { .. }) => Self::Getattr,
-            Call::Guess(Guess::Upgrades { .. }) => Self::Acquire,
+            Call::Guess(Guess::Upgrades { .. } | Guess::Opens { .. }) => Self::Acquire,
             Call::Guess(Guess::Listings { .. }) => Self::Readdir,
             Call::List { .. } => Self::List,
             _ => return None,

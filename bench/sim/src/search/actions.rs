@@ -139,7 +139,7 @@ actions! {
     Files 1 Call "unlink-open" files::unlink_open { mount: MOUNT, path: Path, kib: Kib, seconds: OneOf(&[0, 5]) }
     Files 1 Call "open-removed" files::open_removed { mount: MOUNT, other: MOUNT, path: Path, kib: Kib }
     Files 2 Call "walk" walks::walk { mount: MOUNT, dir: Below(5), how: Below(4) }
-    Bulk 1 Call "hand-over" walks::hand_over { mount: MOUNT, other: MOUNT, third: MOUNT, nested: Percent(50), how: Below(3), then: Below(3) }
+    Bulk 1 Call "hand-over" walks::hand_over { mount: MOUNT, other: MOUNT, third: MOUNT, nested: Percent(50), how: Below(4), then: Below(4) }
     Files 7 Call "read" files::read { mount: MOUNT, path: Path }
     Files 2 Call "truncate" files::truncate { mount: MOUNT, path: Path, kib: Kib }
     Files 3 Call "unlink" files::unlink { mount: MOUNT, path: Path }
@@ -236,7 +236,7 @@ actions! {
     LostMounts 3 Fault "isolate" faults::isolate { mount: MOUNT, seconds: OneOf(&[4, 20, 30]), evict: Percent(40) }
     LostMounts 3 Alone "linger" lingering::linger {
         mount: MOUNT, kib: OneOf(&[1, 40, 300]), direct: Percent(50), seconds: OneOf(&[0, 5, 60]), meanwhile: Below(lingering::KINDS),
-        disk: Below(12), walk: Below(4), sync: Percent(40)
+        disk: Below(12), walk: Below(5), sync: Percent(40)
     }
     LostMounts 2 Fault "stall-kernel" faults::stall_kernel { mount: MOUNT, seconds: OneOf(&[1, 4, 20, 40]), evict: Percent(50) }
     LostMounts 0 Fault "strike-in-call" pauses::strike { mount: MOUNT, call: CALL, skip: SKIP, after: Percent(60), ms: OneOf(&[0, 0, 30]), how: OneOf(&[0, 0, 0, 1, 1, 1, 1, 2]) }

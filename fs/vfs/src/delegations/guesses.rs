@@ -10,6 +10,7 @@ use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use crate::types::Result;
 use holdfast_meta_client::{Grant, Guess, GuessReply, PREFETCH_MAX, Use};
+use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Kind};
@@ -39,10 +40,17 @@ pub(crate) struct Guessed {
 }
 
 impl State {
+    fn is_reader(&self) -> bool {
+        self.lease.may_cache() && !self.lease.may_buffer() && !self.lease.is_acquiring()
+    }
+
     fn may_guess_write(&self) -> bool {
         let guessed = &self.session.guessed;
-        let is_reader = self.lease.may_cache() && !self.lease.may_buffer() && !self.lease.is_acquiring();
-        is_reader && !guessed.is_refused && !guessed.unused[Want::Write as usize]
+        self.is_reader() && !guessed.is_refused && !guessed.unused[Want::Write as usize]
+    }
+
+    fn may_guess_open(&self) -> bool {
+        self.is_reader() && self.opens == 0
     }
 
     /// Whether a guess may ask for the attributes. An open or contended file is in the middle of somebody's work.
@@ -196,6 +204,45 @@ impl Delegations {
             // The program's own request meets an error again.
             let _ = self.upgrade_all(s, None, &files, sends_hints).await;
         }
+    }
+
+    /// For an open for writing. In a run of those, it asks for this file and the next ones at once. Returns the files that it got.
+    pub(crate) async fn guess_opens(&self, s: &Session, inode: &Arc<Inode>) -> Vec<Arc<Inode>> {
+        if !self.tables.leased || !s.meta.has(Feature::Guesses) {
+            return Vec::new();
+        }
+
+        let (next, is_miss) = {
+            let st = inode.state.lock();
+            (st.session.guessed.next, st.is_reader() && !st.lease.is_recalled() && !st.namespace.is_changing())
+        };
+        let plan = self.walk_on().open_at(Position { ino: inode.ino, next });
+        if !is_miss || plan.count == 0 {
+            return Vec::new();
+        }
+
+        let mut files = self.following(inode, plan, |_| true);
+        files.retain(|file| file.kind == Kind::File && file.state.lock().may_guess_open());
+        if files.is_empty() {
+            return files;
+        }
+        files.push(inode.clone());
+
+        let acquiring = Vec::from_iter(files.iter().map(|file| Acquiring::begin(file)));
+        let granting = self.granting();
+        let reply = self.ask_guess(s, Guess::Opens { inos: files.iter().map(|file| file.ino).collect() }).await;
+
+        let mut granted = Vec::new();
+        for (attr, grant) in reply.inodes {
+            let Some(file) = files.iter().find(|file| file.ino == attr.ino) else { continue };
+            self.acquired(s, &granting, file, attr, grant, Use::Write);
+            granted.push(file.clone());
+        }
+        drop(acquiring);
+
+        failpoint::reached("vfs.opens_guessed");
+        self.walk().opens_answered(granted.iter().any(|file| file.ino == inode.ino));
+        granted
     }
 
     async fn upgrade_all(&self, s: &Session, missed: Option<&Inode>, guesses: &[Arc<Inode>], sends_hints: bool) -> Result<()> {

@@ -31,6 +31,11 @@ const FAILURES_MAX: u32 = 6;
 /// After those, only one miss in this many guesses.
 const RETRY_EVERY: u32 = 16;
 
+/// Opens for writing are guessed after this many of consecutive files.
+const OPENS_MIN: usize = 8;
+/// If the mount dies, each guessed open reports a possible loss. There are therefore few.
+const OPENS_AHEAD: usize = 16;
+
 /// Listing ahead begins when the program has entered this many subdirectories of listed directories.
 const DIRECTORIES_MIN: usize = 4;
 /// Used entries for each entry that may be listed ahead.
@@ -77,6 +82,16 @@ struct Track {
     failures: u32,
 }
 
+/// The consecutive files that a program has opened for writing.
+#[derive(Default)]
+struct Opens {
+    last: Option<Position>,
+    length: usize,
+    is_by_number: bool,
+    /// Guesses in a row that did not get the file of their miss.
+    failures: u32,
+}
+
 /// The listings of the current walk. Each count is in entries, and a directory counts as one entry itself.
 #[derive(Default)]
 struct Listings {
@@ -95,13 +110,20 @@ pub(crate) struct Walk {
     /// By [`Want`].
     credits: [usize; 3],
     tracks: [Track; 3],
+    opens: Opens,
     listings: Listings,
     active_ns: u64,
 }
 
 impl Default for Walk {
     fn default() -> Self {
-        Self { credits: [0, FIRST_MAPS, 0], tracks: Default::default(), listings: Listings::default(), active_ns: 0 }
+        Self {
+            credits: [0, FIRST_MAPS, 0],
+            tracks: Default::default(),
+            opens: Opens::default(),
+            listings: Listings::default(),
+            active_ns: 0,
+        }
     }
 }
 
@@ -198,6 +220,33 @@ impl Walk {
 
     pub fn sends_hints(&self, want: Want) -> bool {
         self.tracks[want as usize].callbacks >= CALLBACKS_MIN
+    }
+
+    // ---- opens for writing ----
+
+    /// A program opens this file for writing. Returns what may go with its request.
+    pub fn open_at(&mut self, position: Position) -> Plan {
+        let opens = &mut self.opens;
+        if let Some(last) = opens.last.replace(position).filter(|last| last.ino != position.ino) {
+            let follows_numbers = last.ino.0.wrapping_add(1) == position.ino.0;
+            let follows_listing = last.next == Some(position.ino);
+            opens.length = if follows_numbers || follows_listing { opens.length + 1 } else { 0 };
+            if follows_numbers != follows_listing {
+                opens.is_by_number = follows_numbers;
+            }
+        }
+
+        let count = if opens.length >= OPENS_MIN { OPENS_AHEAD } else { 0 };
+        Plan { count, sends_hints: true, is_by_number: opens.is_by_number }
+    }
+
+    /// Records the answer to a guess of opens. The first one may only send hints. If their holder ignores them, the run begins again.
+    pub fn opens_answered(&mut self, has_own: bool) {
+        let opens = &mut self.opens;
+        opens.failures = if has_own { 0 } else { opens.failures + 1 };
+        if opens.failures > CALLBACKS_MIN {
+            opens.length = 0;
+        }
     }
 
     // ---- listings ----

@@ -65,10 +65,10 @@ impl Core {
                     self.send_hints(session, inos, Using::Read);
                 }
             }
-            Guess::Upgrades { inos } => {
-                self.revoke_for_guess(session, inos);
-                reply.inodes = self.upgrades(session, inos).await?.into_iter().map(|file| (file.attr, file.grant)).collect();
-                self.send_hints(session, inos, Using::Write);
+            Guess::Upgrades { inos } => reply.inodes = self.guess_upgrades(session, inos).await?,
+            Guess::Opens { inos } => {
+                reply.inodes = self.guess_upgrades(session, inos).await?;
+                session.writes.note(reply.inodes.iter().filter(|(attr, _)| attr.kind == Kind::File).map(|(attr, _)| attr.ino));
             }
             Guess::Listings { dirs, entries_max } => reply.listings = self.guess_listings(session, dirs, *entries_max).await?,
         }
@@ -105,6 +105,13 @@ impl Core {
             Ok(Ok(attrs.into_iter().filter_map(|attr| self.grant_guessed(session, attr, now_ns)).collect()))
         };
         self.when_cached(Rows::Inodes(&inos), || self.admits(session).and_then(|()| self.view(describe))).await
+    }
+
+    async fn guess_upgrades(&self, session: &Session, inos: &[InodeId]) -> MetaResult<Vec<(Attr, Grant)>> {
+        self.revoke_for_guess(session, inos);
+        let granted = self.upgrades(session, inos).await?;
+        self.send_hints(session, inos, Using::Write);
+        Ok(granted.into_iter().map(|file| (file.attr, file.grant)).collect())
     }
 
     async fn guess_listings(&self, session: &Session, dirs: &[InodeId], entries_max: usize) -> MetaResult<Vec<(Attr, DirPage)>> {

@@ -61,7 +61,7 @@ pub fn required_events() -> impl Iterator<Item = String> {
 }
 
 /// The paused mount has also cached another file, which a second mount changes meanwhile.
-/// With `walk`, the second mount also reads (1), changes (2) or removes (3) a tree that the paused one has cached.
+/// With `walk`, the second mount also reads (1), changes (2), removes (3) or rewrites (4) a tree that the paused one has cached.
 /// With `sync`, an `fsync` of the pending write lasts through the pause.
 pub async fn linger(run: &Run, step: &Values) -> Result<(), Broken> {
     let is_quiet = || run.unfinished.borrow().is_empty() && !run.excuses.has_causes();

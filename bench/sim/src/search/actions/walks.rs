@@ -61,7 +61,7 @@ pub(super) async fn write_tree(user: &User<'_>, files: &[(String, String)]) -> D
     user.sync_names().await
 }
 
-/// Reads the files (0), changes their modes (1) or removes them (2).
+/// Reads the files (0), changes their modes (1), removes them (2) or rewrites them (3).
 pub(super) async fn walk_tree(user: &User<'_>, files: &[(String, String)], how: u64) -> Done {
     check_listing(user, user.parent(TREE).await?.0, TREE, &[]).await?;
 
@@ -77,7 +77,8 @@ pub(super) async fn walk_tree(user: &User<'_>, files: &[(String, String)], how: 
         match how {
             0 => tolerate(user.read(&path).await)?,
             1 => tolerate(change_mode(user, dir, name).await)?,
-            _ => tolerate(user.unlink(&path).await)?,
+            2 => tolerate(user.unlink(&path).await)?,
+            _ => tolerate(write_file(user, &path, 1, 0, false).await)?,
         }
     }
     Ok(())

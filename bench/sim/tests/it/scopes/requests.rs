@@ -267,6 +267,7 @@ pub fn calls(target: &Target) -> Vec<(Right, Call)> {
         (Right::Write, Call::Acquire(ino, Use::Map)),
         (Right::Write, Call::Prefetch(vec![ino], Use::Write)),
         (Right::Write, Call::Guess(Guess::Upgrades { inos: vec![ino] })),
+        (Right::Write, Call::Guess(Guess::Opens { inos: vec![ino] })),
         (Right::Write, Call::Claim(ino, Claim::Bytes { range: 0..1, ahead: 0 })),
         (
             Right::Write,

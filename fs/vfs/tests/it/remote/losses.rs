@@ -19,7 +19,7 @@ use tokio::time::sleep;
 const SETTLE: std::time::Duration = std::time::Duration::from_secs(4);
 
 impl Cluster {
-    async fn lose(&self, mount: &str) {
+    pub(super) async fn lose(&self, mount: &str) {
         self.net.isolate(mount);
         sleep(2 * LEASE).await;
     }

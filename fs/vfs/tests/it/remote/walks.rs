@@ -3,7 +3,7 @@
 use super::{Cluster, SECOND};
 use crate::rig::*;
 use futures::future::join;
-use holdfast_fs_vfs::{Config, DirItem, NodeId, ROOT, ReadArgs, ReadKind, SetAttrArgs, SetTime};
+use holdfast_fs_vfs::{Config, DirItem, Error, NodeId, ROOT, ReadArgs, ReadKind, SetAttrArgs, SetTime};
 use holdfast_objstore_base::failpoint::must_reach;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::rng::Rng;
@@ -231,6 +231,43 @@ async fn delegations_change_hands_in_batches() {
         assert!(calls <= calls_max && callbacks <= calls_max / 2, "{job:?}: {calls} calls, {callbacks} callbacks");
     }
     assert!(a.find(dir, "999").await.is_none() && a.size(dir).await == 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn files_that_are_opened_for_writing_in_a_row_change_hands_in_batches() {
+    let _reached = must_reach(&["vfs.opens_guessed"]);
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let dir_on_a = a.fill_directory(ROOT, "d", 1000).await;
+    a.sync_all().await.unwrap();
+    let dir = b.node(ROOT, "d").await;
+    b.walk_all(dir, Job::Read, 1000).await;
+
+    let callbacks = c.callbacks();
+    let work = async {
+        for file in 0..900 {
+            b.release(b.open_as(b.node(dir, &file.to_string()).await, libc::O_RDWR).await);
+        }
+    };
+    let calls = c.calls_of(work).await;
+    let callbacks = c.callbacks() - callbacks;
+    assert!(calls <= 200 && callbacks <= 70, "{calls} calls, {callbacks} callbacks");
+
+    // A guessed open reports its loss like any other. The files far ahead of the walk report none.
+    for file in 900..910 {
+        let node = b.node(dir, &file.to_string()).await;
+        b.put((node, b.open_as(node, libc::O_WRONLY).await), 0, "lost").await;
+    }
+    c.lose("b").await;
+
+    for (files, expected) in [(900..910, Err(Error::Io)), (926..1000, Ok(1))] {
+        for file in files {
+            let node = a.node(dir_on_a, &file.to_string()).await;
+            let handle = a.open_as(node, libc::O_WRONLY).await;
+            assert_eq!(a.write(a.args((node, handle), 0, "x")).await, expected, "{file}");
+            a.release(handle);
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
