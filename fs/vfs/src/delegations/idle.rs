@@ -3,6 +3,7 @@
 //! Every remote mount keeps this list, also a lone one: an S3 request or a later mount would otherwise need its answer.
 
 use crate::delegations::Delegations;
+use crate::delegations::walk::Want;
 use crate::inode::{Inode, State};
 use crate::tables::session::Session;
 use holdfast_objstore_base::level::Feature;
@@ -55,6 +56,7 @@ impl Delegations {
         let now_ns = self.tables.clock.boot_ns();
         let due = Vec::from_iter(self.write_holds.due.lock().extract_if(..(now_ns + 1, InodeId(0)), |_| true));
 
+        let awaited_since_ns = self.awaited_guesses(now_ns);
         let mut idle = Vec::new();
         for inode in due.into_iter().filter_map(|(_, ino)| self.tables.cached_inode(ino)) {
             let mut st = inode.state.lock();
@@ -65,10 +67,19 @@ impl Delegations {
 
             let next_ns = Some(written_ns.get() + IDLE_NS).filter(|idle_ns| *idle_ns > now_ns).unwrap_or(now_ns + IDLE_NS / 3);
             self.write_holds.due.lock().insert((next_ns, inode.ino));
-            if st.is_idle_writer(now_ns) {
+            let is_awaited = st.is_unused_guess(Want::Write) && awaited_since_ns.is_some_and(|since_ns| written_ns.get() >= since_ns);
+            if st.is_idle_writer(now_ns) && !is_awaited {
                 idle.push(inode.clone());
             }
         }
         idle
+    }
+
+    /// The time since which unused guesses are not idle. `mv * dir` takes the entries in its own order, and needs some only at its end.
+    fn awaited_guesses(&self, now_ns: u64) -> Option<u64> {
+        let (dir, since_ns) = self.walk().changing(now_ns)?;
+        let dir = self.tables.cached_inode(dir)?;
+        let st = dir.state.lock();
+        (st.lease.may_buffer() && !st.is_idle_writer(now_ns)).then_some(since_ns)
     }
 }

@@ -111,6 +111,8 @@ pub(crate) struct Walk {
     credits: [usize; 3],
     tracks: [Track; 3],
     opens: Opens,
+    /// The directory whose entries the walk is changing, and the time of its first guess there.
+    changing: Option<(InodeId, u64)>,
     listings: Listings,
     active_ns: u64,
 }
@@ -121,6 +123,7 @@ impl Default for Walk {
             credits: [0, FIRST_MAPS, 0],
             tracks: Default::default(),
             opens: Opens::default(),
+            changing: None,
             listings: Listings::default(),
             active_ns: 0,
         }
@@ -220,6 +223,18 @@ impl Walk {
 
     pub fn sends_hints(&self, want: Want) -> bool {
         self.tracks[want as usize].callbacks >= CALLBACKS_MIN
+    }
+
+    /// The next guesses are entries of `dir`, which the mount is changing.
+    pub fn change_entries_of(&mut self, dir: InodeId) {
+        if self.changing.is_none_or(|(current, _)| current != dir) {
+            self.changing = Some((dir, self.active_ns));
+        }
+    }
+
+    /// That directory and the time of its first guess, while the walk goes on changing files.
+    pub fn changing(&self, now_ns: u64) -> Option<(InodeId, u64)> {
+        self.changing.filter(|_| now_ns.saturating_sub(self.active_ns) <= IDLE_NS && self.has_habit(Want::Write))
     }
 
     // ---- opens for writing ----

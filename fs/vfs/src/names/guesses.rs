@@ -54,13 +54,16 @@ impl Names {
 
     /// Asks by inode number, so the directory's queued changes need no commit.
     async fn guess_listed(&self, s: &Session, dir: &Inode, missed: InodeId) {
-        let extra_credit = {
+        let (is_changed, extra_credit) = {
             let mut st = dir.state.lock();
             let is_changed = st.lease.may_buffer();
-            st.listed().filter(|_| is_changed).map_or(0, |listed| listed.miss())
+            (is_changed, st.listed().filter(|_| is_changed).map_or(0, |listed| listed.miss()))
         };
         let plan = {
             let mut walk = self.delegations.walk_on();
+            if is_changed {
+                walk.change_entries_of(dir.ino);
+            }
             walk.earn(Want::Name, extra_credit);
             walk.miss_at(Want::Name, Position { ino: missed, next: None })
         };

@@ -178,6 +178,39 @@ async fn ten_times_the_files_cost_no_more_calls_each() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_move_keeps_its_guesses_until_it_stops() {
+    let c = Cluster::new(1).await;
+    let writer = c.mount("writer").await;
+    let target = writer.mkdir(ROOT, "target").await;
+    writer.fill_directory(ROOT, "new", 1000).await;
+    writer.shutdown().await.unwrap();
+
+    let mount = c.mount_with("mover", 256 << 20, Config { inline_cache_bytes_max: 16 << 20, ..Config::default() }).await;
+    let dir = mount.node(ROOT, "new").await;
+    assert_eq!(mount.node(ROOT, "target").await, target);
+    let mut files = mount.listing(dir).await;
+    let mut rng = Rng::new(1);
+    files.sort_by_cached_key(|_| rng.next_u64());
+
+    let move_slowly = async |files: &[(String, Kind)]| {
+        for (file, _) in files {
+            mount.node(dir, file).await;
+            mount.mv((dir, file), (target, file), 0).await.unwrap();
+            sleep(SECOND / 50).await;
+        }
+    };
+    move_slowly(&files[..200]).await;
+    let before = c.counts();
+    move_slowly(&files[200..900]).await;
+    let [_, reads] = c.since(before);
+    assert!(reads <= 10, "{reads} reads");
+
+    sleep(6 * SECOND).await;
+    let downgrades = mount.metrics().vfs_downgrades.get();
+    assert!(downgrades >= 1000, "{downgrades} downgrades");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_large_directory_keeps_its_guesses_while_results_are_saved_in_it() {
     let c = Cluster::new(1).await;
     let writer = c.mount("writer").await;
