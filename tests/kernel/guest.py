@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from support.without_io_uring import refuse_io_uring
-from support.workloads import kernel_search, restart_load, several_mounts
+from support.workloads import kernel_search, restart_load, several_mounts, slow_followers
 from support.workloads.kernel_cases import CASES, Directory, opened, request
 
 FS_IOC_ADD_ENCRYPTION_KEY = 0xC0506617
@@ -22,8 +22,11 @@ ADDRESS = "127.0.0.1:7400"
 # Shows where a check hangs.
 DUMP_STACKS = "sleep 120; for t in $(grep -l fuse /proc/[0-9]*/task/*/stack); do echo $t $(cat ${t%stack}comm); cat $t; done"
 RESTARTS = 5
+PROGRAMS = kernel_search.Programs("holdfast", "races", "/bin/pauses.so")
 WRITEBACK_OPTIONS = ["max_background=2", "binding=fuser", "binding=fuser,max_background=2"]
 WRITEBACK_CHECKS = [name for name in several_mounts.CHECKS if name.startswith("a_store_is_seen")]
+# The mount that appends, and how it opens the log. The followers use mount 0.
+APPENDERS = {"direct": (0, os.O_WRONLY | os.O_APPEND), "cached": (0, os.O_RDWR), "other_mount": (1, os.O_WRONLY | os.O_APPEND)}
 ENCRYPTED = Path("/disk/encrypted")
 DISK_KEY = Path("/disk.key")
 # Small objects travel in the metadata log, and large ones go to the OSDs.
@@ -197,11 +200,17 @@ def restarts_cause_no_error(restarted: str, other: str) -> None:
     load.process.wait()
 
 
+def check_followers() -> None:
+    setup = kernel_search.Setup(is_remote=True, mounts=2, has_pauses=False)
+    with kernel_search.Mounts(PROGRAMS, setup, "/disk/followers") as mounts:
+        for name, (mount, flags) in APPENDERS.items():
+            report(name, slow_followers.see_no_zeros, mounts.points[0], mounts.points[mount], flags, 40)
+
+
 def search() -> None:
     """The kernel's command line sets the two variables."""
-    programs = kernel_search.Programs("holdfast", "races", "/bin/pauses.so")
     seed = int(os.environ["seed"])
-    plans = kernel_search.search(programs, "/disk", seed, int(os.environ["seconds"]), 2000)
+    plans = kernel_search.search(PROGRAMS, "/disk", seed, int(os.environ["seconds"]), 2000)
     print(f"{plans} plans from seed {seed}", flush=True)
 
 
@@ -227,6 +236,8 @@ if __name__ == "__main__":
         report("get", get_objects)
     elif sys.argv[1] == "encryption":
         check_encryption()
+    elif sys.argv[1] == "followers":
+        check_followers()
     elif sys.argv[1] == "search":
         report("search", search)
     elif sys.argv[1] == "writeback":

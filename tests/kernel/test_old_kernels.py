@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from guest import WRITEBACK_CHECKS, WRITEBACK_OPTIONS
+from guest import APPENDERS, WRITEBACK_CHECKS, WRITEBACK_OPTIONS
 from support.workloads.kernel_cases import CASES
 from support.workloads.kernel_search import first_seed
 from machine import TOOLS, Machine
@@ -88,6 +88,12 @@ def test_fresh_seeds_of_the_search_on_old_kernels(machine):
     # QEMU's default processor lacks AES instructions. TLS is then so slow that an append of 24 MiB looks like a hang.
     seconds = os.environ.get("HOLDFAST_KERNEL_SECONDS", 300)
     require(machine.boot("search", f"seed={first_seed()} seconds={seconds}", cpu="Westmere"), "search")
+
+
+def test_slow_followers_see_no_zeros_on_old_kernels(machine):
+    found = machine.boot("followers", cpu="Westmere")
+    for name in APPENDERS:
+        require(found, name)
 
 
 def test_a_disk_key_and_luks_on_old_kernels(machine):

@@ -11,6 +11,7 @@ pub(crate) mod ordering;
 mod pages;
 pub(crate) mod places;
 mod range_set;
+mod readers;
 pub(crate) mod refresh;
 mod retained;
 mod uncache;
@@ -70,6 +71,7 @@ pub(crate) struct KernelCache {
     growth: Growth,
     links: Links,
     pages: Pages,
+    readers: Option<Box<readers::Readers>>,
     /// The pages have outlasted their delegation.
     retained: Option<Arc<retained::Contents>>,
     /// Only a directory has them.
@@ -120,6 +122,7 @@ impl KernelCache {
 
     pub fn yield_size(&mut self, size: u64) {
         self.size.yield_at(size);
+        self.forget_padding();
         self.forget_sizes_before_writes();
     }
 
@@ -323,7 +326,8 @@ impl Kernel {
         let attr = st.overlay(committed, self.tables.node_of(inode.ino));
         // Such a file gets a block when it is opened for writing, and an open does not expire the attributes.
         let is_one_hole = attr.kind == Kind::File && attr.size > 0 && attr.blocks == 0;
-        let valid = if st.lease.may_cache() && current && is_readable && !is_one_hole { timeout } else { Duration::ZERO };
+        let may_keep = st.lease.may_cache() && current && is_readable && !is_one_hole && !st.must_see_readers();
+        let valid = if may_keep { timeout } else { Duration::ZERO };
         (attr, valid)
     }
 

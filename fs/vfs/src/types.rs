@@ -406,12 +406,14 @@ pub struct KernelFeatures {
     pub expires_absent_names: bool,
     /// FOPEN_DIRECT_IO handles can be mapped, and their writes drop cached pages (Linux 6.6). Otherwise that flag is not used.
     pub coherent_direct_io: bool,
+    /// A reader that has slept on a page looks it up again (Linux 5.12). Otherwise a file grows only after its readers have run.
+    pub rechecks_awaited_pages: bool,
     pub page_bytes: u64,
 }
 
 impl Default for KernelFeatures {
     fn default() -> Self {
-        Self { expires_names: true, expires_absent_names: true, coherent_direct_io: true, page_bytes: 4096 }
+        Self { expires_names: true, expires_absent_names: true, coherent_direct_io: true, rechecks_awaited_pages: true, page_bytes: 4096 }
     }
 }
 

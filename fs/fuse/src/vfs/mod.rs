@@ -191,7 +191,7 @@ impl VfsAdapter {
         match op {
             Op::Getlk(o) => self.test_lock(o),
             Op::Setlk(o) => self.set_lock(c.unique, &o),
-            Op::Read(o) => self.read(o),
+            Op::Read(o) => self.read(c.pid, o),
             Op::Write(o) => self.write(c.pid, o),
             Op::Syncfs => later(async move { empty(self.syncfs(c).await) }),
             Op::Getxattr(o) if user_sync::is_request(&o.name) => later(self.answer_user_sync(c, o)),
@@ -201,7 +201,7 @@ impl VfsAdapter {
         }
     }
 
-    fn read(&self, o: op::Read) -> Answer<'_> {
+    fn read(&self, thread: u32, o: op::Read) -> Answer<'_> {
         let args = ReadArgs { node: node(o.ino), handle: handle(o.handle), offset: o.offset, len: o.size };
         // The kernel names a lock owner only in reads that bypass the page cache.
         let kind = match o.lock_owner {
@@ -209,6 +209,9 @@ impl VfsAdapter {
             Some(_) if o.flags & libc::O_DIRECT != 0 => ReadKind::Direct,
             Some(_) => ReadKind::Plain,
         };
+        if kind == ReadKind::Fill {
+            self.vfs.note_reader(args.node, thread);
+        }
         later(async move { reply(self.vfs.read_for(args, kind).await, |parts| Reply::Data(Parts::from_vec(parts))) })
     }
 

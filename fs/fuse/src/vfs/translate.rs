@@ -13,12 +13,15 @@ const SECOND: i64 = 1_000_000_000;
 
 /// Since Linux commit c9ba789dad15, INVAL_ENTRY may skip negative entries. Kernels below this protocol version predate it.
 const MINOR_SKIPS_NEGATIVE_ENTRIES: u32 = 45;
+/// Linux 5.12 has the same protocol version as 5.11. This is the version of 5.14.
+const MINOR_RECHECKS_AWAITED_PAGES: u32 = 34;
 
 pub(super) fn features(kernel: &KernelInfo) -> KernelFeatures {
     KernelFeatures {
         expires_names: kernel.flags & flags::HAS_EXPIRE_ONLY != 0,
         expires_absent_names: kernel.minor < MINOR_SKIPS_NEGATIVE_ENTRIES,
         coherent_direct_io: kernel.flags & flags::DIRECT_IO_ALLOW_MMAP != 0,
+        rechecks_awaited_pages: kernel.minor >= MINOR_RECHECKS_AWAITED_PAGES,
         // SAFETY: the call takes only an integer.
         page_bytes: unsafe { libc::sysconf(libc::_SC_PAGESIZE) } as u64,
     }

@@ -147,7 +147,10 @@ impl Reader {
             if !(fills_cache && handle.is_detached() && !handle.is_paged()) {
                 handle.check_lock()?;
             }
-            let bytes = data.iter().map(|d| d.len() as u64).sum();
+            let bytes: u64 = data.iter().map(|d| d.len() as u64).sum();
+            if fills_cache && bytes < u64::from(a.len) {
+                self.kernel.note_short_fill(inode, range.end);
+            }
             self.tables.count_read(&handle, bytes);
             if keeps_blocks {
                 self.blocks.note_read(bytes);

@@ -5,6 +5,7 @@
 use crate::handle::Handle;
 use crate::inode::{Inode, State};
 use crate::kernel::Kernel;
+use crate::kernel::names::UNKNOWN_THREAD;
 use crate::kernel::pages::{Parts, Route};
 use crate::kernel::range_set::overlap;
 use crate::types::WriteArgs;
@@ -57,6 +58,8 @@ pub(crate) struct Change<'a> {
     route: Route,
     /// Where the kernel expects it.
     expected: Range<u64>,
+    thread: u32,
+    may_raise_size: bool,
 }
 
 impl Change<'_> {
@@ -108,13 +111,15 @@ impl Kernel {
         if route == Route::Cached && !write.append {
             st.kernel.pages.change(id).pending = Some(write.data.clone());
         }
-        Change { inode: &handle.inode, id, route, expected }
+        Change { inode: &handle.inode, id, route, expected, thread, may_raise_size: may_extend }
     }
 
     /// For a punch or a copy. The kernel corrects its pages only after the answer, and not at all after an error.
     pub(crate) fn begin_range_change<'a>(&self, inode: &'a Arc<Inode>, range: Range<u64>) -> Change<'a> {
-        let id = inode.state.lock().kernel.pages.begin_change(Route::Unknown, range.clone(), false);
-        Change { inode, id, route: Route::Unknown, expected: range }
+        let mut st = inode.state.lock();
+        let may_raise_size = range.end > st.size();
+        let id = st.kernel.pages.begin_change(Route::Unknown, range.clone(), false);
+        Change { inode, id, route: Route::Unknown, expected: range, thread: UNKNOWN_THREAD, may_raise_size }
     }
 
     /// Call it when the change has taken effect or failed. The kernel may have the answer afterwards.
@@ -147,6 +152,9 @@ impl Kernel {
 
         if let Some(stale) = stale {
             Box::pin(self.drop_stale_pages(&change, stale)).await;
+        }
+        if change.may_raise_size && inode.state.lock().kernel.has_padding_from(change.expected.start) {
+            self.await_readers(inode, change.thread).await;
         }
         if extends_pages {
             inode.await_refresh().await;

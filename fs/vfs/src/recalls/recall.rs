@@ -6,6 +6,7 @@
 //! What it leaves out: what happens to a holder that does not answer in time (evict).
 
 use crate::inode::{Inode, State};
+use crate::kernel::names::UNKNOWN_THREAD;
 use crate::recalls::Recalls;
 use crate::tables::session::Session;
 use bytes::Bytes;
@@ -142,6 +143,8 @@ impl Recalls {
         }
         let mapped_pages = || yielding.session.telling(inode.ino, self.kernel.mapped_pages_arrived(inode));
         mapped_pages().await;
+        let readers = || yielding.session.telling(inode.ino, self.kernel.await_readers(inode, UNKNOWN_THREAD));
+        readers().await;
         let mut was_blocked = false;
         for round in 0.. {
             // From here on nothing new becomes dirty but what mappings have dirtied, so that there is little to write however slow the devices are. Not
@@ -192,6 +195,7 @@ impl Recalls {
                 }
                 arrived.await;
             }
+            readers().await;
         }
         if !yielding.voluntary {
             self.tables.notify.inval_inode(node, -1, 0).await;

@@ -85,6 +85,7 @@ impl Vfs {
 
         to self.kernel {
             pub fn set_kernel(&self, features: KernelFeatures);
+            pub fn note_reader(&self, node: NodeId, thread: u32);
             pub fn is_append(&self, node: NodeId, offset: u64) -> bool;
             pub fn has_unrefreshed_access(&self) -> bool;
             pub fn failure_unreported(&self, node: NodeId);

@@ -64,6 +64,7 @@ impl Vfs {
         // A seek to the end names its handle. A database finds the next free page in this way.
         if let Some(id) = handle.filter(|id| self.tables.handle(*id).is_ok_and(|handle| handle.readable())) {
             inode.check_readable(id).await?;
+            self.kernel.note_reader(node, caller.pid);
         }
 
         // The kernel uses the size only of open files, and `open_for` refreshes it.
@@ -121,6 +122,9 @@ impl Vfs {
     /// [`Vfs::open`] for a request of the kernel. Page faults and sendfile(2) use the kernel's size without asking for it.
     pub async fn open_for(&self, caller: Caller, node: NodeId, flags: OpenFlags) -> Result<OpenReply> {
         let (inode, mut opened) = (self.tables.inode(node)?, self.open(node, flags).await?);
+        if flags.flags & libc::O_ACCMODE != libc::O_WRONLY {
+            self.kernel.note_reader(node, caller.pid);
+        }
         self.losses.admit_later_program(caller.pid, &inode, &mut opened).await;
         self.losses.report_incomplete(caller.pid, &inode, opened.handle).await;
         self.kernel.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false }).await;

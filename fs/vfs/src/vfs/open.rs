@@ -163,6 +163,7 @@ impl Vfs {
                 self.delegations.unpin(inode, &mut st);
                 self.kernel.note_held(inode, &mut st);
                 st.kernel.set_drops_pages(false);
+                st.kernel.forget_readers();
             }
             st.kernel.released(&handle);
             st.opens == 0

@@ -1,7 +1,7 @@
 //! The order between a file's changes and the kernel's pages. `bench/races` checks the same rules through a real kernel.
 
 use crate::rig::*;
-use holdfast_fs_vfs::{Error, HandleId, NodeId, ROOT, ReadArgs, ReadKind, WriteArgs};
+use holdfast_fs_vfs::{Caller, Error, HandleId, KernelFeatures, NodeId, ROOT, ReadArgs, ReadKind, WriteArgs};
 use holdfast_objstore_client::fake::Point;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -11,6 +11,13 @@ use tokio::sync::oneshot;
 impl Mount {
     async fn fault(&self, (node, handle): (NodeId, HandleId), offset: u64) {
         self.read_for(ReadArgs { node, handle, offset, len: 4096 }, ReadKind::Fill).await.unwrap();
+    }
+
+    /// The threads that the mount has waited for since the previous call, each after an invalidation.
+    fn awaited(&self) -> Vec<u32> {
+        let notes = std::mem::take(&mut *self.kernel.notes.lock());
+        assert!(!matches!(notes.first(), Some(Note::Awaited(_))), "{notes:?}");
+        notes.into_iter().filter_map(|note| if let Note::Awaited(thread) = note { Some(thread) } else { None }).collect()
     }
 
     /// The offsets and lengths of the invalidations since the previous call.
@@ -34,6 +41,42 @@ async fn a_direct_write_invalidates_a_filled_page_once_however_old_the_fill_is()
     assert_eq!(m.invalidations(), [(4096, 4096)]);
     m.put_direct(direct, 0, vec![3; 16384]).await;
     assert_eq!(m.invalidations(), []);
+}
+
+#[tokio::test]
+async fn an_old_kernels_readers_run_before_their_last_page_grows() {
+    for rechecks_awaited_pages in [false, true] {
+        let rig = Rig::new().await;
+        let (m, other) = (rig.mount().await, rig.mount().await);
+        m.set_kernel(KernelFeatures { rechecks_awaited_pages, ..Default::default() });
+        let readers: &[u32] = if rechecks_awaited_pages { &[] } else { &[7, 8] };
+        let cached = m.file("f").await;
+        let direct = (cached.0, m.open_as(cached.0, libc::O_WRONLY | libc::O_DIRECT).await);
+        m.note_reader(cached.0, 7);
+        m.getattr_for(Caller { pid: 8, ..WHO }, cached.0, Some(cached.1)).await.unwrap();
+
+        m.put_direct(direct, 0, vec![1; 5000]).await;
+        m.fault(cached, 0).await;
+        m.put_direct(direct, 5000, "no page has padding").await;
+        assert_eq!(m.awaited(), [0; 0]);
+
+        m.fault(cached, 4096).await;
+        let reply = m.getattr_for(WHO, cached.0, None).await.unwrap();
+        assert_eq!(reply.attr_valid.is_zero(), !rechecks_awaited_pages);
+        m.put_direct(direct, 4096, "within the file").await;
+        assert_eq!(m.awaited(), [0; 0]);
+
+        m.fault(cached, 4096).await;
+        m.put_direct(direct, 5019, vec![2; 4000]).await;
+        assert_eq!(m.awaited(), readers);
+        m.put_direct(direct, 9019, "beyond the padding").await;
+        assert_eq!(m.awaited(), [0; 0]);
+
+        m.fault(cached, 8192).await;
+        other.find(ROOT, "f").await.unwrap();
+        other.put((cached.0, other.open_as(cached.0, libc::O_RDWR).await), 9037, "from another mount").await;
+        assert!(m.awaited().windows(2).any(|pair| pair == [7, 8]) != rechecks_awaited_pages);
+    }
 }
 
 #[tokio::test]
