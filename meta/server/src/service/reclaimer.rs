@@ -76,6 +76,9 @@ impl Reclaimer for Service {
         let is_freeing = self.core.reclaimer.lock().is_freeing(shortage, counts, Instant::now()) || is_displacing;
         tracing::debug!(?shortage, ?counts, is_freeing, "a writer lacks space");
         if is_freeing {
+            if shortage != Shortage::Copy && counts.worn > 0 {
+                self.await_rewriting(WAIT_GAP);
+            }
             self.hurry_returning();
         }
         is_freeing

@@ -6,12 +6,17 @@ use crate::Service;
 use crate::service::effects::Effect;
 use crate::service::handles::Context;
 use holdfast_meta_core::read::{self, Stats};
+use parking_lot::Mutex;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::time::Instant;
 
 pub(super) struct Space {
     pub ctx: Context,
     /// Space was short when the packer looked last, so retired stripes get no grace.
     pub short: AtomicBool,
+    /// Until then, a writer counts as waiting for rewriting.
+    awaited_until: Mutex<Option<Instant>>,
     /// It holds while rewriting worn stripes gives nothing.
     pub worn_rest: worn::Rest,
     pub sharing: dead_bytes::Sharing,
@@ -24,11 +29,17 @@ impl Space {
         Self {
             ctx,
             short: AtomicBool::new(false),
+            awaited_until: Mutex::default(),
             worn_rest: Default::default(),
             sharing: Default::default(),
             repacking: Default::default(),
             searched: Default::default(),
         }
+    }
+
+    /// Whether a writer waits for rewriting. On uneven disks, its bucket's code can lack space while the store's own code has enough.
+    pub fn is_rewriting_awaited(&self) -> bool {
+        self.awaited_until.lock().is_some_and(|until| Instant::now() < until)
     }
 }
 
@@ -53,6 +64,11 @@ impl Service {
         if self.has_yielding_holds() {
             self.ctx.publish(Effect::WriteStarved);
         }
+    }
+
+    /// A writer waits for [`Self::worn_bytes`], and will ask again within `time`.
+    pub(crate) fn await_rewriting(&self, time: Duration) {
+        *self.work.space.awaited_until.lock() = Some(Instant::now() + time);
     }
 
     /// Data bytes that are dead in stripes which are partly alive, and that rewriting is about to give back.

@@ -149,6 +149,7 @@ impl Packer {
         let stats = self.ctx.view(|kv| read::stats(kv)).ok()?;
         let dead = self.space.worth(&stats);
         let room = self.store.room();
+        let room = if self.space.is_rewriting_awaited() { Room { free: 0, ..room } } else { room };
         self.space.short.store(is_short(&room), Ordering::Relaxed);
         let below = match room {
             // A copy frees nothing until a restore is confirmed.
