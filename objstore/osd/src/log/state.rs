@@ -397,6 +397,9 @@ impl Log {
         // A starved log cannot go past the segments it has.
         let raw = if st.supply.starved && self.0.config.is_sparse() { 0 } else { st.raw.len() };
         let there = (st.free.len() + raw) as u64 + st.spare.as_ref().is_some_and(|s| unreserved(s) == 0) as u64;
+        // A segment that is being retired or prepared is in no list, but it still counts against `fits`.
+        let unused = u64::from(st.backed_files()).saturating_sub(used + st.lost.len() as u64);
+        let there = if st.supply.starved { there } else { there.max(unused) };
         let at_most = |limit: u64| {
             let more = limit.saturating_sub(used);
             let unmade = if st.supply.starved { 0 } else { st.fits.saturating_sub(st.backed_files()) as u64 };

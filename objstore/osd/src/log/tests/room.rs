@@ -156,6 +156,31 @@ async fn room_that_others_gave_back_is_found_without_an_append() {
     put().await.unwrap();
 }
 
+#[tokio::test(start_paused = true)]
+async fn segments_count_as_space_while_they_are_being_retired() {
+    let disk = rig();
+    let (log, _, _) = open(&disk).await;
+    log.grow(10);
+    while log.segments().len() < 6 {
+        put(&log, "x", 8192).await;
+    }
+    log.flush().await.unwrap();
+    let segments = || (log.space().used / SEGMENT, log.space().segments_free);
+
+    disk.hold_writes(true);
+    let retired = futures::future::join_all(log.segments().into_iter().take(4).map(|segment| log.retire(segment.life)));
+    let meanwhile = async {
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        let found = segments();
+        disk.hold_writes(false);
+        found
+    };
+    let (results, meanwhile) = tokio::join!(retired, meanwhile);
+
+    assert!(results.iter().all(Result::is_ok));
+    assert_eq!([meanwhile, segments()], [(2, 8); 2]);
+}
+
 #[tokio::test]
 async fn a_segment_serves_only_after_its_zeroes_length_and_name_are_stable() {
     // Every step of a first start may be the last one; the next start must work and find nothing wrong.
