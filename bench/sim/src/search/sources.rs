@@ -1,6 +1,6 @@
 //! The link between the sites. It passes each request of a replica to the source's leader, and notes what each new point must have.
 
-use super::model::{Place, Tree, site_of};
+use super::model::{Doubts, Place, Session, Tree, site_of};
 use super::run::Run;
 use crate::multinode::World;
 use bytes::Bytes;
@@ -101,12 +101,22 @@ impl Run {
         let (before, since) = (points(&service, &name), self.model.borrow_mut().tick());
         let is_steady = || self.gates[source].try_read().is_ok() && self.primary_name(source).is_some();
         let was_steady = is_steady();
+        let lingering = || service.status().sessions.into_iter().filter(|session| session.is_lingering).map(|session| session.id);
+        let mut passed = Vec::from_iter(lingering());
+
         let reply = service.serve_replica(World::CLIENT_TOKEN.0, &bucket, request).await;
         site.background().filter(|now| Arc::ptr_eq(&now.service, &service)).ok_or("the source has stopped")?;
+        passed.extend(lingering());
+
         for id in points(&service, &name).into_iter().filter(|id| !before.contains(id)) {
             let is_known = was_steady && is_steady();
             self.with(|model, doubts| {
-                let tree = if is_known { model.tree(source).frozen(since, doubts) } else { Tree::unknown() };
+                // A point has the committed state of a lingering mount, without its unsynced changes.
+                let is_passed = |session: &Session| session.site == site_of(source) && passed.contains(&session.id);
+                let authors = model.sessions.iter().enumerate().filter(|(_, session)| is_passed(session)).map(|(author, _)| author);
+                let doubts = Doubts { lost: doubts.lost.iter().copied().chain(authors).collect(), now_ns: doubts.now_ns };
+
+                let tree = if is_known { model.tree(source).frozen(since, &doubts) } else { Tree::unknown() };
                 model.freezes += 1;
                 model.points.entry((id.0, id.1)).or_insert(tree);
             });
