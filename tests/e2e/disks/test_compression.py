@@ -143,8 +143,7 @@ def test_a_nearly_full_cluster_replaces_drains_overwrites_and_deletes(work: str,
         until_healthy(c)
 
         # Each overwrite leaves most of a stripe live, so its space returns only through a copy.
-        # Three plain overwrites take more of the disks than eight compressed ones.
-        for name in list(files)[:8 if method == "zstd" else 3]:
+        for name in list(files)[:8]:
             write(name, content(name, 1), MIB)
             files[name] = piece[:MIB] + content(name, 1) + piece[2 * MIB:]
         check_files()

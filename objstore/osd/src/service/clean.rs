@@ -15,7 +15,7 @@
 use super::index::{Entry, Key};
 use super::osd::Inner;
 use super::record::KIND_COPY;
-use super::rests::{End, fill_rests};
+use super::rests::{End, Rests, fill_rests};
 use crate::log::{self, Append, Need, Space};
 use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
@@ -63,6 +63,9 @@ pub(super) struct Cleaning {
     most_free: u64,
     /// `Due::changes` when cleaning last failed to make room for a put.
     pub exhausted_at: Option<u64>,
+    /// The last round won nothing. Unlike `futile`, this outlasts a change.
+    has_lost_round: bool,
+    rests: Rests,
     /// Segments that could not be emptied, with what was alive in them then.
     stuck: BTreeMap<u32, u64>,
 }
@@ -228,6 +231,7 @@ impl Inner {
         self.metrics.segments_cleaned.inc_by(victims.len() as u64);
         let free = self.log.space().cleaning_free;
         let cleaning = &mut self.state.lock().cleaning;
+        cleaning.has_lost_round = false;
         if free > cleaning.most_free + room / 16 {
             (cleaning.futile, cleaning.most_free) = (0, free);
         }
@@ -255,25 +259,47 @@ impl Inner {
             (cleaning.futile, cleaning.futile_since, cleaning.most_free) = (0, changes, 0);
         }
         cleaning.futile += 1;
+        cleaning.has_lost_round = true;
     }
 
-    /// What puts may still take, with what cleaning can win back of the segments in use.
+    /// Every put asks for the free space, and must not visit every segment.
+    pub(super) fn measure_rests(&self) {
+        let segments = self.log.segments();
+        let st = &mut *self.state.lock();
+        let fills = segments.iter().filter(|s| s.settled).filter_map(|s| st.index.fills.get(&s.life));
+        st.cleaning.rests = Rests::of(fills, self.log.segment_room());
+    }
+
+    /// What puts may still take, with what cleaning can win back of the segments in use, and without the rests that shards leave.
     pub(super) fn free_after_cleaning(&self, space: &Space, live: u64) -> u64 {
+        let rests = self.state.lock().cleaning.rests;
+        self.free_without(rests, space, live)
+    }
+
+    fn free_without(&self, rests: Rests, space: &Space, live: u64) -> u64 {
+        let room = self.log.segment_room();
         let segments = (space.used / self.log.segment_bytes()).min(space.segments_normal as u64) + space.segments_free as u64;
+
+        // A free segment takes a shard of any size.
+        let ready = space.free.saturating_sub(rests.ahead(u64::from(space.segments_free) + 1)).max(space.free.min(room));
+
         // Writers do not ask an OSD that reports no space. The last segment therefore counts while cleaning has one to win.
         let may_win = space.used.saturating_sub(live) > self.log.segment_bytes() && space.segments_free == 0 && !self.is_exhausted();
-        let last = if may_win { self.free_of(segments + 1, live).min(self.log.segment_room()) } else { 0 };
-        space.free.max(self.free_of(segments, live)).max(last)
+        // Shards of mixed sizes may fit better in another order. Only a round of cleaning can tell.
+        let lasting = if self.state.lock().cleaning.has_lost_round { rests } else { Rests::default() };
+        let last = if may_win { self.free_of(segments + 1, lasting, live).min(room) } else { 0 };
+
+        ready.max(self.free_of(segments, rests, live)).max(last)
     }
 
-    /// The same for the cluster's own puts.
+    /// The same for the cluster's own puts. It includes the rests, because a refused copy is tried again in smaller stripes.
     pub(super) fn free_in_background(&self, space: &Space, live: u64) -> u64 {
         let more = space.segments_background as u64;
         let used = space.used / self.log.segment_bytes();
         let segments = used.min(space.segments_normal as u64 + more)
             + space.segments_free as u64
             + more.saturating_sub(used.saturating_sub(space.segments_normal as u64));
-        self.free_after_cleaning(space, live).max(self.free_of(segments, live))
+        self.free_without(Rests::default(), space, live).max(self.free_of(segments, Rests::default(), live))
     }
 
     /// What fits even if each segment ends with a rest that is just too short for a shard.
@@ -283,13 +309,15 @@ impl Inner {
         let rest = u64::from(FULL_SHARD_BYTES).max(room / 8).min(room / 2);
         let packed = |bytes: u64| (u128::from(bytes) * u128::from(room - rest) / u128::from(room)) as u64;
         let segments = (space.used / self.log.segment_bytes()).min(space.segments_normal.into()) + u64::from(space.segments_free);
-        let after_cleaning = if self.is_exhausted() { 0 } else { packed(self.free_of(segments, 0)).saturating_sub(live) };
+        let after_cleaning = if self.is_exhausted() { 0 } else { packed(self.free_of(segments, Rests::default(), 0)).saturating_sub(live) };
         packed(space.free).max(after_cleaning)
     }
 
-    fn free_of(&self, segments: u64, live: u64) -> u64 {
-        // One segment is always the head, or the rests that no shard fits in.
-        (segments.saturating_sub(1).saturating_mul(self.log.segment_room()) / 1000 * LIVE_MAX_URGENT).saturating_sub(live)
+    fn free_of(&self, segments: u64, rests: Rests, live: u64) -> u64 {
+        // One segment is always the head.
+        let sealed = segments.saturating_sub(1);
+        let bytes = sealed.saturating_mul(self.log.segment_room());
+        (bytes / 1000 * LIVE_MAX_URGENT).min(bytes.saturating_sub(rests.within(sealed))).saturating_sub(live)
     }
 
     /// Sealed segments with something alive in them that can be read as far as is known.

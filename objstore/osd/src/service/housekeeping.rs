@@ -206,6 +206,7 @@ impl Inner {
                 segments.iter().filter(|s| s.settled && st.index.dead(s.life, covered)).map(|s| s.life).collect()
             };
             if dead.is_empty() {
+                self.measure_rests();
                 return Ok(());
             }
             for batch in dead.chunks(RETIRES_AT_ONCE) {

@@ -10,6 +10,7 @@
 //! Memory: 29 bytes of key and place in a B-tree filled to about two thirds: some 45 bytes a shard.
 
 use super::compression::table;
+use super::rests::Fill;
 use super::shard_map::ShardMap;
 use crate::log::format::head::head_blocks;
 use crate::log::{Location, Position};
@@ -149,6 +150,8 @@ pub(super) struct Index {
     pub term: Term,
     /// For each segment, the key groups that may have shards in it. Cleaning searches only these.
     pub groups: BTreeMap<u32, BTreeSet<Key>>,
+    /// For each segment that has had shards since startup.
+    pub fills: BTreeMap<u32, Fill>,
     /// The digests of the spans that have shards, by first id.
     pub spans: BTreeMap<StripeId, HeldSpan>,
 }
@@ -181,6 +184,7 @@ impl Index {
         self.live_bytes += bytes;
         self.saved_bytes += entry.saved_bytes();
         self.groups.entry(entry.position.life).or_default().insert(key.group());
+        self.fills.entry(entry.position.life).or_default().add(&entry.location());
         add_to_span(&mut self.spans, key, entry);
         if let Some(old) = self.shards.insert(key, entry) {
             self.took_away(entry.position, key, old);
@@ -279,6 +283,7 @@ impl Index {
     pub fn retired(&mut self, life: u32) {
         self.lives.remove(&life);
         self.groups.remove(&life);
+        self.fills.remove(&life);
         for l in self.lives.values_mut() {
             l.targets.remove(&life);
         }
@@ -296,6 +301,7 @@ impl Index {
             self.recount();
         }
         self.groups.retain(|life, _| in_service.contains(life));
+        self.fills.retain(|life, _| in_service.contains(life));
         self.lives.retain(|life, _| in_service.contains(life));
         for life in self.lives.values_mut() {
             life.targets.retain(|t| in_service.contains(t));
@@ -332,7 +338,9 @@ impl Index {
             if previous.replace((life, group)) != Some((life, group)) {
                 self.groups.entry(life).or_default().insert(group);
             }
-            let bytes = entry.location().stored_bytes();
+            let at = entry.location();
+            self.fills.entry(life).or_default().add(&at);
+            let bytes = at.stored_bytes();
             self.live_bytes += bytes;
             self.saved_bytes += entry.saved_bytes();
             self.lives.entry(entry.position.life).or_default().live_bytes += bytes;

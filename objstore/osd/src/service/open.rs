@@ -152,6 +152,7 @@ impl Osd {
             steps: AtomicU64::new(0),
         };
         let osd = Osd(Arc::new(inner));
+        osd.0.measure_rests();
         osd.0.housekeep();
         Ok((osd, start))
     }

@@ -1,6 +1,56 @@
-//! Plans where the copies of a round of cleaning will lie. Pure: no I/O.
+//! Measures the unused ends of segments, and plans where the copies of a round of cleaning will lie. Pure: no I/O.
 //!
 //! A record never spans two segments, so a segment ends with an unused rest. Copying in the old order would only move those rests.
+//! Records of one awkward size leave the same rest in any order, so the free space must not include it.
+
+use crate::log::Location;
+use crate::log::format::DATA_START;
+use holdfast_objstore_base::units::BLOCK;
+
+/// How far shards have filled one segment. A deletion changes nothing here, so it frees all of its bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Fill {
+    /// From the first record of the segment to the end of its last shard.
+    bytes: u64,
+    largest: u64,
+}
+
+impl Fill {
+    pub fn add(&mut self, at: &Location) {
+        let start = u64::from(at.position.block.saturating_sub(DATA_START)) * BLOCK as u64;
+        self.bytes = self.bytes.max(start + at.stored_bytes());
+        self.largest = self.largest.max(at.stored_bytes());
+    }
+
+    /// What would stay unused even if more of its largest shard had followed. A segment can be sealed long before it is full.
+    fn rest(&self, room: u64) -> u64 {
+        room.saturating_sub(self.bytes).checked_rem(self.largest).unwrap_or(0)
+    }
+}
+
+/// The rests of the sealed segments that have shards.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Rests {
+    segments: u64,
+    bytes: u64,
+}
+
+impl Rests {
+    pub fn of<'a>(fills: impl Iterator<Item = &'a Fill>, room: u64) -> Rests {
+        fills.fold(Rests::default(), |sum, fill| Rests { segments: sum.segments + 1, bytes: sum.bytes + fill.rest(room) })
+    }
+
+    /// The rests of so many further segments, if their shards are like the stored ones.
+    /// It looks no further ahead than it has measured, so that the first few segments do not decide the free space of a large device.
+    pub fn ahead(&self, segments: u64) -> u64 {
+        (u128::from(self.bytes) * u128::from(segments.min(self.segments)) / u128::from(self.segments.max(1))) as u64
+    }
+
+    /// The rests of so many segments, which include the measured ones.
+    pub fn within(&self, segments: u64) -> u64 {
+        self.ahead(segments) + self.ahead(segments.saturating_sub(self.segments))
+    }
+}
 
 /// The end of the log after some records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +105,19 @@ mod tests {
         let ordered = fill_rests(sizes, |bytes| *bytes, start.rest, ROOM);
         assert_eq!(ordered, [1, 4, 4, 4, 4, 1, 4, 3, 4, 3]);
         assert_eq!(start.after(ordered.into_iter(), ROOM), End { opened: 3, rest: 5 });
+    }
+
+    #[test]
+    fn a_segment_that_was_sealed_early_has_the_rest_of_a_full_one() {
+        let rest = |bytes| Fill { bytes, largest: 5 }.rest(ROOM);
+        assert_eq!([rest(5), rest(10), rest(11), Fill::default().rest(ROOM)], [2, 2, 1, 0]);
+    }
+
+    #[test]
+    fn a_few_segments_predict_only_as_many_more() {
+        let rests = Rests { segments: 3, bytes: 30 };
+        assert_eq!([2, 3, 5, 1000].map(|segments| rests.within(segments)), [20, 30, 50, 60]);
+        assert_eq!(Rests::default().within(1000), 0);
     }
 
     #[test]

@@ -79,6 +79,43 @@ async fn what_surely_fits_is_never_refused() {
     }
 }
 
+/// Fills the device, and compares each report of its free space with what it took afterwards.
+async fn check_reports_until_full(osd: &Osd, first: u64, blocks: usize) {
+    let record = (blocks as u64 + 1) * 4096;
+    let mut reports = vec![osd.space().free];
+    while osd.put(shard(key(first + reports.len() as u64), 0, blocks)).await.is_ok() {
+        settle(osd).await;
+        reports.push(osd.space().free);
+    }
+
+    assert!(reports.len() > 8, "{blocks} blocks: {reports:?}");
+    for (puts, free) in reports.into_iter().rev().enumerate() {
+        let taken = puts as u64 * record;
+        assert!(free < taken + record && taken < free + 2 * SEGMENT, "{blocks} blocks: {free} bytes were free, and {taken} fitted");
+    }
+}
+
+#[tokio::test]
+async fn what_is_reported_free_takes_shards_of_an_awkward_size() {
+    // With their headers, these leave 3, 6 and 4 of a segment's 13 blocks unused.
+    for blocks in [4, 6, 8] {
+        let disk = rig();
+        let osd = open(&disk).await;
+        let stored = 20 * (13 / (blocks as u64 + 1));
+        for n in 0..stored {
+            put(&osd, n, blocks).await;
+        }
+        osd.close().await.unwrap();
+
+        let osd = open(&disk.crash(0)).await;
+        check_reports_until_full(&osd, 1000, blocks).await;
+
+        osd.delete((0..stored).filter(|n| n % 3 > 0).map(stripe).collect()).await.unwrap();
+        settle(&osd).await;
+        check_reports_until_full(&osd, 2000, blocks).await;
+    }
+}
+
 #[tokio::test]
 async fn a_full_device_takes_what_is_put_once_a_twentieth_is_deleted_here_and_there() {
     let disk = rig();
