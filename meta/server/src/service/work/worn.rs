@@ -54,6 +54,8 @@ pub(super) struct Worn {
     bytes_max: u64,
     /// The last pass over listed stripes moved nothing, so the next one searches all records.
     is_list_spent: bool,
+    /// The last pass over the deadest segments moved nothing, so the next one takes the deadest stripes.
+    are_segments_spent: bool,
 }
 
 /// After a pass that gave nothing: the least that was dead since, and how much alive its stripes might be. Only more is a reason to begin anew.
@@ -103,6 +105,8 @@ struct Pass {
     footprint: Option<Footprint>,
     /// The victims come from the list.
     is_listed: bool,
+    /// The victims are those of the deadest segments.
+    is_by_segments: bool,
     /// Only these maps are read. All others follow if these have nothing to move.
     files: Option<BTreeSet<InodeId>>,
 }
@@ -119,7 +123,7 @@ struct Seen<'a> {
 
 impl Default for Worn {
     fn default() -> Self {
-        Self { pass: None, is_list_spent: false, bytes_max: STRIPE_BYTES_MAX as u64 }
+        Self { pass: None, is_list_spent: false, are_segments_spent: false, bytes_max: STRIPE_BYTES_MAX as u64 }
     }
 }
 
@@ -215,7 +219,7 @@ impl Packer {
         .await?;
         let worn = segments.worn(live_max, below);
         let by_stripes = || Pass { below, victims: stripes.ids(), left: stripes.live(), ..Pass::default() };
-        if worn.is_empty() {
+        if worn.is_empty() || self.worn.are_segments_spent {
             return Ok(by_stripes());
         }
         failpoint::reached("meta.worn_segments");
@@ -228,7 +232,7 @@ impl Packer {
         })
         .await?;
         // The segments are those of the fullest OSD. It may have cleaned them meanwhile, or another OSD may be the fullest now.
-        Ok(if victims.is_empty() { by_stripes() } else { Pass { below, victims, left, ..Pass::default() } })
+        Ok(if victims.is_empty() { by_stripes() } else { Pass { below, victims, left, is_by_segments: true, ..Pass::default() } })
     }
 
     async fn begin_listed_pass(&self, live_max: u64, below: u32) -> Result<Option<Pass>, Fault> {
@@ -277,9 +281,13 @@ impl Packer {
         let Some(pass) = self.worn.pass.take() else { return Ok(()) };
         self.ctx.metrics().worn_passes.inc();
         tracing::debug!(victims = pass.victims.len(), pass.moved, pass.dead, pass.below, "a pass over worn stripes has ended");
-        self.worn.is_list_spent = pass.is_listed && pass.moved == 0;
+
+        // Only a pass over the deadest of all stripes shows that nothing can be moved.
+        let has_next_choice = pass.moved == 0 && (pass.is_listed || pass.is_by_segments);
+        self.worn.is_list_spent = has_next_choice;
+        self.worn.are_segments_spent = has_next_choice && pass.is_by_segments;
         // The pass has not looked at what died while it ran. On a full cluster it can run for long.
-        *self.space.worn_rest.0.lock() = (pass.moved == 0 && !pass.is_listed).then_some((pass.dead, pass.below));
+        *self.space.worn_rest.0.lock() = (pass.moved == 0 && !has_next_choice).then_some((pass.dead, pass.below));
 
         if let Some(before) = pass.footprint.filter(|_| pass.moved > 0)
             && self.has_grown(before).await?
