@@ -101,12 +101,13 @@ impl Run {
         let (before, since) = (points(&service, &name), self.model.borrow_mut().tick());
         let is_steady = || self.gates[source].try_read().is_ok() && self.primary_name(source).is_some();
         let was_steady = is_steady();
-        let lingering = || service.status().sessions.into_iter().filter(|session| session.is_lingering).map(|session| session.id);
-        let mut passed = Vec::from_iter(lingering());
+        // A lingering session may be evicted while the point is taken.
+        let absent = || service.status().sessions.into_iter().filter(|s| s.is_lingering || s.is_over).map(|session| session.id);
+        let mut passed = Vec::from_iter(absent());
 
         let reply = service.serve_replica(World::CLIENT_TOKEN.0, &bucket, request).await;
         site.background().filter(|now| Arc::ptr_eq(&now.service, &service)).ok_or("the source has stopped")?;
-        passed.extend(lingering());
+        passed.extend(absent());
 
         for id in points(&service, &name).into_iter().filter(|id| !before.contains(id)) {
             let is_known = was_steady && is_steady();

@@ -28,6 +28,8 @@ pub struct SessionStatus {
     pub awaits_space: bool,
     /// Its lease has ended, and it stays until another client needs what it holds.
     pub is_lingering: bool,
+    /// It has ended, and stays listed until that is committed.
+    pub is_over: bool,
     /// Its writes wait for these OSDs, which it does not reach.
     pub missing_osds: Vec<holdfast_objstore_proto::OsdId>,
     /// `None` for a session within this process.
@@ -99,6 +101,7 @@ impl Service {
                 open: core.opens.open_by(s.id),
                 awaits_space: s.awaits_space(),
                 is_lingering: !s.is_over() && s.lease.as_ref().is_some_and(|lease| lease.is_lingering()),
+                is_over: s.is_over(),
                 missing_osds: s.missing_osds(),
                 owner: s.lease.as_ref().map(|lease| lease.peer()),
                 caller: s.lease.as_ref().map_or_else(|| Some(Caller::local()), |lease| lease.caller.lock().clone()),
