@@ -5,7 +5,7 @@ use super::group::peers::Peers;
 use super::group::transfer;
 use super::group::wire::{Reply, Request};
 use super::machine::{Checkpoint, Shared};
-use super::piggyback::piggyback;
+use super::piggyback::{piggyback, send_in_turn};
 use super::record::StoredEntry;
 use super::types::{NodeId, Payload, RaftEntry, Types, Vote, candidate_vote, term_of};
 use bytes::Bytes;
@@ -59,16 +59,9 @@ impl Link {
             self.peers()?.read(|view, now| view.condition(self.target, now).is_some_and(|c| c.tight) && view.has_healthy_quorum(now));
         if spared { Err(unreachable("the member is out of space")) } else { Ok(()) }
     }
-}
 
-pub fn stored(entry: &RaftEntry) -> StoredEntry {
-    StoredEntry::from_raft(entry, if let Payload::Normal(command) = &entry.payload { command.now_ns } else { 0 })
-}
-
-impl RaftNetworkV2<Types> for Link {
-    type SnapshotData = Checkpoint;
-
-    async fn append_entries(&mut self, rpc: AppendEntriesRequest<Types>, _: RPCOption) -> Result<AppendResult<Types>, RPCError<Types>> {
+    /// A success acknowledges all of the entries.
+    async fn append(&self, rpc: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, RPCError<Types>> {
         let peers = self.peers()?;
         if let Some(first) = rpc.entries.first() {
             self.check_space()?;
@@ -88,6 +81,18 @@ impl RaftNetworkV2<Types> for Link {
             _ => Err(unreachable("unexpected reply to an append").into()),
         }
     }
+}
+
+pub fn stored(entry: &RaftEntry) -> StoredEntry {
+    StoredEntry::from_raft(entry, if let Payload::Normal(command) = &entry.payload { command.now_ns } else { 0 })
+}
+
+impl RaftNetworkV2<Types> for Link {
+    type SnapshotData = Checkpoint;
+
+    async fn append_entries(&mut self, rpc: AppendEntriesRequest<Types>, _: RPCOption) -> Result<AppendResult<Types>, RPCError<Types>> {
+        self.append(rpc).await
+    }
 
     fn stream_append<'s, S>(
         &'s mut self,
@@ -98,8 +103,13 @@ impl RaftNetworkV2<Types> for Link {
         S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
     {
         let Some(peers) = self.links.peers.clone() else { return stream_append_sequential(self, input, option) };
-        let requests = batched(Box::pin(piggyback(input, |request| request.entries.is_empty())), peers, self.target);
-        stream_append_sequential(self, requests, option)
+        let is_empty = |request: &AppendEntriesRequest<Types>| request.entries.is_empty();
+        let requests = batched(Box::pin(piggyback(input, is_empty)), peers, self.target);
+
+        let link = &*self;
+        let replies: BoxStream<'s, _> =
+            Box::pin(send_in_turn(requests, is_empty, move |request| link.append(request), |reply| matches!(reply, Ok(Ok(_)))));
+        Box::pin(std::future::ready(Ok(replies)))
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types>, _: RPCOption) -> Result<VoteResponse<Types>, RPCError<Types>> {

@@ -41,6 +41,34 @@ pub fn piggyback<S: Stream + Unpin>(requests: S, is_empty: fn(&S::Item) -> bool)
     })
 }
 
+/// Sends each request after the reply to the last, and ends with the first reply that is no success.
+///
+/// An empty request that follows entries is the exception. The next request does not wait for its reply, and takes its place.
+pub fn send_in_turn<S: Stream + Unpin, F: Future>(
+    requests: S,
+    is_empty: fn(&S::Item) -> bool,
+    send: impl Fn(S::Item) -> F + Copy,
+    is_success: fn(&F::Output) -> bool,
+) -> impl Stream<Item = F::Output> {
+    stream::unfold(Some((requests.fuse(), false)), move |state| async move {
+        let (mut requests, mut follows_entries) = state?;
+        let mut request = requests.next().await?;
+
+        let reply = loop {
+            let has_entries = !is_empty(&request);
+            let is_notice = std::mem::replace(&mut follows_entries, has_entries) && !has_entries;
+            request = tokio::select! {
+                biased;
+                reply = send(request) => break reply,
+                Some(next) = requests.next(), if is_notice => next,
+            };
+        };
+
+        let state = is_success(&reply).then_some((requests, follows_entries));
+        Some((reply, state))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -57,6 +85,26 @@ mod tests {
     async fn entries_replace_a_commit_notice_and_never_wait_for_one() {
         let requests = [(0, "a"), (1, "commit a"), (2, "b"), (1, "commit b"), (50, "c"), (1, "commit c")];
         assert_eq!(passed(&requests).await, [(0, "a"), (3, "b"), (14, "commit b"), (54, "c"), (55, "commit c")]);
+    }
+
+    /// As [`passed`], for the replies after a round trip of 6 ms.
+    async fn answered(requests: &[(u64, &'static str)]) -> Vec<(u128, &'static str)> {
+        let delayed = stream::iter(requests).then(async |(delay, name)| sleep(Duration::from_millis(*delay)).map(|()| *name).await);
+        let send = |name| sleep(Duration::from_millis(6)).map(move |()| name);
+        let start = Instant::now();
+        let replies = send_in_turn(Box::pin(delayed), |name| name.starts_with("commit"), send, |name| *name != "refused");
+        replies.map(|name| (start.elapsed().as_millis(), name)).collect().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn entries_do_not_wait_for_the_reply_to_a_commit_notice() {
+        let requests = [(0, "a"), (10, "commit a"), (2, "b"), (0, "c"), (10, "commit c")];
+        assert_eq!(answered(&requests).await, [(6, "a"), (24, "b"), (30, "c"), (46, "commit c")]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_probe_is_awaited_and_a_refusal_ends_the_stream() {
+        assert_eq!(answered(&[(0, "commit 1"), (0, "refused"), (0, "a")]).await, [(6, "commit 1"), (12, "refused")]);
     }
 
     #[tokio::test(start_paused = true)]

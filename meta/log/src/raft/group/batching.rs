@@ -49,7 +49,7 @@ impl Batching {
     }
 }
 
-/// The appends to `target`. The caller must poll for the next one only after the last has succeeded.
+/// The appends to `target`. The caller must poll for the next one only after the last with entries has succeeded.
 pub fn batched(requests: BoxStream<'static, Append>, peers: Arc<Peers>, target: u64) -> BoxStream<'static, Append> {
     let sender = Sender { peers, target, streak: 0, sent_at: None, in_flight: None, announced: None };
     stream::unfold((requests, sender), |(mut requests, mut sender)| async move {
