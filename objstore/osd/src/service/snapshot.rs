@@ -186,11 +186,8 @@ impl Reader {
         }
         if let Some(header) = &mut self.header {
             let mut shards = Vec::with_capacity(header.shards.min((rest.len() / SHARD) as u64) as usize);
-            while header.shards > 0
-                && let Some(shard) = decode_shard(&mut rest, header.version)?
-            {
+            while header.shards > 0 && decode_shard(&mut rest, header.version, &mut shards)? {
                 header.shards -= 1;
-                shards.push(shard);
             }
             self.index.load(BTreeMap::from_iter(shards));
         }
@@ -204,10 +201,12 @@ impl Reader {
     }
 }
 
-/// Takes one shard off the front. `None` if it is incomplete.
-fn decode_shard(rest: &mut &[u8], version: u32) -> Result<Option<(Key, Entry)>, Bad> {
+/// Moves one shard from the front to `shards`. False if it is incomplete.
+///
+/// The shard must not be returned in the `Result`. Rust 1.95 can then optimise the top bit of the error's tag into the segment's life.
+fn decode_shard(rest: &mut &[u8], version: u32, shards: &mut Vec<(Key, Entry)>) -> Result<bool, Bad> {
     if rest.len() < SHARD {
-        return Ok(None);
+        return Ok(false);
     }
     let mut f = Fields(rest);
     let (key, position, blocks) = (Key(f.take()), Position { life: f.u32(), block: f.u32() }, f.u16());
@@ -215,11 +214,12 @@ fn decode_shard(rest: &mut &[u8], version: u32) -> Result<Option<(Key, Entry)>, 
     let decoded_blocks = match blocks & COMPRESSED {
         0 => 0,
         _ if version < VERSION_WITH_COMPRESSION => return Err(Bad::Bounds("payload length")),
-        _ if f.0.len() < DECODED_BLOCKS => return Ok(None),
+        _ if f.0.len() < DECODED_BLOCKS => return Ok(false),
         _ => f.u16(),
     };
     *rest = f.0;
-    Ok(Some((key, Entry { position, payload_blocks: blocks & !COMPRESSED, decoded_blocks })))
+    shards.push((key, Entry { position, payload_blocks: blocks & !COMPRESSED, decoded_blocks }));
+    Ok(true)
 }
 
 fn decode_header(raw: &[u8]) -> Result<Header, Bad> {
