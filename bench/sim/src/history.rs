@@ -106,6 +106,8 @@ pub struct Event {
     /// `None`: nobody was told.
     pub answered: Option<(Ticket, Answer)>,
     pub op: Op,
+    /// An unlink that has overlapped a stall of its mount. Only such a change may pass the mount's queue.
+    pub may_pass: bool,
 }
 
 impl Event {

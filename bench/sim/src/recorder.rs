@@ -52,7 +52,7 @@ impl Recorder {
         let mut s = self.state.lock();
         s.ticket += 1;
         let called = s.ticket;
-        s.events.push(Event { client, called, answered: None, op });
+        s.events.push(Event { client, called, answered: None, op, may_pass: false });
         Call(s.events.len() - 1)
     }
 
@@ -62,8 +62,13 @@ impl Recorder {
         let mut s = self.state.lock();
         let Event { client, called, .. } = s.events[begun.0];
         self.trace.note(format_args!("c{client} asks {op:?} with ticket {called}"));
-        s.events.push(Event { client, called, answered: None, op });
+        s.events.push(Event { client, called, answered: None, op, may_pass: false });
         Call(s.events.len() - 1)
+    }
+
+    /// See [`Event::may_pass`].
+    pub fn let_pass(&self, call: &Call) {
+        self.state.lock().events.get_mut(call.0).into_iter().for_each(|event| event.may_pass = true);
     }
 
     /// The answer arrives, unless the power went before.

@@ -3,7 +3,8 @@
 //! before the end or never.
 //!
 //! A crash or an eviction may take back a suffix of a mount's changes. It never takes back a change that another client has seen or
-//! that an fsync covers, nor any earlier change of that mount.
+//! that an fsync covers, nor any earlier change of that mount. While the mount waits for space, an unlink may be committed ahead of
+//! the changes of other names.
 
 use crate::history::{Answer, Audit, End, Event, Life, Op, PATHS, Ticket};
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +60,16 @@ impl State {
             self.queued.entry(event.client).or_default().push(paths.iter().map(|path| (*path, self.names[*path], names[*path])).collect());
         }
         self.names = names;
+    }
+
+    /// Records that an unlink has been committed at once. The earlier changes of its name were then committed already.
+    fn pass_queue(&mut self, event: &Event, path: usize, names: Names) {
+        self.advance(event, names, false);
+        if let Some(changes) = self.queued.get_mut(&event.client) {
+            let last = changes.iter().rposition(|undo| undo.iter().any(|(changed, ..)| *changed == path));
+            changes.drain(..last.map_or(0, |last| last + 1));
+        }
+        self.queued.retain(|_, changes| !changes.is_empty());
     }
 
     /// The states in which `mount` has lost a suffix of its changes.
@@ -225,8 +236,14 @@ fn spread(
             }
             let Some(names) = effect(&state.names, *n, event, heard) else { continue };
             let mut next = state.clone();
-            next.advance(event, names, life.end != End::Stopped || life.evicted.contains(&event.client));
             next.done.insert(*n);
+
+            if let (Op::Unlink { path }, true) = (&event.op, event.may_pass && names != state.names) {
+                let mut passed = next.clone();
+                passed.pass_queue(event, *path, names);
+                successors.push(passed);
+            }
+            next.advance(event, names, life.end != End::Stopped || life.evicted.contains(&event.client));
             successors.push(next);
         }
         fresh.extend(successors.into_iter().filter(|next| all.insert(next.clone())));
@@ -326,6 +343,7 @@ mod tests {
             called: 2 * n,
             answered: Some((2 * n + 1, answer)),
             op,
+            may_pass: false,
         });
         let life = Life { begin: Audit::default(), events: events.collect(), end: End::PowerCut, evicted: Vec::new() };
         check(&life, &Audit { names: survivors.iter().map(|path| (*path, InodeId(*path as u64))).collect(), ..Audit::default() }).is_ok()
@@ -333,7 +351,13 @@ mod tests {
 
     /// One client makes the calls in turn, and no name is left at the end.
     fn check_calls(calls: impl Iterator<Item = (Op, Answer)>) -> Result<(), String> {
-        let events = calls.zip(0..).map(|((op, answer), n)| Event { client: 0, called: 2 * n, answered: Some((2 * n + 1, answer)), op });
+        let events = calls.zip(0..).map(|((op, answer), n)| Event {
+            client: 0,
+            called: 2 * n,
+            answered: Some((2 * n + 1, answer)),
+            op,
+            may_pass: false,
+        });
         check(&Life { begin: Audit::default(), events: events.collect(), end: End::Stopped, evicted: Vec::new() }, &Audit::default())
     }
 
@@ -359,6 +383,24 @@ mod tests {
             ]
         });
         assert_eq!(check_calls(calls), Ok(()));
+    }
+
+    #[test]
+    fn only_an_unlink_beside_a_stall_outlasts_an_earlier_one() {
+        let allows = |may_pass| {
+            let unlink = |path, called| Event {
+                client: 0,
+                called,
+                answered: Some((called + 1, Answer::Done)),
+                op: Op::Unlink { path },
+                may_pass: may_pass && path == 1,
+            };
+            let audit =
+                |paths: &[usize]| Audit { names: paths.iter().map(|path| (*path, InodeId(*path as u64))).collect(), ..Audit::default() };
+            let life = Life { begin: audit(&[0, 1]), events: vec![unlink(0, 0), unlink(1, 2)], end: End::PowerCut, evicted: Vec::new() };
+            check(&life, &audit(&[0])).is_ok()
+        };
+        assert_eq!([allows(false), allows(true)], [false, true]);
     }
 
     #[test]

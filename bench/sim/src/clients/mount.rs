@@ -175,7 +175,15 @@ impl Mount {
     async fn unlink(&mut self, path: usize) {
         let (parent, name) = split(path, self.folder);
         let call = self.recorder.call(self.number, Op::Unlink { path });
+        let stalls = self.vfs.stalls();
+        if self.vfs.awaits_space() {
+            self.recorder.let_pass(&call);
+        }
+
         let result = self.vfs.unlink(parent, crate::cluster::name(name)).await;
+        if self.vfs.stalls() != stalls {
+            self.recorder.let_pass(&call);
+        }
         self.recorder.answer(call, done(result));
     }
 
