@@ -120,6 +120,7 @@ impl Tree {
         let mut tree = self.clone();
         tree.files.iter_mut().for_each(|(id, file)| revert(&mut file.changes, earlier.files.get(id).map(|file| &file.changes)));
         tree.names.iter_mut().for_each(|(path, name)| revert(&mut name.changes, earlier.names.get(path).map(|name| &name.changes)));
+        tree.keeps_versions &= earlier.keeps_versions;
         tree.versions = earlier.versions.clone();
         tree.versions.retain(|id, version| {
             let is_same = |now: &Version| now.cells == version.cells && now.may_be_deleted == version.may_be_deleted;
