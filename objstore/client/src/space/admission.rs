@@ -236,6 +236,7 @@ impl Admission {
             }
         }
 
+        tracing::debug!(need.cost, ledger = %self.describe(need.session, need.code), "promises still need the space of a write");
         Err(Error::Unavailable { up: 0, need: 1 })
     }
 
