@@ -215,6 +215,8 @@ impl Admission {
         let (_waiting, began) = (self.force(Account::Waiting, need.cost), Instant::now());
         while began.elapsed() <= limit {
             self.metrics.full_waits.inc();
+            // The wait sends nothing to the OSDs. An idle process would compare the leader's credits with old reports until the limit.
+            self.await_reports().await;
             self.call_in_promises(need.session);
             let admitted = async {
                 loop {
