@@ -2,6 +2,7 @@
 import mmap
 import os
 import time
+from pathlib import Path
 
 import pytest
 
@@ -181,5 +182,8 @@ def test_a_sequential_write_makes_whole_stripes(counted):
     kept, OPS = OPS, 2
     d = cost(c, step)
     OPS = kept
-    assert d["holdfast_objects_writes_total"] == 4 // int(c.code[0]), "16 MiB in shards of 4"
+    # Segments shrink with the disk's free space, and each holds at least eight shards.
+    segment = min(path.stat().st_size for path in Path(c.data).rglob("*.segment"))
+    shard = max(mib for mib in (1, 2, 4) if 8 * mib << 20 <= segment)
+    assert d["holdfast_objects_writes_total"] == 16 // shard // int(c.code[0]), f"16 MiB in shards of {shard}"
     assert 16 << 20 <= d["holdfast_vfs_copied_bytes_total"] <= 18 << 20, "one copy, out of the request, and a little where a run grows"

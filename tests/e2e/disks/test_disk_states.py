@@ -43,15 +43,15 @@ class Host(Site):
         return self.node
 
     def shows(self, expected):
-        """Waits for the last disk's row, and compares the summary with it."""
-        def matching():
+        """Waits until the last disk's row and the summary agree. `status` reads them in turn, so they can differ during a change."""
+        def agree():
             status = self.node.status()
-            return status if (status["osds"][2]["state"], status["osds"][2]["remedy"]) == expected[:2] else None
+            abouts = [found["about"] for found in status["conditions"]]
+            remedies = [about["remedy"] for about in abouts if about["subject"] == "osd.2" and about["remedy"]]
+            row = status["osds"][2]
+            return (row["state"], row["remedy"]) == expected[:2] and remedies == ([expected.remedy] if expected.remedy else [])
 
-        status = wait_for(f"the row of {expected}", matching, 120)
-        abouts = [found["about"] for found in status["conditions"]]
-        remedies = [about["remedy"] for about in abouts if about["subject"] == "osd.2" and about["remedy"]]
-        assert remedies == ([expected.remedy] if expected.remedy else []), status["conditions"]
+        wait_for(f"the row and the summary of {expected}", agree, 120)
 
         if expected.remedy:
             [line] = [line for line in cli(self.node, "status").stdout.splitlines() if line.strip().startswith("osd.2 ") and " is " in line]
