@@ -37,6 +37,7 @@ SAVED_PLANS = {
         "locks w-try r-lock-again n-read-ahead flock",
         "moves w-move w-move-and-recreate r-read n-rename",
         "walks w-overwrite-same-time w-link r-read r-stat all-mounts-write flat",
+        "walks w-overwrite r-read-writable all-mounts-write flat",
     ]),
     "two-cached": (Setup(is_remote=True, mounts=2, has_cache_rw=True), [
         "slots w-plain w-aio w-map r-sendfile one-page all-mounts-write",

@@ -4,13 +4,14 @@ use super::{WRITING_MOUNTS, Workload};
 use crate::require;
 use crate::run::{Result, Run, Worker, list, open};
 use std::fs::Permissions;
+use std::io::Read;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::sync::Mutex;
 
 pub const WORKLOAD: Workload = Workload {
     name: "walks",
     weight: 1,
-    calls: &["w-overwrite", "w-overwrite-same-time", "w-chmod", "w-link", "r-read", "r-stat", "n-list"],
+    calls: &["w-overwrite", "w-overwrite-same-time", "w-chmod", "w-link", "r-read", "r-read-writable", "r-stat", "n-list"],
     settings: &[WRITING_MOUNTS, &["flat", "nested"]],
     is_valid: |_| true,
     run,
@@ -80,8 +81,10 @@ fn change_all(worker: &mut Worker<'_>, files: &[Mutex<Expected>]) -> Result {
 
 fn check(worker: &mut Worker<'_>, file: usize, expected: &Expected) -> Result {
     let path = worker.run.path(worker.number, &name(worker.run, file));
-    if worker.call("r-") == "r-read" {
-        let data = std::fs::read(&path)?;
+    let call = worker.call("r-");
+    if call != "r-stat" {
+        let mut data = Vec::new();
+        open(&path, if call == "r-read" { libc::O_RDONLY } else { libc::O_RDWR })?.read_to_end(&mut data)?;
         require!(data == expected.version.to_le_bytes(), "{path:?} has {data:?} after version {}", expected.version);
         return Ok(());
     }
