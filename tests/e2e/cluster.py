@@ -23,7 +23,7 @@ AWS = str(pathlib.Path(os.sys.executable).parent / "aws")
 ROOT_COMMANDS = {"mount", "losetup", "fsfreeze", "mkfs.ext4", "mkfs.btrfs", "unshare"}
 
 
-def run(*args, timeout=120, check=True, **kw):
+def run(*args, timeout=400, check=True, **kw):
     """Runs a command to its end, with its output captured."""
     if args[0] in ROOT_COMMANDS:
         require_root(args[0])

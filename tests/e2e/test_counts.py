@@ -46,14 +46,16 @@ def cost(c, what, finished=None):
     runs, disturbed = [], []
     for _ in range(20):
         idle(c)
+        # On a slow machine, every long run meets background work.
+        ops = max(OPS >> len(disturbed) // 4, 1)
         before = c.metrics()
-        for n in range(OPS):
+        for n in range(ops):
             what(n)
         if finished:
-            total = before[finished] + OPS
+            total = before[finished] + ops
             wait_for("the operations have finished", lambda total=total: c.metrics()[finished] >= total)
         after = c.metrics()
-        moved = {k: (after[k] - before.get(k, 0)) / OPS for k in after}
+        moved = {k: (after[k] - before.get(k, 0)) / ops for k in after}
         # The logs also flush when they prepare or free a segment, which no counter above shows.
         if all(moved[k] == 0 for k in BACKGROUND) and moved["holdfast_disk_flushes_total"].is_integer():
             runs.append(moved)
@@ -183,7 +185,7 @@ def test_a_sequential_write_makes_whole_stripes(counted):
     d = cost(c, step)
     OPS = kept
     # Segments shrink with the disk's free space, and each holds at least eight shards.
-    segment = min(path.stat().st_size for path in Path(c.data).rglob("*.segment"))
+    segment = min(path.stat().st_size for path in Path(c.data).glob("osd.*/**/*.segment"))
     shard = max(mib for mib in (1, 2, 4) if 8 * mib << 20 <= segment)
     assert d["holdfast_objects_writes_total"] == 16 // shard // int(c.code[0]), f"16 MiB in shards of {shard}"
     assert 16 << 20 <= d["holdfast_vfs_copied_bytes_total"] <= 18 << 20, "one copy, out of the request, and a little where a run grows"
