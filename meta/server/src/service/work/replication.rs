@@ -5,6 +5,7 @@
 
 mod damage;
 mod data;
+mod offers;
 mod operator;
 mod pull;
 mod roles;
@@ -82,6 +83,7 @@ pub(super) struct Site {
     sources: OnceLock<Arc<dyn Sources>>,
     slots: Mutex<BTreeMap<BucketId, Arc<Slot>>>,
     searched: Mutex<VecDeque<Search>>,
+    offers: offers::Offers,
 }
 
 /// What the leader knows about one replica beside its rows.
@@ -110,7 +112,8 @@ struct SlotState {
 impl Site {
     pub(super) fn new(ctx: Context, clients: Clients, holds: Holds) -> Self {
         let roots = Roots::new(ctx.clone(), holds);
-        Self { ctx, clients, roots, store: OnceLock::new(), sources: OnceLock::new(), slots: Mutex::default(), searched: Mutex::default() }
+        let (slots, searched, offers) = Default::default();
+        Self { ctx, clients, roots, store: OnceLock::new(), sources: OnceLock::new(), slots, searched, offers }
     }
 
     /// Returns false, and changes nothing, after the first call.

@@ -93,11 +93,14 @@ impl Service {
         let are_known = |settings: &BucketSettings| begin.settings == Some(digest(settings, &[]));
         let is_forced = !are_known(&self.portable_settings(bucket)?);
         let pin = ReplicationChange::Pin { token, base: base.as_ref().map(|base| base.snapshot.number), point: begin.point, is_forced };
+
+        let offering = site.offers.begin(id, token);
         // The replica repeats its request, and each would leave a detached task behind.
         site.clients.await_stalled_writers(id).await?;
         // Detached, because the bucket must stay frozen until the command has an outcome.
         let pinning = async move {
             let _frozen = site.clients.freeze_beside_lingering(id).await?;
+            offering.check_latest()?;
             site.change_replication(id, pin).await
         };
         Detach::begin(self.ctx.runtime(), pinning).await?;
