@@ -11,6 +11,7 @@
 //! | every copy of the set has failed | the log fails |
 //! | other devices are to be known | copies leave those that are not, once others have them; then a set with the new ones is proposed |
 //! | that set cannot count | one that keeps the devices as they were is proposed in its place |
+//! | a set that changes neither copies nor devices cannot count | it is proposed again when the devices change |
 //! | a device is another one now | the set in force is proposed once more: the new device has not stored it |
 //!
 //! What always holds: at most one set is proposed beside the one in force, and until it is decided records are acknowledged only when
@@ -79,7 +80,7 @@ pub struct Rules {
     wanted: Vec<Place>,
     /// The change that was proposed last.
     change: u32,
-    /// A set was refused that a start may find, or a device lacks the one in force: one that comes after it is to count.
+    /// Another set is to count: a start may find a refused one, a device lacks the one in force, or that one names earlier devices.
     supersede: bool,
     acked: u64,
     failed: bool,
@@ -92,7 +93,8 @@ impl Rules {
         let health = failed.iter().map(|p| (*p, Health::Failed)).collect();
         let (wanted, change) = (set.known.clone(), set.epoch.change);
         let (proposed, filling, joined) = (None, None, None);
-        Self { copies, set, proposed, durable, health, filling, joined, wanted, change, supersede: false, acked: upto, failed: false }
+        let supersede = !set.before.is_empty();
+        Self { copies, set, proposed, durable, health, filling, joined, wanted, change, supersede, acked: upto, failed: false }
     }
 
     pub fn set(&self) -> &Set {
@@ -121,6 +123,7 @@ impl Rules {
             return commands;
         }
         self.wanted = wanted;
+        self.supersede |= !self.set.before.is_empty();
         for place in self.filling.into_iter().chain(self.joined) {
             if !self.wanted.contains(&place) && !self.in_a_set(place) {
                 (self.filling, self.joined) = (None, None);
@@ -166,7 +169,7 @@ impl Rules {
             Event::Counts => {
                 if let Some(set) = self.proposed.take() {
                     let old = std::mem::replace(&mut self.set, set);
-                    self.supersede = false;
+                    self.supersede = !self.set.before.is_empty();
                     self.joined = self.joined.filter(|j| !self.set.members.contains(j));
                     commands.extend(old.members.iter().filter(|m| !self.set.members.contains(m)).map(|m| Command::Drop(*m)));
                 }
@@ -289,7 +292,7 @@ impl Rules {
             Vec::new()
         } else if known != self.set.known {
             self.set.known.clone()
-        } else if self.supersede || !self.set.before.is_empty() {
+        } else if self.supersede {
             Vec::new()
         } else {
             return;

@@ -160,8 +160,19 @@ impl World {
         self.step(event);
     }
 
+    /// Devices that refuse every set do not keep the rules busy.
+    fn stops_proposing(mut self) {
+        for _ in 0..3 {
+            if self.rules.proposed.is_some() {
+                self.rules.step(Event::Refused);
+            }
+        }
+        assert!(self.rules.failed || self.rules.proposed.is_none(), "it proposes without end: {:?}", self.rules);
+    }
+
     /// Without further harm everything is acknowledged, or the log failed.
     fn settles(mut self) {
+        self.clone().stops_proposing();
         for _ in 0..100 {
             let harmless = |s: &Step| !matches!(s, Step::Event(Event::Failed(_) | Event::Late(_) | Event::Refused));
             let Some(step) = self.steps().into_iter().find(harmless) else { break };
@@ -332,6 +343,23 @@ fn a_refused_change_of_devices_is_undone_and_the_log_goes_on() {
     assert_eq!(r.step(Event::Counts), []);
     r.step(Event::Durable(0, 1));
     assert_eq!(r.step(Event::Durable(1, 1)), [Command::Ack(1)]);
+}
+
+#[test]
+fn a_change_of_devices_whose_last_step_is_refused_waits_for_the_next_change() {
+    let set = Set { epoch: Epoch { start: 1, change: 1 }, known: vec![0], before: vec![], members: vec![0] };
+    let mut r = Rules::new(set, 1, 0, &[]);
+    let is_last_step = |commands: &[Command]| matches!(commands, [Command::Propose(s)] if s.known == [0, 1] && s.before.is_empty());
+
+    r.devices(vec![0, 1]);
+    assert!(is_last_step(&r.step(Event::Counts)));
+    assert_eq!(r.step(Event::Refused), []);
+    assert!(r.is_settled());
+    assert_eq!(r.step(Event::Durable(0, 1)), [Command::Ack(1)]);
+
+    assert!(is_last_step(&r.devices(vec![0, 1])));
+    assert_eq!(r.step(Event::Counts), []);
+    assert_eq!(r.set().before, []);
 }
 
 #[test]
