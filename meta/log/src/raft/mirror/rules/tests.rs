@@ -359,7 +359,7 @@ fn a_change_of_devices_whose_last_step_is_refused_waits_for_the_next_change() {
 
     assert!(is_last_step(&r.devices(vec![0, 1])));
     assert_eq!(r.step(Event::Counts), []);
-    assert_eq!(r.set().before, []);
+    assert!(r.set().before.is_empty());
 }
 
 #[test]
