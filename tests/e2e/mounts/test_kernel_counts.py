@@ -47,6 +47,16 @@ class Counted:
         with self.probe(*events) as probe:
             return probe.count(lambda: self.file.run(workload, f"--number_ios={operations}"))
 
+    def small_writes(self, workload, operations, *events):
+        """Counts a run that met no compaction of earlier writes. Only compaction reads the disk during these writes."""
+        for _ in range(5):
+            self.file.run(workload, "--number_ios=200")  # The log learns that its records are small.
+            counts = self.fio(workload, operations, *events)
+            if counts["read_kib"] < 0.5:
+                return counts
+            self.servers.settle()
+        pytest.fail(f"every run read the disk: {counts}")
+
 
 @contextlib.contextmanager
 def new_cluster(work, setup, *options):
@@ -99,25 +109,24 @@ def test_creating_writing_and_closing_a_file_takes_few_requests(counted):
 
 
 def test_a_4_kib_write_is_one_request_and_one_device_write_without_a_flush(counted):
-    counts = counted.fio("write-4k", 1000, "fuse.write", "writes")
+    counts = counted.small_writes("write-4k", 1000, "fuse.write", "writes")
     assert counts["fuse.write"] == 1 and counts["writes"] < 1.3 and counts["flushes"] < 0.2, counts
 
 
 def test_4_kib_writes_go_to_written_blocks(counted):
-    counted.file.run("write-4k", "--number_ios=200")  # The log learns that its records are small.
-    counts = counted.fio("write-4k", 1000, "unwritten")
+    counts = counted.small_writes("write-4k", 1000, "unwritten")
     # A write to an unwritten extent counts 2. Zeroing ahead converts one extent for many writes.
     assert counts["unwritten"] < 0.2, counts
 
 
 def test_a_4_kib_write_with_fdatasync_is_two_requests_and_one_flush(counted):
-    counts = counted.fio("write-4k-sync", 500, "fuse")
+    counts = counted.small_writes("write-4k-sync", 500, "fuse")
     assert counts["fuse"] < 2.05 and 0.99 <= counts["flushes"] < 1.5 and 0.99 <= counts["log_records"] < 1.5, counts
 
 
 def test_a_4_kib_write_with_fdatasync_is_one_disk_call(counted):
     calls = ["calls.pwritev2", "calls.fdatasync", "calls.io_uring_enter"]
-    counts = counted.fio("write-4k-sync", 500, *calls)
+    counts = counted.small_writes("write-4k-sync", 500, *calls)
     assert counts["flushes"] >= 0.99 and 0.99 <= sum(counts[call] for call in calls) < 1.7, counts
 
 
