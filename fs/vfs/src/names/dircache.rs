@@ -294,9 +294,16 @@ impl Names {
         };
 
         let query = DirQuery { dir: dir.ino, after, entries_max: CACHED_PAGE.min(credit + 1), with_children: true };
-        let page = self.fetch_page(s, dir, query).await?;
+        let granting = self.delegations.granting();
+        let mut page = self.request_page(s, dir, query).await?;
+
+        // Files that the mount holds already cost no credit. It could otherwise not page past its own files in a shared directory.
+        let is_new = |ino: &InodeId| self.tables.cached_inode(*ino).is_none_or(|inode| inode.state.lock().attr.is_none());
+        let guessed = Vec::from_iter(page.entries.iter().map(|entry| entry.ino).filter(is_new));
+
+        self.accept_page(s, &granting, dir, query, &mut page);
         self.note_missed_page(s, query, &page);
-        for inode in page.entries.iter().filter_map(|entry| self.tables.cached_inode(entry.ino)) {
+        for inode in guessed.into_iter().filter_map(|ino| self.tables.cached_inode(ino)) {
             self.delegations.note_guess(&mut inode.state.lock(), Want::Name);
         }
         Ok(())
@@ -318,19 +325,18 @@ impl Names {
         };
 
         let query = DirQuery { dir: dir.ino, after, entries_max, with_children };
-        let page = self.fetch_page(s, dir, query).await?;
+        let granting = self.delegations.granting();
+        let mut page = self.request_page(s, dir, query).await?;
+        self.accept_page(s, &granting, dir, query, &mut page);
         self.note_missed_page(s, query, &page);
         Ok(page)
     }
 
-    async fn fetch_page(&self, s: &Session, dir: &Inode, query: DirQuery) -> Result<DirPage> {
-        let granting = self.delegations.granting();
+    async fn request_page(&self, s: &Session, dir: &Inode, query: DirQuery) -> Result<DirPage> {
         let queued = dir.state.lock().namespace.queued;
         s.queue.commit_through(queued).await?;
 
-        let mut page = s.meta.dir_page(query).await.map_err(|e| self.delegations.meta_error(s, e))?;
-        self.accept_page(s, &granting, dir, query, &mut page);
-        Ok(page)
+        s.meta.dir_page(query).await.map_err(|e| self.delegations.meta_error(s, e))
     }
 
     /// Caches a page, or else removes its grant. Returns its children. `granting` is from before the request.

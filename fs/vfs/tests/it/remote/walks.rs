@@ -267,6 +267,27 @@ async fn delegations_change_hands_in_batches() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn guesses_pass_the_mounts_own_files_in_a_shared_directory() {
+    let c = Cluster::new(1).await;
+    let (a, b) = (c.mount("a").await, c.mount("b").await);
+    let dir = a.fill_directory(ROOT, "d", 1000).await;
+    let same_dir = b.node(ROOT, "d").await;
+    for file in 1000..2000 {
+        b.save(same_dir, &file.to_string(), file.to_string().as_bytes()).await;
+    }
+    b.sync_all().await.unwrap();
+
+    let work = async {
+        for file in 1000..2000 {
+            a.work_on(dir, &file.to_string(), Job::Stat).await;
+        }
+    };
+    let calls = c.calls_of(work).await;
+    println!("{calls} calls");
+    assert!(calls <= 150, "{calls} calls");
+}
+
+#[tokio::test(start_paused = true)]
 async fn files_that_are_opened_for_writing_in_a_row_change_hands_in_batches() {
     let _reached = must_reach(&["vfs.opens_guessed"]);
     let c = Cluster::new(1).await;
