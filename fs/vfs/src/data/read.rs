@@ -59,6 +59,14 @@ fn may_have_moved(failed: &mut Vec<StripeId>, stripe: StripeId) -> bool {
     first
 }
 
+/// Cuts the `bytes` of a stripe, which lie at `offset` in the file, down to the file's `parts`. Each piece has its offset in the file.
+fn within_parts(offset: u64, bytes: &Range<u32>, parts: &[Range<u64>]) -> impl Iterator<Item = (u64, Range<u32>)> {
+    let (first, end) = (bytes.start, offset + bytes.len() as u64);
+    let in_stripe = move |at: u64| first + (at - offset) as u32;
+    let pieces = parts.iter().map(move |part| part.start.max(offset)..part.end.min(end)).filter(|piece| !piece.is_empty());
+    pieces.map(move |piece| (piece.start, in_stripe(piece.start)..in_stripe(piece.end)))
+}
+
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
 
 /// `len` zero bytes in shared pieces.
@@ -177,7 +185,14 @@ impl Reader {
         )
     }
 
-    fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources) {
+    /// The parts of `ahead` that the kernel will still ask for, in order.
+    fn unread_parts(&self, handle: &Handle, ahead: &Range<u64>, kind: ReadKind) -> Vec<Range<u64>> {
+        let skips_filled = kind == ReadKind::Fill && handle.readahead.lock().may_skip_filled();
+        if skips_filled { handle.inode.state.lock().kernel.unfilled(ahead, SKIPPED_BYTES_MIN) } else { vec![ahead.clone()] }
+    }
+
+    /// `sources` cover `range`. The stream fetches only the `parts` of it.
+    fn feed_stream(&self, handle: &Handle, range: Range<u64>, sources: Sources, parts: &[Range<u64>]) {
         let (mut stored, mut offset) = (Vec::new(), range.start);
         if is_fragmented(&sources) {
             handle.readahead.lock().note_fragments();
@@ -188,7 +203,7 @@ impl Reader {
                     Source::Memory(data) => data.len() as u64,
                     Source::Hole(len) => *len,
                     Source::Stripe(stripe, bytes) => {
-                        stored.push((offset, stripe, bytes.clone()));
+                        stored.extend(within_parts(offset, bytes, parts).map(|(offset, bytes)| (offset, stripe, bytes)));
                         bytes.len() as u64
                     }
                 };
@@ -236,7 +251,8 @@ impl Reader {
             // This read may lie in the first shard, so it must find that fetch.
             let mapped = ahead.prefetch.start..ahead.prefetch.end.saturating_add(STREAM_MAP_BYTES);
             if let Ok(Some(sources)) = Box::pin(self.layers(inode, &ahead.prefetch, &mapped)).await {
-                self.feed_stream(handle, ahead.prefetch, sources);
+                let parts = self.unread_parts(handle, &ahead.prefetch, kind);
+                self.feed_stream(handle, ahead.prefetch, sources, &parts);
             }
         } else if fetch == Fetch::RestOfCall {
             // A network hides its latency when it has all parts at once. A local device would only deliver the first part later.
@@ -249,9 +265,7 @@ impl Reader {
         } else if fetch == Fetch::Window
             && let Some(me) = self.me.upgrade()
         {
-            let skips_filled = kind == ReadKind::Fill && handle.readahead.lock().may_skip_filled();
-            let parts =
-                if skips_filled { inode.state.lock().kernel.unfilled(&ahead.prefetch, SKIPPED_BYTES_MIN) } else { vec![ahead.prefetch] };
+            let parts = self.unread_parts(handle, &ahead.prefetch, kind);
 
             // It begins when this read waits for its own bytes.
             let inode = inode.clone();
@@ -418,7 +432,7 @@ impl Reader {
                 return Ok(Vec::new());
             }
             if fetch == Fetch::Stream {
-                self.feed_stream(handle, ahead.clone(), committed(&extents, ahead.clone()));
+                self.feed_stream(handle, ahead.clone(), committed(&extents, ahead.clone()), std::slice::from_ref(&ahead));
             } else {
                 self.prefetch_sources(committed(&extents, ahead.clone()));
             }
@@ -527,4 +541,16 @@ fn committed(extents: &[MappedExtent], range: Range<u64>) -> Sources {
         })
     });
     cover.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_gets_only_the_wanted_parts_of_a_stripe() {
+        let pieces = |parts: &[Range<u64>]| Vec::from_iter(within_parts(1000, &(50..150), parts));
+        assert_eq!(pieces(&[0..1010, 1040..1060, 1090..2000]), [(1000, 50..60), (1040, 90..110), (1090, 140..150)]);
+        assert_eq!(pieces(&[0..1000, 1100..2000]), []);
+    }
 }

@@ -140,7 +140,8 @@ impl Readahead {
         let mut advice = self.read(read.start, read.end - read.start, window_max);
         if is_refill && !self.has_refills {
             self.has_refills = true;
-            // The window has skipped these pages, so it is asked for again.
+            // The window or the stream has skipped these pages, so they are asked for again.
+            self.stream = None;
             if self.window > 0 {
                 advice.prefetch = read.end..self.ahead;
             }
