@@ -11,27 +11,19 @@ p99_ms, stream_mib_s   beside a stream: the 99th percentile of the latency, and 
 """
 
 import argparse
-import contextlib
-import sys
-import tempfile
-import traceback
 from collections.abc import Iterator
 from pathlib import Path
 
 from support.multihost import Lab
 
-from ..common import MIB, Report, add_list_flag, in_turns, matching, positive
+from ..common import MIB, Report, add_list_flag, matching, positive
 from ..machine import cpu_load
 from ..results import Samples, detailed_results
 from ..table import Table
-from .cephfs import CephFS
-from .glusterfs import GlusterFS
+from .comparison import COLUMNS, Comparison
 from .links import Link, traffic
 from .loads import JOBS, Load
-from .packages import PACKAGES
-from .system import Holdfast, System
-
-COLUMNS = {"holdfast": "Holdfast", "cephfs": "CephFS", "glusterfs": "GlusterFS"}
+from .system import System
 
 
 def flags(parser: argparse.ArgumentParser) -> None:
@@ -48,38 +40,22 @@ def flags(parser: argparse.ArgumentParser) -> None:
 
 
 def measure(work: Path, args: argparse.Namespace) -> Report:
-    if set(args.systems) != {"holdfast"} and not PACKAGES.is_dir():
-        raise SystemExit("CephFS and GlusterFS are missing: run `scripts/deps.sh .venv cluster-peers`")
-
+    comparison = Comparison(args.systems, max(args.writers, 2), args.options)
     link = Link(int(args.mbit), args.queue_kib)
     jobs = {name: (job.title, job.unit) for name, job in JOBS.items() if name in args.jobs}
     table = Table(30, ["link_percent", "client_bytes_per_byte", "node_bytes_per_byte", "cpu_percent", "value"], [])
     samples: Samples = {COLUMNS[name]: {job: [] for job in jobs} for name in args.systems}
-    notes, failed = {}, []
 
-    for name in in_turns(args.rounds, args.systems):
-        try:
-            # A lab that fails prints its logs, and standard output is for the report.
-            with contextlib.redirect_stdout(sys.stderr), tempfile.TemporaryDirectory(dir=work) as home, Lab(home) as lab:
-                system = start(name, lab, args)
-                notes[name] = system.note
-                for job, figures in turn(lab, system, link, args):
-                    samples[COLUMNS[name]][job].append(figures)
-                    table.add(f"{name}/{job}", figures, JOBS[job].unit)
-        except Exception:
-            traceback.print_exc()
-            failed.append(COLUMNS[name])
+    def record(name: str, lab: Lab, system: System) -> None:
+        for job, figures in turn(lab, system, link, args):
+            samples[COLUMNS[name]][job].append(figures)
+            table.add(f"{name}/{job}", figures, JOBS[job].unit)
+
+    comparison.run(work, args.rounds, record)
 
     settings = {"runtime": f"{args.seconds}s", "mbit": str(link.mbit), "queue-kib": str(link.queue_kib), "writers": str(args.writers)}
-    report = detailed_results(jobs, samples, [*setup(link, args), *notes.values()], args.mib * MIB, **settings)
-    return report | ({"failed_systems": failed} if failed else {})
-
-
-def start(name: str, lab: Lab, args: argparse.Namespace) -> System:
-    clients = max(args.writers, 2)
-    if name == "holdfast":
-        return Holdfast(lab, clients, args.options)
-    return CephFS(lab, clients) if name == "cephfs" else GlusterFS(lab, clients)
+    report = detailed_results(jobs, samples, [*setup(link, args), *comparison.notes.values()], args.mib * MIB, **settings)
+    return report | comparison.failures()
 
 
 def turn(lab: Lab, system: System, link: Link, args: argparse.Namespace) -> Iterator[tuple[str, dict[str, float]]]:
