@@ -183,12 +183,17 @@ def delayed(home: Path, port: int, round_trip: str, *flags: str) -> Iterator[int
 
 def measured_round_trip(home: Path, added: str) -> float:
     """The median round trip through `delayed`, in seconds."""
+    with socket.create_server(("127.0.0.1", 0)) as listener, delayed(home, listener.getsockname()[1], added) as port:
+        with socket.create_connection(("127.0.0.1", port)) as near, listener.accept()[0] as far:
+            return median_round_trip(near, far)
+
+
+def median_round_trip(near: socket.socket, far: socket.socket) -> float:
+    """Between the two ends of a connection, in seconds."""
 
     def ping() -> None:
         near.sendall(b"x")
         far.sendall(far.recv(1))
         near.recv(1)
 
-    with socket.create_server(("127.0.0.1", 0)) as listener, delayed(home, listener.getsockname()[1], added) as port:
-        with socket.create_connection(("127.0.0.1", port)) as near, listener.accept()[0] as far:
-            return statistics.median(seconds(ping) for _ in range(101))
+    return statistics.median(seconds(ping) for _ in range(101))

@@ -39,6 +39,10 @@ class Namespace:
     def ip(self, *commands):
         run(*self.prefix, IP, "-batch", "-", input="\n".join(commands) + "\n")
 
+    def listen(self, ip):
+        """A TCP listener on a free port inside the namespace."""
+        return in_new_thread(LIBC.setns, [self.fd, CLONE_NEWNET], lambda: socket.create_server((ip, 0)))
+
     def connect(self, ip, port, timeout=60):
         """A TCP connection from inside the namespace."""
         return in_new_thread(LIBC.setns, [self.fd, CLONE_NEWNET], lambda: socket.create_connection((ip, port), timeout))

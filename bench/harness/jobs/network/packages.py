@@ -94,3 +94,7 @@ class PackagedSystem(System):
         host = self.clients[client]
         host.call("umount", "/run/mnt")
         host.daemons.pop().wait(PATIENCE)
+
+    def inside(self, client: int) -> list[str]:
+        # Git needs the path of its working directory, which exists only in the host's mount namespace.
+        return [*self.clients[client].inside, "env", "--chdir=/run/mnt"]

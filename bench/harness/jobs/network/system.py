@@ -29,6 +29,10 @@ class System(ABC):
     def unmount(self, client: int) -> None:
         """Returns when the mount has sent all its writes and ended."""
 
+    @abstractmethod
+    def inside(self, client: int) -> list[str]:
+        """The prefix of a command that runs in the root of the client's mount."""
+
     def lose_node(self) -> None:
         self.nodes[-1].kill()
 
@@ -50,3 +54,6 @@ class Holdfast(System):
 
     def unmount(self, client: int) -> None:
         self.clients[client].stop()
+
+    def inside(self, client: int) -> list[str]:
+        return ["env", f"--chdir={self.clients[client].mnt}"]
