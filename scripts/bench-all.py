@@ -6,6 +6,7 @@ A part that fails does not stop the others, and --resume measures only the parts
 scripts/bench-docs.py turns the results into the tables of the manual.
 
 network  Holdfast, CephFS and GlusterFS on gigabit links; it needs `scripts/deps.sh .venv cluster-peers`
+lab      the same systems in a lab's everyday steps at a round trip of 1 ms, and with an unplugged client
 fleet    many mounts that write and read at once, on six emulated slow disks
 
 shortwrites  short writes beside streams on emulated hard disks, without and with a fast class; it needs 3 GiB of memory
@@ -52,7 +53,7 @@ from types import ModuleType
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "bench/harness"))
 
-from jobs import cache, fleet, harddisks, hosts, layouts, network, published, serial, sharing, shortwrites, store, updated
+from jobs import cache, fleet, harddisks, hosts, lab, layouts, network, published, serial, sharing, shortwrites, store, updated
 from jobs.common import MIB, Holdfast, Report
 from jobs.peers import CodedMinio, find_program, measured_round_trip, program
 from jobs.results import read_results, run_bench
@@ -69,6 +70,7 @@ SETTLE = {"settle": "600s 15s 100ms"}
 FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 1s 100ms", "sustain": "60s 6s 300ms"} | SETTLE
 FLAGS = {
     "network": {"rounds": "3 1 1", "mib": "512 512 4", "seconds": "6 3 1", "mbit": "1000 1000 1000", "outage": "12 12 1"},
+    "lab": {"rounds": "3 1 1", "files": "1000 1000 30", "outage": "60 60 2"},
     "fleet": {"rounds": "3 1 1", "mib": "8 8 1", "clients": "32 32 3"},
     "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
     "shortwrites": {"rounds": "3 2 1", "mib": "192 192 3", "seconds": "15 5 1"},
@@ -151,12 +153,18 @@ class Part:
     def selection(self) -> dict[str, str]:
         return {"jobs": self.args.jobs} if self.args.jobs else {}
 
-    def network(self) -> None:
-        """The results are kept even if one system failed."""
-        report = self.job(network, network.COLUMNS, self.settings() | self.selection())
+    def comparison(self, module: ModuleType, settings: dict[str, str]) -> None:
+        """Runs a job beside CephFS and GlusterFS. The results are kept even if one system failed."""
+        report = self.job(module, network.COLUMNS, settings)
         self.save(report)
         if "failed_systems" in report:
             raise SystemExit(f"failed: {', '.join(report['failed_systems'])}")
+
+    def network(self) -> None:
+        self.comparison(network, self.settings() | self.selection())
+
+    def lab(self) -> None:
+        self.comparison(lab, self.settings())
 
     def fleet(self) -> None:
         self.save(self.job(fleet, {}, self.settings() | self.selection()))

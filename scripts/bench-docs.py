@@ -24,6 +24,7 @@ TARGETED = ("mount", "ram", "volume", "hosts", "s3", "meta")
 DEVELOPER_PARTS = ("ram", "volume", "serial")
 PARTS = {
     "network": "Limited links",
+    "lab": "Lab work",
     "fleet": "Many mounts",
     "harddisks": "Hard disks",
     "shortwrites": "Short writes on flash",
@@ -118,6 +119,7 @@ class Part:
     def __init__(self, name: str, results: Json) -> None:
         self.name, self.environment = name, results["environment"]
         self.rows: dict[str, Json] = {row["job"]: row for row in results["rows"]}
+        self.unplugged: dict[str, list[Json]] = results.get("unplugged", {})
         # The jobs under load have a table of their own.
         self.unloaded = {job: row for job, row in self.rows.items() if not row.get("under_load")}
         self.columns: list[str] = [column["name"] for column in results["rows"][0]["columns"]]
@@ -141,7 +143,7 @@ class Part:
         own, other = self.cell(job, column).get("stats"), (self.cell(job, reference) or self.cell(reference, column)).get("stats")
         if not (own and other and own["median"] and other["median"]):
             return None
-        return other["median"] / own["median"] if self.rows[job]["unit"] in ("ms", "µs") else own["median"] / other["median"]
+        return other["median"] / own["median"] if self.rows[job]["unit"] in ("s", "ms", "µs") else own["median"] / other["median"]
 
     def cpu(self, job: str, column: str, reference: str) -> float | None:
         own, other = (self.cell(job, name).get("server_cpu_us_per_op") for name in (column, reference))
@@ -321,13 +323,22 @@ def network_table(part: Part) -> str:
     return table(["Job", "Unit", *part.columns], rows)
 
 
-def network_losses(part: Part) -> list[Contest]:
-    """A full link leaves little room between systems, so these include the ties in which Holdfast is behind."""
+def every_loss(part: Part) -> list[Contest]:
+    """These include the ties in which Holdfast is behind. A full link, for one, leaves little room between systems."""
     return sorted((contest for contest in peer_contests([part]) if contest.speed < 1), key=lambda contest: contest.speed)
 
 
+def loss_table(part: Part) -> list[str]:
+    """A job that only the peer has completed comes first."""
+    completed = [(job, peer) for job in part.rows for peer in PEERS if part.cell(job, peer).get("stats")]
+    failed = [(job, peer) for job, peer in completed if (own := part.cell(job, "Holdfast")) and not own["stats"]]
+
+    rows = [[part.rows[job]["title"], peer, "failed"] for job, peer in failed]
+    rows += [[c.title, c.rival, f"{c.speed:.2f}×" + (" (a tie)" if c.is_tie else "")] for c in every_loss(part)]
+    return ["A peer is ahead in these jobs:", table(["Job", "Peer", "Holdfast's speed"], rows)] if rows else []
+
+
 def network_section(part: Part) -> list[str]:
-    losses = [[c.title, c.rival, f"{c.speed:.2f}×" + (" (a tie)" if c.is_tie else "")] for c in network_losses(part)]
     return [
         f"## {PARTS[part.name]}",
         f"![{', '.join(part.columns)}: the main jobs as bars](../charts/network.svg)",
@@ -335,17 +346,56 @@ def network_section(part: Part) -> list[str]:
         f"All servers and clients share {part.machine()}.\n"
         "Below each figure is the load of those cores. Near 100 %, they limit the job, and separate hosts would be faster.",
         network_table(part),
-        *(["A peer is ahead in these jobs:", table(["Job", "Peer", "Holdfast's speed"], losses)] if losses else []),
+        *loss_table(part),
     ]
 
 
 def network_summary(part: Part) -> list[str]:
-    compared, lost = ({contest.title for contest in contests} for contests in (peer_contests([part]), network_losses(part)))
+    compared, lost = ({contest.title for contest in contests} for contests in (peer_contests([part]), every_loss(part)))
     link = f"[{len(lost)} of {len(compared)} jobs](docs/reference/performance.md#limited-links)"
     caveat = "The peers are untuned and mounted through FUSE, and the shared cores limit some jobs."
     return [
         f"![{', '.join(part.columns)} on limited links](docs/charts/network.svg)",
         f"A peer is ahead in {link}.\n{caveat}" if compared else "",
+    ]
+
+
+def lab_table(part: Part) -> str:
+    def entry(cell: Json) -> str:
+        if not cell["stats"]:
+            return "failed"
+        return f"{figure(cell['stats'])}<br><sub>unmount {number(cell['unmount_s'])}<br>CPU {cell['cpu_percent']:.0f} %</sub>"
+
+    return table(["Job", *part.columns], [[row["title"], *map(entry, row["columns"])] for row in part.rows.values()])
+
+
+def unplugged_table(part: Part) -> str:
+    """Each distinct outcome has a row, because a median could hide a round that lost files."""
+
+    def cells(outcome: Json) -> tuple[str, ...]:
+        exit_code = "still running" if outcome["exit_code"] is None else str(outcome["exit_code"])
+        return exit_code, str(outcome["on_mount"]), str(outcome["at_source"]), f"**{outcome['lost']}**" if outcome["lost"] else "0"
+
+    rows = []
+    for system, outcomes in part.unplugged.items():
+        counts = Counter(map(cells, outcomes)) or {("failed", "–", "–", "–"): 0}
+        rows += [[system, *outcome, str(rounds)] for outcome, rounds in counts.items()]
+    return table(["System", "Exit code of `mv`", "On the mount", "At the source", "Lost", "Rounds"], rows)
+
+
+def lab_section(part: Part, method: str) -> list[str]:
+    return [
+        f"## {PARTS[part.name]}",
+        method,
+        f"Each figure is a program's time in seconds. All servers and clients share {part.machine()}.\n"
+        "Below it are the seconds of the next unmount, which sends what the mount has kept back, and the load of those cores.",
+        lab_table(part),
+        *loss_table(part),
+        "### An unplugged mount",
+        f"A client with the only mount loses its network for {part.environment['settings']['outage']} s. "
+        "A second after the cut, `mv` moves a directory of eight photos to the mount.\n"
+        "Afterwards, another client counts the whole files.",
+        unplugged_table(part),
     ]
 
 
@@ -522,7 +572,7 @@ def generate(root: Path) -> dict[Path, str]:
     charts = {root / "docs/charts" / CHARTS[part.name]: part.chart(PARTS[part.name]) for part in parts if part.name in CHARTS}
     public = [part for part in parts if part.name not in DEVELOPER_PARTS]
     method = methods(public)
-    sections = {part.name: [part.figures(), method[part.name]] for part in public if part.name not in CLUSTERS}
+    sections = {part.name: [part.figures(), method[part.name]] for part in public if part.name not in (*CLUSTERS, "lab")}
     manual = [block for name, blocks in sections.items() if name not in WORKLOADS for block in (f"## {PARTS[name]}", *blocks)]
     readme = {"": [leading_table(public), worst_share(public)], "network": []}
     runs = [(PARTS[part.name], part) for part in parts]
@@ -543,6 +593,8 @@ def generate(root: Path) -> dict[Path, str]:
         charts[root / "docs/charts/disks.svg"] = disks.chart()
         manual = ["## By kind of disk", image, disks.method(), *manual]
         runs += [("By kind of disk", run) for run in disks.runs.values()]
+    if lab := next((part for part in parts if part.name == "lab"), None):
+        manual = [*lab_section(lab, method["lab"]), *manual]
     manual += ["## Losses and ties", losses_and_ties(public)]
     wanted = tomllib.loads((results / "targets.toml").read_text())
     pages = {

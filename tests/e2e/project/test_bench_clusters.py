@@ -1,4 +1,4 @@
-"""The benchmarks on limited links and with many clients, and their pages. No test requires a minimum speed."""
+"""The benchmarks on limited links, of lab work and with many clients, and their pages. No test requires a minimum speed."""
 import json
 import os
 import re
@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 import pytest
 
 from cluster import REPO, run
+from jobs.lab.steps import STEPS
 from jobs.network.loads import JOBS
 from jobs.network.packages import PACKAGES
 
@@ -31,9 +32,10 @@ def generate(root):
     return (root / PAGE).read_text(), (root / "README.md").read_text()
 
 
-def save(root, part, *rows):
-    environment = MACHINE | {"rounds": 1, "file_bytes": 0, "settings": {"mbit": "300"}, "notes": ["CephFS 1.2 has these settings."]}
-    (root / f"bench/results/{part}.json").write_text(json.dumps({"environment": environment, "rows": rows}))
+def save(root, part, *rows, **fields):
+    settings = {"mbit": "300", "outage": "60"}
+    environment = MACHINE | {"rounds": 1, "file_bytes": 0, "settings": settings, "notes": ["CephFS 1.2 has these settings."]}
+    (root / f"bench/results/{part}.json").write_text(json.dumps({"environment": environment, "rows": rows} | fields))
 
 
 def row(job, unit, values, **fields):
@@ -70,13 +72,32 @@ def test_limited_links_get_a_chart_and_a_list_of_every_loss(root):
     assert {"Holdfast", "CephFS", "GlusterFS", "write (MiB/s)", "19", "failed"} <= labels and "wait (ms)" not in labels
 
 
+def test_lab_work_lists_every_step_that_a_peer_wins_and_every_outcome_of_the_unplugged_mount(root):
+    seconds = {"du": [1, 2, 4], "find": [4, 1, 2], "grep": [2, 1.9, None], "untar": [None, 3, None]}
+    arrived = {"exit_code": 0, "on_mount": 8, "at_source": 0, "lost": 0}
+    lost, hung = arrived | {"on_mount": 5, "lost": 3}, arrived | {"exit_code": None, "on_mount": 0, "at_source": 8}
+    unplugged = {"Holdfast": [arrived, lost, arrived], "CephFS": [hung], "GlusterFS": []}
+    save(root, "lab", *(row(step, "s", values, unmount_s=0.5) for step, values in seconds.items()), unplugged=unplugged)
+
+    page, _ = generate(root)
+
+    losses = ["untar | CephFS | failed", "find | CephFS | 0.25×", "find | GlusterFS | 0.50×", "grep | CephFS | 0.95× (a tie)"]
+    assert "| --- |\n" + "".join(f"| {loss} |\n" for loss in losses) + "\n" in page
+    assert "| Lab work | find | CephFS | 0.25× |" in page and "wins 2, ties 1" in page
+    assert "| du | 1<br><sub>unmount 0.5<br>CPU 40 %</sub> |" in page and "| untar | failed |" in page
+
+    assert "| Holdfast | 0 | 8 | 0 | 0 | 2 |\n| Holdfast | 0 | 5 | 0 | **3** | 1 |\n" in page
+    assert "| CephFS | still running | 0 | 8 | 0 | 1 |\n| GlusterFS | failed |" in page
+    assert page.count("## Lab work") == 1 and "for 60 s" in page
+
+
 def test_many_mounts_stand_beside_the_ideal_and_a_missing_part_leaves_no_link(root):
     save(root, "fleet", row("herd", "s", [12], ideal_s=9, disk_bytes_per_byte=0.04, ideal_bytes_per_byte=0.031))
 
     page, readme = generate(root)
 
     assert "| herd | 12 | 9 | 0.04 | 0.031 | 40 |" in page and page.count("## Many mounts") == 1
-    assert "network.svg" not in page + readme and "#limited-links" not in readme
+    assert "network.svg" not in page + readme and "#limited-links" not in readme and "## Lab work" not in page
 
 
 @pytest.mark.full
@@ -92,6 +113,20 @@ def test_every_job_runs_on_the_three_systems(root):
 
     page, _ = generate(root)
     assert all(re.search(rf"^{name} \d+\.\d+\S* has ", page, re.M) for name in ("Holdfast", "CephFS", "GlusterFS"))
+
+
+@pytest.mark.full
+@pytest.mark.root
+@pytest.mark.timeout(1200)
+@pytest.mark.skipif(not PACKAGES.is_dir(), reason="CephFS and GlusterFS are not unpacked")
+def test_lab_work_runs_on_the_three_systems(root):
+    rows = {row["job"]: row["columns"] for row in measure(root, "lab")}
+
+    assert list(rows) == list(STEPS) and all(cell["stats"]["median"] > 0 for cells in rows.values() for cell in cells)
+
+    page, _ = generate(root)
+    assert float(re.search(r"has 1 ms added, and measured ([\d.]+) ms", page)[1]) >= 1
+    assert all(f"| {name} | 0 | 8 | 0 | 0 | 1 |" in page for name in ("Holdfast", "CephFS", "GlusterFS")), "a short outage cost files"
 
 
 @pytest.mark.full
