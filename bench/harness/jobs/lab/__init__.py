@@ -64,7 +64,7 @@ def measure(work: Path, args: argparse.Namespace) -> Report:
 
     jobs = {name: (step.title, "s") for name, step in STEPS.items()}
     settings = {"files": str(args.files), "round-trip-us": str(args.round_trip_us), "outage": str(args.outage)}
-    report = detailed_results(jobs, samples, [*setup(args, round_trips), *comparison.notes.values()], **settings)
+    report = detailed_results(jobs, samples, [*setup(args, round_trips), *comparison.notes.values()], 0, **settings)
     return report | {"unplugged": outcomes} | comparison.failures()
 
 
