@@ -3,6 +3,7 @@
 import contextlib
 import hashlib
 import os
+import signal
 import subprocess
 import time
 from pathlib import Path
@@ -42,10 +43,15 @@ def move_photos(lab: Lab, system: System, outage_s: int) -> Report:
 
 def move_during_outage(lab: Lab, system: System, source: Path, outage_s: int) -> int | None:
     client = system.clients[WORKER]
+
+    # The shell enters the mount before the cut, and waits there. Otherwise the exit code could be that of a failed chdir.
+    script = 'kill -STOP $$ && exec mv "$0" inbox/'
+    mover = lab.spawn([*system.inside(WORKER), "sh", "-c", script, source], Path(client.dir, "mv.log"))
+    os.waitid(os.P_PID, mover.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+
     client.isolate()
     time.sleep(LEAD_SECONDS)
-
-    mover = lab.spawn([*system.inside(WORKER), "mv", source, "inbox/"], Path(client.dir, "mv.log"))
+    mover.send_signal(signal.SIGCONT)
     time.sleep(outage_s - LEAD_SECONDS)
     client.rejoin()
 
