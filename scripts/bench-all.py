@@ -70,7 +70,7 @@ SETTLE = {"settle": "600s 15s 100ms"}
 FIO = {"rounds": "5 3 1", "size": "4G 384M 4M", "runtime": "5s 1s 100ms", "sustain": "60s 6s 300ms"} | SETTLE
 FLAGS = {
     "network": {"rounds": "3 1 1", "mib": "512 512 4", "seconds": "6 3 1", "mbit": "1000 1000 1000", "outage": "12 12 1"},
-    "lab": {"rounds": "3 1 1", "files": "1000 1000 30", "outage": "60 60 2"},
+    "lab": {"rounds": "3 1 1", "files": "600 600 30", "outage": "60 60 2"},
     "fleet": {"rounds": "3 1 1", "mib": "8 8 1", "clients": "32 32 3"},
     "harddisks": {"rounds": "3 2 1", "mib": "1536 1536 12", "photos": "1200 1200 16"},
     "shortwrites": {"rounds": "3 2 1", "mib": "192 192 3", "seconds": "15 5 1"},

@@ -31,7 +31,7 @@ from .steps import STEPS
 def flags(parser: argparse.ArgumentParser) -> None:
     add_list_flag(parser, "--systems", COLUMNS)
     parser.add_argument("--rounds", type=positive, default=1, help="default: %(default)s")
-    parser.add_argument("--files", type=positive, default=1000, help="in the tree, and in the flat directory (default: %(default)s)")
+    parser.add_argument("--files", type=positive, default=600, help="in the tree, and in the flat directory (default: %(default)s)")
     parser.add_argument("--round-trip-us", type=positive, default=1000, help="added to each client's link (default: %(default)s)")
     parser.add_argument("--outage", type=positive, default=60, help="the seconds for which a client is unplugged (default: %(default)s)")
     parser.add_argument("-o", dest="options", metavar="OPTION", action="append", default=[], help="a mount option for Holdfast")
