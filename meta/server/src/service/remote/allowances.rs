@@ -1,7 +1,8 @@
 //! Divides the room for long inline writes among the mounts that want it.
 //!
 //! The leader sends each inline byte three times: to two followers, and in a pack. That is a gain for one busy mount, which waits for
-//! round trips. Several would only queue at the leader's link, so together they get half of the table per second.
+//! round trips. Several would only queue in the log, ahead of everybody's short commits, so they get nothing.
+//! Modest mounts share half of the table per second.
 //! No guarantee depends on an allowance. A mount without one writes stripes.
 
 use holdfast_objstore_proto::SessionId;
@@ -32,6 +33,12 @@ struct Account {
     busy_at: Option<Instant>,
 }
 
+impl Account {
+    fn is_busy(&self, now: Instant) -> bool {
+        self.busy_at.is_some_and(|at| now - at < BUSY_FOR)
+    }
+}
+
 impl InlineAllowances {
     /// Charges what the session has wanted since its last heartbeat, and returns its allowance until the next one.
     pub fn renew(&mut self, session: SessionId, wanted_bytes: u64, room: Room, now: Instant) -> u64 {
@@ -44,7 +51,7 @@ impl InlineAllowances {
         self.0.retain(|_, account| now - account.wanted_at < FORGOTTEN_AFTER);
 
         let mounts = self.0.len() as u64;
-        let is_other_busy = self.0.iter().any(|(id, other)| *id != session && other.busy_at.is_some_and(|at| now - at < BUSY_FOR));
+        let is_other_busy = self.0.iter().any(|(id, other)| *id != session && other.is_busy(now));
         let Some(account) = self.0.get_mut(&session) else { return 0 };
 
         let share = room.bytes_max / mounts;
@@ -56,7 +63,7 @@ impl InlineAllowances {
         let earned = (share as f64 * (now - account.renewed_at).as_secs_f64()) as u64;
         account.bytes = if is_other_busy { left.saturating_add(earned).min(share) } else { share };
         account.renewed_at = now;
-        account.bytes.min(room.free_bytes / mounts)
+        if is_other_busy && account.is_busy(now) { 0 } else { account.bytes.min(room.free_bytes / mounts) }
     }
 }
 
@@ -81,14 +88,18 @@ mod tests {
     }
 
     #[test]
-    fn only_one_busy_mount_exceeds_half_of_the_table_per_second() {
+    fn a_busy_mount_writes_inline_only_while_no_other_is_busy() {
         assert_eq!(inline_per_second(&[40 * MIB, 0, 0], EMPTY), [40 * MIB, 0, 0]);
         assert_eq!(inline_per_second(&[30 * MIB, 100_000], EMPTY), [30 * MIB, 100_000]);
 
         for mounts in [2, 8, 100] {
-            let total: u64 = inline_per_second(&vec![40 * MIB; mounts], EMPTY).iter().sum();
-            assert!((7 * MIB..=8 * MIB).contains(&total), "{mounts} mounts: {total}");
+            assert_eq!(inline_per_second(&vec![40 * MIB; mounts], EMPTY), vec![0; mounts]);
         }
+    }
+
+    #[test]
+    fn a_modest_mount_keeps_its_share_beside_busy_ones() {
+        assert_eq!(inline_per_second(&[40 * MIB, 40 * MIB, 100_000], EMPTY), [0, 0, 100_000]);
     }
 
     #[test]
