@@ -56,9 +56,11 @@ impl Delegations {
         let now_ns = self.tables.clock.boot_ns();
         let due = Vec::from_iter(self.write_holds.due.lock().extract_if(..(now_ns + 1, InodeId(0)), |_| true));
 
-        let awaited_since_ns = self.awaited_guesses(now_ns);
+        let changing = self.changing_directory(now_ns);
         let mut idle = Vec::new();
         for inode in due.into_iter().filter_map(|(_, ino)| self.tables.cached_inode(ino)) {
+            let awaited_since_ns =
+                changing.as_ref().filter(|(dir, _)| dir.state.lock().has_listed(inode.ino)).map(|(_, since_ns)| *since_ns);
             let mut st = inode.state.lock();
             let Some(written_ns) = st.session.written_ns.filter(|_| is_wanted && st.lease.may_buffer()) else {
                 st.session.written_ns = None;
@@ -75,11 +77,12 @@ impl Delegations {
         idle
     }
 
-    /// The time since which unused guesses are not idle. `mv * dir` takes the entries in its own order, and needs some only at its end.
-    fn awaited_guesses(&self, now_ns: u64) -> Option<u64> {
+    /// A directory, and the time since which unused guesses of its entries are not idle.
+    /// `mv * dir` takes the entries in its own order, and needs some only at its end.
+    fn changing_directory(&self, now_ns: u64) -> Option<(Arc<Inode>, u64)> {
         let (dir, since_ns) = self.walk().changing(now_ns)?;
         let dir = self.tables.cached_inode(dir)?;
         let st = dir.state.lock();
-        (st.lease.may_buffer() && !st.is_idle_writer(now_ns)).then_some(since_ns)
+        (st.lease.may_buffer() && !st.is_idle_writer(now_ns)).then(|| (dir.clone(), since_ns))
     }
 }

@@ -176,6 +176,10 @@ impl State {
         self.namespace.entries.as_mut().map(|cache| &mut cache.listed)
     }
 
+    pub(crate) fn has_listed(&self, ino: InodeId) -> bool {
+        self.namespace.entries.as_ref().is_some_and(|cache| cache.listed.contains(ino))
+    }
+
     /// Whether a listing was cached under this delegation, even if a change has dropped it.
     pub(super) fn was_listed(&self) -> bool {
         self.namespace.entries.as_ref().is_some_and(|cache| cache.listing.is_some() || cache.listed.bytes() > 0)

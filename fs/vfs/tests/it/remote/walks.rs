@@ -211,6 +211,39 @@ async fn a_slow_move_keeps_its_guesses_until_it_stops() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_move_keeps_no_guesses_in_other_directories() {
+    let c = Cluster::new(1).await;
+    let reader = c.mount("reader").await;
+    let writer = c.mount("writer").await;
+    writer.mkdir(ROOT, "target").await;
+    writer.fill_directory(ROOT, "new", 1000).await;
+    writer.fill_directory(ROOT, "other", 100).await;
+    writer.shutdown().await.unwrap();
+
+    let mount = c.mount("mover").await;
+    let (dir, target, other) = (mount.node(ROOT, "new").await, mount.node(ROOT, "target").await, mount.node(ROOT, "other").await);
+    let mut files = mount.listing(dir).await;
+    let mut rng = Rng::new(1);
+    files.sort_by_cached_key(|_| rng.next_u64());
+    mount.listing(other).await;
+
+    for (step, (file, _)) in files[..600].iter().enumerate() {
+        mount.node(dir, file).await;
+        mount.mv((dir, file), (target, file), 0).await.unwrap();
+        if step == 300 {
+            for file in 0..30 {
+                mount.chmod(other, file, 0o600).await;
+            }
+        }
+        sleep(SECOND / 50).await;
+    }
+
+    let callbacks = c.callbacks();
+    reader.walk_all(reader.node(ROOT, "other").await, Job::Read, 100).await;
+    assert_eq!(c.callbacks(), callbacks);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_large_directory_keeps_its_guesses_while_results_are_saved_in_it() {
     let c = Cluster::new(1).await;
     let writer = c.mount("writer").await;
@@ -277,6 +310,9 @@ async fn guesses_pass_the_mounts_own_files_in_a_shared_directory() {
     }
     b.sync_all().await.unwrap();
 
+    // The kernel asks for the attributes of a directory before it looks up a name there.
+    sleep(6 * SECOND).await;
+    assert_eq!(a.size(dir).await, 2000);
     let work = async {
         for file in 1000..2000 {
             a.work_on(dir, &file.to_string(), Job::Stat).await;
