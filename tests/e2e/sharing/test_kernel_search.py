@@ -43,7 +43,7 @@ SAVED_PLANS = {
         "slots w-plain w-aio w-map r-sendfile one-page all-mounts-write",
     ]),
 }
-OLDER_MOUNT_PLANS = [
+WALKS = [
     "walks w-overwrite-same-time w-link r-read r-stat all-mounts-write flat",
     "walks w-overwrite w-chmod r-read n-list one-mount-writes nested",
 ]
@@ -105,6 +105,18 @@ def test_plans_pass_on_a_mount_that_is_stopped_beyond_its_lease(programs, memory
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("bystander", ["dies", "lingers"])
+def test_walks_pass_while_a_silent_mount_holds_their_files(programs, memory, bystander):
+    programs, seeds = replace(programs, allows_bystanders=True), itertools.count(IDLE_PLAN, PLANS_PER_SETUP)
+    with Mounts(programs, Setup(is_remote=True, mounts=2, bystander=bystander), memory / "mounts") as mounts:
+        faults = [mounts.race(next(seeds), 3000, "--plan", plan) for plan in WALKS]
+        faults += [mounts.race(next(seeds), 1000) for _ in range(4)]
+        assert not any(faults), "\n\n".join(filter(None, faults))
+        assert mounts.total("vfs_guesses") > 0 and mounts.total("vfs_hinted") > 0
+        assert mounts.total("vfs_evictions") == 0
+
+
+@pytest.mark.full
 @pytest.mark.parametrize("older_mount", [0, 1])
 def test_plans_pass_beside_a_mount_of_92ac6178(programs, memory, older_mount):
     programs = replace(programs, released=require_release(RELEASE_8))
@@ -112,7 +124,7 @@ def test_plans_pass_beside_a_mount_of_92ac6178(programs, memory, older_mount):
         binaries = [process.args[0] for process in mounts.processes if process.poll() is None]
         assert [binary == programs.released for binary in binaries] == [False, older_mount == 0, older_mount == 1]
 
-        faults = [mounts.race(seed, 1000, "--plan", plan) for seed, plan in enumerate(OLDER_MOUNT_PLANS)]
+        faults = [mounts.race(seed, 1000, "--plan", plan) for seed, plan in enumerate(WALKS)]
         faults += [mounts.race(seed, 400) for seed in range(100 * older_mount + 100, 100 * older_mount + 120)]
         assert not any(faults), "\n\n".join(filter(None, faults))
         assert mounts.total("vfs_guesses") > 0 and mounts.total("vfs_hinted") == 0
@@ -129,7 +141,7 @@ def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
 @pytest.mark.timeout(4 * 3600)
 def test_fresh_seeds_pass(programs, memory):
     first = first_seed()
-    programs = replace(programs, released=releases.binary(RELEASE_8))
+    programs = replace(programs, released=releases.binary(RELEASE_8), allows_bystanders=True)
     plans = search(programs, memory, first, int(os.environ.get("HOLDFAST_KERNEL_SECONDS", 1200)), 1500)
     print(f"{plans} plans from seed {first}")
     assert plans > 0

@@ -24,6 +24,8 @@ from signer import Signer, raw, sha
 PLANS_PER_SETUP = 10
 # This plan of each set-up pauses until remote mounts downgrade their write delegations.
 IDLE_PLAN = 4
+# The lease of a set-up with a bystander.
+SHORT_LEASE_SECONDS = 6
 HAS_DIRECT_MAPPINGS = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= (6, 6)
 ANONYMOUS_ACCESS = {"Effect": "Allow", "Principal": "*", "Action": ["s3:GetObject", "s3:PutObject"], "Resource": "arn:aws:s3:::home/*"}
 
@@ -38,6 +40,8 @@ class Programs:
     etcd: str | None = None
     # The binary of the last release. Without it, no set-up has an older mount.
     released: str | None = None
+    # Without it, no set-up has a bystander. An emulated machine would miss the short lease.
+    allows_bystanders: bool = False
 
 
 @dataclass(frozen=True)
@@ -58,6 +62,8 @@ class Setup:
     is_on_etcd: bool = False
     # The number of the mount that the last release runs. The cluster then has the format level of that release.
     older_mount: int | None = None
+    # In one plan, a further mount reads the files, and then "dies" or "lingers" with their delegations.
+    bystander: str | None = None
 
     @classmethod
     def draw(cls, seed):
@@ -76,6 +82,7 @@ class Setup:
             meanwhile=rng.choice(["nothing", "schedule", "drain"]),
             is_on_etcd=rng.random() < 0.3,
             older_mount=rng.choice([0, 1, None, None, None, None]) if is_remote and mounts > 1 else None,
+            bystander=rng.choice(["dies", "lingers", None, None]) if is_remote and mounts > 1 else None,
         )
 
     def limits(self):
@@ -100,6 +107,7 @@ class Mounts(contextlib.ExitStack):
         self.programs, self.setup, self.work = programs, setup, Path(work)
         self.points = [self.work / f"mount{number}" for number in range(setup.mounts)]
         self.older_point = self.points[setup.older_mount] if programs.released and setup.older_mount is not None else None
+        self.has_bystander = programs.allows_bystanders and setup.bystander is not None
         self.logs = []
         self.processes = []
 
@@ -162,9 +170,10 @@ class Mounts(contextlib.ExitStack):
         if self.setup.lingers and self.setup.is_on_etcd and self.programs.etcd:
             server += ["--etcd", f"{self.start_etcd()}/search"]
         if self.setup.is_remote:
-            address = free_address()
-            # The lease outlasts the stalls of a busy or emulated machine.
-            server += ["--listen", address, "--lease", "3s" if self.setup.lingers else "120s"]
+            address = self.address = free_address()
+            # The long lease outlasts the stalls of a busy or emulated machine.
+            lease = 3 if self.setup.lingers else SHORT_LEASE_SECONDS if self.has_bystander else 120
+            server += ["--listen", address, "--lease", f"{lease}s"]
             printed = self.spawn(*server, "--init", is_older=bool(self.older_point))
             if self.older_point:
                 self.processes[-1].terminate()
@@ -222,19 +231,52 @@ class Mounts(contextlib.ExitStack):
         finally:
             mount.send_signal(signal.SIGCONT)
 
+    @contextlib.contextmanager
+    def bystander(self, name):
+        """Yields what a further mount does during the plan in the directory `name`."""
+        def read_and_leave(delay):
+            time.sleep(delay)
+            for directory, _, files in os.walk(point / name):
+                for file in files:
+                    with contextlib.suppress(FileNotFoundError), open(Path(directory, file), "rb") as opened:
+                        opened.read(4096)
+            process.send_signal(signal.SIGKILL if self.setup.bystander == "dies" else signal.SIGSTOP)
+
+        point = self.work / f"bystander-{name}"
+        point.mkdir()
+        self.spawn("mount", f"{self.address}/home", point, "--token-file", self.work / "token")
+        process = self.processes[-1]
+        try:
+            yield read_and_leave
+
+            if self.setup.bystander == "lingers":
+                process.send_signal(signal.SIGCONT)
+                assert (point / name).exists() == (self.points[0] / name).exists()
+        finally:
+            process.kill()
+            subprocess.run(["umount", "-l", point], capture_output=True)
+
     def race(self, seed, millis, *arguments):
         """Returns the description of a fault, or None."""
         name = f"seed{seed}"
         location = f"{self.endpoint.removeprefix('http://')}/home/{name}"
         arguments = [*arguments, "--without", " ".join(self.setup.limits()), "--s3", location]
-        if self.setup.is_remote and self.setup.mounts > 1 and seed % PLANS_PER_SETUP == IDLE_PLAN:
-            arguments += ["--idle-millis", str(random.Random(seed).randrange(3000, 3800))]
-        stops = self.setup.lingers and seed % PLANS_PER_SETUP == IDLE_PLAN
-        with ThreadPoolExecutor(1) as pool:
-            pause = pool.submit(self.stop_until_it_lingers, random.Random(seed).uniform(0, millis / 1000)) if stops else None
+        is_idle_plan = seed % PLANS_PER_SETUP == IDLE_PLAN
+        if self.setup.is_remote and self.setup.mounts > 1 and is_idle_plan:
+            # The plan continues before the lease of a dead bystander ends, and after that of a lingering one.
+            extra = 1000 * SHORT_LEASE_SECONDS if self.has_bystander and self.setup.bystander == "lingers" else 0
+            arguments += ["--idle-millis", str(random.Random(seed).randrange(3000, 3800) + extra)]
+
+        with contextlib.ExitStack() as stack, ThreadPoolExecutor(1) as pool:
+            pause = None
+            if self.setup.lingers and is_idle_plan:
+                pause = pool.submit(self.stop_until_it_lingers, random.Random(seed).uniform(0, millis / 1000))
+            elif self.has_bystander and is_idle_plan:
+                pause = pool.submit(stack.enter_context(self.bystander(name)), millis / 2000 + 0.5)
             fault = race(self.programs, [point / name for point in self.points], seed, millis, *arguments)
-        if pause:
-            pause.result()
+            if pause:
+                pause.result()
+
         if fault:
             return "\n".join([f"seed {seed} on {self.setup}", fault, *(log.read_text()[-1500:] for log in self.logs)])
         return None
