@@ -1,5 +1,5 @@
 # Two commands do all the set-up on a fresh machine: `make quickstart` and `make test`.
-# A fresh machine has Rust 1.95, gcc, Python 3 and apt; everything else is installed here.
+# A fresh machine has Rust 1.100, GCC 16, Python 3.15 and apt, and Node.js 26 for the tests; everything else is installed here.
 
 CARGO ?= cargo
 VENV := $(CURDIR)/.venv

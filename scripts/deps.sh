@@ -46,9 +46,15 @@ apt_install() {
   return 1
 }
 
-# Distributions build Python with profile-guided optimisation. By default, pyenv does not.
-fastest_python() {
-  /usr/bin/python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null && echo /usr/bin/python3 || echo python3
+PYTHON_MIN=$(cat "$(dirname "$0")/../.python-version")
+is_recent() { "$1" -c "import sys; sys.exit(sys.version_info < (${PYTHON_MIN/./, }))" 2>/dev/null; }
+
+# Creates the virtual environment, or replaces the Python and the packages of one that is too old.
+make_venv() {
+  ! { [ -x "$venv/bin/pip" ] && is_recent "$venv/bin/python"; } || return 0
+  is_recent python3 || { echo "the scripts and the tests need Python $PYTHON_MIN or newer as python3" >&2; return 1; }
+  rm -rf "$venv"/.holdfast* "$venv"/bin/python* "$venv"/lib/python3.*
+  python3 -m venv "$venv"
 }
 
 # pip_install STAMP REQUIREMENT...
@@ -57,7 +63,6 @@ pip_install() {
   shift
   [ "$(cat "$stamp" 2>/dev/null)" != "$*" ] || return 0
   echo "installing into $venv: $*"
-  [ -x "$venv/bin/pip" ] || "$(fastest_python)" -m venv "$venv"
   "$venv/bin/pip" install -q --disable-pip-version-check --no-compile "$@"
   echo "$*" > "$stamp"
 }
@@ -110,24 +115,19 @@ unpack_tree() {
   extract "$venv/$1" $packages
 }
 
-# Unpacks Debian 12's Rust, a kernel with 16 KiB pages and a guest's programs. Private lists keep arm64 out of this machine's apt.
+# Unpacks a kernel with 16 KiB pages and a guest's programs. Private lists keep arm64 out of this machine's apt.
 unpack_arm64() (
   [ ! -d "$venv/arm64/guest" ] || exit 0
   state=$(mktemp -d) && trap 'rm -rf "$state"' EXIT
-  # The compiler and the library must be of one version, so an interrupted run starts again.
   rm -rf "$venv/arm64" && mkdir -p "$venv/arm64" "$state/lists/partial" && chmod 755 "$state"
   export APT_CONFIG=$state/apt.conf
   echo "Dir::State::lists \"$state/lists\"; Dir::Cache \"$state\";" > "$APT_CONFIG"
+  echo 'APT::Architecture "arm64"; APT::Architectures { "arm64"; }; Dir::State::status "/dev/null";' >> "$APT_CONFIG"
   apt-get update -qq
-  if ! apt-cache show rustc-web >/dev/null 2>&1; then
+  if ! apt-cache show linux-image-6.12-arm64-16k >/dev/null 2>&1; then
     echo "the arm64 tests need Debian 12, and will be skipped" >&2
     exit 0
   fi
-  unpack_tree arm64/rust rustc-web libstd-rust-web-dev
-  echo 'APT::Architecture "arm64"; APT::Architectures { "arm64"; }; Dir::State::status "/dev/null";' >> "$APT_CONFIG"
-  apt-get update -qq
-  extract "$state/std" libstd-rust-web-dev
-  mv "$state/std/usr/lib/rustlib/aarch64-unknown-linux-gnu" "$venv/arm64/rust/usr/lib/rustlib"
   extract "$venv/arm64/kernel" "$(apt-cache depends linux-image-6.12-arm64-16k | awk '$1 == "Depends:" { print $2 }')"
   unpack_tree arm64/guest busybox-static fio python3
 )
@@ -257,28 +257,30 @@ if ! apt_install; then
   echo "continuing without root: tests that run these programs will be skipped" >&2
 fi
 
+make_venv
 # Exact versions: a resolver left to choose among the releases of the first three searches for minutes.
-pip_install .holdfast boto3==1.43.11 botocore==1.43.11 awscli==1.45.11 pytest==8.4.2 pytest-timeout==2.4.0 pytest-xdist==3.8.0
+pip_install .holdfast boto3==1.45.14 botocore==1.45.14 awscli==1.46.3 pytest==9.2.0 pytest-timeout==2.4.0 pytest-xdist==3.9.0
 # Without root, the tests that need etcd are skipped if it cannot be downloaded.
 [ "$set" = quickstart ] || unpack etcd etcdctl etcd-server etcd-client || [ "$(id -u)" != 0 ]
 [ "$set" = quickstart ] || pip_install .holdfast-lint ruff==0.17.8 mypy==2.5.0
-[ "$set" = quickstart ] || ! command -v npm >/dev/null || npm_install javascript-lint @biomejs/biome@2.6.12 typescript@7.1.2
+[ "$set" = quickstart ] || ! command -v npm >/dev/null || npm_install javascript-lint @biomejs/biome@2.6.13 typescript@7.1.2
 # moto's `server` extra would add the libraries of every other AWS service.
-[ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.0.5 werkzeug==3.1.9
-[ "$set" = quickstart ] || pip_install .holdfast-grpc grpcio==1.85.1 grpcio-tools==1.85.1 protobuf==7.36.2
+[ "$set" = quickstart ] || pip_install .holdfast-s3 moto==5.2.7 flask==3.1.3 flask-cors==6.1.0 werkzeug==3.1.9
+[ "$set" = quickstart ] || pip_install .holdfast-grpc grpcio==1.86.1 grpcio-tools==1.86.1 protobuf==7.37.1
 if wants clients; then
   unpack prometheus promtool prometheus || [ "$(id -u)" != 0 ]
   unpack_tree exports samba samba-common samba-vfs-modules smbclient nfs-ganesha nfs-ganesha-vfs libnfs-utils || [ "$(id -u)" != 0 ]
-  pip_install .holdfast-arrow pyarrow==26.0.1
+  pip_install .holdfast-arrow pyarrow==27.0.0
   pip_install .holdfast-minio minio==7.2.20
-  pip_install .holdfast-receivers aws-lambda-powertools==3.37.0 pydantic==2.14.4 standardwebhooks==1.1.0
-  pip_install .holdfast-barman barman==3.19.1 psycopg2-binary==2.9.13
-  ! command -v npm >/dev/null || npm_install javascript @aws-sdk/client-s3@3.1194.0 @aws-sdk/lib-storage@3.1193.0
-  ! command -v npm >/dev/null || npm_install oidc oidc-provider@8.8.1
+  pip_install .holdfast-receivers aws-lambda-powertools==3.42.3 pydantic==2.14.4 standardwebhooks==1.4.2
+  pip_install .holdfast-barman barman==3.20.1 psycopg2-binary==2.9.13
+  ! command -v npm >/dev/null || npm_install javascript @aws-sdk/client-s3@3.1203.0 @aws-sdk/lib-storage@3.1203.0
+  ! command -v npm >/dev/null || npm_install oidc oidc-provider@9.17.0
   conda_install compose docker-compose docker-compose=5.5.1
   conda_install terraform tofu opentofu=1.11.5 terraform-provider-aws=6.46.0
 fi
 if wants arm64; then
+  rustup target add aarch64-unknown-linux-gnu
   unpack_arm64
 fi
 if wants systemd && [ "$(id -u)" = 0 ]; then

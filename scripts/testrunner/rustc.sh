@@ -1,6 +1,6 @@
 #!/bin/sh
 # Compiles a workspace crate for the tests, with clippy's lints. It makes opt-level 1 cheaper in two ways that a profile cannot express.
-# Cargo does not notice an edit of this file: remove target/ci/.fingerprint/holdfast* afterwards.
+# Cargo does not notice an edit of this file: remove target/ci/build/holdfast* afterwards.
 case " $* " in
   # Clippy's driver disables rustc's own optimisations and pointer checks. It lints a library's sources when it compiles the unit tests.
   *" --crate-type lib "*) set -- "$@" --cap-lints=warn ;;

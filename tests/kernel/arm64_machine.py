@@ -14,12 +14,9 @@ REPO = HERE.parents[1]
 PARTS = Path(os.environ.get("VENV", REPO / ".venv"), "arm64").resolve()
 TARGET = "aarch64-unknown-linux-gnu"
 LINKER = "aarch64-linux-gnu-gcc"
-RUSTC = PARTS / "rust/usr/bin/rustc"
-TOOLS = ("qemu-system-aarch64", "busybox", LINKER, str(RUSTC), str(PARTS / "guest/usr/bin/fio"))
+TOOLS = ("qemu-system-aarch64", "busybox", LINKER, str(PARTS / "guest/usr/bin/fio"))
 COMPILER_VARIABLES = {
-    "RUSTC": str(RUSTC),
     "RUSTC_WORKSPACE_WRAPPER": "",
-    "LD_LIBRARY_PATH": str(PARTS / "rust/usr/lib/x86_64-linux-gnu"),
     "CARGO_INCREMENTAL": "0",
     "CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER": LINKER,
 }

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from arm64_guest import CHECKS
-from arm64_machine import LINKER, REPO, RUSTC, TARGET, TOOLS, Machine, cross_compile
+from arm64_machine import LINKER, REPO, TARGET, TOOLS, Machine, cross_compile
 from machine import output
 
 pytestmark = [pytest.mark.full, pytest.mark.timeout(7200)]
@@ -39,7 +39,7 @@ def test_the_guest_has_large_pages_fuse_and_fio(machine):
     """It runs the fio jobs on ext4, which tells a fault of the machine from one of Holdfast."""
     source = machine.work / "probe.rs"
     source.write_text(PROBE)
-    cross_compile(RUSTC, source, f"-Clinker={LINKER}", "-o", machine.root / "bin/probe")
+    cross_compile("rustc", source, f"-Clinker={LINKER}", "-o", machine.root / "bin/probe")
     lines = machine.boot('probe; cd /work; python3 -c "from arm64_guest import *; fio(Path.cwd())" && echo fio verifies')
     assert {"aarch64 has /dev/fuse and pages of 16384 bytes", "fio verifies"} <= set(lines)
 

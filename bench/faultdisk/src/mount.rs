@@ -5,16 +5,15 @@ use crate::timer::Job;
 use fuser::*;
 use std::ffi::OsStr;
 use std::os::unix::fs::FileExt;
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// FOPEN_PARALLEL_DIRECT_WRITES of the kernel ABI; this fuser version does not name it.
-const PARALLEL_DIRECT_WRITES: u32 = 1 << 6;
 const TTL: Duration = Duration::from_secs(3600);
-const DISK: u64 = 2;
-const CTL: u64 = 3;
+const DISK: INodeNo = INodeNo(2);
+const CTL: INodeNo = INodeNo(3);
 
 impl Disk {
-    fn attr(&self, ino: u64) -> FileAttr {
+    fn attr(&self, ino: INodeNo) -> FileAttr {
         FileAttr {
             ino,
             size: match ino {
@@ -27,8 +26,8 @@ impl Disk {
             mtime: UNIX_EPOCH,
             ctime: UNIX_EPOCH,
             crtime: UNIX_EPOCH,
-            kind: if ino == 1 { FileType::Directory } else { FileType::RegularFile },
-            perm: if ino == 1 { 0o755 } else { 0o600 },
+            kind: if ino == INodeNo::ROOT { FileType::Directory } else { FileType::RegularFile },
+            perm: if ino == INodeNo::ROOT { 0o755 } else { 0o600 },
             nlink: 1,
             uid: 0,
             gid: 0,
@@ -39,139 +38,146 @@ impl Disk {
     }
 }
 
-impl Filesystem for Disk {
-    fn init(&mut self, _: &Request<'_>, c: &mut KernelConfig) -> Result<(), libc::c_int> {
+/// One thread serves the requests, in the order of their arrival.
+pub struct Mounted(pub Mutex<Disk>);
+
+impl Mounted {
+    fn disk(&self) -> MutexGuard<'_, Disk> {
+        self.0.lock().unwrap()
+    }
+}
+
+impl Filesystem for Mounted {
+    fn init(&mut self, _: &Request, c: &mut KernelConfig) -> std::io::Result<()> {
         let _ = c.set_max_write(1 << 20);
         let _ = c.set_max_background(256);
-        let _ = c.add_capabilities(consts::FUSE_ASYNC_DIO | consts::FUSE_ASYNC_READ);
+        let _ = c.add_capabilities(InitFlags::FUSE_ASYNC_DIO | InitFlags::FUSE_ASYNC_READ);
         Ok(())
     }
-    fn lookup(&mut self, _: &Request<'_>, _p: u64, name: &OsStr, r: ReplyEntry) {
+    fn lookup(&self, _: &Request, _p: INodeNo, name: &OsStr, r: ReplyEntry) {
         match name.to_str() {
-            Some("disk") => r.entry(&TTL, &self.attr(DISK), 0),
-            Some("ctl") => r.entry(&TTL, &self.attr(CTL), 0),
-            _ => r.error(libc::ENOENT),
+            Some("disk") => r.entry(&TTL, &self.disk().attr(DISK), Generation(0)),
+            Some("ctl") => r.entry(&TTL, &self.disk().attr(CTL), Generation(0)),
+            _ => r.error(Errno::ENOENT),
         }
     }
-    fn getattr(&mut self, _: &Request<'_>, ino: u64, _fh: Option<u64>, r: ReplyAttr) {
-        r.attr(&TTL, &self.attr(ino))
+    fn getattr(&self, _: &Request, ino: INodeNo, _fh: Option<FileHandle>, r: ReplyAttr) {
+        r.attr(&TTL, &self.disk().attr(ino))
     }
-    #[allow(clippy::too_many_arguments)]
-    fn setattr(
-        &mut self,
-        _: &Request<'_>,
-        ino: u64,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u32>,
-        _: Option<u64>,
-        _: Option<TimeOrNow>,
-        _: Option<TimeOrNow>,
-        _: Option<std::time::SystemTime>,
-        _: Option<u64>,
-        _: Option<std::time::SystemTime>,
-        _: Option<std::time::SystemTime>,
-        _: Option<std::time::SystemTime>,
-        _: Option<u32>,
-        r: ReplyAttr,
-    ) {
-        r.attr(&TTL, &self.attr(ino))
+    fn setattr(&self, _: &Request, ino: INodeNo, _: SetAttr, _: Option<FileHandle>, _: bool, r: ReplyAttr) {
+        r.attr(&TTL, &self.disk().attr(ino))
     }
-    fn readdir(&mut self, _: &Request<'_>, _ino: u64, _fh: u64, off: i64, mut r: ReplyDirectory) {
+    fn readdir(&self, _: &Request, _ino: INodeNo, _fh: FileHandle, off: u64, mut r: ReplyDirectory) {
         for (i, (ino, n)) in [(DISK, "disk"), (CTL, "ctl")].iter().enumerate().skip(off as usize) {
-            let _ = r.add(*ino, i as i64 + 1, FileType::RegularFile, n);
+            let _ = r.add(*ino, i as u64 + 1, FileType::RegularFile, n);
         }
         r.ok()
     }
-    fn open(&mut self, _: &Request<'_>, ino: u64, _f: i32, r: ReplyOpen) {
+    fn open(&self, _: &Request, ino: INodeNo, _f: OpenFlags, _: bool, r: ReplyOpen) {
+        let mut disk = self.disk();
         if ino == CTL {
-            let n = &self.counts;
-            self.status = format!(
+            let n = &disk.counts;
+            disk.status = format!(
                 "writes {} reads {} flushes {} records {} dead {} hang {} hung {}\n",
                 n.writes,
                 n.reads,
                 n.flushes,
                 n.records,
-                self.dead,
-                self.hang,
-                self.hung.len()
+                disk.dead,
+                disk.hang,
+                disk.hung.len()
             );
         }
-        r.opened(0, consts::FOPEN_DIRECT_IO | PARALLEL_DIRECT_WRITES)
+        r.opened(FileHandle(0), FopenFlags::FOPEN_DIRECT_IO | FopenFlags::FOPEN_PARALLEL_DIRECT_WRITES)
     }
-    fn read(&mut self, _: &Request<'_>, ino: u64, _fh: u64, off: i64, len: u32, _: i32, _: Option<u64>, r: ReplyData) {
+    fn read(&self, _: &Request, ino: INodeNo, _fh: FileHandle, off: u64, len: u32, _: OpenFlags, _: Option<LockOwner>, r: ReplyData) {
+        let mut disk = self.disk();
         if ino == CTL {
-            let s = self.status.as_bytes();
+            let s = disk.status.as_bytes();
             return r.data(&s[(off as usize).min(s.len())..]);
         }
-        let (o, l) = (off as u64, len as u64);
-        self.counts.reads += 1;
-        let p = self.faults.read_eio;
-        if self.dead || self.faults.happens(p) || self.faults.bad.iter().any(|b| o < b.end && b.start < o + l) {
-            return r.error(libc::EIO);
+        let (o, l) = (off, len as u64);
+        disk.counts.reads += 1;
+        let p = disk.faults.read_eio;
+        if disk.dead || disk.faults.happens(p) || disk.faults.bad.iter().any(|b| o < b.end && b.start < o + l) {
+            return r.error(Errno::EIO);
         }
-        let mut buf = vec![0; l.min(self.size.saturating_sub(o)) as usize];
-        if self.file.read_exact_at(&mut buf, o).is_err() {
-            return r.error(libc::EIO);
+        let mut buf = vec![0; l.min(disk.size.saturating_sub(o)) as usize];
+        if disk.file.read_exact_at(&mut buf, o).is_err() {
+            return r.error(Errno::EIO);
         }
-        let due = self.pace.call(buf.len());
-        self.send(due, Job::Data(r, buf))
+        let due = disk.pace.call(buf.len());
+        disk.send(due, Job::Data(r, buf))
     }
-    fn write(&mut self, _: &Request<'_>, ino: u64, _fh: u64, off: i64, data: &[u8], _: u32, _: i32, _: Option<u64>, r: ReplyWrite) {
+    fn write(
+        &self,
+        _: &Request,
+        ino: INodeNo,
+        _fh: FileHandle,
+        off: u64,
+        data: &[u8],
+        _: WriteFlags,
+        _: OpenFlags,
+        _: Option<LockOwner>,
+        r: ReplyWrite,
+    ) {
+        let mut disk = self.disk();
         if ino == CTL {
             for line in String::from_utf8_lossy(data).lines() {
-                if let Err(e) = self.order(line) {
-                    return r.error(e);
+                if let Err(e) = disk.order(line) {
+                    return r.error(Errno::from_i32(e));
                 }
             }
             return r.written(data.len() as u32);
         }
-        self.counts.writes += 1;
-        let p = self.faults.write_eio;
-        if self.dead || self.faults.happens(p) {
-            return r.error(libc::EIO);
+        disk.counts.writes += 1;
+        let p = disk.faults.write_eio;
+        if disk.dead || disk.faults.happens(p) {
+            return r.error(Errno::EIO);
         }
-        if off as u64 + data.len() as u64 > self.size {
-            return r.error(libc::ENOSPC);
+        if off + data.len() as u64 > disk.size {
+            return r.error(Errno::ENOSPC);
         }
-        let (at, len) = self.faults.landing(off as u64, data.len(), self.size);
-        if self.put(at, &data[..len]).is_err() {
-            return r.error(libc::EIO);
+        let size = disk.size;
+        let (at, len) = disk.faults.landing(off, data.len(), size);
+        if disk.put(at, &data[..len]).is_err() {
+            return r.error(Errno::EIO);
         }
-        let due = self.pace.call(data.len());
-        self.send(due, Job::Write(r, data.len() as u32))
+        let due = disk.pace.call(data.len());
+        disk.send(due, Job::Write(r, data.len() as u32))
     }
-    fn fsync(&mut self, _: &Request<'_>, ino: u64, _fh: u64, _ds: bool, r: ReplyEmpty) {
+    fn fsync(&self, _: &Request, ino: INodeNo, _fh: FileHandle, _ds: bool, r: ReplyEmpty) {
+        let mut disk = self.disk();
         if ino == CTL {
             return r.ok();
         }
-        self.counts.flushes += 1;
-        let p = self.faults.flush_eio;
-        if self.dead || self.faults.happens(p) {
-            return r.error(libc::EIO);
+        disk.counts.flushes += 1;
+        let p = disk.faults.flush_eio;
+        if disk.dead || disk.faults.happens(p) {
+            return r.error(Errno::EIO);
         }
-        self.flushed();
-        let due = self.pace.flush();
-        self.send(due, Job::Empty(r))
+        disk.flushed();
+        let due = disk.pace.flush();
+        disk.send(due, Job::Empty(r))
     }
-    fn flush(&mut self, _: &Request<'_>, _ino: u64, _fh: u64, _lo: u64, r: ReplyEmpty) {
+    fn flush(&self, _: &Request, _ino: INodeNo, _fh: FileHandle, _lo: LockOwner, r: ReplyEmpty) {
         r.ok() // close(2): not a cache flush on a disk
     }
-    fn fallocate(&mut self, _: &Request<'_>, _ino: u64, _fh: u64, off: i64, len: i64, mode: i32, r: ReplyEmpty) {
+    fn fallocate(&self, _: &Request, _ino: INodeNo, _fh: FileHandle, off: u64, len: u64, mode: FallocateFlags, r: ReplyEmpty) {
         // discard / write-zeroes from loop: logged as a write of zeroes
-        if mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) == 0 {
-            return r.error(libc::EOPNOTSUPP);
+        if !mode.intersects(FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_ZERO_RANGE) {
+            return r.error(Errno::EOPNOTSUPP);
         }
         let z = vec![0u8; 1 << 20];
-        let (mut o, end) = (off as u64, (off + len) as u64);
+        let (mut o, end) = (off, off + len);
         while o < end {
             let n = (end - o).min(1 << 20) as usize;
-            let _ = self.put(o, &z[..n]);
+            let _ = self.disk().put(o, &z[..n]);
             o += n as u64;
         }
         r.ok()
     }
-    fn destroy(&mut self) {
-        self.sync_log()
+    fn destroy(&self) {
+        self.disk().sync_log()
     }
 }

@@ -20,7 +20,7 @@ CALLS = "read write writev pread64 pwritev pwritev2 fdatasync io_uring_enter epo
 # The forms of system calls that only look for work. Their number depends on timing.
 POLLS = {"poll": "timeout_msecs == 0", "epoll_wait": "timeout == 0", "io_uring_enter": "to_submit == 0 && min_complete == 0"}
 # Rust's allocator calls only these functions of mimalloc.
-ALLOCATORS = "mi_(?:m|z|re)alloc_aligned"
+ALLOCATORS = "mi_(?:(?:m|z|re)alloc(?:_aligned)?|w[mz]alloc_small)"
 METRICS = {"rpcs": "rpc_calls", "log_records": "meta_log_wal_records"}
 
 

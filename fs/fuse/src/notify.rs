@@ -91,7 +91,7 @@ impl<W: Fn(&Message, &Sleeper) -> io::Result<()> + Send + Sync + 'static> Writer
     }
 
     fn grow(self: &Arc<Self>) -> io::Result<()> {
-        if self.spare.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |spare| spare.checked_sub(1)).is_ok() {
+        if self.spare.try_update(Ordering::SeqCst, Ordering::SeqCst, |spare| spare.checked_sub(1)).is_ok() {
             let writers = self.clone();
             std::thread::Builder::new().name("fuse-notify".into()).spawn(move || writers.run())?;
         }

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use std::time::Duration;
 
 /// The runs of bytes that make up a READ reply, sent one after the other without being joined.
-pub type Parts = SmallVec<[Bytes; 2]>;
+pub type Parts = SmallVec<Bytes, 2>;
 
 /// Attributes of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

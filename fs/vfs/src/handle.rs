@@ -62,7 +62,7 @@ pub struct Handle {
 
 /// The threads that have written through a handle. Children inherit a descriptor, and close it without having used it.
 #[derive(Default)]
-pub struct Writers(Mutex<SmallVec<[u32; 4]>>);
+pub struct Writers(Mutex<SmallVec<u32, 4>>);
 
 impl Writers {
     /// Beyond this many threads, every process counts as a writer.

@@ -174,7 +174,7 @@ impl Note {
 
     pub fn update(&self, change: impl Fn(u64) -> u64) {
         if let Some(field) = self.first_field() {
-            let _ = field.fetch_update(Ordering::AcqRel, Ordering::Acquire, |old| Some(change(old)));
+            let _ = field.try_update(Ordering::AcqRel, Ordering::Acquire, |old| Some(change(old)));
         }
     }
 }
@@ -213,7 +213,7 @@ pub fn read(words: &[AtomicU64]) -> Result<Vec<Record>, Unusable> {
 
         if header.tag != 0 {
             let name_at = at + 1 + usize::from(header.fields);
-            let fields: smallvec::SmallVec<[u64; 8]> = (at + 1..name_at).map(word).collect();
+            let fields: smallvec::SmallVec<u64, 8> = (at + 1..name_at).map(word).collect();
             let name = (name_at..).flat_map(|at| word(at).to_le_bytes()).take(header.name_bytes.into()).collect();
             match Record::decode(header.tag, &fields, name) {
                 Some(record) => records.push(record),

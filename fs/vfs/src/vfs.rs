@@ -85,7 +85,7 @@ impl Vfs {
         // For as long as the session lasts: the bucket cannot be deleted under the mount.
         session.meta.opened(bucket.root).await.map_err(crate::error::from_meta)?;
         let root = match reconnect::check_name(&*session.meta, &bucket).await {
-            Ok(()) if let Some(legacy) = &legacy => Some(legacy.root).filter(|_| legacy.bucket_root == bucket.root).ok_or(Error::NotFound),
+            Ok(()) if let Some(legacy) = &legacy => (legacy.bucket_root == bucket.root).then_some(legacy.root).ok_or(Error::NotFound),
             Ok(()) => subdir::find(&*session.meta, &bucket, &config).await,
             Err(error) => Err(crate::error::from_meta(error)),
         };

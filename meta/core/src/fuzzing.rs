@@ -272,7 +272,7 @@ fn query(bytes: &[u8]) {
 /// Commands one after the other: two bytes of length, then postcard.
 fn commands() -> Vec<Vec<u8>> {
     let one = |c: &Command| {
-        let bytes = postcard::to_stdvec(c).expect("memory takes all");
+        let bytes = postcard::to_vec(c).expect("memory takes all");
         [&(bytes.len() as u16).to_le_bytes()[..], &bytes].concat()
     };
     let ran = &filled().ran;
@@ -293,7 +293,7 @@ fn run(mut bytes: &[u8]) {
         if ran > 64 {
             break;
         }
-        let again = postcard::to_stdvec(&command).expect("memory takes all");
+        let again = postcard::to_vec(&command).expect("memory takes all");
         assert_eq!(postcard::from_bytes::<Command>(&again).as_ref(), Ok(&command));
         w.request(command);
     }

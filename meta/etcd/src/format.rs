@@ -32,7 +32,7 @@ pub fn record_name(number: u64) -> String {
 }
 
 pub fn encode(content: &impl Serialize) -> Vec<u8> {
-    let mut bytes = postcard::to_extend(content, [MAGIC, &[VERSION]].concat()).expect("plain data encodes");
+    let mut bytes = postcard::serialize_with_flavor(content, [MAGIC, &[VERSION]].concat()).expect("plain data encodes");
     bytes.extend(crc32c(&bytes).to_le_bytes());
     bytes
 }

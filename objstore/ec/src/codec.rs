@@ -48,8 +48,8 @@ pub fn reconstruct(codec: Codec, code: Code, shards: &[Option<&[u8]>], want: &[u
     assert!(out.iter().all(|o| o.len() == len) && shards.iter().flatten().all(|s| s.len() == len), "shards of one length");
 
     // Present ones first: they cost a copy and need no quorum.
-    let mut lost = SmallVec::<[u8; 8]>::new();
-    let mut targets = SmallVec::<[&mut [u8]; 8]>::new();
+    let mut lost = SmallVec::<u8, 8>::new();
+    let mut targets = SmallVec::<&mut [u8], 8>::new();
     for (&i, o) in want.iter().zip(out.iter_mut()) {
         match shards[i] {
             Some(s) => o.copy_from_slice(s),

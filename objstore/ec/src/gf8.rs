@@ -16,7 +16,7 @@ pub use kernel::{kernel_name, kernels_for_tests};
 
 pub(crate) fn encode(code: Code, data: &[&[u8]], parity: &mut [&mut [u8]]) {
     let k = code.k as usize;
-    let mut coefs = SmallVec::<[u8; 128]>::new();
+    let mut coefs = SmallVec::<u8, 128>::new();
     for row in k..code.n() {
         coefs.extend((0..k).map(|col| matrix::coefficient(k, row, col)));
     }
@@ -27,7 +27,7 @@ pub(crate) fn encode(code: Code, data: &[&[u8]], parity: &mut [&mut [u8]]) {
 pub(crate) fn reconstruct(code: Code, shards: &[Option<&[u8]>], lost: &[u8], out: &mut [&mut [u8]]) {
     let k = code.k as usize;
     let mut chosen = 0u32;
-    let mut inputs = SmallVec::<[&[u8]; 16]>::new();
+    let mut inputs = SmallVec::<&[u8], 16>::new();
     // Lowest numbers first: data rows are unit rows, which makes the system smallest.
     for (i, shard) in shards.iter().enumerate() {
         if let (Some(bytes), true) = (shard, inputs.len() < k) {

@@ -20,7 +20,7 @@ pub struct Piece {
 }
 
 /// The pieces of a data byte range, in order. Panics when the range goes beyond the stripe.
-pub fn pieces(meta: &StripeMeta, range: Range<u32>) -> SmallVec<[Piece; 4]> {
+pub fn pieces(meta: &StripeMeta, range: Range<u32>) -> SmallVec<Piece, 4> {
     assert!(range.start <= range.end && range.end <= meta.len, "{range:?} of a stripe of {} bytes", meta.len);
     let bytes = meta.shard_bytes();
     let mut pieces = SmallVec::new();

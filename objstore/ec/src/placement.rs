@@ -36,7 +36,7 @@ impl Site {
 }
 
 /// The sites of all shards but one.
-pub fn without(shards: impl IntoIterator<Item = Site>, shard: usize) -> SmallVec<[Site; 6]> {
+pub fn without(shards: impl IntoIterator<Item = Site>, shard: usize) -> SmallVec<Site, 6> {
     shards.into_iter().enumerate().filter(|(i, _)| *i != shard).map(|(_, site)| site).collect()
 }
 
@@ -50,16 +50,16 @@ pub struct Candidate {
     pub weight: u32,
 }
 
-type Ranked = SmallVec<[(u64, Candidate); 16]>;
+type Ranked = SmallVec<(u64, Candidate), 16>;
 
 /// Chooses n distinct OSDs, the home of shard i at index i: weighted rendezvous hashing, one OSD of each host before a second one of
 /// any, and likewise for the devices of a host.
 /// Fewer than n candidates give a shorter list; the caller narrows the code first (`Code::narrowed`).
-pub fn place(id: StripeId, code: Code, candidates: &[Candidate]) -> SmallVec<[OsdId; 6]> {
+pub fn place(id: StripeId, code: Code, candidates: &[Candidate]) -> SmallVec<OsdId, 6> {
     let ranked = ranked(id, candidates);
     // The best OSD of a device is drawn in proportion to the weight of all on it, so devices take their share too.
     let turn = |(rank, (_, c)): (usize, &(u64, Candidate))| Turn { full: c.weight == 0, before: Sharing::default(), rank, site: c.site };
-    let mut turns: SmallVec<[Turn; 16]> = ranked.iter().enumerate().map(turn).collect();
+    let mut turns: SmallVec<Turn, 16> = ranked.iter().enumerate().map(turn).collect();
     turns.sort_unstable_by_key(|t| (t.site, t.rank));
     for device in turns.chunk_by_mut(|a, b| a.site == b.site) {
         device.iter_mut().enumerate().for_each(|(n, t)| t.before.device = n);
@@ -109,7 +109,7 @@ struct Turn {
 }
 
 /// All candidates, best first, as the home of one more shard of a stripe whose others lie at `others`: where fewest of them are.
-pub fn place_one(id: StripeId, others: &[Site], candidates: &[Candidate]) -> SmallVec<[OsdId; 16]> {
+pub fn place_one(id: StripeId, others: &[Site], candidates: &[Candidate]) -> SmallVec<OsdId, 16> {
     let mut ranked = ranked(id, candidates);
     ranked.sort_by_key(|(_, c)| (c.weight == 0, c.site.sharing(others)));
     ranked.iter().map(|(_, c)| c.osd).collect()
@@ -118,7 +118,7 @@ pub fn place_one(id: StripeId, others: &[Site], candidates: &[Candidate]) -> Sma
 /// The shards to move, as bits, so that a stripe is spread as evenly as possible over hosts and then over devices.
 /// `shards` has the site of each shard. `free` has the site of each OSD that holds none of them and has space for one.
 pub fn crowded(shards: &[Site], free: &[Site]) -> u64 {
-    let (mut shards, mut free): (SmallVec<[Site; 6]>, SmallVec<[Site; 16]>) = (shards.into(), free.into());
+    let (mut shards, mut free): (SmallVec<Site, 6>, SmallVec<Site, 16>) = (shards.into(), free.into());
     let mut moved = 0;
     loop {
         let improvement = |from: usize| {
@@ -140,7 +140,7 @@ pub fn doubled(osds: &[OsdId]) -> u64 {
 
 /// Shards that one stripe of `code` may lack, at most, where they lie as evenly as can be. `osds`: the device of each OSD, and whether it is lost.
 pub fn lost_at_most(code: Code, osds: &[(DeviceId, bool)]) -> usize {
-    let mut devices: SmallVec<[DeviceId; 16]> = osds.iter().map(|o| o.0).collect();
+    let mut devices: SmallVec<DeviceId, 16> = osds.iter().map(|o| o.0).collect();
     devices.sort_unstable();
     devices.dedup();
     let on = |device: &DeviceId, lost: bool| osds.iter().filter(|o| o.0 == *device && (o.1 || !lost)).count();
@@ -152,11 +152,11 @@ pub fn lost_at_most(code: Code, osds: &[(DeviceId, bool)]) -> usize {
 
 /// The devices whose loss may take more than m shards of a stripe of `code`, though shards lie as evenly as can be. `osds`: the device of
 /// each OSD.
-pub fn indispensable(code: Code, osds: &[DeviceId]) -> SmallVec<[DeviceId; 4]> {
-    let mut devices: SmallVec<[DeviceId; 4]> = osds.into();
+pub fn indispensable(code: Code, osds: &[DeviceId]) -> SmallVec<DeviceId, 4> {
+    let mut devices: SmallVec<DeviceId, 4> = osds.into();
     devices.sort_unstable();
     devices.dedup();
-    let without = |device: DeviceId| osds.iter().map(|d| (*d, *d == device)).collect::<SmallVec<[_; 16]>>();
+    let without = |device: DeviceId| osds.iter().map(|d| (*d, *d == device)).collect::<SmallVec<_, 16>>();
     devices.into_iter().filter(|d| lost_at_most(code, &without(*d)) > code.m as usize).collect()
 }
 

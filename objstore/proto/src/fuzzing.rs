@@ -35,7 +35,7 @@ fn body(bytes: &[u8]) {
 
 fn scopes() -> Vec<Vec<u8>> {
     let listed = Scope { buckets: Some([(BucketId(1), "home".into()), (BucketId(3), "shared".into())].into()), read_only: false };
-    [listed, Scope { buckets: None, read_only: true }].map(|scope| postcard::to_stdvec(&scope).expect("a scope encodes")).to_vec()
+    [listed, Scope { buckets: None, read_only: true }].map(|scope| postcard::to_vec(&scope).expect("a scope encodes")).to_vec()
 }
 
 fn scope(bytes: &[u8]) {
@@ -43,7 +43,7 @@ fn scope(bytes: &[u8]) {
     assert_ne!(scope.lists(BucketId(0)), Some(true));
     assert!(scope.bucket_names().is_none_or(|names| (1..=SCOPE_BUCKETS_MAX).contains(&names.len())));
     assert_eq!(scope.to_string().starts_with("ro:"), scope.read_only);
-    assert_eq!(postcard::from_bytes(&postcard::to_stdvec(&scope).expect("a scope encodes")), Ok(scope));
+    assert_eq!(postcard::from_bytes(&postcard::to_vec(&scope).expect("a scope encodes")), Ok(scope));
 }
 
 fn acls() -> Vec<Vec<u8>> {

@@ -16,20 +16,48 @@ macro_rules! id {
     };
 }
 
-id!(/// One log of shards.
-    OsdId, u16, "osd.");
-id!(/// A device, or whatever else is lost at once: a failure domain. Only equality means something.
-    DeviceId, u64, "device.");
-id!(/// A bucket; 0 is never given.
-    BucketId, u32, "bucket.");
-id!(/// An inode. The top 16 bits are the metadata group (0 for the first), the rest a counter that starts at 1.
-    InodeId, u64, "inode.");
-id!(/// A client of the metadata service: a mount, a gateway, a background worker. Group in the top 16 bits, as in inodes.
-    SessionId, u64, "session.");
-id!(/// Raised when a session is evicted; what a session sends under an older epoch is refused.
-    SessionEpoch, u64, "epoch.");
-id!(/// A multipart upload.
-    UploadId, u64, "upload.");
+id!(
+    /// One log of shards.
+    OsdId,
+    u16,
+    "osd."
+);
+id!(
+    /// A device, or whatever else is lost at once: a failure domain. Only equality means something.
+    DeviceId,
+    u64,
+    "device."
+);
+id!(
+    /// A bucket; 0 is never given.
+    BucketId,
+    u32,
+    "bucket."
+);
+id!(
+    /// An inode. The top 16 bits are the metadata group (0 for the first), the rest a counter that starts at 1.
+    InodeId,
+    u64,
+    "inode."
+);
+id!(
+    /// A client of the metadata service: a mount, a gateway, a background worker. Group in the top 16 bits, as in inodes.
+    SessionId,
+    u64,
+    "session."
+);
+id!(
+    /// Raised when a session is evicted; what a session sends under an older epoch is refused.
+    SessionEpoch,
+    u64,
+    "epoch."
+);
+id!(
+    /// A multipart upload.
+    UploadId,
+    u64,
+    "upload."
+);
 
 impl OsdId {
     /// Stands for an external store in a stripe's record. No OSD gets this id.

@@ -34,7 +34,7 @@ pub struct StripeMeta {
     /// Digest over all shards' checksums, as every shard's header has it.
     pub digest: u64,
     /// Home of shard `i`, for `i` in `0..code.n()`.
-    pub osds: SmallVec<[OsdId; 6]>,
+    pub osds: SmallVec<OsdId, 6>,
     /// Bit `i` set: shard `i` was not acknowledged when the stripe was published, and waits for repair.
     /// Postcard writes it as a varint, so releases that read 32 bits understand every stripe of up to 32 shards.
     pub missing: u64,

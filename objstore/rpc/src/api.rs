@@ -121,7 +121,7 @@ impl Message {
     }
 
     pub fn new(head: &impl Serialize, body: Bytes) -> Result<Self, Error> {
-        let head = postcard::to_stdvec(head).map_err(|e| Error::Refused(format!("cannot encode a message: {e}")))?;
+        let head = postcard::to_vec(head).map_err(|e| Error::Refused(format!("cannot encode a message: {e}")))?;
         Ok(Self::from_parts(head.into(), body))
     }
 

@@ -129,6 +129,7 @@ struct Notes {
     access_key: OnceLock<String>,
     signed_in: OnceLock<SignedIn>,
     operation: OnceLock<&'static str>,
+    error: OnceLock<String>,
 }
 
 /// Records the request's authenticated caller, and its operation once that is known.
@@ -142,6 +143,16 @@ pub fn note(extensions: &Extensions, operation: Option<&'static str>) {
     }
     if let Some(operation) = operation {
         notes.operation.get_or_init(|| operation);
+    }
+}
+
+/// Records the code of an operation's error. The response to a HEAD request has no body that would tell it.
+pub fn error_noter(extensions: &Extensions) -> impl FnOnce(&s3s::S3Error) + use<> {
+    let notes = extensions.get::<Arc<Notes>>().cloned();
+    move |error| {
+        if let Some(notes) = notes {
+            notes.error.get_or_init(|| error.code().as_str().into());
+        }
     }
 }
 
@@ -181,10 +192,15 @@ pub struct Logged {
 
 impl Logged {
     pub fn wrap(response: Response<s3s::Body>, mut entry: Option<Entry>) -> Response<Self> {
-        if let Some(Entry { line, .. }) = &mut entry {
+        if let Some(Entry { line, notes, .. }) = &mut entry {
             let xml = response.body().bytes().filter(|_| !response.status().is_success()).unwrap_or_default();
-            line["error"] = json!(str::from_utf8(&xml).ok().and_then(|xml| xml.split_once("<Code>")?.1.split('<').next()));
-            line["status"] = response.status().as_u16().into();
+            let in_body = str::from_utf8(&xml).ok().and_then(|xml| xml.split_once("<Code>")?.1.split('<').next());
+            let status = response.status();
+            let is_error = status.is_client_error() || status.is_server_error();
+            // s3s refuses a malformed HEAD request before the operation begins.
+            let of_head = || notes.error.get().map_or("InvalidRequest", String::as_str);
+            line["error"] = json!(in_body.or_else(|| is_error.then(of_head)));
+            line["status"] = status.as_u16().into();
             line["request_id"] = header(response.headers(), "x-amz-request-id");
         }
         response.map(|body| Self { body, entry })

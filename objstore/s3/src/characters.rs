@@ -5,7 +5,7 @@
 //! What it leaves out: bodies that are streamed; those are objects. Bodies that are not XML, such as policies, also stay as they are.
 
 use hyper::Response;
-use s3s::Body;
+use s3s::{Body, S3Error};
 
 /// Spells out or replaces what XML cannot carry as it is.
 pub fn carried(mut response: Response<Body>) -> Response<Body> {
@@ -14,6 +14,25 @@ pub fn carried(mut response: Response<Body>) -> Response<Body> {
         *response.body_mut() = Body::from(xml);
     }
     response
+}
+
+/// Users' text for a reply that s3s writes. s3s fails on control characters before [`carried`] could replace them.
+pub fn legible(text: String) -> String {
+    let is_refused = |c: char| c < ' ' && !matches!(c, '\t' | '\n' | '\r');
+    if text.contains(is_refused) { text.replace(is_refused, "\u{FFFD}") } else { text }
+}
+
+/// [`legible`] for a stored XML document.
+pub fn legible_document(xml: &[u8]) -> Vec<u8> {
+    replaced(xml).unwrap_or_else(|| xml.into())
+}
+
+/// [`legible`] for a message, which can quote the request.
+pub fn legible_error(mut error: S3Error) -> S3Error {
+    if let Some(message) = error.message() {
+        error.set_message(legible(message.into()));
+    }
+    error
 }
 
 /// U+FFFE and U+FFFF, which are characters to UTF-8 and none to XML, are the only ones that begin so and end in 0xBE or 0xBF.

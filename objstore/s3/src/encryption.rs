@@ -11,27 +11,6 @@ use s3s::{S3Result, s3_error};
 pub const HEADER: &str = "x-amz-server-side-encryption";
 pub const ALGORITHM: &str = "AES256";
 
-/// A request extension: the rule of a PutBucketEncryption had `BlockedEncryptionTypes`.
-#[derive(Clone, Copy)]
-pub struct BlocksTypes;
-
-/// Checks `BlockedEncryptionTypes`, and overwrites it with spaces, because s3s does not know it. SSE-C is refused with either value.
-pub fn take_blocked_types(document: &mut [u8]) -> S3Result<Option<BlocksTypes>> {
-    use memchr::memmem::find;
-    const START: &[u8] = b"<BlockedEncryptionTypes";
-    const END: &[u8] = b"</BlockedEncryptionTypes>";
-    let Some(start) = find(document, START) else { return Ok(None) };
-    let rest = &mut document[start..];
-    let length = find(rest, END).map(|end| end + END.len()).or_else(|| find(rest, b"/>").map(|end| end + 2)).unwrap_or(rest.len());
-    let element: String = String::from_utf8_lossy(&rest[..length]).split_whitespace().collect();
-    let others = element.replace("<EncryptionType>SSE-C</EncryptionType>", "").replace("<EncryptionType>NONE</EncryptionType>", "");
-    if others != "<BlockedEncryptionTypes></BlockedEncryptionTypes>" && others != "<BlockedEncryptionTypes/>" {
-        return Err(s3_error!(MalformedXML, "An EncryptionType in BlockedEncryptionTypes is SSE-C or NONE."));
-    }
-    rest[..length].fill(b' ');
-    Ok(Some(BlocksTypes))
-}
-
 /// Checks the request's header. Returns the value for the response.
 pub fn negotiate(operation: Timed, access: &Access, headers: &HeaderMap) -> S3Result<Option<HeaderValue>> {
     let is_read = matches!(operation, Timed::get_object | Timed::head_object);

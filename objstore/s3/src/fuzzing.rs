@@ -278,7 +278,6 @@ fn setting(bytes: &[u8]) {
 fn version_inputs() -> Vec<Vec<u8>> {
     samples(&[
         "18c4f0a1b2c3d4e5",
-        "<Rule><BlockedEncryptionTypes><EncryptionType>SSE-C</EncryptionType></BlockedEncryptionTypes></Rule>",
         "COMPLIANCE\n2030-01-01T00:00:00.5+01:00\nON",
         "<LifecycleConfiguration><Rule><ID>a</ID><Status>Enabled</Status><Filter><And><Prefix>p/</Prefix><Tag><Key>k</Key><Value>v</Value>\
          </Tag><ObjectSizeLessThan>9</ObjectSizeLessThan></And></Filter><Expiration><Date>2030-01-01T00:00:00Z</Date></Expiration>\
@@ -298,8 +297,6 @@ fn version_input(bytes: &[u8]) {
     if let Some(retention) = lock::parse_headers(&headers).ok().and_then(|lock| lock.retention) {
         assert!(retention.until_ms < 0 || lock::retention(retention.mode, lock::until(&retention)).until_ms <= retention.until_ms);
     }
-    let mut document = bytes.to_vec();
-    assert!(matches!(crate::encryption::take_blocked_types(&mut document), Ok(Some(_))) || document == bytes);
     assert!(lock::check_elements(bytes).is_ok() || bytes.contains(&b'<'));
     if let Ok(compiled) =
         lifecycle::check_text(bytes).and_then(|()| lifecycle::parse(bytes)).and_then(|rules| lifecycle::compile(rules, None))

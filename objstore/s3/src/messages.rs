@@ -4,7 +4,7 @@
 //! What it leaves out: bodies that are streamed; errors never are.
 
 use hyper::Response;
-use s3s::Body;
+use s3s::{Body, S3ErrorCode};
 
 /// What a code means, for people.
 const MESSAGES: &[(&str, &str)] = &[
@@ -53,13 +53,20 @@ fn with_message(xml: &str, otherwise: &str) -> Option<String> {
     const END: &str = "</Code>";
     let start = xml.find("<Error><Code>")? + "<Error><Code>".len();
     let end = start + xml[start..].find(END)?;
-    if xml[end..].contains("<Message>") {
-        return None;
-    }
     let code = &xml[start..end];
-    let message = MESSAGES.iter().find(|(c, _)| *c == code).map_or(otherwise, |(_, m)| m);
+    let own = MESSAGES.iter().find(|(c, _)| *c == code).map(|(_, m)| *m);
     let (head, tail) = xml.split_at(end + END.len());
-    Some(format!("{head}<Message>{message}</Message>{tail}"))
+    let tail = if own.is_some() { without_stock_message(code, tail) } else { tail };
+    (!tail.contains("<Message>")).then(|| format!("{head}<Message>{}</Message>{tail}", own.unwrap_or(otherwise)))
+}
+
+/// s3s gives every code a sentence, which does not name the limits of Holdfast.
+fn without_stock_message<'a>(code: &str, xml: &'a str) -> &'a str {
+    let stock = S3ErrorCode::from_bytes(code.as_bytes()).and_then(|code| code.default_message());
+    match xml.strip_prefix("<Message>").and_then(|xml| xml.split_once("</Message>")) {
+        Some((message, rest)) if stock == Some(&message.replace("&apos;", "'").replace("&quot;", "\"")) => rest,
+        _ => xml,
+    }
 }
 
 #[cfg(test)]
@@ -73,6 +80,8 @@ mod tests {
         assert!(said.contains("</Code><Message>The range asked for lies outside of the object.</Message><RequestId>"), "{said}");
         assert!(with_message(&said, "x").is_none());
         assert!(with_message(&bare("SomethingElse"), "Conflict").unwrap().contains("<Message>Conflict</Message>"));
+        let stock = s3s::S3Error::from(S3ErrorCode::KeyTooLongError).to_http_response().unwrap();
+        assert!(str::from_utf8(&complete(stock).body().bytes().unwrap()).unwrap().contains("<Message>The key is too long: at most 1024"));
         for other in ["", "<ListBucketResult/>", "<Error><Code>cut"] {
             assert!(with_message(other, "x").is_none());
         }

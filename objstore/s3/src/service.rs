@@ -2,7 +2,7 @@
 
 use crate::access::{self, need::need};
 use crate::door::Inner;
-use crate::{access_log, encryption, ops, refusals};
+use crate::{access_log, characters, encryption, ops, refusals};
 use s3s::dto::*;
 use s3s::{S3, S3Request, S3Response, S3Result};
 use std::sync::Arc;
@@ -21,6 +21,7 @@ macro_rules! operations {
             $(async fn $name(&self, mut request: S3Request<$input>) -> S3Result<S3Response<$output>> {
                 crate::http::headers::restore(&mut request);
                 let timer = self.0.metrics.begin(Timed::$name);
+                let note_error = access_log::error_noter(&request.extensions);
                 let result = async {
                     access_log::note(&request.extensions, Some(stringify!($name)));
                     let need = need!($rule, request.input $(, $action)?);
@@ -41,7 +42,7 @@ macro_rules! operations {
                 }
                 .await;
                 timer.finish(result.is_err());
-                result
+                result.inspect_err(note_error).map_err(characters::legible_error)
             })*
         }
     };

@@ -305,7 +305,7 @@ def extends(new, old):
     """Whether a JSON value differs from the old one only by further fields."""
     if isinstance(old, dict):
         return all(name in new and extends(new[name], value) for name, value in old.items())
-    return len(new) == len(old) and all(map(extends, new, old)) if isinstance(old, list) else new == old
+    return len(new) == len(old) and all(map(extends, new, old, strict=True)) if isinstance(old, list) else new == old
 
 
 def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, old):

@@ -103,6 +103,20 @@ def test_the_access_log_has_every_request_and_no_signature(work):
     assert url[-64:] not in log.read_text() and key[1] not in log.read_text()
 
 
+def test_the_access_log_names_the_error_of_a_head_request(work):
+    log = Path(work, "access.log")
+    with gateway(work, "--access-log", log) as c:
+        target = {"Bucket": "home", "Key": "absent"}
+        for key in [c.keys, (c.keys[0], "wrong"), ("UNKNOWN", "wrong")]:
+            outcome(client(c, key).head_object, **target)
+        for_get = client(c, c.keys, signature_version="s3v4").generate_presigned_url("get_object", target)
+        assert raw(c, "HEAD", for_get.removeprefix(c.endpoint))[0] == 403
+        c.stop()
+
+    errors = [entry["error"] for entry in map(json.loads, log.read_text().splitlines()) if entry["method"] == "HEAD"]
+    assert sorted(errors) == ["InvalidAccessKeyId", "NoSuchKey", "SignatureDoesNotMatch", "SignatureDoesNotMatch"]
+
+
 def test_concurrent_uploads_on_several_threads_keep_their_hashes(work):
     def round_trip(size):
         data, target = os.urandom(size), {"Bucket": "home", "Key": str(size)}

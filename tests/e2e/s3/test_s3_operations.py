@@ -159,6 +159,40 @@ def test_a_signature_may_take_its_time_from_the_date_header(shared):
     assert raw(shared, "GET", "/home", headers | {"Date": email.utils.formatdate(0)})[0] == 403
 
 
+def test_signed_headers_may_be_listed_in_any_order(shared):
+    headers, _ = Signer(shared).headers("GET", "/home", sha(b""))
+    headers["Authorization"] = headers["Authorization"].replace(";x-amz-date", "").replace("=host;", "=x-amz-date;host;")
+    assert "=x-amz-date;" in headers["Authorization"] and raw(shared, "GET", "/home", headers)[0] == 200
+
+
+def test_the_parameter_x_id_does_not_choose_the_operation(shared, s3):
+    s3.create_bucket(Bucket="x-id")
+    headers, _ = Signer(shared).headers("DELETE", "/x-id", sha(b""), query="cors=&x-id=DeleteBucket")
+    assert raw(shared, "DELETE", "/x-id?cors=&x-id=DeleteBucket", headers)[0] == 204
+
+    target, tags = {"Bucket": "x-id", "Key": "k"}, b"<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
+    s3.put_object(**target)
+    url = shared.s3(signature_version="s3").generate_presigned_url("put_object", target)
+    assert raw(shared, "PUT", url.removeprefix(shared.endpoint) + "&x-id=PutObjectTagging", body=tags)[0] == 200
+    assert s3.get_object(**target)["Body"].read() == tags and s3.get_object_tagging(**target)["TagSet"] == []
+
+
+def test_replies_show_control_characters_as_replacement_characters(s3):
+    bucket, key, shown = {"Bucket": "controls"}, "a\x01", "a\ufffd"
+    s3.create_bucket(**bucket)
+    upload = s3.create_multipart_upload(**bucket, Key=key)
+    target = bucket | {"Key": key, "UploadId": upload["UploadId"]}
+    parts = [{"PartNumber": 1, "ETag": s3.upload_part(**target, PartNumber=1, Body=b"x")["ETag"]}]
+    replies = [upload, s3.list_parts(**target), *s3.list_multipart_uploads(**bucket)["Uploads"]]
+    replies += [s3.complete_multipart_upload(**target, MultipartUpload={"Parts": parts})]
+    replies += s3.delete_objects(**bucket, Delete={"Objects": [{"Key": key}]})["Deleted"]
+    assert [reply["Key"] for reply in replies] == [shown] * 5
+
+    s3.put_bucket_cors(**bucket, CORSConfiguration={"CORSRules": [{"ID": key, "AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]})
+    assert s3.get_bucket_cors(**bucket)["CORSRules"][0]["ID"] == shown
+    assert s3.list_buckets(Prefix=key)["Prefix"] == shown
+
+
 def test_the_readiness_path_needs_no_key(shared):
     assert raw(shared, "GET", "/_readyz") == (200, "ok\n") and raw(shared, "HEAD", "/_readyz") == (200, "")
 

@@ -11,7 +11,7 @@ class Clock:
 
     def __init__(self, work):
         self.file, library = Path(work, "clock-shift"), f"{work}/shifted_clock.so"
-        run("gcc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("shifted_clock.c"))
+        run("gcc", "-std=gnu23", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("shifted_clock.c"))
         self.env = {"LD_PRELOAD": library, "SHIFTED_CLOCK": str(self.file)}
         self.shifted, self.skipped = 0, 0
 

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 // The allocator reads the clock, so this variable must not be allocated at its first use.
-static __thread uint64_t state __attribute__((tls_model("initial-exec")));
+static thread_local uint64_t state [[gnu::tls_model("initial-exec")]];
 
 static unsigned below(unsigned limit) {
     if (!state) state = gettid();

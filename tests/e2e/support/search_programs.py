@@ -11,5 +11,5 @@ RACES = os.environ.get("RACES", str(REPO / "target/release/races"))
 
 def build_programs(work):
     library = f"{work}/pauses.so"
-    run("gcc", "-O1", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("pauses.c"))
+    run("gcc", "-std=gnu23", "-O1", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("pauses.c"))
     return Programs(HOLDFAST, RACES, library, program("etcd"))

@@ -38,7 +38,7 @@ impl Run {
             let is_leading = || site.background().is_some_and(|now| Arc::ptr_eq(&now, &leader));
             let answer = tokio::select! {
                 biased;
-                answer = Box::pin(command(&leader)) => Some(answer).filter(|_| is_leading()),
+                answer = Box::pin(command(&leader)) => is_leading().then_some(answer),
                 replaced = poll(PATIENCE, || (!is_leading()).then_some(())) => replaced.map(|()| None).ok_or_else(|| stuck("a command hangs"))?,
             };
 

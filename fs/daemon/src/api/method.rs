@@ -41,7 +41,7 @@ impl<T: Serialize + DeserializeOwned> Codec<T> {
     /// For messages that only nodes exchange. Such a message cannot gain a field once it is released.
     pub const fn postcard() -> Self {
         Self {
-            encode: |message| postcard::to_stdvec(message).expect("the message has a fixed shape"),
+            encode: |message| postcard::to_vec(message).expect("the message has a fixed shape"),
             decode: |bytes| postcard::from_bytes(bytes).map_err(malformed),
         }
     }

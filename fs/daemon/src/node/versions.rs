@@ -87,7 +87,7 @@ async fn keep(r: api::KeepVersionsRequest, service: &Arc<Service>) -> Result<api
 /// `None` without versioning.
 pub(super) fn kept(service: &Service, bucket: &Bucket) -> Option<api::KeptVersions> {
     let keeping = service.read(|kv| read::keeping(kv, bucket.id)).ok().filter(|keeping| keeping.versioning != Versioning::Off)?;
-    let amount = Some(keeping.amount).filter(|_| bucket.shape == Shape::Tree);
+    let amount = (bucket.shape == Shape::Tree).then_some(keeping.amount);
     Some(api::KeptVersions {
         days: keeping.days,
         suspended: keeping.versioning == Versioning::Suspended,

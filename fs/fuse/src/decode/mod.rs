@@ -39,7 +39,7 @@ pub struct Request {
 pub enum Body {
     /// With the place of a WRITE's payload in the request, for [`crate::op::Write::data`], which is empty so far.
     Op(Op, Option<Range<usize>>),
-    Forget(SmallVec<[Forget; 4]>),
+    Forget(SmallVec<Forget, 4>),
     /// Another request's number.
     Interrupt(u64),
     Destroy,

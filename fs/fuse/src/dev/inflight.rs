@@ -453,7 +453,7 @@ fn discard(fs: &dyn Filesystem, unique: u64, footprint: &Footprint, reply: &Repl
         }
     };
 
-    let mut nodes: SmallVec<[NodeId; 1]> = SmallVec::new();
+    let mut nodes: SmallVec<NodeId, 1> = SmallVec::new();
     match reply {
         Reply::Opened(opened) => footprint.targets().for_each(|(node, _)| release(*node, opened.handle)),
         Reply::Created(entry, opened) => {

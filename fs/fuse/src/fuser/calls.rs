@@ -16,11 +16,28 @@ fn name(n: &OsStr) -> Bytes {
     Bytes::copy_from_slice(n.as_bytes())
 }
 
-/// What the kernel sent. Of a time before 1970 the library takes the nanoseconds away from the seconds, to which they belong: that is undone here.
+/// The nanoseconds count forward from the second, also before 1970.
 fn stamp(t: SystemTime) -> Time {
-    match t.duration_since(SystemTime::UNIX_EPOCH) {
-        Ok(d) => Time { secs: d.as_secs() as i64, nanos: d.subsec_nanos() },
-        Err(e) => Time { secs: -(e.duration().as_secs() as i64), nanos: e.duration().subsec_nanos() },
+    let nanos = match t.duration_since(SystemTime::UNIX_EPOCH) {
+        Ok(after) => after.as_nanos() as i128,
+        Err(before) => -(before.duration().as_nanos() as i128),
+    };
+    Time { secs: nanos.div_euclid(1_000_000_000) as i64, nanos: nanos.rem_euclid(1_000_000_000) as u32 }
+}
+
+fn permissions(mode: lib::Mode) -> u32 {
+    mode.bits().into()
+}
+
+fn type_bits(kind: lib::FileType) -> u32 {
+    match kind {
+        lib::FileType::RegularFile => libc::S_IFREG,
+        lib::FileType::Directory => libc::S_IFDIR,
+        lib::FileType::Symlink => libc::S_IFLNK,
+        lib::FileType::NamedPipe => libc::S_IFIFO,
+        lib::FileType::Socket => libc::S_IFSOCK,
+        lib::FileType::CharDevice => libc::S_IFCHR,
+        lib::FileType::BlockDevice => libc::S_IFBLK,
     }
 }
 
@@ -45,8 +62,7 @@ fn owner(o: lib::LockOwner) -> op::LockOwner {
 
 impl lib::Filesystem for Adapter {
     fn init(&mut self, _: &lib::Request, config: &mut lib::KernelConfig) -> io::Result<()> {
-        Adapter::init(self, config);
-        Ok(())
+        Adapter::init(self, config)
     }
 
     fn lookup(&self, r: &lib::Request, parent: lib::INodeNo, n: &OsStr, reply: lib::ReplyEntry) {
@@ -65,32 +81,22 @@ impl lib::Filesystem for Adapter {
         &self,
         r: &lib::Request,
         ino: lib::INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<lib::TimeOrNow>,
-        mtime: Option<lib::TimeOrNow>,
-        ctime: Option<SystemTime>,
+        changes: lib::SetAttr,
         fh: Option<lib::FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<lib::BsdFileFlags>,
+        kill_suidgid: bool,
         reply: lib::ReplyAttr,
     ) {
         let op = op::Setattr {
             ino: node(ino),
             handle: fh.map(handle),
-            mode,
-            uid,
-            gid,
-            size,
-            atime: atime.map(set_time),
-            mtime: mtime.map(set_time),
-            ctime: ctime.map(stamp),
-            // fuser hides the flag, which the kernel sets for callers without CAP_FSETID.
-            kill_suidgid: r.uid() != 0,
+            mode: changes.mode.map(permissions),
+            uid: changes.uid,
+            gid: changes.gid,
+            size: changes.size,
+            atime: changes.atime.map(set_time),
+            mtime: changes.mtime.map(set_time),
+            ctime: changes.ctime.map(stamp),
+            kill_suidgid,
         };
         self.drive(r, Op::Setattr(op), reply);
     }
@@ -99,11 +105,35 @@ impl lib::Filesystem for Adapter {
         self.drive(r, Op::Readlink(op::Readlink { ino: node(ino) }), reply);
     }
 
-    fn mknod(&self, r: &lib::Request, parent: lib::INodeNo, n: &OsStr, mode: u32, umask: u32, rdev: u32, reply: lib::ReplyEntry) {
+    fn mknod(
+        &self,
+        r: &lib::Request,
+        parent: lib::INodeNo,
+        n: &OsStr,
+        kind: lib::FileType,
+        mode: lib::Mode,
+        umask: lib::Mode,
+        rdev: u32,
+        _: lib::Owner,
+        _: &[lib::SecurityContext<'_>],
+        reply: lib::ReplyEntry,
+    ) {
+        let (mode, umask) = (type_bits(kind) | permissions(mode), permissions(umask));
         self.drive(r, Op::Mknod(op::Mknod { parent: node(parent), name: name(n), mode, rdev, umask }), reply);
     }
 
-    fn mkdir(&self, r: &lib::Request, parent: lib::INodeNo, n: &OsStr, mode: u32, umask: u32, reply: lib::ReplyEntry) {
+    fn mkdir(
+        &self,
+        r: &lib::Request,
+        parent: lib::INodeNo,
+        n: &OsStr,
+        mode: lib::Mode,
+        umask: lib::Mode,
+        _: lib::Owner,
+        _: &[lib::SecurityContext<'_>],
+        reply: lib::ReplyEntry,
+    ) {
+        let (mode, umask) = (permissions(mode), permissions(umask));
         self.drive(r, Op::Mkdir(op::Mkdir { parent: node(parent), name: name(n), mode, umask }), reply);
     }
 
@@ -115,7 +145,16 @@ impl lib::Filesystem for Adapter {
         self.drive(r, Op::Rmdir(op::Rmdir { parent: node(parent), name: name(n) }), reply);
     }
 
-    fn symlink(&self, r: &lib::Request, parent: lib::INodeNo, n: &OsStr, target: &Path, reply: lib::ReplyEntry) {
+    fn symlink(
+        &self,
+        r: &lib::Request,
+        parent: lib::INodeNo,
+        n: &OsStr,
+        target: &Path,
+        _: lib::Owner,
+        _: &[lib::SecurityContext<'_>],
+        reply: lib::ReplyEntry,
+    ) {
         let op = op::Symlink { parent: node(parent), name: name(n), target: name(target.as_os_str()) };
         self.drive(r, Op::Symlink(op), reply);
     }
@@ -128,6 +167,7 @@ impl lib::Filesystem for Adapter {
         new_parent: lib::INodeNo,
         new_n: &OsStr,
         flags: lib::RenameFlags,
+        _: Option<lib::Owner>,
         reply: lib::ReplyEmpty,
     ) {
         let op =
@@ -139,8 +179,8 @@ impl lib::Filesystem for Adapter {
         self.drive(r, Op::Link(op::Link { ino: node(ino), new_parent: node(new_parent), new_name: name(new_n) }), reply);
     }
 
-    fn open(&self, r: &lib::Request, ino: lib::INodeNo, flags: lib::OpenFlags, reply: lib::ReplyOpen) {
-        self.drive(r, Op::Open(op::Open { ino: node(ino), flags: flags.0, kill_suidgid: false }), reply);
+    fn open(&self, r: &lib::Request, ino: lib::INodeNo, flags: lib::OpenFlags, kill_suidgid: bool, reply: lib::ReplyOpen) {
+        self.drive(r, Op::Open(op::Open { ino: node(ino), flags: flags.0, kill_suidgid }), reply);
     }
 
     fn read(
@@ -210,8 +250,8 @@ impl lib::Filesystem for Adapter {
     }
 
     fn readdir(&self, r: &lib::Request, ino: lib::INodeNo, fh: lib::FileHandle, offset: u64, reply: lib::ReplyDirectory) {
-        // fuser does not say how much was asked for; a page is the least the kernel asks.
-        self.drive(r, Op::Readdir(op::Readdir { ino: node(ino), handle: handle(fh), cookie: offset, size: 4096 }), reply);
+        let size = reply.remaining_capacity() as u32;
+        self.drive(r, Op::Readdir(op::Readdir { ino: node(ino), handle: handle(fh), cookie: offset, size }), reply);
     }
 
     fn releasedir(&self, r: &lib::Request, ino: lib::INodeNo, fh: lib::FileHandle, _flags: lib::OpenFlags, reply: lib::ReplyEmpty) {
@@ -226,8 +266,18 @@ impl lib::Filesystem for Adapter {
         self.drive(r, Op::Statfs(op::Statfs { ino: node(ino) }), reply);
     }
 
-    fn setxattr(&self, r: &lib::Request, ino: lib::INodeNo, n: &OsStr, value: &[u8], flags: i32, _position: u32, reply: lib::ReplyEmpty) {
-        let op = op::Setxattr { ino: node(ino), name: name(n), value: Bytes::copy_from_slice(value), flags };
+    fn setxattr(
+        &self,
+        r: &lib::Request,
+        ino: lib::INodeNo,
+        n: &OsStr,
+        value: &[u8],
+        flags: lib::XattrFlags,
+        _position: u32,
+        _kill_sgid: bool,
+        reply: lib::ReplyEmpty,
+    ) {
+        let op = op::Setxattr { ino: node(ino), name: name(n), value: Bytes::copy_from_slice(value), flags: flags.bits() };
         self.drive(r, Op::Setxattr(op), reply);
     }
 
@@ -247,8 +297,21 @@ impl lib::Filesystem for Adapter {
         self.drive(r, Op::Access(op::Access { ino: node(ino), mask: mask.bits() as u32 }), reply);
     }
 
-    fn create(&self, r: &lib::Request, parent: lib::INodeNo, n: &OsStr, mode: u32, umask: u32, flags: i32, reply: lib::ReplyCreate) {
-        let op = op::Create { parent: node(parent), name: name(n), flags, mode, umask, kill_suidgid: false };
+    fn create(
+        &self,
+        r: &lib::Request,
+        parent: lib::INodeNo,
+        n: &OsStr,
+        mode: lib::Mode,
+        umask: lib::Mode,
+        flags: lib::OpenFlags,
+        kill_suidgid: bool,
+        _: lib::Owner,
+        _: &[lib::SecurityContext<'_>],
+        reply: lib::ReplyCreate,
+    ) {
+        let (mode, umask) = (libc::S_IFREG | permissions(mode), permissions(umask));
+        let op = op::Create { parent: node(parent), name: name(n), flags: flags.0, mode, umask, kill_suidgid };
         self.drive(r, Op::Create(op), reply);
     }
 
@@ -259,15 +322,18 @@ impl lib::Filesystem for Adapter {
         fh: lib::FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: lib::FallocateFlags,
         reply: lib::ReplyEmpty,
     ) {
-        let op = op::Fallocate { ino: node(ino), handle: handle(fh), offset, len: length, mode: mode as u32 };
+        let op = op::Fallocate { ino: node(ino), handle: handle(fh), offset, len: length, mode: mode.bits() as u32 };
         self.drive(r, Op::Fallocate(op), reply);
     }
 
-    fn lseek(&self, r: &lib::Request, ino: lib::INodeNo, fh: lib::FileHandle, offset: i64, whence: i32, reply: lib::ReplyLseek) {
-        let Ok(offset) = u64::try_from(offset) else { return reply.error(lib::Errno::ENXIO) };
+    fn lseek(&self, r: &lib::Request, ino: lib::INodeNo, fh: lib::FileHandle, offset: u64, whence: lib::Whence, reply: lib::ReplyLseek) {
+        let whence = match whence {
+            lib::Whence::Data => libc::SEEK_DATA,
+            lib::Whence::Hole => libc::SEEK_HOLE,
+        };
         let op = op::Lseek { ino: node(ino), handle: handle(fh), offset, whence: whence as u32 };
         self.drive(r, Op::Lseek(op), reply);
     }
@@ -283,7 +349,7 @@ impl lib::Filesystem for Adapter {
         offset_out: u64,
         len: u64,
         flags: lib::CopyFileRangeFlags,
-        reply: lib::ReplyWrite,
+        reply: lib::ReplyCopyFileRange,
     ) {
         let op = op::CopyFileRange {
             from: node(ino_in),

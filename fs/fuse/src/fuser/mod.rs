@@ -2,7 +2,7 @@
 //!
 //! What it is: fuser's callbacks turned into [`Op`]s and our [`crate::Reply`]s into its replies. It keeps the seam honest and is the
 //! comparison. What always holds: a callback polls its operation once on fuser's worker; one that has to wait moves to a
-//! task of the runtime that awaits [`Session::run`], and frees the worker. What it leaves out, because fuser hides it: lock kinds,
+//! task of the runtime that awaits [`Session::run`], and frees the worker. What it leaves out: lock kinds,
 //! interrupts, TMPFILE, STATX, SYNCFS, READDIRPLUS, cached absent names,
 //! zero-copy payloads.
 
@@ -43,23 +43,32 @@ struct Adapter {
 }
 
 impl Adapter {
-    fn init(&self, config: &mut lib::KernelConfig) {
+    fn init(&self, config: &mut lib::KernelConfig) -> io::Result<()> {
         let lib::Version(major, minor) = config.kernel_abi();
         let kernel = KernelInfo { major, minor, flags: config.capabilities().bits(), max_readahead: 0 };
-        // In READDIRPLUS, fuser gives an entry without attributes the inode number 0, and libc skips such entries.
+        // This binding has no callbacks for locks and READDIRPLUS.
         let unusable = flags::INIT_EXT | flags::POSIX_LOCKS | flags::FLOCK_LOCKS | flags::DO_READDIRPLUS | flags::READDIRPLUS_AUTO;
         // With ASYNC_DIO, the kernel sends the parts of an append together, and fuser's threads would start them in any order.
         let want = self.filesystem.init(&kernel).flags & kernel.flags & !(unusable | flags::ASYNC_DIO);
-        // All are on offer, so none of these can be refused; limits beyond fuser's are clamped by it.
-        let _ = config.add_capabilities(lib::InitFlags::from_bits_retain(want));
+
+        // fuser asks for these two by default.
+        config.remove_capabilities(lib::InitFlags::FUSE_ASYNC_DIO | lib::InitFlags::FUSE_SETXATTR_EXT);
+        config
+            .add_capabilities(lib::InitFlags::from_bits_retain(want))
+            .map_err(|refused| io::Error::other(format!("fuser does not support {refused:?}")))?;
+
+        // fuser keeps its own limit if one of these exceeds it.
         let _ = config.set_max_write(self.max_write);
         let _ = config.set_max_background(self.max_background);
         let _ = self.agreed.set((want, Writebacks::of(self.unanswered.clone(), &kernel)));
+        Ok(())
     }
 
     /// Polls the operation here; lets a task end it if it has to wait.
     fn drive<R: Answered>(&self, request: &lib::Request, op: Op, reply: R) {
-        let context = Context { uid: request.uid(), gid: request.gid(), pid: request.pid(), unique: request.unique().0 };
+        // Only a request on an idmapped mount lacks the ids, and the kernel refuses such mounts without ALLOW_IDMAP.
+        let (Some(uid), Some(gid)) = (request.uid(), request.gid()) else { return reply.answer(crate::Reply::Err(libc::EOVERFLOW)) };
+        let context = Context { uid, gid, pid: request.pid(), unique: request.request_id().0 };
         let Some(runtime) = self.runtime.get() else { return reply.answer(crate::Reply::Err(libc::EIO)) };
         if let Some(answer) = self.unanswered.answer_probe(context.pid, &op) {
             return reply.answer(answer);

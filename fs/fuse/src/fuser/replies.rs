@@ -109,10 +109,15 @@ impl Answered for lib::ReplyCreate {
     fn answer(self, reply: Reply) {
         match reply {
             Reply::Created(e, o) => {
-                // fuser sends one time for name and attributes: the shorter is safe.
-                let valid = e.attr_valid.min(e.entry_valid);
                 let flags = lib::FopenFlags::from_bits_truncate(o.flags);
-                self.created(&valid, &attr(e.node.0, &e.attr), lib::Generation(e.generation), lib::FileHandle(o.handle.0), flags);
+                self.created_with_ttls(
+                    &e.attr_valid,
+                    &e.entry_valid,
+                    &attr(e.node.0, &e.attr),
+                    lib::Generation(e.generation),
+                    lib::FileHandle(o.handle.0),
+                    flags,
+                );
             }
             r => self.error(errno(&r)),
         }
@@ -132,6 +137,15 @@ impl Answered for lib::ReplyWrite {
     fn answer(self, reply: Reply) {
         match reply {
             Reply::Written(n) => self.written(n),
+            r => self.error(errno(&r)),
+        }
+    }
+}
+
+impl Answered for lib::ReplyCopyFileRange {
+    fn answer(self, reply: Reply) {
+        match reply {
+            Reply::Written(n) => self.copied(n.into()),
             r => self.error(errno(&r)),
         }
     }
@@ -159,7 +173,7 @@ impl Answered for lib::ReplyXattr {
 impl Answered for lib::ReplyLseek {
     fn answer(self, reply: Reply) {
         match reply {
-            Reply::Offset(n) => self.offset(n as i64),
+            Reply::Offset(n) => self.offset(n),
             r => self.error(errno(&r)),
         }
     }

@@ -70,7 +70,7 @@ impl Blocks {
 
     /// `data` has all bytes of the stripe.
     pub(super) fn keep_written(&self, stripe: &StripeMeta, data: &[Bytes]) {
-        if self.credit.fetch_update(Relaxed, Relaxed, |credit| (credit > 0).then(|| credit.saturating_sub(stripe.len.into()))).is_ok() {
+        if self.credit.try_update(Relaxed, Relaxed, |credit| (credit > 0).then(|| credit.saturating_sub(stripe.len.into()))).is_ok() {
             self.keep(stripe.id, 0, data);
         }
     }

@@ -77,7 +77,7 @@ impl Chunk {
         let replaced = first.saturating_sub(1)..self.spans.len().min(behind + 1);
         let before = self.spans[replaced.start..=first].iter().copied().filter(|span| span.start < new.start);
         let rest = (end < self.end_of(behind - 1)).then(|| self.spans[behind - 1].starting_at(end));
-        let mut spans: SmallVec<[Span; 6]> = before.chain([new]).chain(rest).chain(self.spans.get(behind).copied()).collect();
+        let mut spans: SmallVec<Span, 6> = before.chain([new]).chain(rest).chain(self.spans.get(behind).copied()).collect();
         spans.dedup_by(|span, before| span.continues(*before));
         spans.iter().for_each(|span| stripes.refer(span.slot));
         let len = self.spans.len() + spans.len() - replaced.len();

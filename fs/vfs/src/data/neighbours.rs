@@ -69,7 +69,7 @@ impl Finished {
 
 impl Neighbours {
     /// Notes a read at the start of `ino`. Returns the files to fetch, of those that `candidate` finds.
-    fn first_read<T>(&mut self, ino: u64, candidate: impl Fn(u64) -> Option<T>) -> SmallVec<[T; GROUP]> {
+    fn first_read<T>(&mut self, ino: u64, candidate: impl Fn(u64) -> Option<T>) -> SmallVec<T, GROUP> {
         match ino.checked_sub(std::mem::replace(&mut self.last, ino)) {
             Some(0) => return SmallVec::new(),
             Some(step @ ..=WINDOW) => (self.streak, self.asked) = (self.streak.saturating_add(1), self.asked >> step),
@@ -79,7 +79,7 @@ impl Neighbours {
             return SmallVec::new();
         }
         let unasked = (1..=WINDOW).filter(|n| self.asked >> n & 1 == 0);
-        let found: SmallVec<[(u64, T); GROUP]> = unasked.filter_map(|n| Some((n, candidate(ino.checked_add(n)?)?))).collect();
+        let found: SmallVec<(u64, T), GROUP> = unasked.filter_map(|n| Some((n, candidate(ino.checked_add(n)?)?))).collect();
         let is_urgent = found.first().is_some_and(|(n, _)| *n <= GROUP as u64);
         if !is_urgent && found.len() < GROUP {
             return SmallVec::new();

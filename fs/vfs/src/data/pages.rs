@@ -47,7 +47,7 @@ enum Step {
 
 /// How a write will be laid down, and the bytes it must charge before that.
 pub struct Plan {
-    steps: SmallVec<[Step; 4]>,
+    steps: SmallVec<Step, 4>,
     pub charge_bytes: u64,
 }
 
@@ -186,7 +186,7 @@ impl Pages {
     /// Takes the runs within `range` that have reached the end of their chunk as part of a stream, once their stripe is full.
     pub fn take_filled(&mut self, range: Range<u64>) -> Vec<Frozen> {
         let touched = self.runs.range(range.start.saturating_sub(CHUNK_BYTES)..range.end);
-        let full: SmallVec<[u64; 2]> = touched
+        let full: SmallVec<u64, 2> = touched
             .filter(|(o, r)| {
                 **o + r.buf.len() as u64 == chunk_end(**o) && chunk_end(**o) > range.start && r.buf.len() as u64 >= STREAM_BYTES
             })

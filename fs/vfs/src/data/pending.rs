@@ -11,7 +11,7 @@ use crate::data::inline::Inlined;
 use bytes::Bytes;
 use holdfast_objstore_proto::meta::CHUNK_BYTES;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -35,9 +35,9 @@ impl Piece {
 
 /// One stripe on its way to the devices; its bytes stay readable here.
 pub struct Flight {
-    pub pieces: SmallVec<[Piece; 1]>,
+    pub pieces: SmallVec<Piece, 1>,
     /// What later flights and truncations have left of it, in order.
-    live: SmallVec<[Range<u64>; 1]>,
+    live: SmallVec<Range<u64>, 1>,
     /// Given back when the flight lands.
     _charges: Vec<DirtyCharge>,
     bytes: u64,
@@ -67,7 +67,7 @@ pub struct Unpublished {
     dead: Vec<Arc<StripeMeta>>,
 }
 
-fn subtract(from: &mut SmallVec<[Range<u64>; 1]>, cut: &Range<u64>) {
+fn subtract(from: &mut SmallVec<Range<u64>, 1>, cut: &Range<u64>) {
     if !from.iter().any(|r| r.start < cut.end && cut.start < r.end) {
         return;
     }
@@ -85,7 +85,7 @@ fn subtract(from: &mut SmallVec<[Range<u64>; 1]>, cut: &Range<u64>) {
 
 impl Unpublished {
     /// Puts a stripe's pieces in the air above all others; answers the flight's number.
-    pub fn depart(&mut self, pieces: SmallVec<[Piece; 1]>, charges: Vec<DirtyCharge>, buffered: bool) -> u64 {
+    pub fn depart(&mut self, pieces: SmallVec<Piece, 1>, charges: Vec<DirtyCharge>, buffered: bool) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
         let bytes = pieces.iter().map(|p| p.data.len() as u64).sum();
@@ -180,7 +180,7 @@ impl Unpublished {
         if self.pending.len() > INLINE_EXTENTS_MAX {
             return None;
         }
-        let (mut bytes, mut seen) = (0, SmallVec::<[StripeId; 8]>::new());
+        let (mut bytes, mut seen) = (0, SmallVec::<StripeId, 8>::new());
         for (_, p) in self.pending.iter() {
             let inline = p.inline.as_ref()?;
             if !seen.contains(&p.stripe.id) {
@@ -205,7 +205,7 @@ impl Unpublished {
             let stop = range.end.min((at / CHUNK_BYTES + 1) * CHUNK_BYTES).min(at + u64::from(stripe.len - stripe_offset));
             let place = Place { len: (stop - at) as u32, stripe: stripe.clone(), stripe_offset, inline: inline.clone(), born: self.landed };
             *self.refs.entry(stripe.id).or_default() += place.len;
-            let (pending, mut gone) = (&mut self.pending, SmallVec::<[Place; 2]>::new());
+            let (pending, mut gone) = (&mut self.pending, SmallVec::<Place, 2>::new());
             pending.insert(at, place, |p| gone.push(p));
             if !gone.is_empty() {
                 self.displacing = self.landed;
@@ -230,7 +230,7 @@ impl Unpublished {
     }
 
     /// The ranges of the file that a flight still has to bring.
-    pub fn live_ranges(&self, seq: u64) -> SmallVec<[Range<u64>; 1]> {
+    pub fn live_ranges(&self, seq: u64) -> SmallVec<Range<u64>, 1> {
         self.flights.get(&seq).map(|flight| flight.live.clone()).unwrap_or_default()
     }
 
@@ -320,7 +320,7 @@ impl Unpublished {
     }
 
     /// Live bytes of one flight within `range`, in order.
-    pub fn flight_overlaps(&self, seq: u64, range: Range<u64>) -> SmallVec<[(u64, Bytes); 2]> {
+    pub fn flight_overlaps(&self, seq: u64, range: Range<u64>) -> SmallVec<(u64, Bytes), 2> {
         let Some(f) = self.flights.get(&seq) else { return SmallVec::new() };
         let mut out = SmallVec::new();
         for live in f.live.iter().filter(|l| l.start < range.end && range.start < l.end) {
@@ -338,8 +338,8 @@ impl Unpublished {
 }
 
 /// The one piece of a flight whose stripe holds just `data`.
-pub fn whole(offset: u64, data: Bytes) -> SmallVec<[Piece; 1]> {
-    smallvec![Piece { offset, data, stripe_offset: 0 }]
+pub fn whole(offset: u64, data: Bytes) -> SmallVec<Piece, 1> {
+    SmallVec::from([Piece { offset, data, stripe_offset: 0 }])
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use holdfast_objstore_client as objects;
 use holdfast_objstore_proto::gather::gather;
 use holdfast_objstore_proto::meta::MappedExtent;
 use holdfast_objstore_proto::{StripeId, StripeMeta};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ pub(crate) enum Source {
     Hole(u64),
 }
 
-pub(crate) type Sources = SmallVec<[Source; 2]>;
+pub(crate) type Sources = SmallVec<Source, 2>;
 
 /// A read's pieces in order, or that part of the map is not known.
 pub(crate) enum Layers {
@@ -448,8 +448,8 @@ impl Reader {
 
 /// Pieces in order over a range, filled from the top layer down.
 struct Cover {
-    found: SmallVec<[(u64, Source); 2]>,
-    left: SmallVec<[Range<u64>; 2]>,
+    found: SmallVec<(u64, Source), 2>,
+    left: SmallVec<Range<u64>, 2>,
 }
 
 impl Cover {
@@ -495,7 +495,7 @@ impl State {
         if range.is_empty() {
             return Layers::Ready(Sources::new());
         }
-        let mut cover = Cover { found: SmallVec::new(), left: smallvec![range] };
+        let mut cover = Cover { found: SmallVec::new(), left: SmallVec::from([range]) };
         if !self.data.pages.is_empty() {
             cover.lay(|r| self.data.pages.overlaps(r).map(|(o, d)| (o, d.len() as u64, Source::Memory(Bytes::copy_from_slice(d)))));
         }
@@ -525,7 +525,7 @@ impl State {
 }
 
 fn committed(extents: &[MappedExtent], range: Range<u64>) -> Sources {
-    let mut cover = Cover { found: SmallVec::new(), left: smallvec![range] };
+    let mut cover = Cover { found: SmallVec::new(), left: SmallVec::from([range]) };
     cover.lay(|r| {
         extents.iter().filter_map(move |e| {
             let (from, to) = (e.offset.max(r.start), (e.offset + e.len as u64).min(r.end));

@@ -86,7 +86,7 @@ pub(crate) struct Departed {
     /// The loss is to be recorded.
     buffered: bool,
     /// Data of the stripe, in order.
-    pub(super) data: SmallVec<[Bytes; 1]>,
+    pub(super) data: SmallVec<Bytes, 1>,
     chunk: u32,
     pub storage: Storage,
     /// Counts the loss, once the flight has started.
@@ -135,13 +135,7 @@ impl State {
         departed
     }
 
-    pub(crate) fn depart(
-        &mut self,
-        inode: &Arc<Inode>,
-        pieces: SmallVec<[Piece; 1]>,
-        charges: Vec<DirtyCharge>,
-        buffered: bool,
-    ) -> Departed {
+    pub(crate) fn depart(&mut self, inode: &Arc<Inode>, pieces: SmallVec<Piece, 1>, charges: Vec<DirtyCharge>, buffered: bool) -> Departed {
         let data = pieces.iter().map(|p| p.data.clone()).collect();
         let chunk = (pieces[0].offset / CHUNK_BYTES) as u32;
         let seq = self.data.unpublished.depart(pieces, charges, buffered);
@@ -230,13 +224,7 @@ impl Drop for Kept {
 
 impl Writer {
     /// Writes one stripe, or several of equal length if the OSDs in service cannot hold it.
-    pub(super) async fn put_stripes(
-        &self,
-        s: &Session,
-        inode: &Inode,
-        data: Vec<Bytes>,
-        put: Put,
-    ) -> Result<SmallVec<[Arc<StripeMeta>; 1]>> {
+    pub(super) async fn put_stripes(&self, s: &Session, inode: &Inode, data: Vec<Bytes>, put: Put) -> Result<SmallVec<Arc<StripeMeta>, 1>> {
         if let Some(stripe) = self.put_stripe(s, inode, &data, put).await? {
             return Ok([stripe].into());
         }

@@ -64,7 +64,7 @@ impl State {
             return None;
         }
         let matters = if write.is_cached { is_stat } else { self.kernel.pages.may_exist() || self.opens > self.writers };
-        Some(write).filter(|_| matters)
+        matters.then_some(write)
     }
 
     /// Whether a listing must leave out the attributes.

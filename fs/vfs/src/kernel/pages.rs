@@ -11,7 +11,7 @@
 
 use crate::kernel::range_set::{RangeSet, hull, overlap};
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 
 /// What the kernel does with its pages before it sends a change.
@@ -41,7 +41,7 @@ pub(super) struct Change {
 }
 
 /// What a write-back stores, as offsets and bytes.
-pub(crate) type Parts = SmallVec<[(u64, Bytes); 1]>;
+pub(crate) type Parts = SmallVec<(u64, Bytes), 1>;
 
 /// The bytes at `range`, of `data` that starts at `offset`.
 fn part_of(data: &Bytes, offset: u64, range: &Range<u64>) -> (u64, Bytes) {
@@ -80,8 +80,8 @@ pub(super) struct Pages {
     /// The fills that may have replaced a page of the next cached write.
     refilled: RangeSet,
     last_id: u64,
-    pub changes: SmallVec<[Change; 1]>,
-    transfers: SmallVec<[Transfer; 1]>,
+    pub changes: SmallVec<Change, 1>,
+    transfers: SmallVec<Transfer, 1>,
     invalidations: Vec<Invalidation>,
 }
 
@@ -204,7 +204,7 @@ impl Pages {
     pub fn begin_write_back(&mut self, offset: u64, data: &Bytes) -> (u64, Parts) {
         let range = offset..offset.saturating_add(data.len() as u64);
         let mut stored = Parts::new();
-        let mut parts: SmallVec<[Range<u64>; 1]> = smallvec![range.clone()];
+        let mut parts: SmallVec<Range<u64>, 1> = SmallVec::from([range.clone()]);
         for at in 0..self.changes.len() {
             let change = &self.changes[at];
             let Some(stale) = overlap(&change.range, &range).and_then(|both| self.stale(change.route, &both)) else { continue };

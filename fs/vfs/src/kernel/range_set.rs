@@ -8,7 +8,7 @@ const RANGES_MAX: usize = 1024;
 
 /// The ranges ascend, and no two touch.
 #[derive(Debug, Default)]
-pub(super) struct RangeSet(SmallVec<[Range<u64>; 1]>);
+pub(super) struct RangeSet(SmallVec<Range<u64>, 1>);
 
 pub(super) fn overlap(a: &Range<u64>, b: &Range<u64>) -> Option<Range<u64>> {
     Some(a.start.max(b.start)..a.end.min(b.end)).filter(|both| !both.is_empty())
@@ -71,9 +71,9 @@ impl RangeSet {
     pub fn take(&mut self, range: &Range<u64>) -> Option<Range<u64>> {
         let taken = self.hull_within(range)?;
         let positions = self.overlapping(range);
-        let all = self.0.drain(positions.clone()).reduce(hull)?;
+        let all = self.0[positions.clone()].iter().cloned().reduce(hull)?;
         let rest = [all.start..taken.start, taken.end..all.end];
-        self.0.insert_many(positions.start, rest.into_iter().filter(|part| !part.is_empty()));
+        self.0.splice(positions, rest.into_iter().filter(|part| !part.is_empty()));
         self.bound();
         Some(taken)
     }

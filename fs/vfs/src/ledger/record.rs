@@ -5,7 +5,7 @@ use bytes::Bytes;
 use holdfast_meta_client::locks::{Lock, LockClass, LockMode, LockOwner};
 use holdfast_objstore_proto::meta::Kind;
 use holdfast_objstore_proto::{InodeId, SessionId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 const CLASSES: [LockClass; 2] = [LockClass::Record, LockClass::Flock];
 const CAUSES: [Cause; 2] = [Cause::Crash, Cause::Eviction];
@@ -118,28 +118,32 @@ fn owner(ino: u64, class: u64, id: u64) -> Option<LockOwner> {
 
 impl Record {
     /// The tag, the fields and the name.
-    pub(super) fn encode(&self) -> (u16, SmallVec<[u64; 7]>, &[u8]) {
+    pub(super) fn encode(&self) -> (u16, SmallVec<u64, 7>, &[u8]) {
         match self {
-            Self::Mount { session, bucket_root, root, processes } => (1, smallvec![session.0, bucket_root.0, root.0, *processes], &[]),
-            Self::Node { lookups, ino, kind } => (2, smallvec![*lookups, ino.0, kind.mode_bits().into()], &[]),
-            Self::Name { dir, name } => (3, smallvec![dir.0], name),
-            Self::Handle { state, id, ino, flags } => (4, smallvec![*state, *id, ino.0, *flags as u64], &[]),
-            Self::Unsynced { updated_ns, ino } => (5, smallvec![*updated_ns, ino.0], &[]),
-            Self::Errors { state, ino } => (6, smallvec![*state, ino.0], &[]),
-            Self::Lock(Lock { owner, start, end, mode, pid }) => {
-                (7, smallvec![owner.ino.0, index(&CLASSES, owner.class), owner.id, *start, *end, index(&MODES, *mode), (*pid).into()], &[])
+            Self::Mount { session, bucket_root, root, processes } => {
+                (1, SmallVec::from([session.0, bucket_root.0, root.0, *processes]), &[])
             }
-            Self::LockUser { handle, owner } => (8, smallvec![*handle, owner.ino.0, index(&CLASSES, owner.class), owner.id], &[]),
-            Self::Prefix { lookups, node, snapshot, btime, keys } => (9, smallvec![*lookups, *node, *snapshot, *btime as u64], keys),
-            Self::Held { ino, writes } => (10, smallvec![(*writes).into(), ino.0], &[]),
-            Self::Waiting(request) => (11, smallvec![0], request),
-            Self::Sealed => (12, smallvec![0], &[]),
-            Self::Stopped(Loss { cause, inodes, locks, names }) => (13, smallvec![index(&CAUSES, *cause), *inodes, *locks], names),
-            Self::Listed { handle, cookie, key } => (0x100, smallvec![*handle, *cookie], key),
-            Self::Address(address) => (0x200, smallvec![0], address),
-            Self::DirectoryLoss { at_ns, dir } => (0x300, smallvec![*at_ns, dir.0], &[]),
-            Self::Reported { dir, thread } => (0x400, smallvec![dir.0, (*thread).into()], &[]),
-            Self::Incomplete { before_ns, ino } => (0x500, smallvec![*before_ns, ino.0], &[]),
+            Self::Node { lookups, ino, kind } => (2, SmallVec::from([*lookups, ino.0, kind.mode_bits().into()]), &[]),
+            Self::Name { dir, name } => (3, SmallVec::from([dir.0]), name),
+            Self::Handle { state, id, ino, flags } => (4, SmallVec::from([*state, *id, ino.0, *flags as u64]), &[]),
+            Self::Unsynced { updated_ns, ino } => (5, SmallVec::from([*updated_ns, ino.0]), &[]),
+            Self::Errors { state, ino } => (6, SmallVec::from([*state, ino.0]), &[]),
+            Self::Lock(Lock { owner, start, end, mode, pid }) => (
+                7,
+                SmallVec::from([owner.ino.0, index(&CLASSES, owner.class), owner.id, *start, *end, index(&MODES, *mode), (*pid).into()]),
+                &[],
+            ),
+            Self::LockUser { handle, owner } => (8, SmallVec::from([*handle, owner.ino.0, index(&CLASSES, owner.class), owner.id]), &[]),
+            Self::Prefix { lookups, node, snapshot, btime, keys } => (9, SmallVec::from([*lookups, *node, *snapshot, *btime as u64]), keys),
+            Self::Held { ino, writes } => (10, SmallVec::from([(*writes).into(), ino.0]), &[]),
+            Self::Waiting(request) => (11, SmallVec::from([0]), request),
+            Self::Sealed => (12, SmallVec::from([0]), &[]),
+            Self::Stopped(Loss { cause, inodes, locks, names }) => (13, SmallVec::from([index(&CAUSES, *cause), *inodes, *locks]), names),
+            Self::Listed { handle, cookie, key } => (0x100, SmallVec::from([*handle, *cookie]), key),
+            Self::Address(address) => (0x200, SmallVec::from([0]), address),
+            Self::DirectoryLoss { at_ns, dir } => (0x300, SmallVec::from([*at_ns, dir.0]), &[]),
+            Self::Reported { dir, thread } => (0x400, SmallVec::from([dir.0, (*thread).into()]), &[]),
+            Self::Incomplete { before_ns, ino } => (0x500, SmallVec::from([*before_ns, ino.0]), &[]),
         }
     }
 

@@ -73,7 +73,7 @@ pub(super) fn hurry_if_large(s: &Session, st: &State) {
 /// A synchronous command is changing these inodes. Nothing about them is queued or cached meanwhile.
 pub(crate) struct Changing<'a> {
     delegations: &'a Delegations,
-    inodes: SmallVec<[&'a Inode; 2]>,
+    inodes: SmallVec<&'a Inode, 2>,
 }
 
 impl Drop for Changing<'_> {

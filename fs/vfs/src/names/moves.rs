@@ -15,7 +15,7 @@ use holdfast_meta_client::rules::{self, Renaming};
 use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Attr, Change, Kind, RenameMode, Step, TimeNs};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// A name in a directory.
@@ -180,7 +180,7 @@ impl Names {
         } else {
             Change::Rename { dir: from.dir.ino, from: old, to: new }
         };
-        let mut locked: SmallVec<[(&Arc<Inode>, &mut State); 4]> = smallvec![(from.dir, &mut *source), (moved, &mut *st)];
+        let mut locked: SmallVec<(&Arc<Inode>, &mut State), 4> = SmallVec::from([(from.dir, &mut *source), (moved, &mut *st)]);
         if let Some(destination) = &mut destination {
             destination.attr = destination_attr;
             locked.push((to.dir, &mut **destination));

@@ -28,7 +28,7 @@ impl<T> Peers<T> {
         members.push(Arc::downgrade(part));
     }
 
-    pub fn members(&self) -> SmallVec<[Arc<T>; 4]> {
+    pub fn members(&self) -> SmallVec<Arc<T>, 4> {
         self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 

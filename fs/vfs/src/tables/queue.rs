@@ -26,7 +26,7 @@ pub(crate) struct Entry {
     /// `None` stands for a file's dirty data, which becomes a Publish when the batch is built.
     pub step: Option<Step>,
     /// Every inode that changes. The first is the step's subject, and in a rename the second is what moves.
-    pub inodes: SmallVec<[Arc<Inode>; 3]>,
+    pub inodes: SmallVec<Arc<Inode>, 3>,
     /// The subject's [`State::attr_changes`] at the time of the entry.
     pub writes: u64,
     pub queued_at: Duration,

@@ -4,7 +4,7 @@ use crate::tables::queue::Entry;
 use holdfast_meta_client::NameChanges;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Change, Kind, Name};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::VecDeque;
 
 /// An entry's number, a directory, and what changes there. The queue's bound also bounds this list.
@@ -22,16 +22,18 @@ enum Effect {
 }
 
 /// Each name with its directory, and whether it exists afterwards.
-fn names_of(change: &Change) -> SmallVec<[(InodeId, &Name, bool); 2]> {
+fn names_of(change: &Change) -> SmallVec<(InodeId, &Name, bool), 2> {
     match change {
         Change::Create { dir, name, .. } | Change::CreateClaimed { dir, name, .. } | Change::Link { dir, name, .. } => {
-            smallvec![(*dir, name, true)]
+            SmallVec::from([(*dir, name, true)])
         }
         Change::Unlink { dir, name } | Change::UnlinkClaimed { dir, name, .. } | Change::Rmdir { dir, name } => {
-            smallvec![(*dir, name, false)]
+            SmallVec::from([(*dir, name, false)])
         }
-        Change::Rename { dir, from, to } | Change::RenameClaimed { dir, from, to, .. } => smallvec![(*dir, from, false), (*dir, to, true)],
-        Change::Move { from_dir, from, to_dir, to, .. } => smallvec![(*from_dir, from, false), (*to_dir, to, true)],
+        Change::Rename { dir, from, to } | Change::RenameClaimed { dir, from, to, .. } => {
+            SmallVec::from([(*dir, from, false), (*dir, to, true)])
+        }
+        Change::Move { from_dir, from, to_dir, to, .. } => SmallVec::from([(*from_dir, from, false), (*to_dir, to, true)]),
         Change::SetAttr { .. } | Change::Publish(_) | Change::CreateUnnamed { .. } | Change::Empty { .. } | Change::SetXattr(_) => {
             SmallVec::new()
         }

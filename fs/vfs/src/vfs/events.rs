@@ -109,7 +109,8 @@ impl SessionEvents for Events {
         }
         let (vfs, s) = self.live()?;
         // An eviction on another thread drops the dirty data, which must stay listed.
-        Some(vfs.writer.files_being_written()).filter(|_| !s.is_over())
+        let files = vfs.writer.files_being_written();
+        (!s.is_over()).then_some(files)
     }
 
     fn released_writers(&self) -> u64 {

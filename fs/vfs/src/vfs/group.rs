@@ -45,7 +45,7 @@ impl MountGroup {
         })
     }
 
-    pub fn members(&self) -> SmallVec<[Arc<Vfs>; 4]> {
+    pub fn members(&self) -> SmallVec<Arc<Vfs>, 4> {
         self.mounts.members()
     }
 }

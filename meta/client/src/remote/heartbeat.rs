@@ -246,7 +246,7 @@ impl Session {
     async fn receive_recalls(self: &Arc<Self>, leader: &Leader, newest_recall: &NewestRecall) -> Infallible {
         if self.deadline.is_some() {
             // A gateway holds no grants.
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
 
         let mut after = 0;

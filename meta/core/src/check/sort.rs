@@ -128,7 +128,8 @@ impl<'a, T: Serialize + DeserializeOwned> Sorter<'a, T> {
         let (key, start): (u128, _) = (key.into(), self.records.len());
         self.records.extend_from_slice(&key.to_le_bytes());
         self.records.extend_from_slice(&[0; 2]);
-        self.records = postcard::to_extend(value, std::mem::take(&mut self.records)).expect("postcard encodes every sorted type");
+        self.records =
+            postcard::serialize_with_flavor(value, std::mem::take(&mut self.records)).expect("postcard encodes every sorted type");
         let len = self.records.len() - start;
         assert!(BLOCK_HEADER + len <= SCRATCH_BLOCK_BYTES);
         self.records[start + 16..][..2].copy_from_slice(&((len - RECORD_HEADER) as u16).to_le_bytes());

@@ -102,7 +102,7 @@ pub(super) fn samples() -> Vec<Vec<u8>> {
             other => vec![other],
         });
         let pages = variants.flat_map(|page| [page[..1].to_vec(), page]).chain([records.clone()]);
-        samples.extend(pages.map(|page| postcard::to_extend(&(page, patches), vec![index as u8]).expect("memory takes all")));
+        samples.extend(pages.map(|page| postcard::serialize_with_flavor(&(page, patches), vec![index as u8]).expect("memory takes all")));
     }
     samples
 }

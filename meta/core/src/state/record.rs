@@ -38,7 +38,7 @@ pub(crate) fn encode<T: Record>(value: &T) -> Bytes {
         return Bytes::copy_from_slice(&small[..1 + len]);
     }
     let out = vec![RECORD_VERSION];
-    Bytes::from(postcard::to_extend(value, out).expect("records have no type postcard refuses"))
+    Bytes::from(postcard::serialize_with_flavor(value, out).expect("records have no type postcard refuses"))
 }
 
 pub(crate) fn decode<T: Record>(bytes: &[u8]) -> Result<T, StateError> {

@@ -211,7 +211,7 @@ pub(crate) fn settle(tx: &mut Tx, enforced: Enforced) -> Done<()> {
 
     let others = uploads.into_iter().chain(shared_versions).map(|entry| (None, entry));
     let entries = inodes.into_iter().map(|(ino, entry)| (Some(ino), entry)).chain(others);
-    let mut accounts = SmallVec::<[Changed; 2]>::new();
+    let mut accounts = SmallVec::<Changed, 2>::new();
     let mut owners = owners::Changes::default();
     for (ino, (old, new)) in entries {
         let loses_name = old.is_some_and(|old| !old.is_unlinked) && new.is_some_and(|new| new.is_unlinked);

@@ -193,9 +193,9 @@ impl Tail {
 
 /// One version byte, then postcard.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + postcard::experimental::serialized_size(value).unwrap_or(0));
+    let mut bytes = Vec::with_capacity(1 + postcard::serialized_size(value).unwrap_or(0));
     bytes.push(VERSION);
-    postcard::to_extend(value, bytes).expect("memory takes everything these types hold")
+    postcard::serialize_with_flavor(value, bytes).expect("memory takes everything these types hold")
 }
 
 /// The reverse of [`encode`]; trailing bytes are an error.

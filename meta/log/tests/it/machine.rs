@@ -117,7 +117,7 @@ impl ImageSink for Sink {
 impl StateMachine for Machine {
     fn export(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSource>>> {
         let live = self.live();
-        Box::pin(async move { Ok(Box::new(Source(postcard::to_stdvec(&live).unwrap().into(), live.index)) as _) })
+        Box::pin(async move { Ok(Box::new(Source(postcard::to_vec(&live).unwrap().into(), live.index)) as _) })
     }
 
     fn import(self: Arc<Self>) -> BoxFuture<'static, Result<Box<dyn ImageSink>>> {

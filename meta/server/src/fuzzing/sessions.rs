@@ -18,7 +18,7 @@ use std::sync::Arc;
 const INO: InodeId = InodeId(9);
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("messages encode")
+    postcard::to_vec(value).expect("messages encode")
 }
 
 fn round_trip<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Option<T> {

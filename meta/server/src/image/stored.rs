@@ -91,7 +91,7 @@ pub struct RecoveryRoot {
 
 impl RecoveryRoot {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION]).expect("plain data encodes")
+        postcard::serialize_with_flavor(self, vec![VERSION]).expect("plain data encodes")
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {

@@ -99,7 +99,7 @@ impl Service {
 
         let is_same = |job: &Job| match &job.task {
             job::Task::Clone(running) if running.snapshot.bucket == source => {
-                snapshot.as_ref() == Some(&running.snapshot.name).filter(|_| !running.is_temporary)
+                snapshot.as_ref() == (!running.is_temporary).then_some(&running.snapshot.name)
             }
             _ => false,
         };

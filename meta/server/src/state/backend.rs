@@ -13,7 +13,7 @@ use holdfast_objstore_base::buf::{AlignedBuf, is_aligned};
 use holdfast_objstore_base::disk::{DiskError, File};
 use holdfast_objstore_base::units::{BLOCK, block_up};
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
@@ -121,11 +121,11 @@ fn write_any(file: &dyn File, offset: u64, data: &[u8]) -> io::Result<()> {
 }
 
 impl StorageBackend for FileBackend {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len().map_err(io_error)
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.file.len().map_err(io_error)?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         super::cold::before_device_read();
         let len = out.len();
         let got = self.on_plain_thread(move |f| read_any(f, offset, len))?;
@@ -134,17 +134,17 @@ impl StorageBackend for FileBackend {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // redb's pages are blocks, so its lengths are too; should they ever not be, a longer file is still right.
-        self.file.set_len(block_up(len)).map_err(io_error)
+        Ok(self.file.set_len(block_up(len)).map_err(io_error)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         // Also the length and block map: redb grows its file between syncs.
-        self.pace.call(|| self.on_plain_thread(|f| futures::executor::block_on(f.flush_all()).map_err(io_error)))
+        Ok(self.pace.call(|| self.on_plain_thread(|f| futures::executor::block_on(f.flush_all()).map_err(io_error)))?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if data.is_empty() {
             return Ok(());
         }
@@ -158,6 +158,6 @@ impl StorageBackend for FileBackend {
             return Ok(());
         }
         let data = data.to_vec();
-        self.pace.call(|| self.on_plain_thread(move |f| write_any(f, offset, &data)))
+        Ok(self.pace.call(|| self.on_plain_thread(move |f| write_any(f, offset, &data)))?)
     }
 }

@@ -8,9 +8,8 @@ use super::pace::PIECE_BYTES;
 use bytes::Bytes;
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::collections::BTreeMap;
-use std::io;
 
 pub(super) struct Coalescing<B> {
     inner: B,
@@ -33,7 +32,7 @@ impl<B: StorageBackend> Coalescing<B> {
     }
 
     /// Writes out all held blocks. The caller holds `writer`.
-    fn drain(&self) -> io::Result<()> {
+    fn drain(&self) -> Result<(), BackendError> {
         let blocks: Vec<(u64, Bytes)> = self.held.lock().iter().map(|(offset, block)| (*offset, block.clone())).collect();
         let adjacent = blocks.chunk_by(|a, b| a.0 + BLOCK as u64 == b.0);
         for run in adjacent.flat_map(|run| run.chunks(PIECE_BYTES / BLOCK)) {
@@ -44,7 +43,7 @@ impl<B: StorageBackend> Coalescing<B> {
         Ok(())
     }
 
-    fn after_drain(&self, change: impl FnOnce(&B) -> io::Result<()>) -> io::Result<()> {
+    fn after_drain(&self, change: impl FnOnce(&B) -> Result<(), BackendError>) -> Result<(), BackendError> {
         let _writer = self.writer.lock();
         self.drain()?;
         change(&self.inner)
@@ -52,11 +51,11 @@ impl<B: StorageBackend> Coalescing<B> {
 }
 
 impl<B: StorageBackend> StorageBackend for Coalescing<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.inner.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let (first, end) = (offset - offset % BLOCK as u64, offset + out.len() as u64);
         let held: Vec<(u64, Bytes)> = self.held.lock().range(first..end).map(|(at, block)| (*at, block.clone())).collect();
         if ((held.len() * BLOCK) as u64) < end - first {
@@ -69,20 +68,20 @@ impl<B: StorageBackend> StorageBackend for Coalescing<B> {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.after_drain(|inner| inner.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.after_drain(B::sync_data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         // Blocks that are still held belong to no commit.
         self.inner.close()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let _writer = self.writer.lock();
         if !offset.is_multiple_of(BLOCK as u64) || !data.len().is_multiple_of(BLOCK) {
             let overlaps = self.held.lock().range(offset - offset % BLOCK as u64..offset + data.len() as u64).next().is_some();

@@ -7,7 +7,7 @@ use holdfast_meta_core::StateError;
 use holdfast_objstore_base::disk::File;
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
@@ -109,14 +109,14 @@ impl Frozen {
 }
 
 impl StorageBackend for Frozen {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.kept.lock().len)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let kept = self.kept.lock();
         if offset.checked_add(out.len() as u64).is_none_or(|end| end > kept.len) {
-            return Err(io::Error::other("a page beyond the end of the file"));
+            return Err(io::Error::other("a page beyond the end of the file").into());
         }
         let mut done = 0;
         while done < out.len() {
@@ -130,18 +130,18 @@ impl StorageBackend for Frozen {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let mut kept = self.kept.lock();
         kept.len = len;
         kept.blocks.retain(|n, _| n * (BLOCK as u64) < len);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut kept = self.kept.lock();
         let mut done = 0;
         while done < data.len() {

@@ -37,9 +37,9 @@ pub(crate) fn decode_reply(bytes: &[u8]) -> std::result::Result<Reply, String> {
 }
 
 fn encode<T: serde::Serialize>(value: &T) -> std::result::Result<Bytes, String> {
-    let mut bytes = Vec::with_capacity(1 + postcard::experimental::serialized_size(value).map_err(|e| e.to_string())?);
+    let mut bytes = Vec::with_capacity(1 + postcard::serialized_size(value).map_err(|e| e.to_string())?);
     bytes.push(VERSION);
-    postcard::to_extend(value, bytes).map(Bytes::from).map_err(|e| e.to_string())
+    postcard::serialize_with_flavor(value, bytes).map(Bytes::from).map_err(|e| e.to_string())
 }
 
 pub(crate) fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> std::result::Result<T, String> {
@@ -68,7 +68,7 @@ impl State {
 impl StateMachine for State {
     fn apply(&self, entries: &[Entry], tail: Bytes) -> Result<Vec<Bytes>> {
         // Readers wait for the lock, so requests are decoded before it is taken, and freed after it.
-        let requests = smallvec::SmallVec::<[_; 1]>::from_iter(entries.iter().map(request_of));
+        let requests = smallvec::SmallVec::<_, 1>::from_iter(entries.iter().map(request_of));
         let is_long = requests.iter().flatten().map(|request| request.command.steps().len()).sum::<usize>() >= DRAFT_STEPS_MIN;
         let draft = |layers: &Layers| {
             let mut draft = Draft { kv: layers, writes: Default::default() };

@@ -8,9 +8,8 @@
 
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::Mutex;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use std::collections::BTreeMap;
-use std::io;
 use std::ops::Range;
 
 /// One bit of a `u32` for each page. A read of 128 KiB costs an SSD or a hard disk little more than one of 4 KiB.
@@ -116,11 +115,11 @@ impl<B: StorageBackend> ReadAhead<B> {
 }
 
 impl<B: StorageBackend> StorageBackend for ReadAhead<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.inner.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let is_one_page = out.len() == BLOCK && offset.is_multiple_of(PAGE);
         if !(is_one_page && self.read_page(offset / PAGE, out)) {
             self.inner.read(offset, out)?;
@@ -129,20 +128,20 @@ impl<B: StorageBackend> StorageBackend for ReadAhead<B> {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.pages.lock().kept.split_off(&(len / PAGE));
         self.inner.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.inner.sync_data()
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.inner.close()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         // Before the write, so that an extent that is being read cannot keep the old bytes.
         self.pages.lock().touch(pages_of(offset, data.len()));
         self.inner.write(offset, data)
@@ -173,24 +172,24 @@ mod tests {
     }
 
     impl StorageBackend for Device {
-        fn len(&self) -> io::Result<u64> {
+        fn len(&self) -> Result<u64, BackendError> {
             self.file.len()
         }
-        fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
             let mut reads = self.reads.lock();
             *reads = (reads.0 + 1, reads.1 + (out.len() / BLOCK) as u64);
             match self.bad_page.lock().filter(|page| pages_of(offset, out.len()).contains(page)) {
-                Some(_) => Err(io::Error::other("a bad sector")),
+                Some(_) => Err(std::io::Error::other("a bad sector").into()),
                 None => self.file.read(offset, out),
             }
         }
-        fn set_len(&self, len: u64) -> io::Result<()> {
+        fn set_len(&self, len: u64) -> Result<(), BackendError> {
             self.file.set_len(len)
         }
-        fn sync_data(&self) -> io::Result<()> {
+        fn sync_data(&self) -> Result<(), BackendError> {
             Ok(())
         }
-        fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
             self.file.write(offset, data)
         }
     }
@@ -206,7 +205,7 @@ mod tests {
         ReadAhead::new(device, cache_pages as usize * BLOCK)
     }
 
-    fn read(file: &ReadAhead<Device>, page: u64) -> io::Result<Vec<u8>> {
+    fn read(file: &ReadAhead<Device>, page: u64) -> Result<Vec<u8>, BackendError> {
         let mut out = vec![0; BLOCK];
         file.read(page * PAGE, &mut out).map(|()| out)
     }

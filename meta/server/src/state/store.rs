@@ -21,7 +21,7 @@ use holdfast_meta_core::StateError;
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::checksum::crc32c_parts;
 use holdfast_objstore_base::disk::File;
-use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableDefinition, WriteTransaction};
+use redb::{Database, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
@@ -58,13 +58,13 @@ pub(crate) struct Snapshot {
     allows_threads: bool,
 }
 
-type Row = (redb::AccessGuard<'static, &'static [u8]>, redb::AccessGuard<'static, &'static [u8]>);
+type Row = (redb::OwnedAccessGuard<&'static [u8]>, redb::OwnedAccessGuard<&'static [u8]>);
 
-pub(super) type RawRange = Guarded<redb::Range<'static, &'static [u8], &'static [u8]>>;
+pub(super) type RawRange = Guarded<redb::OwnedRange<&'static [u8], &'static [u8]>>;
 
 /// Rows of a snapshot in order, one at a time.
 pub(crate) struct SnapshotRange {
-    range: Guarded<redb::Range<'static, &'static [u8], &'static [u8]>>,
+    range: Guarded<redb::OwnedRange<&'static [u8], &'static [u8]>>,
     row: Option<Row>,
 }
 
@@ -291,8 +291,8 @@ impl Snapshot {
     /// above the rows, where these are out of order: so the rows on both sides tell.
     fn is_absent(&self, key: &[u8]) -> Result<(), StateError> {
         let read = |e| error("read the state", e);
-        let above = self.rows.range::<&[u8]>(key..).map_err(read)?.next().transpose().map_err(read)?;
-        let below = self.rows.range::<&[u8]>(..key).map_err(read)?.next_back().transpose().map_err(read)?;
+        let above = self.rows.range(key..).map_err(read)?.next().transpose().map_err(read)?;
+        let below = self.rows.range(..key).map_err(read)?.next_back().transpose().map_err(read)?;
         for (row, in_order) in [(above, std::cmp::Ordering::Greater), (below, std::cmp::Ordering::Less)] {
             let Some((k, v)) = row else { continue };
             unseal(k.value(), v.value())?;
@@ -306,12 +306,12 @@ impl Snapshot {
     /// Rows as they are stored, with their seals.
     pub(super) fn raw_range(&self, range: &(Bound<Vec<u8>>, Bound<Vec<u8>>)) -> Result<RawRange, StateError> {
         let range = (range.0.as_ref().map(Vec::as_slice), range.1.as_ref().map(Vec::as_slice));
-        Ok(Guarded::new(guard(|| self.rows.range::<&[u8]>(range).map_err(|e| error("read the state", e)))?))
+        Ok(Guarded::new(guard(|| self.rows.range_owned(range).map_err(|e| error("read the state", e)))?))
     }
 
     /// Rows with `from <= key < to`.
     pub(crate) fn range(&self, from: &[u8], to: &[u8]) -> Result<SnapshotRange, StateError> {
-        let range = guard(|| self.rows.range::<&[u8]>(from..to).map_err(|e| error("read the state", e)))?;
+        let range = guard(|| self.rows.range_owned(from..to).map_err(|e| error("read the state", e)))?;
         let mut this = SnapshotRange { range: Guarded::new(range), row: None };
         this.advance()?;
         Ok(this)

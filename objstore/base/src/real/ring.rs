@@ -72,7 +72,7 @@ enum Slot {
 /// What is to be done outside the lock after completions were seen.
 #[derive(Default)]
 struct After {
-    wake: SmallVec<[Waker; 8]>,
+    wake: SmallVec<Waker, 8>,
     ended: Vec<(i32, Cargo)>,
 }
 

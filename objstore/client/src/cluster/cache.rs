@@ -111,7 +111,7 @@ type Rank = (Reverse<bool>, u64);
 #[derive(Default)]
 struct State {
     /// Entries of each stripe in order, without overlap.
-    stripes: HashMap<StripeId, SmallVec<[Entry; 4]>>,
+    stripes: HashMap<StripeId, SmallVec<Entry, 4>>,
     /// Entries that are here, by rank, with their first byte.
     order: BTreeMap<Rank, (StripeId, u32)>,
     ranks: u64,
@@ -214,7 +214,7 @@ impl Cache {
     }
 
     /// Cuts `range` by where its bytes are, in order.
-    pub fn look(&self, stripe: StripeId, range: Range<u32>) -> SmallVec<[Part; 4]> {
+    pub fn look(&self, stripe: StripeId, range: Range<u32>) -> SmallVec<Part, 4> {
         let mut parts = SmallVec::new();
         let mut at = range.start;
         let mut state = self.state.lock();
@@ -378,7 +378,7 @@ pub(crate) fn within(ranges: &[Range<u32>], run: &Range<u32>) -> impl Iterator<I
 }
 
 /// The parts of `range` that no entry covers.
-fn absent(entries: &[Entry], range: Range<u32>) -> SmallVec<[Range<u32>; 4]> {
+fn absent(entries: &[Entry], range: Range<u32>) -> SmallVec<Range<u32>, 4> {
     let mut gaps = SmallVec::new();
     let mut at = range.start;
     for entry in entries.iter().filter(|e| e.range.end > range.start && e.range.start < range.end) {

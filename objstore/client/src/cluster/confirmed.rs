@@ -19,7 +19,7 @@ struct Entry {
     stripe: StripeId,
     digest: u64,
     /// By the number of the shard. `None` if it is not known to be durable.
-    homes: SmallVec<[Option<Home>; 6]>,
+    homes: SmallVec<Option<Home>, 6>,
 }
 
 /// An OSD between two of its outages.

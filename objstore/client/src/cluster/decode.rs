@@ -17,7 +17,7 @@ use holdfast_objstore_ec as ec;
 use holdfast_objstore_ec::layout::Piece;
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) struct Have {
 struct Group {
     blocks: Range<u32>,
     /// Indices of the wanted pieces.
-    pieces: SmallVec<[usize; 4]>,
+    pieces: SmallVec<usize, 4>,
 }
 
 impl Cluster {
@@ -48,7 +48,7 @@ impl Cluster {
         self.metrics.degraded_reads.inc();
         let mut decoded: Vec<Bytes> = vec![Bytes::new(); want.len()];
         for group in groups(want) {
-            let shards: SmallVec<[usize; 4]> = group.pieces.iter().map(|at| want[*at].shard).collect();
+            let shards: SmallVec<usize, 4> = group.pieces.iter().map(|at| want[*at].shard).collect();
             let source_bytes = (usize::from(stripe.code.k).saturating_sub(have.len()) * group.blocks.len()) as u64;
             let _memory = if source_bytes > STRIPE_BYTES_MAX.into() { Some(self.decode_memory.charge(source_bytes).await) } else { None };
             let found = self.decode_blocks(stripe, &shards, group.blocks.clone(), have, avoid, faults).await?;
@@ -73,7 +73,7 @@ impl Cluster {
         faults: &mut Faults,
     ) -> Option<Bytes> {
         let (k, len) = (stripe.code.k as usize, blocks.len());
-        let mut sources: SmallVec<[Option<Bytes>; 16]> = smallvec![None; stripe.code.n()];
+        let mut sources: SmallVec<Option<Bytes>, 16> = std::iter::repeat_n(None, stripe.code.n()).collect::<SmallVec<_, _>>();
         for h in have.iter().filter(|h| h.piece.offset <= blocks.start && h.piece.offset + h.piece.len >= blocks.end) {
             let start = (blocks.start - h.piece.offset) as usize;
             sources[h.piece.shard] = Some(h.bytes.slice(start..start + len));
@@ -118,8 +118,8 @@ impl Cluster {
         }
         let mut out = AlignedBuf::zeroed(shards.len() * len);
         {
-            let from: SmallVec<[Option<&[u8]>; 16]> = sources.iter().map(|s| s.as_deref()).collect();
-            let mut to: SmallVec<[&mut [u8]; 4]> = out.chunks_exact_mut(len).collect();
+            let from: SmallVec<Option<&[u8]>, 16> = sources.iter().map(|s| s.as_deref()).collect();
+            let mut to: SmallVec<&mut [u8], 4> = out.chunks_exact_mut(len).collect();
             ec::reconstruct(stripe.codec, stripe.code, &from, shards, &mut to).expect("k shards are at hand");
         }
         self.metrics.decoded_bytes.inc_by(out.len() as u64);
@@ -139,7 +139,7 @@ fn blocks_of(piece: &Piece) -> Range<u32> {
 
 /// Joins pieces whose blocks overlap. (Two ends of neighbouring shards do not: together they would span whole shards.)
 fn groups(want: &[Piece]) -> Vec<Group> {
-    let mut by_start: SmallVec<[usize; 4]> = (0..want.len()).collect();
+    let mut by_start: SmallVec<usize, 4> = (0..want.len()).collect();
     by_start.sort_by_key(|at| want[*at].offset);
     let mut groups: Vec<Group> = Vec::new();
     for at in by_start {
@@ -149,7 +149,7 @@ fn groups(want: &[Piece]) -> Vec<Group> {
                 last.blocks.end = last.blocks.end.max(blocks.end);
                 last.pieces.push(at);
             }
-            _ => groups.push(Group { blocks, pieces: smallvec![at] }),
+            _ => groups.push(Group { blocks, pieces: SmallVec::from([at]) }),
         }
     }
     groups

@@ -14,7 +14,7 @@ use holdfast_objstore_base::{BoxFuture, failpoint};
 use holdfast_objstore_proto::shard;
 use holdfast_objstore_proto::{OsdId, StripeId, StripeMeta};
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,7 +42,7 @@ impl Missed {
 }
 
 /// What OSDs answered.
-type Answers = SmallVec<[(Arc<Slot>, shard::Result<()>); 6]>;
+type Answers = SmallVec<(Arc<Slot>, shard::Result<()>), 6>;
 
 impl Cluster {
     pub(crate) async fn delete_stripes(&self, stripes: Vec<Arc<StripeMeta>>) -> Result<()> {
@@ -66,24 +66,24 @@ impl Cluster {
         let one = |(slot, ids): (Arc<Slot>, Vec<StripeId>)| -> (_, BoxFuture<'static, Answers>) {
             let asked = slot.clone();
             (
-                smallvec![asked],
+                SmallVec::from([asked]),
                 Box::pin(async move {
                     let deleted = slot.service.delete(ids).await;
-                    smallvec![(slot, deleted)]
+                    SmallVec::from([(slot, deleted)])
                 }),
             )
         };
         let (deleted, hung) = self.but_for_hung(of.into_iter().map(one).collect()).await;
         // Every delete was answered before the first flush begins: one flush of a domain serves all its OSDs.
-        let mut domains: Vec<SmallVec<[Arc<Slot>; 6]>> = Vec::new();
+        let mut domains: Vec<SmallVec<Arc<Slot>, 6>> = Vec::new();
         for (slot, _) in deleted.iter().filter(|(_, answer)| answer.is_ok()) {
             match domains.iter_mut().find(|d| d[0].domain == slot.domain) {
                 Some(domain) => domain.push(slot.clone()),
-                None => domains.push(smallvec![slot.clone()]),
+                None => domains.push(SmallVec::from([slot.clone()])),
             }
         }
         let flush =
-            |slots: SmallVec<[Arc<Slot>; 6]>| -> (_, BoxFuture<'static, Answers>) { (slots.clone(), Box::pin(flush_together(slots))) };
+            |slots: SmallVec<Arc<Slot>, 6>| -> (_, BoxFuture<'static, Answers>) { (slots.clone(), Box::pin(flush_together(slots))) };
         let (flushed, hung_then) = self.but_for_hung(domains.into_iter().map(flush).collect()).await;
         let has = |osd: OsdId| flushed.iter().any(|(slot, answer)| slot.osd == osd && answer.is_ok());
         again.into_iter().filter(|(osd, _)| !has(*osd)).for_each(|(osd, ids)| self.missed.add(osd, ids.into_iter()));
@@ -133,9 +133,9 @@ impl Cluster {
     }
 
     /// What was answered; how many OSDs hang while others answer: their calls go on by themselves.
-    async fn but_for_hung(&self, calls: Vec<(SmallVec<[Arc<Slot>; 6]>, BoxFuture<'static, Answers>)>) -> (Answers, u64) {
+    async fn but_for_hung(&self, calls: Vec<(SmallVec<Arc<Slot>, 6>, BoxFuture<'static, Answers>)>) -> (Answers, u64) {
         let mut answers = Answers::new();
-        let mut asked: SmallVec<[Arc<Slot>; 6]> = calls.iter().flat_map(|(slots, _)| slots.iter().cloned()).collect();
+        let mut asked: SmallVec<Arc<Slot>, 6> = calls.iter().flat_map(|(slots, _)| slots.iter().cloned()).collect();
         let mut open: FuturesUnordered<_> = calls.into_iter().map(|(_, call)| call).collect();
         loop {
             tokio::select! {

@@ -27,7 +27,7 @@ pub(crate) struct Encoded {
     pub len: u32,
     pub digest: u64,
     /// `code.n()` shards of whole blocks with their block checksums.
-    pub shards: SmallVec<[(Bytes, Arc<[u32]>); 6]>,
+    pub shards: SmallVec<(Bytes, Arc<[u32]>), 6>,
 }
 
 /// The thread also feeds the devices, so it yields after this much work on a large stripe. Small requests shorten the turns.
@@ -62,7 +62,7 @@ pub(crate) async fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metri
     let bytes = shard_bytes(code, len) as usize;
     let mut turns = Turns { is_large: len > STRIPE_BYTES_MAX, bytes: 0, is_bulk: len as usize >= STEP_BYTES, step_bytes_left: 0 };
     let data = split(data, len as usize, code.k as usize, bytes, metrics, &mut turns).await;
-    let shards: SmallVec<[(Bytes, Arc<[u32]>); 6]> = match codec {
+    let shards: SmallVec<(Bytes, Arc<[u32]>), 6> = match codec {
         Codec::Replica => {
             let copy = data.into_iter().next().expect("k is 1");
             turns.spend(copy.len()).await;
@@ -72,14 +72,14 @@ pub(crate) async fn encode(code: Code, data: &[Bytes], len: u32, metrics: &Metri
         _ => code_shards(codec, code, data, bytes, metrics, &mut turns).await,
     };
     let digest = {
-        let tables: SmallVec<[&[u32]; 16]> = shards.iter().map(|(_, crcs)| &crcs[..]).collect();
+        let tables: SmallVec<&[u32], 16> = shards.iter().map(|(_, crcs)| &crcs[..]).collect();
         ec::digest(&tables)
     };
     Encoded { code, codec, len, digest, shards }
 }
 
 /// The k data shards of `bytes` each.
-async fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Metrics, turns: &mut Turns) -> SmallVec<[Bytes; 16]> {
+async fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Metrics, turns: &mut Turns) -> SmallVec<Bytes, 16> {
     debug_assert_eq!(len, data.iter().map(Bytes::len).sum::<usize>());
     let mut zeroes: Option<Bytes> = None;
     let mut shards = SmallVec::new();
@@ -108,28 +108,28 @@ async fn split(data: &[Bytes], len: usize, k: usize, bytes: usize, metrics: &Met
 async fn code_shards(
     codec: Codec,
     code: Code,
-    data: SmallVec<[Bytes; 16]>,
+    data: SmallVec<Bytes, 16>,
     bytes: usize,
     metrics: &Metrics,
     turns: &mut Turns,
-) -> SmallVec<[(Bytes, Arc<[u32]>); 6]> {
+) -> SmallVec<(Bytes, Arc<[u32]>), 6> {
     let (k, m) = (code.k as usize, code.m as usize);
     // A buffer for each shard has the size of the data's buffers, so that they can be reused for each other.
-    let mut parity: SmallVec<[AlignedBuf; 4]> = (0..m).map(|_| AlignedBuf::for_overwrite(bytes)).collect();
-    let mut tables: SmallVec<[Vec<u32>; 16]> = (0..code.n()).map(|_| Vec::with_capacity(bytes / BLOCK)).collect();
+    let mut parity: SmallVec<AlignedBuf, 4> = (0..m).map(|_| AlignedBuf::for_overwrite(bytes)).collect();
+    let mut tables: SmallVec<Vec<u32>, 16> = (0..code.n()).map(|_| Vec::with_capacity(bytes / BLOCK)).collect();
     // The wide codec has a cost per call that outweighs the cache.
     let step = if codec == Codec::Gf8Cauchy { COLUMN } else { bytes };
     for start in (0..bytes).step_by(step) {
         turns.spend(k * step).await;
         let column = start..(start + step).min(bytes);
-        let from: SmallVec<[&[u8]; 16]> = data.iter().map(|d| &d[column.clone()]).collect();
+        let from: SmallVec<&[u8], 16> = data.iter().map(|d| &d[column.clone()]).collect();
         for (table, shard) in tables.iter_mut().zip(&data) {
             table.extend(block_crcs_in(shard, column.clone()));
         }
         if m == 0 {
             continue;
         }
-        let mut to: SmallVec<[&mut [u8]; 8]> = parity.iter_mut().map(|p| &mut p[column.clone()]).collect();
+        let mut to: SmallVec<&mut [u8], 8> = parity.iter_mut().map(|p| &mut p[column.clone()]).collect();
         ec::encode(codec, code, &from, &mut to);
         drop(to);
         for (table, shard) in tables[k..].iter_mut().zip(&parity) {

@@ -15,7 +15,7 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::queue::Transfer;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{OsdId, StripeMeta, shard};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -26,7 +26,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 const RETURN_CHECK: Duration = Duration::from_secs(2);
 
 /// OSDs whose flush was answered Ok.
-type Flushed = SmallVec<[OsdId; 6]>;
+type Flushed = SmallVec<OsdId, 6>;
 /// A stripe that a flush left below its quorum.
 pub(super) struct Below {
     missing: u64,
@@ -35,9 +35,9 @@ pub(super) struct Below {
 }
 
 /// OSDs to flush, by their domain.
-type Domains = SmallVec<[(u64, SmallVec<[Arc<Slot>; 6]>); 6]>;
+type Domains = SmallVec<(u64, SmallVec<Arc<Slot>, 6>), 6>;
 
-async fn flush_domain(slots: SmallVec<[Arc<Slot>; 6]>) -> Flushed {
+async fn flush_domain(slots: SmallVec<Arc<Slot>, 6>) -> Flushed {
     let (begun, first) = (Instant::now(), slots.first().cloned());
     let is_demand = !crate::demand::is_maintenance();
     let flushed: Flushed = match &first {
@@ -52,8 +52,8 @@ async fn flush_domain(slots: SmallVec<[Arc<Slot>; 6]>) -> Flushed {
 }
 
 /// Flushes OSDs of one domain. All are asked before the first is polled, so that one flush of the device serves them all.
-pub(super) async fn flush_together(slots: SmallVec<[Arc<Slot>; 6]>) -> SmallVec<[(Arc<Slot>, shard::Result<()>); 6]> {
-    let flushes: SmallVec<[_; 6]> = slots.iter().map(|s| s.service.flush()).collect();
+pub(super) async fn flush_together(slots: SmallVec<Arc<Slot>, 6>) -> SmallVec<(Arc<Slot>, shard::Result<()>), 6> {
+    let flushes: SmallVec<_, 6> = slots.iter().map(|s| s.service.flush()).collect();
     let results = join_all(flushes).await;
     slots.into_iter().zip(results).collect()
 }
@@ -121,7 +121,7 @@ impl Cluster {
 
     /// One try, with the OSDs there are now; the last one makes up for what failed.
     async fn flush_with(&self, stripes: &mut [Arc<StripeMeta>], slots: &Slots, last: bool) -> Result<()> {
-        let mut missing: SmallVec<[u64; 8]> = SmallVec::new();
+        let mut missing: SmallVec<u64, 8> = SmallVec::new();
         for stripe in stripes.iter_mut() {
             self.take_late(stripe);
             let went = went(stripe, slots);
@@ -137,7 +137,7 @@ impl Cluster {
         let domains = domains_of(stripes, &missing, slots);
         self.metrics.domain_flushes.inc_by(domains.len() as u64);
         self.metrics.osd_flushes.inc_by(domains.iter().map(|(_, slots)| slots.len() as u64).sum());
-        let mut stable: SmallVec<[OsdId; 16]> = SmallVec::new();
+        let mut stable: SmallVec<OsdId, 16> = SmallVec::new();
         if domains.len() <= 1 {
             for (_, slots) in domains {
                 stable.extend(flush_domain(slots).await);
@@ -186,10 +186,10 @@ impl Cluster {
         stripes: &[Arc<StripeMeta>],
         missing: &[u64],
         slots: &Slots,
-        stable: &mut SmallVec<[OsdId; 16]>,
+        stable: &mut SmallVec<OsdId, 16>,
     ) {
-        let mut waiting: SmallVec<[u64; 6]> = domains.iter().map(|(d, _)| *d).collect();
-        let asked: SmallVec<[Arc<Slot>; 16]> = domains.iter().flat_map(|(_, s)| s.iter().cloned()).collect();
+        let mut waiting: SmallVec<u64, 6> = domains.iter().map(|(d, _)| *d).collect();
+        let asked: SmallVec<Arc<Slot>, 16> = domains.iter().flat_map(|(_, s)| s.iter().cloned()).collect();
         let mut flushes: FuturesUnordered<_> =
             domains.into_iter().map(|(domain, slots)| async move { (domain, flush_domain(slots).await) }).collect();
         let mut hedge = self.hedge(&self.flush_times, asked.iter().map(|slot| slot.osd));
@@ -222,7 +222,7 @@ impl Cluster {
         }
         failpoint::reached("client.flush_hedged");
         self.metrics.flush_hedges.inc();
-        let owed: Option<SmallVec<[Owed; 6]>> =
+        let owed: Option<SmallVec<Owed, 6>> =
             asked.iter().filter(|s| waiting.contains(&s.domain)).map(|s| s.owe(self.config.owed_max)).collect();
         let Some(owed) = owed else { return };
         tokio::spawn(async move {
@@ -271,7 +271,7 @@ fn domains_of(stripes: &[Arc<StripeMeta>], missing: &[u64], slots: &Slots) -> Do
     for (stripe, missing) in stripes.iter().zip(missing) {
         for slot in present(stripe, *missing).filter_map(|(_, osd)| slots.get(osd)) {
             match domains.iter_mut().find(|(d, _)| *d == slot.domain) {
-                None => domains.push((slot.domain, smallvec![slot.clone()])),
+                None => domains.push((slot.domain, SmallVec::from([slot.clone()]))),
                 Some((_, of)) if of.iter().any(|s| s.osd == slot.osd) => {}
                 Some((_, of)) => of.push(slot.clone()),
             }

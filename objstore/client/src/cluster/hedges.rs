@@ -42,18 +42,18 @@ pub(super) struct Allowance {
 impl Allowance {
     pub fn earn(&self, len: u32) {
         let earned = u64::from(len.max(COST_BYTES_MIN)) / READS_PER_HEDGE;
-        if self.spent_bytes.fetch_update(Relaxed, Relaxed, |spent| (spent > 0).then(|| spent.saturating_sub(earned))).is_err() {
-            let _ = self.saved_bytes.fetch_update(Relaxed, Relaxed, |saved| (saved < SAVED_BYTES_MAX).then_some(saved + earned));
+        if self.spent_bytes.try_update(Relaxed, Relaxed, |spent| (spent > 0).then(|| spent.saturating_sub(earned))).is_err() {
+            let _ = self.saved_bytes.try_update(Relaxed, Relaxed, |saved| (saved < SAVED_BYTES_MAX).then_some(saved + earned));
         }
     }
 
     fn try_spend_savings(&self, reads: u8, len: u32) -> bool {
-        self.saved_bytes.fetch_update(Relaxed, Relaxed, |saved| saved.checked_sub(cost(reads, len))).is_ok()
+        self.saved_bytes.try_update(Relaxed, Relaxed, |saved| saved.checked_sub(cost(reads, len))).is_ok()
     }
 
     fn try_spend(&self, reads: u8, len: u32) -> bool {
         let cost = cost(reads, len);
-        self.spent_bytes.fetch_update(Relaxed, Relaxed, |spent| (spent < SAVED_BYTES_MAX).then_some(spent + cost)).is_ok()
+        self.spent_bytes.try_update(Relaxed, Relaxed, |spent| (spent < SAVED_BYTES_MAX).then_some(spent + cost)).is_ok()
     }
 }
 
@@ -135,7 +135,7 @@ impl<'a> ReadHedge<'a> {
         }
 
         let now = Instant::now();
-        let mut peers: SmallVec<[Duration; 8]> = SmallVec::new();
+        let mut peers: SmallVec<Duration, 8> = SmallVec::new();
         let mut has_stopped = false;
         for (osd, is_late) in asked {
             let Some(slot) = self.cluster.slot(osd) else { continue };
@@ -200,7 +200,7 @@ impl Hedge {
         let first_at = || (begun + delay).max(Instant::now() + begun.elapsed().min(GRACE_MAX));
         let (checks, quorum_took) = self.checks.get_or_insert_with(|| (Checks::new(begun, first_at(), delay), begun.elapsed()));
 
-        let osds: SmallVec<[OsdId; 16]> = asked.iter().map(|(osd, _)| *osd).collect();
+        let osds: SmallVec<OsdId, 16> = asked.iter().map(|(osd, _)| *osd).collect();
         loop {
             let waited = checks.next(cluster, &osds).await;
             let mut late = asked.iter().filter(|(_, is_late)| *is_late).filter_map(|(osd, _)| cluster.slot(*osd)?.service.queue());

@@ -11,11 +11,11 @@ pub fn writable_code(code: Code, layout: &[HostId], available: &[HostId]) -> Opt
 }
 
 /// The number of OSDs on each host.
-pub(crate) struct Hosts(SmallVec<[usize; 8]>);
+pub(crate) struct Hosts(SmallVec<usize, 8>);
 
 impl Hosts {
     pub fn of(osds: impl Iterator<Item = HostId>) -> Hosts {
-        let mut osds: SmallVec<[HostId; 16]> = osds.collect();
+        let mut osds: SmallVec<HostId, 16> = osds.collect();
         osds.sort_unstable();
         Hosts(osds.chunk_by(|a, b| a == b).map(<[HostId]>::len).collect())
     }

@@ -154,7 +154,7 @@ impl Patience {
         }
 
         let asked = asked();
-        let osds: SmallVec<[OsdId; 16]> = asked.iter().map(|(osd, _)| *osd).collect();
+        let osds: SmallVec<OsdId, 16> = asked.iter().map(|(osd, _)| *osd).collect();
         let checks = self.checks.get_or_insert_with(|| {
             let is_known = osds.iter().any(|osd| cluster.slot(*osd).is_some_and(|slot| slot.lags()));
             let first_after = if is_known { CHECK_INTERVAL } else { PATIENCE };

@@ -47,7 +47,7 @@ impl Cluster {
             return Some(made);
         }
         let made = Arc::new(StripeMeta { missing: lacks, ..(*made).clone() });
-        let failed: SmallVec<[OsdId; 6]> =
+        let failed: SmallVec<OsdId, 6> =
             (0..made.code.n()).filter(|i| lacks >> i & 1 == 1).map(|i| made.osds[i]).filter(|osd| slots.get(*osd).is_some()).collect();
         match self.narrower(&made, &failed).await {
             Ok(narrower) => {

@@ -37,10 +37,10 @@ pub(crate) struct Known {
     /// The place of a large stripe in its file.
     pub origin: Option<Hint>,
     /// OSDs that refused a shard; `true`: for want of room.
-    pub refused: SmallVec<[(OsdId, bool); 4]>,
+    pub refused: SmallVec<(OsdId, bool), 4>,
     /// Keys (home, shard) that are held there, and the code that made the shard: in any other the digest differs.
     /// `None`: the OSD said that it holds another digest.
-    pub held: SmallVec<[(OsdId, u8, Option<Code>); 8]>,
+    pub held: SmallVec<(OsdId, u8, Option<Code>), 8>,
 }
 
 impl Known {
@@ -59,14 +59,14 @@ impl Known {
 }
 
 /// OSDs that can take a shard, with their free bytes.
-type Open = SmallVec<[(Arc<Slot>, u64); 16]>;
+type Open = SmallVec<(Arc<Slot>, u64), 16>;
 
 pub(crate) struct Plan {
     pub code: Code,
     /// Home of shard i.
-    pub homes: SmallVec<[Arc<Slot>; 6]>,
+    pub homes: SmallVec<Arc<Slot>, 6>,
     /// OSDs with room that no shard goes to, roomiest last.
-    pub spares: SmallVec<[Arc<Slot>; 6]>,
+    pub spares: SmallVec<Arc<Slot>, 6>,
     /// A spare must not bring its host above this many shards.
     pub host_max: usize,
     pub policy: Option<Policy>,
@@ -112,7 +112,7 @@ impl Cluster {
         if open.len() < code.n() {
             return known_slots.plan_on_survivor().ok_or(Error::Unavailable { up: open.len(), need: code.n() });
         }
-        let candidates: SmallVec<[Candidate; 16]> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
+        let candidates: SmallVec<Candidate, 16> = open.iter().map(|(s, free)| candidate(s, *free)).collect();
         let slot = |osd: &OsdId| known_slots.get(*osd).expect("placement answers candidates").clone();
         let policy = self.policy(code, known.class);
         let mut homes = match policy {
@@ -126,10 +126,10 @@ impl Cluster {
             }
             None => take_turns(id, code, &mut homes),
         }
-        let mut spares: SmallVec<[(Arc<Slot>, u64); 16]> = open.into_iter().filter(|(s, _)| !homes.contains(&s.osd)).collect();
+        let mut spares: SmallVec<(Arc<Slot>, u64), 16> = open.into_iter().filter(|(s, _)| !homes.contains(&s.osd)).collect();
         spares.sort_by_key(|(_, free)| *free);
-        let mut spares: SmallVec<[OsdId; 16]> = spares.into_iter().map(|(s, _)| s.osd).collect();
-        let held: SmallVec<[(OsdId, u8); 8]> =
+        let mut spares: SmallVec<OsdId, 16> = spares.into_iter().map(|(s, _)| s.osd).collect();
+        let held: SmallVec<(OsdId, u8), 8> =
             known.held.iter().filter(|(_, _, by)| *by != Some(code)).map(|(osd, shard, _)| (*osd, *shard)).collect();
         let host_max = known_slots.host_max(code);
         if policy.is_some() {
@@ -205,7 +205,7 @@ pub(crate) fn candidate(slot: &Slot, free: u64) -> Candidate {
 
 /// Reorders `homes`, or takes from `spares`, so that no shard goes where its key is held already. A spare whose device has more of the other
 /// shards than the home it replaces is the last resort.
-fn avoid(homes: &mut [OsdId], spares: &mut SmallVec<[OsdId; 16]>, held: &[(OsdId, u8)], host_max: usize, site: impl Fn(OsdId) -> Site) {
+fn avoid(homes: &mut [OsdId], spares: &mut SmallVec<OsdId, 16>, held: &[(OsdId, u8)], host_max: usize, site: impl Fn(OsdId) -> Site) {
     if held.is_empty() {
         return;
     }
@@ -246,12 +246,12 @@ mod tests {
         assert_eq!(sorted, osds(4));
 
         let mut homes = osds(2);
-        let mut spares = SmallVec::from_slice(&[OsdId(9)]);
+        let mut spares = SmallVec::from(&[OsdId(9)]);
         avoid(&mut homes, &mut spares, &[(OsdId(1), 1)], 2, device);
         assert_eq!((homes, spares[0]), (vec![OsdId(1), OsdId(0)], OsdId(9)), "osd.9 lies on one device with osd.0");
 
         let mut homes = osds(2);
-        let mut spares = SmallVec::from_slice(&[OsdId(5), OsdId(9)]);
+        let mut spares = SmallVec::from(&[OsdId(5), OsdId(9)]);
         avoid(&mut homes, &mut spares, &[(OsdId(1), 1)], 2, device);
         assert_eq!((homes, spares[0]), (vec![OsdId(0), OsdId(5)], OsdId(1)));
     }

@@ -67,9 +67,9 @@ pub(crate) struct Round {
     pub acked: u64,
     /// Those of them that their home has also flushed.
     pub durable: u64,
-    pub homes: SmallVec<[Arc<Slot>; 6]>,
-    pub refused: SmallVec<[(Arc<Slot>, u8, shard::Error); 2]>,
-    spares: SmallVec<[Arc<Slot>; 6]>,
+    pub homes: SmallVec<Arc<Slot>, 6>,
+    pub refused: SmallVec<(Arc<Slot>, u8, shard::Error), 2>,
+    spares: SmallVec<Arc<Slot>, 6>,
     host_max: usize,
     policy: Option<super::topology::Policy>,
     slots: Arc<super::slot::Slots>,
@@ -267,7 +267,7 @@ impl Cluster {
         }
         failpoint::reached("client.write_hedged");
         self.metrics.write_hedges.inc();
-        let owed: Option<SmallVec<[Owed; 2]>> = round.pending().map(|(_, home)| home.owe(self.config.owed_max)).collect();
+        let owed: Option<SmallVec<Owed, 2>> = round.pending().map(|(_, home)| home.owe(self.config.owed_max)).collect();
         // Past the limit they are let go: an OSD finishes what was handed to it, nobody hears of it.
         let Some(owed) = owed else { return };
         let (late, id, digest) = (self.late.clone(), write.id, encoded.digest);
@@ -292,9 +292,9 @@ impl Cluster {
         mut again: FuturesUnordered<impl Future<Output = Answer> + Send + 'static>,
     ) {
         failpoint::reached("client.write_left_hanging");
-        let pending: SmallVec<[(u8, Arc<Slot>); 6]> = round.pending().map(|(shard, home)| (shard as u8, home.clone())).collect();
-        let owed: Option<SmallVec<[Owed; 2]>> = pending.iter().map(|(_, home)| home.owe(self.config.owed_max)).collect();
-        let overdue: SmallVec<[Overdue; 2]> = pending.iter().map(|(_, home)| home.mark_overdue()).collect();
+        let pending: SmallVec<(u8, Arc<Slot>), 6> = round.pending().map(|(shard, home)| (shard as u8, home.clone())).collect();
+        let owed: Option<SmallVec<Owed, 2>> = pending.iter().map(|(_, home)| home.owe(self.config.owed_max)).collect();
+        let overdue: SmallVec<Overdue, 2> = pending.iter().map(|(_, home)| home.mark_overdue()).collect();
         let down = |osd| shard::Error::Down { osd, why: "it has not answered for some seconds".into() };
         round.refused.extend(pending.into_iter().map(|(shard, home)| (home.clone(), shard, down(home.osd))));
         let Some(owed) = owed else { return };

@@ -18,7 +18,7 @@ pub(super) const STOPPED: Duration = Duration::from_millis(500);
 const PACE_MIN: Duration = Duration::from_millis(50);
 
 /// The OSDs of a stripe or a flush. The flag marks those that have yet to answer.
-pub(super) type Asked = SmallVec<[(OsdId, bool); 16]>;
+pub(super) type Asked = SmallVec<(OsdId, bool), 16>;
 
 /// Why a request is late, from the most harmless reason to the worst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +59,7 @@ impl Peers {
 
 /// The lower one of an even number.
 pub(super) fn median<T: Ord + Copy>(values: impl Iterator<Item = T>) -> Option<T> {
-    let mut values: SmallVec<[T; 16]> = values.collect();
+    let mut values: SmallVec<T, 16> = values.collect();
     values.sort_unstable();
     values.get(values.len().checked_sub(1)? / 2).copied()
 }
@@ -79,7 +79,7 @@ impl Cluster {
     pub(super) fn judge_delay(&self, asked: &Asked, transfer: Transfer, waited: Duration) -> Delay {
         let slots = self.slots();
         let others = asked.iter().filter(|(_, is_late)| !is_late).filter_map(|(osd, _)| slots.get(*osd));
-        let reports: SmallVec<[QueueReport; 16]> =
+        let reports: SmallVec<QueueReport, 16> =
             others.filter(|slot| slot.failure().is_none()).filter_map(|slot| Some(slot.service.queue()?.report)).collect();
         let peers = Peers::of(&reports);
 

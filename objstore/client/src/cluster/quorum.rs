@@ -19,7 +19,7 @@ pub(crate) fn needed(code: Code, there: u64, site: impl Fn(usize) -> Site) -> us
     if count < quorum || count == code.n() {
         return quorum;
     }
-    let sites: SmallVec<[Site; 6]> = (0..code.n()).map(site).collect();
+    let sites: SmallVec<Site, 6> = (0..code.n()).map(site).collect();
     // More of them help only if all of them would do.
     let all = code.all_shards();
     let enough = |together: fn(&Site, &Site) -> bool| stands(code, there, &sites, together) || !stands(code, all, &sites, together);

@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What was learnt about shards while reading.
-pub(crate) type Faults = SmallVec<[(u8, ShardFault); 2]>;
+pub(crate) type Faults = SmallVec<(u8, ShardFault), 2>;
 
 impl Cluster {
     pub(crate) async fn read_range(&self, stripe: &Arc<StripeMeta>, range: Range<u32>) -> Result<Vec<Bytes>> {
@@ -170,9 +170,9 @@ impl Cluster {
 
     /// Shards to ask, likeliest first: acknowledged ones on OSDs in service that owe us nothing; then busy ones; then those that were
     /// missing when the stripe was published (they may have arrived, or been repaired).
-    pub(crate) fn preference(&self, stripe: &StripeMeta, first: usize) -> SmallVec<[u8; 8]> {
+    pub(crate) fn preference(&self, stripe: &StripeMeta, first: usize) -> SmallVec<u8, 8> {
         let n = stripe.code.n();
-        let mut order: SmallVec<[u8; 8]> = (0..n).map(|i| ((first + i) % n) as u8).collect();
+        let mut order: SmallVec<u8, 8> = (0..n).map(|i| ((first + i) % n) as u8).collect();
         let rank = |shard: u8| {
             let slot = stripe.osds.get(shard as usize).and_then(|osd| self.slot(*osd));
             let busy = slot.is_none_or(|s| s.owed() > 0 || s.impairment().is_some());
@@ -281,7 +281,7 @@ impl Cluster {
 /// Pieces of one read on their way.
 struct Run<'a> {
     pieces: &'a [Piece],
-    got: SmallVec<[Option<Bytes>; 4]>,
+    got: SmallVec<Option<Bytes>, 4>,
     faults: &'a mut Faults,
 }
 
@@ -307,11 +307,11 @@ impl Run<'_> {
         self.faults.iter().fold(0, |bits, (shard, _)| bits | 1 << shard)
     }
 
-    fn want(&self) -> SmallVec<[Piece; 4]> {
+    fn want(&self) -> SmallVec<Piece, 4> {
         self.late().map(|at| self.pieces[at]).collect()
     }
 
-    fn have(&self) -> SmallVec<[Have; 4]> {
+    fn have(&self) -> SmallVec<Have, 4> {
         let pairs = self.pieces.iter().zip(&self.got);
         pairs.filter_map(|(piece, bytes)| Some(Have { piece: *piece, bytes: bytes.clone()? })).collect()
     }

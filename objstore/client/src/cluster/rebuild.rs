@@ -60,7 +60,7 @@ impl Cluster {
             homes.retain(|home| r.task != 0 || !home.is_overdue());
             homes
         };
-        let mut wanted: SmallVec<[usize; 4]> = (0..stripe.code.n()).filter(|i| r.shards >> i & 1 == 1).collect();
+        let mut wanted: SmallVec<usize, 4> = (0..stripe.code.n()).filter(|i| r.shards >> i & 1 == 1).collect();
         assert!(!wanted.is_empty(), "a rebuild names shards");
         let mut record = (**stripe).clone();
         let mut homeless = wanted.clone();
@@ -176,14 +176,14 @@ impl Cluster {
     async fn shards_of(&self, r: &Rebuild, wanted: &[usize], faults: &mut Faults) -> Result<Vec<Bytes>> {
         let (stripe, len) = (&r.stripe, r.stripe.shard_bytes());
         let mut bytes = self.read_in_place(r, wanted).await;
-        let absent: SmallVec<[usize; 4]> = (0..wanted.len()).filter(|at| bytes[*at].is_none()).collect();
+        let absent: SmallVec<usize, 4> = (0..wanted.len()).filter(|at| bytes[*at].is_none()).collect();
         if !absent.is_empty() {
-            let have: SmallVec<[Have; 4]> = wanted
+            let have: SmallVec<Have, 4> = wanted
                 .iter()
                 .zip(&bytes)
                 .filter_map(|(shard, b)| Some(Have { piece: Piece { shard: *shard, offset: 0, len }, bytes: b.clone()? }))
                 .collect();
-            let shards: SmallVec<[usize; 4]> = absent.iter().map(|at| wanted[*at]).collect();
+            let shards: SmallVec<usize, 4> = absent.iter().map(|at| wanted[*at]).collect();
             let avoid = shards.iter().fold(0, |bits, s| bits | 1 << s);
             let Some(decoded) = self.decode_blocks(stripe, &shards, 0..len, &have, avoid, faults).await else {
                 let may_return = |shard: u8| self.slot(stripe.osds[shard as usize]).is_some_and(|s| !s.leaving());
@@ -230,13 +230,13 @@ impl Cluster {
 
     /// OSDs that may become the home of a shard, best first: on the device with fewest of the others its own, then those without a shard of
     /// the stripe.
-    pub(super) fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize, reserve: Reserve) -> SmallVec<[Arc<Slot>; 8]> {
+    pub(super) fn homes_for(&self, stripe: &StripeMeta, shard: usize, host_max: usize, reserve: Reserve) -> SmallVec<Arc<Slot>, 8> {
         let slots = self.slots();
         let others = placement::without((0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)), shard);
         let free = self.free_for(stripe, &slots, reserve);
-        let candidates: SmallVec<[Candidate; 16]> = free.iter().map(|s| candidate(s, s.service.space().free)).collect();
+        let candidates: SmallVec<Candidate, 16> = free.iter().map(|s| candidate(s, s.service.space().free)).collect();
         let ranked = placement::place_one(stripe.id, &others, &candidates);
-        let mut homes: SmallVec<[Arc<Slot>; 8]> = ranked.iter().filter_map(|osd| slots.get(*osd).cloned()).collect();
+        let mut homes: SmallVec<Arc<Slot>, 8> = ranked.iter().filter_map(|osd| slots.get(*osd).cloned()).collect();
         let is_shared = (0..stripe.osds.len()).any(|i| i != shard && stripe.osds[i] == stripe.osds[shard] && stripe.missing >> i & 1 == 0);
         if let Some(own) = slots.get(stripe.osds[shard]).filter(|s| !is_shared && self.takes(s, stripe, |space| space.free_own)) {
             let at = homes.iter().position(|home| home.site.sharing(&others) >= own.site.sharing(&others)).unwrap_or(homes.len());
@@ -254,7 +254,7 @@ impl Cluster {
     }
 
     /// OSDs that have no shard of a stripe and could take one.
-    pub(crate) fn free_for<'a>(&self, stripe: &StripeMeta, slots: &'a Slots, reserve: Reserve) -> SmallVec<[&'a Arc<Slot>; 16]> {
+    pub(crate) fn free_for<'a>(&self, stripe: &StripeMeta, slots: &'a Slots, reserve: Reserve) -> SmallVec<&'a Arc<Slot>, 16> {
         let free = |space: OsdSpace| if reserve == Reserve::Use { space.free } else { space.free.saturating_sub(repair_reserve(&space)) };
         slots.list.iter().filter(|s| !stripe.osds.contains(&s.osd) && !s.has_defects() && self.takes(s, stripe, free)).collect()
     }
@@ -290,8 +290,8 @@ impl Cluster {
         if !slots.crowded || stripe.is_bare() || stripe.code.m == 0 {
             return 0;
         }
-        let shards: SmallVec<[Site; 6]> = (0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)).collect();
-        let free: SmallVec<[Site; 16]> = self.free_for(stripe, &slots, Reserve::Keep).iter().map(|s| s.site).collect();
+        let shards: SmallVec<Site, 6> = (0..stripe.osds.len()).map(|i| slots.site_of(stripe, i)).collect();
+        let free: SmallVec<Site, 16> = self.free_for(stripe, &slots, Reserve::Keep).iter().map(|s| s.site).collect();
         placement::crowded(&shards, &free)
     }
 

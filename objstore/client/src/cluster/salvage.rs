@@ -86,12 +86,12 @@ impl Cluster {
         let mut parts = Parts::of(whole)?;
         while let Some(part) = parts.0.pop() {
             let (offset, len) = (part.start, part.len() as u32);
-            let mut have: SmallVec<[Have; 4]> = SmallVec::new();
+            let mut have: SmallVec<Have, 4> = SmallVec::new();
             for shard in shards {
                 let piece = Piece { shard: *shard, offset, len };
                 have.extend(self.get(stripe, *shard as u8, offset, len).await.ok().map(|bytes| Have { piece, bytes }));
             }
-            let absent: SmallVec<[usize; 4]> = shards.iter().copied().filter(|s| have.iter().all(|h| h.piece.shard != *s)).collect();
+            let absent: SmallVec<usize, 4> = shards.iter().copied().filter(|s| have.iter().all(|h| h.piece.shard != *s)).collect();
             let avoid = absent.iter().fold(0, |bits, s| bits | 1 << s);
             let decoded = match absent.len() {
                 0 => Some(Bytes::new()),

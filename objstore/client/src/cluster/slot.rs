@@ -140,7 +140,7 @@ impl Slot {
 
     pub fn note_shard(&self, is_absent: bool) {
         let next = |left: u32| if is_absent { Some(PROVING_READS) } else { left.checked_sub(1) };
-        let _ = self.unproven.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+        let _ = self.unproven.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
     pub fn new(service: Arc<dyn ShardService>) -> Arc<Slot> {
@@ -243,7 +243,7 @@ impl Slot {
 
     /// Notes one more call that nobody waits for; `None` at the limit.
     pub fn owe(self: &Arc<Self>, owed_max: u32) -> Option<Owed> {
-        self.owed.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| (n < owed_max).then_some(n + 1)).ok()?;
+        self.owed.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| (n < owed_max).then_some(n + 1)).ok()?;
         Some(Owed(self.clone()))
     }
 }

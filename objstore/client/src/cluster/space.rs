@@ -25,7 +25,7 @@ const SEGMENT_HEADERS_BYTES: u64 = 64 << 10;
 const REFRESH_WAIT: Duration = Duration::from_millis(500);
 
 /// The reports of the OSDs that take new stripes, sorted by failure domain.
-type Reports = SmallVec<[(HostId, OsdSpace); 16]>;
+type Reports = SmallVec<(HostId, OsdSpace), 16>;
 
 /// The bytes of data that fit into one figure of the reports.
 fn usable(reports: &Reports, code: Code, of: fn(&OsdSpace) -> u64) -> u64 {
@@ -130,7 +130,7 @@ impl Cluster {
 }
 
 /// The largest t for which `n` shards of `t` bytes in all, cut at will, fit distinct OSDs: Σ min(room, t) ≥ n·t.
-fn shard_bytes_max(mut rooms: SmallVec<[u64; 16]>, n: usize) -> u64 {
+fn shard_bytes_max(mut rooms: SmallVec<u64, 16>, n: usize) -> u64 {
     rooms.sort_unstable_by(|a, b| b.cmp(a));
     let mut rest: u128 = rooms.iter().map(|r| *r as u128).sum();
     // OSDs larger than the answer take one shard of every stripe; the others share what is left.

@@ -6,7 +6,7 @@
 use super::plan::Plan;
 use super::slot::{Slot, Slots};
 use holdfast_objstore_proto::{Code, OsdId};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 pub(super) const MIRROR: Code = Code::new(1, 1);
@@ -29,7 +29,7 @@ impl Slots {
         let (left, gone) = self.survivor()?;
         Some(Plan {
             code: MIRROR,
-            homes: smallvec![left.clone(), gone.clone()],
+            homes: SmallVec::from([left.clone(), gone.clone()]),
             spares: SmallVec::new(),
             host_max: MIRROR.n(),
             policy: None,

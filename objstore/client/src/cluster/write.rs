@@ -28,7 +28,7 @@ const ROUNDS_MAX: usize = 4;
 const LOOK_AGAIN: Duration = Duration::from_millis(50);
 
 /// Shards of rounds below their quorum: where they are, and their numbers.
-type Left = SmallVec<[(OsdId, u8); 6]>;
+type Left = SmallVec<(OsdId, u8), 6>;
 
 impl Cluster {
     pub(super) async fn write_stripe(&self, write: StripeWrite, flush: Flush) -> Result<Arc<StripeMeta>> {

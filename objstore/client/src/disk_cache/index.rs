@@ -161,7 +161,7 @@ impl Index {
     }
 
     /// Cuts `blocks` by where they are, in order.
-    pub fn runs(&self, key: u64, blocks: Range<u16>) -> SmallVec<[Run; 2]> {
+    pub fn runs(&self, key: u64, blocks: Range<u16>) -> SmallVec<Run, 2> {
         let (mut runs, mut at) = (SmallVec::new(), blocks.start);
         let first = self.records.range((key, 0)..=(key, at)).next_back().map_or(at, |((_, first), _)| *first);
         for (_, &(segment, position)) in self.records.range((key, first)..(key, blocks.end)) {

@@ -11,7 +11,7 @@ use holdfast_objstore_base::disk::{DiskError, File};
 use holdfast_objstore_base::{BoxFuture, exec};
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::Arc;
@@ -56,12 +56,12 @@ impl DiskCache {
         Ok(exec::side_by_side(parts).await.into_iter().collect::<Result<Vec<_>>>()?.concat())
     }
 
-    fn sources(&self, stripe: &StripeMeta, range: Range<u32>) -> SmallVec<[(Range<u32>, Source); 2]> {
+    fn sources(&self, stripe: &StripeMeta, range: Range<u32>) -> SmallVec<(Range<u32>, Source), 2> {
         let (key, mut state) = (format::key_of(stripe), self.state.lock());
         let is_warming = state.is_warming();
         let Some(contents) = state.usable() else {
             self.metrics.skipped_bytes.inc_by(range.len() as u64);
-            return smallvec![(range, Source::Missing(None))];
+            return SmallVec::from([(range, Source::Missing(None))]);
         };
 
         let runs = contents.index.runs(key, format::blocks_of(&range));

@@ -18,7 +18,7 @@ struct Pattern {
     /// Bit i: shard i is an input.
     chosen: u32,
     /// Shards to make, in the caller's order.
-    wanted: SmallVec<[u8; 8]>,
+    wanted: SmallVec<u8, 8>,
 }
 
 static KEPT: LazyLock<Mutex<HashMap<Pattern, Arc<[u8]>>>> = LazyLock::new(Mutex::default);

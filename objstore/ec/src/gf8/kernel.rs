@@ -80,9 +80,9 @@ impl Kernel {
         }
         for from in (0..len).step_by(PIECE_BYTES) {
             let to = len.min(from + PIECE_BYTES);
-            let inputs: smallvec::SmallVec<[&[u8]; 16]> = inputs.iter().map(|i| &i[from..to]).collect();
+            let inputs: smallvec::SmallVec<&[u8], 16> = inputs.iter().map(|i| &i[from..to]).collect();
             for (coefs, outputs) in coefs.chunks(cols * ROWS_MAX).zip(outputs.chunks_mut(ROWS_MAX)) {
-                let mut outputs: smallvec::SmallVec<[&mut [u8]; ROWS_MAX]> = outputs.iter_mut().map(|o| &mut o[from..to]).collect();
+                let mut outputs: smallvec::SmallVec<&mut [u8], ROWS_MAX> = outputs.iter_mut().map(|o| &mut o[from..to]).collect();
                 self.group(&mut Job { coefs, inputs: &inputs, outputs: &mut outputs });
             }
         }
@@ -97,7 +97,7 @@ impl Kernel {
 }
 
 /// The job's coefficients turned into what a kernel multiplies by, column by column, one per output.
-fn by_column<const M: usize, T: Copy>(job: &Job, of: impl Fn(u8) -> T) -> smallvec::SmallVec<[[T; M]; 16]> {
+fn by_column<const M: usize, T: Copy>(job: &Job, of: impl Fn(u8) -> T) -> smallvec::SmallVec<[T; M], 16> {
     let cols = job.inputs.len();
     (0..cols).map(|c| std::array::from_fn(|r| of(job.coefs[r * cols + c]))).collect()
 }

@@ -127,7 +127,7 @@ impl Rule {
     }
 
     /// The homes of a new stripe. Among equally good OSDs, the weights decide as in [`super::place`].
-    pub fn place(&self, id: StripeId, candidates: &[Candidate], position: impl Fn(OsdId) -> Position) -> SmallVec<[OsdId; 6]> {
+    pub fn place(&self, id: StripeId, candidates: &[Candidate], position: impl Fn(OsdId) -> Position) -> SmallVec<OsdId, 6> {
         let ranked = ranked(id, candidates);
         let positions: Vec<Position> = ranked.iter().map(|(_, candidate)| position(candidate.osd)).collect();
         self.choose(&positions).into_iter().map(|rank| ranked[rank].1.osd).collect()

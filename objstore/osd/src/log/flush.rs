@@ -71,7 +71,7 @@ impl Log {
         let (prefix, files) = {
             let st = shared.state.lock();
             st.alive()?;
-            let mut files: SmallVec<[FileFlush; 2]> = SmallVec::new();
+            let mut files: SmallVec<FileFlush, 2> = SmallVec::new();
             for u in st.unflushed.iter().take_while(|u| u.segment.life() <= last_life) {
                 let flush = FileFlush { segment: u.segment.clone(), is_shared: u.segment.backing.is_mapped(u.end) };
                 if !files.iter().any(|earlier| earlier.covers(&flush)) {

@@ -8,7 +8,7 @@ use crate::log::format::head::Head;
 use bytes::Bytes;
 use holdfast_objstore_base::units::BLOCK;
 use parking_lot::Mutex;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,7 +81,7 @@ impl Blocks {
 }
 
 struct Flight {
-    clients: SmallVec<[u64; 1]>,
+    clients: SmallVec<u64, 1>,
     followers: Vec<oneshot::Sender<Blocks>>,
     /// More than one client has asked for these blocks.
     is_wanted: bool,
@@ -156,7 +156,7 @@ impl SharedReads {
 
         let earlier = state.readers[span.slot()].replace((span, client));
         let is_wanted = earlier.is_some_and(|(read, reader)| (read.record, read.start) == (span.record, span.start) && reader != client);
-        state.flights.insert(span, Flight { clients: smallvec![client], followers: Vec::new(), is_wanted });
+        state.flights.insert(span, Flight { clients: SmallVec::from([client]), followers: Vec::new(), is_wanted });
         Source::Device(Some(Lead { reads: self, span }))
     }
 }

@@ -60,8 +60,8 @@ mod tests {
     fn a_bare_cause_keeps_its_released_bytes() {
         for cause in [Cause::Plain, Cause::Form, Cause::Copy, Cause::Upload, Cause::Expiry] {
             let details = Details { cause, ..Details::default() };
-            let released = postcard::to_extend(&cause, Vec::new()).unwrap();
-            assert_eq!(postcard::to_extend(&details, Vec::new()).unwrap(), released);
+            let released = postcard::to_vec(&cause).unwrap();
+            assert_eq!(postcard::to_vec(&details).unwrap(), released);
             assert_eq!(postcard::from_bytes(&released), Ok(details));
         }
     }

@@ -136,7 +136,7 @@ pub enum UserReply {
 
 impl UserRequest {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).expect("a request encodes")
+        postcard::to_vec(self).expect("a request encodes")
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
@@ -146,7 +146,7 @@ impl UserRequest {
 
 impl UserReply {
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, Vec::new()).expect("a reply encodes")
+        postcard::to_vec(self).expect("a reply encodes")
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {

@@ -2,21 +2,19 @@
 
 use super::console::OnConsolePort;
 use super::query::Query;
-use super::{chunked, dates, presigned_sts, response, signature_v2};
+use super::{chunked, dates, presigned_sts, response, s3s_config, signature_v2};
 use crate::access::Caller;
 use crate::access::facts::Signing;
 use crate::auth::Keys;
 use crate::door::Door;
 use crate::ingest::hex;
 use crate::{error, signed};
-use hyper::header::{AUTHORIZATION, HOST, HeaderValue};
+use hyper::header::{AUTHORIZATION, HOST, HeaderName, HeaderValue};
 use hyper::http::{Extensions, request::Parts};
 use hyper::{HeaderMap, Method, Request, Response, Uri};
 use s3s::auth::{S3Auth, SecretKey};
 use s3s::region::Region;
 use s3s::route::S3Route;
-use s3s::service::S3ServiceBuilder;
-use s3s::validation::NameValidation;
 use s3s::{Body, S3, S3Error, S3Request, S3Response, S3Result, s3_error};
 use sha2::{Digest, Sha256};
 use std::sync::{Arc, OnceLock};
@@ -67,15 +65,6 @@ impl S3Auth for Lookup {
 #[derive(Clone)]
 pub struct HostBucket(pub String);
 
-/// Lets s3s verify a path whose first segment is not a bucket. The second pass validates the real bucket name.
-struct AnyName;
-
-impl NameValidation for AnyName {
-    fn validate_bucket_name(&self, _: &str) -> bool {
-        true
-    }
-}
-
 /// The signature fields of a form upload.
 pub enum PolicySignature<'a> {
     V2 { access_key: &'a str, signature: &'a str },
@@ -117,6 +106,7 @@ impl Authenticator {
             return Err(refuse(s3_error!(AccessDenied, "The request needs a Signature Version 4 header for the service sts.")));
         }
         let hash = hex(&Sha256::digest(body)).try_into().expect("hex digits are a valid header value");
+        drop_unsigned(&mut head.headers);
         head.headers.insert("x-amz-content-sha256", hash);
         self.verify_v4(&head, query).await
     }
@@ -146,7 +136,7 @@ impl Authenticator {
         }
 
         let found = Arc::new(OnceLock::new());
-        let mut verifier = S3ServiceBuilder::new(Verified);
+        let mut verifier = s3s_config::builder(Verified);
         let is_console = head.extensions.get::<OnConsolePort>().is_some();
         verifier.set_auth(Lookup {
             keys: if is_console { self.keys.clone().for_console() } else { self.keys.clone() },
@@ -154,16 +144,20 @@ impl Authenticator {
             found: found.clone(),
         });
         verifier.set_route(Verified);
-        if head.extensions.get::<HostBucket>().is_some() {
-            verifier.set_validation(AnyName);
+        let verifier = verifier.build();
+
+        let verdict = response::call(&verifier, for_verifier(head, head.method.clone())).await.map_err(refuse)?;
+        if let Some(caller) = verdict.extensions().get::<Verified>().and(found.get()) {
+            return Ok(caller.clone());
+        }
+        if head.method != Method::HEAD {
+            return Err(naming_the_host(verdict, &head.headers));
         }
 
-        let mut request = Request::from_parts(head.clone(), Body::empty());
-        request
-            .headers_mut()
-            .extend(date_for_signature(&head.headers).map(|date| (hyper::header::HeaderName::from_static("x-amz-date"), date)));
-        let verdict = response::call(&verifier.build(), request).await.map_err(refuse)?;
-        verdict.extensions().get::<Verified>().and(found.get()).cloned().ok_or_else(|| naming_the_host(verdict, &head.headers))
+        // s3s omits the error's document for HEAD, and the access log needs its code. Only the signature itself depends on the method.
+        let verdict = response::call(&verifier, for_verifier(head, Method::GET)).await.map_err(refuse)?;
+        let is_signed_for_get = verdict.extensions().get::<Verified>().is_some();
+        Err(if is_signed_for_get { refuse(s3_error!(SignatureDoesNotMatch)) } else { Box::new(verdict) })
     }
 
     /// The signer of a form upload's base64 policy. The policy's conditions and expiry are not checked here.
@@ -200,6 +194,33 @@ fn date_for_signature(headers: &HeaderMap) -> Option<HeaderValue> {
     let Some(time) = dates::parse(date) else { return Some(date.clone()) };
     let ((year, month, day), (hour, minute, second)) = (time.to_calendar_date(), time.to_hms());
     format!("{year:04}{:02}{day:02}T{hour:02}{minute:02}{second:02}Z", u8::from(month)).try_into().ok()
+}
+
+fn for_verifier(head: &Parts, method: Method) -> Request<Body> {
+    let mut request = Request::from_parts(head.clone(), Body::empty());
+    *request.method_mut() = method;
+    request.headers_mut().extend(date_for_signature(&head.headers).map(|date| (HeaderName::from_static("x-amz-date"), date)));
+    request.headers_mut().extend(with_sorted_names(&head.headers).map(|authorization| (AUTHORIZATION, authorization)));
+    request
+}
+
+/// The Authorization header of a client that lists its signed headers in any order. It has signed them in sorted order.
+fn with_sorted_names(headers: &HeaderMap) -> Option<HeaderValue> {
+    let listed = authorization_field(headers, "SignedHeaders=").filter(|listed| !listed.split(';').is_sorted())?;
+    let mut names: Vec<&str> = listed.split(';').collect();
+    names.sort_unstable();
+    headers.get(AUTHORIZATION)?.to_str().ok()?.replacen(listed, &names.join(";"), 1).try_into().ok()
+}
+
+/// s3s refuses unsigned `x-amz-` headers. They have no effect on an STS request.
+fn drop_unsigned(headers: &mut HeaderMap) {
+    let signed = authorization_field(headers, "SignedHeaders=").unwrap_or("");
+    let is_kept =
+        |name: &str| !name.starts_with("x-amz-") || signed.split(';').chain(["x-amz-date", SESSION_TOKEN]).any(|kept| kept == name);
+    let unsigned: Vec<HeaderName> = headers.keys().filter(|name| !is_kept(name.as_str())).cloned().collect();
+    for name in unsigned {
+        headers.remove(name);
+    }
 }
 
 /// A proxy that rewrites the Host header is the usual cause of a mismatch.

@@ -22,6 +22,7 @@ pub mod presigned_sts;
 pub mod query;
 pub mod response;
 pub mod routes;
+mod s3s_config;
 pub mod signature_v2;
 pub mod socket;
 mod sts;
@@ -42,7 +43,7 @@ use hyper::http::request::Parts;
 use hyper::{Method, Request, Response};
 use query::Query;
 use routes::BodyKind;
-use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::service::S3Service;
 use s3s::{Body, S3Result, s3_error};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -63,7 +64,7 @@ impl Frontend {
             door: door.clone(),
             domains,
             authenticator: Authenticator::new(door, keys),
-            operations: S3ServiceBuilder::new(door.operations()).build(),
+            operations: s3s_config::builder(door.operations()).build(),
             documents: Budget::new(door.0.budget.bytes_max() / 2),
             // A random start keeps the ids of different processes apart.
             next_request_id: AtomicU64::new(RandomState::new().hash_one(0)),
@@ -162,17 +163,12 @@ impl Frontend {
                 let is_empty = body.is_end_stream();
                 let payload = payload::verified(&mut head, body, secret)?;
                 let charge = if is_empty { None } else { document::reserve(kind.limits, &head.headers, &self.documents).await? };
-                let mut document = document::read(kind.limits, &head.headers, payload, query.get("uploadId").is_none()).await?;
+                let document = document::read(kind.limits, &head.headers, payload, query.get("uploadId").is_none()).await?;
                 if query.get("lifecycle").is_some() {
                     crate::lifecycle::check_text(&document)?;
                 }
                 if query.get("retention").or(query.get("object-lock")).is_some() {
                     crate::lock::check_elements(&document)?;
-                }
-                if kind.operation == Timed::put_bucket_encryption
-                    && let Some(blocks) = crate::encryption::take_blocked_types(&mut document)?
-                {
-                    head.extensions.insert(blocks);
                 }
                 if kind.operation == Timed::create_bucket {
                     head.extensions.insert(Tags::of_new_bucket(&document)?);

@@ -6,10 +6,6 @@ use hyper::{Request, Response, StatusCode};
 use s3s::service::S3Service;
 use s3s::{Body, S3Error, S3ErrorCode, S3Result};
 
-/// A response extension for GetObjectAttributes, the one operation whose ETag has no quotes. s3s always writes them.
-#[derive(Clone)]
-pub struct UnquotedEtag;
-
 /// A response extension for ListObjectVersions. s3s writes all delete markers before all versions, but clients rely on one order.
 #[derive(Clone)]
 pub struct VersionOrder {
@@ -36,7 +32,7 @@ pub async fn call(service: &S3Service, request: Request<Body>) -> S3Result<Respo
 }
 
 pub fn from_error(error: S3Error) -> Response<Body> {
-    error.to_http_response().unwrap_or_else(|_| {
+    characters::legible_error(error).to_http_response().unwrap_or_else(|_| {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
         response
@@ -59,10 +55,6 @@ pub fn finish(response: Response<Body>, request_id: u64) -> Response<Body> {
     if status == StatusCode::OK && response.headers().contains_key(CONTENT_RANGE) {
         // s3s sets this status for GET but not for HEAD.
         *response.status_mut() = StatusCode::PARTIAL_CONTENT;
-    }
-    if let (Some(UnquotedEtag), Some(xml)) = (response.extensions().get(), response.body().bytes()) {
-        *response.body_mut() = String::from_utf8_lossy(&xml).replace("<ETag>\"", "<ETag>").replace("\"</ETag>", "</ETag>").into();
-        response.headers_mut().remove(CONTENT_LENGTH);
     }
     if let (Some(order), Some(xml)) = (response.extensions().get::<VersionOrder>(), response.body().bytes())
         && order.is_marker.contains(&true)

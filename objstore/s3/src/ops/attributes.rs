@@ -2,7 +2,6 @@
 
 use crate::access::Access;
 use crate::door::Inner;
-use crate::http::response::UnquotedEtag;
 use crate::info::{etag, timestamp};
 use crate::sums::set_checksums;
 use holdfast_objstore_proto::meta::{ObjectInfo, StoredObject};
@@ -31,9 +30,7 @@ pub async fn get(door: &Arc<Inner>, r: S3Request<GetObjectAttributesInput>) -> S
             _ => return Err(s3_error!(InvalidArgument, "{name} is not an object attribute")),
         }
     }
-    let mut response = S3Response::new(output);
-    response.extensions.insert(UnquotedEtag);
-    Ok(response)
+    Ok(S3Response::new(output))
 }
 
 fn checksum(stored: &[(String, String)]) -> Option<Checksum> {

@@ -2,6 +2,7 @@
 
 use crate::access::{Access, Caller};
 use crate::acl::Acl;
+use crate::characters::legible;
 use crate::door::{Inner, Session};
 use crate::info::{owner, timestamp};
 use crate::ownership::{self, Ownership};
@@ -54,6 +55,9 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
     if ownership == Some(Ownership::Enforced) && acl.is_some() {
         return Err(ownership::bucket_acl_conflicts());
     }
+    if r.input.bucket_namespace.as_ref().is_some_and(|namespace| namespace.as_str() != "global") {
+        return Err(S3Error::with_message(S3ErrorCode::NotImplemented, "The only bucket namespace is global."));
+    }
     let has_lock = r.input.object_lock_enabled_for_bucket == Some(true);
     if has_lock && !door.config.level.allows(FormatLevel::V3) {
         return Err(error::meta(MetaError::NeedsUpgrade));
@@ -84,7 +88,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Res
         versioning::protect(door, &r.input.bucket, ProtectionChange::EnableVersioning).await?;
         versioning::protect(door, &r.input.bucket, ProtectionChange::Lock(None)).await?;
     }
-    Ok(with_code(CreateBucketOutput { location: Some(format!("/{}", r.input.bucket)) }, code))
+    Ok(with_code(CreateBucketOutput { location: Some(format!("/{}", r.input.bucket)), bucket_arn: None }, code))
 }
 
 pub async fn delete(door: &Arc<Inner>, r: S3Request<DeleteBucketInput>) -> S3Result<S3Response<DeleteBucketOutput>> {
@@ -163,13 +167,18 @@ pub async fn list(door: &Arc<Inner>, r: S3Request<ListBucketsInput>) -> S3Result
         .into_iter()
         .map(|b| (String::from_utf8_lossy(&b.name).into_owned(), b.created))
         .filter(|(name, _)| name.starts_with(prefix) && name.as_str() > after)
-        .map(|(name, created)| Bucket { name: Some(name), creation_date: Some(timestamp(created)), bucket_region: None })
+        .map(|(name, created)| Bucket { name: Some(name), creation_date: Some(timestamp(created)), ..Default::default() })
         .collect();
     let max = i.max_buckets.map_or(usize::MAX, |n| n.max(1) as usize);
     let more = buckets.len() > max;
     buckets.truncate(max);
     let continuation_token = buckets.last().filter(|_| more).and_then(|b| b.name.clone());
-    Ok(S3Response::new(ListBucketsOutput { buckets: Some(buckets), continuation_token, owner: Some(owner()), prefix: i.prefix }))
+    Ok(S3Response::new(ListBucketsOutput {
+        buckets: Some(buckets),
+        continuation_token,
+        owner: Some(owner()),
+        prefix: i.prefix.map(legible),
+    }))
 }
 
 pub async fn location(door: &Arc<Inner>, r: S3Request<GetBucketLocationInput>) -> S3Result<S3Response<GetBucketLocationOutput>> {

@@ -2,6 +2,7 @@
 
 use crate::access::Caller;
 use crate::algorithm::Algorithm;
+use crate::characters::legible;
 use crate::conditions::WriteConditions;
 use crate::door::{Inner, Session};
 use crate::error;
@@ -122,7 +123,7 @@ pub async fn complete(
     let mut out = CompleteMultipartUploadOutput {
         location: r.extensions.get().map(|Url(url)| url.clone()),
         bucket: Some(i.bucket),
-        key: Some(i.key),
+        key: Some(legible(i.key)),
         checksum_type: super::get::checksum_type(&checksums),
         e_tag: Some(ETag::Strong(etag)),
         version_id,
@@ -146,6 +147,11 @@ fn found<'a>(stored: &'a HashMap<u16, UploadPart>, parts: &[(u16, String)], list
             ("CRC64NVME", &said.checksum_crc64nvme),
             ("SHA1", &said.checksum_sha1),
             ("SHA256", &said.checksum_sha256),
+            ("SHA512", &said.checksum_sha512),
+            ("MD5", &said.checksum_md5),
+            ("XXHASH64", &said.checksum_xxhash64),
+            ("XXHASH3", &said.checksum_xxhash3),
+            ("XXHASH128", &said.checksum_xxhash128),
         ];
         for (name, value) in said {
             if let Some(value) = value

@@ -1,5 +1,6 @@
 //! A bucket's CORS configuration.
 
+use crate::characters::legible;
 use crate::door::Inner;
 use crate::settings::Setting;
 use crate::{cors, error};
@@ -9,7 +10,7 @@ use s3s::{S3Request, S3Response, S3Result};
 pub async fn get(door: &Inner, r: S3Request<GetBucketCorsInput>) -> S3Result<S3Response<GetBucketCorsOutput>> {
     let stored = Setting::Cors.of_bucket(door, &r.input.bucket).await?;
     let stored = stored.ok_or_else(|| error::custom("NoSuchCORSConfiguration", 404, "The bucket has no CORS rules.".into()))?;
-    Ok(S3Response::new(GetBucketCorsOutput { cors_rules: Some(cors::parse(&stored)?.cors_rules) }))
+    Ok(S3Response::new(GetBucketCorsOutput { cors_rules: Some(cors::parse(&legible(stored))?.cors_rules) }))
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutBucketCorsInput>) -> S3Result<S3Response<PutBucketCorsOutput>> {

@@ -1,6 +1,7 @@
 //! DELETE of one object and of many.
 
 use crate::access::Access;
+use crate::characters::legible;
 use crate::conditions::WriteConditions;
 use crate::door::{Inner, Session};
 use crate::{directories, error, events, versioning};
@@ -102,6 +103,7 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
         .await;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (ObjectIdentifier { key, version_id, .. }, result) in done {
+        let (key, version_id) = (legible(key), version_id.map(legible));
         match result {
             Ok(_) if quiet => {}
             Ok(marker) => deleted.push(DeletedObject {
@@ -112,7 +114,7 @@ pub async fn many(door: &Arc<Inner>, r: S3Request<DeleteObjectsInput>) -> S3Resu
             }),
             Err(e) => errors.push(Error {
                 code: Some(e.code().as_str().to_string()),
-                message: e.message().map(str::to_string),
+                message: e.message().map(|message| legible(message.into())),
                 key: Some(key),
                 version_id,
             }),

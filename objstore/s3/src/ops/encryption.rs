@@ -20,17 +20,27 @@ pub async fn get(_: &Inner, r: S3Request<GetBucketEncryptionInput>) -> S3Result<
     }
     let default =
         ServerSideEncryptionByDefault { kms_master_key_id: None, sse_algorithm: ServerSideEncryption::from_static(encryption::ALGORITHM) };
-    let rules = vec![ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), bucket_key_enabled: Some(false) }];
+    let rules = vec![ServerSideEncryptionRule {
+        apply_server_side_encryption_by_default: Some(default),
+        bucket_key_enabled: Some(false),
+        blocked_encryption_types: None,
+    }];
     Ok(S3Response::new(GetBucketEncryptionOutput {
         server_side_encryption_configuration: Some(ServerSideEncryptionConfiguration { rules }),
     }))
 }
 
 pub async fn put(_: &Inner, r: S3Request<PutBucketEncryptionInput>) -> S3Result<S3Response<PutBucketEncryptionOutput>> {
-    let blocks_types = r.extensions.get::<encryption::BlocksTypes>().is_some();
-    let default = match &r.input.server_side_encryption_configuration.rules[..] {
+    let rules = &r.input.server_side_encryption_configuration.rules;
+    // SSE-C is refused with either value.
+    let mut blocked = rules.iter().flat_map(|rule| &rule.blocked_encryption_types).flat_map(|types| &types.encryption_type).flatten();
+    if blocked.any(|kind| !matches!(kind.as_str().trim(), "SSE-C" | "NONE")) {
+        return Err(s3_error!(MalformedXML, "An EncryptionType in BlockedEncryptionTypes is SSE-C or NONE."));
+    }
+
+    let default = match &rules[..] {
         [ServerSideEncryptionRule { apply_server_side_encryption_by_default: Some(default), .. }] => default,
-        [_] if blocks_types => return Ok(S3Response::new(Default::default())),
+        [ServerSideEncryptionRule { blocked_encryption_types: Some(_), .. }] => return Ok(S3Response::new(Default::default())),
         _ => return Err(s3_error!(MalformedXML, "An encryption configuration has one rule, with ApplyServerSideEncryptionByDefault.")),
     };
     encryption::check_algorithm(Access::of(&r.extensions)?, default.sse_algorithm.as_str())?;

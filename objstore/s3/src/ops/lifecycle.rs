@@ -1,5 +1,6 @@
 //! A bucket's lifecycle configuration.
 
+use crate::characters::legible_document;
 use crate::door::Inner;
 use crate::{lifecycle, versioning};
 use holdfast_objstore_proto::meta::ProtectionChange;
@@ -13,7 +14,7 @@ pub async fn get(
     let document = versioning::protection(door, &r.input.bucket).await?.lifecycle;
     let document = document.ok_or_else(|| s3_error!(NoSuchLifecycleConfiguration, "The bucket has no lifecycle rules."))?;
     Ok(S3Response::new(GetBucketLifecycleConfigurationOutput {
-        rules: Some(lifecycle::parse(&document)?.rules),
+        rules: Some(lifecycle::parse(&legible_document(&document))?.rules),
         transition_default_minimum_object_size: Some(lifecycle::minimum_size(&document)),
     }))
 }

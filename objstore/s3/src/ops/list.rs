@@ -1,6 +1,7 @@
 //! Listings, version 1 and 2, over one walk in byte order of keys.
 
 use super::marker::Grouping;
+use crate::characters::legible;
 use crate::door::Inner;
 use crate::error;
 use crate::info::{etag, owner, timestamp};
@@ -89,7 +90,7 @@ async fn list(door: &Arc<Inner>, a: Asked<'_>) -> S3Result<Listed> {
 /// A key as the reply shows it: as it is, or percent-encoded when the client asked for that.
 pub fn shown(key: &[u8], url: bool) -> String {
     if !url {
-        return String::from_utf8_lossy(key).into_owned();
+        return legible(String::from_utf8_lossy(key).into_owned());
     }
     let mut out = String::with_capacity(key.len());
     for &b in key {
@@ -143,7 +144,7 @@ pub async fn v2(door: &Arc<Inner>, r: S3Request<ListObjectsV2Input>) -> S3Result
         common_prefixes: Some(l.prefixes),
         is_truncated: Some(l.next.is_some()),
         next_continuation_token: l.next.map(|n| token_text(&n)),
-        continuation_token: i.continuation_token,
+        continuation_token: i.continuation_token.map(legible),
         max_keys: Some(l.max_keys),
         name: Some(i.bucket),
         prefix: Some(text(i.prefix).unwrap_or_default()),

@@ -2,6 +2,7 @@
 
 use crate::access::{Access, Caller, facts};
 use crate::algorithm;
+use crate::characters::legible;
 use crate::door::{Inner, Session};
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_INITIATOR, UPLOAD_TYPE, kept_headers, owner, timestamp, upload_note};
 use crate::ingest::{Declared, Ingested, ingest};
@@ -62,7 +63,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
         abort_date,
         abort_rule_id,
         bucket: Some(i.bucket),
-        key: Some(i.key),
+        key: Some(legible(i.key)),
         upload_id: Some(super::upload_text(id)),
         checksum_algorithm: shown_algorithm,
         checksum_type: shown_type,
@@ -177,7 +178,7 @@ pub async fn parts(door: &Arc<Inner>, r: S3Request<ListPartsInput>) -> S3Result<
         abort_date,
         abort_rule_id,
         bucket: Some(i.bucket),
-        key: Some(i.key),
+        key: Some(legible(i.key)),
         upload_id: Some(i.upload_id),
         parts: Some(parts),
         initiator: Some(initiator()),
@@ -232,7 +233,7 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
         bucket: Some(i.bucket),
         prefix: text(i.prefix),
         key_marker: text(i.key_marker),
-        upload_id_marker: i.upload_id_marker,
+        upload_id_marker: i.upload_id_marker.map(legible),
         max_uploads: Some(max as i32),
         is_truncated: Some(truncated),
         next_key_marker,
@@ -240,7 +241,7 @@ pub async fn uploads(door: &Arc<Inner>, r: S3Request<ListMultipartUploadsInput>)
         uploads: Some(uploads),
         common_prefixes: Some(common_prefixes),
         delimiter: text(i.delimiter.filter(|d| !d.is_empty())),
-        encoding_type: i.encoding_type,
+        encoding_type: i.encoding_type.map(|name| legible(name.as_str().into()).into()),
         ..Default::default()
     }))
 }

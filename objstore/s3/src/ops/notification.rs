@@ -1,11 +1,12 @@
 //! A bucket's notification rules.
 
 use crate::access::{Access, Caller};
+use crate::characters::legible;
 use crate::door::Inner;
 use crate::error;
 use crate::events::{self, rules};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_proto::events::EventChange;
+use holdfast_objstore_proto::events::{EventChange, Rule};
 use holdfast_objstore_proto::meta::Command;
 use s3s::dto::{
     GetBucketNotificationConfigurationInput as GetInput, GetBucketNotificationConfigurationOutput as GetOutput,
@@ -18,9 +19,16 @@ pub async fn get(door: &Inner, r: S3Request<GetInput>) -> S3Result<S3Response<Ge
     if events::require_level(door).is_ok() {
         let bucket = Access::of(&r.extensions)?.bucket()?.id;
         let stored = door.session().await?.meta.notification_rules(bucket).await.map_err(error::meta)?;
-        output.queue_configurations = Some(stored.into_iter().map(rules::describe).collect());
+        output.queue_configurations = Some(stored.into_iter().map(legible_rule).map(rules::describe).collect());
     }
     Ok(S3Response::new(output))
+}
+
+fn legible_rule(mut rule: Rule) -> Rule {
+    for text in [&mut rule.id, &mut rule.arn, &mut rule.filter.prefix, &mut rule.filter.suffix] {
+        *text = legible(std::mem::take(text));
+    }
+    rule
 }
 
 pub async fn put(door: &Inner, r: S3Request<PutInput>) -> S3Result<S3Response<PutOutput>> {

@@ -2,6 +2,7 @@
 
 use super::list::{encoding, is_url_encoded, page_size, shown};
 use super::marker::Grouping;
+use crate::characters::legible;
 use crate::door::{Inner, Session};
 use crate::http::response::VersionOrder;
 use crate::info::{etag_text, owner, timestamp};
@@ -91,7 +92,7 @@ pub async fn list(door: &Inner, r: S3Request<ListObjectVersionsInput>) -> S3Resu
         name: Some(i.bucket),
         prefix: Some(text(i.prefix).unwrap_or_default()),
         key_marker: Some(text(i.key_marker).unwrap_or_default()),
-        version_id_marker: Some(i.version_id_marker.unwrap_or_default()),
+        version_id_marker: Some(legible(i.version_id_marker.unwrap_or_default())),
         delimiter: text(delimiter),
         encoding_type: encoding(url),
         ..Default::default()

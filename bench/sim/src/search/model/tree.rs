@@ -67,7 +67,7 @@ impl Tree {
 
     /// The one thing that `path` can lead to.
     pub fn target(&self, path: &str, doubts: &Doubts) -> Option<Option<FileId>> {
-        if let [only] = self.targets(path, doubts)[..] { Some(only).filter(|_| !self.is_unknown) } else { None }
+        if let [only] = self.targets(path, doubts)[..] { (!self.is_unknown).then_some(only) } else { None }
     }
 
     pub fn begin_naming(&mut self, path: &str, change: Change<Targets>, doubts: &Doubts, now_ns: u64) {

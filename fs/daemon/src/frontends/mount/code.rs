@@ -11,7 +11,7 @@ const RETRY: Duration = Duration::from_secs(1);
 
 /// Runs until dropped. The leader commits a new map after each change of the code.
 pub(super) async fn keep_current(vfs: Arc<Vfs>, cluster: Option<Arc<Client>>) -> Infallible {
-    let Some(cluster) = cluster else { return std::future::pending().await };
+    let Some(cluster) = cluster else { std::future::pending().await };
     let mut seen = MapVersion::default();
     loop {
         let version = cluster.map_after(seen).await;

@@ -108,7 +108,7 @@ pub(super) fn keep(opened: &Opened, mounted: &mut Mounted, backend: &Backend) ->
 
 /// Keeps the nodes' addresses in the ledger, because those of the command line may be down at the next startup. Runs until dropped.
 pub(super) async fn note_addresses(vfs: Arc<Vfs>, cluster: Option<Arc<Client>>) -> Infallible {
-    let Some(cluster) = cluster.filter(|_| vfs.ledger().is_kept()) else { return std::future::pending().await };
+    let Some(cluster) = cluster.filter(|_| vfs.ledger().is_kept()) else { std::future::pending().await };
     let mut _notes;
     loop {
         let map = cluster.map();

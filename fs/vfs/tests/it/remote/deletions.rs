@@ -180,7 +180,7 @@ async fn a_write_beside_a_busy_queue_gets_the_space_of_a_file_that_was_deleted_d
     after_slow_deletion(Point::Flush, async |c, m, new| {
         c.fake.set_bytes_max(8 * MIB);
         let busy = async {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 m.mkdir(ROOT, &number.to_string()).await;
                 sleep(SECOND / 20).await;
             }

@@ -334,7 +334,7 @@ async fn a_crash_right_after_fsync_finds_no_unsynced_record_of_the_file() {
     c.net.set_faults(Faults { delay_max: SECOND / 10, ..Faults::default() });
 
     let keep_the_queue_busy = async {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             a.mkdir(directory, &number.to_string()).await;
             sleep(SECOND / 20).await;
         }

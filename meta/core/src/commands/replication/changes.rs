@@ -140,7 +140,7 @@ impl Lister<'_> {
         if let Some(from) = from.filter(|_| self.has_keys && self.old.is_none()) {
             self.push(Record::OnlyListed { from, to: self.key_position() });
         }
-        let next = (!is_done).then(|| postcard::to_extend(&self.cursor, Vec::new()).expect("a cursor has a fixed shape").into());
+        let next = (!is_done).then(|| postcard::to_vec(&self.cursor).expect("a cursor has a fixed shape").into());
         Ok(Page { records: self.records, next })
     }
 
@@ -153,7 +153,7 @@ impl Lister<'_> {
     }
 
     fn push(&mut self, record: Record) {
-        self.bytes += postcard::serialize_with_flavor(&record, postcard::ser_flavors::Size::default()).unwrap_or(BYTES_MAX);
+        self.bytes += postcard::serialized_size(&record).unwrap_or(BYTES_MAX);
         self.records.push(record);
     }
 

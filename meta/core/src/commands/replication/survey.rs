@@ -50,7 +50,7 @@ pub fn survey(
 }
 
 fn describe(value: &impl Serialize, description: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, description).expect("a description has a fixed shape")
+    postcard::serialize_with_flavor(value, description).expect("a description has a fixed shape")
 }
 
 struct Walk<'a> {

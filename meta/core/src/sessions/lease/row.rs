@@ -45,7 +45,7 @@ impl Hold {
 /// A default row is not stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Hash)]
 pub struct Row {
-    pub holds: SmallVec<[Hold; 1]>,
+    pub holds: SmallVec<Hold, 1>,
     /// Changes that wait for recalls, of this inode or another. They may wait long.
     pub pending: u32,
     /// Changes that are in the log and not yet applied.
@@ -178,7 +178,7 @@ impl Row {
     }
 
     /// The holds that keep `session` from `wanted`, if their holders could give way by themselves. It changes nothing.
-    pub fn holds_to_hint(&self, session: SessionId, wanted: Using) -> SmallVec<[Hold; 1]> {
+    pub fn holds_to_hint(&self, session: SessionId, wanted: Using) -> SmallVec<Hold, 1> {
         let is_settled = self.holds.len() <= HINTED_HOLDS_MAX && !self.is_shared() && !self.has_callbacks();
         if !is_settled || wanted == Using::Write && self.hold(session).is_none() {
             return SmallVec::new();

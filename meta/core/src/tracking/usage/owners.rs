@@ -130,7 +130,7 @@ impl Changes {
 
     /// Follows the objects of flat buckets that have become old versions in this transaction, or have ceased to be.
     pub fn note_flat_versions(&mut self, tx: &Tx) -> Result<(), StateError> {
-        let mut known = SmallVec::<[(BucketId, Option<Progress>); 1]>::new();
+        let mut known = SmallVec::<(BucketId, Option<Progress>), 1>::new();
         for (key, _) in tx.written(keys::VERSION..keys::VERSION + 1) {
             let key = key.as_slice();
             let bucket = keys::parse_bucket(key).ok_or_else(|| broken("a version's key is cut short"))?;

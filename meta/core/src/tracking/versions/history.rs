@@ -180,7 +180,7 @@ impl History {
         let sequence = match id {
             None => Some(head.current.sequence),
             Some(VersionId::Null) => head.null,
-            Some(VersionId::Sequence(sequence)) => Some(sequence).filter(|_| head.null != Some(sequence)),
+            Some(VersionId::Sequence(sequence)) => (head.null != Some(sequence)).then_some(sequence),
         };
         let Some(sequence) = sequence else { return Ok(None) };
         Ok(self.at(kv, sequence)?.map(|version| (head.id(&version), version)))

@@ -117,7 +117,7 @@ impl Core {
 fn fit_page(mut page: ListPage) -> ListPage {
     let mut bytes = 0;
     let last = page.items.iter().position(|item| {
-        bytes += postcard::experimental::serialized_size(item).unwrap_or(0);
+        bytes += postcard::serialized_size(item).unwrap_or(0);
         bytes >= PAGE_BYTES
     });
     if let Some(last) = last {

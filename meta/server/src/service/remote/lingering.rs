@@ -285,7 +285,7 @@ impl Core {
         (ino, stamp): (InodeId, u64),
         loss: Option<LostWrites>,
     ) -> Infallible {
-        let Some(lease) = &session.lease else { return std::future::pending().await };
+        let Some(lease) = &session.lease else { std::future::pending().await };
         let asked = Instant::now();
 
         let mut seen = 0;

@@ -84,7 +84,7 @@ impl Worker for OrphanReaper {
         let begun = stream::iter(batches).take_while(|_| ready(!ctx.is_stopping()));
         let freed = begun.map(|batch| async move {
             let freed = free(ctx, clients, &batch).await.inspect_err(|_| queue.look_at(batch.clone()));
-            let _ = queue.in_hand.fetch_update(Ordering::Release, Ordering::Relaxed, |n| n.checked_sub(batch.len()));
+            let _ = queue.in_hand.try_update(Ordering::Release, Ordering::Relaxed, |n| n.checked_sub(batch.len()));
             freed
         });
         let results: Vec<_> = freed.buffer_unordered(BATCHES_AT_ONCE).collect().await;

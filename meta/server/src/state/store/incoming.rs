@@ -98,7 +98,7 @@ impl Store {
         guard(|| {
             let wrong_length = |_| StateError::damaged("a record of the installed snapshot has a wrong length");
             let read = self.db.begin_read().map_err(failed)?;
-            let Some(index) = read.open_table(ABOUT).map_err(failed)?.get(INSTALLED).map_err(failed)? else { return Ok(None) };
+            let Some(index) = read.open_table(ABOUT).map_err(failed)?.get_owned(INSTALLED).map_err(failed)? else { return Ok(None) };
             let index = u64::from_be_bytes(index.value().try_into().map_err(wrong_length)?);
             let table = match read.open_table(INLINE) {
                 Err(TableError::TableDoesNotExist(_)) => return Ok(Some((index, Vec::new()))),

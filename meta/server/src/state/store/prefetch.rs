@@ -6,6 +6,7 @@
 use super::{Snapshot, error, guard};
 use crate::state::mark_plain_thread;
 use holdfast_meta_core::StateError;
+use redb::ReadableTable;
 
 /// As many as a replicated database has readers per device.
 const THREADS: usize = 8;
@@ -75,7 +76,7 @@ fn load(rows: &Snapshot, from: &[u8], to: &[u8]) -> Result<Loaded, StateError> {
     mark_plain_thread();
     let failed = |e| error("read the state", e);
     let (mut loaded, mut previous) = (Loaded::default(), from.to_vec());
-    for row in rows.rows.range::<&[u8]>(from..to).map_err(failed)? {
+    for row in rows.rows.range(from..to).map_err(failed)? {
         let (key, value) = row.map_err(failed)?;
         if loaded.bytes >= (loaded.widths.len() + 1) * RANGE_BYTES {
             loaded.widths.extend(combine(key.value(), &previous, -1));

@@ -62,7 +62,7 @@ fn cut_and_flipped_structures_never_panic_and_never_pass() {
             let bit = rng.below(bytes.len() as u64 * 8) as usize;
             bytes[bit / 8] ^= 1 << (bit % 8);
             decode_all(&bytes);
-            assert_ne!(Head::decode(&bytes, ID, h.location.position).ok().as_ref(), Some(&h).filter(|_| bytes != samples[0]));
+            assert_ne!(Head::decode(&bytes, ID, h.location.position).ok().as_ref(), (bytes != samples[0]).then_some(&h));
         }
     }
 }

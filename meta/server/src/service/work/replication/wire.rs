@@ -138,7 +138,7 @@ impl OfferNotes {
 }
 
 pub fn encode(message: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(message, Vec::new()).expect("a message has a fixed shape")
+    postcard::to_vec(message).expect("a message has a fixed shape")
 }
 
 pub(super) fn digest(description: &impl Serialize, data: &[Bytes]) -> Digest {
