@@ -215,7 +215,8 @@ def test_clippy_lints_the_code_of_a_library(w):
 @pytest.mark.full
 def test_the_tests_reuse_the_build_of_the_demo(w):
     def built():
-        return {path: path.stat().st_mtime_ns for pattern in ("holdfast", "build/**/*.rlib") for path in (w.root / "target/ci").glob(pattern)}
+        patterns = ("holdfast", "build/**/*.rlib")
+        return {path: path.stat().st_mtime_ns for pattern in patterns for path in (w.root / "target/ci").glob(pattern)}
 
     # The runner of this test has set these, and `make demo` starts without them.
     w.options["env"] = {name: value for name, value in w.options["env"].items() if name not in cargo.WITH_CLIPPY}
