@@ -16,6 +16,7 @@ from support.loopback import Site, address, cli
 from support.manual import Reader
 from support.packages import ANY_BUILD, assert_has_notices
 from support.s3.access import Authority
+from support.syscalls import pidfd_open, pidfd_send_signal
 from support.transcripts import blocks
 
 QUICK_START = "start/quick-start.md"
@@ -128,10 +129,10 @@ def test_the_packaged_service_mounts_serves_s3_and_writes_a_report(packages, wor
     try:
         service.start().s3().put_object(Bucket="home", Key="hello", Body=b"packaged")
         # The supervisor and its child both die. Restart=on-failure then runs the same command over the dead mount.
-        child = os.pidfd_open(service.status()["pid"])
+        child = pidfd_open(service.status()["pid"])
         service.process.kill()
         service.process.wait()
-        signal.pidfd_send_signal(child, signal.SIGKILL)
+        pidfd_send_signal(child, signal.SIGKILL)
         assert select.select([child], [], [], 60)[0]
         os.close(child)
         assert pathlib.Path(service.start().path("hello")).read_bytes() == b"packaged"

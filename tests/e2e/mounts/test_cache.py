@@ -21,6 +21,7 @@ from support.loopback import Site, address, cli
 from support.manual import Reader
 from support.sizes import MIB
 from support.stores import key_file, save
+from support.syscalls import copy_file_range
 from support.tiers import full
 from support.transcripts import blocks
 from support.workloads import several_mounts
@@ -108,7 +109,7 @@ def test_warming_fails_if_the_blocks_of_small_files_do_not_fit(network):
     with open(x.path("large/0"), "rb") as source:
         for n in range(320):
             with open(x.path(f"small/{n}"), "wb") as file:
-                assert os.copy_file_range(source.fileno(), file.fileno(), 256 << 10, n << 16) == 256 << 10
+                assert copy_file_range(source.fileno(), file.fileno(), 256 << 10, n << 16) == 256 << 10
                 file.truncate(4096)
     x.sync()
     result = run(HOLDFAST, "cache", "warm", x.path("small"), check=False)

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from support.loopback import Site
+from support.syscalls import RWF_APPEND, pwrite_with_flags
 from support.workloads.kernel_cases import PAGE, opened
 
 pytestmark = pytest.mark.root
@@ -53,7 +54,7 @@ def test_a_killed_mount_leaves_a_prefix_of_writes_that_the_kernel_has_split(moun
         fcntl.fcntl(fd, fcntl.F_SETFL, os.O_APPEND)
     for number in range(60):
         # Each write starts in a page that the kernel has not cached.
-        offset += os.pwritev(fd, [data[offset:offset + 5000]], offset, os.RWF_APPEND if call == "RWF_APPEND" else 0)
+        offset += pwrite_with_flags(fd, data[offset:offset + 5000], offset, RWF_APPEND if call == "RWF_APPEND" else 0)
         if number == 40:
             os.fsync(fd)
     cached.kill()

@@ -5,9 +5,8 @@ import os
 import pytest
 
 from cluster import Cluster
+from support.syscalls import RWF_NOAPPEND, pwrite_with_flags
 from support.workloads.kernel_cases import CASES, Directory, errno_of, opened
-
-RWF_NOAPPEND = 0x20
 
 
 @pytest.fixture(scope="module", params=["dev", "fuser"])
@@ -28,9 +27,9 @@ def test_rwf_noappend_writes_at_its_offset(mount):
     d = Directory(mount, "noappend")
     (d / "file").write_bytes(b"0123456789")
     with opened(d / "file", os.O_WRONLY | os.O_APPEND) as fd:
-        if errno_of(os.pwritev, fd, [b"XX"], 0, RWF_NOAPPEND) == errno.EOPNOTSUPP:
+        if errno_of(pwrite_with_flags, fd, b"XX", 0, RWF_NOAPPEND) == errno.EOPNOTSUPP:
             pytest.skip("RWF_NOAPPEND needs Linux 6.9")
         assert d.s3("GET", "file") == b"XX23456789"
-        os.pwritev(fd, [b"YY"], 9, RWF_NOAPPEND)
+        pwrite_with_flags(fd, b"YY", 9, RWF_NOAPPEND)
         os.pwrite(fd, b"end", 0)
     assert d.s3("GET", "file") == (d / "file").read_bytes() == b"XX2345678YYend"

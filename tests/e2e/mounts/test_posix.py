@@ -12,6 +12,7 @@ import pytest
 
 from cluster import HOLDFAST, Cluster, drop_kernel_caches, run, wait_for
 from support.releases.fixtures import unpacked
+from support.syscalls import copy_file_range
 
 pytestmark = pytest.mark.root
 KEEP_SIZE, PUNCH_HOLE, ZERO_RANGE = 1, 3, 16
@@ -185,7 +186,7 @@ def test_fallocate_and_copies_agree_with_the_host_filesystem(here, mounted, work
                 os.pwrite(fd, data, at)
                 fallocate(fd, mode, at + 20_000, length)
                 os.pwrite(fd, data, to + MIB)
-                results.append((os.copy_file_range(fd, fd, length, at, to + MIB - 100), os.fstat(fd).st_size))
+                results.append((copy_file_range(fd, fd, length, at, to + MIB - 100), os.fstat(fd).st_size))
             assert results[0] == results[1]
             assert os.pread(ours, 50_000, to + MIB) == os.pread(theirs, 50_000, to + MIB)
     assert mounted.s3().get_object(Bucket="home", Key=f"{here.name}/f")["Body"].read() == Path(work, "f").read_bytes()
@@ -232,7 +233,7 @@ def test_a_copy_writes_no_data_and_outlives_its_source(here, mounted):
     (here / "a").write_bytes(data)
     before = mounted.metrics()["holdfast_vfs_written_bytes_total"]
     with opened(here / "a") as source, opened(here / "b") as copy:
-        assert os.copy_file_range(source, copy, 1 << 40) == len(data)
+        assert copy_file_range(source, copy, 1 << 40) == len(data)
         fallocate(source, PUNCH_HOLE, 0, len(data) - 512)
         assert (os.fstat(source).st_blocks, os.lseek(source, 0, os.SEEK_DATA)) == (1, len(data) - 4096)
     assert mounted.metrics()["holdfast_vfs_written_bytes_total"] == before

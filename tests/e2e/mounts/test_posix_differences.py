@@ -12,11 +12,11 @@ import pytest
 
 from cluster import Cluster, filesystem, run, wait_for
 from support.loopback import Site, cli
+from support.syscalls import RWF_NOAPPEND, pwrite_with_flags
 
 pytestmark = [pytest.mark.root, pytest.mark.full]
 
 MIB = 1 << 20
-RWF_NOAPPEND = 0x20
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +109,7 @@ def test_a_write_with_noappend_stays_at_its_offset(both):
 
     with open(x / "f", "ab", buffering=0) as file:
         sh(y, "printf def >> f")
-        os.pwritev(file.fileno(), [b"X"], 1, RWF_NOAPPEND)
+        pwrite_with_flags(file.fileno(), b"X", 1, RWF_NOAPPEND)
     assert (y / "f").read_bytes() == b"aXcdef"
 
 

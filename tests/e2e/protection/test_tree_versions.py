@@ -16,6 +16,7 @@ from support.loopback import Site, cli
 from support.replicas import follow, replica
 from support.s3.access import outcome
 from support.sizes import MIB
+from support.syscalls import copy_file_range
 from support.version_history import HOME, contents, finish, history, keep, versions
 
 home, top = version_history.home, version_history.top
@@ -313,7 +314,7 @@ def test_a_small_change_of_a_large_file_copies_no_data(cluster):
     Path(keep(cluster).path("piece")).write_bytes(os.urandom(64 * MIB))
     with open(cluster.path("piece"), "rb") as piece, open(cluster.path("large"), "wb") as large:
         for offset in range(0, 10 << 30, 64 * MIB):
-            assert os.copy_file_range(piece.fileno(), large.fileno(), 64 * MIB, 0, offset) == 64 * MIB
+            assert copy_file_range(piece.fileno(), large.fileno(), 64 * MIB, 0, offset) == 64 * MIB
     finish(cluster)
     before = commands(cluster), cluster.metrics()["holdfast_objects_write_bytes_total"]
     run("dd", "if=/dev/zero", f"of={cluster.path('large')}", "bs=4k", "count=1", "seek=1000", "conv=notrunc,fsync")

@@ -10,6 +10,7 @@ from botocore.exceptions import IncompleteReadError, ResponseStreamingError
 
 from cluster import HOLDFAST, run
 from support.releases.fixtures import RELEASE, require_release, unpacked
+from support.syscalls import copy_file_range
 
 # More than the read-ahead and the socket buffers hold.
 SIZE = 32 << 20
@@ -98,7 +99,7 @@ def copy_range(path, _):
     source = f"{path}.source"
     write(source, "wb", bytes(1 << 20))
     with open(source, "rb") as reader, open(path, "r+b") as writer:
-        assert os.copy_file_range(reader.fileno(), writer.fileno(), 1 << 20)
+        assert copy_file_range(reader.fileno(), writer.fileno(), 1 << 20)
 
 
 def store_in_mapping(path, _):

@@ -50,8 +50,7 @@ def test_every_unimplemented_operation_of_the_model_changes_nothing(shared, s3):
     # A mistaken request could overwrite the object, delete the empty bucket or create the absent one.
     statuses = {(name, bucket): send(s3, name, Bucket=bucket, Key="kept")
                 for name in sorted(operations - IMPLEMENTED) for bucket in ("home", "empty", "absent")}
-    # The path of WriteGetObjectResponse is its name, which is not a valid bucket name.
-    assert {(name, status) for (name, _), status in statuses.items() if status != 501} == {("WriteGetObjectResponse", 400)}
+    assert {(name, status) for (name, _), status in statuses.items() if status != 501} == set()
     assert shared.metrics()["holdfast_s3_commits_total"] == commits
     assert contents(s3) == before and read(s3, "kept") == b"kept"
     for name in sorted(IMPLEMENTED):

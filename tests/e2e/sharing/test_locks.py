@@ -18,7 +18,7 @@ pytestmark = pytest.mark.root
 
 # Opens a file, then evaluates one expression per line.
 PROGRAM = """
-import errno, os, signal, struct, sys
+import ctypes, errno, os, signal, struct, sys
 from fcntl import *
 fd = os.open(sys.argv[1], os.O_RDWR | os.O_CREAT)
 def record(command, kind, start=0, length=0):
@@ -28,6 +28,9 @@ def lock(api, wait=False):
     if api == "flock":
         return flock(fd, LOCK_EX | (0 if wait else LOCK_NB))
     return record({"posix": [F_SETLK, F_SETLKW], "ofd": [F_OFD_SETLK, F_OFD_SETLKW]}[api][wait], F_WRLCK)
+def write_synced(data, rwf_sync=4):
+    iovec = struct.pack("PN", ctypes.cast(data, ctypes.c_void_p).value, len(data))
+    return ctypes.CDLL(None).pwritev2(fd, iovec, 1, ctypes.c_int64(0), rwf_sync)
 def interrupt(*_):
     raise OSError(errno.EINTR, "")
 signal.signal(signal.SIGUSR1, interrupt)
@@ -167,9 +170,9 @@ def test_programs_that_wait_for_a_frozen_disk_can_be_killed(work, start):
             assert writer("lock('posix')") == "ok"
             run("fsfreeze", "--freeze", disk)
             try:
-                writer.block_in("os.pwritev(fd, [b'old' * 30000], 0, os.RWF_SYNC)")
+                writer.block_in("write_synced(b'old' * 30000)")
                 maker.block_in(f"os.mkdir({c.path('directory')!r})")
-                survivor.block_in("os.pwritev(fd, [b'kept'], 0, os.RWF_SYNC)")
+                survivor.block_in("write_synced(b'kept')")
                 writer.end()
                 maker.end()
             finally:

@@ -200,7 +200,9 @@ fn for_verifier(head: &Parts, method: Method) -> Request<Body> {
     let mut request = Request::from_parts(head.clone(), Body::empty());
     *request.method_mut() = method;
     request.headers_mut().extend(date_for_signature(&head.headers).map(|date| (HeaderName::from_static("x-amz-date"), date)));
-    request.headers_mut().extend(with_sorted_names(&head.headers).map(|authorization| (AUTHORIZATION, authorization)));
+    if let Some(authorization) = with_sorted_names(&head.headers) {
+        request.headers_mut().insert(AUTHORIZATION, authorization);
+    }
     request
 }
 

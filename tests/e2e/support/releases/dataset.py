@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import Cluster, write_directly
+from support.syscalls import copy_file_range
 
 BLOCK, MIB = 4096, 1 << 20
 BUCKET = "objects"
@@ -132,7 +133,7 @@ class Dataset:
         for name, offset, size in (("shared/whole", 0, 5 * MIB), ("shared/part", 777, MIB)):
             os.makedirs(c.path("shared"), exist_ok=True)
             with open(c.path("fragmented"), "rb") as source, open(c.path(name), "wb") as copy:
-                assert os.copy_file_range(source.fileno(), copy.fileno(), size, offset) == size
+                assert copy_file_range(source.fileno(), copy.fileno(), size, offset) == size
                 self.files[name] = digest(os.pread(source.fileno(), size, offset))
         self.xattrs = {"shared": {"user.empty": ""}, "sizes/4096": {"user.colour": "blue", "user.long": "x" * 3000}}
         for name, values in self.xattrs.items():

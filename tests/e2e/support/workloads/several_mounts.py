@@ -98,7 +98,7 @@ def may_open(user, directory_fd, path):
 
 def sent(fd, offset=0):
     """The file from `offset` on, through sendfile."""
-    with open(os.memfd_create("sent"), "rb") as copy:
+    with open(ctypes.CDLL(None).memfd_create(b"sent", 0), "rb") as copy:
         while count := os.sendfile(copy.fileno(), fd, offset, 1 << 20):
             offset += count
         copy.seek(0)

@@ -7,6 +7,7 @@ import random
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from support.syscalls import copy_file_range
 from support.workloads.linearizable import is_linearizable, name_operation, saw, wrote
 
 # No multiple of a page, so that neighbours share pages.
@@ -124,7 +125,7 @@ def exercise(directories, operations, seed=0):
                     os.posix_fallocate(fd, at, len(data))
                     store(end, b"")
                 case "copy" if len(data) <= min(at, os.fstat(fd).st_size):
-                    store(at, model[:os.copy_file_range(fd, fd, len(data), 0, at)])
+                    store(at, model[:copy_file_range(fd, fd, len(data), 0, at)])
                 case "map read" | "map write" | "punch" if end + mmap.PAGESIZE <= len(model):
                     with mmap.mmap(fd, 0) as mapping:
                         if kind == "map write":

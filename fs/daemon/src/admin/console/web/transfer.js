@@ -41,7 +41,7 @@ async function read(piece) {
   if (!("ReadableStreamBYOBReader" in window) || piece.size < REUSE_BYTES_MIN) return piece.arrayBuffer();
   if (buffer.byteLength < piece.size) buffer = new ArrayBuffer(piece.size);
   const reader = piece.stream().getReader({ mode: "byob" });
-  for (let filled = 0; filled < piece.size; ) {
+  for (let filled = 0; filled < piece.size;) {
     const { value, done } = await reader.read(new Uint8Array(buffer, filled, piece.size - filled));
     if (done) throw new Error("the file has become shorter");
     buffer = value.buffer;
