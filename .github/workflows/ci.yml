@@ -24,6 +24,8 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 26
+      # The tests compile C23, which the runner's default GCC lacks.
+      - run: sudo ln -s /usr/bin/gcc-14 /usr/local/bin/gcc
       # Without root, the tests that use mounts or loop devices are skipped.
       - name: make test
         run: sudo env "PATH=$PATH" "RUSTUP_HOME=$HOME/.rustup" "CARGO_HOME=$HOME/.cargo" .ci/run
