@@ -8,7 +8,6 @@ use s3s::{Body, S3ErrorCode};
 
 /// What a code means, for people.
 const MESSAGES: &[(&str, &str)] = &[
-    ("AccessDenied", "Access is denied."),
     ("BadDigest", "The Content-MD5 given does not match the body that arrived."),
     ("EntityTooLarge", "The body is larger than what is allowed for one request."),
     ("IncompleteBody", "The body has fewer bytes than Content-Length says."),
