@@ -68,7 +68,8 @@ stage "$root/usr" /usr
 mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
 install -D -t "$root/DEBIAN" postinst prerm postrm
 # dpkg-shlibdeps requires a debian/control file, even an empty one.
-depends=$(cd "$work" && touch debian/control && dpkg-shlibdeps -O "$root/usr/bin/holdfast")
+# A GCC from outside Debian can put its own libgcc first in the loader's cache, and no package owns that file.
+depends=$(cd "$work" && touch debian/control && dpkg-shlibdeps -l"/lib/$(dpkg-architecture -qDEB_HOST_MULTIARCH)" -O "$root/usr/bin/holdfast")
 cat > "$root/DEBIAN/control" <<CONTROL
 Package: holdfast
 Version: $deb_version

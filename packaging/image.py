@@ -38,7 +38,9 @@ def output(*command: str | Path) -> str:
 
 def libraries(program: Path) -> list[Path]:
     """Empty for a static program."""
-    listed = subprocess.run(["ldd", program], capture_output=True, text=True, check=False).stdout
+    # The image has no loader cache, so it needs the system's libraries and not those of a GCC in another directory.
+    system = os.environ | {"LD_LIBRARY_PATH": f"/lib/{os.uname().machine}-linux-gnu"}
+    listed = subprocess.run(["ldd", program], env=system, capture_output=True, text=True, check=False).stdout
     if "not found" in listed:
         sys.exit(f"{program} needs a library that this machine lacks:\n{listed}")
     return [Path(path) for path in re.findall(r"(/\S+) \(0x", listed)]

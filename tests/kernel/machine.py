@@ -62,8 +62,10 @@ def python_files() -> list[str]:
 
 
 def libraries(programs: list[str]) -> set[str]:
+    # The guest has no loader cache, so it needs the system's libraries and not those of a GCC in another directory.
+    system = os.environ | {"LD_LIBRARY_PATH": f"/lib/{os.uname().machine}-linux-gnu"}
     # ldd fails for a static program, and still lists the others.
-    return set(re.findall(r"(/\S+) \(0x", subprocess.run(["ldd", *programs], capture_output=True, text=True).stdout))
+    return set(re.findall(r"(/\S+) \(0x", subprocess.run(["ldd", *programs], env=system, capture_output=True, text=True).stdout))
 
 
 class Machine:
