@@ -496,6 +496,7 @@ impl Process {
                     Err(why) if why.is::<mount::Aborted>() => recovery.mount_failed(supervisor.as_deref(), why.to_string()),
                     Err(why) => return Err(why),
                 }
+                mount.close_session_when_written();
             }
             pending().await
         };

@@ -47,6 +47,23 @@ def test_mounts_beside_one_process_are_coherent_and_drained(work):
         c.destroy()
 
 
+def test_a_bucket_is_free_after_umount_while_s3_is_still_served(work):
+    c = Cluster(work, osds=1)
+    try:
+        Path(c.start().mnt, "f").write_text("unsynced")
+        assert mounting.count_sessions(c) == 1
+        run("umount", c.mnt)
+        wait_for("the end of the session", lambda: mounting.count_sessions(c) == 0)
+
+        run(HOLDFAST, "bucket", "rename", "home", "renamed", "--data", c.data)
+        assert c.s3().get_object(Bucket="renamed", Key="f")["Body"].read() == b"unsynced"
+        point, _ = add_mount(c, "again", "--bucket", "renamed")
+        assert (point / "f").read_text() == "unsynced"
+        c.stop()
+    finally:
+        c.destroy()
+
+
 @pytest.mark.parametrize("end", ["signal", "umount"])
 def test_a_foreground_mount_ends(shared, end):
     point = directory(shared.work, end)

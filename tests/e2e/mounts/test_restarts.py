@@ -12,6 +12,7 @@ import pytest
 
 from cluster import HOLDFAST, Cluster, run, wait_for
 from support.lifetimes import Supervised, local
+from support.mounting import count_sessions
 from support.tiers import full
 from support.workloads import several_mounts
 from support.workloads.restart_load import Load
@@ -327,6 +328,16 @@ def test_names_and_pages_from_before_a_restart_follow_s3(work):
         s3.delete_object(Bucket="home", Key="dir/old")
         assert (served.point / "dir/new").read_bytes() == b"new"
         assert os.listdir(served.point / "dir") == ["new"] and not (served.point / "dir/old").exists()
+
+
+def test_a_process_restarts_after_its_first_mount_was_unmounted(work):
+    with local(work) as served:
+        (served.other / "file").write_text("kept")
+        run("umount", served.point)
+        wait_for("one mount's session", lambda: count_sessions(served.cluster) == 1)
+        served.point = served.other
+        served.restart()
+        assert (served.other / "file").read_text() == "kept"
 
 
 def test_a_flat_bucket_and_a_waiting_mount_command_continue(work):

@@ -1,5 +1,6 @@
 """Additional mounts of a cluster, and a cluster in a private mount namespace."""
 import contextlib
+import json
 import os
 import pathlib
 import re
@@ -30,6 +31,12 @@ def directory(*names):
     path = Path(*names)
     path.mkdir()
     return path
+
+
+def count_sessions(cluster):
+    """The number of mounts that have a session."""
+    clients = json.loads(run(HOLDFAST, "client", "list", "--json", "--data", cluster.data).stdout)
+    return sum(client["kind"] == "mount" for client in clients)
 
 
 def add_mount(cluster, name, *flags):

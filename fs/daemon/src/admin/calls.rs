@@ -113,7 +113,7 @@ call!(api::DeleteBucketRequest, Process, delete_bucket, |r| Need::change(&r.name
 async fn delete_bucket(api::DeleteBucketRequest { name }: api::DeleteBucketRequest, process: &Process) -> Result<api::Done> {
     let explain = |error: &MetaError| match error {
         MetaError::NoSuchBucket => format!("there is no bucket {name}"),
-        MetaError::BucketInUse => match process.control.mounts().into_iter().find(|m| m.bucket == name) {
+        MetaError::BucketInUse => match process.control.mounts().into_iter().find(|m| m.bucket == name && m.vfs.is_mounted()) {
             Some(m) => format!("the bucket {name} is mounted on {}", m.point.display()),
             None => format!("the bucket {name} is in use"),
         },
@@ -135,7 +135,8 @@ async fn set_code(r: api::SetBucketCodeRequest, process: &Process) -> Result<api
     let change = setting::ChangeCode { bucket: r.name.clone(), code: api::code(&r.code)?, confirmed: r.confirmed };
     let reply = process.cluster()?.node.call(change).await?;
     // The mounts of other processes follow the cluster map.
-    futures::future::join_all(process.control.mounts().into_iter().filter(|mount| mount.bucket == r.name).map(Mount::reload_code)).await;
+    let is_affected = |mount: &Mount| mount.bucket == r.name && mount.vfs.is_mounted();
+    futures::future::join_all(process.control.mounts().into_iter().filter(is_affected).map(Mount::reload_code)).await;
     Ok(reply)
 }
 

@@ -30,7 +30,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
+use tokio::sync::OnceCell;
+use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout};
 
 /// `holdfast:` and the first data folder: what a mount shows as its source, so that a mount point leads to its process.
@@ -40,6 +41,7 @@ pub const SOURCE_PREFIX: &str = "holdfast:";
 const DETACHED_MAX: Duration = Duration::from_secs(5);
 /// A mount with nothing to write stops after this long without a leader. Its session expires by itself.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+const WRITTEN_POLL: Duration = Duration::from_millis(100);
 const UNAVAILABLE: &str = "the cluster is unavailable";
 
 /// The kernel has ended the connection, and the mount is still in place.
@@ -212,6 +214,10 @@ pub(crate) struct Server {
     after_loss: AfterLoss,
     /// The sync at unmount has failed. The process goes on, and reports this when the mount is stopped.
     lost_writes: Option<anyhow::Error>,
+    /// The result of [`Vfs::shutdown`], which runs once.
+    shutdown: Arc<OnceCell<Result<(), VfsError>>>,
+    /// The task of [`Self::close_session_when_written`].
+    closing: JoinSet<()>,
 }
 
 /// A session and its vfs, which the kernel does not use yet.
@@ -380,7 +386,7 @@ impl Server {
 
         let (addresses, stop) =
             (restart::note_addresses(mount.vfs.clone(), cluster.clone()), stopped::watch(mount.clone(), backend.clone()));
-        let mut beside = tokio::task::JoinSet::new();
+        let mut beside = JoinSet::new();
         beside.spawn(futures::future::join3(code_updates, addresses, stop));
 
         let served = run_until_unmounted(mounted, helpers, mount.clone());
@@ -394,7 +400,8 @@ impl Server {
         };
 
         let after_loss = backend.recovery.options.after_loss;
-        Server { mount, wind_down, unmounter, cluster, task: Some(tokio::spawn(run)), after_loss, lost_writes: None }
+        let (task, shutdown, closing) = (Some(tokio::spawn(run)), Arc::default(), JoinSet::new());
+        Server { mount, wind_down, unmounter, cluster, task, after_loss, lost_writes: None, shutdown, closing }
     }
 
     /// Completes once, when the mount is gone. An unmount from outside gives `Ok`. Cancel-safe.
@@ -413,6 +420,19 @@ impl Server {
             Ok(error) => Err(error).context("the mount failed"),
             Err(aborted) => Err(aborted),
         }
+    }
+
+    /// For a process that goes on after [`Self::ended`]. The bucket counts as mounted until the session is closed.
+    pub fn close_session_when_written(&mut self) {
+        let (vfs, shutdown) = (self.mount.vfs.clone(), self.shutdown.clone());
+        let close = async move {
+            // A shutdown gives up on writes that stall. They can wait for as long as the process runs.
+            while vfs.has_unsynced() {
+                sleep(WRITTEN_POLL).await;
+            }
+            shutdown.get_or_init(|| vfs.shutdown()).await;
+        };
+        self.closing.spawn_on(close, &self.mount.runtime);
     }
 
     /// Drains and unmounts. It gives up when a networked cluster stays unavailable.
@@ -438,7 +458,7 @@ impl Server {
 
     async fn drain(&mut self) -> anyhow::Result<()> {
         let unmounted = self.unmount().await.context("unmounting");
-        let drained = self.mount.vfs.shutdown().await.context("draining the mount");
+        let drained = self.shutdown.get_or_init(|| self.mount.vfs.shutdown()).await.context("draining the mount");
         crate::all_of([unmounted, self.lost_writes.take().map_or(Ok(()), Err), drained])
     }
 

@@ -285,12 +285,16 @@ impl Vfs {
 
     /// Whether the successor would lose nothing. The answer lasts only while no operation runs.
     pub fn is_ready_to_seal(&self) -> bool {
-        self.losses.is_stopped()
-            || !self.commits.has_unsynced() && !self.tables.current_session().is_over() && !self.tables.is_lease_lapsed()
+        let has_session = !self.tables.current_session().is_over() && !self.tables.is_lease_lapsed();
+        self.losses.is_stopped() || !self.commits.has_unsynced() && (has_session || self.tables.is_shut_down.load(Ordering::SeqCst))
     }
 
     /// Writes back like a sync, but leaves all errors to be reported by the files.
     pub async fn write_back_for_restart(&self) -> Result<()> {
+        if self.tables.is_shut_down.load(Ordering::SeqCst) {
+            return Ok(());
+        }
+
         let s = self.delegations.session().await?;
         s.queue.drain().await?;
         self.commits.sync_active_inodes().await;
