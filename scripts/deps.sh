@@ -172,11 +172,9 @@ fi
 if [ "$set" = sanitizers ]; then
   version=$(rustc -V | cut -d' ' -f2)
   [[ -d $(rustc --print sysroot)/lib/rustlib/src || -d $venv/rust-src-$version/lib ]] && exit
-  if [ -n "$(type -P micromamba mamba conda)" ]; then
-    conda_install "rust-src-$version" rust-src --no-deps "rust-src=$version"
-  else
-    rustup component add rust-src || echo "without rust-src, the thread sanitizer will be skipped" >&2
-  fi
+  # conda-forge gets a release of Rust later than rustup does.
+  rustup component add rust-src || conda_install "rust-src-$version" rust-src --no-deps "rust-src=$version" ||
+    echo "without rust-src, the thread sanitizer will be skipped" >&2
   exit
 fi
 ! wants dist clients systemd exports || need dpkg-shlibdeps dpkg-dev
