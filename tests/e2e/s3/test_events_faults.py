@@ -172,8 +172,9 @@ def test_a_replica_copies_no_rules_and_emits_nothing_until_its_promotion(site, r
 
 @pytest.mark.root
 @pytest.mark.full
-def test_the_file_of_a_crashed_mount_is_incomplete(site, receiver):
-    a = site.node("a", "--init", "--osds", 1).start()
+@pytest.mark.parametrize("linger", ["0", "3s", "24h"])
+def test_the_file_of_a_crashed_mount_is_incomplete(site, receiver, linger):
+    a = site.node("a", "--init", "--osds", 1, "--linger", linger).start()
     mount = site.mount("x", "a", "home", site.token(a, "--client")).start()
     subscribe(a, "home", receiver)
     script = "import os, sys; f = open(sys.argv[1], 'wb', 0); f.write(b'half'); os.fsync(f); print(flush=True); sys.stdin.read()"
@@ -182,6 +183,13 @@ def test_the_file_of_a_crashed_mount_is_incomplete(site, receiver):
         Path(mount.path("whole")).write_text("whole")
         receiver.wait(1)
         mount.kill()
+
+    if linger == "24h":
+        # The mount may only be paused, so its file stays unfinished until another client needs it.
+        wait_for("a lingering mount", lambda: '"lingering"' in cli(a, "client", "list", "--json").stdout)
+        assert len(receiver.wait(1)) == 1
+        assert a.s3().get_object(Bucket="home", Key="cut")["Body"].read() == b"half"
+
     objects = [record["s3"]["object"] for record in receiver.wait(2, 120)]
     assert [(found["key"], found.get("incomplete")) for found in objects] == [("whole", None), ("cut", True)]
 
