@@ -582,7 +582,11 @@ def test_every_restart_serves_at_the_latest_when_another_program_stops_filling_t
                 started = pool.submit(c.start, 120)
                 wait_for("the startup or its notice", lambda started=started: "of free space in" in c.output or started.done())
             started.result()
-        wait_for("full health", lambda: (status := c.status())["health"] == "ok" and status["space"]["state"] == "ok")
+        try:
+            wait_for("full health", lambda: (status := c.status())["health"] == "ok" and status["space"]["state"] == "ok")
+        except AssertionError:
+            print(f"restart {restart}: {c.status()['reasons']}\n{c.output}")
+            raise
         assert pathlib.Path(c.path("file")).read_bytes() == bytes([7]) * 100_000
         write(c.path(f"new-{restart}"), 100_000, 8)
 

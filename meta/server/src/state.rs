@@ -25,6 +25,7 @@ mod preload;
 mod published;
 mod read_ahead;
 mod recent;
+mod space_wait;
 mod staging;
 mod store;
 #[cfg(test)]
@@ -296,6 +297,7 @@ impl State {
             failpoint::reached("meta.state_failed");
             tracing::error!(error = %e.reason, "the metadata state failed; the service stops");
         }
+        self.set_awaits_space(false);
         self.reached.tell(|r| r.failed = true);
     }
 
@@ -462,6 +464,13 @@ impl State {
     pub(crate) fn hurry(&self) {
         if let Some(store) = &self.store {
             store.pace().hurry();
+        }
+    }
+
+    /// Whether a checkpoint waits on a full filesystem. Otherwise it fails, which stops the service.
+    pub(crate) fn set_awaits_space(&self, awaits: bool) {
+        if let Some(store) = &self.store {
+            store.space_wait.set_allowed(awaits);
         }
     }
 

@@ -96,6 +96,7 @@ impl Service {
             let cause = |error: OpenError| error.or_damage_of(&service.core.state);
             service.wait_to_lead().await.map_err(cause)?;
             service.core.unless_overdue(service.take_over(&mut startup), || Err(overdue().into())).await.map_err(cause)?;
+            service.core.state.set_awaits_space(true);
             Ok(service)
         })
     }
@@ -304,6 +305,7 @@ impl Service {
 
     /// Stops in order: ends sessions, stops background work, checkpoints, closes the log and the state.
     pub async fn shutdown(&self) -> Result<(), OpenError> {
+        self.core.state.set_awaits_space(false);
         let sessions: Vec<_> = self.core.sessions.lock().values().cloned().collect();
         let drain = async {
             for s in sessions {

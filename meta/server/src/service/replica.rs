@@ -166,6 +166,8 @@ impl Replica {
 
     /// Hands over the leadership, checkpoints and closes. Remote sessions continue with the next leader.
     pub async fn shutdown(&self) -> Result<(), OpenError> {
+        // Background work may be waiting for a checkpoint.
+        self.local().core.state.set_awaits_space(false);
         let _settled = self.storage.replacing.read().await;
         let leader = self.leader();
         self.stop();

@@ -31,6 +31,7 @@ impl Storage {
         let metrics = Metrics::default();
         let (local, startup) = Service::open_storage(deps.clone(), metrics.clone()).await?;
         local.core.depose();
+        local.core.state.set_awaits_space(true);
         let rejoining = superblock::is_rejoining(&*deps.disk, &deps.dir)?.into();
         Ok((
             Storage { local: Mutex::new(local), deps: Mutex::new(deps), rejoining, metrics, replacing: tokio::sync::RwLock::default() },
@@ -81,6 +82,7 @@ impl Storage {
         deps.log.id = deps.log.id.wrapping_add(deps.clock.boot_ns().into());
         let (local, startup) = Service::open_storage(deps, self.metrics.clone()).await?;
         local.core.depose();
+        local.core.state.set_awaits_space(true);
         *self.local.lock() = local;
         Ok(startup)
     }

@@ -11,6 +11,7 @@ mod diff;
 mod doubt;
 mod dumps;
 mod events;
+mod full_device;
 mod group;
 mod images;
 mod inspect;

@@ -8,6 +8,7 @@
 //! What it leaves out: caching (redb's page cache does it) and locks (the folder has one owner).
 
 use super::pace::{PIECE_BYTES, Pace};
+use super::space_wait::SpaceWait;
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::buf::{AlignedBuf, is_aligned};
 use holdfast_objstore_base::disk::{DiskError, File};
@@ -38,6 +39,7 @@ pub(crate) struct FileBackend {
     /// To the reader thread, if there is to be one; it ends when this is dropped.
     jobs: Option<Mutex<mpsc::Sender<Job>>>,
     pace: Arc<Pace>,
+    pub(super) space_wait: Arc<SpaceWait>,
 }
 
 impl std::fmt::Debug for FileBackend {
@@ -47,7 +49,8 @@ impl std::fmt::Debug for FileBackend {
 }
 
 fn io_error(e: DiskError) -> io::Error {
-    io::Error::other(e.to_string())
+    let kind = if e.is_no_space() { io::ErrorKind::StorageFull } else { io::ErrorKind::Other };
+    io::Error::new(kind, e.to_string())
 }
 
 impl FileBackend {
@@ -56,12 +59,17 @@ impl FileBackend {
             Blocking::Here => None,
             Blocking::Pool => Some(Mutex::new(reader_thread()?)),
         };
-        Ok(Self { file, partial: Mutex::new(()), jobs, pace })
+        Ok(Self { file, partial: Mutex::new(()), jobs, pace, space_wait: Arc::default() })
     }
 
     /// Over a file that has threads of its own: every call is made where it is asked for.
     pub(super) fn direct(file: Arc<dyn File>, pace: Arc<Pace>) -> Self {
-        Self { file, partial: Mutex::new(()), jobs: None, pace }
+        Self { file, partial: Mutex::new(()), jobs: None, pace, space_wait: Arc::default() }
+    }
+
+    /// Runs `change`. A thread that may block repeats it while the filesystem is full.
+    fn with_space(&self, change: impl Fn() -> io::Result<()>) -> io::Result<()> {
+        if PLAIN.with(Cell::get) { self.space_wait.retry(change) } else { change() }
     }
 
     /// Runs `work` where it may block: here, or on the reader thread.
@@ -136,7 +144,7 @@ impl StorageBackend for FileBackend {
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
         // redb's pages are blocks, so its lengths are too; should they ever not be, a longer file is still right.
-        Ok(self.file.set_len(block_up(len)).map_err(io_error)?)
+        Ok(self.with_space(|| self.file.set_len(block_up(len)).map_err(io_error))?)
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
@@ -152,7 +160,7 @@ impl StorageBackend for FileBackend {
         let _one_at_a_time = partial.then(|| self.partial.lock());
         if self.jobs.is_none() || PLAIN.with(Cell::get) {
             for (n, piece) in data.chunks(PIECE_BYTES).enumerate() {
-                self.pace.call(|| write_any(&*self.file, offset + (n * PIECE_BYTES) as u64, piece))?;
+                self.with_space(|| self.pace.call(|| write_any(&*self.file, offset + (n * PIECE_BYTES) as u64, piece)))?;
                 self.pace.wrote(piece.len());
             }
             return Ok(());

@@ -15,6 +15,7 @@ use super::overlay::Overlay;
 use super::pace::{Pace, ROWS_BYTES};
 use super::read_ahead::ReadAhead;
 use super::recent::RecentRows;
+use super::space_wait::SpaceWait;
 use crate::twin::Twin;
 use bytes::Bytes;
 use holdfast_meta_core::StateError;
@@ -49,6 +50,7 @@ pub(crate) struct Store {
     file: Option<Arc<dyn File>>,
     blocking: Blocking,
     pace: Arc<Pace>,
+    pub(super) space_wait: Arc<SpaceWait>,
 }
 
 /// A consistent view of the durable layer.
@@ -110,11 +112,12 @@ impl Store {
 
     fn over(backend: FileBackend, cache_bytes: usize, blocking: Blocking, pace: Arc<Pace>) -> Result<Self, StateError> {
         let file = Some(backend.file.clone());
+        let space_wait = backend.space_wait.clone();
         let backend = Coalescing::new(ReadAhead::new(backend, cache_bytes), super::COALESCED_BYTES_MAX.min(cache_bytes / 2));
         guard(|| {
             let db =
                 redb::Builder::new().set_cache_size(cache_bytes).create_with_backend(backend).map_err(|e| error("open the state", e))?;
-            Ok(Self { db: Guarded::new(db), file, blocking, pace })
+            Ok(Self { db: Guarded::new(db), file, blocking, pace, space_wait })
         })
     }
 
@@ -141,6 +144,7 @@ impl Store {
                 file: None,
                 blocking: Blocking::Here,
                 pace: Arc::default(),
+                space_wait: Arc::default(),
             })
         })
     }
