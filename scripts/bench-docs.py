@@ -396,6 +396,8 @@ def lab_section(part: Part, method: str) -> list[str]:
         "A second after the cut, `mv` moves a directory of eight photos to the mount.\n"
         "Afterwards, another client counts the whole files.",
         unplugged_table(part),
+        "Holdfast keeps the files because its mount is not [evicted](mounts.md#pauses). "
+        "An eviction drops unsynced writes, and was not measured here.",
     ]
 
 
