@@ -233,6 +233,7 @@ async fn serve_storage(
 
         let (leader, (relocation, reopened)) = (role.get().service(), requested.unzip());
         change_role(role, Role::Following);
+        local.core.state.set_awaits_space(false);
         let _replacing = storage.replacing.write().await;
         if let Some(service) = leader.filter(|_| relocation.is_some()) {
             local.core.log.hand_over().await;
