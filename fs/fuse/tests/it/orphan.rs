@@ -57,6 +57,11 @@ fn is_blocked_notifier(thread: &Path) -> bool {
     read("syscall").starts_with(&format!("{} ", libc::SYS_write)) && read("stat").contains("(fuse-notify) D")
 }
 
+/// Linux 7.3 ends the wait of an invalidation when its process is killed.
+fn waits_killably(thread: &Path) -> bool {
+    fs::read_to_string(thread.join("stack")).is_ok_and(|stack| stack.contains("invalidate_inode_pages2_range_killable"))
+}
+
 #[test]
 #[ignore = "full: waits twice for a silent mount"]
 fn a_killed_mount_is_aborted_once_its_supervisor_is_gone() {
@@ -75,13 +80,19 @@ fn a_killed_mount_is_aborted_once_its_supervisor_is_gone() {
     let (supervisor_input, process) = (server.stdin.take(), PathBuf::from(format!("/proc/{}", server.id())));
     until("it mounts", || is_mounted(dir.path()));
     let mut reader = Command::new("cat").arg(dir.path().join("f")).stderr(Stdio::null()).spawn().unwrap();
-    until("the notification waits", || fs::read_dir(process.join("task")).unwrap().flatten().any(|task| is_blocked_notifier(&task.path())));
+    let threads = || fs::read_dir(process.join("task")).unwrap().flatten().map(|task| task.path());
+    until("the notification waits", || threads().any(|thread| is_blocked_notifier(&thread)));
+
+    let is_killable = threads().any(|thread| waits_killably(&thread));
     server.kill().unwrap();
     until("the main thread ends", || fs::read_to_string(process.join("stat")).unwrap().contains(") Z "));
+    if is_killable {
+        server.wait().unwrap();
+    }
 
     let options = MountOptions::at(dir.path());
     assert!(matches!(check_mountpoint(&options), Err(MountError::Busy(_))));
-    assert_eq!((server.try_wait().unwrap(), reader.try_wait().unwrap()), (None, None));
+    assert_eq!((server.try_wait().unwrap().is_some(), reader.try_wait().unwrap()), (is_killable, None));
 
     drop(supervisor_input);
     until("the mount point is usable", || check_mountpoint(&options).is_ok());
