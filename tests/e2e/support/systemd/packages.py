@@ -16,6 +16,8 @@ KEPT = REPO / "target/systemd-packages"
 SOURCES = ["packaging", "docs", "fio-jobs", "README.md", "CHANGELOG.md", "LICENSE", "book.toml"]
 # test_package.py checks the real notices, which take a call of cargo.
 NO_NOTICES = '#!/bin/sh\nmkdir -p "$1" && touch "$1/THIRD-PARTY-NOTICES.txt"\n'
+# A GCC from outside Debian can put its own libgcc first, and no package owns that file. The releases' build.sh fails on it.
+SYSTEM_LIBRARIES = {"LD_LIBRARY_PATH": f"/lib/{os.uname().machine}-linux-gnu"}
 
 
 def current():
@@ -57,6 +59,6 @@ def build(binary, copy_sources, out):
         run("strip", "-o", source / "holdfast", binary)
 
         quick = ANY_BUILD | {"GZIP": "-1", "DPKG_DEB_COMPRESSOR_LEVEL": "0"}
-        run(source / "packaging/build.sh", source / "holdfast", source / "out", env=quick, timeout=600)
+        run(source / "packaging/build.sh", source / "holdfast", source / "out", env=quick | SYSTEM_LIBRARIES, timeout=600)
         next(source.glob("out/*.tar.gz")).unlink()
         (source / "out").rename(out)
