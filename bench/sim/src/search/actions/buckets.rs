@@ -89,6 +89,23 @@ pub async fn rename(run: &Run, step: &Values) -> Result<(), Broken> {
     let _ = run.command(site_of(place), rename).await?;
     if exists(run, site_of(place), &new).await? {
         run.model.borrow_mut().bucket(place).name = new;
+        unmount_stranded(run, place).await?;
+    }
+    Ok(())
+}
+
+/// Only a mount that has lost its session lets a rename pass. It cannot reconnect under the old name, so the operator unmounts it.
+async fn unmount_stranded(run: &Run, place: Place) -> Result<(), Broken> {
+    for mount in run.clients.all().into_iter().filter(|mount| mount.place == place) {
+        let has_no_session = || {
+            let sessions = run.site(site_of(place)).background()?.service.status().sessions;
+            sessions.iter().all(|session| session.id != mount.vfs.session_id()).then_some(())
+        };
+        poll(PATIENCE, has_no_session)
+            .await
+            .ok_or_else(|| stuck(format!("a bucket was renamed while {} had it mounted", mount.address)))?;
+
+        run.unmount(mount).await?;
     }
     Ok(())
 }
