@@ -137,7 +137,13 @@ impl Writer {
         match admitted {
             Ok(reservation) => Ok(Some(WriteSpace { reservation, is_tight: true })),
             Err(objects::Error::Full) => Err(Error::NoSpace),
-            Err(_) => Ok(None),
+            Err(_) => {
+                // An attempt ends before `telling` makes its first report.
+                if write.args.from_cache {
+                    s.meta.progress(write.inode.ino);
+                }
+                Ok(None)
+            }
         }
     }
 
