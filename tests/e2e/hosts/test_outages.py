@@ -5,6 +5,7 @@ import signal
 import sys
 import time
 import urllib.parse
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -190,6 +191,45 @@ def test_s3_requests_behind_a_mount_that_waits_for_the_store_get_503(work):
             store.process.send_signal(signal.SIGCONT)
             wait_for("the write-back", lambda: run(HOLDFAST, "admin", "sync", c.mnt, check=False).returncode == 0)
             assert s3.get_object(Bucket="home", Key="file")["Body"].read() == body
+        finally:
+            store.process.send_signal(signal.SIGCONT)
+            c.destroy()
+
+
+def memory_waits(cluster):
+    return cluster.metrics()["holdfast_vfs_budget_waits_total"]
+
+
+@pytest.mark.full
+def test_a_write_that_waits_for_memory_keeps_its_mount_while_s3_needs_the_file(work):
+    with Moto(Path(work)) as store, ThreadPoolExecutor() as pool:
+        c = store.cluster(Path(work, "a"), "fs", "--memory", "64M")
+        try:
+            s3 = c.start().s3()
+            stream = os.open(c.path("stream"), os.O_WRONLY | os.O_CREAT)
+            log = os.open(c.path("log"), os.O_WRONLY | os.O_CREAT)
+            os.fsync(stream)
+            os.fsync(log)
+
+            suspend(store.process.pid)
+            streamed = pool.submit(lambda: sum(os.write(stream, b"x" * MIB) for _ in range(256)))
+            wait_for("the stream has used up the memory", lambda: memory_waits(c) > 0 and "slow operations: FUSE write" in c.output)
+
+            # The kernel keeps a partly written page locked until the write is answered.
+            waits_before = memory_waits(c)
+            written = pool.submit(os.write, log, b"line")
+            wait_for("the write waits for memory", lambda: memory_waits(c) > waits_before)
+            read = pool.submit(lambda: s3.get_object(Bucket="home", Key="log")["Body"].read())
+            # The outage outlasts the deadline of the recall.
+            time.sleep(15)
+            assert not written.done()
+
+            store.process.send_signal(signal.SIGCONT)
+            assert (written.result(), streamed.result(), read.result()) == (4, 256 * MIB, b"line")
+            for fd in (stream, log):
+                os.fsync(fd)
+                os.close(fd)
+            assert c.metrics()["holdfast_vfs_evictions_total"] == 0
         finally:
             store.process.send_signal(signal.SIGCONT)
             c.destroy()

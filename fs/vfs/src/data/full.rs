@@ -126,12 +126,7 @@ impl Writer {
             // A longer write has one stripe in flight at a time.
             admission.admit(session, code, write.len.min(STRIPE_BYTES_MAX.into()), ADMISSION_WAIT).await
         };
-        let admitted = if write.args.from_cache {
-            // A recall may be waiting for this page.
-            Box::pin(s.telling(write.inode.ino, admit)).await
-        } else {
-            Box::pin(admit).await
-        };
+        let admitted = Box::pin(s.telling_while(write.inode.ino, || write.may_lock_page(), admit)).await;
 
         s.stall.check()?;
         match admitted {
@@ -139,7 +134,7 @@ impl Writer {
             Err(objects::Error::Full) => Err(Error::NoSpace),
             Err(_) => {
                 // An attempt ends before `telling` makes its first report.
-                if write.args.from_cache {
+                if write.may_lock_page() {
                     s.meta.progress(write.inode.ino);
                 }
                 Ok(None)

@@ -10,7 +10,7 @@ use crate::tables::session::unexpected;
 use crate::types::{Error, Result, WriteArgs};
 use holdfast_meta_client::{MetaError, Use};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_client::space::Claim;
+use holdfast_objstore_client::space::{Claim, Reservation};
 use holdfast_objstore_proto::StripeMeta;
 use holdfast_objstore_proto::meta::{ANY_NUMBER, CHUNK_BYTES, Command, Extent, Inline, Publish, Reply, WriteMode};
 use holdfast_objstore_proto::stripe::{INLINE_BYTES_MAX, STRIPE_BYTES_MAX};
@@ -22,7 +22,7 @@ const THROUGH_TRIES: usize = 1000;
 impl Writer {
     /// Without a grant: durable and published before the reply, against others who may do the same. False: a grant came meanwhile, under which others of
     /// this mount may have written what is not committed: begin again.
-    pub(crate) async fn write_through(&self, write: &Admitted<'_>) -> Result<bool> {
+    pub(crate) async fn write_through(&self, write: &Admitted<'_>, space: Reservation) -> Result<bool> {
         let Admitted { inode, offset, .. } = *write;
         let WriteArgs { ref data, kill_suidgid, .. } = *write.args;
         let s = self.delegations.session().await?;
@@ -42,6 +42,9 @@ impl Writer {
             let put = Put { chunk, claim: Claim::New, carries_flush: part.len() == data.len() };
             written.stripes.extend(self.put_stripes(&s, inode, vec![part], put).await?);
         }
+        // The Publish may wait for a recall, and that recall for a write that needs this space.
+        drop(space);
+
         let resumptions = s.resumptions();
         let (stripes, lost) = self.stabilise(&s, written.stripes.clone()).await;
         if lost {

@@ -49,6 +49,11 @@ impl Admitted<'_> {
         !self.args.direct && self.handle.is_some_and(Handle::is_paged)
     }
 
+    /// Whether the kernel may keep a page locked until the answer. A recall then waits for this write, so its waits must report progress.
+    pub fn may_lock_page(&self) -> bool {
+        self.args.from_cache || self.is_paged()
+    }
+
     pub fn range(&self) -> Option<Range<u64>> {
         self.offset.map(|at| at..at + self.len)
     }
@@ -207,7 +212,7 @@ impl Writer {
                         self.reader.drop_blocks();
                         self.tables.objects.drop_caches();
                     };
-                    Some(self.tables.budget.charge(need, drop_caches).await)
+                    Some(Box::pin(s.telling(inode.ino, self.tables.budget.charge(need, drop_caches))).await)
                 }
             };
             charged = need;

@@ -182,7 +182,7 @@ impl Vfs {
         let gathers = args.direct && args.data.len() > BATCHED_WRITE_BYTES_MAX && self.writer.gathers(write);
         let is_taken = match route::choose(args, write.durability, Conditions { is_delegated, is_tight, may_write_behind, gathers }) {
             Route::Through => {
-                let is_written = Box::pin(self.writer.write_through(write)).await?;
+                let is_written = Box::pin(self.writer.write_through(write, reservation)).await?;
                 if is_written && (write.is_paged() || args.from_cache) {
                     drop(self.kernel.uncache_after(inode, 0..u64::MAX));
                 }

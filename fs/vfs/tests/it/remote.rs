@@ -7,6 +7,7 @@ mod downgrades;
 mod everyday;
 mod fences;
 mod lingering;
+mod locked_pages;
 mod locks;
 mod losses;
 mod map_pages;
