@@ -30,8 +30,12 @@ impl FormatLevel {
     pub const V8: FormatLevel = FormatLevel(8);
     /// The formats and messages of release 0.8.0. No process of release 0.7.0 is connected.
     pub const V9: FormatLevel = FormatLevel(9);
+    /// The formats and messages of release 0.9.0. No process of release 0.8.0 is connected.
+    pub const V10: FormatLevel = FormatLevel(10);
+    /// The lowest level at which a cluster serves. Lower levels are only replayed and migrated.
+    pub const OLDEST_SERVED: FormatLevel = FormatLevel::V9;
     /// The level of new clusters, and the highest that this build reads.
-    pub const NEWEST: FormatLevel = FormatLevel::V9;
+    pub const NEWEST: FormatLevel = FormatLevel::V10;
 }
 
 /// What the levels from 5 on allow. Check for a feature, not for a number. `docs/dev/formats/levels.md` describes the formats.

@@ -29,7 +29,9 @@ impl Protocol {
     pub const V7: Protocol = Protocol(7);
     /// The messages of release 0.8.0. Format level 9 guarantees this version.
     pub const V8: Protocol = Protocol(8);
-    pub const NEWEST: Protocol = Protocol::V8;
+    /// The messages of release 0.9.0. Format level 10 guarantees this version.
+    pub const V9: Protocol = Protocol(9);
+    pub const NEWEST: Protocol = Protocol::V9;
 }
 
 /// A build of Holdfast, as it introduces itself. A later release may append fields, which this one ignores.

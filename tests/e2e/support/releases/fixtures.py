@@ -29,7 +29,7 @@ sys.path.append(str(REPO / "scripts"))
 from testrunner import releases  # noqa: E402
 
 RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8 = releases.COMMITS
-NEWEST_LEVEL = 9
+NEWEST_LEVEL = 10
 FIXTURES = REPO / "tests/fixtures/level1"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
 # Arguments of Cluster. Directories are relative to the fixture.
