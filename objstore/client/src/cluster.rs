@@ -5,59 +5,22 @@
 //! for shards that came too late for their write.
 //! What it leaves out: when to repair (it reports to a [`RepairSink`], and does what [`crate::Upkeep`] asks), fencing, reconciling.
 
-mod build;
-mod cache;
 mod config;
-mod confirm;
-mod confirmed;
-mod decode;
-mod delegate;
-mod delete;
-mod disk_cache;
-mod encoded;
-mod encoder;
 mod external;
-mod find;
-mod flush;
-mod hedges;
-mod hosts;
-mod impaired;
-mod lagging;
-mod late;
-mod makeup;
-mod outage;
-mod pace;
-mod parity;
-mod plan;
-mod prefetch;
-mod put;
-mod queues;
-mod quorum;
+mod health;
+mod placement;
 mod read;
-mod readers;
-mod rebuild;
-mod recent;
-mod reencode;
-mod roll_call;
-mod salvage;
-mod scattered;
-mod sizes;
+mod repair;
 mod slot;
-mod space;
-mod spread;
-mod stream;
-mod survivor;
-mod topology;
-mod upkeep;
 mod write;
 
 pub use config::Config;
-pub use hosts::writable_code;
-pub(crate) use parity::PARITY_WAIT_MAX;
-pub use quorum::write_quorum;
+pub use placement::hosts::writable_code;
+pub use placement::topology::FlashObstacle;
+pub use read::stream::Stream;
 pub use slot::HANGS;
-pub use stream::Stream;
-pub use topology::FlashObstacle;
+pub(crate) use write::parity::PARITY_WAIT_MAX;
+pub use write::quorum::write_quorum;
 
 use crate::disk_cache::DiskCache;
 use crate::remote::Role;
@@ -71,34 +34,34 @@ use holdfast_objstore_proto::stripe::StripeSizes;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use parking_lot::RwLock;
-use put::Flush;
 use slot::{Slot, Slots};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use tokio::time::Instant;
+use write::put::Flush;
 
 pub struct Cluster {
     me: Weak<Cluster>,
     slots: RwLock<Arc<Slots>>,
     config: Config,
     metrics: Metrics,
-    write_times: Arc<recent::Recent>,
-    flush_times: Arc<recent::Recent>,
+    write_times: Arc<health::recent::Recent>,
+    flush_times: Arc<health::recent::Recent>,
     /// Of writes whose puts carry their flush.
-    flushed_write_times: Arc<recent::Recent>,
+    flushed_write_times: Arc<health::recent::Recent>,
     /// Of other devices, and of hard disks.
-    get_times: [recent::Recent; 2],
-    read_hedges: hedges::Allowance,
-    late: Arc<late::Late>,
-    confirmed: confirmed::Confirmed,
-    cache: cache::Cache,
+    get_times: [health::recent::Recent; 2],
+    read_hedges: health::hedges::Allowance,
+    late: Arc<write::late::Late>,
+    confirmed: write::confirmed::Confirmed,
+    cache: read::cache::Cache,
     disk_cache: OnceLock<(Arc<DiskCache>, Charge)>,
     workers: holdfast_objstore_base::exec::ThreadSet,
     repair: Arc<dyn RepairSink>,
     admission: Arc<Admission>,
-    missed: delete::Missed,
-    readers: readers::Readers,
+    missed: repair::delete::Missed,
+    readers: read::readers::Readers,
     /// `Some` if the OSDs are reached over the network.
     role: Option<Role>,
     /// Unavailable OSDs are no longer waited for.
@@ -107,17 +70,17 @@ pub struct Cluster {
     repair_memory: Budget,
     /// The number of stripes that other hosts were asked to build. It selects the next host.
     builds: AtomicUsize,
-    delegation: delegate::Delegation,
-    choice: parity::Choice,
-    early_flush: parity::EarlyFlush,
+    delegation: repair::delegate::Delegation,
+    choice: write::parity::Choice,
+    early_flush: write::parity::EarlyFlush,
     /// The source shards of large degraded reads.
     decode_memory: Budget,
     /// The size of the budget.
     memory_bytes: u64,
-    profile: sizes::RecentProfile,
-    placing: topology::Placing,
-    streams: stream::Streams,
-    fetch_rate: stream::FetchRate,
+    profile: placement::sizes::RecentProfile,
+    placing: placement::topology::Placing,
+    streams: read::stream::Streams,
+    fetch_rate: read::stream::FetchRate,
 }
 
 impl Cluster {
@@ -141,7 +104,7 @@ impl Cluster {
     ) -> Arc<Cluster> {
         let slots = RwLock::new(Arc::new(Slots::new(osds, None)));
         let memory_bytes = budget.bytes_max();
-        let cache = cache::Cache::new(budget, config.cache_bytes);
+        let cache = read::cache::Cache::new(budget, config.cache_bytes);
         let metrics = Metrics::default();
         let supply = |me: Weak<Cluster>| move |code| me.upgrade().map(|cluster| cluster.supply(code)).unwrap_or_default();
         Arc::new_cyclic(|me| Cluster {
@@ -150,22 +113,22 @@ impl Cluster {
             slots,
             config,
             metrics,
-            write_times: Arc::new(recent::Recent::new()),
-            flush_times: Arc::new(recent::Recent::new()),
-            flushed_write_times: Arc::new(recent::Recent::new()),
-            get_times: [recent::Recent::new(), recent::Recent::new()],
-            read_hedges: hedges::Allowance::default(),
-            late: Arc::new(late::Late::default()),
+            write_times: Arc::new(health::recent::Recent::new()),
+            flush_times: Arc::new(health::recent::Recent::new()),
+            flushed_write_times: Arc::new(health::recent::Recent::new()),
+            get_times: [health::recent::Recent::new(), health::recent::Recent::new()],
+            read_hedges: health::hedges::Allowance::default(),
+            late: Arc::new(write::late::Late::default()),
             confirmed: Default::default(),
             cache,
             disk_cache: OnceLock::new(),
             workers: holdfast_objstore_base::exec::ThreadSet::default(),
             repair,
-            missed: delete::Missed::default(),
-            readers: readers::Readers::default(),
+            missed: repair::delete::Missed::default(),
+            readers: read::readers::Readers::default(),
             role,
             closed: AtomicBool::new(false),
-            repair_memory: Budget::new((memory_bytes / 4).max(rebuild::MEMORY_BYTES)),
+            repair_memory: Budget::new((memory_bytes / 4).max(repair::rebuild::MEMORY_BYTES)),
             builds: AtomicUsize::new(0),
             delegation: Default::default(),
             choice: Default::default(),

@@ -1,18 +1,18 @@
 //! What the requests of one term share, and the way to the log and the state. It knows no worker, and only publishes effects.
 
-use super::diff::PagedDiff;
+use super::admin::diff::PagedDiff;
+use super::admin::notes::Note;
+use super::admin::protection::Pins;
+use super::delegations::grants::Grants;
+use super::delegations::handover::Handovers;
 use super::effects::Effects;
 use super::errors::{log_error, state_error};
-use super::grace::Grace;
-use super::grants::Grants;
-use super::handover::Handovers;
 use super::locks::FileLocks;
-use super::losses::Losses;
-use super::notes::Note;
-use super::opens::Opens;
-use super::protection::Pins;
 use super::remote::{Credits, InlineAllowances, Room};
-use super::session::Session;
+use super::sessions::grace::Grace;
+use super::sessions::losses::Losses;
+use super::sessions::opens::Opens;
+use super::sessions::session::Session;
 use crate::ballast::Ballast;
 use crate::config::Config;
 use crate::metrics::{Metrics, Wait};
@@ -48,7 +48,7 @@ pub(crate) struct Core {
     pub locks: FileLocks,
     pub handovers: Handovers,
     pub losses: Losses,
-    pub quota_askers: Mutex<super::quota::Askers>,
+    pub quota_askers: Mutex<super::admin::quota::Askers>,
     pub sessions: Mutex<BTreeMap<SessionId, Arc<Session>>>,
     pub effects: Effects,
     pub pins: Pins,
@@ -98,7 +98,7 @@ pub(crate) enum Kept {
 
 impl Kept {
     /// Whether the state has no room to grow. If so, tries to regain it in the background.
-    pub(super) fn is_tight(&self, runtime: &Handle) -> bool {
+    pub(crate) fn is_tight(&self, runtime: &Handle) -> bool {
         let ballast = self.ballast();
         let spent = ballast.spent();
         if spent {
@@ -107,7 +107,7 @@ impl Kept {
         spent
     }
 
-    pub(super) fn ballast(&self) -> Arc<Ballast> {
+    pub(crate) fn ballast(&self) -> Arc<Ballast> {
         match self {
             Kept::Ballast(ballast) => ballast.clone(),
             Kept::Twin(twin) => twin.ballast(),
@@ -116,7 +116,7 @@ impl Kept {
 }
 
 impl Core {
-    pub(super) fn new(
+    pub(crate) fn new(
         state: Arc<State>,
         log: SharedLog,
         kept: Option<Kept>,
@@ -164,7 +164,7 @@ impl Core {
         }
     }
 
-    pub(super) fn check_term(&self) -> MetaResult<()> {
+    pub(crate) fn check_term(&self) -> MetaResult<()> {
         if self.deposed.get() { Err(MetaError::NotLeader) } else { Ok(()) }
     }
 
@@ -172,7 +172,7 @@ impl Core {
         self.clock.boot_ns()
     }
 
-    pub(super) fn wall_time(&self) -> TimeNs {
+    pub(crate) fn wall_time(&self) -> TimeNs {
         TimeNs::try_from(self.clock.wall_ns()).unwrap_or(TimeNs::MAX)
     }
 
@@ -189,7 +189,7 @@ impl Core {
     }
 
     /// The same without the read lease, for decisions that only take effect through a commit in this term.
-    pub(super) fn view_applied<T>(&self, read: impl FnOnce(&Layers) -> Result<MetaResult<T>, StateError>) -> MetaResult<T> {
+    pub(crate) fn view_applied<T>(&self, read: impl FnOnce(&Layers) -> Result<MetaResult<T>, StateError>) -> MetaResult<T> {
         self.state.view(read).map_err(state_error)?
     }
 
@@ -251,7 +251,7 @@ impl Core {
     }
 
     /// The same for one of many steps. It waits for space in the overlays, and lets requests go first.
-    pub(super) async fn propose_step(&self, command: Command) -> MetaResult<Reply> {
+    pub(crate) async fn propose_step(&self, command: Command) -> MetaResult<Reply> {
         drop(self.state.room().await);
         tokio::task::yield_now().await;
         self.propose_own(command).await

@@ -3,7 +3,7 @@
 //! Effects are hints in memory. The rows say what is to be done, so a new term starts with one look at them.
 //! The effects that only `apply` can see come from the state itself: staged bytes, event logs and unfinished files.
 
-pub(super) mod backlog;
+pub(crate) mod backlog;
 mod fragments;
 mod moves;
 mod orphans;

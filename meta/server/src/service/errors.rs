@@ -4,7 +4,7 @@ use holdfast_meta_core::StateError;
 use holdfast_meta_log::Error as LogError;
 use holdfast_objstore_proto::meta::MetaError;
 
-pub(super) fn log_error(e: LogError) -> MetaError {
+pub(crate) fn log_error(e: LogError) -> MetaError {
     match e {
         LogError::NotLeader { .. } | LogError::Unconfirmed => MetaError::NotLeader,
         LogError::OutcomeUnknown => MetaError::OutcomeUnknown(e.to_string()),

@@ -2,14 +2,14 @@
 //!
 //! No handle gives out the sessions, the delegations or the log, so work can commit only in its own term.
 
-use super::cold::Rows;
+use super::admin::notes::Note;
+use super::changes::submit::ClaimedRoot;
+use super::changes::unfinished::LocalLists;
 use super::core::Core;
+use super::delegations::freeze::Frozen;
 use super::effects::{Effect, Effects};
-use super::freeze::Frozen;
-use super::local::Local;
-use super::notes::Note;
-use super::submit::ClaimedRoot;
-use super::unfinished::LocalLists;
+use super::reads::cold::Rows;
+use super::sessions::local::Local;
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::state::{Layers, State};
@@ -32,16 +32,16 @@ use tokio::time::Instant;
 
 /// Reads, proposes and waits. Nothing here recalls a delegation.
 #[derive(Clone)]
-pub(super) struct Context(Arc<Core>);
+pub(crate) struct Context(Arc<Core>);
 
 /// What clients have open, and the changes that must recall their delegations.
 #[derive(Clone)]
-pub(super) struct Clients(Arc<Core>);
+pub(crate) struct Clients(Arc<Core>);
 
 /// Begins and changes backup holds.
-pub(super) struct Holds(Arc<Core>);
+pub(crate) struct Holds(Arc<Core>);
 
-pub(super) fn of(core: &Arc<Core>) -> (Context, Clients, Holds) {
+pub(crate) fn of(core: &Arc<Core>) -> (Context, Clients, Holds) {
     (Context(core.clone()), Clients(core.clone()), Holds(core.clone()))
 }
 
@@ -111,7 +111,7 @@ impl Context {
 
     /// The bucket of the metadata's images.
     pub fn system_bucket(&self) -> MetaResult<Option<BucketId>> {
-        match self.view(|kv| read::bucket(kv, super::buckets::SYSTEM_BUCKET)) {
+        match self.view(|kv| read::bucket(kv, super::admin::buckets::SYSTEM_BUCKET)) {
             Ok(bucket) => Ok(Some(bucket.id)),
             Err(MetaError::NoSuchBucket) => Ok(None),
             Err(e) => Err(e),
@@ -291,7 +291,7 @@ impl Clients {
 
     /// The same for periodic work, which takes the committed state of a lingering mount's files.
     pub async fn freeze_beside_lingering(&self, bucket: BucketId) -> MetaResult<Frozen<'_>> {
-        self.0.freeze_beside(bucket, super::freeze::Lingerers::Pass).await
+        self.0.freeze_beside(bucket, super::delegations::freeze::Lingerers::Pass).await
     }
 
     pub async fn await_stalled_writers(&self, bucket: BucketId) -> MetaResult<()> {

@@ -6,11 +6,11 @@ mod fence;
 #[cfg(test)]
 mod model;
 
+use super::admin::inspect::LockStatus;
 use super::core::Core;
-use super::grace::Subject;
-use super::inspect::LockStatus;
-use super::local::Local;
-use super::session::Session;
+use super::sessions::grace::Subject;
+use super::sessions::local::Local;
+use super::sessions::session::Session;
 use futures::FutureExt;
 use holdfast_meta_client::locks::{
     CLOSE_WAIT, Conflict, Lock, LockChange, LockMode, LockOutcome, LockOwner, LockTable, LockTest, Locks, RANGES_MAX,
@@ -273,7 +273,7 @@ impl Core {
     }
 
     /// Applies the locks of a heartbeat. `None` if the session broke the protocol.
-    pub(super) fn update_locks(self: &Arc<Self>, session: &Session, update: &Update) -> Option<Vec<LockOutcome>> {
+    pub(crate) fn update_locks(self: &Arc<Self>, session: &Session, update: &Update) -> Option<Vec<LockOutcome>> {
         self.apply_lock_reports(session, &update.delegated_locks.0.reports)?;
         let is_ignored = |lock: &Lock| self.permits_lock(session, lock) == Ok(false);
         let reclaim = |lock: &Lock| update.number == 1 && (is_ignored(lock) || self.reclaim_lock(session, *lock));
@@ -283,7 +283,7 @@ impl Core {
         update.locks.changes.iter().map(|change| self.change_lock(session, *change).ok()).collect()
     }
 
-    pub(super) async fn test_lock(self: &Arc<Self>, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
+    pub(crate) async fn test_lock(self: &Arc<Self>, session: &Session, test: LockTest) -> MetaResult<Option<Conflict>> {
         self.pass_grace(None, Subject::Bucket(test.bucket)).await?;
         self.recall_locks(session, test).await?;
 

@@ -4,14 +4,17 @@
 //! between the two. The state's read lock is taken first, the grant table's below it.
 //! What it leaves out: what readers see (`meta/core`'s `read`).
 
-use super::buckets::is_system_name;
-use super::cold::Rows;
+pub(super) mod cold;
+pub(super) mod locate;
+
+use super::admin::buckets::is_system_name;
 use super::core::Core;
-use super::grace::Subject;
-use super::grants::{Blocked, Grants};
-use super::session::Session;
-use super::waiting::Interest;
+use super::delegations::grants::{Blocked, Grants};
+use super::delegations::waiting::Interest;
+use super::sessions::grace::Subject;
+use super::sessions::session::Session;
 use crate::state::Layers;
+use cold::Rows;
 use holdfast_meta_client::MapPart;
 use holdfast_meta_client::remote::wire::BATCH_MAX;
 use holdfast_meta_client::{DirPage, DirQuery, Grant, Looked, ObjectQuery, Use};
@@ -46,7 +49,7 @@ fn asker(session: &Session) -> Asker {
 
 impl Core {
     /// Looks until nothing is in the way. With [`Subject::Inode`], it may grant only a read delegation.
-    pub(super) async fn look<T>(
+    pub(crate) async fn look<T>(
         self: &Arc<Self>,
         session: &Session,
         subject: Subject<'_>,
@@ -82,16 +85,16 @@ impl Core {
         self.view(read)
     }
 
-    pub(super) async fn xattrs(&self, session: &Session, ino: InodeId) -> MetaResult<Xattrs> {
+    pub(crate) async fn xattrs(&self, session: &Session, ino: InodeId) -> MetaResult<Xattrs> {
         let xattrs = if session.caching { read::xattrs } else { holdfast_meta_core::gateway_xattrs };
         self.when_cached(Rows::Xattrs(ino), || self.plain(session, |kv| xattrs(kv, ino))).await
     }
 
-    pub(super) async fn readlink(&self, session: &Session, ino: InodeId) -> MetaResult<Name> {
+    pub(crate) async fn readlink(&self, session: &Session, ino: InodeId) -> MetaResult<Name> {
         self.when_cached(Rows::Inode(ino), || self.plain(session, |kv| read::readlink(kv, ino))).await
     }
 
-    pub(super) fn bucket(&self, name: &Name) -> MetaResult<Bucket> {
+    pub(crate) fn bucket(&self, name: &Name) -> MetaResult<Bucket> {
         if is_system_name(name) {
             return Err(MetaError::NoSuchBucket);
         }
@@ -99,9 +102,9 @@ impl Core {
         self.view(|kv| read::bucket(kv, name))
     }
 
-    pub(super) fn buckets(&self, session: &Session) -> MetaResult<Vec<Bucket>> {
+    pub(crate) fn buckets(&self, session: &Session) -> MetaResult<Vec<Bucket>> {
         let mut all = self.plain(session, |kv| read::buckets(kv))?;
-        all.retain(|b| !is_system_name(&b.name) && session.scope().is_none_or(|scope| super::scope::covers(scope, b)));
+        all.retain(|b| !is_system_name(&b.name) && session.scope().is_none_or(|scope| super::sessions::scope::covers(scope, b)));
         Ok(all)
     }
 

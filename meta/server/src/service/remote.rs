@@ -11,14 +11,14 @@ mod marks;
 mod recalls;
 mod relay;
 
-pub(super) use allowances::{InlineAllowances, Room};
-pub(super) use credits::Credits;
-pub(super) use leases::Lease;
-pub(super) use lingering::loss_of;
-pub(super) use relay::Relay;
+pub(crate) use allowances::{InlineAllowances, Room};
+pub(crate) use credits::Credits;
+pub(crate) use leases::Lease;
+pub(crate) use lingering::loss_of;
+pub(crate) use relay::Relay;
 
 use super::core::Core;
-use super::replica::Role;
+use super::member::replica::Role;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
 use holdfast_meta_client::remote::wire::{Call, LONG_POLL_WAIT, LeaseRequest, MetaRequest, POLL_WAIT, Polled};
@@ -35,7 +35,7 @@ use tokio::runtime::Handle;
 /// The longest time that a client can make the leader hold a call.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-pub(super) fn serve(network: &dyn Network, role: &Arc<Told<Role>>) {
+pub(crate) fn serve(network: &dyn Network, role: &Arc<Told<Role>>) {
     for service in [Service::Lease, Service::Meta] {
         network.serve(service, Arc::new(Server { role: role.clone(), service }));
     }

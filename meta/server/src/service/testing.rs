@@ -1,7 +1,7 @@
 //! Lets the tests of other crates look into sessions and choose the moment of an eviction. The steps are the shipped ones.
 
 use super::Service;
-use super::session::Number;
+use super::sessions::session::Number;
 use holdfast_objstore_proto::meta::{Command, MetaResult, Reply, Request};
 use holdfast_objstore_proto::{InodeId, SessionId};
 

@@ -8,7 +8,7 @@ mod buckets;
 mod compaction;
 mod counting;
 mod dead_bytes;
-pub(super) mod events;
+pub(crate) mod events;
 mod external;
 mod finishing;
 mod freezes;
@@ -19,7 +19,7 @@ mod packs;
 mod recovery_root;
 mod relief;
 mod repacking;
-pub(super) mod replication;
+pub(crate) mod replication;
 mod retention;
 mod rewriter;
 mod runner;
@@ -51,7 +51,7 @@ use runner::Runner;
 use std::sync::Arc;
 
 /// What has become available in a term. Each comes once, and starts the workers that need it.
-pub(super) enum Supply {
+pub(crate) enum Supply {
     /// The service has settled the sessions of its predecessors.
     Leadership,
     Reaper(Arc<dyn StripeReaper>),
@@ -61,7 +61,7 @@ pub(super) enum Supply {
 }
 
 /// The workers of one term, and what some of them share with each other or with the operator's commands.
-pub(super) struct Work {
+pub(crate) struct Work {
     ctx: Context,
     clients: Clients,
     runner: Runner,

@@ -19,21 +19,21 @@ impl Cluster {
         self.config.external.as_ref()
     }
 
-    pub(super) async fn write_external(&self, store: &dyn External, write: StripeWrite) -> Result<Arc<StripeMeta>> {
+    pub(crate) async fn write_external(&self, store: &dyn External, write: StripeWrite) -> Result<Arc<StripeMeta>> {
         let stripe = store.write(write).await?;
         self.metrics.writes.inc();
         self.metrics.write_bytes.inc_by(stripe.len.into());
         Ok(stripe)
     }
 
-    pub(super) async fn flush_external(&self, store: &dyn External, stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
+    pub(crate) async fn flush_external(&self, store: &dyn External, stripes: Vec<Arc<StripeMeta>>) -> Result<Vec<Arc<StripeMeta>>> {
         self.metrics.flushes.inc();
         store.flush(&stripes).await?;
         Ok(stripes)
     }
 
     /// The store keeps sending an upload after a caller's timeout, so the caller only has to ask again.
-    pub(super) async fn flush_external_without_limit(
+    pub(crate) async fn flush_external_without_limit(
         &self,
         store: &dyn External,
         stripes: Vec<Arc<StripeMeta>>,
@@ -47,7 +47,7 @@ impl Cluster {
         }
     }
 
-    pub(super) async fn read_external(&self, store: &dyn External, stripe: &Arc<StripeMeta>, range: Range<u32>) -> Result<Vec<Bytes>> {
+    pub(crate) async fn read_external(&self, store: &dyn External, stripe: &Arc<StripeMeta>, range: Range<u32>) -> Result<Vec<Bytes>> {
         store.read(stripe, range).await.inspect_err(|error| match error {
             Error::Gone { .. } => self.repair.report(stripe.clone(), 0, ShardFault::NotFound),
             Error::Lost { .. } => self.repair.report(stripe.clone(), 0, ShardFault::Corrupt),
@@ -56,18 +56,18 @@ impl Cluster {
     }
 }
 
-pub(super) fn space(store: &dyn External) -> UsableSpace {
+pub(crate) fn space(store: &dyn External) -> UsableSpace {
     let used = store.used().load(Ordering::Relaxed);
     UsableSpace { total: used + FREE_BYTES, used, free: FREE_BYTES, free_own: FREE_BYTES }
 }
 
 /// Extends read-ahead to the end of the stripe, unless it is a small part from within. Each request costs money and a round trip.
-pub(super) fn prefetch_range(stripe: &StripeMeta, range: Range<u32>) -> Range<u32> {
+pub(crate) fn prefetch_range(stripe: &StripeMeta, range: Range<u32>) -> Range<u32> {
     if range.start == 0 || range.len() >= 512 << 10 { range.start..stripe.len } else { range }
 }
 
 /// Verifies the stripe's last block, or all of it if `whole` has its bit.
-pub(super) async fn examine(store: &dyn External, stripe: &Arc<StripeMeta>, whole: u64) -> Examined {
+pub(crate) async fn examine(store: &dyn External, stripe: &Arc<StripeMeta>, whole: u64) -> Examined {
     let start = if whole & 1 == 1 { 0 } else { stripe.len - 1 };
     match store.read(stripe, start..stripe.len).await {
         Ok(_) => Examined { good: 1, ..Examined::default() },
@@ -78,7 +78,7 @@ pub(super) async fn examine(store: &dyn External, stripe: &Arc<StripeMeta>, whol
 }
 
 /// Finds a stripe that has an object to itself, as all background writes do.
-pub(super) async fn find(store: &dyn External, id: StripeId) -> Option<StripeMeta> {
+pub(crate) async fn find(store: &dyn External, id: StripeId) -> Option<StripeMeta> {
     let object = store.list(id, None).await.ok()?.objects.into_iter().find(|object| object.first == id && !object.shared)?;
     Some(Locator { object, offset: 0 }.record(id, store.contents(object).await.ok()?.bytes))
 }

@@ -4,12 +4,21 @@
 //! A shard that fails, is missing, or is slow where another device could be faster, is gone round. The stripe is `Gone` when enough
 //! OSDs say that they do not hold it, and none that it does, so that a stripe within its code's strength never is.
 
+pub(super) mod cache;
+pub(super) mod decode;
+pub(super) mod disk_cache;
+pub(super) mod outage;
+pub(super) mod prefetch;
+pub(super) mod readers;
+pub(super) mod scattered;
+pub(super) mod stream;
+
 use super::Cluster;
-use super::decode::Have;
-use super::hedges::ReadHedge;
+use super::health::hedges::ReadHedge;
 use crate::demand::is_maintenance;
 use crate::{Error, Result, ShardFault};
 use bytes::Bytes;
+use decode::Have;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::{exec, failpoint};
 use holdfast_objstore_ec::layout::{Piece, pieces};
@@ -70,7 +79,7 @@ impl Cluster {
     }
 
     /// Reads in several pieces, or round `faults`.
-    pub(super) async fn read_round(&self, stripe: &Arc<StripeMeta>, range: Range<u32>, mut faults: Faults) -> Result<Vec<Bytes>> {
+    pub(crate) async fn read_round(&self, stripe: &Arc<StripeMeta>, range: Range<u32>, mut faults: Faults) -> Result<Vec<Bytes>> {
         let answer = if stripe.code.k == 1 {
             self.read_copy(stripe, range, &mut faults).await.map(|b| vec![b])
         } else {
@@ -84,7 +93,7 @@ impl Cluster {
     }
 
     /// Reports what was found, and names the error.
-    pub(super) fn after_faults(&self, stripe: &Arc<StripeMeta>, faults: Faults, answer: Option<Vec<Bytes>>) -> Result<Vec<Bytes>> {
+    pub(crate) fn after_faults(&self, stripe: &Arc<StripeMeta>, faults: Faults, answer: Option<Vec<Bytes>>) -> Result<Vec<Bytes>> {
         let absent = faults.iter().filter(|(_, f)| *f == ShardFault::NotFound).count();
         let unlike_absent = faults.iter().any(|(_, f)| matches!(f, ShardFault::Corrupt | ShardFault::OtherDigest));
         // A stripe within its strength lacks no more than `m`; a reader that is overtaken by a deletion may have had up to k - 1 of the others.
@@ -223,7 +232,7 @@ impl Cluster {
     }
 
     /// Pieces of a coded stripe, in order; those that cannot be had are decoded.
-    pub(super) async fn read_pieces(&self, stripe: &StripeMeta, pieces: &[Piece], faults: &mut Faults) -> Option<Vec<Bytes>> {
+    pub(crate) async fn read_pieces(&self, stripe: &StripeMeta, pieces: &[Piece], faults: &mut Faults) -> Option<Vec<Bytes>> {
         let bad = faults.iter().fold(0u64, |bits, (s, _)| bits | 1 << s) | stripe.missing;
         let mut run = Run { pieces, got: pieces.iter().map(|_| None).collect(), faults };
         let ask = |at: usize| {
@@ -332,7 +341,7 @@ impl Run<'_> {
 }
 
 /// Where reads of a stripe of copies begin. Ids are dense, so this spreads the load.
-pub(super) fn first_copy(stripe: &StripeMeta) -> usize {
+pub(crate) fn first_copy(stripe: &StripeMeta) -> usize {
     (stripe.id.counter % stripe.code.n() as u64) as usize
 }
 

@@ -5,8 +5,8 @@
 //! for some seconds, where the others carry a code without it. One that came in the place of another answers
 //! only for what it acknowledged itself.
 
-use super::hosts::Hosts;
-use super::topology::Labels;
+use super::placement::hosts::Hosts;
+use super::placement::topology::Labels;
 use crate::Impairment;
 use crate::demand::Demand;
 use holdfast_objstore_ec::placement::Site;
@@ -28,8 +28,8 @@ pub(crate) struct Slot {
     pub service: Arc<dyn ShardService>,
     /// The calls of this process's clients. The node of a remote OSD counts those of all processes.
     pub demand: Demand,
-    pub read_lags: super::hedges::ReadLags,
-    pub lagging: super::lagging::Lagging,
+    pub read_lags: super::health::hedges::ReadLags,
+    pub lagging: super::health::lagging::Lagging,
     /// Calls answered without: they still run.
     owed: AtomicU32,
     /// Reads that were too slow since it last answered one.

@@ -7,9 +7,21 @@
 //! before the write is answered, also when it fails: its session may live for long, and room is perhaps what it lacked. Those of a
 //! process that ended meanwhile go when reconciling finds them.
 
-use super::plan::Known;
-use super::put::{Flush, Round, Sending};
-use super::{Cluster, encoded, write_quorum};
+pub(super) mod confirm;
+pub(super) mod confirmed;
+pub(super) mod encoded;
+pub(super) mod encoder;
+pub(super) mod flush;
+pub(super) mod late;
+pub(super) mod makeup;
+pub(super) mod pace;
+pub(super) mod parity;
+pub(super) mod put;
+pub(super) mod quorum;
+pub(super) mod survivor;
+
+use super::placement::plan::Known;
+use super::{Cluster, write_quorum};
 use crate::space::Claim;
 use crate::{Error, Result, StripeWrite};
 use bytes::Bytes;
@@ -17,6 +29,7 @@ use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::shard::ShardKey;
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, LARGE_STRIPE_BYTES_MAX, STRIPE_BYTES_MAX};
 use holdfast_objstore_proto::{BucketId, OsdId, StripeMeta};
+use put::{Flush, Round, Sending};
 use smallvec::SmallVec;
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,7 +44,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 type Left = SmallVec<(OsdId, u8), 6>;
 
 impl Cluster {
-    pub(super) async fn write_stripe(&self, write: StripeWrite, flush: Flush) -> Result<Arc<StripeMeta>> {
+    pub(crate) async fn write_stripe(&self, write: StripeWrite, flush: Flush) -> Result<Arc<StripeMeta>> {
         self.pace(&write).await;
         let mut left = Left::new();
         let done = self.write_until(&write, flush, &mut left).await;

@@ -1,4 +1,4 @@
-//! The nodes' side of parity that does not cross the client's link. `cluster/parity.rs` is the client's side.
+//! The nodes' side of parity that does not cross the client's link. `cluster/write/parity.rs` is the client's side.
 //!
 //! This module only obtains bytes. The server then treats them as the body of that client's put, with all of its checks.
 //! The bytes derive only from shards that the same token has just sent under the same header, and never from a device.

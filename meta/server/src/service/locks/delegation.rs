@@ -7,7 +7,7 @@ use super::delegates::{Delegation, FILES_MAX};
 use super::{SESSION_RANGES_MAX, WAIT};
 use crate::service::Service;
 use crate::service::core::Core;
-use crate::service::session::Session;
+use crate::service::sessions::session::Session;
 use futures::future::join_all;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOutcome, LockOwner, LockTest};
 use holdfast_meta_client::remote::wire::{Callback, LockReport, NO_INODE, Update};
@@ -47,12 +47,7 @@ impl Service {
 
 impl Core {
     /// Call it after all changes of the update. Returns the files that are delegated with its renewal.
-    pub(in crate::service) fn delegate_locks(
-        self: &Arc<Self>,
-        session: &Session,
-        update: &Update,
-        outcomes: &[LockOutcome],
-    ) -> Vec<InodeId> {
+    pub(crate) fn delegate_locks(self: &Arc<Self>, session: &Session, update: &Update, outcomes: &[LockOutcome]) -> Vec<InodeId> {
         let mut granted = Vec::new();
         if !update.delegated_locks.0.accepts_more || !self.config.level.has(Feature::DelegatedLocks) {
             return granted;

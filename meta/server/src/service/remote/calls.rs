@@ -2,7 +2,7 @@
 
 use super::Lease;
 use crate::service::core::Core;
-use crate::service::session::Session;
+use crate::service::sessions::session::Session;
 use holdfast_meta_client::remote::wire::{Answer, BATCH_MAX, Call, ExtentPage, PAGE_BYTES, Sequence, UPLOADS_MAX, WriteLimits};
 use holdfast_meta_client::{MapPart, Prefetched};
 use holdfast_meta_core::{events, read};

@@ -5,7 +5,7 @@
 //! The table here also remembers this leader's refusals, which never reach the log.
 
 use crate::service::core::Core;
-use crate::service::session::{Number, Session};
+use crate::service::sessions::session::{Number, Session};
 use holdfast_meta_client::remote::wire::Sequence;
 use holdfast_meta_core::limits::REPLIES_MAX;
 use holdfast_meta_core::stored_reply;

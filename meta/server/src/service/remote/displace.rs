@@ -6,7 +6,7 @@ use super::Lease;
 use super::leases::TICK;
 use super::lingering::Phase;
 use crate::service::core::Core;
-use crate::service::session::Session;
+use crate::service::sessions::session::Session;
 use holdfast_meta_client::remote::wire::Update;
 use holdfast_meta_core::lease::Using;
 use holdfast_meta_core::{SERVICE_SESSION, read, touches, traced};
@@ -21,12 +21,12 @@ use tokio::time::{Instant, timeout};
 const STARVED_PARTS: u64 = 4;
 
 impl Core {
-    pub(in crate::service) fn has_lingering(&self) -> bool {
+    pub(crate) fn has_lingering(&self) -> bool {
         self.lingering.look(|sessions| !sessions.is_empty())
     }
 
     /// Whether the session lingers, or is being evicted after it has lingered.
-    pub(in crate::service) fn lingers(&self, id: SessionId) -> bool {
+    pub(crate) fn lingers(&self, id: SessionId) -> bool {
         self.lingering.look(|sessions| sessions.contains(&id)) && self.leased_by_id(id).is_some_and(|(_, lease)| lease.is_lingering())
     }
 
@@ -39,7 +39,7 @@ impl Core {
     }
 
     /// Evicts `holder` if it lingers. Returns whether its end has begun.
-    pub(in crate::service) fn displace(self: &Arc<Self>, holder: SessionId, requester: SessionId) -> bool {
+    pub(crate) fn displace(self: &Arc<Self>, holder: SessionId, requester: SessionId) -> bool {
         let Some((session, lease)) = self.leased_by_id(holder).filter(|(_, lease)| lease.is_lingering()) else { return false };
 
         // A command keeps running after its own mount has fallen silent.
@@ -63,11 +63,7 @@ impl Core {
     }
 
     /// Displaces each of the `holders` as soon as it lingers. Await it beside the wait for them.
-    pub(in crate::service) async fn keep_displacing(
-        self: &Arc<Self>,
-        requester: SessionId,
-        holders: impl Fn() -> Vec<SessionId>,
-    ) -> Infallible {
+    pub(crate) async fn keep_displacing(self: &Arc<Self>, requester: SessionId, holders: impl Fn() -> Vec<SessionId>) -> Infallible {
         loop {
             let changed = self.lingering.changed();
             if !self.has_lingering() {
@@ -84,12 +80,12 @@ impl Core {
     }
 
     /// The sessions that owe an answer about changes which they may have made to the inode.
-    pub(in crate::service) fn called_writers(&self, ino: InodeId) -> Vec<SessionId> {
+    pub(crate) fn called_writers(&self, ino: InodeId) -> Vec<SessionId> {
         let holds = self.grants.lock().table().row(ino).holds;
         holds.iter().filter(|hold| hold.called && hold.using != Using::Read).map(|hold| hold.session).collect()
     }
 
-    pub(in crate::service) fn has_lingering_writer(&self, ino: InodeId) -> bool {
+    pub(crate) fn has_lingering_writer(&self, ino: InodeId) -> bool {
         if !self.has_lingering() {
             return false;
         }
@@ -98,7 +94,7 @@ impl Core {
     }
 
     /// The same, and no live session has a share of it.
-    pub(in crate::service) fn has_only_lingering_writers(&self, ino: InodeId) -> bool {
+    pub(crate) fn has_only_lingering_writers(&self, ino: InodeId) -> bool {
         if !self.has_lingering_writer(ino) {
             return false;
         }
@@ -118,7 +114,7 @@ impl Core {
     }
 
     /// Call it before a change that needs the bucket unmounted. It ends nothing while a live mount would prevent that change anyway.
-    pub(in crate::service) async fn vacate_root(self: &Arc<Self>, root: InodeId) {
+    pub(crate) async fn vacate_root(self: &Arc<Self>, root: InodeId) {
         let holders = self.opens.holders(root);
         if holders.iter().all(|holder| self.lingers(*holder)) {
             self.displace_all(SERVICE_SESSION, holders).await;
@@ -126,7 +122,7 @@ impl Core {
     }
 
     /// A quota is exhausted. Ends the lingering sessions that alone keep one of these deleted files open.
-    pub(in crate::service) async fn displace_keepers(self: &Arc<Self>, requester: SessionId, deleted: &[InodeId]) {
+    pub(crate) async fn displace_keepers(self: &Arc<Self>, requester: SessionId, deleted: &[InodeId]) {
         if !self.has_lingering() {
             return;
         }
@@ -136,7 +132,7 @@ impl Core {
         self.displace_all(requester, keepers).await;
     }
 
-    pub(in crate::service) async fn make_room_for_session(self: &Arc<Self>) {
+    pub(crate) async fn make_room_for_session(self: &Arc<Self>) {
         if self.sessions.lock().len() >= self.config.sessions_max {
             self.displace_all(SERVICE_SESSION, self.all_lingering().iter().take(1).map(|(session, _)| session.id).collect()).await;
         }
@@ -203,7 +199,7 @@ impl Core {
     }
 
     /// A write lacks space. Ends one lingering session that has reserved some or keeps a deleted file, and returns whether there is one.
-    pub(in crate::service) fn displace_for_space(self: &Arc<Self>) -> bool {
+    pub(crate) fn displace_for_space(self: &Arc<Self>) -> bool {
         let has_space = |(session, lease): &(Arc<Session>, Arc<Lease>)| {
             lease.pause.look(|pause| pause.credit_bytes > 0) || self.keeps_deleted_file(session.id)
         };
@@ -211,7 +207,7 @@ impl Core {
     }
 
     /// Takes the files out of a lifecycle step whose deletion would end a lingering session. A later pass finds them again.
-    pub(in crate::service) fn spare_lingering(&self, step: &mut Expire) -> MetaResult<()> {
+    pub(crate) fn spare_lingering(&self, step: &mut Expire) -> MetaResult<()> {
         if !self.has_lingering() {
             return Ok(());
         }

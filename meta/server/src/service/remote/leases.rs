@@ -8,9 +8,9 @@ use super::lingering::Pause;
 use super::marks::Marks;
 use super::recalls::RecallQueue;
 use crate::service::Service;
-use crate::service::buckets::is_system_name;
+use crate::service::admin::buckets::is_system_name;
 use crate::service::core::Core;
-use crate::service::session::Session;
+use crate::service::sessions::session::Session;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::losses::ContactAges;
 use holdfast_meta_client::remote::wire::{
@@ -137,7 +137,7 @@ impl Lease {
         })
     }
 
-    pub(in crate::service) fn has_reclaimed(&self) -> bool {
+    pub(crate) fn has_reclaimed(&self) -> bool {
         self.updates.lock().reclaimed
     }
 
@@ -180,7 +180,7 @@ impl Service {
 }
 
 impl Core {
-    pub(in crate::service) fn tenure(&self) -> MetaResult<Tenure> {
+    pub(crate) fn tenure(&self) -> MetaResult<Tenure> {
         self.tenure.get().copied().ok_or(MetaError::NotLeader)
     }
 
@@ -195,7 +195,7 @@ impl Core {
     }
 
     /// The live session that `key` names, if it belongs to `peer`.
-    pub(in crate::service) fn leased(&self, peer: Peer, key: SessionKey) -> MetaResult<(Arc<Session>, Arc<Lease>)> {
+    pub(crate) fn leased(&self, peer: Peer, key: SessionKey) -> MetaResult<(Arc<Session>, Arc<Lease>)> {
         if key.tenure != self.tenure()? {
             return Err(MetaError::NotLeader);
         }
@@ -259,7 +259,7 @@ impl Core {
 
     /// Evicts the in-process sessions of earlier leaders, and starts the grace period for the remote ones.
     /// Without a network all sessions are evicted.
-    pub(in crate::service) async fn adopt_sessions(&self) -> MetaResult<()> {
+    pub(crate) async fn adopt_sessions(&self) -> MetaResult<()> {
         let leases = BTreeMap::from_iter(self.view_applied(|kv| leased_sessions(kv).map(Ok))?);
         let mut evictions = Vec::new();
         for (session, epoch, client, _) in self.view_applied(|kv| read::sessions(kv))? {
@@ -283,7 +283,7 @@ impl Core {
     }
 
     /// Call once this service has committed a command, so that no earlier service has the same index.
-    pub(in crate::service) fn begin_tenure(&self) -> MetaResult<()> {
+    pub(crate) fn begin_tenure(&self) -> MetaResult<()> {
         let (incarnation, index) = self.view_applied(|kv| Ok(Ok((incarnation(kv)?, self.log.applied()))))?;
         self.tenure.get_or_init(|| Tenure { incarnation, term: self.term.unwrap_or_default(), index });
         Ok(())
@@ -466,7 +466,7 @@ impl Core {
     }
 
     /// Runs for the whole term.
-    pub(in crate::service) async fn expire_leases(self: &Arc<Self>) {
+    pub(crate) async fn expire_leases(self: &Arc<Self>) {
         let mut listed_at = None;
         for tick in (0..CODES_EVERY_TICKS).cycle() {
             if tick == 0 && listed_at != Some(self.log.applied()) {

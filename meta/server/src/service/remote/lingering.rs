@@ -12,7 +12,7 @@
 use super::Lease;
 use super::leases::SILENT_AFTER;
 use crate::service::core::Core;
-use crate::service::session::Session;
+use crate::service::sessions::session::Session;
 use holdfast_meta_client::losses::{ContactAges, FILES_MAX, LostWrites};
 use holdfast_meta_client::remote::wire::{Callback, Missed, Presence, Renewal};
 use holdfast_meta_client::{Appended, Glimpsed};
@@ -279,7 +279,7 @@ impl Core {
 
     /// Answers a callback in the mount's place whenever that lingers, if it concerns only a read delegation or a loss elsewhere.
     /// Any other callback stays open until the mount returns, or until a waiting request displaces it.
-    pub(in crate::service) async fn stand_in(
+    pub(crate) async fn stand_in(
         self: &Arc<Self>,
         session: &Arc<Session>,
         (ino, stamp): (InodeId, u64),
@@ -321,7 +321,7 @@ impl Core {
     }
 
     /// Takes the read delegations of lingering sessions that keep `writer` from `inos`. Such a session cannot follow a hint.
-    pub(in crate::service) fn revoke_for_guess(&self, writer: &Session, inos: &[InodeId]) {
+    pub(crate) fn revoke_for_guess(&self, writer: &Session, inos: &[InodeId]) {
         if !self.has_lingering() {
             return;
         }
@@ -367,6 +367,6 @@ impl Core {
 }
 
 /// The report that a callback carries.
-pub(in crate::service) fn loss_of(callback: &Callback) -> Option<LostWrites> {
+pub(crate) fn loss_of(callback: &Callback) -> Option<LostWrites> {
     if let Callback::WritesLost { loss, .. } = callback { Some(loss.clone()) } else { None }
 }

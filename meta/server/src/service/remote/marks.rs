@@ -6,7 +6,7 @@
 
 use super::Lease;
 use crate::service::core::Core;
-use crate::service::session::Session;
+use crate::service::sessions::session::Session;
 use holdfast_meta_core::format_level;
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_base::level::Feature;
@@ -44,12 +44,12 @@ impl Lease {
 }
 
 impl Core {
-    pub(in crate::service) fn has_lease_marks(&self) -> bool {
+    pub(crate) fn has_lease_marks(&self) -> bool {
         self.view_applied(|kv| format_level(kv).map(Ok)).is_ok_and(|level| level.has(Feature::LeaseMarks))
     }
 
     /// Lets uncached reads pass the delegations of a session that has ended.
-    pub(in crate::service) async fn fence(&self, ended: &Session) {
+    pub(crate) async fn fence(&self, ended: &Session) {
         // If this fails, so does the commit of the session's end.
         if self.propose_own(Command::ChangeLease { session: ended.id, change: LeaseChange::Fence }).await.is_ok() {
             failpoint::reached("meta.session_fenced");
@@ -59,7 +59,7 @@ impl Core {
 
     /// Clears the session's read-only mark. A remount happens in the kernel, so the first request to write is the only sign of it.
     /// Cancel-safe.
-    pub(in crate::service) async fn allow_writes(&self, session: &Session) -> MetaResult<()> {
+    pub(crate) async fn allow_writes(&self, session: &Session) -> MetaResult<()> {
         let Some(lease) = session.lease.as_ref().filter(|lease| lease.is_read_only()) else { return Ok(()) };
         if session.scope().is_some_and(|scope| scope.read_only) {
             // Its token refuses the request.

@@ -4,7 +4,7 @@
 //! It appends the client's [`Caller`] to the head, so that an upgrade sees the release of the client and not that of the relay.
 
 use super::Server;
-use crate::service::replica::Role;
+use crate::service::member::replica::Role;
 use bytes::Bytes;
 use holdfast_meta_client::remote::wire::{Relayed, SessionService};
 use holdfast_objstore_base::BoxFuture;
@@ -21,7 +21,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(32);
 /// The node that probably leads, and its address.
 type FindLeader = Box<dyn Fn() -> Option<(NodeId, String)> + Send + Sync>;
 
-pub(in crate::service) struct Relay {
+pub(crate) struct Relay {
     role: Arc<Told<Role>>,
     find_leader: FindLeader,
     network: Arc<dyn Network>,

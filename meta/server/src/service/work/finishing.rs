@@ -4,8 +4,8 @@
 //! and every mount that could write it has made a list without it since that number was seen.
 
 use super::runner::{Fault, Next, Report, Task, Worker};
+use crate::service::changes::unfinished::LocalLists;
 use crate::service::handles::{Clients, Context};
-use crate::service::unfinished::LocalLists;
 use holdfast_meta_core::finished::{self, BUSY_FINISHES, QUIET_NS};
 use holdfast_meta_core::read;
 use holdfast_objstore_proto::InodeId;

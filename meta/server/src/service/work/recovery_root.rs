@@ -6,9 +6,9 @@
 
 use crate::image::stored::{Image, ImageId, RecoveryRoot, RecoveryStore, TRANSFERS_MAX};
 use crate::image::{Export, Parts};
+use crate::service::admin::notes::Note;
 use crate::service::errors::state_error;
 use crate::service::handles::{Context, Holds};
-use crate::service::notes::Note;
 use crate::state::Change;
 use futures::future::try_join_all;
 use holdfast_meta_core::hold::{self, BackupHold};

@@ -3,9 +3,9 @@
 
 use super::runner::{Fault, Next, Report, Task, Worker};
 use super::space::Space;
+use crate::service::admin::notes::Note;
 use crate::service::effects::{Effect, Subscription};
 use crate::service::handles::Context;
-use crate::service::notes::Note;
 use crate::service::store::PackStore;
 use holdfast_meta_core::hold::{self, BackupHold};
 use holdfast_meta_core::{format_level, read, snapshot};

@@ -12,7 +12,7 @@
 use super::runner::{Fault, Next, Report, Task, Worker};
 use super::writer::Writer;
 use crate::image::{Head, Live, Parts, Piece, Root};
-use crate::service::buckets::SYSTEM_BUCKET;
+use crate::service::admin::buckets::SYSTEM_BUCKET;
 use crate::service::effects::Leaves;
 use crate::service::errors::state_error;
 use crate::service::handles::Context;

@@ -27,7 +27,7 @@ impl Service {
         assert!(stripes::delete(&self.ctx, reaper, &retired).await.is_ok(), "the deletion failed");
     }
 
-    pub(in crate::service) async fn free_orphans(&self) {
+    pub(crate) async fn free_orphans(&self) {
         for ino in self.ctx.view(|kv| read::orphans(kv, None, usize::MAX)).expect("the state is readable") {
             orphans::free(&self.ctx, &self.work.clients, &[ino]).await.expect("memory does not fail");
         }

@@ -9,7 +9,7 @@ use super::snapshots::key;
 use super::writer::Writer;
 use crate::external::read_stripe;
 use crate::image::Reader;
-use crate::service::buckets::SYSTEM_BUCKET;
+use crate::service::admin::buckets::SYSTEM_BUCKET;
 use crate::service::effects::Leaves;
 use crate::service::errors::log_error;
 use crate::service::handles::Context;

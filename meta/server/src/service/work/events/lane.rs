@@ -3,8 +3,8 @@
 //! A notification is posted only after the earlier ones for its key have ended. It ends when it is acknowledged, skipped or trimmed.
 
 use super::{LaneId, wake_worker};
-use crate::service::cold::Rows;
 use crate::service::handles::Context;
+use crate::service::reads::cold::Rows;
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_meta_core::events::{self, Log};
 use holdfast_meta_core::{KvRead, StateError, read};
