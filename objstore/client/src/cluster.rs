@@ -18,7 +18,7 @@ pub use config::Config;
 pub use placement::hosts::writable_code;
 pub use placement::topology::FlashObstacle;
 pub use read::stream::Stream;
-pub use slot::HANGS;
+pub use health::judge::HANGS;
 pub(crate) use write::parity::PARITY_WAIT_MAX;
 pub use write::quorum::write_quorum;
 

@@ -2,6 +2,7 @@
 
 pub(super) mod hedges;
 pub(super) mod impaired;
+pub(super) mod judge;
 pub(super) mod lagging;
 pub(super) mod queues;
 pub(super) mod recent;

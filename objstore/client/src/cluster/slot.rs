@@ -5,6 +5,7 @@
 //! for some seconds, where the others carry a code without it. One that came in the place of another answers
 //! only for what it acknowledged itself.
 
+use super::health::judge::{Peers, Reports, judge};
 use super::placement::hosts::Hosts;
 use super::placement::topology::Labels;
 use crate::Impairment;
@@ -17,7 +18,6 @@ use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::time::Duration;
 
 pub(crate) struct Slot {
     pub osd: OsdId,
@@ -41,9 +41,6 @@ pub(crate) struct Slot {
     /// Of one that came in the place of another: the writings it acknowledged.
     acked: Option<Mutex<Acked>>,
 }
-
-/// A call that takes so long tells that its OSD hangs: what can be written without it is.
-pub const HANGS: Duration = Duration::from_secs(5);
 
 /// A saturated device answers some reads while others are slow. After this many without an answer, it has stopped.
 const OVERTAKEN_MAX: u32 = 32;
@@ -219,7 +216,7 @@ impl Slot {
 
     /// Whether a call of it has not been answered for long. It may still be, and what needs it waits until it is given up.
     pub fn hangs(&self) -> bool {
-        self.service.waits() >= HANGS
+        judge(&Reports { waited: self.service.waits(), ..Reports::default() }, &Peers::default()).is_hung
     }
 
     pub fn read_was_overtaken(&self) {

@@ -3,13 +3,14 @@
 //! A repeated read of a coded stripe costs k reads. When all devices are saturated, that only lengthens their queues. A read is therefore
 //! repeated only if the other OSDs of its stripe answer much faster. Unless its OSD has stopped answering, repeats also have a budget.
 
-use super::queues::{Asked, Checks, Delay, SLOWER_TIMES, STOPPED, median};
+use super::judge::{PAUSE_MIN, Peers, Progress, Reports, SLOWER_TIMES, judge, median};
+use super::queues::{Asked, Checks, Delay};
 use super::recent::Recent;
 use crate::cluster::Cluster;
 use crate::cluster::slot::Slot;
 use crate::demand::is_maintenance;
 use crate::remote::BULK_BYTES_MIN;
-use holdfast_objstore_proto::queue::{QueueReport, Transfer};
+use holdfast_objstore_proto::queue::Transfer;
 use holdfast_objstore_proto::{OsdId, StripeMeta};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -141,7 +142,7 @@ impl<'a> ReadHedge<'a> {
             let Some(slot) = self.cluster.slot(osd) else { continue };
             if is_late {
                 let unanswered = slot.read_lags.of(self.len).note_waiting(now);
-                has_stopped |= unanswered >= STOPPED || slot.hangs() || slot.impairment().is_some();
+                has_stopped |= unanswered >= PAUSE_MIN || slot.hangs() || slot.impairment().is_some();
             } else if slot.failure().is_none() {
                 peers.push(self.expected_at(&slot, transfer, waited, now));
             }
@@ -204,8 +205,9 @@ impl Hedge {
         loop {
             let waited = checks.next(cluster, &osds).await;
             let mut late = asked.iter().filter(|(_, is_late)| *is_late).filter_map(|(osd, _)| cluster.slot(*osd)?.service.queue());
-            let has_stopped = late.any(|sample| has_stopped_beside_quorum(&sample.report, *quorum_took));
-            if has_stopped || cluster.judge_delay(asked, transfer, waited) != Delay::Queued {
+            let quorum = Peers::of_quorum(*quorum_took);
+            let has_paused = late.any(|sample| judge(&Reports::of_queue(sample.report), &quorum).progress >= Progress::Paused);
+            if has_paused || cluster.judge_delay(asked, transfer, waited) != Delay::Queued {
                 return;
             }
         }
@@ -219,23 +221,9 @@ impl Hedge {
     }
 }
 
-/// Whether a device has completed nothing for twice as long as its peers needed for the whole request.
-/// The peers' own reports would excuse a longer silence, for seconds after one large transfer.
-fn has_stopped_beside_quorum(report: &QueueReport, quorum_took: Duration) -> bool {
-    Duration::from_millis(report.silent_ms.into()) >= STOPPED.max(2 * quorum_took)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_silent_device_is_skipped_unless_the_quorum_was_slow_too() {
-        let verdicts = [(499, 10), (500, 10), (1500, 800), (1600, 800)].map(|(silent_ms, quorum_ms)| {
-            has_stopped_beside_quorum(&QueueReport { silent_ms, ..Default::default() }, Duration::from_millis(quorum_ms))
-        });
-        assert_eq!(verdicts, [false, true, false, true]);
-    }
 
     #[test]
     fn repeats_are_a_burst_and_then_a_small_share_of_the_bytes() {

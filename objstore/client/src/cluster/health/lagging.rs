@@ -1,15 +1,15 @@
 //! Lets a client's write or flush go on without an OSD that its quorum needs, but whose device lags far behind the others.
 //!
 //! The quorum itself never shrinks. The stripe is written again without that OSD, if necessary in a narrower code, and only if it then
-//! survives as many failures. Otherwise the writer waits until the OSD [hangs](crate::cluster::slot::HANGS).
+//! survives as many failures. Otherwise the writer waits until the OSD [hangs](super::judge::HANGS).
 
-use super::queues::{Asked, Checks, SLOWER_TIMES, STOPPED, median};
+use super::judge::{Crawl, Progress, Reports, judge};
+use super::queues::{Asked, Checks, peers};
 use crate::cluster::Cluster;
 use crate::cluster::placement::plan::{Known, Plan};
 use crate::cluster::placement::topology::ClassSet;
 use crate::cluster::slot::{Slot, Slots};
 use holdfast_objstore_ec::placement::Survival;
-use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::{Code, OsdId, StripeId};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
@@ -20,13 +20,9 @@ use tokio::time::Instant;
 
 /// A sound virtual disk can pause for half as long, and a narrower stripe costs a second encoding later.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The report that a check sees can be a quarter of the wait old.
-const SILENCE_MIN: Duration = Duration::from_millis(750);
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A flush must read back and write again what it gives up. It first waits as long as that takes at this rate.
 const REWRITE_BYTES_PER_SECOND: u64 = 100_000_000;
-/// A device crawls if the median of its kind drains this many times as fast.
-const CRAWL_TIMES_MIN: u64 = 10;
 /// A device that writers avoid gets no new measurement. It is tried again after this long.
 const CRAWL_MEMORY: Duration = Duration::from_secs(60);
 /// A narrower code needs more space than was reserved, so each OSD must have this part of its space free.
@@ -51,7 +47,17 @@ impl Drop for Overdue {
 
 impl Slot {
     pub(crate) fn lags(&self) -> bool {
-        self.is_overdue() || self.lagging.crawled_at.lock().is_some_and(|at| at.elapsed() < CRAWL_MEMORY)
+        self.is_overdue() || self.has_crawled()
+    }
+
+    pub(super) fn has_crawled(&self) -> bool {
+        self.lagging.crawled_at.lock().is_some_and(|at| at.elapsed() < CRAWL_MEMORY)
+    }
+
+    pub(super) fn note_crawl(&self, crawl: Option<Crawl>) {
+        if crawl != Some(Crawl::Remembered) {
+            *self.lagging.crawled_at.lock() = crawl.map(|_| Instant::now());
+        }
     }
 
     pub(crate) fn is_overdue(&self) -> bool {
@@ -71,59 +77,6 @@ impl Slot {
             drop(overdue);
         });
     }
-}
-
-/// For each slot, how many times slower than its peers it is if it crawls. The rate of a queue is known after a few transfers.
-pub(crate) fn judge_crawling(slots: &Slots) -> Vec<Option<u32>> {
-    let report = |slot: &Arc<Slot>| Some(slot.service.queue().filter(|_| slot.failure().is_none())?.report);
-    let reports = Vec::from_iter(slots.list.iter().map(report));
-    let usual = [false, true].map(|is_hard_disk| {
-        let of_kind = slots.list.iter().zip(&reports).filter(|(slot, _)| slot.is_hard_disk() == is_hard_disk);
-        Usual::of(&Vec::from_iter(of_kind.filter_map(|(_, report)| *report)))
-    });
-
-    let now = Instant::now();
-    let judge = |(slot, report): (&Arc<Slot>, &Option<QueueReport>)| {
-        let mut crawled_at = slot.lagging.crawled_at.lock();
-        let times =
-            usual[usize::from(slot.is_hard_disk())].zip(*report).and_then(|(usual, report)| usual.compare(&report, *crawled_at, now));
-        *crawled_at = times.map(|(_, at)| at);
-        times.map(|(times, _)| times)
-    };
-    slots.list.iter().zip(&reports).map(judge).collect()
-}
-
-/// The medians of the devices of one kind. Each errs towards the slow side, so fewer than half of the devices can crawl.
-#[derive(Clone, Copy)]
-struct Usual {
-    bytes_per_second: u64,
-    transfer_time: Duration,
-}
-
-impl Usual {
-    fn of(reports: &[QueueReport]) -> Option<Usual> {
-        Some(Usual {
-            bytes_per_second: median(reports.iter().map(|report| report.bytes_per_second))?,
-            transfer_time: median(reports.iter().map(|report| std::cmp::Reverse(transfer_time(report))))?.0,
-        })
-    }
-
-    /// How many times slower a crawling device is, and when it last showed that.
-    fn compare(self, report: &QueueReport, crawled_at: Option<Instant>, now: Instant) -> Option<(u32, Instant)> {
-        let times = self.bytes_per_second / report.bytes_per_second.max(1);
-        if times < CRAWL_TIMES_MIN {
-            return None;
-        }
-
-        // Short random reads give a low rate too, and an OSD assumes a high one until it has measured its own.
-        let is_showing = transfer_time(report) >= STOPPED.max(self.transfer_time * SLOWER_TIMES);
-        let at = if is_showing { now } else { crawled_at.filter(|at| now < *at + CRAWL_MEMORY)? };
-        Some((times.try_into().unwrap_or(u32::MAX), at))
-    }
-}
-
-fn transfer_time(report: &QueueReport) -> Duration {
-    report.pace().max(Duration::from_millis(report.service_ms.into()))
 }
 
 /// The patience of one write or flush with the OSDs that its quorum needs.
@@ -176,15 +129,18 @@ impl Cluster {
         self.profile();
 
         let slots = self.slots();
-        let those = |are_late: bool| asked.iter().filter(move |(_, is_late)| *is_late == are_late).filter_map(|(osd, _)| slots.get(*osd));
-        let Some(usual_pace) = median(those(false).filter_map(|slot| Some(slot.service.queue()?.report.pace()))) else { return false };
+        let peers = peers(&slots, asked);
+        if !peers.are_measured() {
+            return false;
+        }
 
         // Only the OSD's own report tells its device from a slow link.
         let has_stopped = |slot: &Slot| {
             let sample = slot.service.queue().filter(|sample| waited >= PATIENCE && sample.is_fresh_for(waited));
-            sample.is_some_and(|sample| Duration::from_millis(sample.report.silent_ms.into()) >= SILENCE_MIN.max(usual_pace * SLOWER_TIMES))
+            sample.is_some_and(|sample| judge(&Reports::of_queue(sample.report), &peers).progress == Progress::Stopped)
         };
-        those(true).all(|slot| slot.lags() || has_stopped(slot))
+        let mut late = asked.iter().filter(|(_, is_late)| *is_late).filter_map(|(osd, _)| slots.get(*osd));
+        late.all(|slot| slot.lags() || has_stopped(slot))
     }
 
     /// Whether a stripe can be written as safely without the late OSDs among `asked`.
@@ -219,33 +175,5 @@ impl Cluster {
 impl Plan {
     pub(crate) fn survival(&self) -> Survival {
         Survival::of(&Vec::from_iter(self.homes.iter().map(|home| home.position(ClassSet::NONE))), self.code)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn device(kb_per_second: u64, service_ms: u32) -> QueueReport {
-        QueueReport { bytes_per_second: kb_per_second * 1000, service_ms, ..QueueReport::default() }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_device_crawls_only_with_a_low_rate_and_long_transfers() {
-        let now = Instant::now();
-        let times =
-            |report, peer, crawled_at| Usual::of(&[report, peer, peer]).unwrap().compare(&report, crawled_at, now).map(|(times, _)| times);
-        let sound = device(200_000, 20);
-
-        assert_eq!(times(device(500, 8000), sound, None), Some(400));
-        assert_eq!(times(device(500, 8), sound, None), None, "short random reads");
-        assert_eq!(times(device(200_000, 8000), sound, None), None, "one stall");
-        assert_eq!(times(device(500, 8000), device(180_000, 7000), None), None, "the peers are as slow, and not measured yet");
-
-        assert_eq!(times(device(500, 0), sound, Some(now)), Some(400), "it is idle because writers avoid it");
-        assert_eq!(times(sound, sound, Some(now)), None, "it has recovered");
-
-        tokio::time::advance(CRAWL_MEMORY).await;
-        assert!(Usual::of(&[sound]).unwrap().compare(&device(500, 0), Some(now), Instant::now()).is_none());
     }
 }
