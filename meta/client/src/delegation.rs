@@ -78,7 +78,7 @@ pub struct DirPage {
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delegations {
-    /// Mounts may queue more changes. False at format level 1, while the metadata or the table of delegations is full,
+    /// Mounts may queue more changes. False while the metadata or the table of delegations is full,
     /// and while the leader may have been replaced. Changes that are already queued are accepted in any case.
     pub may_queue: bool,
     /// Mounts should return delegations that they do not use.
@@ -95,9 +95,9 @@ pub enum Wanted {
         size_min: u64,
     },
     AllData,
-    /// Only this name of a directory. Other changes may stay queued. Needs format level 7.
+    /// Only this name of a directory. Other changes may stay queued.
     Name(Name),
-    /// Only a directory's attributes. Changes of its size and times may stay queued, and the answer has them. Needs format level 7.
+    /// Only a directory's attributes. Changes of its size and times may stay queued, and the answer has them.
     Attributes,
 }
 
@@ -120,7 +120,7 @@ pub struct Claimed {
     pub attr: Attr,
     /// The claimed bytes around those that were asked for.
     pub range: Range<u64>,
-    /// Always false. Release 0.4.0 reads it, and the encoding is positional.
+    /// Always false. The encoding is positional.
     pub has_reserved_next: bool,
 }
 

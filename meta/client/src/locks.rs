@@ -88,7 +88,7 @@ pub enum LockChange {
     Raise(BucketId, Lock),
     /// Gives every byte at most this mode. Always applied.
     Lower(Lock),
-    /// A descriptor of the owner was closed, so its locks may be about to end. Always applied. Remote sessions send it from format level 4 on.
+    /// A descriptor of the owner was closed, so its locks may be about to end. Always applied.
     Closing(LockOwner),
 }
 
@@ -110,7 +110,6 @@ pub enum LockOutcome {
     /// Try again after [`Locks::test`].
     Grace,
     /// Applied, but a previous holder may have uncommitted changes. [`Locks::test`] of the same lock waits for them.
-    /// Only a client of protocol version 5 gets this outcome.
     Handover,
 }
 

@@ -15,7 +15,7 @@ pub struct LostWrites {
     pub files: Option<Vec<InodeId>>,
     /// The time since its end.
     pub age_ms: u64,
-    /// The time since its last heartbeat. It travels at the end of the message, and releases before 0.7.0 do not send it.
+    /// The time since its last heartbeat. It travels at the end of the message.
     #[serde(skip)]
     pub contact_age_ms: Option<u64>,
 }

@@ -24,7 +24,6 @@ use discovery::{Discovery, RelayedAt};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::latency::Latencies;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::Name;
 use holdfast_objstore_rpc::{Network, Target};
@@ -163,7 +162,6 @@ impl MetaService for RemoteMeta {
     }
 
     fn connect_reader(&self, client: &str, bucket: Name, events: Arc<dyn SessionEvents>) -> BoxFuture<'_, MetaResult<Arc<dyn Meta>>> {
-        let caching = if self.network.level().has(Feature::LeaseMarks) { Caching::ReadOnly(bucket) } else { Caching::Bucket(bucket) };
-        Box::pin(self.open(client.into(), caching, events))
+        Box::pin(self.open(client.into(), Caching::ReadOnly(bucket), events))
     }
 }

@@ -86,9 +86,9 @@ pub enum Use {
     Write,
     /// A request for `Write` that also ends the inode's hold-down. A writable mapping cannot work without the delegation.
     Map,
-    /// A request for `Read` that also ends the hold-down, by a scoped token or a read-only mount. Needs format level 3.
+    /// A request for `Read` that also ends the hold-down, by a scoped token or a read-only mount.
     MapRead,
-    /// What a granted [`Claim`] holds. It is only reclaimed, never acquired. Needs format level 5.
+    /// What a granted [`Claim`] holds. It is only reclaimed, never acquired.
     Share,
 }
 
@@ -135,14 +135,14 @@ pub trait SessionEvents: Send + Sync + 'static {
             Glimpsed::Returned
         })
     }
-    /// Like a glimpse, but a holder in the middle of its work may keep everything. Needs format level 5.
+    /// Like a glimpse, but a holder in the middle of its work may keep everything.
     fn peek(&self, ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed> {
         if !wanted.has_data() {
             return self.glimpse(ino, stamp);
         }
         Box::pin(futures::FutureExt::map(self.recall(Recall { ino, stamp, name: None }), |()| Glimpsed::Returned))
     }
-    /// Another session expects to need these delegations. Nobody waits for the outcome. Needs [`Feature::Guesses`].
+    /// Another session expects to need these delegations. Nobody waits for the outcome.
     fn hint(&self, _hint: Hint) {}
     /// Another session has taken a lock that this one has released. Complete the future when all changes so far are committed.
     fn commit_all(&self) -> BoxFuture<'static, ()> {
@@ -283,7 +283,7 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(crate::map_part::page_of_chunk(self, query))
     }
 
-    /// The chunks that have moved since the answer whose `next` was `after`, or else in the last seconds. Needs [`Feature::MapPages`].
+    /// The chunks that have moved since the answer whose `next` was `after`, or else in the last seconds.
     fn moved_chunks(&self, _ino: InodeId, _after: Option<u64>) -> BoxFuture<'_, MetaResult<MovedChunks>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
@@ -296,7 +296,6 @@ pub trait Meta: Send + Sync + 'static {
     fn next_chunk(&self, ino: InodeId, from: u32) -> BoxFuture<'_, MetaResult<Option<u32>>>;
 
     fn bucket(&self, name: Name) -> BoxFuture<'_, MetaResult<Bucket>>;
-    /// Needs [`Feature::WholeLookups`].
     fn locate(&self, _bucket: Name, _object: Option<ObjectQuery>) -> BoxFuture<'_, MetaResult<Located>> {
         Box::pin(std::future::ready(Err(crate::MetaError::NeedsUpgrade)))
     }
@@ -306,12 +305,12 @@ pub trait Meta: Send + Sync + 'static {
     fn resolve(&self, bucket: BucketId, key: Name) -> BoxFuture<'_, MetaResult<(Attr, ObjectInfo)>>;
     /// As S3 lists. In a tree, a directory that a PUT of `name/` made is an object; others show only by what is in them.
     fn list(&self, bucket: BucketId, query: ListQuery) -> BoxFuture<'_, MetaResult<ListPage>>;
-    /// The versioning, object lock and lifecycle settings. This call and the next two need format level 3.
+    /// The versioning, object lock and lifecycle settings.
     fn protection(&self, _bucket: BucketId) -> BoxFuture<'_, MetaResult<Protection>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// A version in a flat bucket, or with `None` the current one. `NotFound`, `NoSuchVersion`, `DeleteMarker`.
-    /// From format level 5 on, it also finds the current object in a tree.
+    /// It also finds the current object in a tree.
     fn version(&self, _bucket: BucketId, _key: Name, _id: Option<VersionId>) -> BoxFuture<'_, MetaResult<StoredObject>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
@@ -319,16 +318,16 @@ pub trait Meta: Send + Sync + 'static {
     fn list_versions(&self, _bucket: BucketId, _query: VersionQuery) -> BoxFuture<'_, MetaResult<VersionPage>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
-    /// One page of `holdfast versions` for a user of a mount. Needs [`Feature::Undelete`].
+    /// One page of `holdfast versions` for a user of a mount.
     fn history(&self, _query: UserQuery) -> BoxFuture<'_, MetaResult<HistoryPage>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// The session is about to write a file that it had closed, and whose data has been quiet. That data becomes a version first,
-    /// if it still has this number and no other mount is writing it. Needs [`Feature::Undelete`].
+    /// if it still has this number and no other mount is writing it.
     fn finish_file(&self, _ino: InodeId, _number: u64) -> BoxFuture<'_, MetaResult<()>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
-    /// The committed usage and the limits at a place in a bucket. It recalls nothing. Needs format level 3.
+    /// The committed usage and the limits at a place in a bucket. It recalls nothing.
     fn quota(&self, _bucket: BucketId, _target: QuotaTarget) -> BoxFuture<'_, MetaResult<QuotaView>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
@@ -340,7 +339,7 @@ pub trait Meta: Send + Sync + 'static {
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
         Box::pin(async move { Ok((self.quota_for(bucket, target, owner).await?, QuotaWriters::default())) })
     }
-    /// A page of the bucket's event log. The caller counts as a listener. This call and the next need [`Feature::Events`].
+    /// A page of the bucket's event log. The caller counts as a listener.
     fn events(&self, _bucket: BucketId, _start: Start) -> BoxFuture<'_, MetaResult<Result<Page, Gap>>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
@@ -405,7 +404,7 @@ pub trait Meta: Send + Sync + 'static {
     fn prefetch(&self, _inos: Vec<InodeId>, _using: Use) -> BoxFuture<'_, MetaResult<Vec<Prefetched>>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
-    /// Fetches what a walk expects to need, as far as that needs no callback. Only remote sessions with [`Feature::Guesses`] have it.
+    /// Fetches what a walk expects to need, as far as that needs no callback. Only remote sessions have it.
     fn guess(&self, _guess: Guess) -> BoxFuture<'_, MetaResult<GuessReply>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
@@ -418,7 +417,7 @@ pub trait Meta: Send + Sync + 'static {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
     /// Lets other sessions use a directory whose recall waits for the queue. The session must have stopped caching it.
-    /// False if the report is outdated. A new leader does not know it. Needs [`Feature::WaitingNames`].
+    /// False if the report is outdated. A new leader does not know it.
     fn report_waiting_names(&self, _report: crate::WaitingNames) -> BoxFuture<'_, MetaResult<bool>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }
@@ -438,18 +437,18 @@ pub trait Meta: Send + Sync + 'static {
     /// stamp it knows: a reply that crosses it and carries that stamp grants nothing.
     fn release(&self, inos: Vec<InodeId>);
     /// Turns a write delegation into a read delegation. All its changes must be committed, and no request for it may be unanswered.
-    /// False if that is not possible now. Only remote sessions with [`Feature::Downgrades`] can do it. Cheap.
+    /// False if that is not possible now. Only remote sessions can do it. Cheap.
     fn downgrade(&self, _ino: InodeId, _stamp: u64) -> bool {
         false
     }
     /// The session has a handle open on the inode: it outlives its last name until `closed` or the session's end. Counted. `Stale` if it is gone.
-    /// From format level 6 on, it may be an inode that the session has yet to create.
+    /// It may be an inode that the session has yet to create.
     fn opened(&self, ino: InodeId) -> BoxFuture<'_, MetaResult<()>>;
     fn closed(&self, ino: InodeId);
 
     /// Ends the predecessor, and gives its locks and the named delegations to this session. Call it before the session holds anything.
     ///
-    /// Errors: `Stale` if others may have had them meanwhile, and `NeedsUpgrade` below format level 4. The session then got nothing.
+    /// Errors: `Stale` if others may have had them meanwhile. The session then got nothing.
     fn take_over(&self, _takeover: Takeover) -> BoxFuture<'_, MetaResult<Inherited>> {
         Box::pin(std::future::ready(Err(MetaError::NeedsUpgrade)))
     }

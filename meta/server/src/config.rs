@@ -60,7 +60,7 @@ pub struct Config {
     pub lead_timeout: Duration,
     /// Snapshots are made in the pool. `None`: one device keeps everything.
     pub snapshots: Option<Snapshots>,
-    /// Stripes in one object of such a snapshot. Below format level 3, an image must fit into one object.
+    /// Stripes in one object of such a snapshot.
     pub snapshot_stripes_max: usize,
     /// The state has copies on other devices, which take over when its own fails. `None`: one device keeps everything.
     pub copies: Option<Copies>,

@@ -15,10 +15,10 @@ mod slot;
 mod write;
 
 pub use config::Config;
+pub use health::judge::HANGS;
 pub use placement::hosts::writable_code;
 pub use placement::topology::FlashObstacle;
 pub use read::stream::Stream;
-pub use health::judge::HANGS;
 pub(crate) use write::parity::PARITY_WAIT_MAX;
 pub use write::quorum::write_quorum;
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The nominal cost of a small call, and the unit in which demand is reported. Release `1b00535` reports a count of calls instead.
+/// The nominal cost of a small call, and the unit in which demand is reported.
 pub const DEMAND_UNIT: Duration = Duration::from_millis(5);
 /// This many bytes cost as much as one more call.
 const UNIT_BYTES: usize = 512 << 10;

@@ -39,7 +39,7 @@ const POINTS: usize = 4;
 pub struct Counts {
     pub writes: u64,
     pub written_bytes: u64,
-    /// Calls of [`Objects::write_before_flush`]. Their stripes still need the flush, as on nodes of earlier releases.
+    /// Calls of [`Objects::write_before_flush`]. Their stripes still need the flush.
     pub writes_before_flush: u64,
     pub flushes: u64,
     pub reads: u64,

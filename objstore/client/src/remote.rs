@@ -107,7 +107,6 @@ impl RemoteCluster {
     /// Starts without OSDs. Probes run on the calling runtime.
     pub fn new(network: Arc<dyn Network>, role: Role, budget: Budget, config: Config) -> Arc<Self> {
         let reports = Arc::new(Reports::default());
-        let config = Config { level: network.level().clone(), ..config };
         let activity = Activity::new(config.may_idle && role == Role::Client);
         let objects = Cluster::with_role(Vec::new(), budget, config, reports.clone(), Some(role));
         objects.work_on(network.threads());

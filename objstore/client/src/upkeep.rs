@@ -162,7 +162,7 @@ pub trait Upkeep: Objects {
         Box::pin(std::future::ready(Ok(None)))
     }
 
-    /// One step of an OSD's scrub of its own device. Needs format level 5.
+    /// One step of an OSD's scrub of its own device.
     fn scrub(&self, osd: OsdId, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
         let _ = (osd, step);
         Box::pin(std::future::ready(Err(Error::Unavailable { up: 0, need: 1 })))

@@ -161,7 +161,7 @@ async fn open_one(
     }
     let device = device_of(layout, &disk, id, path).ok_or("it does not answer".to_string())?;
     let cache_bytes = memory / 16 / layout.osds.len() as u64;
-    let with = Opening { cluster: layout.cluster, disk, part, cache_bytes, device, level: layout.level.clone() };
+    let with = Opening { cluster: layout.cluster, disk, part, cache_bytes, device };
     osd::open_one(id, path, &place.life, with).await
 }
 

@@ -6,7 +6,6 @@ use crate::{open_files, room};
 use anyhow::{Context, bail};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::CurrentLevel;
 use holdfast_objstore_base::real::drive::{Drive, drives_of};
 use holdfast_objstore_base::real::is_hard_disk;
 use holdfast_objstore_base::real::{RealClock, RealDisk};
@@ -41,7 +40,6 @@ pub struct Opening {
     pub cache_bytes: u64,
     /// What it is lost with.
     pub device: DeviceId,
-    pub level: CurrentLevel,
 }
 
 /// Why an OSD could not be opened. Its data is unchanged.
@@ -85,7 +83,7 @@ impl From<OpenError> for Unopened {
 
 /// Opens one OSD.
 pub async fn open_one(id: OsdId, path: &Path, life: &Life, with: Opening) -> Result<Opened, Unopened> {
-    let allocation = if with.disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand(with.level) };
+    let allocation = if with.disk.is_device(path) { log::Allocation::Whole } else { log::Allocation::OnDemand };
     let config = Config {
         capacity_bytes: with.part,
         cache_bytes: with.cache_bytes,

@@ -95,11 +95,11 @@ pub enum S3Change {
     CreateKey(Box<StoredKey>, KeyPolicy),
     NewBuckets(Shape),
     DisksEncrypted(bool),
-    /// Fails with `Stale` unless the key equals `old` or `new`. Needs format level 6.
+    /// Fails with `Stale` unless the key equals `old` or `new`.
     ReplaceKey {
         old: Option<Box<KeyRows>>,
         new: Box<KeyRows>,
     },
-    /// Stores or drops the copy of a replica. Needs format level 6.
+    /// Stores or drops the copy of a replica.
     CopyKeys(BucketId, Option<CopiedKeys>),
 }

@@ -149,19 +149,19 @@ pub struct TokenEntry {
 pub enum TokenKind {
     Node,
     Client,
-    /// A client token with limits. Needs format level 3.
+    /// A client token with limits.
     Scoped {
         scope: Arc<Scope>,
         /// The leader sets this by its clock, so a wrong clock on another node ends no mount.
         expired: bool,
     },
-    /// A token for the administration API. Needs format level 4.
+    /// A token for the administration API.
     Admin(AdminRights),
-    /// An admin token that can only obtain the tokens of mounts, for a Kubernetes node plugin. Needs format level 5.
+    /// An admin token that can only obtain the tokens of mounts, for a Kubernetes node plugin.
     MountsOnly(AdminRights),
-    /// An admin token that can only pull the buckets with these names to another cluster. Needs format level 5.
+    /// An admin token that can only pull the buckets with these names to another cluster.
     Replica(Vec<String>),
-    /// A scoped token whose mounts refuse changes by uid 0. Needs format level 9, at which no older mount can connect.
+    /// A scoped token whose mounts refuse changes by uid 0.
     RootSquash {
         scope: Arc<Scope>,
         expired: bool,

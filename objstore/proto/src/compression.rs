@@ -1,4 +1,4 @@
-//! The cluster's setting for the compression of shards. It is part of the [topology](crate::topology), and needs format level 9.
+//! The cluster's setting for the compression of shards. It is part of the [topology](crate::topology).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What the metadata keeps about the disk of each OSD, and what its host reports. Records and their reports need `Feature::DiskRecords`.
+//! What the metadata keeps about the disk of each OSD, and what its host reports.
 
 use crate::OsdId;
 pub use holdfast_objstore_base::real::drive::Drive;

@@ -1,4 +1,4 @@
-//! The event log of a bucket, and the commands and calls that use it. Everything here needs `Feature::Events`.
+//! The event log of a bucket, and the commands and calls that use it.
 //!
 //! The encodings are positional, so only append variants. `docs/dev/formats/events.md` describes the rows.
 
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 /// The entry of a new object's record that marks it as a form upload. The commit removes this entry and the next two.
 pub const FORM_HEADER: &str = "holdfast-form";
 pub const COPY_HEADER: &str = "holdfast-copy";
-/// Its value is the request's User-Agent. It needs `Feature::EventDetails`.
+/// Its value is the request's User-Agent.
 pub const AGENT_HEADER: &str = "holdfast-agent";
 
 /// One change of one name.
@@ -76,7 +76,7 @@ pub enum Action {
     Discarded,
     /// A directory is no longer an object, and stays.
     ObjectRemoved,
-    /// The key is gone, because a directory above it was renamed. Only listeners hear of it. It needs `Feature::EventDetails`.
+    /// The key is gone, because a directory above it was renamed. Only listeners hear of it.
     LeftWithDirectory,
 }
 
@@ -113,11 +113,6 @@ pub enum EventChange {
 }
 
 impl EventChange {
-    /// Whether a release without `Feature::EventDetails` could not decode it.
-    pub fn shows_metadata(&self) -> bool {
-        matches!(self, Self::SetRules { rules, .. } if rules.iter().any(|rule| rule.filter.shows.metadata))
-    }
-
     /// The bucket whose recording this change may start.
     pub fn starts_recording(&self) -> Option<BucketId> {
         match self {

@@ -1,4 +1,4 @@
-//! What every leader needs to know to treat an absent node alike. It is stored from format level 5 on.
+//! What every leader needs to know to treat an absent node alike.
 
 use crate::cluster::NodeId;
 use serde::{Deserialize, Serialize};

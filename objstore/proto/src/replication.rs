@@ -1,6 +1,6 @@
 //! Replication of a bucket to another cluster: the records that travel, and the commands that store them.
 //!
-//! `docs/design/replication.md` describes the design. Everything here needs format level 5.
+//! `docs/design/replication.md` describes the design.
 
 use crate::cluster::Secret;
 use crate::meta::{Amount, DefaultRetention, Kind, Lifecycle, Limits, Name, ObjectInfo, ObjectLock, TimeNs, Versioning, Xattrs};
@@ -138,7 +138,7 @@ pub enum Content {
     Patch(Patch),
     /// The same chunk of this inode in a snapshot of the bucket.
     Shared(InodeId),
-    /// A patch, and then ranges from the same chunk of a file that the round has stored before. It needs `Feature::SharedVersions`.
+    /// A patch, and then ranges from the same chunk of a file that the round has stored before.
     Derived { patch: Patch, like: FileId, ranges: Vec<Range<u32>> },
 }
 
@@ -297,17 +297,8 @@ pub enum ReplicationChange {
         at: u64,
         settings: Option<BucketSettings>,
     },
-    /// The source is the primary through the promotion with this number. It needs `Feature::NumberedPromotions`.
+    /// The source is the primary through the promotion with this number.
     Follow(Option<u64>),
-}
-
-impl ReplicationChange {
-    pub fn needs_level_7(&self) -> bool {
-        match self {
-            Self::Receive(page) => page.contents.iter().any(|content| matches!(content, Content::Derived { .. })),
-            other => matches!(other, Self::Follow(_)),
-        }
-    }
 }
 
 impl Position {

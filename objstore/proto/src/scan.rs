@@ -92,11 +92,9 @@ pub enum ScanResult {
     /// Has no effect if the span's records have changed since the scan read them.
     Span(SpanSummary),
     Balance(Balance),
-    /// Lists the stripes of this span that have shards, so that scans need not read its packed ones. Needs format level 5.
+    /// Lists the stripes of this span that have shards, so that scans need not read its packed ones.
     Sharded(StripeId),
-    /// Needs format level 5.
     Compaction(CompactionCursor),
-    /// Needs format level 5.
     Scrubs(Box<crate::scrub::ScrubRecord>),
 }
 

@@ -1,4 +1,4 @@
-//! The steps in which an OSD verifies its own device, and the progress of scrubs as the metadata stores it. Both need format level 5.
+//! The steps in which an OSD verifies its own device, and the progress of scrubs as the metadata stores it.
 
 use crate::shard::ShardKey;
 use crate::{OsdId, StripeId};

@@ -81,18 +81,6 @@ pub struct ShardPut {
     pub background: bool,
 }
 
-/// A shard that the node of its new OSD makes from the other shards.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct ShardRebuild {
-    /// Where the other shards are.
-    pub stripe: Arc<StripeMeta>,
-    pub head: ShardHead,
-    /// The shard's present copy is good, so it can be copied instead of decoded.
-    pub readable: bool,
-    /// As in [`ShardPut`].
-    pub background: bool,
-}
-
 /// One of the shards that a repair makes. A node decodes once for all concurrent requests that differ only in `shard`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ShardDecode {
@@ -320,38 +308,33 @@ pub trait ShardService: Send + Sync + 'static {
     fn run(&self) -> Option<OsdRun> {
         None
     }
-    /// Durably records `term` as the newest leader term. Fails if the OSD has recorded a later one. Needs format level 2.
+    /// Durably records `term` as the newest leader term. Fails if the OSD has recorded a later one.
     fn claim(&self, term: Term) -> BoxFuture<'_, Result<OsdRun>> {
         let _ = term;
         let why = self.failure().unwrap_or_else(|| "it cannot record leader terms".into());
         Box::pin(std::future::ready(Err(Error::Down { osd: self.osd(), why })))
     }
     /// As `put`, but the OSD's node fetches the bytes itself. `false` means that it cannot, and that the caller should send them.
-    fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
-        let _ = rebuild;
-        Box::pin(std::future::ready(Ok(false)))
-    }
-    /// The same with a choice of the node that decodes. Needs format level 5.
     fn pull(&self, pull: ShardPull) -> BoxFuture<'_, Result<bool>> {
         let _ = pull;
         Box::pin(std::future::ready(Ok(false)))
     }
-    /// Has the OSD's node make a shard and return it. It stores nothing, and may be repeated. Needs format level 5.
+    /// Has the OSD's node make a shard and return it. It stores nothing, and may be repeated.
     fn decode(&self, decode: ShardDecode) -> BoxFuture<'_, Option<ShardRead>> {
         let _ = decode;
         Box::pin(std::future::ready(None))
     }
-    /// As `put`, and the OSD's node briefly keeps the bytes for the node that computes the parity. Needs format level 8.
+    /// As `put`, and the OSD's node briefly keeps the bytes for the node that computes the parity.
     fn put_source(&self, put: ShardPut) -> BoxFuture<'_, Result<()>> {
         self.put(put)
     }
     /// As `put`, but the OSD's node obtains the bytes. It makes one attempt. After `false`, the shard may still be stored, and nothing is
-    /// known about the OSD. Cancel-safe. Needs format level 8.
+    /// known about the OSD. Cancel-safe.
     fn put_parity(&self, put: ParityPut) -> BoxFuture<'_, bool> {
         let _ = put;
         Box::pin(std::future::ready(false))
     }
-    /// Waits for a shard that the OSD's node keeps for `writer`, and takes it, unverified. Only a node may ask. Needs format level 8.
+    /// Waits for a shard that the OSD's node keeps for `writer`, and takes it, unverified. Only a node may ask.
     fn take_kept(&self, writer: TokenId, head: ShardHead) -> BoxFuture<'_, Option<Bytes>> {
         let _ = (writer, head);
         Box::pin(std::future::ready(None))
@@ -407,7 +390,7 @@ pub trait ShardService: Send + Sync + 'static {
             Ok(head)
         })
     }
-    /// One step of a scrub. It takes about half a second at most, and changes nothing. Cancel-safe. Needs format level 5.
+    /// One step of a scrub. It takes about half a second at most, and changes nothing. Cancel-safe.
     fn scrub(&self, step: ScrubStep) -> BoxFuture<'_, Result<Scrubbed>> {
         let _ = step;
         let why = self.failure().unwrap_or_else(|| "it cannot scrub its device".into());

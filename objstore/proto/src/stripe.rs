@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 /// The longest stripe that every code, format level and store accepts. A longer one is *large*.
 pub const STRIPE_BYTES_MAX: u32 = 4 << 20;
-/// The longest stripe of format level 5. A writer and a repair hold a whole stripe in memory.
+/// The longest stripe. A writer and a repair hold a whole stripe in memory.
 pub const LARGE_STRIPE_BYTES_MAX: u32 = 64 << 20;
 /// The shard of a full stripe. A hard disk that seeks once per shard keeps three quarters of its streaming rate.
 pub const FULL_SHARD_BYTES: u32 = 4 << 20;
@@ -86,7 +86,7 @@ pub fn full_stripe_bytes(code: Code) -> u32 {
     narrowable_bytes(code, SHARD_BYTES_MAX)
 }
 
-/// Whether format level 5 has stripes of this shape.
+/// Whether a stripe may have this shape.
 pub fn is_possible(code: Code, len: u32) -> bool {
     code.k >= 1 && (1..=LARGE_STRIPE_BYTES_MAX).contains(&len) && shard_bytes(code, len) <= SHARD_BYTES_MAX
 }

@@ -1,4 +1,4 @@
-//! Zones and device classes. They are stored from format level 5 on, and guide only the choice of OSDs.
+//! Zones and device classes. They guide only the choice of OSDs.
 //! The setting for compression travels with them, because every OSD needs it.
 //!
 //! No read depends on them. A writer with an old copy stores a valid stripe, which repair moves later.
@@ -25,10 +25,9 @@ pub struct Topology {
     /// Only the classes that an operator has set. The other OSDs have the class that their node detects.
     pub osds: BTreeMap<OsdId, DeviceClass>,
     pub buckets: BTreeMap<BucketId, DeviceClass>,
-    /// The class for each bucket's short writes. Needs format level 9.
+    /// The class for each bucket's short writes.
     #[serde(default, deserialize_with = "default_if_absent")]
     pub fast_buckets: BTreeMap<BucketId, DeviceClass>,
-    /// Needs format level 9.
     #[serde(default, deserialize_with = "default_if_absent")]
     pub compression: Compression,
 }
@@ -64,9 +63,8 @@ pub enum TopologyChange {
     Zone(HostId, Option<String>),
     OsdClass(OsdId, Option<DeviceClass>),
     BucketClass(BucketId, Option<DeviceClass>),
-    /// Needs format level 9.
     BucketFastClass(BucketId, Option<DeviceClass>),
-    /// Turns compression on or off. Needs format level 9.
+    /// Turns compression on or off.
     Compress(bool),
 }
 

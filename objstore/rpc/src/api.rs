@@ -35,7 +35,7 @@ pub enum Service {
     Cluster,
     /// `Lease` and `Meta` requests of a client that cannot reach the leader itself.
     Relay,
-    /// Raft appends, served on the thread of the log. Nodes only. Needs format level 4.
+    /// Raft appends, served on the thread of the log. Nodes only.
     Entries,
 }
 
@@ -44,7 +44,7 @@ pub enum Service {
 pub enum Peer {
     Node(NodeId),
     Client(TokenId),
-    /// A client whose token has a scope, which the cluster map holds. Needs format level 3.
+    /// A client whose token has a scope, which the cluster map holds.
     Scoped(TokenId),
 }
 
@@ -161,7 +161,6 @@ pub trait Channel: Send + Sync + 'static {
     /// That release then refuses a request that it cannot decode.
     fn release(&self, timeout: Duration) -> BoxFuture<'_, Result<Release, Error>>;
     /// Another shard channel on the same connection, with a flow control window of its own. `None` without connections.
-    /// Needs format level 4.
     fn sibling(&self) -> Option<Arc<dyn Channel>> {
         None
     }

@@ -31,6 +31,7 @@ impl Protocol {
     pub const V8: Protocol = Protocol(8);
     /// The messages of release 0.9.0. Format level 10 guarantees this version.
     pub const V9: Protocol = Protocol(9);
+    pub const OLDEST: Protocol = Protocol::V8;
     pub const NEWEST: Protocol = Protocol::V9;
 }
 
@@ -46,7 +47,7 @@ pub struct Release {
 impl Release {
     pub fn current() -> Release {
         Release {
-            oldest_protocol: Protocol::V1,
+            oldest_protocol: Protocol::OLDEST,
             newest_protocol: Protocol::NEWEST,
             newest_level: FormatLevel::NEWEST.0,
             name: Version::current().name(),
@@ -85,11 +86,11 @@ impl Release {
     pub(crate) fn check(&self, level: FormatLevel) -> Result<(), String> {
         let Release { oldest_protocol: Protocol(oldest), newest_protocol: Protocol(newest), .. } = self;
         let name = self.version();
-        if self.protocol() < self.oldest_protocol.max(Protocol::V1) {
+        if self.protocol() < self.oldest_protocol.max(Protocol::OLDEST) {
             return Err(format!(
                 "release {name} speaks protocol versions {oldest} to {newest}, and release {} speaks {} to {}; upgrade the older Holdfast",
                 Version::current(),
-                Protocol::V1.0,
+                Protocol::OLDEST.0,
                 Protocol::NEWEST.0
             ));
         }

@@ -89,8 +89,7 @@ pub struct TlsNetwork(Arc<Shared>);
 impl TlsNetwork {
     /// Fails unless the identity's key, certificate, CA and name belong together.
     pub fn new(identity: &Identity) -> Result<Arc<Self>, pki::Error> {
-        // No networked cluster has a lower level.
-        Self::at_level(identity, CurrentLevel::new(FormatLevel::V2))
+        Self::at_level(identity, CurrentLevel::new(FormatLevel::OLDEST_SERVED))
     }
 
     /// Like [`TlsNetwork::new`], for a process that has stored the cluster's format level.
@@ -99,7 +98,7 @@ impl TlsNetwork {
             cluster: identity.cluster,
             router: Router::new(identity.peer, level, Access::Unknown),
             local: Caller::local(),
-            client_config: config::client(&identity.ca, Some(identity), &[config::ALPN_RELEASES, config::ALPN_FRAMES])?,
+            client_config: config::client(&identity.ca, Some(identity), &[config::ALPN_FRAMES])?,
             server_config: config::server(identity)?,
             reported: Mutex::default(),
             advertised: OnceLock::new(),

@@ -73,7 +73,7 @@ impl Storage {
     }
 
     pub fn objects_config(&self, base: Config) -> Config {
-        store::objects_config(Config { level: self.layout.level.clone(), ..base }, self.store.as_ref(), self.shares, self.limits)
+        store::objects_config(base, self.store.as_ref(), self.shares, self.limits)
     }
 
     /// With `--accept-stale`, has the metadata begin a new, unconfirmed incarnation. The log of a networked cluster does that itself.

@@ -32,7 +32,7 @@ impl InlineAllowance {
         std::mem::take(&mut self.wanted)
     }
 
-    /// A leader of an earlier release never grants anything. `was_wanted` keeps the mount from asking it after each write.
+    /// `was_wanted` keeps the mount from asking after each write while the leader grants nothing.
     pub fn renew(&mut self, bytes: u64, was_wanted: bool) {
         self.granted = (was_wanted || bytes > 0).then_some(bytes);
         self.left = bytes;

@@ -164,7 +164,7 @@ impl Meta for Remote {
 
     fn map_part(&self, ino: InodeId, range: Range<u64>) -> BoxFuture<'_, MetaResult<MapPart>> {
         Box::pin(async move {
-            if MapPart::within_chunk(&range).is_some() && self.0.level.has(Feature::MapParts) {
+            if MapPart::within_chunk(&range).is_some() {
                 let (start, page) =
                     call!(self.0, Call::MapPart { ino, range: range.clone() }, Answer::MapPart(start, page) => (start, page)).await?;
                 // A page of very many fragments ends early.
@@ -177,9 +177,6 @@ impl Meta for Remote {
     }
 
     fn map_page(&self, query: MapQuery) -> BoxFuture<'_, MetaResult<MapPage>> {
-        if !self.has(Feature::MapPages) {
-            return Box::pin(crate::map_part::page_of_chunk(self, query));
-        }
         call!(self.0, Call::MapPage(query), Answer::MapPage(page) => page)
     }
 
@@ -189,12 +186,10 @@ impl Meta for Remote {
 
     fn read_map(&self, ino: InodeId, range: Range<u64>, ahead: u64) -> BoxFuture<'_, MetaResult<MapPart>> {
         Box::pin(async move {
-            if self.has(Feature::Shares) {
-                let request = Call::ReadMap { ino, range: range.clone(), ahead };
-                let (start, page) = call!(self.0, request, Answer::MapPart(start, page) => (start, page)).await?;
-                if start <= range.start && range.end <= page.end {
-                    return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
-                }
+            let request = Call::ReadMap { ino, range: range.clone(), ahead };
+            let (start, page) = call!(self.0, request, Answer::MapPart(start, page) => (start, page)).await?;
+            if start <= range.start && range.end <= page.end {
+                return Ok(MapPart { file_size: page.file_size, range: start..page.end, extents: page.decode()? });
             }
             self.map_part(ino, range.start..ahead).await
         })
@@ -277,16 +272,10 @@ impl Meta for Remote {
     }
 
     fn quota_for(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<QuotaView>> {
-        if !self.has(Feature::OwnerQuotas) {
-            return self.quota(bucket, target);
-        }
         call!(self.0, Call::QuotaFor { bucket, target, owner }, Answer::QuotaFor(view, owners) => QuotaView { owners, ..view })
     }
 
     fn quota_window(&self, bucket: BucketId, target: QuotaTarget, owner: Owner) -> BoxFuture<'_, MetaResult<(QuotaView, QuotaWriters)>> {
-        if !self.has(Feature::SharedQuotaWindows) {
-            return call!(self.0, Call::Quota { bucket, target }, Answer::Quota(view) => (view, QuotaWriters::default()));
-        }
         let ask = Call::QuotaWindow { bucket, target, owner };
         Box::pin(async move {
             let closing = self.0.state.lock().holdings.unconfirmed_closes();
@@ -426,8 +415,7 @@ impl Meta for Remote {
 
     fn downgrade(&self, ino: InodeId, stamp: u64) -> bool {
         let mut state = self.0.state.lock();
-        let is_possible = self.has(Feature::Downgrades) && !state.commands.may_have_outdated_cache();
-        let is_done = is_possible && state.holdings.downgrade(ino, stamp);
+        let is_done = !state.commands.may_have_outdated_cache() && state.holdings.downgrade(ino, stamp);
         if is_done {
             self.0.beat.notify_one();
         }

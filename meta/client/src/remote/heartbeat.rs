@@ -10,7 +10,7 @@ use super::wire::{
 };
 use crate::losses::ContactAges;
 use crate::retry::overlapping;
-use crate::{Appended, Glimpsed, MetaError, MetaResult, Recall};
+use crate::{Glimpsed, MetaError, MetaResult, Recall};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use holdfast_objstore_base::told::Told;
@@ -116,18 +116,18 @@ impl Session {
             let (locks, delegated) = self.lock_update(number);
             let update = {
                 let mut state = self.state.lock();
-                let writes = Appended(WriteUpdate { files, received: std::mem::take(&mut state.received_losses) });
+                let writes = WriteUpdate { files, received: std::mem::take(&mut state.received_losses) };
                 Update {
                     number,
                     notices: state.holdings.take_notices(),
                     reserved_bytes,
                     locks,
                     writes,
-                    delegated_locks: Appended(delegated),
-                    is_refused: Appended(space.asked > space.answered),
-                    awaits_space: Appended(awaits_space),
-                    presence: Appended(presence),
-                    inline_wanted: Appended(state.inline_allowance.take_wanted()),
+                    delegated_locks: delegated,
+                    is_refused: space.asked > space.answered,
+                    awaits_space: awaits_space,
+                    presence: presence,
+                    inline_wanted: state.inline_allowance.take_wanted(),
                 }
             };
 
@@ -181,10 +181,10 @@ impl Session {
     async fn send_update(&self, leader: &Leader, mut update: Update, asked: u64) -> MetaResult<Option<u64>> {
         let (sent_ns, mut renewal) = loop {
             let (sent_ns, mut renewal) = self.exchange(leader, &update).await?;
-            let Some(missed) = renewal.missed.0.take() else { break (sent_ns, renewal) };
+            let Some(missed) = renewal.missed.take() else { break (sent_ns, renewal) };
             let pause = missed.pause;
-            if self.catch_up(leader, missed, &renewal.contacts.0).await? {
-                update.presence.0.resumes = pause;
+            if self.catch_up(leader, missed, &renewal.contacts).await? {
+                update.presence.resumes = pause;
             }
         };
 
@@ -194,16 +194,16 @@ impl Session {
         }
         self.notify(|holdings| holdings.confirm(&update.notices, &renewal.stale));
         self.state.lock().limits = renewal.limits;
-        self.state.lock().inline_allowance.renew(renewal.inline_allowance.0, update.inline_wanted.0 > 0);
-        if renewal.has_lost_mount.0 {
+        self.state.lock().inline_allowance.renew(renewal.inline_allowance, update.inline_wanted > 0);
+        if renewal.has_lost_mount {
             self.state.lock().heard_of_lost_mount = Some(Instant::now());
         }
-        self.space.tell(|space| space.renewed(asked, &renewal, Instant::now()));
+        self.space.tell(|space| space.renewed(asked, &renewal));
         if self.reserved_bytes() < update.reserved_bytes / 4 * 3 {
             // Other writers may be waiting for the credit that this session has just lost.
             self.beat.notify_one();
         }
-        self.learn_about_peers(std::mem::take(&mut renewal.peers.0), &renewal.contacts.0);
+        self.learn_about_peers(std::mem::take(&mut renewal.peers), &renewal.contacts);
         if update.number > 1 && self.lease_left() < self.lease() / 2 && !self.is_leader_slow() {
             self.reconnected.notify_waiters();
         }
@@ -213,7 +213,7 @@ impl Session {
         if update.notices.iter().any(|notice| matches!(notice, Notice::Reclaimed { .. })) {
             self.set_link(Link::Ready(leader.clone()));
         }
-        Ok(renewal.newest_recall.0)
+        Ok(renewal.newest_recall)
     }
 
     fn learn_about_peers(&self, news: PeerNews, contacts: &ContactAges) {
@@ -228,7 +228,7 @@ impl Session {
 
     /// A long poll gives way to a short one when a heartbeat shows a recall that it has not brought.
     async fn poll(&self, leader: &Leader, after: u64, is_long: bool, newest_recall: &NewestRecall) -> MetaResult<Polled> {
-        let request = |is_long| LeaseRequest::Poll { key: self.key(leader), after, is_long: Appended(is_long) };
+        let request = |is_long| LeaseRequest::Poll { key: self.key(leader), after, is_long: is_long };
         let margin = POLL_WAIT + self.slow_round_trip();
 
         if is_long && newest_recall.get().is_some() {
@@ -272,7 +272,7 @@ impl Session {
                     Callback::WritesLost { ticket, loss } => {
                         // Only the leader can fence a file, and it needs to see the attached programs for that.
                         self.locks.holder.lock().recall_all();
-                        self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(polled.contacts.0.add_to(loss)));
+                        self.answer_ticket(leader.tenure, ticket, self.events.writes_lost(polled.contacts.add_to(loss)));
                     }
                     Callback::ReportLocks { ticket, recalled } => self.report_locks(ticket, recalled),
                 }

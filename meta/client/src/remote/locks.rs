@@ -7,7 +7,6 @@ use super::wire::{Answer, Call, DelegatedLocks, LockUpdate, NO_INODE, Renewal};
 use crate::locks::{Authority, Conflict, LockChange, LockHolder, LockOutcome, LockTable, LockTest, Locks, Moment};
 use crate::{Glimpsed, MetaError, MetaResult};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
@@ -69,12 +68,12 @@ impl Session {
             self.locks.wake_all();
         }
         // Only a mount has no deadline, and polls for recalls.
-        let accepts_more = self.deadline.is_none() && self.level.has(Feature::DelegatedLocks);
+        let accepts_more = self.deadline.is_none();
         (update, DelegatedLocks { accepts_more, reports })
     }
 
     pub fn confirm_locks(&self, renewal: &Renewal) {
-        let granted = &renewal.delegated_locks.0;
+        let granted = &renewal.delegated_locks;
         let mut holder = self.locks.holder.lock();
         let changes_authority = holder.awaits_returns() || !granted.is_empty();
         let moment = self.moment();
@@ -149,10 +148,6 @@ impl Session {
 
 impl Locks for Session {
     fn change(&self, change: LockChange) -> BoxFuture<'_, MetaResult<LockOutcome>> {
-        if matches!(change, LockChange::Closing(_)) && !self.level.allows(FormatLevel::V4) {
-            return Box::pin(std::future::ready(Ok(LockOutcome::Applied)));
-        }
-
         let mut holder = self.locks.holder.lock();
         let decided = {
             // The lease is read under the table's lock, so an eviction finds every lock that was granted here.

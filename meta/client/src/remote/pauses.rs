@@ -4,7 +4,7 @@ use super::route::Leader;
 use super::session::{Session, TIMEOUT_MIN};
 use super::wire::{LeaseRequest, Missed};
 use crate::losses::ContactAges;
-use crate::{Appended, MetaError, MetaResult};
+use crate::{MetaError, MetaResult};
 use std::time::Duration;
 
 /// A heartbeat is overdue when its answer is this much later than usual.
@@ -74,7 +74,7 @@ impl Session {
         }
 
         // If this request is lost, the session lingers until somebody needs what it holds.
-        let _ = leader.ask::<()>(&LeaseRequest::Close(self.key(leader), Appended(true)), TIMEOUT_MIN).await;
+        let _ = leader.ask::<()>(&LeaseRequest::Close(self.key(leader), true), TIMEOUT_MIN).await;
         Err(MetaError::Evicted)
     }
 }

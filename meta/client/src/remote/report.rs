@@ -4,7 +4,6 @@ use super::route::Leader;
 use super::session::{Session, TIMEOUT_MIN};
 use super::wire::{LeaseRequest, REPORT_INTERVAL, Report};
 use crate::Traffic;
-use holdfast_objstore_base::level::FormatLevel;
 use std::convert::Infallible;
 use tokio::time::Instant;
 
@@ -16,15 +15,15 @@ impl Session {
         // The leader has all that it needs to know of an idle session.
         let mut is_known_idle = report.host.is_empty();
         loop {
-            let is_idle = report.rate == Traffic::default() && report.missing_osds.0.is_empty();
-            if !(is_idle && is_known_idle) && self.level.allows(FormatLevel::V3) {
+            let is_idle = report.rate == Traffic::default() && report.missing_osds.is_empty();
+            if !(is_idle && is_known_idle) {
                 let sent = leader.ask::<()>(&LeaseRequest::Report(self.key(leader), report.clone()), TIMEOUT_MIN).await;
                 is_known_idle = is_idle && sent.is_ok();
             }
             tokio::time::sleep(REPORT_INTERVAL).await;
             let (earlier, now) = (std::mem::replace(&mut total, self.events.traffic()), Instant::now());
             report.rate = total.rate_since(earlier, now - std::mem::replace(&mut counted_at, now));
-            report.missing_osds.0 = self.events.missing_osds();
+            report.missing_osds = self.events.missing_osds();
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::locks::Locks;
 use crate::retry::Backoff;
 use crate::takeover::{Inherited, Takeover};
 use crate::timed::{Timed, is_failure};
-use crate::{Appended, CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, Use};
+use crate::{CREATOR_STAMP, Grant, MetaError, MetaResult, SessionEvents, Use};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::latency::Latencies;
@@ -212,7 +212,7 @@ impl Session {
 
     pub async fn call(&self, call: Call) -> MetaResult<Answer> {
         // Below that level, the leader may run a release that cannot decode the call.
-        if call.level() > FormatLevel::V2 && !self.level.allows(call.level()) {
+        if call.level() > FormatLevel::OLDEST_SERVED && !self.level.allows(call.level()) {
             return Err(MetaError::NeedsUpgrade);
         }
         let late: fn() -> MetaError = match call {
@@ -329,15 +329,8 @@ impl Session {
     }
 
     pub async fn take_over(&self, takeover: Takeover) -> MetaResult<Inherited> {
-        if self.level.allows(FormatLevel::V4) {
-            let Answer::Inherited(inherited) = self.call(Call::TakeOver(takeover)).await? else { return Err(super::calls::unexpected()) };
-            return Ok(inherited);
-        }
-        // The leader may not know the call. Without a close, the predecessor would block its files for a whole lease.
-        let leader = self.leader().await?;
-        let key = SessionKey { session: takeover.predecessor, ..self.key(&leader) };
-        let _ = leader.ask::<()>(&LeaseRequest::Close(key, Appended(!takeover.lost.0.is_empty())), TIMEOUT_MIN).await;
-        Err(MetaError::NeedsUpgrade)
+        let Answer::Inherited(inherited) = self.call(Call::TakeOver(takeover)).await? else { return Err(super::calls::unexpected()) };
+        Ok(inherited)
     }
 
     /// Ends the session on this side, and reports an eviction unless it is being closed.
@@ -354,7 +347,7 @@ impl Session {
         let mut backoff = self.backoff(RESEND_PAUSE, RESEND_PAUSE_MAX);
         let close = async {
             while let Ok(leader) = self.leader().await
-                && leader.ask::<()>(&LeaseRequest::Close(self.key(&leader), Appended(has_lost_writes)), TIMEOUT_MIN).await
+                && leader.ask::<()>(&LeaseRequest::Close(self.key(&leader), has_lost_writes), TIMEOUT_MIN).await
                     == Err(MetaError::NotLeader)
             {
                 tokio::time::sleep(backoff.pause()).await;

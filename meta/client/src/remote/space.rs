@@ -4,12 +4,6 @@ use super::session::Session;
 use super::wire::Renewal;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::space::{SpaceLease, SpaceTerms};
-use std::time::Duration;
-use tokio::time::Instant;
-
-/// A leader before release 0.6.0 does not answer. Consecutive refusals then share this wait, which covers its reaper's grace period.
-const REAPER_WAIT: Duration = Duration::from_secs(6);
-const REFUSAL_GAP: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct SessionSpace {
@@ -20,26 +14,18 @@ pub(super) struct SessionSpace {
     pub answered: u64,
     is_freeing: bool,
     has_stalled_mount: bool,
-    /// The first and the latest of the consecutive refusals that such a leader has left unanswered.
-    unanswered: Option<(Instant, Instant)>,
 }
 
 impl SessionSpace {
     /// `asked` is the count at which the heartbeat was sent.
-    pub fn renewed(&mut self, asked: u64, renewal: &Renewal, now: Instant) {
-        let news = renewal.space.0;
+    pub fn renewed(&mut self, asked: u64, renewal: &Renewal) {
+        let news = renewal.space;
         self.terms = SpaceTerms { credit: renewal.credit, sessions: news.map_or(0, |news| news.sessions), renewal: self.terms.renewal + 1 };
-        self.has_stalled_mount = renewal.has_stalled_mount.0;
+        self.has_stalled_mount = renewal.has_stalled_mount;
         if asked > self.answered {
             self.answered = asked;
-            self.is_freeing = news.map_or_else(|| self.may_be_reaping(now), |news| news.is_freeing);
+            self.is_freeing = news.is_some_and(|news| news.is_freeing);
         }
-    }
-
-    fn may_be_reaping(&mut self, now: Instant) -> bool {
-        let first = self.unanswered.filter(|(_, latest)| now < *latest + REFUSAL_GAP).map_or(now, |(first, _)| first);
-        self.unanswered = Some((first, now));
-        now < first + REAPER_WAIT
     }
 }
 

@@ -5,11 +5,11 @@
 use crate::locks::{Conflict, Lock, LockChange, LockOutcome, LockOwner, LockTest};
 use crate::losses::{ContactAges, LostWrites};
 use crate::takeover::{Inherited, Takeover};
-use crate::{Appended, Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, QuotaWriters, Wanted};
+use crate::{Claim, Claimed, Located, MapPart, ObjectQuery, Prefetched, QuotaWriters, Wanted};
 use crate::{Delegations, DirPage, DirQuery, Glimpsed, Grant, Looked, MetaError, MetaResult, Recall, Traffic, Use};
 use crate::{Guess, GuessReply, Hint};
 use bytes::Bytes;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::cluster::Term;
 use holdfast_objstore_proto::events::{Gap, Page, Rule, Start};
 use holdfast_objstore_proto::meta::{
@@ -78,10 +78,10 @@ pub enum LeaseRequest {
     /// The heartbeat. Replies [`Renewal`].
     Update(SessionKey, Update),
     /// Replies [`Polled`]: the recalls with numbers above `after`.
-    Poll { key: SessionKey, after: u64, is_long: Appended<bool> },
+    Poll { key: SessionKey, after: u64, is_long: bool },
     /// Replies `()`. The flag says that the session has dropped uncommitted writes.
-    Close(SessionKey, Appended<bool>),
-    /// From format level 3 on. Replies `()`, and does not renew the lease.
+    Close(SessionKey, bool),
+    /// Replies `()`, and does not renew the lease.
     Report(SessionKey, Report),
 }
 
@@ -95,8 +95,8 @@ pub struct Report {
     pub host: String,
     /// Bytes per second since the previous report.
     pub rate: Traffic,
-    /// See [`SessionEvents::missing_osds`](crate::SessionEvents::missing_osds). Releases before 0.8.0 lack it.
-    pub missing_osds: Appended<Vec<holdfast_objstore_proto::OsdId>>,
+    /// See [`SessionEvents::missing_osds`](crate::SessionEvents::missing_osds).
+    pub missing_osds: Vec<holdfast_objstore_proto::OsdId>,
 }
 
 pub type Recalls = Vec<(u64, Callback)>;
@@ -104,14 +104,14 @@ pub type Recalls = Vec<(u64, Callback)>;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Polled {
     pub recalls: Recalls,
-    pub contacts: Appended<ContactAges>,
+    pub contacts: ContactAges,
 }
 
 impl Polled {
     pub fn new(recalls: Recalls) -> Self {
         let losses =
             recalls.iter().filter_map(|(_, callback)| if let Callback::WritesLost { loss, .. } = callback { Some(loss) } else { None });
-        let contacts = Appended(ContactAges::of(losses));
+        let contacts = ContactAges::of(losses);
         Self { recalls, contacts }
     }
 }
@@ -125,29 +125,19 @@ pub enum Callback {
     WritesLost { ticket: u64, loss: LostWrites },
     // Only a session that has accepted delegated locks gets this. It returns the `recalled` file, or else reports all changed ones.
     ReportLocks { ticket: u64, recalled: Option<InodeId> },
-    // It has no answer, and needs format level 9.
+    // It has no answer.
     Hint(Hint),
 }
 
 /// A callback that concerns no delegation is answered like a glimpse of this inode, with its ticket as the stamp.
 pub const NO_INODE: InodeId = InodeId(0);
 
-impl Callback {
-    /// The ticket of a callback that needs protocol version 5.
-    pub fn ticket(&self) -> Option<u64> {
-        match self {
-            Self::CommitAll { ticket } | Self::WritesLost { ticket, .. } | Self::ReportLocks { ticket, .. } => Some(*ticket),
-            Self::Recall(_) | Self::Glimpse { .. } | Self::Peek { .. } | Self::Hint(_) => None,
-        }
-    }
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caching {
     Nothing,
     Bucket(Name),
     AllBuckets,
-    /// Like `Bucket`, for a mount that is not expected to write. Needs [`Feature::LeaseMarks`].
+    /// Like `Bucket`, for a mount that is not expected to write.
     ReadOnly(Name),
 }
 
@@ -169,18 +159,18 @@ pub struct Update {
     /// Device bytes that the session may need now: its credit, or its buffered data if that is more.
     pub reserved_bytes: u64,
     pub locks: LockUpdate,
-    pub writes: Appended<WriteUpdate>,
-    pub delegated_locks: Appended<DelegatedLocks>,
+    pub writes: WriteUpdate,
+    pub delegated_locks: DelegatedLocks,
     /// The OSDs have refused a write, which waits for [`SpaceNews::is_freeing`].
-    pub is_refused: Appended<bool>,
+    pub is_refused: bool,
     /// See [`SessionEvents::awaits_space`](crate::SessionEvents::awaits_space).
-    pub awaits_space: Appended<bool>,
-    pub presence: Appended<Presence>,
-    /// The bytes for which the mount has asked its inline allowance since the last update. Releases before 0.8.0 lack it.
-    pub inline_wanted: Appended<u64>,
+    pub awaits_space: bool,
+    pub presence: Presence,
+    /// The bytes for which the mount has asked its inline allowance since the last update.
+    pub inline_wanted: u64,
 }
 
-/// The part of an update that concerns pauses. Releases before 0.8.0 lack it.
+/// The part of an update that concerns pauses.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub struct Presence {
     /// See [`SessionEvents::may_linger`](crate::SessionEvents::may_linger).
@@ -218,7 +208,7 @@ pub struct LockUpdate {
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct DelegatedLocks {
-    /// The renewal may delegate files. False below format level 7.
+    /// The renewal may delegate files.
     pub accepts_more: bool,
     /// The leader applies these before the changes of the update.
     pub reports: Vec<LockReport>,
@@ -255,7 +245,7 @@ pub enum Notice {
     Lagging(InodeId),
     /// Answers a glimpse of this tenure, if the session keeps a delegation.
     Glimpsed { ino: InodeId, stamp: u64, answer: Glimpsed },
-    /// The write delegation has become a read delegation with the same stamp. Needs [`Feature::Downgrades`].
+    /// The write delegation has become a read delegation with the same stamp.
     Downgrade { ino: InodeId, stamp: u64 },
 }
 
@@ -267,23 +257,22 @@ pub struct Renewal {
     pub limits: WriteLimits,
     /// One outcome for each lock change of the update.
     pub locks: Vec<LockOutcome>,
-    pub peers: Appended<PeerNews>,
+    pub peers: PeerNews,
     /// The files whose locks the session decides after the changes of this update.
-    pub delegated_locks: Appended<Vec<InodeId>>,
-    /// Releases before 0.6.0 lack it.
-    pub space: Appended<Option<SpaceNews>>,
+    pub delegated_locks: Vec<InodeId>,
+    pub space: Option<SpaceNews>,
     /// For a gateway: a mount is silent or being evicted, and still has its delegations.
-    pub has_lost_mount: Appended<bool>,
+    pub has_lost_mount: bool,
     /// Some mount has sent [`Update::awaits_space`], so its credit does not return by itself.
-    pub has_stalled_mount: Appended<bool>,
+    pub has_stalled_mount: bool,
     /// For [`PeerNews::lost`] and [`Missed::lost`].
-    pub contacts: Appended<ContactAges>,
-    /// The number of the newest unanswered recall, or 0. It tells a mount that its long poll was lost. Releases before 0.7.0 lack it.
-    pub newest_recall: Appended<Option<u64>>,
+    pub contacts: ContactAges,
+    /// The number of the newest unanswered recall, or 0. It tells a mount that its long poll was lost.
+    pub newest_recall: Option<u64>,
     /// Only for a mount that has sent [`Presence::may_linger`]. No other field but `contacts` then has a meaning.
-    pub missed: Appended<Option<Missed>>,
-    /// The bytes of long synced writes that the mount may send inline until the next renewal. Releases before 0.8.0 lack it.
-    pub inline_allowance: Appended<u64>,
+    pub missed: Option<Missed>,
+    /// The bytes of long synced writes that the mount may send inline until the next renewal.
+    pub inline_allowance: u64,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -406,23 +395,11 @@ impl Call {
         }
     }
 
-    /// The lowest format level whose releases can decode it.
+    /// The lowest format level at which every leader can decode it.
     pub fn level(&self) -> FormatLevel {
         match self {
             Self::Submit(command) => command.level(),
-            Self::Protection(_) | Self::Version { .. } | Self::ListVersions { .. } | Self::Quota { .. } => FormatLevel::V3,
-            Self::Claim(_, claim) => claim.feature().level(),
-            Self::ReadMap { .. } | Self::Flush(_) => Feature::Shares.level(),
-            Self::Prefetch(..) | Self::LookupWithMap { .. } => Feature::Prefetches.level(),
-            Self::Guess(_) => Feature::Guesses.level(),
-            Self::Locate(..) => Feature::WholeLookups.level(),
-            Self::Events(..) | Self::NotificationRules(_) => Feature::Events.level(),
-            Self::History(_) | Self::FinishFile { .. } => Feature::Undelete.level(),
-            Self::QuotaFor { .. } => Feature::OwnerQuotas.level(),
-            Self::QuotaWindow { .. } => Feature::SharedQuotaWindows.level(),
-            Self::MapPage(_) | Self::MovedChunks { .. } => Feature::MapPages.level(),
-            Self::ReportWaitingNames(_) => Feature::WaitingNames.level(),
-            _ => FormatLevel::V2,
+            _ => FormatLevel::OLDEST_SERVED,
         }
     }
 }

@@ -59,7 +59,6 @@ fn stripes_of_more_than_32_shards_need_level_3() {
     {
         let (mut w, code) = (World::at_level(level), Code::new(k, 4));
         let create = Command::CreateBucket { name: "wide".into(), shape: Shape::Tree, code, owner: Owner { uid: 0, gid: 0 }, mode: 0o755 };
-        assert_eq!(create.level(), FormatLevel::V3);
         assert_eq!(matches!(w.run(create), Reply::Bucket(_)), accepted);
         let file = w.file(w.tree.root, "file");
         let mut publish = w.publish(file, &[(0, 1 << 20)]);

@@ -6,7 +6,7 @@ use holdfast_meta_client::remote::wire::{
     Answer, Caching, Call, Callback, DelegatedLocks, ExtentPage, LeaseRequest, LockReport, LockUpdate, MetaReply, MetaRequest, Notice,
     Opened, Polled, Recalls, Relayed, Renewal, Report, Sequence, SessionKey, SessionService, Update, WriteLimits, WriteUpdate,
 };
-use holdfast_meta_client::{Appended, Guess, Hint, MetaResult, Recall, Use};
+use holdfast_meta_client::{Guess, Hint, MetaResult, Recall, Use};
 use holdfast_objstore_proto::cluster::TokenId;
 use holdfast_objstore_proto::meta::{Command, Extent, MapPage, MappedExtent, PageRecords};
 use holdfast_objstore_proto::{InodeId, OsdId, StripeId, StripeMeta};
@@ -34,10 +34,10 @@ pub fn requests() -> Vec<Vec<u8>> {
     let lock = Lock::whole_file(LockOwner { ino: INO, class: LockClass::Record, id: 3 }, LockMode::Shared);
     let locks = LockUpdate { reclaimed: vec![lock], changes: vec![LockChange::Lower(lock), LockChange::Closing(lock.owner)] };
 
-    let writes = Appended(WriteUpdate { files: Some(vec![INO]), received: vec![INO] });
+    let writes = WriteUpdate { files: Some(vec![INO]), received: vec![INO] };
     let waiting = vec![(lock, std::time::Duration::from_millis(1500))];
     let report = LockReport { ino: INO, held: vec![lock], waiting, closing: vec![lock.owner], is_returned: true };
-    let delegated_locks = Appended(DelegatedLocks { accepts_more: true, reports: vec![report] });
+    let delegated_locks = DelegatedLocks { accepts_more: true, reports: vec![report] };
 
     let call = Arc::new(Call::Submit(Box::new(Command::Unlink { dir: INO, name: "file".into() })));
     let guess = Call::Guess(Guess::Listings { dirs: vec![INO], entries_max: 100 });
@@ -54,16 +54,13 @@ pub fn requests() -> Vec<Vec<u8>> {
                 locks,
                 writes,
                 delegated_locks,
-                presence: Appended(holdfast_meta_client::remote::wire::Presence { may_linger: true, resumes: 2 }),
-                inline_wanted: Appended(65_536),
-                is_refused: Appended(true),
-                awaits_space: Appended(true),
+                presence: holdfast_meta_client::remote::wire::Presence { may_linger: true, resumes: 2 },
+                inline_wanted: 65_536,
+                is_refused: true,
+                awaits_space: true,
             },
         )),
-        encode(&LeaseRequest::Report(
-            key,
-            Report { host: "laptop".into(), rate: Default::default(), missing_osds: Appended(vec![OsdId(3)]) },
-        )),
+        encode(&LeaseRequest::Report(key, Report { host: "laptop".into(), rate: Default::default(), missing_osds: vec![OsdId(3)] })),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(Call::ReportWaitingNames(Box::new(waiting_names()))) }),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: Some(Sequence { seq: 3, acked: 1, after: 2 }), call }),
         encode(&MetaRequest { key, wait_ms: 1000, sequence: None, call: Arc::new(guess) }),
@@ -92,7 +89,7 @@ pub fn replies() -> Vec<Vec<u8>> {
     vec![
         encode(&MetaReply::Ok((Answer::Extents(ExtentPage::new(8, vec![extent], 0..8)), WriteLimits::default()))),
         encode(&MetaReply::Ok((Answer::MapPage(page), WriteLimits::default()))),
-        encode(&MetaResult::Ok(Renewal { stale: vec![INO], delegated_locks: Appended(vec![INO]), ..Renewal::default() })),
+        encode(&MetaResult::Ok(Renewal { stale: vec![INO], delegated_locks: vec![INO], ..Renewal::default() })),
         encode(&MetaResult::<Recalls>::Ok(vec![(2, Callback::ReportLocks { ticket: 1, recalled: Some(INO) })])),
         encode(&MetaResult::<Recalls>::Ok(vec![(3, Callback::Hint(Hint { holds: vec![(INO, 4)], keeps_read: true }))])),
         encode(&MetaResult::<Recalls>::Ok(vec![(1, Callback::Recall(Recall { ino: INO, stamp: 4, name: Some("file".into()) }))])),

@@ -1,6 +1,6 @@
 //! An image on its way between Raft members. A chunk is the head of an image or one of its blocks.
 //!
-//! Below format level 3 the chunks are one whole image. At level 3 a part with the rows of the changing state (`live`) comes first.
+//! For another member, a part with the rows of the changing state (`live`) comes first.
 //! The whole image that follows it has only the final index, the log's tail and the inline bytes.
 
 use super::format::{Block, Reader, staged_stripe};
@@ -9,10 +9,8 @@ use super::{Export, Head};
 use crate::state::{Mark, Overlay, State};
 use crate::superblock::ClusterId;
 use bytes::Bytes;
-use holdfast_meta_core::format_level;
 use holdfast_meta_log::{Blocking, Error, ImageSink, ImageSource, Result};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::FormatLevel;
 use std::collections::VecDeque;
 use std::io::Cursor;
 use std::sync::Arc;
@@ -112,11 +110,8 @@ pub(crate) async fn whole(state: Arc<State>) -> Result<Box<dyn ImageSource>> {
     Ok(Box::new(source))
 }
 
-/// An image for another member. At level 3 it has the state at the end of the transfer.
+/// An image for another member. It has the state at the end of the transfer.
 pub(crate) async fn source(state: Arc<State>) -> Result<Box<dyn ImageSource>> {
-    if state.view(format_level).map_err(failed)? < FormatLevel::V3 {
-        return whole(state).await;
-    }
     let head = Head { cluster: ClusterId::default(), applied: 0, wall_ns: 0, behind: Some(0), tail: Bytes::new() };
     let live = Some(Live::new(&state));
     Ok(Box::new(Source { ready: [head.encode()].into(), live, ..Source::new(state) }))

@@ -20,7 +20,6 @@ use holdfast_meta_core::SERVICE_SESSION;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use holdfast_objstore_proto::{BucketId, InodeId, SessionId};
-use holdfast_objstore_rpc::{Caller, Protocol};
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -246,9 +245,7 @@ impl Core {
             // The mount tests the lock next, which evicts them.
             return Ok(LockOutcome::Grace);
         }
-        let is_handover = outcome == LockOutcome::Applied
-            && self.handovers.is_needed(session.id, bucket, lock)
-            && Caller::current().release.protocol() >= Protocol::V5;
+        let is_handover = outcome == LockOutcome::Applied && self.handovers.is_needed(session.id, bucket, lock);
         Ok(if is_handover { LockOutcome::Handover } else { outcome })
     }
 
@@ -274,7 +271,7 @@ impl Core {
 
     /// Applies the locks of a heartbeat. `None` if the session broke the protocol.
     pub(crate) fn update_locks(self: &Arc<Self>, session: &Session, update: &Update) -> Option<Vec<LockOutcome>> {
-        self.apply_lock_reports(session, &update.delegated_locks.0.reports)?;
+        self.apply_lock_reports(session, &update.delegated_locks.reports)?;
         let is_ignored = |lock: &Lock| self.permits_lock(session, lock) == Ok(false);
         let reclaim = |lock: &Lock| update.number == 1 && (is_ignored(lock) || self.reclaim_lock(session, *lock));
         if update.locks.changes.len() > BATCH_MAX || !update.locks.reclaimed.iter().all(reclaim) {

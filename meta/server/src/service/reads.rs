@@ -172,7 +172,7 @@ impl Core {
             let row = self.grants.lock().table().row(ino);
             row.writer().is_some_and(|writer| writer != session.id) && !row.has_busy_writer(session.id)
         };
-        if wanted == Use::Read && self.has_shares() && may_be_busy() {
+        if wanted == Use::Read && may_be_busy() {
             Box::pin(self.stat(session, ino)).await?;
         }
         let subject = if using == Using::Write { Subject::Exclusive(ino) } else { Subject::Inode(ino) };

@@ -20,7 +20,6 @@ pub(crate) use relay::Relay;
 use super::core::Core;
 use super::member::replica::Role;
 use bytes::Bytes;
-use holdfast_meta_client::Appended;
 use holdfast_meta_client::remote::wire::{Call, LONG_POLL_WAIT, LeaseRequest, MetaRequest, POLL_WAIT, Polled};
 use holdfast_meta_client::timed::{Timed, is_failure};
 use holdfast_objstore_base::told::Told;
@@ -80,12 +79,12 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
         LeaseRequest::Open { client, nonce, caching } => success(core.open_leased(peer, client, nonce, caching).await?),
         LeaseRequest::Update(key, update) => {
             let (session, lease) = core.leased(peer, key)?;
-            match core.note_contact(&session, &lease, update.presence.0).await? {
+            match core.note_contact(&session, &lease, update.presence).await? {
                 Some(news) => success(news),
                 None => success(core.renew(&session, &lease, &update)?),
             }
         }
-        LeaseRequest::Poll { key, after, is_long: Appended(is_long) } => {
+        LeaseRequest::Poll { key, after, is_long: is_long } => {
             let (_, lease) = core.leased(peer, key)?;
             tokio::select! {
                 biased;
@@ -98,7 +97,7 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
             core.leased(peer, key)?.1.keep_report(report);
             success(())
         }
-        LeaseRequest::Close(key, Appended(has_lost_writes)) => {
+        LeaseRequest::Close(key, has_lost_writes) => {
             let (session, _) = core.leased(peer, key)?;
             if has_lost_writes {
                 core.abandon(session).await;

@@ -1,7 +1,6 @@
 //! Limits and times of the cluster client.
 
 use crate::external::External;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_proto::parity::Parity;
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use std::sync::Arc;
@@ -36,8 +35,6 @@ pub struct Config {
     pub may_list: bool,
     /// The probes of remote OSDs stop while the process does not use them. Not for a node, whose status and credits need their reports.
     pub may_idle: bool,
-    /// Large stripes need format level 5.
-    pub level: CurrentLevel,
 }
 
 impl Config {
@@ -73,7 +70,6 @@ impl Default for Config {
             external: None,
             may_list: true,
             may_idle: false,
-            level: CurrentLevel::new(FormatLevel::NEWEST),
         }
     }
 }

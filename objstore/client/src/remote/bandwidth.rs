@@ -6,7 +6,6 @@ use super::wire::ECHO_BYTES_MAX;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use holdfast_objstore_base::buf::AlignedBuf;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::shard::ShardService;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, LazyLock};
@@ -42,7 +41,6 @@ enum Direction {
 impl RemoteCluster {
     /// Fills the link for about a second in each direction. The error is a sentence for the user.
     pub async fn measure_bandwidth(&self) -> Result<Bandwidth, String> {
-        self.network.level().require(Feature::Echoes).map_err(|error| error.to_string())?;
         let mut nodes = Vec::from_iter(self.members.lock().osds.values().filter(|osd| osd.failure().is_none()).cloned());
         nodes.sort_by_key(|osd| osd.remote().map(|remote| remote.host));
         nodes.dedup_by_key(|osd| osd.remote().map(|remote| remote.host));

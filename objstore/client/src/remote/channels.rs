@@ -29,15 +29,15 @@ pub(super) struct Channels {
 }
 
 impl Channels {
-    /// The calling thread's channel. `may_share`: the node accepts several windows on one connection.
-    pub fn get(&mut self, osd: OsdId, lane: Lane, may_share: bool, connect: impl FnOnce() -> Arc<dyn Channel>) -> Arc<dyn Channel> {
+    /// The calling thread's channel.
+    pub fn get(&mut self, osd: OsdId, lane: Lane, connect: impl FnOnce() -> Arc<dyn Channel>) -> Arc<dyn Channel> {
         let thread = self.threads.of_caller();
         if let Some(channel) = self.open.get(&(thread, lane, osd)) {
             return channel.clone();
         }
         let first = osd.0 - osd.0 % SIBLINGS_MAX;
         let mut neighbours = self.open.range((thread, lane, OsdId(first))..=(thread, lane, OsdId(first + (SIBLINGS_MAX - 1))));
-        let shared = neighbours.next().filter(|_| may_share).and_then(|(_, neighbour)| neighbour.sibling());
+        let shared = neighbours.next().and_then(|(_, neighbour)| neighbour.sibling());
         self.open.entry((thread, lane, osd)).or_insert(shared.unwrap_or_else(connect)).clone()
     }
 

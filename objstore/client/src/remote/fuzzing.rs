@@ -16,7 +16,7 @@ use holdfast_objstore_proto::queue::{QueueReport, Transfer};
 use holdfast_objstore_proto::shard::{Error, FlushToken, Hint, OsdRun, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRanges, Stamp};
 use holdfast_objstore_proto::stripe::shard_bytes;
 use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, SessionEpoch, SessionId, StripeId, StripeMeta, StripeRange};
-use holdfast_objstore_rpc::{Appended, Message};
+use holdfast_objstore_rpc::Message;
 use serde::Serialize;
 use std::sync::Arc;
 
@@ -74,12 +74,6 @@ fn requests() -> Vec<Vec<u8>> {
         Op::Fetch { key: KEY, offset: 0, len: 100 },
         Op::GetBlocks { key: KEY, offset: 0, len: BLOCK as u32 },
         Op::GetRanges(wanted_ranges()),
-        Op::Rebuild(holdfast_objstore_proto::shard::ShardRebuild {
-            stripe: Arc::new(StripeMeta { digest: 3, osds: [OsdId(1)].into_iter().collect(), ..StripeMeta::bare(KEY.stripe, 100) }),
-            head: head(),
-            readable: true,
-            background: false,
-        }),
         Op::Decode(decode.clone()),
         Op::Pull(ShardPull { decode, decoder: Some(OsdId(2)), background: false }),
         Op::Retire { range, live: vec![KEY.stripe], stamp: Stamp::default() },
@@ -125,10 +119,10 @@ fn replies() -> Vec<Vec<u8>> {
         Ok(Answer::Durable),
         Err(Error::Full { osd: OsdId(1) }),
     ];
-    let reply = |result| CallReply { status: Status::default(), result, sure: Appended(9), is_crowded: Appended(true), saved: Appended(7) };
+    let reply = |result| CallReply { status: Status::default(), result, sure: 9, is_crowded: true, saved: 7 };
     let probe = ProbeReply { osds: vec![(OsdId(1), Status::default())], reports: reports() };
-    let queues = Appended(vec![(OsdId(1), QueueReport { bulk_ms: 40, ..QueueReport::default() })]);
-    let probed: Probed = (probe, Appended::default(), Appended::default(), Appended::default(), queues, Appended(vec![7]));
+    let queues = vec![(OsdId(1), QueueReport { bulk_ms: 40, ..QueueReport::default() })];
+    let probed: Probed = (probe, Default::default(), Default::default(), Default::default(), queues, vec![7]);
     results.into_iter().map(|result| encode(&reply(result))).chain([encode(&probed)]).collect()
 }
 
@@ -141,7 +135,7 @@ fn reply(bytes: &[u8]) {
     if let Ok((CallReply { result: Ok(Answer::Data { crc, .. }), .. }, _)) = verified(message(bytes)) {
         assert_eq!(crc, crc32c(BODY));
     }
-    if let Ok((probe, .., Appended(queues), _)) = message(bytes).value::<Probed>() {
+    if let Ok((probe, .., queues, _)) = message(bytes).value::<Probed>() {
         Reports::default().add(probe.reports);
         for (_, queue) in queues {
             assert!(queue.time_for(Transfer { bytes: 1 << 20, is_put: true, is_background: false }) >= queue.time_for(Transfer::default()));

@@ -12,12 +12,11 @@ use super::server::NOT_OPEN;
 use super::wire::{Probed, Profiles, Queues, Request, Runs, Status};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::queue::QueueSample;
 use holdfast_objstore_proto::shard::OsdProfile;
-use holdfast_objstore_rpc::{Appended, Channel, Error, Message, Network, Service, Target};
+use holdfast_objstore_rpc::{Channel, Error, Message, Network, Service, Target};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -93,20 +92,11 @@ impl Link {
 
     pub fn channel(&self, osd: OsdId, lane: Lane) -> Arc<dyn Channel> {
         let connect = || self.network.channel(self.target.clone(), Service::Shard);
-        self.state.lock().channels.get(osd, lane, self.is_at_level_4(), connect)
+        self.state.lock().channels.get(osd, lane, connect)
     }
 
     pub fn status<T: Default>(&self, osd: OsdId, read: impl FnOnce(&Status) -> T) -> T {
         self.state.lock().osds.get(&osd).map(read).unwrap_or_default()
-    }
-
-    /// Whether every node understands the messages of format level 3.
-    pub fn is_at_level_3(&self) -> bool {
-        self.network.level().allows(FormatLevel::V3)
-    }
-
-    pub fn is_at_level_4(&self) -> bool {
-        self.network.level().allows(FormatLevel::V4)
     }
 
     pub fn profile(&self, osd: OsdId) -> OsdProfile {
@@ -213,7 +203,7 @@ impl Link {
     }
 
     fn probe_replied(&self, message: Probed) {
-        let (mut reply, Appended(profiles), Appended(runs), Appended(sure), Appended(queues), Appended(saved)) = message;
+        let (mut reply, profiles, runs, sure, queues, saved) = message;
         reply.osds.iter_mut().zip(sure).for_each(|((_, status), sure)| status.space.sure = sure);
         reply.osds.iter_mut().zip(saved).for_each(|((_, status), saved)| status.space.saved = saved);
         {

@@ -26,11 +26,6 @@ pub fn plant(inner: Arc<dyn Handler>, osds: impl Fn() -> Vec<Arc<dyn ShardServic
     Arc::new(Planted { inner, osds: Box::new(osds), bug })
 }
 
-/// Wraps a shard handler so that it ignores the flush of a put, as release 0.7.0 does.
-pub fn before_flushed_puts(inner: Arc<dyn Handler>) -> Arc<dyn Handler> {
-    Arc::new(BeforeFlushedPuts(inner))
-}
-
 /// Whether a shard request is a drop. Tests use this to delay drops.
 pub fn is_drop(request: &Message) -> bool {
     matches!(request.value(), Ok(Request::Call { op: Op::Drop(_), .. }))
@@ -40,14 +35,6 @@ pub fn is_drop(request: &Message) -> bool {
 fn without_flush(request: Message) -> Result<Message, Error> {
     let (call, is_maintenance, sender, _): Asking = request.value()?;
     Message::new(&(call, is_maintenance, sender), request.body)
-}
-
-struct BeforeFlushedPuts(Arc<dyn Handler>);
-
-impl Handler for BeforeFlushedPuts {
-    fn handle(&self, peer: Peer, request: Message) -> BoxFuture<'_, Result<Message, Error>> {
-        Box::pin(async move { self.0.handle(peer, without_flush(request)?).await })
-    }
 }
 
 struct Planted {

@@ -212,7 +212,7 @@ mod tests {
         let _second = memory.admit(key(2), SHARD, true).unwrap();
         assert!(memory.admit(key(3), SHARD, true).is_none());
         assert!(memory.admit(key(4), 4096, true).is_some(), "a small put has headroom");
-        assert!(memory.admit(key(5), SHARD, false).is_some(), "an older client cannot wait");
+        assert!(memory.admit(key(5), SHARD, false).is_some(), "the leader cannot wait");
 
         let mut reservation = Box::pin(memory.reserve(key(3), SHARD));
         assert!(poll_immediate(&mut reservation).await.is_none());

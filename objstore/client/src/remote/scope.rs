@@ -96,7 +96,7 @@ impl Limits {
             | Op::Drop(_)
             | Op::Fence(_)
             | Op::Retire { .. }
-            | Op::Rebuild(_)
+            | Op::Retired
             | Op::Build(_)
             | Op::Pull(_)
             | Op::Decode(_)

@@ -23,8 +23,7 @@ use holdfast_objstore_proto::cluster::{NodeId, Term, TokenId};
 use holdfast_objstore_proto::parity::ParityPut;
 use holdfast_objstore_proto::queue::QueueReport;
 use holdfast_objstore_proto::shard::{
-    self, FlushToken, ShardBlocks, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead, ShardRebuild, ShardService,
-    StripeBuild,
+    self, FlushToken, ShardBlocks, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead, ShardService, StripeBuild,
 };
 use holdfast_objstore_proto::{BucketId, OsdId};
 use holdfast_objstore_rpc::{Appended, Caller, Error, Handler, Message, Peer};
@@ -39,8 +38,6 @@ use tokio::time::Instant;
 pub(super) const NOT_OPEN: &str = "its node has not opened it";
 /// Shorter than the caller's timeout, so that a slowed writer does not resend its request.
 const PACE_MAX: Duration = Duration::from_secs(3);
-/// Shorter than the caller's timeout, for the same reason.
-const REBUILD_MAX: Duration = Duration::from_secs(7);
 const BUILD_MAX: Duration = Duration::from_secs(30);
 /// A client that has waited this long for memory sends its put anyway.
 const RESERVE_MAX: Duration = Duration::from_secs(600);
@@ -122,17 +119,10 @@ impl ShardServer {
     }
 
     /// Makes the shard and stores it as a put of the leader would. Declines on any failure to make it: the leader then tries itself.
-    async fn pull(
-        &self,
-        osd: &dyn ShardService,
-        gate: &Gate,
-        term: Option<Term>,
-        pull: ShardPull,
-        limit: Duration,
-    ) -> shard::Result<(Answer, Bytes)> {
+    async fn pull(&self, osd: &dyn ShardService, gate: &Gate, term: Option<Term>, pull: ShardPull) -> shard::Result<(Answer, Bytes)> {
         let declined = Ok((Answer::Declined, Bytes::new()));
         let Some(cluster) = self.sources.get().and_then(Weak::upgrade).filter(|_| osd.failure().is_none()) else { return declined };
-        let Ok(Some(put)) = tokio::time::timeout(limit, maintenance(cluster.pull_shard(pull))).await else { return declined };
+        let Ok(Some(put)) = tokio::time::timeout(BUILD_MAX, maintenance(cluster.pull_shard(pull))).await else { return declined };
         maintenance(execute(osd, gate, term, Op::Put { head: put.head, crcs: put.crcs, background: put.background }, put.data)).await
     }
 
@@ -291,8 +281,7 @@ impl ShardServer {
             }
             _ if matches!(memory, Some(None)) => Ok((Answer::Declined, Bytes::new())),
             (op, Some(limits)) => Box::pin(origin.scope(limits.execute(&*osd, &gate, op, body))).await?,
-            (Op::Rebuild(rebuild), None) => Box::pin(self.pull(&*osd, &gate, term, as_pull(rebuild), REBUILD_MAX)).await,
-            (Op::Pull(pull), None) => Box::pin(self.pull(&*osd, &gate, term, pull, BUILD_MAX)).await,
+            (Op::Pull(pull), None) => Box::pin(self.pull(&*osd, &gate, term, pull)).await,
             (Op::Decode(decode), None) => Ok(Box::pin(self.decode(decode)).await.unwrap_or((Answer::Declined, Bytes::new()))),
             (Op::Build(build), None) => Ok((Box::pin(self.build(*build)).await, Bytes::new())),
             (op, None) => origin.scope(execute(&*osd, &gate, term, op, body)).await,
@@ -317,11 +306,8 @@ impl ShardServer {
         };
 
         let status = self.status(osd);
-        let is_crowded = Appended(gate.memory.is_crowded());
-        Message::new(
-            &CallReply { sure: Appended(status.space.sure), is_crowded, saved: Appended(status.space.saved), status, result },
-            body,
-        )
+        let is_crowded = gate.memory.is_crowded();
+        Message::new(&CallReply { sure: status.space.sure, is_crowded, saved: status.space.saved, status, result }, body)
     }
 
     fn osd_and_gate(&self, id: OsdId) -> (Arc<dyn ShardService>, Arc<Gate>) {
@@ -387,16 +373,8 @@ fn client_number(sender: Option<Sender>) -> u64 {
     let caller = Caller::current();
     match sender {
         Some(sender) => BuildHasherDefault::<DefaultHasher>::default().hash_one((&caller.address, sender.process)).max(1),
-        // An older release counts once for each of its connections, which has a `Caller` of its own.
-        None if caller.address.is_some() => Arc::as_ptr(&caller).addr() as u64,
         None => 0,
     }
-}
-
-fn as_pull(ShardRebuild { stripe, head, readable, background }: ShardRebuild) -> ShardPull {
-    let shard = head.key.shard;
-    let decode = ShardDecode { stripe, shards: 1 << shard, readable: u64::from(readable) << shard, task: head.epoch.0, shard };
-    ShardPull { decode, decoder: None, background }
 }
 
 pub(super) async fn execute(
@@ -427,7 +405,7 @@ pub(super) async fn execute(
             let ShardBlocks { head, data, crcs } = osd.get_blocks(key, offset, len).await?;
             return Ok((Answer::Blocks { head, crcs }, data));
         }
-        Op::Rebuild(_) | Op::Build(_) | Op::Pull(_) | Op::Decode(_) | Op::PutParity(_) | Op::TakeKept { .. } => {
+        Op::Retired | Op::Build(_) | Op::Pull(_) | Op::Decode(_) | Op::PutParity(_) | Op::TakeKept { .. } => {
             unreachable!("the node executes these, not one OSD")
         }
         Op::Echo { reply_bytes } => return Ok((Answer::Done, ZEROS.slice(..reply_bytes as usize))),

@@ -28,7 +28,7 @@ use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::ShardRanges;
 use holdfast_objstore_proto::shard::{
     Error, FlushToken, OsdProfile, OsdSpace, RemoteState, Result, ShardDecode, ShardHead, ShardKey, ShardPull, ShardPut, ShardRead,
-    ShardRebuild, ShardService, Stamp, StripeBuild, Timed,
+    ShardService, Stamp, StripeBuild, Timed,
 };
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
 use holdfast_objstore_proto::{BucketId, DeviceId, OsdId, StripeId, StripeRange};
@@ -123,9 +123,7 @@ impl RemoteOsd {
             Op::Decode(decode) => decode.stripe.shard_bytes() as usize,
             _ => body.len(),
         };
-        // A node gives up a rebuild before the second timeout, so a slow one is not started twice.
         let first_attempt = match op {
-            Op::Rebuild(_) => 1,
             // A repeated request joins the running decode.
             Op::Pull(_) => 1,
             Op::Build(_) => TIMEOUTS_S.len() - 1,
@@ -137,7 +135,6 @@ impl RemoteOsd {
         let is_put = matches!(op, Op::Put { .. } | Op::Reserve { .. });
         let transfer = Transfer { bytes: bytes as u64, is_put, is_background: origin.is_maintenance };
 
-        // Releases before 0.5.0 ignore the flag, and count the call as client demand.
         let request =
             (Request::Call { term: self.link.role.term(), osd: self.osd, op }, origin.is_maintenance, flags.sender(), flags.wants_flush);
         let request = Message::new(&request, body).map_err(|e| self.down(e))?;
@@ -149,7 +146,7 @@ impl RemoteOsd {
 
         self.link.heard(self.osd, reply.status);
         if is_put {
-            *self.had_room_at.lock() = (!reply.is_crowded.0).then(Instant::now);
+            *self.had_room_at.lock() = (!reply.is_crowded).then(Instant::now);
         }
         Ok((reply.result?, message))
     }
@@ -278,8 +275,8 @@ impl RemoteOsd {
 
 pub(super) fn verified(message: Message) -> std::result::Result<(CallReply, Message), rpc::Error> {
     let mut reply: CallReply = message.value()?;
-    reply.status.space.sure = reply.sure.0;
-    reply.status.space.saved = reply.saved.0;
+    reply.status.space.sure = reply.sure;
+    reply.status.space.saved = reply.saved;
     match reply.result {
         Ok(Answer::Data { crc, .. } | Answer::Ranges { crc, .. }) if crc != crc32c(&message.body) => {
             Err(rpc::Error::OutcomeUnknown("checksum mismatch in a reply".into()))
@@ -316,10 +313,6 @@ impl ShardService for RemoteOsd {
 
     fn take_kept(&self, writer: TokenId, head: ShardHead) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(self.try_once(Op::TakeKept { writer, head }, Bytes::new(), Lane::Parity, PARITY_WAIT_MAX))
-    }
-
-    fn rebuild(&self, rebuild: ShardRebuild) -> BoxFuture<'_, Result<bool>> {
-        Box::pin(async move { Ok(self.link.is_at_level_3() && matches!(self.ask(Op::Rebuild(rebuild)).await?, Answer::Done)) })
     }
 
     fn pull(&self, pull: ShardPull) -> BoxFuture<'_, Result<bool>> {
@@ -361,8 +354,8 @@ impl ShardService for RemoteOsd {
     fn get(&self, key: ShardKey, offset: u32, len: u32) -> BoxFuture<'_, Result<ShardRead>> {
         Box::pin(async move {
             let mut op = match is_maintenance() {
-                true if self.link.is_at_level_3() => Op::Fetch { key, offset, len },
-                false if self.link.is_at_level_4() && is_whole_blocks(offset, len) => Op::GetBlocks { key, offset, len },
+                true => Op::Fetch { key, offset, len },
+                false if is_whole_blocks(offset, len) => Op::GetBlocks { key, offset, len },
                 _ => Op::Get { key, offset, len },
             };
             loop {
@@ -475,9 +468,6 @@ impl ShardService for RemoteOsd {
     /// The node refuses a limit above `ITEMS_MAX`.
     fn spans(&self, from: StripeId, limit: usize) -> BoxFuture<'_, Result<Option<Vec<HeldSpan>>>> {
         Box::pin(async move {
-            if !self.link.is_at_level_3() {
-                return Ok(None);
-            }
             match self.ask(Op::Spans { from, limit: u32::try_from(limit).unwrap_or(u32::MAX) }).await? {
                 Answer::Spans(spans) => Ok(Some(spans)),
                 Answer::Declined => Ok(None),

@@ -9,8 +9,7 @@ use holdfast_objstore_proto::scan::HeldSpan;
 use holdfast_objstore_proto::scrub::{ScrubStep, Scrubbed};
 use holdfast_objstore_proto::shard::ShardRanges;
 use holdfast_objstore_proto::shard::{
-    self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, ShardRebuild, Stamp, StripeBuild,
-    TASK_SESSION,
+    self, FlushToken, OsdProfile, OsdRun, OsdSpace, ShardDecode, ShardHead, ShardKey, ShardPull, Stamp, StripeBuild, TASK_SESSION,
 };
 use holdfast_objstore_proto::stripe::{SHARD_BYTES_MAX, STRIPE_BYTES_MAX, is_possible, shard_bytes};
 use holdfast_objstore_proto::{BucketId, Code, Codec, OsdId, StripeId, StripeMeta, StripeRange};
@@ -69,54 +68,53 @@ pub enum Op {
         live: Vec<StripeId>,
         stamp: Stamp,
     },
-    /// A `Put` whose bytes the node makes from other shards. The answer may be `Declined`. Needs format level 3.
-    Rebuild(ShardRebuild),
-    /// A `Get` by a node that rebuilds a shard. It does not count as client demand. Needs format level 3.
+    /// Keeps the numbers of the later variants. It is refused.
+    Retired,
+    /// A `Get` by a node that rebuilds a shard. It does not count as client demand.
     Fetch {
         key: ShardKey,
         offset: u32,
         len: u32,
     },
-    /// The answer may be `Declined`. Needs format level 3.
+    /// The answer may be `Declined`.
     Spans {
         from: StripeId,
         limit: u32,
     },
-    /// A `Get` of whole blocks, which the node may answer with `Blocks`. Needs format level 4.
+    /// A `Get` of whole blocks, which the node may answer with `Blocks`.
     GetBlocks {
         key: ShardKey,
         offset: u32,
         len: u32,
     },
-    /// The answer is `Built` or `Declined`. Needs format level 5.
+    /// The answer is `Built` or `Declined`.
     Build(Box<StripeBuild>),
-    /// A `Rebuild` whose bytes another node may decode. Needs format level 5.
+    /// A `Put` whose bytes this node or another one decodes from other shards. The answer may be `Declined`.
     Pull(ShardPull),
-    /// Only a node may ask. The answer is `Data` or `Declined`. Needs format level 5.
+    /// Only a node may ask. The answer is `Data` or `Declined`.
     Decode(ShardDecode),
-    /// Needs format level 5.
     Scrub(ScrubStep),
-    /// Waits until the node has memory for a put of this shard. Only a node that sends [`Queues`] knows it.
+    /// Waits until the node has memory for a put of this shard.
     Reserve {
         key: ShardKey,
         bytes: u32,
     },
-    /// The answer is `Ranges`. Needs format level 8.
+    /// The answer is `Ranges`.
     GetRanges(Vec<ShardRanges>),
-    /// A `Put` whose bytes the node obtains. The answer may be `Declined`. Needs format level 8.
+    /// A `Put` whose bytes the node obtains. The answer may be `Declined`.
     PutParity(ParityPut),
-    /// Only a node may ask. The answer is `Done` with the shard as its body, or `Declined`. Needs format level 8.
+    /// Only a node may ask. The answer is `Done` with the shard as its body, or `Declined`.
     TakeKept {
         writer: TokenId,
         head: ShardHead,
     },
-    /// The node discards the body, and answers `Done` with this many zeros. Needs format level 8.
+    /// The node discards the body, and answers `Done` with this many zeros.
     Echo {
         reply_bytes: u32,
     },
 }
 
-/// Follows a call and its flag for background work. Releases before 0.7.0 neither send nor read it.
+/// Follows a call and its flag for background work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sender {
     /// The bucket in whose turn a read waits, or 0.
@@ -171,12 +169,12 @@ pub enum Answer {
 pub struct CallReply {
     pub status: Status,
     pub result: shard::Result<Answer>,
-    /// [`OsdSpace::sure`]. Releases before 0.6.0 lack it.
-    pub sure: Appended<u64>,
-    /// A large put should ask for a reservation first. Releases before 0.7.0 lack it.
-    pub is_crowded: Appended<bool>,
-    /// [`OsdSpace::saved`]. Releases before 0.8.0 lack it.
-    pub saved: Appended<u64>,
+    /// [`OsdSpace::sure`].
+    pub sure: u64,
+    /// A large put should ask for a reservation first.
+    pub is_crowded: bool,
+    /// [`OsdSpace::saved`].
+    pub saved: u64,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -186,26 +184,26 @@ pub struct ProbeReply {
     pub reports: Vec<Report>,
 }
 
-/// Follows the [`ProbeReply`] in its message. Releases before 0.4.0 neither send nor read it.
+/// Follows the [`ProbeReply`] in its message.
 pub type Profiles = Vec<(OsdId, OsdProfile)>;
 
-/// Follows the [`Profiles`]. It shows that an OSD was reopened or replaced between two probes. Releases before 0.5.0 lack it.
+/// Follows the [`Profiles`]. It shows that an OSD was reopened or replaced between two probes.
 pub type Runs = Vec<(OsdId, OsdRun)>;
 
-/// Follows the [`Runs`]: [`OsdSpace::sure`] for each OSD of the reply. Releases before 0.6.0 lack it.
+/// Follows the [`Runs`]: [`OsdSpace::sure`] for each OSD of the reply.
 pub type SureBytes = Vec<u64>;
 
-/// Follows the [`SureBytes`]. Releases before 0.7.0 lack it.
+/// Follows the [`SureBytes`].
 pub type Queues = Vec<(OsdId, QueueReport)>;
 
-/// Follows the [`Queues`]: [`OsdSpace::saved`] for each OSD of the reply. Releases before 0.8.0 lack it.
+/// Follows the [`Queues`]: [`OsdSpace::saved`] for each OSD of the reply.
 pub type SavedBytes = Vec<u64>;
 
 /// The whole reply to a probe.
-pub type Probed = (ProbeReply, Appended<Profiles>, Appended<Runs>, Appended<SureBytes>, Appended<Queues>, Appended<SavedBytes>);
+pub type Probed = (ProbeReply, Profiles, Runs, SureBytes, Queues, SavedBytes);
 
-/// A whole request. The first flag marks background work, and releases before 0.5.0 lack it.
-/// The second asks for a flush after a put. Releases before 0.8.0 ignore it, and answer [`Answer::Done`].
+/// A whole request. The first flag marks background work, and the second asks for a flush after a put.
+/// A probe has no further fields, and a call that is tried only once lacks the last.
 pub type Asking = (Request, Appended<bool>, Appended<Option<Sender>>, Appended<bool>);
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -214,7 +212,7 @@ pub struct Status {
     pub failure: Option<String>,
     /// The age of the oldest call that waits for the device.
     pub waits_ms: u64,
-    /// The demand of clients on the OSD, in [`crate::DEMAND_UNIT`]s. Release `1b00535` counts the client calls of its whole node.
+    /// The demand of clients on the OSD, in [`crate::DEMAND_UNIT`]s.
     pub activity: u64,
 }
 
@@ -240,7 +238,7 @@ impl Op {
         match self {
             Op::Put { head, .. } | Op::PutParity(ParityPut { head, .. }) => head.session == TASK_SESSION,
             op => {
-                matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Rebuild(_) | Op::Build(_) | Op::Pull(_))
+                matches!(op, Op::Versions(_) | Op::Drop(_) | Op::Fence(_) | Op::Retire { .. } | Op::Build(_) | Op::Pull(_))
             }
         }
     }
@@ -258,7 +256,7 @@ impl Op {
                 return Err("the echo is too long");
             }
             Op::Echo { .. } | Op::TakeKept { .. } => 0,
-            Op::Rebuild(rebuild) => return validate_rebuild(rebuild),
+            Op::Retired => return Err("the request no longer exists"),
             Op::Pull(ShardPull { decode, .. }) | Op::Decode(decode) => return validate_decode(decode),
             Op::Build(build) => return validate_build(build),
             Op::GetRanges(wanted) => return super::ranges::validate(wanted),
@@ -305,17 +303,6 @@ fn validate_parity(ParityPut { head, crcs, from }: &ParityPut) -> Result<(), &'s
     match from {
         ParitySource::Data(homes) if homes.len() != usize::from(code.k) => Err("the sources do not match the code"),
         _ => Ok(()),
-    }
-}
-
-fn validate_rebuild(ShardRebuild { stripe, head, .. }: &ShardRebuild) -> Result<(), &'static str> {
-    let is_record = stripe.osds.len() == stripe.code.n() && stripe.codec == Codec::for_code(stripe.code);
-    let described = (head.key.stripe, head.codec, head.code, head.stripe_len, head.digest);
-    let matches = described == (stripe.id, stripe.codec, stripe.code, stripe.len, stripe.digest);
-    if is_record && matches && is_shard(stripe.code, stripe.len, head.key.shard) {
-        Ok(())
-    } else {
-        Err("the record does not match the header")
     }
 }
 

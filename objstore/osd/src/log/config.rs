@@ -5,7 +5,6 @@ use super::writer::Need;
 use super::{Error, Result};
 use crate::DeviceKind;
 use crate::scheduler::{Direction, Scheduler, Turn};
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::units::{BLOCK, MIB};
 use std::sync::Arc;
 
@@ -40,21 +39,15 @@ pub struct Config {
 }
 
 /// How segment files get their blocks.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub enum Allocation {
     /// Zero-filled before first use, which makes small flushes cheap. For a write-ahead log.
     Zeroed,
     /// Allocated whole and not zero-filled. For block devices, where a write changes no block map.
     Whole,
-    /// Sparse files that grow and shrink with their records. Format level 1 uses `Zeroed` instead,
-    /// because the first release would reuse a sparse file without flushing its block map.
-    OnDemand(CurrentLevel),
-}
-
-impl Default for Allocation {
-    fn default() -> Self {
-        Self::OnDemand(CurrentLevel::new(FormatLevel::NEWEST))
-    }
+    /// Sparse files that grow and shrink with their records.
+    #[default]
+    OnDemand,
 }
 
 /// What `open` does about records that were durable and are not readable.
@@ -114,7 +107,7 @@ impl Config {
     }
 
     pub(super) fn is_sparse(&self) -> bool {
-        matches!(&self.allocation, Allocation::OnDemand(level) if level.allows(FormatLevel::V2))
+        matches!(self.allocation, Allocation::OnDemand)
     }
 
     pub(super) fn check(&self) -> Result<()> {

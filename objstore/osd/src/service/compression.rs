@@ -45,7 +45,7 @@ impl Setting {
 }
 
 impl Osd {
-    /// Applies to later puts. Any value but [`Compression::Never`] needs format level 9.
+    /// Applies to later puts.
     pub fn set_compression(&self, compression: Compression) {
         self.0.compression.0.store(compression as u8, Relaxed);
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[serde(from = "Encoded", into = "Encoded")]
 pub struct Details {
     pub cause: Cause,
-    /// Empty unless an S3 request has made the change. This field and the next need `Feature::EventDetails`.
+    /// Empty unless an S3 request has made the change.
     pub user_agent: String,
     /// The stored headers of the object that the name now leads to. They include its tags, on which a reader's rights may depend.
     pub headers: Vec<(String, String)>,

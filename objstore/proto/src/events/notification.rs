@@ -53,7 +53,7 @@ pub struct Filter {
 pub struct Shows {
     /// The subscriber may list the versions under the prefix.
     pub versions: bool,
-    /// It may read the objects. A stored rule needs `Feature::EventDetails` for this.
+    /// It may read the objects.
     pub metadata: bool,
 }
 

@@ -2,7 +2,6 @@
 
 use super::{AttrChange, Command, Kind, MetaError, Name, Owner, Publish, RenameMode, SetXattr, TimeNs};
 use crate::InodeId;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use serde::{Deserialize, Serialize};
 
 pub const BATCH_STEPS_MAX: usize = 1024;
@@ -52,7 +51,6 @@ pub enum Change {
     },
     Publish(Publish),
     /// A Create under a claim of its name. Mounts commit these in any order, so the directory's times only advance to `dir_time`.
-    /// Needs format level 5.
     CreateClaimed {
         dir: InodeId,
         name: Name,
@@ -64,7 +62,7 @@ pub enum Change {
         target: Name,
         dir_time: TimeNs,
     },
-    /// A rename within one directory or between two. It and the following need format level 6.
+    /// A rename within one directory or between two.
     Move {
         from_dir: InodeId,
         from: Name,
@@ -159,17 +157,6 @@ impl Change {
             _ => (None, None),
         };
         removed.map(|name| (name, false)).into_iter().chain(added.map(|name| (name, true)))
-    }
-
-    /// The lowest format level whose releases can decode the change.
-    pub fn level(&self) -> FormatLevel {
-        match self {
-            Self::Create { .. } | Self::Link { .. } | Self::Unlink { .. } | Self::Rmdir { .. } | Self::Rename { .. } => FormatLevel::V2,
-            Self::SetAttr { .. } | Self::Publish(_) => FormatLevel::V2,
-            Self::CreateClaimed { .. } => Feature::Shares.level(),
-            Self::Move { .. } | Self::UnlinkClaimed { .. } | Self::RenameClaimed { .. } => Feature::QueuedMoves.level(),
-            Self::CreateUnnamed { .. } | Self::Empty { .. } | Self::SetXattr(_) => Feature::QueuedMoves.level(),
-        }
     }
 }
 

@@ -60,7 +60,7 @@ pub enum BucketChange {
     Rename { bucket: BucketId, name: Name, policy: Option<PolicyChange>, allow_keys: bool },
     /// One bounded step of the bucket's job. Replies `Reaped`, with `done` when the job has ended.
     Step { bucket: BucketId },
-    /// `Clone` that makes a tree of a flat bucket. The job turns into a deletion if it meets a key that is no path. Needs format level 5.
+    /// `Clone` that makes a tree of a flat bucket. The job turns into a deletion if it meets a key that is no path.
     CloneAsTree { source: BucketId, from: CloneFrom, name: Name, allow_keys: bool },
 }
 

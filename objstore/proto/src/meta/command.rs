@@ -28,45 +28,102 @@ pub struct Owner {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// Starts a session (sent with session 0, epoch 0, seq 0). Replies `Session`.
-    OpenSession { client: String },
+    OpenSession {
+        client: String,
+    },
     /// Ends a session in order: its ranges are retired, its replies forgotten. Unpublished stripes of its ranges are garbage.
     CloseSession,
     /// Raises the epoch of another session, which ends it (sent by the service itself).
-    Evict { session: SessionId },
+    Evict {
+        session: SessionId,
+    },
     /// Replies `Stripes`: ids for new stripes.
-    GrantStripes { count: u32 },
+    GrantStripes {
+        count: u32,
+    },
     /// Replies `Inodes`: ids for new inodes.
-    GrantInodes { count: u32 },
+    GrantInodes {
+        count: u32,
+    },
 
     /// `ino` is from the session's grant. mode is `& 0o7777`. A tree only. Replies `Attr`. In a directory with the sgid bit the
     /// new inode takes its group, and a directory the bit.
-    Create { dir: InodeId, name: Name, ino: InodeId, kind: Kind, mode: u32, owner: Owner, rdev: u32, target: Name },
+    Create {
+        dir: InodeId,
+        name: Name,
+        ino: InodeId,
+        kind: Kind,
+        mode: u32,
+        owner: Owner,
+        rdev: u32,
+        target: Name,
+    },
     /// Replies `Attr` of the linked inode.
-    Link { dir: InodeId, name: Name, ino: InodeId },
+    Link {
+        dir: InodeId,
+        name: Name,
+        ino: InodeId,
+    },
     /// Removes a name that is not a directory. Replies `Unlinked`.
-    Unlink { dir: InodeId, name: Name },
+    Unlink {
+        dir: InodeId,
+        name: Name,
+    },
     /// Removes an empty directory. Replies `Unlinked`.
-    Rmdir { dir: InodeId, name: Name },
+    Rmdir {
+        dir: InodeId,
+        name: Name,
+    },
     /// As rename(2) with `RENAME_NOREPLACE` or `RENAME_EXCHANGE`. Replies `Renamed`.
-    Rename { from_dir: InodeId, from: Name, to_dir: InodeId, to: Name, mode: RenameMode },
+    Rename {
+        from_dir: InodeId,
+        from: Name,
+        to_dir: InodeId,
+        to: Name,
+        mode: RenameMode,
+    },
     /// chmod, chown, utimens (never the size). Replies `Attr`.
-    SetAttr { ino: InodeId, change: AttrChange },
+    SetAttr {
+        ino: InodeId,
+        change: AttrChange,
+    },
     /// Sets the size; takes part in the inode's numbering: `number` must be `attr.number + 1`. Replies `Attr`.
-    Truncate { ino: InodeId, number: u64, size: u64, mtime: TimeNs },
+    Truncate {
+        ino: InodeId,
+        number: u64,
+        size: u64,
+        mtime: TimeNs,
+    },
     /// Makes durable stripes reachable. Replies `Attr`.
     Publish(Publish),
 
     /// Replies `Bucket`. The root directory of a tree gets mode 0755 (given) and `owner`.
-    CreateBucket { name: Name, shape: Shape, code: Code, owner: Owner, mode: u32 },
+    CreateBucket {
+        name: Name,
+        shape: Shape,
+        code: Code,
+        owner: Owner,
+        mode: u32,
+    },
     /// Only an empty one without uploads, whose root no session has open (as mounts do). Replies `Done`.
-    DeleteBucket { name: Name },
+    DeleteBucket {
+        name: Name,
+    },
 
     /// The one commit of a PUT or a copy: swaps a new inode under a key. Replies `Put`.
     PutObject(PutObject),
     /// Removes a key; parents that a PUT made vanish with their last key. Replies `Removed`: what the key was, if it was.
-    DeleteObject { bucket: BucketId, key: Name, condition: Condition },
+    DeleteObject {
+        bucket: BucketId,
+        key: Name,
+        condition: Condition,
+    },
     /// Replies `Upload`.
-    CreateUpload { bucket: BucketId, key: Name, info: ObjectInfo },
+    CreateUpload {
+        bucket: BucketId,
+        key: Name,
+        info: ObjectInfo,
+    },
     /// A part's stripes; replaces a part of the same number. Replies `Part`.
     PutPart {
         bucket: BucketId,
@@ -91,45 +148,79 @@ pub enum Command {
         condition: Condition,
     },
     /// Replies `Done`.
-    AbortUpload { bucket: BucketId, upload: UploadId },
+    AbortUpload {
+        bucket: BucketId,
+        upload: UploadId,
+    },
 
     /// Frees up to `chunks_max` chunks of an orphan (an inode without names that nobody holds open), and in the end the inode. Sent by
     /// the service. Replies `Reaped { done }`.
-    ReapOrphan { ino: InodeId, chunks_max: u32 },
+    ReapOrphan {
+        ino: InodeId,
+        chunks_max: u32,
+    },
     /// These retired stripes have been deleted at their OSDs (durably): forget them. Sent by the service. Replies `Done`.
-    ForgetStripes { stripes: Vec<StripeId> },
+    ForgetStripes {
+        stripes: Vec<StripeId>,
+    },
     /// Repair's compare-and-swap: the stripe's record becomes `new` if it is still `old`. Replies `Swapped`.
-    SwapStripe { old: Arc<StripeMeta>, new: Arc<StripeMeta> },
+    SwapStripe {
+        old: Arc<StripeMeta>,
+        new: Arc<StripeMeta>,
+    },
     /// The packer's compare-and-swap of many small stripes. Replies `Packed`.
     Pack(Pack),
     /// The packer's compare-and-swap of runs of files whose stripes are mostly dead. Replies `Packed`.
     Relocate(Relocate),
     /// Inline bytes that still wait to be packed, once more, so that the log need not keep their old entries. Sent by the service. Replies
     /// `Done`.
-    Restage { inline: Vec<Inline> },
+    Restage {
+        inline: Vec<Inline>,
+    },
     /// What was granted before may have been granted once more by commands that are lost: the incarnation goes up by one, and to `at_least`,
     /// so that no stripe id is given twice. Sent by the service, before anybody is served. Replies `Done`.
-    RaiseIncarnation { at_least: u32 },
-    /// Raises the format level to at least `level`. Sent by the service. Replies `Done`. A level-1 log contains no variant from here on.
-    RaiseFormatLevel { level: u32 },
+    RaiseIncarnation {
+        at_least: u32,
+    },
+    /// Raises the format level to at least `level`. Sent by the service. Replies `Done`.
+    RaiseFormatLevel {
+        level: u32,
+    },
     /// Starts a remote session, which outlives the leader's term. Sent like `OpenSession`. A repeat replies the same `Session`.
-    OpenLeasedSession { client: String, lease: super::SessionLease },
+    OpenLeasedSession {
+        client: String,
+        lease: super::SessionLease,
+    },
     /// Compare-and-swap of the cluster map. Sent by the service. Replies `Swapped`.
     UpdateMap(Box<MapUpdate>),
-    /// Spends the ids of written stripes that will not be published, and retires them. Stripes on OSDs need format level 3. Replies `Done`.
-    DiscardStripes { stripes: Vec<Arc<StripeMeta>> },
+    /// Spends the ids of written stripes that will not be published, and retires them. Replies `Done`.
+    DiscardStripes {
+        stripes: Vec<Arc<StripeMeta>>,
+    },
     /// Sets or removes one extended attribute. An access ACL also sets the mode. Replies `Attr`.
     SetXattr(super::SetXattr),
     /// Replies `RangeChanged`.
     ChangeRange(super::ChangeRange),
     /// O_TMPFILE: a file that starts as an orphan and can be linked once. It inherits from `dir`. Replies `Attr`.
-    CreateUnnamed { dir: InodeId, ino: InodeId, mode: u32, owner: Owner },
+    CreateUnnamed {
+        dir: InodeId,
+        ino: InodeId,
+        mode: u32,
+        owner: Owner,
+    },
     /// Sets or removes one header in an object's record. The inode does not change. Replies `Done`.
-    SetObjectHeader { bucket: BucketId, key: Name, name: String, value: Option<String> },
+    SetObjectHeader {
+        bucket: BucketId,
+        key: Name,
+        name: String,
+        value: Option<String>,
+    },
     /// Stores an S3 access key. Sent by the service. Idempotent. Replies `Done`.
     CreateAccessKey(Box<crate::access::StoredKey>),
     /// Sent by the service. Idempotent. Replies `Done`.
-    DeleteAccessKey { id: String },
+    DeleteAccessKey {
+        id: String,
+    },
     /// `PutObject` with a umask for new files and directories. A replaced file loses its setuid and setgid bits.
     PutObjectWithUmask(PutObject, u32),
     /// The same for `CompleteUpload`.
@@ -146,63 +237,94 @@ pub enum Command {
     },
     /// Applies the steps in order. The session holds every inode that they create for writing. Replies `Batch`.
     Batch(Vec<super::Step>),
-    /// `Rename` that leaves a whiteout at `from`: the character device 0:0, with the id `ino` from the session's grant. Needs format
-    /// level 3. Replies `Renamed`.
-    RenameWithWhiteout { from_dir: InodeId, from: Name, to_dir: InodeId, to: Name, mode: RenameMode, ino: InodeId, owner: Owner },
-    /// Needs format level 3. Sent by the service. Idempotent. Replies `Done`.
+    /// `Rename` that leaves a whiteout at `from`: the character device 0:0, with the id `ino` from the session's grant. Replies `Renamed`.
+    RenameWithWhiteout {
+        from_dir: InodeId,
+        from: Name,
+        to_dir: InodeId,
+        to: Name,
+        mode: RenameMode,
+        ino: InodeId,
+        owner: Owner,
+    },
+    /// Sent by the service. Idempotent. Replies `Done`.
     ChangeCodes(super::CodeChange),
-    /// Records whether recovered metadata awaits the operator's confirmation. Needs format level 3. Sent by the service. Replies `Done`.
+    /// Records whether recovered metadata awaits the operator's confirmation. Sent by the service. Replies `Done`.
     SetUnconfirmed(bool),
-    /// Needs format level 3. Sent by the service.
+    /// Sent by the service.
     Snapshot(super::SnapshotChange),
-    /// Needs format level 3. Sent by the service.
+    /// Sent by the service.
     Hold(super::HoldChange),
-    /// Needs format level 3.
     Restore(Box<super::RestoreStep>),
-    /// The percentage of a saturated device's time that repair takes. Needs format level 3. Sent by the service. Replies `Done`.
+    /// The percentage of a saturated device's time that repair takes. Sent by the service. Replies `Done`.
     SetRepairShare(u8),
-    /// Changes the versioning, object lock or lifecycle rules of a bucket. Needs format level 3. Replies `Protected`.
-    Protect { bucket: BucketId, change: super::ProtectionChange },
-    /// Changes one version, or with `None` the current one. Needs format level 3, and in a tree level 6.
-    ChangeVersion { bucket: BucketId, key: Name, version: Option<super::VersionId>, change: super::VersionChange },
-    /// One step of a lifecycle pass. Needs format level 3. Replies `Expired`.
+    /// Changes the versioning, object lock or lifecycle rules of a bucket. Replies `Protected`.
+    Protect {
+        bucket: BucketId,
+        change: super::ProtectionChange,
+    },
+    /// Changes one version, or with `None` the current one.
+    ChangeVersion {
+        bucket: BucketId,
+        key: Name,
+        version: Option<super::VersionId>,
+        change: super::VersionChange,
+    },
+    /// One step of a lifecycle pass. Replies `Expired`.
     Expire(Box<super::Expire>),
-    /// The time that the leader's monotonic clock has counted since its last report. Needs format level 3. Sent by the service. Replies `Done`.
-    ReportClock { elapsed_ns: u64 },
-    /// One `ReapOrphan` for each id. Needs format level 3. Sent by the service. Replies `Reaped`, with `done` if all are freed.
-    ReapOrphans { inos: Vec<InodeId>, chunks_max: u32 },
-    /// Stores what a scan has established. Needs format level 3. Sent by the service. Idempotent. Replies `Done`.
+    /// The time that the leader's monotonic clock has counted since its last report. Sent by the service. Replies `Done`.
+    ReportClock {
+        elapsed_ns: u64,
+    },
+    /// One `ReapOrphan` for each id. Sent by the service. Replies `Reaped`, with `done` if all are freed.
+    ReapOrphans {
+        inos: Vec<InodeId>,
+        chunks_max: u32,
+    },
+    /// Stores what a scan has established. Sent by the service. Idempotent. Replies `Done`.
     RecordScan(Box<crate::scan::ScanResult>),
-    /// Needs format level 3. Sent by the service.
+    /// Sent by the service.
     Quota(super::QuotaChange),
-    /// Needs format level 4. Sent by the service.
+    /// Sent by the service.
     Bucket(super::BucketChange),
-    /// Needs format level 5. Sent by the service. Replies `Done`.
+    /// Sent by the service. Replies `Done`.
     S3(crate::access::S3Change),
-    /// Needs format level 5. Sent by the service. Replies `Done`.
+    /// Sent by the service. Replies `Done`.
     SetOutagePolicy(Box<crate::outage::OutagePolicy>),
-    /// Needs format level 5. Sent by the packer.
+    /// Sent by the packer.
     Repack(super::RepackChange),
-    /// Needs format level 5. Sent by the service. Replies `Done`.
+    /// Sent by the service. Replies `Done`.
     ChangeTopology(crate::topology::TopologyChange),
-    /// A Publish that applies whatever the inode's number is, and never shortens the file. Needs format level 5. Replies `Attr`.
+    /// A Publish that applies whatever the inode's number is, and never shortens the file. Replies `Attr`.
     Write(WriteMode, Publish),
-    /// Needs format level 5. Sent by the service, or by its worker that pulls from other clusters.
+    /// Sent by the service, or by its worker that pulls from other clusters.
     Replication(BucketId, Box<crate::replication::ReplicationChange>),
-    /// Needs format level 6. Sent by the service.
+    /// Sent by the service.
     History(super::HistoryChange),
-    /// `None` deletes a record. Needs format level 6. Sent by the service. Replies `Done`.
+    /// `None` deletes a record. Sent by the service. Replies `Done`.
     SetDiskRecords(Vec<(crate::OsdId, Option<crate::disks::DiskRecord>)>),
-    /// Needs format level 6. Replies `Done`.
+    /// Replies `Done`.
     Events(Box<crate::events::EventChange>),
-    /// `DeleteObject` whose event names the client. Needs format level 7.
-    DeleteObjectWithAgent { bucket: BucketId, key: Name, condition: Condition, user_agent: String },
-    /// Needs format level 8. Sent by the service. Replies `Done`.
-    ChangeLease { session: SessionId, change: super::LeaseChange },
-    /// `Relocate`, except for the runs that other files or snapshots share by now. Needs format level 9.
+    /// `DeleteObject` whose event names the client.
+    DeleteObjectWithAgent {
+        bucket: BucketId,
+        key: Name,
+        condition: Condition,
+        user_agent: String,
+    },
+    /// Sent by the service. Replies `Done`.
+    ChangeLease {
+        session: SessionId,
+        change: super::LeaseChange,
+    },
+    /// `Relocate`, except for the runs that other files or snapshots share by now.
     RelocateUnshared(Relocate),
-    /// `SetAttr` that names the uid of its caller. No quota refuses root. Needs format level 9.
-    SetAttrAs { ino: InodeId, change: AttrChange, caller: u32 },
+    /// `SetAttr` that names the uid of its caller. No quota refuses root.
+    SetAttrAs {
+        ino: InodeId,
+        change: AttrChange,
+        caller: u32,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -222,7 +344,7 @@ pub struct Publish {
     pub extents: Vec<Extent>,
     /// Records of the new stripes, all durable on their write quorum, ids from the session's ranges.
     ///
-    /// From format level 5, files can share a stripe. Each then sends the shared stripe, a bare record with a new id, and one extent on the
+    /// Files can share a stripe. Each then sends the shared stripe, a bare record with a new id, and one extent on the
     /// shared stripe. That stripe becomes a pack, and the extent's bytes become its member with the new id.
     pub stripes: Vec<Arc<StripeMeta>>,
     /// New stripes whose bytes are here; they are durable with the command.
@@ -374,7 +496,7 @@ pub enum WriteMode {
     Append,
 }
 
-/// From format level 5, a Truncate with this number applies whatever the inode's number is.
+/// A Truncate with this number applies whatever the inode's number is.
 pub const ANY_NUMBER: u64 = 0;
 
 impl Publish {

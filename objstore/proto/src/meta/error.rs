@@ -72,7 +72,6 @@ pub enum MetaError {
     /// The command needs a higher format level. Never stored.
     #[error("this feature needs a newer data format: run `holdfast admin upgrade`")]
     NeedsUpgrade,
-    /// This error and the next four answer only calls that need format level 3.
     #[error("no such version")]
     NoSuchVersion,
     #[error("the version is a delete marker")]
@@ -83,12 +82,11 @@ pub enum MetaError {
     NoObjectLock,
     #[error("{0}")]
     BucketState(String),
-    /// This error and the next need a quota, and therefore format level 3.
     #[error("the quota is exceeded")]
     QuotaExceeded,
     #[error("the name would cross the border of a directory quota")]
     CrossesQuota,
-    /// `QuotaExceeded` for a gateway, with the quota and its usage in words. Needs format level 9. Never stored.
+    /// `QuotaExceeded` for a gateway, with the quota and its usage in words. Never stored.
     #[error("the quota is exceeded: {0}")]
     OverQuota(String),
 }

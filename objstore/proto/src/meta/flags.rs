@@ -18,13 +18,13 @@ impl InodeFlags {
     pub const XATTRS: Self = Self(15);
     /// The file was made with O_TMPFILE and has never had a name.
     pub const UNNAMED: Self = Self(16);
-    /// The file is a recorded version of an object, and therefore immutable. Only at format level 3.
+    /// The file is a recorded version of an object, and therefore immutable.
     pub const VERSION: Self = Self(256);
     /// The inode's bucket has a quota. Never stored: only the reply to a request for a write delegation has it.
     pub const QUOTA: Self = Self(512);
-    /// The same for a bucket with versioning. Only at format level 6.
+    /// The same for a bucket with versioning.
     pub const KEEPS_VERSIONS: Self = Self(4096);
-    /// The same for a bucket with quotas for users or groups. Only at format level 8.
+    /// The same for a bucket with quotas for users or groups.
     pub const OWNER_QUOTAS: Self = Self(8192);
 
     pub fn intersects(self, other: Self) -> bool {

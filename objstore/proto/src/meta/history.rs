@@ -1,4 +1,4 @@
-//! The leader's commands for finished files and for versions in trees. All need format level 6.
+//! The leader's commands for finished files and for versions in trees.
 
 use super::Name;
 use crate::{BucketId, InodeId};
@@ -21,7 +21,7 @@ pub enum HistoryChange {
     Separate(Separation),
     /// Removes those of the keys' versions that are neither current nor locked. Replies `Expired`.
     Purge { bucket: BucketId, versions: Vec<(Name, u64)> },
-    /// A mount has refused a write to this unfinished file for lack of space. Needs format level 7. Replies `Done`.
+    /// A mount has refused a write to this unfinished file for lack of space. Replies `Done`.
     WriteRefused(InodeId),
 }
 

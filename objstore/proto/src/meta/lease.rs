@@ -19,7 +19,6 @@ pub struct SessionLease {
 pub enum SessionOwner {
     Node(NodeId),
     Client(TokenId),
-    /// Needs format level 3.
     Scoped(TokenId),
 }
 
@@ -29,7 +28,7 @@ pub enum CacheScope {
     Nothing,
     Bucket(BucketId),
     AllBuckets,
-    /// Only read delegations, until [`LeaseChange::AllowWrites`] makes it `Bucket`. Needs format level 8.
+    /// Only read delegations, until [`LeaseChange::AllowWrites`] makes it `Bucket`.
     ReadOnly(BucketId),
 }
 
@@ -39,9 +38,9 @@ pub enum LeaseChange {
     AllowWrites,
     /// The lease has expired. Raises the session's epoch, so that its commands fail and no later leader continues it.
     Fence,
-    /// The lease has expired, and this leader may revoke read delegations. A later leader ends the session. Needs format level 9.
+    /// The lease has expired, and this leader may revoke read delegations. A later leader ends the session.
     Linger(Lingering),
-    /// The mount has dropped all that was revoked. Needs format level 9.
+    /// The mount has dropped all that was revoked.
     Resume,
 }
 

@@ -1,4 +1,4 @@
-//! Lifecycle rules, and the steps in which the leader runs them. Everything here needs format level 3, and level 5 in a tree.
+//! Lifecycle rules, and the steps in which the leader runs them.
 
 use super::{Name, TimeNs};
 use crate::{BucketId, UploadId};

@@ -1,4 +1,4 @@
-//! Quotas for users and groups. They need [`Feature::OwnerQuotas`](holdfast_objstore_base::level::Feature::OwnerQuotas).
+//! Quotas for users and groups.
 
 use super::{Limits, Name, Owner, Usage};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Usage and quotas. All of it needs format level 3. `docs/design/space.md` describes the protocol.
+//! Usage and quotas. `docs/design/space.md` describes the protocol.
 
 use super::{Command, Name, OwnerLimits, OwnersView, QuotaOwner, VersionChange, WriteMode};
 use crate::{BucketId, InodeId};
@@ -115,13 +115,13 @@ pub enum QuotaChange {
     Count,
     /// Marks a directory quota as counted, unless directories are left to count. Replies `Done`.
     Counted { bucket: BucketId, project: ProjectId },
-    /// Changes the limits of users and groups. A bucket's first such quota starts a census. Needs format level 8. Replies `Done`.
+    /// Changes the limits of users and groups. A bucket's first such quota starts a census. Replies `Done`.
     SetOwners { bucket: BucketId, changes: Vec<OwnerLimits> },
-    /// One step of that census, or of deleting its result after the last such quota. Needs format level 8. Replies `Reaped`.
+    /// One step of that census, or of deleting its result after the last such quota. Replies `Reaped`.
     CountOwners { bucket: BucketId, rows_max: u32 },
-    /// Takes these orphans off their quotas, because no mount has them open. Needs format level 9. Replies `Done`.
+    /// Takes these orphans off their quotas, because no mount has them open. Replies `Done`.
     Release { inos: Vec<InodeId> },
-    /// A gateway runs as this user, so the default limit does not apply to it. Needs format level 9. Replies `Done`.
+    /// A gateway runs as this user, so the default limit does not apply to it. Replies `Done`.
     NoteGatewayUser { uid: u32 },
 }
 
@@ -200,7 +200,7 @@ pub struct QuotaView {
     /// The size of the object that a PUT of the key would unlink, if any quota applies.
     /// For a file with versions, it is the size of the copy that they keep when the file changes.
     pub replaced_bytes: Option<u64>,
-    /// The leader is about to free unlinked inodes that still count. From format level 9 on, no answer for a window says so.
+    /// The leader is about to free unlinked inodes that still count. No answer for a window says so.
     pub is_reaping: bool,
     /// Set if the question has named an owner, and the bucket has quotas for users or groups. It travels beside the view.
     #[serde(skip)]

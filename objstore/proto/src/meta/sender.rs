@@ -20,7 +20,7 @@ impl Command {
         self.sender_and_level().0
     }
 
-    /// The lowest format level whose releases can decode and replay the command.
+    /// The lowest served level at which every voter can decode and replay the command.
     pub fn level(&self) -> FormatLevel {
         self.sender_and_level().1
     }
@@ -29,54 +29,30 @@ impl Command {
         use Sender::{Mount, Service, ServiceForSession, Unscoped};
         use {Command as C, FormatLevel as L};
         match self {
-            C::DiscardStripes { stripes } if !stripes.iter().all(|stripe| stripe.is_external()) => (Mount, L::V3),
-            C::Write(..) | C::Truncate { number: super::ANY_NUMBER, .. } => (Mount, L::V5),
-            C::Batch(steps) => (Mount, steps.iter().map(|step| step.change.level()).max().unwrap_or(L::V2)),
-            C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. } | C::Publish(_) => (Mount, L::V1),
-            C::Create { .. } | C::Link { .. } | C::Unlink { .. } | C::Rmdir { .. } | C::Rename { .. } => (Mount, L::V1),
-            C::SetAttr { .. } | C::Truncate { .. } => (Mount, L::V1),
-            C::SetAttrAs { .. } => (Mount, L::V9),
-            C::CreateUnnamed { .. } | C::SetXattr(_) | C::ChangeRange(_) => (Mount, L::V2),
-            C::RenameWithWhiteout { .. } => (Mount, L::V3),
+            C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. } | C::Publish(_) | C::Write(..) => (Mount, L::V9),
+            C::Create { .. } | C::CreateUnnamed { .. } | C::Link { .. } | C::Unlink { .. } | C::Rmdir { .. } => (Mount, L::V9),
+            C::Rename { .. } | C::RenameWithWhiteout { .. } | C::Batch(_) | C::ChangeRange(_) => (Mount, L::V9),
+            C::SetAttr { .. } | C::SetAttrAs { .. } | C::Truncate { .. } | C::SetXattr(_) => (Mount, L::V9),
+            C::History(super::HistoryChange::WriteRefused(_)) => (Mount, L::V9),
 
-            C::CreateBucket { code, .. } if code.needs_level_3() => (Unscoped, L::V3),
-            C::CreateBucket { .. } | C::DeleteBucket { .. } | C::PutObject(_) | C::DeleteObject { .. } => (Unscoped, L::V1),
-            C::CreateUpload { .. } | C::PutPart { .. } | C::CompleteUpload { .. } | C::AbortUpload { .. } => (Unscoped, L::V1),
-            C::SetObjectHeader { .. } | C::PutObjectWithUmask(..) | C::CompleteUploadWithUmask { .. } => (Unscoped, L::V2),
-            C::ChangeVersion { change: super::VersionChange::Restore { .. }, .. } => (Unscoped, L::V6),
-            C::ChangeVersion { change: super::VersionChange::RestoreAs { .. }, .. } => (Unscoped, L::V7),
-            C::Restore(_) | C::Protect { .. } | C::ChangeVersion { .. } | C::Expire(_) => (Unscoped, L::V3),
-
-            C::DeleteObjectWithAgent { .. } => (Unscoped, L::V7),
-            C::Events(change) if change.shows_metadata() => (Unscoped, L::V7),
-            C::Events(change) if matches!(**change, crate::events::EventChange::SetRules { .. }) => (Unscoped, L::V6),
-            C::Events(_) => (Service, L::V6),
-
-            C::OpenSession { .. } | C::CloseSession | C::Pack(_) | C::Relocate(_) => (ServiceForSession, L::V1),
-            C::RelocateUnshared(_) => (ServiceForSession, L::V9),
-            C::OpenLeasedSession { lease, .. } if lease.scope.is_read_only() => (ServiceForSession, L::V8),
-            C::ChangeLease { change: super::LeaseChange::Linger(_) | super::LeaseChange::Resume, .. } => (Service, L::V9),
-            C::ChangeLease { .. } => (Service, L::V8),
-            C::OpenLeasedSession { .. } => (ServiceForSession, L::V2),
-            C::Replication(_, change) if change.needs_level_7() => (ServiceForSession, L::V7),
-            C::Repack(_) | C::Replication(..) => (ServiceForSession, L::V5),
-
-            C::Evict { .. } | C::ReapOrphan { .. } | C::ForgetStripes { .. } | C::SwapStripe { .. } => (Service, L::V1),
-            C::Restage { .. } | C::RaiseIncarnation { .. } => (Service, L::V1),
-            C::RaiseFormatLevel { .. } | C::UpdateMap(_) | C::CreateAccessKey(_) | C::DeleteAccessKey { .. } => (Service, L::V2),
-            C::ReapOrphans { .. } | C::SetRepairShare(_) | C::RecordScan(_) | C::ChangeCodes(_) | C::SetUnconfirmed(_) => (Service, L::V3),
-            C::Quota(super::QuotaChange::Release { .. }) => (Service, L::V9),
+            C::CreateBucket { .. } | C::DeleteBucket { .. } | C::PutObject(_) | C::PutObjectWithUmask(..) => (Unscoped, L::V9),
+            C::DeleteObject { .. } | C::DeleteObjectWithAgent { .. } | C::SetObjectHeader { .. } => (Unscoped, L::V9),
+            C::CreateUpload { .. } | C::PutPart { .. } | C::AbortUpload { .. } => (Unscoped, L::V9),
+            C::CompleteUpload { .. } | C::CompleteUploadWithUmask { .. } => (Unscoped, L::V9),
+            C::Restore(_) | C::Protect { .. } | C::ChangeVersion { .. } | C::Expire(_) => (Unscoped, L::V9),
+            C::Events(change) if matches!(**change, crate::events::EventChange::SetRules { .. }) => (Unscoped, L::V9),
             C::Quota(super::QuotaChange::NoteGatewayUser { .. }) => (Unscoped, L::V9),
-            C::Quota(super::QuotaChange::SetOwners { .. } | super::QuotaChange::CountOwners { .. }) => (Service, L::V8),
-            C::Snapshot(_) | C::Hold(_) | C::Quota(_) | C::ReportClock { .. } => (Service, L::V3),
-            C::S3(crate::access::S3Change::ReplaceKey { .. } | crate::access::S3Change::CopyKeys(..)) => (Service, L::V6),
-            C::S3(_) | C::Bucket(super::BucketChange::CloneAsTree { .. }) => (Service, L::V5),
-            C::History(super::HistoryChange::WriteRefused(_)) => (Mount, L::V7),
-            C::History(_) => (Service, L::V6),
-            C::Bucket(_) => (Service, L::V4),
-            C::SetDiskRecords(_) => (Service, L::V6),
-            C::ChangeTopology(crate::topology::TopologyChange::BucketFastClass(..)) => (Service, L::V9),
-            C::SetOutagePolicy(_) | C::ChangeTopology(_) => (Service, L::V5),
+
+            C::OpenSession { .. } | C::OpenLeasedSession { .. } | C::CloseSession | C::Replication(..) => (ServiceForSession, L::V9),
+            C::Pack(_) | C::Repack(_) | C::Relocate(_) | C::RelocateUnshared(_) => (ServiceForSession, L::V9),
+
+            C::Evict { .. } | C::ChangeLease { .. } | C::RaiseIncarnation { .. } | C::RaiseFormatLevel { .. } => (Service, L::V9),
+            C::ReapOrphan { .. } | C::ReapOrphans { .. } | C::ForgetStripes { .. } | C::SwapStripe { .. } => (Service, L::V9),
+            C::Restage { .. } | C::RecordScan(_) | C::SetUnconfirmed(_) | C::ReportClock { .. } => (Service, L::V9),
+            C::UpdateMap(_) | C::ChangeTopology(_) | C::SetDiskRecords(_) | C::SetOutagePolicy(_) => (Service, L::V9),
+            C::SetRepairShare(_) | C::ChangeCodes(_) | C::Bucket(_) | C::Quota(_) => (Service, L::V9),
+            C::Snapshot(_) | C::Hold(_) | C::History(_) | C::Events(_) => (Service, L::V9),
+            C::CreateAccessKey(_) | C::DeleteAccessKey { .. } | C::S3(_) => (Service, L::V9),
         }
     }
 }

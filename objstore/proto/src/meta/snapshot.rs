@@ -59,7 +59,7 @@ pub enum SnapshotChange {
     Purge,
     /// Sets the schedule with this interval. Without `keep_ns` it is removed, and its snapshots stay.
     Schedule { bucket: BucketId, every_ns: TimeNs, keep_ns: Option<TimeNs> },
-    /// The snapshot that a restore takes first. It expires, and may exceed the cluster's limit on snapshots. Needs format level 4.
+    /// The snapshot that a restore takes first. It expires, and may exceed the cluster's limit on snapshots.
     CreateBeforeRestore { bucket: BucketId, name: Name, keep_ns: TimeNs },
 }
 
@@ -76,9 +76,9 @@ pub enum HoldChange {
     Release { id: u64 },
     /// One bounded step for a released hold. Replies `Reaped`, with `done` when none is left.
     Purge,
-    /// `Release` for lack of space. The state remembers it until the next `Complete`. Needs format level 4.
+    /// `Release` for lack of space. The state remembers it until the next `Complete`.
     GiveWay { id: u64 },
-    /// Records where the backup was written, for the operator. Needs format level 4.
+    /// Records where the backup was written, for the operator.
     NameFile { id: u64, file: String },
 }
 

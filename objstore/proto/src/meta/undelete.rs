@@ -4,7 +4,7 @@ use super::{Kind, Name, TimeNs, VersionId};
 use crate::{BucketId, InodeId};
 use serde::{Deserialize, Serialize};
 
-/// The entry of a copy's record that names its source, if that is a version of the same key. The commit removes it. Needs format level 7.
+/// The entry of a copy's record that names its source, if that is a version of the same key. The commit removes it.
 pub const RESTORE_HEADER: &str = "holdfast-restore";
 /// The start of the attribute names through which a program asks its mount for versions.
 pub const XATTR_VERSIONS_PREFIX: &str = "system.holdfast.versions.";
@@ -117,7 +117,7 @@ pub struct UserRequest {
     pub restore: Option<VersionRestore>,
 }
 
-/// What the mount then asks of the leader. Needs format level 7.
+/// What the mount then asks of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserQuery {
     pub bucket: BucketId,

@@ -1,4 +1,4 @@
-//! Object versions and object lock in flat buckets. Everything here needs format level 3.
+//! Object versions and object lock in flat buckets.
 
 use super::{Attr, Condition, Expiry, Lifecycle, Name, ObjectInfo, TimeNs};
 use bytes::Bytes;
@@ -111,14 +111,14 @@ pub enum VersionChange {
         governance: Governance,
     },
     LegalHold(bool),
-    /// Brings the version back into its tree, as a new version. Needs format level 6.
+    /// Brings the version back into its tree, as a new version.
     Restore {
         /// Without it, an existing file fails the command with `Exists`.
         overwrites: bool,
         /// When the restore began. A directory that it has created keeps its recorded mtime.
         began: TimeNs,
     },
-    /// The same, within the rights of a user. Needs format level 7.
+    /// The same, within the rights of a user.
     RestoreAs {
         overwrites: bool,
         began: TimeNs,

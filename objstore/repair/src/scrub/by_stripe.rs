@@ -1,5 +1,4 @@
-//! A scrub in the order of stripe ids, with one call per shard. It serves an external store, clusters below format level 5,
-//! and a request to check the headers.
+//! A scrub in the order of stripe ids, with one call per shard. It serves an external store and a request to check the headers.
 //!
 //! A light one reads each header. It covers the stripes that exist when it begins or resumes, so it ends under continuous writes.
 

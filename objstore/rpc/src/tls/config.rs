@@ -12,9 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Frames, after a greeting in which both sides name their release.
-pub const ALPN_RELEASES: &[u8] = b"holdfast/2";
-/// Frames with release `1b00535`.
-pub const ALPN_FRAMES: &[u8] = b"holdfast";
+pub const ALPN_FRAMES: &[u8] = b"holdfast/2";
 pub const ALPN_GRPC: &[u8] = b"h2";
 
 /// Certificates are verified at a fixed date, so a host with a wrong clock can connect.
@@ -86,7 +84,7 @@ pub fn server(identity: &Identity) -> Result<Arc<ServerConfig>, Error> {
         .with_client_cert_verifier(verifier)
         .with_single_cert(chain(identity), key(identity))
         .map_err(|e| invalid("key or certificate", e))?;
-    config.alpn_protocols = vec![ALPN_RELEASES.to_vec(), ALPN_FRAMES.to_vec(), ALPN_GRPC.to_vec()];
+    config.alpn_protocols = vec![ALPN_FRAMES.to_vec(), ALPN_GRPC.to_vec()];
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok(Arc::new(config))

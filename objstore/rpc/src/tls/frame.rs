@@ -8,7 +8,7 @@
 //! Frames have no checksum, because TLS authenticates every byte.
 
 use crate::dispatch::{self, Outcome};
-use crate::{Error, MESSAGE_BYTES_MAX, Message, Protocol, Release, Service};
+use crate::{Error, MESSAGE_BYTES_MAX, Message, Service};
 use bytes::{Buf, BufMut, Bytes};
 use holdfast_objstore_base::buf::AlignedBuf;
 use holdfast_objstore_base::checksum::{GROUP_BYTES, block_crcs_in};
@@ -85,7 +85,7 @@ impl Header {
     }
 }
 
-/// The low bits of a call id tell a connection's unanswered calls apart. From protocol version 2 on, the others are the request's id.
+/// The low bits of a call id tell a connection's unanswered calls apart. The others are the request's id.
 const SERIAL_BITS: u32 = u64::BITS - RequestId::BITS;
 
 /// A server of any release only repeats the call id.
@@ -93,9 +93,8 @@ pub fn call_id(request: Option<RequestId>, serial: u16) -> u64 {
     (RequestId::number(request) << SERIAL_BITS) | u64::from(serial)
 }
 
-/// Release `1b00535` counts its calls in all the bits.
-pub fn request_of(call_id: u64, caller: &Release) -> Option<RequestId> {
-    RequestId::new(call_id >> SERIAL_BITS).filter(|_| caller.protocol() >= Protocol::V2)
+pub fn request_of(call_id: u64) -> Option<RequestId> {
+    RequestId::new(call_id >> SERIAL_BITS)
 }
 
 pub fn violation(reason: String) -> io::Error {
@@ -269,9 +268,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_call_ids_of_later_releases_name_a_request() {
+    fn a_call_id_names_its_request() {
         let request = RequestId::new(u64::MAX);
-        let named = [Release::current(), Release::first_networked()].map(|caller| request_of(call_id(request, 7), &caller));
-        assert_eq!((named, request_of(call_id(None, u16::MAX), &Release::current())), ([request, None], None));
+        assert_eq!([call_id(request, 7), call_id(None, u16::MAX)].map(request_of), [request, None]);
     }
 }

@@ -1,9 +1,7 @@
 //! The first exchange on a connection: the caller names a service, and both sides name their release.
-//!
-//! Release `1b00535` closes a connection whose greeting it does not know. ALPN therefore decides whether the releases are exchanged.
 
+use super::Stream;
 use super::frame::{self, Frame, GREETING_BYTES, Kind, Reader};
-use super::{Stream, config};
 use crate::{Error, Message, Release, Service};
 use bytes::Bytes;
 use prometheus_client::metrics::counter::Counter;
@@ -13,10 +11,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// Leaves room for the fields of later releases.
 const INTRODUCTION_BYTES_MAX: usize = 4096;
 const NAME_BYTES_MAX: usize = 64;
-
-fn exchanges_releases(stream: &Stream) -> bool {
-    stream.get_ref().1.alpn_protocol() == Some(config::ALPN_RELEASES)
-}
 
 pub fn introduction() -> Message {
     Message::new(&Release::current(), Bytes::new()).expect("a release encodes")
@@ -31,11 +25,10 @@ pub fn parse_introduction(message: &Message) -> Result<Release, Error> {
 
 /// Greets a server, and returns its release or its refusal.
 pub async fn send(stream: &mut Stream, service: Service) -> io::Result<Result<Release, Error>> {
-    let introduces = exchanges_releases(stream);
     stream.write_all(&frame::greeting(service)).await?;
-    frame::write(stream, &mut Vec::from_iter(introduces.then(|| Frame::new(Kind::Request, 0, introduction())))).await?;
+    frame::write(stream, &mut vec![Frame::new(Kind::Request, 0, introduction())]).await?;
     let (_, answer) = Reader::new(stream, Counter::default()).reply().await?;
-    Ok(answer.and_then(|answer| if introduces { parse_introduction(&answer) } else { Ok(Release::first_networked()) }))
+    Ok(answer.and_then(|answer| parse_introduction(&answer)))
 }
 
 /// Reads a caller's greeting.
@@ -43,8 +36,8 @@ pub async fn receive(stream: &mut Stream) -> io::Result<Result<(Service, Release
     let mut greeting = [0; GREETING_BYTES];
     stream.read_exact(&mut greeting).await?;
     let service = match frame::parse_greeting(&greeting) {
-        Ok(service) if exchanges_releases(stream) => service,
-        parsed => return Ok(parsed.map(|service| (service, Release::first_networked()))),
+        Ok(service) => service,
+        Err(refusal) => return Ok(Err(refusal)),
     };
     let mut reader = Reader::new(stream, Counter::default());
     let header = reader.header().await?;
@@ -55,6 +48,5 @@ pub async fn receive(stream: &mut Stream) -> io::Result<Result<(Service, Release
 
 /// Admits the caller.
 pub async fn accept(stream: &mut Stream) -> io::Result<()> {
-    let answer = if exchanges_releases(stream) { introduction() } else { Message::default() };
-    frame::write(stream, &mut vec![Frame::reply(0, Ok(answer))]).await.map(drop)
+    frame::write(stream, &mut vec![Frame::reply(0, Ok(introduction()))]).await.map(drop)
 }

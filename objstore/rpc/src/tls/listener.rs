@@ -103,7 +103,7 @@ async fn accept_frames(shared: &Arc<Shared>, mut stream: Stream, peer: Option<Pe
 
     let address = remote.ip().to_canonical().to_string();
     let admit = |(service, release): (Service, Release)| {
-        // An older node does not print the refusal.
+        // The caller's own log may be out of the operator's sight.
         if let Err(why) = release.check(shared.router.level.get())
             && shared.reported.lock().insert(peer)
         {

@@ -101,7 +101,7 @@ impl Connection {
         let caller = self.caller.clone();
         shared.metrics.requests.inc();
         let elsewhere = (service != Service::Shard && shared.call_threads(service).is_none()).then(|| route.runtime.clone());
-        let handling = request::scope(frame::request_of(id, &caller.release), async move {
+        let handling = request::scope(frame::request_of(id), async move {
             // The peer may have been revoked while its payload was arriving.
             let outcome = match shared.router.authorize(peer, service) {
                 Ok(()) => run_handler(&route, peer, caller, request).await,

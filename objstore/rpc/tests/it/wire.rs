@@ -12,6 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const GREETING: &[u8] = b"HFRP\x01\x00\x02\x00";
+/// The oldest and the newest protocol version, the newest level, and the name.
+const PREVIOUS: &[u8] = b"\x01\x08\x09\x050.8.0";
 const REQUEST: u32 = 1;
 const REPLY: u32 = 2;
 const UNREACHABLE: u32 = 3;
@@ -22,14 +24,14 @@ fn header(kind: u32, head: u32, body: u32, id: u64) -> Vec<u8> {
     [&kind.to_le_bytes()[..], &head.to_le_bytes(), &body.to_le_bytes(), &id.to_le_bytes()].concat()
 }
 
+fn greeting(release: &[u8]) -> Vec<u8> {
+    [GREETING, &header(REQUEST, release.len() as u32, 0, 0), release].concat()
+}
+
 struct RawClient(tokio_rustls::client::TlsStream<TcpStream>);
 
 impl RawClient {
     async fn connect(server: &Server, issuer: Option<&Authority>) -> Self {
-        Self::connect_with(server, issuer, b"holdfast").await
-    }
-
-    async fn connect_with(server: &Server, issuer: Option<&Authority>, alpn: &[u8]) -> Self {
         let mut roots = rustls::RootCertStore::empty();
         roots.add(server.authority.certificate.clone().into()).unwrap();
         #[expect(deprecated, reason = "the transport uses ring")]
@@ -44,14 +46,15 @@ impl RawClient {
             }
             None => builder.with_no_client_auth(),
         };
-        config.alpn_protocols = vec![alpn.to_vec()];
+        config.alpn_protocols = vec![b"holdfast/2".to_vec()];
         let (name, tcp) = (format!("{CLUSTER:032x}.holdfast").try_into().unwrap(), TcpStream::connect(&server.address).await.unwrap());
         Self(tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap())
     }
 
     async fn greeted(server: &Server) -> Self {
         let mut client = Self::connect(server, Some(&server.authority)).await;
-        assert_eq!(client.exchange(GREETING).await.unwrap(), (REPLY, 0, String::new()));
+        let (kind, id, _) = client.exchange(&greeting(PREVIOUS)).await.unwrap();
+        assert_eq!((kind, id), (REPLY, 0));
         client
     }
 
@@ -97,31 +100,28 @@ async fn a_wrong_version_or_service_is_refused_with_the_reason() {
 #[tokio::test]
 async fn callers_are_admitted_by_their_range_of_versions_and_their_newest_level() {
     let server = Server::start();
-    server.network.level().raise(FormatLevel::V3);
-    // The oldest and the newest version, the newest level, and the name.
     for (release, kind, text) in [
-        (&b"\x01\x02\x03\x04same"[..], REPLY, env!("CARGO_PKG_VERSION")),
-        (b"\x02\x63\x07\x05later and a new field", REPLY, env!("CARGO_PKG_VERSION")),
+        (PREVIOUS, REPLY, env!("CARGO_PKG_VERSION")),
+        (b"\x02\x63\x63\x05later and a new field", REPLY, env!("CARGO_PKG_VERSION")),
         (b"\x62\x63\x07\x03far", REFUSED, "release far speaks protocol versions 98 to 99"),
-        (b"\x01\x02\x02\x03old", REFUSED, "format level 3, which release old does not support"),
+        (b"\x01\x07\x08\x03old", REFUSED, "release old speaks protocol versions 1 to 7"),
         (b"\x01\x02\x03\x02\x1b[", REFUSED, "does not name a release"),
         (b"\x01", REFUSED, "does not name a release"),
     ] {
-        let greeting = [GREETING, &header(REQUEST, release.len() as u32, 0, 0), release].concat();
-        let answer = RawClient::connect_with(&server, Some(&server.authority), b"holdfast/2").await.exchange(&greeting).await.unwrap();
+        let answer = RawClient::connect(&server, Some(&server.authority)).await.exchange(&greeting(release)).await.unwrap();
         assert!(answer.0 == kind && answer.2.contains(text), "{answer:?}");
     }
 }
 
 #[tokio::test]
-async fn the_first_networked_release_is_cut_off_when_the_level_rises() {
+async fn the_previous_release_is_cut_off_when_the_level_rises() {
     let server = Server::start();
     let (mut connected, request) = (RawClient::greeted(&server).await, [header(REQUEST, 2, 0, 8), b"hi".to_vec()].concat());
     assert_eq!(connected.exchange(&request).await.unwrap(), (REPLY, 8, "hi".into()));
-    server.network.level().raise(FormatLevel::V3);
-    let late = RawClient::connect(&server, Some(&server.authority)).await.exchange(GREETING).await;
+    server.network.level().raise(FormatLevel::V10);
+    let late = RawClient::connect(&server, Some(&server.authority)).await.exchange(&greeting(PREVIOUS)).await;
     for (kind, _, text) in [connected.exchange(&request).await.unwrap(), late.unwrap()] {
-        assert!(kind == REFUSED && text.contains("format level 3, which release 0.2.0 (1b00535) does not support"), "{text}");
+        assert!(kind == REFUSED && text.contains("format level 10, which release 0.8.0 does not support"), "{text}");
     }
     assert_eq!(server.echo.started.get(), 1);
 }

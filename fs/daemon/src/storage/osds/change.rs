@@ -307,7 +307,6 @@ impl OsdManager {
             disk: set.disk.clone(),
             part,
             cache_bytes,
-            level: layout.level.clone(),
             device: device_of(&layout.dirs[place.dir], path),
         };
         osd::open_one(id, path, &place.life, with).await.map_err(|e| anyhow::Error::msg(e.why))

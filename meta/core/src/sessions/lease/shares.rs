@@ -7,7 +7,6 @@
 use super::names::ClaimedNames;
 use super::waiting::Waiting;
 use super::{Answer, Ask, ByteRanges, Hold, Row, Using};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, Name, TimeNs};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
@@ -40,13 +39,6 @@ impl Claim {
             Self::Rename { from, to, .. } => [Some(from), Some(to)],
         };
         names.into_iter().flatten()
-    }
-
-    pub fn feature(&self) -> Feature {
-        match self {
-            Self::Bytes { .. } | Self::Name { .. } => Feature::Shares,
-            Self::Removal { .. } | Self::Rename { .. } => Feature::QueuedMoves,
-        }
     }
 }
 

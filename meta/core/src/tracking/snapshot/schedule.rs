@@ -81,7 +81,7 @@ pub(super) fn set(tx: &mut Tx, bucket: BucketId, every_ns: TimeNs, keep_ns: Opti
 }
 
 /// Refuses a schedule that would take the cluster over its limit on snapshots. Keeping fewer snapshots than before is always allowed.
-pub fn check_capacity(kv: &dyn KvRead, bucket: BucketId, every_ns: TimeNs, keep_ns: TimeNs) -> Result<MetaResult<()>, StateError> {
+fn check_capacity(kv: &dyn KvRead, bucket: BucketId, every_ns: TimeNs, keep_ns: TimeNs) -> Result<MetaResult<()>, StateError> {
     let mut counts: BTreeMap<_, _> = schedules(kv)?.iter().map(|other| ((other.bucket, other.every_ns), other.count())).collect();
     let wanted = Schedule { bucket, every_ns, keep_ns, taken: None }.count();
     // `set` has a better message for a schedule that is too large by itself.

@@ -10,7 +10,6 @@ use crate::raft::types::Membership;
 use crate::raft::{Config, record};
 use bytes::Bytes;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::cluster::{NodeId, Term};
 use holdfast_objstore_rpc::{Channel, Error, Message, Service, Target};
@@ -28,9 +27,8 @@ const MICROS_PER_BYTE: u64 = 2;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
     Control,
+    /// The follower receives them on the thread of its log, which saves it two thread changes.
     Entries,
-    /// Entries that the follower receives on the thread of its log, which saves it two thread changes.
-    EntriesToLog,
     Images,
 }
 
@@ -112,7 +110,6 @@ impl Peers {
 
     pub async fn call(&self, to: u64, term: Term, request: Request, body: Bytes, timeout: Duration) -> Result<Reply, Error> {
         let lane = match request {
-            Request::Append { .. } if self.group.network.level().allows(FormatLevel::V4) => Lane::EntriesToLog,
             Request::Append { .. } => Lane::Entries,
             Request::Image { .. } => Lane::Images,
             _ => Lane::Control,
@@ -133,7 +130,7 @@ impl Peers {
         if let Some((_, channel)) = channels.get(&(to, lane)).filter(|(known, _)| *known == address) {
             return Ok(channel.clone());
         }
-        let service = if lane == Lane::EntriesToLog { Service::Entries } else { Service::Raft };
+        let service = if lane == Lane::Entries { Service::Entries } else { Service::Raft };
         let channel = self.group.network.channel(Target { address: address.clone(), node: Some(NodeId(to)) }, service);
         channels.insert((to, lane), (address, channel.clone()));
         Ok(channel)

@@ -40,7 +40,6 @@ impl Local {
         tracing::info!("this node has copied the metadata and can vote again");
     }
 
-    /// A leader of a release before 0.4.0 refuses the request, so the member waits for a newer one.
     async fn request_barrier(&self) -> Id {
         loop {
             tokio::time::sleep(INTERVAL).await;

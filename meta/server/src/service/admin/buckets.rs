@@ -14,7 +14,6 @@ use holdfast_meta_core::bucket::shared;
 use holdfast_meta_core::{KvRead, StateError, access_keys_for, read, snapshot};
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::access::AccessKey;
 use holdfast_objstore_proto::meta::{
@@ -71,7 +70,6 @@ impl Service {
     ///
     /// `NotFound` without such a snapshot, and `BucketExists` or `BucketState` if the name is taken.
     pub async fn clone_bucket(&self, source: &Name, snapshot: Option<Name>, name: Name, keys: ListedKeys) -> MetaResult<BucketId> {
-        self.core.check_level_4()?;
         self.clone_bucket_as(self.core.bucket(source)?.shape, source, snapshot, name, keys).await
     }
 
@@ -85,11 +83,9 @@ impl Service {
         keys: ListedKeys,
     ) -> MetaResult<BucketId> {
         let core = self.core.clone();
-        core.check_level_4()?;
         let Bucket { id: source, name: source_name, shape: source_shape, .. } = core.bucket(source)?;
         let becomes_tree = match (source_shape, shape) {
             (Shape::Tree, Shape::Flat) => return Err(MetaError::Invalid("a tree cannot be cloned into a flat bucket".into())),
-            (Shape::Flat, Shape::Tree) if !self.format_level()?.has(Feature::TreeObjects) => return Err(MetaError::NeedsUpgrade),
             _ => source_shape != shape,
         };
 
@@ -154,7 +150,6 @@ impl Service {
     /// Makes the checks of [`Service::delete_bucket`], and changes nothing.
     pub async fn plan_deletion(&self, name: &Name) -> MetaResult<DeletionPlan> {
         let core = &self.core;
-        core.check_level_4()?;
         let contents = |id| self.usage(id).map(|usage| usage.used.zip(usage.unlinked, u64::saturating_sub));
         if let Some(clone) = core.unfinished_clone(name)? {
             return Ok(DeletionPlan { contents: contents(clone.bucket), snapshots: 0, keys: Vec::new(), is_unfinished_clone: true });
@@ -171,7 +166,6 @@ impl Service {
     /// `BucketInUse` if the bucket is mounted. `Invalid` if it has a locked version, or a restore or a clone reads it.
     pub async fn delete_bucket(&self, name: &Name, keys: ListedKeys) -> MetaResult<BucketId> {
         let (core, keep_keys) = (self.core.clone(), keys == ListedKeys::Allow);
-        core.check_level_4()?;
         let bucket = match core.bucket(name) {
             Err(MetaError::NoSuchBucket) => return core.delete_hidden(name).await,
             found => found?,
@@ -196,7 +190,6 @@ impl Service {
         rewrite: impl FnOnce(&[u8]) -> Result<Bytes, String>,
     ) -> MetaResult<()> {
         let core = self.core.clone();
-        core.check_level_4()?;
         let bucket = core.bucket(old)?;
         let policy = match core.view(|kv| read::xattrs(kv, bucket.root))?.0.remove(XATTR_BUCKET_POLICY) {
             Some(old) => Some(PolicyChange { new: rewrite(&old).map_err(MetaError::Invalid)?, old }),
@@ -242,11 +235,6 @@ impl Service {
 }
 
 impl Core {
-    /// A log below level 4 must never contain these commands.
-    fn check_level_4(&self) -> MetaResult<()> {
-        if self.has_level_4()? { Ok(()) } else { Err(MetaError::NeedsUpgrade) }
-    }
-
     async fn change_bucket(&self, change: BucketChange) -> MetaResult<Reply> {
         self.propose_own(Command::Bucket(change)).await.inspect(|_| self.effects.publish(Effect::BucketJobStarted))
     }

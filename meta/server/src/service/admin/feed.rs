@@ -5,9 +5,7 @@ use crate::service::core::Core;
 use crate::service::reads::cold::Rows;
 use crate::service::sessions::session::Session;
 use holdfast_meta_core::events::{self, Log};
-use holdfast_meta_core::format_level;
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{EventChange, Gap, Page, Start};
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
@@ -36,7 +34,6 @@ impl Core {
     }
 
     async fn read_events(self: &Arc<Self>, bucket: BucketId, start: Start) -> MetaResult<Result<Page, Gap>> {
-        self.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Events)?;
         let read = || self.when_cached(Rows::EventPage(bucket, start), move || self.view(|kv| events::page(kv, bucket, start)));
         let watch = self.state.event_logs.watch(bucket);
         let changed = watch.notified();
@@ -57,8 +54,6 @@ impl Core {
     }
 
     async fn change_events(self: &Arc<Self>, change: EventChange) -> MetaResult<()> {
-        // A log below level 6 must never contain the command.
-        self.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Events)?;
         let starting = self.starts_recording(&change)?;
         if starting.is_some() && !self.may_grow() {
             return Err(MetaError::NoSpace);

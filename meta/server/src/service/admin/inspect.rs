@@ -24,7 +24,7 @@ const EVICTION_POLL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone)]
 pub struct ClientStatus {
     pub session: SessionStatus,
-    /// As a remote client has reported it, from format level 3 on.
+    /// As a remote client has reported it.
     pub host: Option<String>,
     /// `None` unless it is a mount.
     pub bucket: Option<Name>,

@@ -4,6 +4,5 @@
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Note {
     LostSmallWrites,
-    HoldGaveWay,
     RecoveryRootOutdated,
 }

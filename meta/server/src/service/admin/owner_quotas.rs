@@ -3,7 +3,6 @@
 use crate::service::Service;
 use holdfast_meta_core::quota::owners::{self, OwnerQuota};
 use holdfast_meta_core::read;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Limits, MetaError, MetaResult, Name, OwnerLimits, QuotaChange, QuotaOwner};
 use std::collections::BTreeSet;
 
@@ -11,9 +10,6 @@ impl Service {
     /// Makes all changes or none. They hold on every mount when this returns, against the usage that has been counted so far.
     /// Returns false, and changes nothing, while the bucket itself is being counted.
     pub async fn set_owner_quotas(&self, bucket: &Name, changes: Vec<OwnerLimits>) -> MetaResult<bool> {
-        if !self.format_level()?.has(Feature::OwnerQuotas) {
-            return Err(MetaError::NeedsUpgrade);
-        }
         let bucket = self.core.bucket(bucket)?.id;
         self.change_if_counted(bucket, QuotaChange::SetOwners { bucket, changes }).await
     }

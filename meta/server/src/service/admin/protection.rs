@@ -8,9 +8,8 @@ use crate::service::{OpenError, OverdueSchedule, Service};
 use crate::superblock::ClusterId;
 use holdfast_meta_core::hold::{self, BackupHold};
 use holdfast_meta_core::snapshot::{self, Schedule, Snapshot, Totals};
-use holdfast_meta_core::{format_level, read, replication};
+use holdfast_meta_core::{read, replication};
 use holdfast_objstore_base::detach::Detach;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Name, Reply, SnapshotChange, TimeNs};
 use holdfast_objstore_proto::{BucketId, StripeId};
 use parking_lot::Mutex;
@@ -108,8 +107,6 @@ impl Service {
     /// Sets the schedule with this interval, or removes it if there is no `keep`.
     pub async fn schedule_snapshots(&self, bucket: &Name, every: Duration, keep: Option<Duration>) -> MetaResult<()> {
         let (bucket, every_ns, keep_ns) = (self.core.bucket(bucket)?.id, nanos(every), keep.map(nanos));
-        // The command checks this itself only from format level 4 on.
-        keep_ns.map_or(Ok(()), |keep_ns| self.core.view(|kv| snapshot::check_capacity(kv, bucket, every_ns, keep_ns)))?;
         self.core.protect(Command::Snapshot(SnapshotChange::Schedule { bucket, every_ns, keep_ns })).await?;
         self.core.effects.publish(Effect::SchedulesChanged);
         Ok(())
@@ -123,7 +120,7 @@ impl Service {
     /// Captures a backup, and holds its data for `keep` unless that is zero. The caller runs one backup at a time.
     /// A hold that `gives_way` ends early when space is short, and is left out if the metadata cannot record it.
     pub async fn back_up(&self, cluster: ClusterId, keep: Duration, gives_way: bool) -> Result<(Export, Option<BackupHold>), OpenError> {
-        if keep.is_zero() || (gives_way && self.core.check_level_3().is_err()) {
+        if keep.is_zero() {
             return Ok((self.export(cluster).await?, None));
         }
         let begin = async {
@@ -147,16 +144,7 @@ impl Service {
 
     /// `NotFound` if the hold has ended.
     pub async fn change_hold(&self, change: HoldChange) -> MetaResult<()> {
-        // Older replicas could not decode the command.
-        if matches!(change, HoldChange::NameFile { .. }) && self.format_level()? < holdfast_objstore_base::level::FormatLevel::V4 {
-            return Err(MetaError::NeedsUpgrade);
-        }
-        let completes = matches!(change, HoldChange::Complete { .. });
-        self.core.protect(Command::Hold(change)).await?;
-        if completes {
-            self.work.forget_hold_warning();
-        }
-        Ok(())
+        self.core.protect(Command::Hold(change)).await.map(drop)
     }
 
     /// The backup's client is gone. Ends the hold, unless the client has reported the backup as complete.
@@ -234,17 +222,7 @@ impl Core {
         }
     }
 
-    /// A log below level 3 must never contain these commands.
-    pub(crate) fn check_level_3(&self) -> MetaResult<()> {
-        if self.view_applied(|kv| format_level(kv).map(Ok))? < FormatLevel::V3 { Err(MetaError::NeedsUpgrade) } else { Ok(()) }
-    }
-
-    pub(crate) fn has_level_4(&self) -> MetaResult<bool> {
-        Ok(self.view_applied(|kv| format_level(kv).map(Ok))? >= FormatLevel::V4)
-    }
-
     pub(crate) async fn protect(&self, command: Command) -> MetaResult<Reply> {
-        self.check_level_3()?;
         let had_time = self.view_applied(|kv| read::trusted_time(kv).map(Ok))?.is_some();
         let reply = self.propose_own(command).await;
         if !had_time {
@@ -269,7 +247,6 @@ impl Core {
     }
 
     pub(crate) async fn take_snapshot(self: Arc<Self>, bucket: BucketId, name: Name, create: SnapshotChange) -> MetaResult<Snapshot> {
-        self.check_level_3()?;
         if !self.may_grow() {
             return Err(MetaError::NoSpace);
         }

@@ -64,7 +64,6 @@ impl Service {
     /// Changes limits as [`QuotaChange::Set`] does. They hold on every mount when this returns, or else when the tree is counted.
     /// Returns false, and changes nothing, while the bucket itself is being counted.
     pub async fn set_quota(&self, bucket: &Name, path: Name, bytes: Option<u64>, files: Option<u64>) -> MetaResult<bool> {
-        self.core.check_level_3()?;
         let bucket = self.core.bucket(bucket)?.id;
         self.change_if_counted(bucket, QuotaChange::Set { bucket, path, bytes, files }).await
     }
@@ -78,7 +77,6 @@ impl Service {
 
     /// The quota that is set on exactly this path.
     pub fn quota(&self, bucket: &Name, path: &[u8]) -> MetaResult<Option<Quota>> {
-        self.core.check_level_3()?;
         let id = self.core.bucket(bucket)?.id;
         self.read(|kv| match quota::project_at(kv, id, path)? {
             Ok(Some(project)) => {
@@ -91,7 +89,6 @@ impl Service {
 
     /// The `max` fullest quotas of one bucket or of all, in the order of their names.
     pub fn quotas(&self, bucket: Option<&Name>, max: usize) -> MetaResult<Vec<Quota>> {
-        self.core.check_level_3()?;
         let only = bucket.map(|name| self.core.bucket(name)).transpose()?.map(|bucket| bucket.id);
         self.core.view_applied(|kv| {
             let mut accounts = quota::accounts(kv, only)?;
@@ -113,7 +110,7 @@ impl Service {
         self.core.view_applied(|kv| Ok(Ok(holdfast_meta_core::check(kv))))
     }
 
-    /// The committed usage of a bucket. `None` below format level 3 and while it is being counted.
+    /// The committed usage of a bucket. `None` while it is being counted.
     pub fn usage(&self, bucket: BucketId) -> Option<Usage> {
         let account = self.core.state.view(|kv| quota::account(kv, bucket, ProjectId::NONE)).ok()??;
         account.is_counted.then_some(account.usage)

@@ -28,7 +28,7 @@ const BEFORE_KEEP_NS: TimeNs = 7 * DAY_NS;
 pub struct SnapshotRestore {
     /// The state before the restore.
     pub before: Snapshot,
-    /// When that snapshot is deleted. `None` below format level 4.
+    /// When that snapshot is deleted.
     pub before_expires: Option<TimeNs>,
     /// Its `quotas` are those that were set.
     pub plan: RestorePlan,
@@ -88,12 +88,6 @@ impl Service {
         let stem = format!("before-restore-{}", date::compact(self.core.clock.wall_ns()));
         let mut names = (1..).map(|n| if n == 1 { stem.clone() } else { format!("{stem}-{n}") });
         let name: Name = names.find(|name| self.core.snapshot_named(bucket.id, name.as_bytes()).is_err()).unwrap_or_default().into();
-        if !self.core.has_level_4()? {
-            return self.core.clone().create_snapshot(bucket.id, name, None).await.map_err(|error| match error {
-                MetaError::Invalid(why) => MetaError::Invalid(format!("{why}; delete one, or run `holdfast admin upgrade`")),
-                other => other,
-            });
-        }
         let create = SnapshotChange::CreateBeforeRestore { bucket: bucket.id, name: name.clone(), keep_ns: BEFORE_KEEP_NS };
         let before = self.core.clone().take_snapshot(bucket.id, name, create).await;
         self.core.effects.publish(Effect::SchedulesChanged);

@@ -8,7 +8,6 @@ use crate::service::delegations::freeze::Frozen;
 use crate::service::sessions::session::Session;
 use holdfast_meta_core::read::{self, HistoryQuery};
 use holdfast_meta_core::{SERVICE_SESSION, finished, snapshot};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Command, Fate, HistoryChange, HistoryCursor, HistoryEntry, HistoryPage, MetaError, MetaResult, Name, ProtectionChange, RESTORE_HEADER,
     Reply, Separation, Shape, VersionChange, Versioning,
@@ -38,10 +37,6 @@ impl Core {
     /// Moves the versions of large files out of the command's way. A change of a tree's versioning freezes the bucket, so that it applies
     /// after all changes that mounts have acknowledged.
     pub(crate) async fn prepare_history(self: &Arc<Self>, session: &Session, command: &Command) -> MetaResult<Option<Frozen<'_>>> {
-        if !self.config.level.has(Feature::TreeHistory) {
-            return Ok(None);
-        }
-
         match command {
             Command::Protect { bucket, change } if !matches!(change, ProtectionChange::Lifecycle(_)) && self.is_tree(*bucket)? => {
                 return Box::pin(self.freeze(*bucket)).await.map(Some);
@@ -165,9 +160,6 @@ impl Service {
 
     /// Returns each version of the page with its fate. A directory's record goes only in a pass after the versions below it.
     pub async fn purge_history(&self, query: &HistoryQuery<'_>, is_dry_run: bool) -> MetaResult<HistoryPage> {
-        if !self.format_level()?.has(Feature::TreeHistory) {
-            return Err(MetaError::NeedsUpgrade);
-        }
         self.core.catch_up(query.bucket, &query.cursor).await?;
         if query.cursor.key.is_empty() {
             self.core.complete_moves(query.bucket, query.path).await?;

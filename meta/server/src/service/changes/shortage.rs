@@ -1,35 +1,22 @@
 //! The one place in which deleted files make room in a quota. No call is refused while a closed deleted file still counts.
 //!
 //! Nothing here estimates what a command needs. The state machine refuses it first, and its own check then runs again.
-//! From format level 9 on, the leader releases the deleted files with a commit. Below that level, the call waits for the reaper.
+//! The leader releases the deleted files with a commit.
 
 use crate::service::core::Core;
-use crate::service::effects::Effect;
 use crate::service::sessions::grace::Subject;
 use crate::service::sessions::session::Session;
 use holdfast_meta_core::limits::REAP_ORPHANS_MAX;
 use holdfast_meta_core::quota::{self, deletions};
 use holdfast_meta_core::read;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     AccountId, Amount, Command, MetaError, MetaResult, Owner, QuotaChange, QuotaShortage, QuotaTarget, QuotaView, Request, WINDOW_BYTES_MIN,
 };
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::sync::Arc;
-use std::time::Duration;
-
-const REAPER_POLL: Duration = Duration::from_millis(50);
 
 /// A mount refuses a call by itself only if less than this is left. A larger one becomes a command.
 const WINDOW_MIN: Amount = Amount { bytes: WINDOW_BYTES_MIN, files: 1 };
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Deleted {
-    /// Only those that are open still count.
-    Released,
-    /// The others count until the reaper frees them.
-    AwaitReaper,
-}
 
 /// S3 can show the name of a quota. A mount has only an errno.
 fn is_s3_request(command: &Command) -> bool {
@@ -49,35 +36,23 @@ impl Core {
         // After an error, the next attempt finds out what is wrong.
         let Ok(Some(shortage)) = self.shortage_after_deletions(session, request).await else { return MetaError::quota_has_room() };
 
-        if is_s3_request(&request.command) && self.config.level.has(Feature::QuotaCallers) {
-            MetaError::OverQuota(shortage.to_string())
-        } else {
-            MetaError::QuotaExceeded
-        }
+        if is_s3_request(&request.command) { MetaError::OverQuota(shortage.to_string()) } else { MetaError::QuotaExceeded }
     }
 
     async fn shortage_after_deletions(self: &Arc<Self>, session: &Session, request: &Request) -> MetaResult<Option<QuotaShortage>> {
         let (index, now) = (self.log.applied() + 1, self.wall_time());
         let check = || self.view_applied(|kv| quota::shortage(kv, index, now, request).map(Ok));
-        // An orphan may have to wait for the grace period of earlier ones, and then for its own.
-        let mut polls_left = (2 * self.config.orphan_grace + Duration::from_secs(1)).as_millis() / REAPER_POLL.as_millis();
         let mut exhausted = Vec::new();
 
         loop {
             let shortage = check()?;
             let Some(QuotaShortage { bucket, .. }) = shortage.filter(QuotaShortage::may_end_with_deletions) else { return Ok(shortage) };
-            if self.release_deleted(session, bucket, &exhausted).await? == Deleted::Released || polls_left == 0 {
-                match check()? {
-                    Some(left) if self.has_lingering() && !exhausted.contains(&left.account) => exhausted.push(left.account),
-                    left => return Ok(left),
-                }
-                continue;
-            }
 
-            // The reaper does not start before all sessions have reported their open files.
-            polls_left -= u128::from(!self.grace.is_active());
-            session.moved_all();
-            tokio::time::sleep(REAPER_POLL).await;
+            self.release_deleted(session, bucket, &exhausted).await?;
+            match check()? {
+                Some(left) if self.has_lingering() && !exhausted.contains(&left.account) => exhausted.push(left.account),
+                left => return Ok(left),
+            }
         }
     }
 
@@ -94,46 +69,38 @@ impl Core {
             return Ok(QuotaView { is_reaping: false, ..view });
         }
 
-        let is_reaping = Box::pin(self.release_deleted(session, bucket, &[])).await? == Deleted::AwaitReaper;
-        if is_reaping {
-            // The mount waits only as long as a running reaper needs.
-            self.grace.ended().await;
-        } else if self.has_lingering() {
+        Box::pin(self.release_deleted(session, bucket, &[])).await?;
+        if self.has_lingering() {
             let view = self.quota_view(session, bucket, target, Some(owner))?;
             let exhausted = view.accounts().filter(|(_, usage)| usage.lacks_room_beside_deletions(WINDOW_MIN));
             Box::pin(self.release_deleted(session, bucket, &Vec::from_iter(exhausted.map(|(account, _)| account)))).await?;
         }
-        Ok(QuotaView { is_reaping, ..self.quota_view(session, bucket, target, Some(owner))? })
+        Ok(QuotaView { is_reaping: false, ..self.quota_view(session, bucket, target, Some(owner))? })
     }
 
     /// Its cost grows with the reaper's backlog, and with the number of deleted files that are open.
     ///
     /// An eviction loses unsynced changes. A lingering mount therefore gives way only for the accounts that are still `exhausted`
     /// after an earlier call has released the closed files.
-    async fn release_deleted(self: &Arc<Self>, session: &Session, bucket: BucketId, exhausted: &[AccountId]) -> MetaResult<Deleted> {
+    async fn release_deleted(self: &Arc<Self>, session: &Session, bucket: BucketId, exhausted: &[AccountId]) -> MetaResult<()> {
         self.pass_grace(Some(session.id), Subject::Bucket(bucket)).await?;
-        let may_release = self.view_applied(|kv| deletions::are_released(kv).map(Ok))?;
 
         let mut after = None;
         loop {
             let page = self.view_applied(|kv| read::orphans(kv, after, REAP_ORPHANS_MAX))?;
             let charged = |accounts: &[AccountId]| self.view_applied(|kv| deletions::charged_among(kv, bucket, accounts, &page).map(Ok));
             let mut inos = charged(&[AccountId::Bucket])?;
-            if may_release {
-                if !exhausted.is_empty() {
-                    self.displace_keepers(session.id, &charged(exhausted)?).await;
-                }
-                inos.retain(|ino| !self.is_open_on_a_mount(*ino));
-                if !inos.is_empty() {
-                    self.propose_own(Command::Quota(QuotaChange::Release { inos })).await?;
-                }
-            } else if inos.iter().any(|ino| self.opens.holders(*ino).is_empty()) {
-                self.effects.publish(Effect::SpaceWanted);
-                return Ok(Deleted::AwaitReaper);
+            if !exhausted.is_empty() {
+                self.displace_keepers(session.id, &charged(exhausted)?).await;
+            }
+
+            inos.retain(|ino| !self.is_open_on_a_mount(*ino));
+            if !inos.is_empty() {
+                self.propose_own(Command::Quota(QuotaChange::Release { inos })).await?;
             }
 
             if page.len() < REAP_ORPHANS_MAX {
-                return Ok(Deleted::Released);
+                return Ok(());
             }
             after = page.last().copied();
             tokio::task::yield_now().await;

@@ -117,7 +117,7 @@ impl Core {
         if self.config.external.is_some() && inline_of(&command).next().is_some() {
             return Err(MetaError::Invalid("this metadata log takes no inline data".into()));
         }
-        if command.level() > FormatLevel::V1 && self.view_applied(|kv| format_level(kv).map(Ok))? < command.level() {
+        if command.level() > FormatLevel::OLDEST_SERVED && self.view_applied(|kv| format_level(kv).map(Ok))? < command.level() {
             return Err(MetaError::NeedsUpgrade);
         }
         if class.grows && !self.may_grow() {
@@ -326,7 +326,7 @@ impl Core {
     pub(crate) fn delegations(&self) -> Delegations {
         // A leader that may have been replaced cannot promise to commit what its own mounts acknowledge.
         let leads = self.check_term().is_ok() && self.log.is_sole_leader() && self.state.check().is_ok();
-        let accepts = leads && self.config.level.allows(FormatLevel::V2) && !self.tight();
+        let accepts = leads && !self.tight();
         let rows = self.grants.lock();
         Delegations { may_queue: accepts && rows.queue_stops == 0 && !rows.table().is_full(), crowded: rows.table().is_crowded() }
     }

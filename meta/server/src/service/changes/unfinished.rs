@@ -4,7 +4,6 @@ use crate::service::core::Core;
 use crate::service::sessions::session::Session;
 use holdfast_meta_core::finished::{self, Unfinished};
 use holdfast_meta_core::lease::Using;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, HISTORY_ITEMS_MAX, HistoryChange, MetaError, MetaResult, Reply};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
@@ -18,7 +17,6 @@ impl Core {
     /// Answers [`Meta::finish_file`](holdfast_meta_client::Meta::finish_file). Usually the worker was first, and this reads one row.
     pub(crate) async fn finish_file(self: &Arc<Self>, session: &Session, ino: InodeId, number: u64) -> MetaResult<()> {
         self.admits(session)?;
-        self.config.level.require(Feature::Undelete)?;
         if !self.view_applied(|kv| finished::awaits_version(kv, ino, number, self.wall_time()))? || !self.may_grow() {
             return Ok(());
         }

@@ -12,7 +12,6 @@ use crate::state::Layers;
 use holdfast_meta_client::{Glimpsed, Grant, Wanted};
 use holdfast_meta_core::lease::{Ask, Asker, Hold, NameChanges, Part, Row, Using};
 use holdfast_meta_core::{StateError, Traversal, read};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, Kind, MetaResult, Name};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,8 +53,6 @@ pub(crate) struct Attempt<'a> {
     grants: &'a Grants,
     asker: Asker,
     now_ns: u64,
-    may_peek: bool,
-    may_narrow: bool,
     progress: &'a mut Progress,
     blocked: Vec<(InodeId, Blocked)>,
 }
@@ -74,7 +71,7 @@ impl Attempt<'_> {
         if !rows.table().row(ino).is_shared() {
             if !self.progress.answers.contains_key(&ino) && self.blocked.len() < CALLBACKS_MAX {
                 let asked = rows.ask(ino, Asker { caching: false, ..self.asker }, Ask::Glimpse, self.now_ns);
-                self.block(ino, asked.err(), wanted.filter(|_| self.may_peek));
+                self.block(ino, asked.err(), wanted);
             }
             return;
         }
@@ -117,7 +114,7 @@ impl Attempt<'_> {
             return;
         }
         let wanted = match part {
-            Part::Name(name) if self.may_narrow => Wanted::Name(name.clone()),
+            Part::Name(name) => Wanted::Name(name.clone()),
             _ => Wanted::NoData,
         };
         self.glimpse(dir, part, Some(wanted));
@@ -145,7 +142,7 @@ impl Attempt<'_> {
         if committed.kind == Kind::Dir && self.inspect(committed.ino, |row| row.is_shared() && !row.has_unknown_claims()) {
             return super::shares::settle_names(kv, &mut self.grants.lock(), committed);
         }
-        let wanted = if committed.kind == Kind::Dir && self.may_narrow { Wanted::Attributes } else { Wanted::NoData };
+        let wanted = if committed.kind == Kind::Dir { Wanted::Attributes } else { Wanted::NoData };
         self.glimpse(committed.ino, Part::All, Some(wanted));
         Ok(())
     }
@@ -312,15 +309,8 @@ impl Core {
             let files_before = progress.files.len();
             let try_read = || {
                 self.admits(session)?;
-                let mut attempt = Attempt {
-                    grants: &self.grants,
-                    asker,
-                    now_ns: self.now_ns(),
-                    may_peek: self.has_shares(),
-                    may_narrow: self.config.level.has(Feature::NarrowPeeks),
-                    progress: &mut progress,
-                    blocked: Vec::new(),
-                };
+                let mut attempt =
+                    Attempt { grants: &self.grants, asker, now_ns: self.now_ns(), progress: &mut progress, blocked: Vec::new() };
                 let result = self.view(|kv| read(kv, &mut attempt));
                 // The callbacks must start even if a page was missing.
                 if attempt.is_blocked() { Ok(Err(attempt.blocked)) } else { result.map(Ok) }

@@ -10,7 +10,6 @@ use crate::state::Layers;
 use holdfast_meta_client::{DirPage, Grant, Guess, GuessReply, Hint, PREFETCH_MAX};
 use holdfast_meta_core::lease::{Ask, Asker, Using};
 use holdfast_meta_core::{KvRead, StateError, read};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, DirEntry, Kind, MetaError, MetaResult};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
@@ -46,9 +45,6 @@ pub(crate) fn read_listings(kv: &dyn KvRead, dirs: &[InodeId], entries_max: usiz
 impl Core {
     pub(crate) async fn guess(&self, session: &Session, guess: &Guess) -> MetaResult<GuessReply> {
         self.metrics.reads.inc();
-        if !self.config.level.has(Feature::Guesses) {
-            return Err(MetaError::NeedsUpgrade);
-        }
         if guess.inodes().len() > PREFETCH_MAX {
             return Err(MetaError::Invalid(format!("more than {PREFETCH_MAX} inodes")));
         }

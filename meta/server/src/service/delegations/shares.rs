@@ -9,7 +9,6 @@ use crate::state::Layers;
 use holdfast_meta_client::{Claim, Claimed, Grant, MapPart};
 use holdfast_meta_core::limits::{FILE_BYTES_MAX, LINKS_MAX};
 use holdfast_meta_core::{StateError, quota, read, rules};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Attr, CHUNK_BYTES, InodeFlags, Kind, MetaError, MetaResult, Name, Outcome, Reply, SnapshotTag, Step};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use std::collections::BTreeMap;
@@ -67,13 +66,9 @@ fn is_claimable(kv: &Layers, attr: &Attr, claim: &Claim, claimed_inode: impl Fn(
 }
 
 impl Core {
-    pub(crate) fn has_shares(&self) -> bool {
-        self.config.level.has(Feature::Shares)
-    }
-
     pub(crate) async fn claim(self: &Arc<Self>, session: &Session, ino: InodeId, claim: Claim) -> MetaResult<Claimed> {
         let cold = claim.names().last().map_or(Rows::Inode(ino), |name| Rows::Entry(ino, name));
-        let mut tries = if session.caching && self.config.level.has(claim.feature()) { CLAIM_TRIES } else { 0 };
+        let mut tries = if session.caching { CLAIM_TRIES } else { 0 };
 
         self.look(session, Subject::Directory(ino), cold, |kv, grants, now_ns| {
             let mut claimed = match read::getattr(kv, ino)? {

@@ -7,7 +7,6 @@ use crate::service::sessions::session::Session;
 use crate::state::Layers;
 use holdfast_meta_core::lease::{Hold, NameChanges, WaitingNames};
 use holdfast_meta_core::{StateError, read, rules};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Kind, ListItem, ListPage, ListQuery, MetaError, MetaResult, Name};
 use holdfast_objstore_proto::{BucketId, InodeId};
 
@@ -76,7 +75,6 @@ impl Interest {
 impl Core {
     pub(crate) fn accept_waiting_names(&self, session: &Session, report: WaitingNames) -> MetaResult<bool> {
         self.admits(session)?;
-        self.config.level.get().require(Feature::WaitingNames)?;
         report.names.keys().try_for_each(|name| rules::check_name(name))?;
         if self.view_applied(|kv| read::getattr(kv, report.dir))?.kind != Kind::Dir {
             return Err(MetaError::NotDir);

@@ -12,7 +12,6 @@ use futures::future::join_all;
 use holdfast_meta_client::locks::{Lock, LockChange, LockClass, LockMode, LockOutcome, LockOwner, LockTest};
 use holdfast_meta_client::remote::wire::{Callback, LockReport, NO_INODE, Update};
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::MetaResult;
 use holdfast_objstore_proto::{BucketId, InodeId};
 use std::sync::Arc;
@@ -49,7 +48,7 @@ impl Core {
     /// Call it after all changes of the update. Returns the files that are delegated with its renewal.
     pub(crate) fn delegate_locks(self: &Arc<Self>, session: &Session, update: &Update, outcomes: &[LockOutcome]) -> Vec<InodeId> {
         let mut granted = Vec::new();
-        if !update.delegated_locks.0.accepts_more || !self.config.level.has(Feature::DelegatedLocks) {
+        if !update.delegated_locks.accepts_more {
             return granted;
         }
         for (change, outcome) in update.locks.changes.iter().zip(outcomes) {

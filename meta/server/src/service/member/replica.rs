@@ -158,7 +158,7 @@ impl Replica {
     }
 
     /// Moves the need for a confirmation from this member's superblock into the replicated state, where every later leader finds it.
-    /// `leader` is this member's service. Needs format level 3.
+    /// `leader` is this member's service.
     pub async fn replicate_unconfirmed(&self, leader: &Service) -> Result<(), OpenError> {
         leader.set_unconfirmed(true).await?;
         self.storage.clear_restored()

@@ -155,7 +155,7 @@ impl Core {
     /// it gets almost no credit, or its programs write a file whose loss they would have to learn of.
     pub(super) fn displace_for_writer(self: &Arc<Self>, session: &Session, lease: &Lease, credit_bytes: u64, update: &Update) {
         lease.pause.tell(|pause| pause.credit_bytes = credit_bytes.max(update.reserved_bytes));
-        let files = update.writes.0.files.as_deref().unwrap_or_default();
+        let files = update.writes.files.as_deref().unwrap_or_default();
         if files.is_empty() || !self.has_lingering() || !self.may_write(session) {
             return;
         }

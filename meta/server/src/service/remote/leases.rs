@@ -11,12 +11,12 @@ use crate::service::Service;
 use crate::service::admin::buckets::is_system_name;
 use crate::service::core::Core;
 use crate::service::sessions::session::Session;
+use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::locks::LockOutcome;
 use holdfast_meta_client::losses::ContactAges;
 use holdfast_meta_client::remote::wire::{
     BATCH_MAX, Caching, Notice, Opened, PeerNews, REPORT_INTERVAL, Renewal, Report, SessionKey, SpaceNews, Tenure, Update,
 };
-use holdfast_meta_client::{Appended, Glimpsed};
 use holdfast_meta_core::lease::{Hold, Using};
 use holdfast_meta_core::{FENCED_EPOCH, incarnation, leased_sessions, lingering_mark, read};
 use holdfast_objstore_base::level::FormatLevel;
@@ -321,7 +321,7 @@ impl Core {
             Caching::Nothing => CacheScope::Nothing,
             Caching::Bucket(name) | Caching::ReadOnly(name) => {
                 let bucket = self.bucket(&name)?.id;
-                if is_read_only && self.has_lease_marks() { CacheScope::ReadOnly(bucket) } else { CacheScope::Bucket(bucket) }
+                if is_read_only { CacheScope::ReadOnly(bucket) } else { CacheScope::Bucket(bucket) }
             }
             Caching::AllBuckets => CacheScope::AllBuckets,
         };
@@ -343,7 +343,7 @@ impl Core {
         if !(updates.number..=updates.number + 1).contains(&update.number) || update.notices.len() > BATCH_MAX {
             return Err(MetaError::Invalid("the update is out of order or too large".into()));
         }
-        let inline_wanted = if update.number > updates.number { update.inline_wanted.0 } else { 0 };
+        let inline_wanted = if update.number > updates.number { update.inline_wanted } else { 0 };
         if update.number > updates.number {
             updates.number = update.number;
             updates.stale.clear();
@@ -366,7 +366,7 @@ impl Core {
         lease.silence.tell(|silence| *silence = Duration::ZERO);
         *lease.contact.lock() = Instant::now();
         let may_write = !session.scope().is_some_and(|scope| scope.read_only);
-        lease.recalls.awaits_space.store(may_write && session.caching && update.awaits_space.0, Ordering::Relaxed);
+        lease.recalls.awaits_space.store(may_write && session.caching && update.awaits_space, Ordering::Relaxed);
         let (credit, lender) = {
             // The end of a session takes this lock too, so a late heartbeat leaves no credit behind.
             let credits = self.credits.lock();
@@ -375,10 +375,10 @@ impl Core {
         };
         self.displace_for_writer(session, lease, credit.own_bytes, update);
         // A new leader cannot tell before its background work has started.
-        let is_freeing = may_write && update.is_refused.0 && lender.is_none_or(|lender| lender.is_freeing());
-        let space = Appended(Some(SpaceNews { sessions: self.sessions.lock().len() as u32, is_freeing }));
-        let peers = Appended(updates.peers.clone());
-        let delegated_locks = Appended(updates.delegated_locks.clone());
+        let is_freeing = may_write && update.is_refused && lender.is_none_or(|lender| lender.is_freeing());
+        let space = Some(SpaceNews { sessions: self.sessions.lock().len() as u32, is_freeing });
+        let peers = updates.peers.clone();
+        let delegated_locks = updates.delegated_locks.clone();
 
         let inline_wanted = if may_write { inline_wanted } else { 0 };
         let inline_allowance = self.inline_allowances.lock().renew(session.id, inline_wanted, self.room_for_long_inline(), Instant::now());
@@ -394,12 +394,12 @@ impl Core {
             peers,
             delegated_locks,
             space,
-            has_lost_mount: Appended(!session.caching && self.has_lost_mount()),
-            has_stalled_mount: Appended(self.has_stalled_mount.load(Ordering::Relaxed)),
-            contacts: Appended(ContactAges::of(&updates.peers.lost)),
-            newest_recall: Appended(Some(lease.recalls.newest())),
-            missed: Appended(None),
-            inline_allowance: Appended(inline_allowance),
+            has_lost_mount: !session.caching && self.has_lost_mount(),
+            has_stalled_mount: self.has_stalled_mount.load(Ordering::Relaxed),
+            contacts: ContactAges::of(&updates.peers.lost),
+            newest_recall: Some(lease.recalls.newest()),
+            missed: None,
+            inline_allowance: inline_allowance,
         })
     }
 

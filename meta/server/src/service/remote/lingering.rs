@@ -13,13 +13,11 @@ use super::Lease;
 use super::leases::SILENT_AFTER;
 use crate::service::core::Core;
 use crate::service::sessions::session::Session;
+use holdfast_meta_client::Glimpsed;
 use holdfast_meta_client::losses::{ContactAges, FILES_MAX, LostWrites};
 use holdfast_meta_client::remote::wire::{Callback, Missed, Presence, Renewal};
-use holdfast_meta_client::{Appended, Glimpsed};
-use holdfast_meta_core::format_level;
 use holdfast_meta_core::lease::Using;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, LeaseChange, Lingering, MetaError, MetaResult};
 use std::collections::BTreeSet;
@@ -90,9 +88,9 @@ impl Pause {
         };
         let lost = Vec::from_iter(self.lost.iter().map(aged));
 
-        let contacts = Appended(ContactAges::of(&lost));
+        let contacts = ContactAges::of(&lost);
         let missed = Missed { pause: self.number, revoked: self.revoked.clone(), lost, last_command };
-        Renewal { contacts, missed: Appended(Some(missed)), ..Renewal::default() }
+        Renewal { contacts, missed: Some(missed), ..Renewal::default() }
     }
 }
 
@@ -142,11 +140,7 @@ impl Lease {
 
 impl Core {
     fn lets_linger(&self, session: &Session, lease: &Lease) -> bool {
-        session.caching
-            && !self.config.linger.is_zero()
-            && lease.pause.look(|pause| pause.may_linger)
-            && lease.has_reclaimed()
-            && self.view_applied(|kv| format_level(kv).map(Ok)).is_ok_and(|level| level.has(Feature::Lingering))
+        session.caching && !self.config.linger.is_zero() && lease.pause.look(|pause| pause.may_linger) && lease.has_reclaimed()
     }
 
     /// Call it at each tick that counts towards the session's silence.

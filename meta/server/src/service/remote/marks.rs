@@ -7,9 +7,7 @@
 use super::Lease;
 use crate::service::core::Core;
 use crate::service::sessions::session::Session;
-use holdfast_meta_core::format_level;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{Command, LeaseChange, MetaResult};
 
@@ -44,10 +42,6 @@ impl Lease {
 }
 
 impl Core {
-    pub(crate) fn has_lease_marks(&self) -> bool {
-        self.view_applied(|kv| format_level(kv).map(Ok)).is_ok_and(|level| level.has(Feature::LeaseMarks))
-    }
-
     /// Lets uncached reads pass the delegations of a session that has ended.
     pub(crate) async fn fence(&self, ended: &Session) {
         // If this fails, so does the commit of the session's end.

@@ -2,12 +2,11 @@
 
 use holdfast_meta_client::Wanted;
 use holdfast_meta_client::losses::FILES_MAX;
-use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, NO_INODE, Recalls};
+use holdfast_meta_client::remote::wire::{BATCH_MAX, Callback, Recalls};
 use holdfast_meta_client::{Glimpsed, Hint, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
-use holdfast_objstore_rpc::{Caller, Protocol};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,14 +48,7 @@ impl RecallQueue {
             all.truncate(BATCH_MAX);
             Some(all).filter(|all| !all.is_empty())
         };
-        let mut recalls = self.queue.until(newer).await;
-        if Caller::current().release.protocol() < Protocol::V5 {
-            // An older mount could not decode these.
-            for (_, callback) in recalls.extract_if(.., |(_, callback)| callback.ticket().is_some()) {
-                self.answered(NO_INODE, callback.ticket().unwrap_or_default(), Glimpsed::Shared);
-            }
-        }
-        recalls
+        self.queue.until(newer).await
     }
 
     /// The number of the newest unanswered recall, or 0.

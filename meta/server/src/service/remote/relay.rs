@@ -71,9 +71,10 @@ impl Handler for Relay {
                 (None, _) => return self.pass_on(Relayed { origin: Some(peer), ..head }, request.body).await,
             };
             let service = if head.service == SessionService::Lease { Service::Lease } else { Service::Meta };
-            // A relay of release 0.2.1 appends nothing. Its clients then count as that release.
-            let appended = head.origin.and_then(|_| request.value::<(Relayed, Caller)>().ok());
-            let caller = appended.map_or_else(Caller::current, |(_, caller)| Arc::new(caller));
+            let caller = match head.origin {
+                Some(_) => Arc::new(request.value::<(Relayed, Caller)>().map_err(|error| Error::Refused(error.to_string()))?.1),
+                None => Caller::current(),
+            };
             let server = Server { role: self.role.clone(), service };
             caller.scope(server.handle(client, Message::from_parts(request.body, Bytes::new()))).await
         })

@@ -162,8 +162,8 @@ impl Losses {
 impl Core {
     /// Applies the part of an update that concerns lost writes, and returns that of the renewal.
     pub(crate) fn exchange_write_news(&self, session: &Session, lease: &Lease, update: &Update) -> PeerNews {
-        session.writes.report(update.writes.0.files.clone());
-        self.losses_received(session, &update.writes.0.received);
+        session.writes.report(update.writes.files.clone());
+        self.losses_received(session, &update.writes.received);
         let mut news = PeerNews { received: lease.recalls.take_received_losses(), ..PeerNews::default() };
         if let Some(bucket) = lease.bucket() {
             news.has_peers = self.losses.has_several_mounts(bucket);
@@ -284,7 +284,7 @@ impl Core {
             && mounts.iter().all(|mount| mount.lease.is_some());
         let answers = match tokio::time::timeout(ANSWER_WAIT, &mut all).await {
             Ok(answers) => answers,
-            Err(_) if may_fence && self.has_lease_marks() => {
+            Err(_) if may_fence => {
                 let leases = Vec::from_iter(mounts.iter().filter_map(|mount| mount.lease.clone()));
                 leases.iter().for_each(|lease| lease.begin_overdue_report());
                 let answers = asked

@@ -25,7 +25,7 @@ impl Session {
     pub(crate) fn missing_osds(&self) -> Vec<OsdId> {
         let may_write = self.caching && !self.is_over() && !self.scope().is_some_and(|scope| scope.read_only);
         let report = self.lease.as_ref().filter(|_| may_write).and_then(|lease| lease.report());
-        report.map_or_else(Vec::new, |report| report.missing_osds.0)
+        report.map_or_else(Vec::new, |report| report.missing_osds)
     }
 }
 

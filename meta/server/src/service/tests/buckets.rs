@@ -145,19 +145,6 @@ async fn a_clone_has_what_a_mount_has_not_yet_written_and_a_mounted_bucket_keeps
 }
 
 #[tokio::test]
-async fn below_level_4_nothing_reaches_the_log() {
-    let level = holdfast_objstore_base::level::CurrentLevel::new(holdfast_objstore_base::level::FormatLevel::V3);
-    let service = Service::in_memory_with(Config { level, ..config() }, Arc::new(clock()));
-    let client = Client::gateway(&service).await;
-    home(&client).await;
-    let commands = service.metrics().commands.get();
-    assert_eq!(service.clone_bucket(&n("home"), None, n("copy"), ListedKeys::Guard).await, Err(MetaError::NeedsUpgrade));
-    assert_eq!(service.delete_bucket(&n("home"), ListedKeys::Guard).await, Err(MetaError::NeedsUpgrade));
-    assert_eq!(service.rename_bucket(&n("home"), n("new"), ListedKeys::Guard, |_| Ok(n(""))).await, Err(MetaError::NeedsUpgrade));
-    assert_eq!(service.metrics().commands.get(), commands);
-}
-
-#[tokio::test]
 async fn a_token_for_a_clone_reads_the_shared_stripes_and_no_others_of_the_source() {
     let service = in_memory();
     let client = Client::gateway(&service).await;

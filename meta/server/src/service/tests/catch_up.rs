@@ -17,18 +17,18 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering::SeqCst};
 
-fn state(disk: &SimDisk, level: FormatLevel) -> Arc<State> {
+fn state(disk: &SimDisk) -> Arc<State> {
     let store = Store::open(disk.open(Path::new("state"), Open::Create).unwrap(), 16 << 20, Blocking::Here).unwrap();
     let config = StateConfig { overlay_bytes_max: 3 << 20, ..StateConfig::default() };
     let state = State::open(store, config, Metrics::default()).unwrap();
-    commit(&state, level);
+    commit(&state);
     state
 }
 
 /// Advances the applied index.
-fn commit(state: &State, level: FormatLevel) {
+fn commit(state: &State) {
     let (session, epoch) = (holdfast_meta_core::SERVICE_SESSION, holdfast_meta_core::SERVICE_EPOCH);
-    let request = Request { session, epoch, seq: 0, acked: 0, command: Command::RaiseFormatLevel { level: level.0 } };
+    let request = Request { session, epoch, seq: 0, acked: 0, command: Command::RaiseFormatLevel { level: FormatLevel::NEWEST.0 } };
     let (index, command) = (state.restore().unwrap().0 + 1, crate::state::encode_request(&request).unwrap());
     state.apply(&[holdfast_meta_log::Entry { index, now_ns: 1, command }], Bytes::from_static(b"tail")).unwrap();
 }
@@ -46,7 +46,7 @@ fn change(state: &State, rng: &mut Rng, count: usize) {
         Ok(())
     });
     changed.unwrap();
-    commit(state, FormatLevel::V1);
+    commit(state);
 }
 
 fn contents(state: &State) -> (u64, Vec<(Vec<u8>, Vec<u8>)>) {
@@ -61,9 +61,9 @@ fn contents(state: &State) -> (u64, Vec<(Vec<u8>, Vec<u8>)>) {
 
 #[tokio::test(start_paused = true)]
 async fn an_image_has_the_state_at_its_end_and_is_committed_once() {
-    for (seed, level) in [(1, FormatLevel::V3), (2, FormatLevel::V3), (3, FormatLevel::V2)] {
+    for seed in 1..=3 {
         let (mut rng, disk) = (Rng::new(seed), SimDisk::new(seed));
-        let (sender, receiver) = (state(&SimDisk::new(seed), level), state(&disk, level));
+        let (sender, receiver) = (state(&SimDisk::new(seed)), state(&disk));
         change(&sender, &mut rng, 1000);
         sender.checkpoint().await.unwrap();
 
@@ -88,14 +88,14 @@ async fn an_image_has_the_state_at_its_end_and_is_committed_once() {
 
         let moment = history.iter().position(|sent| *sent == received).expect("the image equals one moment");
         assert_eq!((source.applied(), writing_chunks), (Some(received.0), 1));
-        assert!(chunks > 5 && if level == FormatLevel::V3 { moment > 4 } else { moment == 0 }, "moment {moment} of {chunks}");
+        assert!(chunks > 5 && moment > 4, "moment {moment} of {chunks}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replaced_rows_are_deleted_after_the_installation_and_across_a_crash() {
     let disk = SimDisk::new(1);
-    let (sender, receiver) = (state(&SimDisk::new(2), FormatLevel::V3), state(&disk, FormatLevel::V3));
+    let (sender, receiver) = (state(&SimDisk::new(2)), state(&disk));
     let filled = receiver.update(|layers| {
         (0..3000u16).for_each(|number| layers.put(&[[0xf0, 0], number.to_be_bytes()].concat(), Bytes::from_static(b"old")));
         Ok(())
@@ -133,7 +133,7 @@ async fn replaced_rows_are_deleted_after_the_installation_and_across_a_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn a_transfer_that_falls_behind_the_changes_ends_without_harm() {
-    let (sender, mut rng) = (state(&SimDisk::new(1), FormatLevel::V3), Rng::new(1));
+    let (sender, mut rng) = (state(&SimDisk::new(1)), Rng::new(1));
     let mut source = sender.clone().export().await.unwrap();
     source.next().await.unwrap();
     for _ in 0..3 {

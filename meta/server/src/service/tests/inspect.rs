@@ -9,7 +9,6 @@ use holdfast_meta_client::Use;
 use holdfast_meta_client::locks::LockMode::Exclusive;
 use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_core::read::PathSearch;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Kind, MetaError};
 use holdfast_objstore_proto::{InodeId, SessionId};
 use holdfast_objstore_rpc::Network;
@@ -64,16 +63,12 @@ async fn an_unanswered_recall_is_listed_until_its_holder_is_evicted() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_host_is_reported_to_each_leader_from_level_3_on() {
+async fn a_host_is_reported_to_each_leader() {
     let g = Group::new(1).await;
-    g.net.start_at_level(FormatLevel::V2);
     let endpoint = g.net.endpoint("a", peer("a"));
-    let remote = RemoteMeta::new(endpoint.clone(), NODES.map(target).into(), Arc::new(clock()), RemoteConfig::new(1));
+    let remote = RemoteMeta::new(endpoint, NODES.map(target).into(), Arc::new(clock()), RemoteConfig::new(1));
     remote.set_host("lap\x1btop");
     let (_mount, first) = (Client::mount_at(&*remote, "a").await, g.leader().await);
-    sleep(3 * SECOND).await;
-    assert_eq!(first.clients()[0].host, None);
-    endpoint.level().raise(FormatLevel::V3);
     assert_eq!(until("the host is known", || first.clients().pop()?.host).await, "lap?top");
     let second = g.fail_over().await;
     assert_eq!(until("the host is known again", || second.clients().pop()?.host).await, "lap?top");

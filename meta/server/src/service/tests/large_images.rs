@@ -4,7 +4,6 @@ use super::group::until;
 use super::rig::*;
 use super::snapshots::{Pool, lose, make, open_changed, rebuild};
 use crate::Deps;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::sim::SimDisk;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,11 +11,11 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 #[tokio::test(start_paused = true)]
-async fn a_large_image_is_refused_unwritten_at_level_2_and_rebuilds_the_state_at_level_3() {
+async fn a_large_image_follows_the_changes_and_rebuilds_the_state() {
     let (pool, disk, dir) = (Arc::new(Pool::default()), SimDisk::new(12), Path::new("meta0"));
     let settings = |start: u128| {
         move |deps: &mut Deps| {
-            (deps.config.level, deps.config.snapshot_stripes_max, deps.log.id) = (CurrentLevel::new(FormatLevel::V2), 1, start);
+            (deps.config.snapshot_stripes_max, deps.log.id) = (1, start);
             deps.config.snapshots.take_if(|_| start == 1);
         }
     };
@@ -30,13 +29,9 @@ async fn a_large_image_is_refused_unwritten_at_level_2_and_rebuilds_the_state_at
     service.shutdown().await.unwrap();
 
     let disk = disk.kill();
-    let service = open_changed(&disk, dir, &pool, settings(2)).await.unwrap();
-    assert!(service.snapshot().await.is_err_and(|why| why.contains("admin upgrade")));
-    let metrics = &service.core.metrics;
-    until("it has been refused again", || (metrics.snapshot_failures.get() > 3).then_some(())).await;
-    assert_eq!((metrics.snapshot_bytes.get(), pool.stripes.lock().len()), (0, 0));
     pool.held.store(true, SeqCst);
-    service.raise_format_level(FormatLevel::V3).await.unwrap();
+    let service = open_changed(&disk, dir, &pool, settings(2)).await.unwrap();
+    let metrics = &service.core.metrics;
     tokio::time::sleep(Duration::from_secs(15)).await;
     // More than the log keeps is committed while the first stripe is written.
     let (client, began_at) = (Client::gateway(&service).await, service.core.log.applied());

@@ -1,11 +1,10 @@
 //! Lifecycle rules in a tree: wrong clocks, renamed directories and the roots of mounts.
 
 use super::rig::*;
-use crate::{Config, Service};
+use crate::Service;
 use holdfast_meta_client::Use;
 use holdfast_meta_core::read;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ impl Clock for Wall {
     }
 }
 
-/// A tree, by default at format level 5, whose files under `trash/` expire after 30 days.
+/// A tree whose files under `trash/` expire after 30 days.
 struct Scene {
     service: Arc<Service>,
     wall: Arc<Wall>,
@@ -35,12 +34,8 @@ struct Scene {
 
 impl Scene {
     async fn new() -> Self {
-        Self::at(FormatLevel::V5).await
-    }
-
-    async fn at(level: FormatLevel) -> Self {
         let wall = Arc::new(Wall(AtomicI64::new(20_000 * DAY_NS + DAY_NS / 2)));
-        let service = Service::in_memory_with(Config { level: CurrentLevel::new(level), ..config() }, wall.clone());
+        let service = Service::in_memory_with(config(), wall.clone());
         let mount = Client::mount(&service, "mount").await;
         let gateway = Client::gateway(&service).await;
         let trash = mount.create(home(&mount).await, "trash", Kind::Dir).await.unwrap().ino;
@@ -193,7 +188,7 @@ async fn the_files_of_a_renamed_directory_get_the_full_period() {
 
 #[tokio::test]
 async fn a_queued_move_of_a_directory_starts_the_period() {
-    let s = Scene::at(FormatLevel::V6).await;
+    let s = Scene::new().await;
     s.put("project/a").await;
     s.expired_after(100).await;
     s.mount.meta.acquire(s.trash, Use::Write).await.unwrap();
@@ -253,7 +248,7 @@ async fn an_open_directory_outlasts_its_last_key() {
 async fn a_directory_in_which_a_mount_has_changed_a_file_outlasts_its_last_key_while_the_bucket_is_mounted() {
     const FIRST_KEYS: [&str; 7] =
         ["trash/created/a", "trash/queued/a", "trash/moved/a", "trash/written/a", "trash/expired/a", "trash/unused/a", "trash/later/a"];
-    let s = Scene::at(FormatLevel::V7).await;
+    let s = Scene::new().await;
     s.mount.meta.opened(s.bucket.root).await.unwrap();
     for key in FIRST_KEYS {
         s.put(key).await;
@@ -286,7 +281,7 @@ async fn a_directory_in_which_a_mount_has_changed_a_file_outlasts_its_last_key_w
 
 #[tokio::test]
 async fn the_directories_that_s3_has_left_do_not_block_the_deletion_of_their_bucket() {
-    let s = Scene::at(FormatLevel::V7).await;
+    let s = Scene::new().await;
     let Bucket { id: bucket, root, .. } = s.bucket;
     let submit = async |command| s.gateway.meta.submit(command).await;
     let delete_bucket = async || submit(Command::DeleteBucket { name: n("home") }).await;

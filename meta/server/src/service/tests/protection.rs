@@ -2,9 +2,8 @@
 
 use super::rig::*;
 use crate::service::effects::Effect;
-use crate::{Config, RestoreCounts, Service};
+use crate::{RestoreCounts, Service};
 use holdfast_meta_core::read;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::{BucketId, Code};
 use std::sync::Arc;
@@ -76,19 +75,6 @@ async fn a_restore_destroys_no_version_while_versioning_is_suspended() {
     assert_eq!((s.object("k").1.etag.unwrap(), s.has_null_version("k"), s.has_null_version("later")), ("second".into(), true, true));
     assert_eq!(s.restore("").await, RestoreCounts { unchanged: 1, ..Default::default() });
     assert_eq!((s.service.status().stats.inodes, s.service.check().unwrap()), (inodes + 1, vec![]));
-}
-
-#[tokio::test]
-async fn at_level_3_a_restore_refuses_a_bucket_with_suspended_versioning() {
-    let config = Config { level: holdfast_objstore_base::level::CurrentLevel::new(FormatLevel::V3), ..config() };
-    let s = Scene::new(Service::in_memory_with(config, Arc::new(clock())), Shape::Flat).await;
-    s.snapshot().await;
-    s.put("k", "null").await;
-    s.protect(ProtectionChange::SuspendVersioning).await;
-    let refused = s.service.restore_snapshot(&n("data"), b"s", &n("")).await;
-    assert!(matches!(refused, Err(MetaError::Invalid(why)) if why.contains("suspended")) && s.has_null_version("k"));
-    s.protect(ProtectionChange::EnableVersioning).await;
-    assert_eq!(s.restore("").await.removed, 1);
 }
 
 #[tokio::test]

@@ -13,52 +13,45 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use team::{ALICE, BOB, CAROL, ROOT, Rights, TEAM, Team, how};
 
-const LEVELS: [FormatLevel; 2] = [FormatLevel::V7, FormatLevel::NEWEST];
 const SHARED: Rights = (ALICE, TEAM, 0o2770);
 const OF_ALICE: Rights = (ALICE, TEAM, 0o660);
 const OF_BOB: Rights = (BOB, TEAM, 0o660);
 
-async fn shared(level: FormatLevel) -> Team {
-    let team = Team::new(level).await;
+async fn shared() -> Team {
+    let team = Team::new().await;
     team.dir("t", SHARED).await;
     team
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_user_s_restore_skips_the_files_of_a_colleague_and_names_no_private_one() {
-    for level in LEVELS {
-        let team = shared(level).await;
-        team.dir("t/private", (BOB, TEAM, 0o710)).await;
-        team.dir("t/private/deep", (BOB, TEAM, 0o770)).await;
-        for (path, rights) in [("t/own", OF_ALICE), ("t/other", OF_BOB), ("t/private/secret", OF_BOB), ("t/private/deep/own", OF_ALICE)] {
-            team.file(path, rights).await;
-        }
-        team.rest().await;
-        let before = team.names();
-        team.remove("t").await;
-
-        assert!(team.restore(CAROL, "t/other", how(Last, false)).await.is_empty(), "a guess gets no answer");
-        if level == FormatLevel::V7 {
-            assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Restored t", "Skipped t", "Restored t/own"]);
-            assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t"]);
-        } else {
-            assert_eq!(team.restore(CAROL, "t", how(Last, false)).await, ["Skipped t"]);
-            let expected = ["Restored t", "Skipped t/other", "Restored t/own", "Skipped t/private"];
-            assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, expected);
-            assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/other", "Skipped t/private"]);
-        }
-        assert_eq!(team.tree()["t"].rights.2, if level == FormatLevel::V7 { 0o770 } else { 0o2770 });
-
-        team.restore(ROOT, "t", how(Last, false)).await;
-        assert_eq!(team.names(), before);
-        assert!(team.restore(ALICE, "t", how(Last, false)).await.is_empty());
+    let team = shared().await;
+    team.dir("t/private", (BOB, TEAM, 0o710)).await;
+    team.dir("t/private/deep", (BOB, TEAM, 0o770)).await;
+    for (path, rights) in [("t/own", OF_ALICE), ("t/other", OF_BOB), ("t/private/secret", OF_BOB), ("t/private/deep/own", OF_ALICE)] {
+        team.file(path, rights).await;
     }
+    team.rest().await;
+    let before = team.names();
+    team.remove("t").await;
+
+    assert!(team.restore(CAROL, "t/other", how(Last, false)).await.is_empty(), "a guess gets no answer");
+    assert_eq!(team.restore(CAROL, "t", how(Last, false)).await, ["Skipped t"]);
+    let expected = ["Restored t", "Skipped t/other", "Restored t/own", "Skipped t/private"];
+    assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, expected);
+    assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/other", "Skipped t/private"]);
+    assert_eq!(team.tree()["t"].rights.2, 0o2770);
+
+    team.restore(ROOT, "t", how(Last, false)).await;
+    assert_eq!(team.names(), before);
+    assert!(team.restore(ALICE, "t", how(Last, false)).await.is_empty());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_that_becomes_readable_shows_no_former_name() {
     for way in ["readable", "writable", "group", "owner", "acl", "snapshot", "before the upgrade"] {
-        let team = shared(if way == "before the upgrade" { FormatLevel::V7 } else { FormatLevel::NEWEST }).await;
+        let team = if way == "before the upgrade" { Team::before_migration().await } else { Team::new().await };
+        team.dir("t", SHARED).await;
         team.dir("t/home", (BOB, TEAM, 0o770)).await;
         team.snapshot("open").await;
         team.set_rights("t/home", (BOB, BOB, 0o770)).await;
@@ -82,7 +75,7 @@ async fn a_directory_that_becomes_readable_shows_no_former_name() {
             _ => team.set_rights("t/home", (BOB, TEAM, 0o770)).await,
         }
         if way == "before the upgrade" {
-            team.service.raise_format_level(FormatLevel::V8).await.unwrap();
+            team.service.raise_format_level(FormatLevel::NEWEST).await.unwrap();
         }
         assert_eq!(team.restore(ALICE, "t", how(All, false)).await, ["Skipped t/home"], "{way}");
 
@@ -103,7 +96,7 @@ async fn a_directory_that_becomes_readable_shows_no_former_name() {
 
 #[tokio::test(start_paused = true)]
 async fn opening_a_directory_shows_no_former_name_below_it_and_narrowing_one_conceals_none() {
-    let team = shared(FormatLevel::NEWEST).await;
+    let team = shared().await;
     for (directory, mode) in [("t/narrowed", 0o777), ("t/opened", 0o700)] {
         team.dir(directory, (BOB, TEAM, mode)).await;
         team.dir(&format!("{directory}/inner"), (BOB, TEAM, 0o777)).await;
@@ -118,7 +111,7 @@ async fn opening_a_directory_shows_no_former_name_below_it_and_narrowing_one_con
 
 #[tokio::test(start_paused = true)]
 async fn the_files_of_a_colleague_join_a_slow_deletion_and_hide_no_earlier_one() {
-    let team = shared(FormatLevel::NEWEST).await;
+    let team = shared().await;
     let files = [("t/a", OF_ALICE), ("t/b", OF_BOB), ("t/c", OF_ALICE), ("t/later", OF_BOB)];
     for (path, rights) in files {
         team.file(path, rights).await;
@@ -138,7 +131,7 @@ async fn the_files_of_a_colleague_join_a_slow_deletion_and_hide_no_earlier_one()
 async fn a_database_returns_only_with_its_log() {
     for log in ["t/db-wal", "t/db-journal"] {
         for (of_database, of_log, fate) in [(OF_ALICE, OF_BOB, "Skipped"), (OF_BOB, OF_ALICE, "Withheld")] {
-            let team = shared(FormatLevel::NEWEST).await;
+            let team = shared().await;
             team.file("t/db", of_database).await;
             team.file(log, of_log).await;
             let then = team.rest().await;
@@ -154,21 +147,8 @@ async fn a_database_returns_only_with_its_log() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_database_waits_for_a_colleague_s_log_at_level_7_too() {
-    let team = shared(FormatLevel::V7).await;
-    team.file("t/db", OF_ALICE).await;
-    team.file("t/db-wal", OF_BOB).await;
-    team.rest().await;
-    team.remove("t/db").await;
-    team.remove("t/db-wal").await;
-
-    assert_eq!(team.restore(ALICE, "t", how(Last, false)).await, ["Skipped t/db", "Skipped t"]);
-    assert_eq!(team.restore(ROOT, "t", how(Last, false)).await, ["Restored t/db", "Restored t/db-wal"]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_restored_link_or_directory_that_is_removed_at_once_returns_again() {
-    let team = shared(FormatLevel::NEWEST).await;
+    let team = shared().await;
     team.make("t/empty", Kind::Dir, SHARED).await;
     team.make("t/file", Kind::File, OF_ALICE).await;
     team.make("t/link", Kind::Symlink, OF_ALICE).await;
@@ -186,7 +166,7 @@ async fn a_restored_link_or_directory_that_is_removed_at_once_returns_again() {
 #[tokio::test(start_paused = true)]
 async fn a_log_follows_an_unchanged_database_that_a_quota_has_let_return_alone() {
     for (target, is_changed) in [(Last, false), (All, false), (Last, true)] {
-        let team = shared(FormatLevel::V7).await;
+        let team = shared().await;
         team.file("t/db", OF_ALICE).await;
         team.file("t/db-wal", OF_ALICE).await;
         team.rest().await;
@@ -205,7 +185,7 @@ async fn a_log_follows_an_unchanged_database_that_a_quota_has_let_return_alone()
 
 #[tokio::test(start_paused = true)]
 async fn a_file_that_was_written_and_renamed_returns_only_under_its_former_name() {
-    let team = shared(FormatLevel::V7).await;
+    let team = shared().await;
     team.dir("t/old", SHARED).await;
     // They make several pages, and lie between the two names.
     let fillers = (0..300).map(|number| format!("t/e{number}"));
@@ -239,7 +219,7 @@ async fn a_file_that_was_written_and_renamed_returns_only_under_its_former_name(
 
 #[tokio::test(start_paused = true)]
 async fn what_a_snapshot_has_brought_back_is_absent_from_the_time_in_between() {
-    let team = shared(FormatLevel::NEWEST).await;
+    let team = shared().await;
     let entries = [("t/directory", Kind::Dir), ("t/file", Kind::File), ("t/link", Kind::Symlink)];
     for (path, kind) in entries {
         team.make(path, kind, OF_ALICE).await;
@@ -262,16 +242,13 @@ async fn what_a_snapshot_has_brought_back_is_absent_from_the_time_in_between() {
 
 #[tokio::test(start_paused = true)]
 async fn root_undoes_a_colleague_s_edit_and_keeps_it_as_a_version() {
-    let team = shared(FormatLevel::V7).await;
+    let team = shared().await;
     team.file("t/file", OF_ALICE).await;
     let then = team.rest().await;
     let original = team.tree()["t/file"].contents;
     team.replace("t/file", OF_BOB).await;
     let edited = team.tree()["t/file"].contents;
 
-    let refused = team.versions(ROOT, "t", Some(how(At(then), true))).await;
-    assert!(refused[0].fate == Some(Fate::Skipped) && refused[0].reason.as_ref().unwrap().contains("admin upgrade"));
-    team.service.raise_format_level(FormatLevel::V8).await.unwrap();
     for uid in [ALICE, BOB] {
         assert_eq!(team.restore(uid, "t", how(At(then), true)).await, ["Skipped t/file"]);
     }
@@ -285,7 +262,7 @@ async fn root_undoes_a_colleague_s_edit_and_keeps_it_as_a_version() {
 #[tokio::test(start_paused = true)]
 async fn a_directory_of_a_foreign_group_returns_with_its_user_s_group_and_no_wider() {
     for (mode, narrowed) in [(0o755, 0o755), (0o2775, 0o755), (0o750, 0o700), (0o705, 0o700)] {
-        let team = Team::new(FormatLevel::NEWEST).await;
+        let team = Team::new().await;
         team.dir("t", (ALICE, ROOT, mode)).await;
         team.dir("t/sub", (ALICE, ROOT, mode)).await;
         team.file("t/sub/file", (ALICE, ROOT, 0o640)).await;
@@ -300,7 +277,7 @@ async fn a_directory_of_a_foreign_group_returns_with_its_user_s_group_and_no_wid
 
 #[tokio::test(start_paused = true)]
 async fn a_member_restores_into_a_team_s_directory_that_it_has_made_again() {
-    let team = shared(FormatLevel::NEWEST).await;
+    let team = shared().await;
     team.file("t/file", OF_BOB).await;
     team.rest().await;
     team.remove("t").await;
@@ -313,15 +290,13 @@ async fn a_member_restores_into_a_team_s_directory_that_it_has_made_again() {
 #[tokio::test(start_paused = true)]
 async fn root_restores_into_a_colleague_s_new_directory_that_only_the_team_can_reach() {
     let cases = [
-        (FormatLevel::NEWEST, SHARED, None),
-        (FormatLevel::V8, SHARED, Some("admin upgrade")),
-        (FormatLevel::NEWEST, (ALICE, TEAM, 0o2775), Some("nothing shows")),
-        (FormatLevel::V8, (ALICE, TEAM, 0o2775), Some("nothing shows")),
-        (FormatLevel::NEWEST, (ALICE, team::GUESTS, 0o2770), Some("nothing shows")),
-        (FormatLevel::NEWEST, (BOB, TEAM, 0o2770), Some("nothing shows")),
+        (SHARED, None),
+        ((ALICE, TEAM, 0o2775), Some("nothing shows")),
+        ((ALICE, team::GUESTS, 0o2770), Some("nothing shows")),
+        ((BOB, TEAM, 0o2770), Some("nothing shows")),
     ];
-    for (level, outer, refusal) in cases {
-        let team = Team::new(level).await;
+    for (outer, refusal) in cases {
+        let team = Team::new().await;
         team.dir("t", outer).await;
         team.dir("t/p", SHARED).await;
         team.file("t/p/file", OF_ALICE).await;
@@ -341,7 +316,7 @@ async fn root_restores_into_a_colleague_s_new_directory_that_only_the_team_can_r
 
 #[tokio::test(start_paused = true)]
 async fn a_listing_waits_only_for_its_own_mount_and_a_restore_for_all() {
-    let team = shared(FormatLevel::V7).await;
+    let team = shared().await;
     let mut mounts = Vec::new();
     for name in ["own", "stopped"] {
         let mount = Client::mount(&team.service, name).await;
@@ -373,8 +348,8 @@ async fn listed(team: &Team) -> u64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_versions_of_renames_count_from_level_8_on_and_none_is_dropped() {
-    let team = Team::new(FormatLevel::V7).await;
+async fn the_versions_of_renames_count_after_a_migration_and_none_is_dropped() {
+    let team = Team::before_migration().await;
     team.dir("0", SHARED).await;
     for number in 0..10 {
         team.file(&format!("0/{number}"), OF_ALICE).await;
@@ -385,7 +360,7 @@ async fn the_versions_of_renames_count_from_level_8_on_and_none_is_dropped() {
     for number in 0..5 {
         if number == 2 {
             assert_eq!(usage(&team), (Amount { bytes, files: 11 + 2 }, 2), "each rename leaves a record of the directory");
-            team.service.raise_format_level(FormatLevel::V8).await.unwrap();
+            team.service.raise_format_level(FormatLevel::NEWEST).await.unwrap();
         }
         team.rename(&number.to_string(), &(number + 1).to_string()).await;
         team.rest().await;
@@ -406,7 +381,7 @@ async fn the_versions_of_renames_count_from_level_8_on_and_none_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn each_version_counts_once_through_links_writes_and_removals() {
-    let team = Team::new(FormatLevel::NEWEST).await;
+    let team = Team::new().await;
     team.file("a", OF_ALICE).await;
     team.rest().await;
     team.link("a", "b").await;

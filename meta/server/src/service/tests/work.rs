@@ -204,31 +204,28 @@ async fn a_bulk_write_ends_the_grace_unless_a_download_is_running() {
 }
 
 #[tokio::test]
-async fn deleted_files_share_their_commands_at_level_3() {
-    use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
-    for (level, commands) in [(FormatLevel::V3, 3..8), (FormatLevel::V2, 299..310)] {
-        let service = Service::in_memory_with(crate::Config { level: CurrentLevel::new(level), ..config() }, Arc::new(clock()));
-        let a = Client::mount(&service, "a").await;
-        let (root, mut files) = (home(&a).await, Vec::new());
-        for number in 0..300 {
-            let file = a.file(root, "f").await;
-            if number % 100 == 0 {
-                // The second is too large for a batch.
-                a.write_stripes(file, if number == 100 { 5 } else { 1 }, 4 << 20).await;
-            }
-            a.meta.opened(file).await.expect("opens");
-            a.unlink(root, "f").await.expect("unlinks");
-            files.push(file);
+async fn deleted_files_share_their_commands() {
+    let service = Service::in_memory_with(config(), Arc::new(clock()));
+    let a = Client::mount(&service, "a").await;
+    let (root, mut files) = (home(&a).await, Vec::new());
+    for number in 0..300 {
+        let file = a.file(root, "f").await;
+        if number % 100 == 0 {
+            // The second is too large for a batch.
+            a.write_stripes(file, if number == 100 { 5 } else { 1 }, 4 << 20).await;
         }
-        eventually("all are known to be open", || service.status().orphans_queued == 0).await;
-        let (metrics, still_open) = (&service.core.metrics, files.remove(7));
-        let before = metrics.commands.get();
-        files.iter().for_each(|file| a.meta.closed(*file));
-        eventually("the closed files are freed", || metrics.orphans_reaped.get() == 299).await;
-        let (stats, used) = (service.status().stats, metrics.commands.get() - before);
-        assert!(commands.contains(&used), "{used} commands at level {level}");
-        assert_eq!((stats.inodes, stats.retired), (2, 7));
-        assert!(a.meta.getattr(still_open).await.is_ok());
-        assert_eq!(service.core.state.view(|kv| Ok(holdfast_meta_core::check(kv))).expect("reads"), Vec::<String>::new());
+        a.meta.opened(file).await.expect("opens");
+        a.unlink(root, "f").await.expect("unlinks");
+        files.push(file);
     }
+    eventually("all are known to be open", || service.status().orphans_queued == 0).await;
+    let (metrics, still_open) = (&service.core.metrics, files.remove(7));
+    let before = metrics.commands.get();
+    files.iter().for_each(|file| a.meta.closed(*file));
+    eventually("the closed files are freed", || metrics.orphans_reaped.get() == 299).await;
+    let (stats, used) = (service.status().stats, metrics.commands.get() - before);
+    assert!((3..8).contains(&used), "{used} commands");
+    assert_eq!((stats.inodes, stats.retired), (2, 7));
+    assert!(a.meta.getattr(still_open).await.is_ok());
+    assert_eq!(service.core.state.view(|kv| Ok(holdfast_meta_core::check(kv))).expect("reads"), Vec::<String>::new());
 }

@@ -10,8 +10,7 @@ use crate::service::effects::{Effect, Subscription};
 use crate::service::handles::{Clients, Context};
 use futures::{StreamExt, stream};
 use holdfast_meta_core::limits::REAP_ORPHANS_MAX;
-use holdfast_meta_core::{KvRead, StateError, format_level, read};
-use holdfast_objstore_base::level::FormatLevel;
+use holdfast_meta_core::{KvRead, StateError, read};
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::{Command, MetaError, Reply};
 use std::future::ready;
@@ -22,7 +21,7 @@ use std::time::Duration;
 const BATCHES_AT_ONCE: usize = 4;
 /// Chunks that a batch frees of each orphan.
 const BATCH_CHUNKS: u32 = 2;
-/// Orphans of one batch that are freed at the same time by commands of their own: large ones, and all below format level 3.
+/// Large orphans of one batch that are freed at the same time, by commands of their own.
 const AT_ONCE: usize = 64;
 /// Orphans looked at in one view of the state.
 const PAGE: usize = 256;
@@ -133,16 +132,16 @@ fn orphans_among(kv: &dyn KvRead, inos: &[InodeId]) -> Result<Vec<InodeId>, Stat
 
 /// Frees those of one batch that are orphans and that nobody has open.
 pub(super) async fn free(ctx: &Context, clients: &Clients, batch: &[InodeId]) -> Result<(), MetaError> {
-    let (level, claimed) = ctx.view(|kv| {
-        let (level, mut orphans) = (format_level(kv)?, orphans_among(kv, batch)?);
+    let claimed = ctx.view(|kv| {
+        let mut orphans = orphans_among(kv, batch)?;
         orphans.retain(|ino| clients.begin_free(*ino));
-        Ok(Ok((level, orphans)))
+        Ok(Ok(orphans))
     })?;
     if claimed.is_empty() {
         return Ok(());
     }
     let freed = async {
-        let rest = if level >= FormatLevel::V3 && claimed.len() > 1 { free_small(ctx, &claimed).await? } else { claimed.clone() };
+        let rest = if claimed.len() > 1 { free_small(ctx, &claimed).await? } else { claimed.clone() };
         // Every command that has begun must end before the claims do.
         let results: Vec<_> = stream::iter(rest).map(|ino| free_claimed(ctx, ino)).buffer_unordered(AT_ONCE).collect().await;
         results.into_iter().collect::<Result<(), MetaError>>()

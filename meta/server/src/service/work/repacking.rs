@@ -16,7 +16,6 @@ use futures::future::join_all;
 use holdfast_meta_core::limits::PACK_MEMBERS_MAX;
 use holdfast_meta_core::read::{self, Gathered, PackBounds};
 use holdfast_meta_core::{Repacking, is_reencoding, repacking, target_code};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, Home, MetaResult, RepackChange, TimeNs};
 use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, StripeSizes};
 use holdfast_objstore_proto::{BucketId, StripeId};
@@ -311,15 +310,13 @@ impl crate::Service {
 
     /// Starts a pass that also takes young stripes, and does not yield to clients.
     pub fn repack_now(&self) -> MetaResult<()> {
-        self.format_level()?.require(Feature::LargeStripes)?;
         self.work.space.repacking.0.lock().is_requested = true;
         self.ctx.publish(Effect::RepackingWanted);
         Ok(())
     }
 
-    /// Durable on return. Needs format level 5.
+    /// Durable on return.
     pub async fn set_repacking_paused(&self, is_paused: bool) -> MetaResult<()> {
-        self.format_level()?.require(Feature::LargeStripes)?;
         let mut writer = Writer::open(&self.ctx, "packer").await?;
         let result = writer.run(&self.ctx, Command::Repack(RepackChange::SetPaused(is_paused))).await;
         writer.close(&self.ctx).await;

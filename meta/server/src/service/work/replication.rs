@@ -24,10 +24,9 @@ use crate::service::effects::Effect;
 use crate::service::handles::{Clients, Context, Holds};
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
+use holdfast_meta_core::cluster_map;
 use holdfast_meta_core::replication::{self, Replica};
-use holdfast_meta_core::{cluster_map, format_level};
 use holdfast_objstore_base::BoxFuture;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::access::CopiedKeys;
 use holdfast_objstore_proto::cluster::TokenId;
@@ -169,8 +168,6 @@ impl crate::Service {
 
 impl Site {
     async fn change_replication(&self, bucket: BucketId, change: ReplicationChange) -> MetaResult<()> {
-        // A log below level 5 must never contain the command.
-        self.ctx.view_applied(|kv| format_level(kv).map(Ok))?.require(Feature::Replication)?;
         let before = self.ctx.view_applied(|kv| replication::transient_points(kv, bucket).map(Ok))?;
         let unpins = matches!(change, ReplicationChange::Pin { .. } | ReplicationChange::Unpin { .. });
         self.ctx.propose_own(Command::Replication(bucket, Box::new(change))).await?;

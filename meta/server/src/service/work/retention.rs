@@ -3,14 +3,12 @@
 
 use super::runner::{Fault, Next, Report, Task, Worker};
 use super::space::Space;
-use crate::service::admin::notes::Note;
 use crate::service::effects::{Effect, Subscription};
 use crate::service::handles::Context;
 use crate::service::store::PackStore;
 use holdfast_meta_core::hold::{self, BackupHold};
-use holdfast_meta_core::{format_level, read, snapshot};
+use holdfast_meta_core::{read, snapshot};
 use holdfast_objstore_base::date;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, HoldChange, MetaError, MetaResult, Reply, SnapshotChange, TimeNs};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -60,13 +58,9 @@ impl super::Work {
         self.retention.can_give_way.load(Ordering::Relaxed)
     }
 
-    /// The warning that the state keeps until the next backup, from format level 4 on.
+    /// The warning that the state keeps until the next backup.
     pub fn hold_warning(&self) -> Option<String> {
         self.ctx.state().view(hold::gave_way).ok()?.as_ref().map(warning)
-    }
-
-    pub fn forget_hold_warning(&self) {
-        forget_warning(&self.ctx);
     }
 
     /// Starts the purger of a leader that has taken over after this hold.
@@ -168,13 +162,9 @@ impl Purger {
         // The stripes of a newer hold may only pass to an older one that stays.
         let gain: u64 = held.iter().rev().take_while(|hold| hold.gives_way).map(|hold| hold.bytes).sum();
         if let Some(oldest) = oldest.filter(|_| self.is_short(gain) && helps && is_settled) {
-            let (id, is_stored) = (oldest.id, ctx.view_applied(|kv| format_level(kv).map(Ok))? >= FormatLevel::V4);
-            change_hold(ctx, if is_stored { HoldChange::GiveWay { id } } else { HoldChange::Release { id } }).await?;
+            change_hold(ctx, HoldChange::GiveWay { id: oldest.id }).await?;
             self.gave_way = (oldest.bytes > 0).then(Instant::now);
-            let note = warning(oldest);
-            tracing::warn!("{note}");
-            forget_warning(ctx);
-            ctx.notes().lock().extend((!is_stored).then_some((Note::HoldGaveWay, note)));
+            tracing::warn!("{}", warning(oldest));
         }
 
         let expiry = held.iter().map(|hold| pause_of(hold.expires.saturating_sub(time))).min();
@@ -206,9 +196,4 @@ async fn change_hold(ctx: &Context, change: HoldChange) -> MetaResult<()> {
 
 fn warning(hold: &BackupHold) -> String {
     format!("{GAVE_WAY} (it was taken at {}); free some space and take a new one", date::iso(hold.created.unsigned_abs()))
-}
-
-/// Below format level 4 the warning is only in memory.
-fn forget_warning(ctx: &Context) {
-    ctx.notes().lock().remove(&Note::HoldGaveWay);
 }

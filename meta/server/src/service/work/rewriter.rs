@@ -17,7 +17,6 @@ use crate::service::handles::Context;
 use crate::service::store::{PackStore, PackWrite, Turn};
 use bytes::Bytes;
 use futures::future::{FutureExt, join_all};
-use holdfast_meta_core::format_level;
 use holdfast_objstore_proto::meta::{Command, MetaResult, Reply};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, code_for};
@@ -104,8 +103,7 @@ impl Rewriter {
 
             copied.jobs += 1;
             copied.bytes += stripes.iter().map(|stripe| u64::from(stripe.len)).sum::<u64>();
-            let level = self.ctx.view_applied(|kv| format_level(kv).map(Ok))?;
-            copied.moved += match self.command(job.command(stripes, level)).await? {
+            copied.moved += match self.command(job.command(stripes)).await? {
                 Reply::Packed { moved } => moved,
                 other => return Err(Fault::Later(format!("unexpected reply to a copy: {other:?}"))),
             };

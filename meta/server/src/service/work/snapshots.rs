@@ -23,7 +23,6 @@ use holdfast_meta_core::{incarnation, read};
 use holdfast_meta_log::Blocking;
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::meta::{
     Bucket, CHUNK_BYTES, Command, Condition, Extent, ListItem, ListQuery, MetaError, MetaResult, Name, ObjectInfo, Owner, PutObject, Reply,
@@ -47,8 +46,9 @@ const PAUSE_MAX: Duration = Duration::from_millis(250);
 const LOOK: Duration = Duration::from_secs(30);
 /// Old images are looked for so many at a time.
 const PAGE: usize = 256;
-/// How long an image that was too large is not tried again, unless an operator asks or the format level rises.
+/// How long an image that was too large is not tried again, unless an operator asks.
 const TOO_LARGE_PAUSE: Duration = Duration::from_secs(6 * 3600);
+const TOO_LARGE: &str = "the metadata is too large for a snapshot: make backups";
 const REPLICATED: &str = "the metadata has several voters: no snapshots are written to the OSDs";
 
 /// The object cluster and the OSDs' folders, as snapshots use them.
@@ -139,8 +139,8 @@ pub(super) struct Maker {
     number: u64,
     /// An attempt has stored objects and published no root for them.
     has_leftovers: bool,
-    /// When, and at which level, an image of all rows was found too large.
-    too_large: Option<(Instant, FormatLevel)>,
+    /// When an image of all rows was found too large.
+    too_large: Option<Instant>,
 }
 
 impl Worker for Maker {
@@ -343,8 +343,8 @@ impl Maker {
             if self.has_leftovers {
                 self.clean().await?;
             }
-            if !asked && self.too_large.is_some_and(|(at, level)| at.elapsed() < TOO_LARGE_PAUSE && level == ctx.config().level.get()) {
-                return Err(self.size_fault());
+            if !asked && self.too_large.is_some_and(|at| at.elapsed() < TOO_LARGE_PAUSE) {
+                return Err(Fault::Later(TOO_LARGE.into()));
             }
             if ctx.tight() {
                 return Err(Fault::Later("the device of the metadata has no room".into()));
@@ -378,7 +378,7 @@ impl Maker {
                 Head { cluster: self.ctx.config().cluster, applied, wall_ns: ctx.clock().wall_ns(), behind: Some(behind), tail: mark.tail };
             let all = change == Change::All;
             if all {
-                self.check_size(&head).await?;
+                self.too_large = None;
             }
             let parts = match change {
                 Change::All if self.may_outlast_log() => {
@@ -414,51 +414,23 @@ impl Maker {
     /// Whether an image of all rows is so large, above 800 MiB by default, that it must follow the changes while it is written.
     fn may_outlast_log(&self) -> bool {
         let large = self.ctx.config().snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX) / 16;
-        self.ctx.config().level.allows(FormatLevel::V3) && self.ctx.state().file_bytes().is_some_and(|bytes| bytes > large)
-    }
-
-    fn size_fault(&self) -> Fault {
-        let mib = (self.ctx.config().snapshot_stripes_max as u64 * u64::from(STRIPE_BYTES_MAX)) >> 20;
-        Fault::Later(match self.ctx.config().level.allows(FormatLevel::V3) {
-            true => "the metadata is too large for a snapshot: make backups".into(),
-            false => format!("the metadata has more than {mib} MiB, and a snapshot of it needs format level 3: run holdfast admin upgrade"),
-        })
+        self.ctx.state().file_bytes().is_some_and(|bytes| bytes > large)
     }
 
     /// Prevents a repeat of an image that cannot be named. After an image of changed rows, the next one has all rows.
     fn refuse_size(&mut self, all: bool) -> Fault {
         match all {
-            true => self.too_large = Some((Instant::now(), self.ctx.config().level.get())),
+            true => self.too_large = Some(Instant::now()),
             false => self.others.extend(self.root.take()),
         }
-        self.size_fault()
-    }
-
-    /// Below level 3, counts the parts of a large database before any is written.
-    async fn check_size(&mut self, head: &Head) -> Result<(), Fault> {
-        self.too_large = None;
-        let (ctx, max) = (self.ctx.clone(), self.ctx.config().snapshot_stripes_max);
-        let is_small = ctx.state().file_bytes().is_some_and(|bytes| bytes < max as u64 * u64::from(STRIPE_BYTES_MAX) / 2);
-        if is_small || ctx.config().level.allows(FormatLevel::V3) {
-            return Ok(());
-        }
-        let Some((_, rows)) = ctx.state().newest_image().map_err(state_error)? else { return Ok(()) };
-        let mut parts = Parts::all(head.clone(), rows);
-        for _ in 0..=max {
-            let part;
-            (part, parts) = self.next(parts).await?;
-            if part.is_none() {
-                return Ok(());
-            }
-        }
-        Err(self.refuse_size(true))
+        Fault::Later(TOO_LARGE.into())
     }
 
     /// Writes an image's parts as stripes, a chunk each, and commits them as objects. Also returns where a live image has ended.
     async fn write(&mut self, mut parts: Parts, applied: u64, all: bool) -> Result<(Piece, Option<Mark>), Fault> {
         let (ctx, bucket) = (self.ctx.clone(), self.bucket().await?);
         let (mut extents, mut stripes, mut piece) = (Vec::new(), Vec::new(), Piece { applied, bytes: 0, stripes: Vec::new() });
-        let (is_level_3, mut object) = (ctx.config().level.allows(FormatLevel::V3), 0);
+        let mut object = 0;
         loop {
             let part;
             (part, parts) = self.next(parts).await?;
@@ -469,9 +441,6 @@ impl Maker {
             }
             let Some(part) = part else { break };
             if stripes.len() >= ctx.config().snapshot_stripes_max {
-                if !is_level_3 {
-                    return Err(self.refuse_size(all));
-                }
                 self.put(bucket, object_key(applied, object), std::mem::take(&mut extents), std::mem::take(&mut stripes)).await?;
                 object += 1;
             }
@@ -487,7 +456,7 @@ impl Maker {
             let offset = extents.len() as u64 * CHUNK_BYTES;
             extents.push(Extent { offset, len, stripe: id, stripe_offset: 0 });
             stripes.push(stripe);
-            piece.stripes.push((id, if is_level_3 { Piece::UNRECORDED } else { len }));
+            piece.stripes.push((id, Piece::UNRECORDED));
             piece.bytes += len as u64;
             // Clients come first, as long as the log has room.
             let kept = ctx.log_kept();

@@ -7,6 +7,7 @@ use crate::cluster::Cluster;
 use crate::cluster::placement::topology::Policy;
 use crate::cluster::slot::{Slot, Slots};
 use holdfast_objstore_ec::placement::{Candidate, place_one, without};
+use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{OsdId, StripeId};
 
 /// One bad shard must not condemn a disk.
@@ -46,9 +47,9 @@ fn reports_of(slot: &Slot) -> (bool, Reports) {
         return (false, Reports::default());
     }
 
-    let profile = slot.service.profile();
+    let health = slot.service.profile().health;
     let queue = slot.service.queue().map(|sample| sample.report);
-    (profile.is_hard_disk, Reports { health: profile.health, queue, has_crawled: slot.has_crawled(), ..Reports::default() })
+    (slot.class() == Some(DeviceClass::Hdd), Reports { health, queue, has_crawled: slot.has_crawled(), ..Reports::default() })
 }
 
 /// Replaces the impaired `homes` of a new stripe with other `candidates`.

@@ -1,7 +1,7 @@
 //! Asks every OSD whether it answers now. The state of an OSD lags behind the death of its host or its disk by seconds.
 
-use crate::cluster::Cluster;
 use super::judge::HANGS;
+use crate::cluster::Cluster;
 use crate::cluster::slot::Slot;
 use futures::future::join_all;
 use holdfast_objstore_proto::OsdId;

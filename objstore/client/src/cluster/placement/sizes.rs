@@ -2,7 +2,6 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::slot::Slot;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::shard::OsdProfile;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes, narrowable_bytes, shard_bytes};
 use holdfast_objstore_proto::{Code, OsdId};
@@ -53,7 +52,7 @@ impl Cluster {
     }
 
     pub(crate) fn sizes(&self, code: Code) -> Option<StripeSizes> {
-        if self.external().is_some() || !self.config.level.has(Feature::LargeStripes) {
+        if self.external().is_some() {
             return None;
         }
         let (profile, memory, writable) = (self.profile(), self.memory_bytes / MEMORY_PARTS, self.write_code(code).ok());

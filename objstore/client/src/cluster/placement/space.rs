@@ -10,16 +10,12 @@ use crate::UsableSpace;
 use crate::cluster::Cluster;
 use crate::cluster::slot::Slot;
 use crate::space::Supply;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::HostId;
 use holdfast_objstore_proto::shard::OsdSpace;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, shard_bytes};
 use holdfast_objstore_proto::{Code, StripeId};
 use smallvec::SmallVec;
 use std::time::Duration;
-
-/// A profile gives the payload of a segment. A full OSD reports the whole segment as free, which is less than this much more.
-const SEGMENT_HEADERS_BYTES: u64 = 64 << 10;
 
 /// An OSD that takes longer keeps its last report.
 const REFRESH_WAIT: Duration = Duration::from_millis(500);
@@ -71,14 +67,9 @@ impl Cluster {
         let mut reports = self.reports(code);
         let Some(code) = code.narrowed(reports.len()) else { return Supply::default() };
         let segment_bytes = self.profile().segment_bytes;
-        let is_reported = !self.is_networked() || self.config.level.has(Feature::SureSpace);
         for (_, space) in &mut reports {
-            space.sure = match is_reported {
-                // A shard cannot be divided among the last bytes of several OSDs.
-                true => space.sure.saturating_sub(segment_bytes.min(shard_bytes(code, STRIPE_BYTES_MAX).into())),
-                // A leader of release 0.5.0 lends from this estimate.
-                false => space.free.saturating_sub(segment_bytes.saturating_add(SEGMENT_HEADERS_BYTES)),
-            };
+            // A shard cannot be divided among the last bytes of several OSDs.
+            space.sure = space.sure.saturating_sub(segment_bytes.min(shard_bytes(code, STRIPE_BYTES_MAX).into()));
         }
         let staying = self.slots().list.iter().filter(|s| !s.leaving()).count().max(reports.len());
         let sum = |of| usable(&reports, code, of);

@@ -12,7 +12,6 @@ use crate::remote::{RANGE_SHARDS_MAX, RANGE_SPAN_BYTES_MAX};
 use bytes::Bytes;
 use futures::future::join_all;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::gather::StripeSlice;
 use holdfast_objstore_proto::shard::{ShardKey, ShardRanges, ShardRead};
@@ -96,7 +95,7 @@ fn stretches<'a>(slices: &[StripeSlice<'a>]) -> Vec<Stretch<'a>> {
 impl Cluster {
     /// [`crate::Objects::prefetch_exactly`]. A disk cache keeps whole ranges, and a local OSD needs no message.
     pub(crate) fn begin_scattered(&self, slices: &[StripeSlice<'_>]) -> bool {
-        let is_useful = self.is_networked() && self.config.level.has(Feature::RangeReads) && self.disk_cache().is_none();
+        let is_useful = self.is_networked() && self.disk_cache().is_none();
         let Some(me) = self.me.upgrade().filter(|_| is_useful && Handle::try_current().is_ok()) else { return false };
 
         let mut short: BTreeMap<OsdId, (Arc<Slot>, Vec<Item>)> = BTreeMap::new();

@@ -11,7 +11,6 @@ use crate::{Error, Objects, StripeWrite};
 use bytes::Bytes;
 use holdfast_objstore_base::budget::Charge;
 use holdfast_objstore_base::exec;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::gather::{Part, assemble};
 use holdfast_objstore_proto::shard::{Hint, StripeBuild};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -72,13 +71,7 @@ impl Cluster {
     /// One OSD of each host that can build stripes.
     pub(crate) fn builders(&self) -> Vec<Arc<Slot>> {
         let mut usable = self.slots().list.clone();
-        usable.retain(|slot| {
-            self.is_networked()
-                && self.config.level.has(Feature::RemoteBuilds)
-                && slot.failure().is_none()
-                && !slot.leaving()
-                && !slot.hangs()
-        });
+        usable.retain(|slot| self.is_networked() && slot.failure().is_none() && !slot.leaving() && !slot.hangs());
         usable.sort_by_key(|slot| slot.site.host);
         usable.dedup_by_key(|slot| slot.site.host);
         usable
@@ -86,7 +79,7 @@ impl Cluster {
 
     /// How many stripes are worth building at once. The leader takes its own number of threads for that of each node.
     pub fn builder_count(&self) -> usize {
-        let has_threads = self.external().is_none() && self.config.level.has(Feature::LargeStripes) && !self.profile().is_hard_disk;
+        let has_threads = self.external().is_none() && !self.profile().is_hard_disk;
         let threads = if has_threads { self.workers.count() } else { 0 };
         if self.is_networked() { self.builders().len() * (threads / 4).max(1) } else { threads }
     }

@@ -1,7 +1,7 @@
 //! Rebuilding shards on storage nodes, so that repair traffic does not cross the leader.
 //!
 //! The least busy host decodes, and each new home pulls its shard from there. Placement may send every shard of a failed disk to that
-//! disk's host, which then receives one shard per stripe instead of K. Below format level 5, each home decodes for itself.
+//! disk's host, which then receives one shard per stripe instead of K.
 //!
 //! The leader still chooses the homes, has the shards flushed and verified, and commits the record. Whatever a node declines or fails
 //! to rebuild, the leader rebuilds itself. Only that path decides that a stripe is lost.
@@ -12,9 +12,8 @@ use crate::cluster::Cluster;
 use crate::cluster::read::Faults;
 use crate::cluster::slot::Slot;
 use futures::future::join_all;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::cluster::HostId;
-use holdfast_objstore_proto::shard::{Hint, ShardDecode, ShardPull, ShardPut, ShardRead, ShardRebuild, TASK_SESSION};
+use holdfast_objstore_proto::shard::{Hint, ShardDecode, ShardPull, ShardPut, ShardRead, TASK_SESSION};
 use holdfast_objstore_proto::{OsdId, SessionEpoch, SessionId, StripeId};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -87,14 +86,8 @@ impl Cluster {
 
     async fn store_on(&self, home: &Slot, decode: ShardDecode, decoder: Option<&Slot>) -> bool {
         let (stripe, shard) = (decode.stripe.clone(), usize::from(decode.shard));
-        let (mut head, background) = (head_of(&stripe, shard, task_author(&decode, Hint::default())), home.osd == stripe.osds[shard]);
-        let answer = if self.config.level.has(Feature::RemoteBuilds) {
-            home.service.pull(ShardPull { decode, decoder: decoder.map(|slot| slot.osd), background }).await
-        } else {
-            let Some(source) = self.any_head(&stripe, decode.shards).await else { return false };
-            head.hint = source.hint;
-            home.service.rebuild(ShardRebuild { stripe, head, readable: decode.readable != 0, background }).await
-        };
+        let (head, background) = (head_of(&stripe, shard, task_author(&decode, Hint::default())), home.osd == stripe.osds[shard]);
+        let answer = home.service.pull(ShardPull { decode, decoder: decoder.map(|slot| slot.osd), background }).await;
         if let (Ok(false), Some(decoder)) = (&answer, decoder) {
             self.delegation.hosts.lock().entry(decoder.site.host).or_default().failed_at = Some(Instant::now());
         }

@@ -10,13 +10,12 @@ mod early_flush;
 use super::encoded::Encoded;
 use super::put::Flush;
 use crate::StripeWrite;
+use crate::cluster::Cluster;
 use crate::cluster::slot::Slot;
-use crate::cluster::{Cluster, Config};
 use crate::demand::is_maintenance;
 use chooser::{Chooser, Flight, Outcome, Progress, Way};
 pub(crate) use early_flush::EarlyFlush;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::parity::{Parity, ParityPut, ParitySource};
@@ -73,20 +72,14 @@ struct State {
     worst: Outcome,
 }
 
-impl Config {
-    fn parity_now(&self) -> Parity {
-        if self.level.has(Feature::NodeParity) { self.parity } else { Parity::Client }
-    }
-}
-
 impl Cluster {
-    /// What this process was told to do. The format level may not allow it yet.
+    /// What this process was told to do.
     pub fn parity(&self) -> Parity {
         if self.is_networked() { self.config.parity } else { Parity::Client }
     }
 
     pub(crate) fn leaves_parity_to_nodes(&self) -> bool {
-        match self.config.parity_now() {
+        match self.config.parity {
             Parity::Auto => self.choice.0.get().is_some_and(|chooser| chooser.lock().way() == Way::Nodes),
             parity => parity == Parity::Nodes,
         }
@@ -100,7 +93,7 @@ impl Cluster {
         }
 
         let begun = Instant::now();
-        let measured = match self.config.parity_now() {
+        let measured = match self.config.parity {
             Parity::Nodes => None,
             Parity::Auto if encoded.len >= MEASURED_BYTES_MIN => {
                 let chooser = self.choice.0.get_or_init(|| Mutex::new(Chooser::new(write.id.counter)));

@@ -3,7 +3,6 @@
 use super::*;
 use crate::log::Allocation;
 use holdfast_objstore_base::disk::{Disk, Open};
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::sim::Rng;
 use std::time::Duration;
 
@@ -12,9 +11,13 @@ const LARGE_SEGMENT: u64 = 512 << 10;
 async fn roomy(allocation: Allocation) -> (SimDisk, Osd) {
     let disk = SimDisk::new(1);
     Osd::format(&disk, &dir(), FormatOptions { segment_bytes: LARGE_SEGMENT, ..options() }).unwrap();
-    let config = Config { capacity_bytes: Some(1 << 30), checkpoint_bytes: 4 * LARGE_SEGMENT, allocation, ..config() };
-    let osd = open_with(&disk, config).await.0;
+    let osd = open_roomy(&disk, allocation).await;
     (disk, osd)
+}
+
+async fn open_roomy(disk: &SimDisk, allocation: Allocation) -> Osd {
+    let config = Config { capacity_bytes: Some(1 << 30), checkpoint_bytes: 4 * LARGE_SEGMENT, allocation, ..config() };
+    open_with(disk, config).await.0
 }
 
 fn occupied(disk: &SimDisk) -> u64 {
@@ -76,9 +79,8 @@ async fn allocated_space_follows_the_live_shards() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn level_1_has_no_sparse_segment_and_an_upgrade_returns_the_space() {
-    let level = CurrentLevel::new(FormatLevel::V1);
-    let (disk, osd) = roomy(Allocation::OnDemand(level.clone())).await;
+async fn zeroed_segments_return_their_space_once_they_are_allocated_on_demand() {
+    let (disk, osd) = roomy(Allocation::Zeroed).await;
     for id in 0..60 {
         put(&osd, id, 9).await;
     }
@@ -86,7 +88,9 @@ async fn level_1_has_no_sparse_segment_and_an_upgrade_returns_the_space() {
     idle(&osd).await;
     let sizes: Vec<u64> = (0..).map_while(|n| disk.open(&segment_path(n), Open::Existing).ok()?.allocated().ok()).collect();
     assert!(sizes.len() > 5 && sizes.iter().all(|size| *size == LARGE_SEGMENT), "{sizes:?}");
-    level.raise(FormatLevel::V2);
+    osd.flush().await.unwrap();
+    let disk = disk.crash(1);
+    let osd = open_roomy(&disk, Allocation::OnDemand).await;
     long_idle(&osd).await;
     assert!(occupied(&disk) <= LARGE_SEGMENT, "{}", occupied(&disk));
     put(&osd, 100, 100).await;

@@ -2,8 +2,6 @@
 
 use super::pacing::until;
 use super::*;
-use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_client::remote::wire::{Op, Request};
 use holdfast_objstore_rpc::sim::Verdict;
 use tokio::time::Instant;
 
@@ -75,19 +73,4 @@ async fn the_leader_rebuilds_what_a_node_cannot() {
     let (traffic, repair) = (count_traffic(&lab), lab.repair().await);
     until(|| repair.progress().repaired_stripes == 6).await;
     assert!(traffic.lock()["leader1"] > 0 && lab.survives_any_host().await);
-}
-
-#[tokio::test(start_paused = true)]
-async fn below_level_3_only_released_messages_are_sent() {
-    let mut lab = Lab::new(&[3, 3, 3]).await;
-    lose_a_disk(&mut lab, 6).await;
-    lab.net.start_at_level(FormatLevel::V2);
-    lab.throttle(Duration::ZERO).await;
-    lab.net.intercept(|envelope| {
-        assert!(!matches!(envelope.request.value(), Ok(Request::Call { op: Op::Rebuild(_) | Op::Fetch { .. }, .. })));
-        Verdict::Deliver
-    });
-    let repair = lab.repair().await;
-    until(|| repair.progress().repaired_stripes == 6).await;
-    assert!(lab.survives_any_host().await);
 }

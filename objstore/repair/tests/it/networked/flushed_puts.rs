@@ -2,7 +2,6 @@
 
 use super::*;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_client::remote::planted::before_flushed_puts;
 use holdfast_objstore_client::remote::wire::{Op, Request};
 use holdfast_objstore_rpc::sim::{Direction, Verdict};
 
@@ -102,21 +101,6 @@ async fn a_spare_gets_a_plain_put_and_then_its_own_flush() {
 
         lab.disks[written.osds[0].0 as usize].lying_flush(is_planted);
         assert_eq!(lab.commit(written).await, 1);
-        assert_eq!(lab.keeps_all_in_power_cut().await, !is_planted);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_node_that_ignores_the_flag_is_asked_to_flush() {
-    for is_planted in [false, true] {
-        let mut lab = Lab::new(&[2, 2, 2]).await;
-        let (handler, osds) = lab.handler(1);
-        // The planted node stands for a client that takes `Done` for durable.
-        let older = before_flushed_puts(handler);
-        lab.serve_with(1, if is_planted { plant(older, osds, Bug::UnflushedPut) } else { older }).await;
-
-        let written = lab.write_before_flush(CODED).await;
-        assert_eq!(lab.commit(written).await, if is_planted { 0 } else { 2 });
         assert_eq!(lab.keeps_all_in_power_cut().await, !is_planted);
     }
 }

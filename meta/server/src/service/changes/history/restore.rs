@@ -7,7 +7,6 @@ use crate::service::sessions::session::Session;
 use futures::{StreamExt, stream};
 use holdfast_meta_client::{Meta, NoEvents};
 use holdfast_meta_core::read::{self, Births, Deletions, HistoryQuery};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{
     Command, Fate, HistoryEntry, HistoryPage, Kind, MetaError, MetaResult, Name, RestoreTarget, TimeNs, USER_GROUPS_MAX, UserQuery,
     VersionChange, VersionRestore,
@@ -30,7 +29,6 @@ impl Core {
     /// One page for a user of the session's mount. It runs on the service's own thread, as an administrator's request does.
     pub(crate) async fn history_for(self: &Arc<Self>, session: &Session, query: UserQuery) -> MetaResult<HistoryPage> {
         self.admits(session)?;
-        self.config.level.require(Feature::Undelete)?;
         if query.user.groups.len() > USER_GROUPS_MAX {
             return Err(MetaError::Invalid(format!("a user has at most {USER_GROUPS_MAX} groups")));
         }

@@ -1,10 +1,9 @@
 //! The points that stay after damage at the source, and the locks of a replica.
 
 use super::super::rig::n;
-use super::site::{MIB, SECOND_NS, Site, assert_same, on_request, pair, pair_at};
+use super::site::{MIB, SECOND_NS, Site, assert_same, on_request, pair};
 use super::workload::FAR_MS;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::InodeId;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::replication::{ReplicaConfig, ReplicationChange};
@@ -12,8 +11,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::sleep;
 
-async fn locked_pair(level: FormatLevel) -> (Site, Site) {
-    let (source, target) = pair_at(Shape::Flat, level).await;
+async fn locked_pair() -> (Site, Site) {
+    let (source, target) = pair(Shape::Flat, 0).await;
     source.protect(ProtectionChange::EnableVersioning).await.unwrap();
     source.protect(ProtectionChange::Lock(None)).await.unwrap();
     (source, target)
@@ -50,7 +49,7 @@ async fn many_files(site: &Site) -> Vec<InodeId> {
 
 #[tokio::test(start_paused = true)]
 async fn the_deletion_of_sparse_images_holds_their_point_until_it_is_released() {
-    let (source, target) = pair_at(Shape::Tree, FormatLevel::V5).await;
+    let (source, target) = pair(Shape::Tree, 0).await;
     source.file("stays", 100).await;
     for name in ["one", "two"] {
         source.write(source.file(name, 1000).await, 100 * MIB as u64, vec![1]).await;
@@ -85,7 +84,7 @@ async fn an_unchanged_sparse_file_does_not_hide_the_loss_of_all_data() {
 
 #[tokio::test(start_paused = true)]
 async fn the_losses_of_recent_rounds_add_up_and_are_reported_once() {
-    let (source, target) = pair_at(Shape::Tree, FormatLevel::V5).await;
+    let (source, target) = pair(Shape::Tree, 0).await;
     target.sync().await;
     let files = many_files(&source).await;
     let good = target.new_point().await;
@@ -122,7 +121,7 @@ async fn rounds_that_rewrite_the_same_files_or_append_hold_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_resync_holds_the_last_copy_of_a_locked_version() {
     for lock in [VersionChange::LegalHold(true), retention(RetentionMode::Governance, FAR_MS)] {
-        let (source, target) = locked_pair(FormatLevel::V5).await;
+        let (source, target) = locked_pair().await;
         put_locked(&source, "evidence", lock).await;
         let good = target.new_point().await;
         let restored = Site::new(Shape::Flat, 9).await;
@@ -137,7 +136,7 @@ async fn a_resync_holds_the_last_copy_of_a_locked_version() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lifted_legal_hold_and_the_later_deletion_hold_nothing() {
-    let (source, target) = locked_pair(FormatLevel::NEWEST).await;
+    let (source, target) = locked_pair().await;
     put_locked(&source, "evidence", VersionChange::LegalHold(true)).await;
     source.put(n("stays"), vec![1]).await.unwrap();
     target.sync().await;
@@ -150,26 +149,21 @@ async fn a_lifted_legal_hold_and_the_later_deletion_hold_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_failback_holds_the_unsent_version_under_a_legal_hold() {
-    for level in [FormatLevel::V5, FormatLevel::V6] {
-        let (first, second) = locked_pair(level).await;
-        first.put(n("common"), vec![1]).await.unwrap();
-        second.sync().await;
-        put_locked(&first, "evidence", VersionChange::LegalHold(true)).await;
-        second.service.promote(&n("home"), None, None).await.unwrap();
-        let unsent = first.service.demote(&n("home"), on_request()).await.unwrap();
-        if level == FormatLevel::V5 {
-            assert!(first.try_sync(false).await.unwrap_err().contains("legal hold"));
-        }
-        first.try_sync(level == FormatLevel::V5).await.unwrap();
-        assert_same(&first.image(), &second.image());
-        assert_eq!(first.status().held, std::slice::from_ref(&unsent));
-        assert!(first.service.delete_snapshot(&n("home"), &unsent).await.is_err());
-    }
+    let (first, second) = locked_pair().await;
+    first.put(n("common"), vec![1]).await.unwrap();
+    second.sync().await;
+    put_locked(&first, "evidence", VersionChange::LegalHold(true)).await;
+    second.service.promote(&n("home"), None, None).await.unwrap();
+    let unsent = first.service.demote(&n("home"), on_request()).await.unwrap();
+    first.try_sync(false).await.unwrap();
+    assert_same(&first.image(), &second.image());
+    assert_eq!(first.status().held, std::slice::from_ref(&unsent));
+    assert!(first.service.delete_snapshot(&n("home"), &unsent).await.is_err());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_promotion_at_an_earlier_point_makes_its_versions_current_beneath_locks() {
-    let (source, target) = locked_pair(FormatLevel::V5).await;
+    let (source, target) = locked_pair().await;
     put_locked(&source, "file", retention(RetentionMode::Compliance, FAR_MS)).await;
     let good = target.new_point().await;
     source.put(n("file"), vec![2; 7]).await.unwrap();
@@ -197,7 +191,7 @@ async fn a_promotion_at_an_earlier_point_makes_its_versions_current_beneath_lock
 #[tokio::test(start_paused = true)]
 async fn a_retention_that_ended_during_the_replicas_downtime_stops_no_round() {
     const DOWNTIME_NS: u64 = 7200 * SECOND_NS as u64;
-    let (source, target) = locked_pair(FormatLevel::V6).await;
+    let (source, target) = locked_pair().await;
     let until_ms = (source.clock.wall_ns() + DOWNTIME_NS / 2) as i64 / 1_000_000;
     put_locked(&source, "ended", retention(RetentionMode::Compliance, until_ms)).await;
     source.put(n("stays"), vec![1]).await.unwrap();

@@ -3,14 +3,13 @@
 use super::super::packs::{Store, quick};
 use super::super::rig::{Client, OWNER, n};
 use crate::replication_wire::Reply as Answer;
-use crate::{Config, ReplicaStatus, Service, Source, Sources};
+use crate::{ReplicaStatus, Service, Source, Sources};
 use bytes::Bytes;
 use holdfast_meta_core::replication::Traffic;
 use holdfast_meta_core::{KvRead, read};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::clock::Clock;
-use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::sim::Rng;
 use holdfast_objstore_proto::meta::*;
 use holdfast_objstore_proto::replication::*;
@@ -112,10 +111,6 @@ pub async fn pair(shape: Shape, seed: u64) -> (Site, Site) {
     linked(Site::new(shape, 2 * seed).await, Site::new(shape, 2 * seed + 1).await).await
 }
 
-pub async fn pair_at(shape: Shape, level: FormatLevel) -> (Site, Site) {
-    linked(Site::at_level(shape, 0, level).await, Site::at_level(shape, 1, level).await).await
-}
-
 async fn linked(source: Site, target: Site) -> (Site, Site) {
     source.link_to(&target);
     target.link_to(&source);
@@ -132,11 +127,7 @@ pub fn assert_same(found: &Image, wanted: &Image) {
 
 impl Site {
     pub async fn new(shape: Shape, seed: u64) -> Site {
-        Site::at_level(shape, seed, FormatLevel::NEWEST).await
-    }
-
-    async fn at_level(shape: Shape, seed: u64, level: FormatLevel) -> Site {
-        let config = Config { level: CurrentLevel::new(level), ..quick() };
+        let config = quick();
         let clock = Arc::new(SiteClock { started: Instant::now(), ahead_ns: AtomicU64::new(0) });
         let (service, store) = (Service::in_memory_with(config, clock.clone()), Arc::new(Store::default()));
         store.room.store(16 << 30, Ordering::SeqCst);

@@ -1,9 +1,8 @@
 //! The versions of a tree, which move to copies and share their data.
 
 use super::super::rig::n;
-use super::site::{MIB, Site, assert_same, pair, pair_at};
+use super::site::{MIB, Site, assert_same, pair};
 use crate::replication_wire::Reply as Answer;
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_proto::meta::{Command, DefaultRetention, ProtectionChange, Reply, RetentionMode, RetentionPeriod, Shape};
 use holdfast_objstore_proto::replication::Record;
 use std::time::Duration;
@@ -85,8 +84,8 @@ async fn a_locked_version_that_is_sent_again_holds_a_point_only_if_its_bytes_dif
 #[tokio::test(start_paused = true)]
 async fn the_appended_versions_of_a_file_are_sent_and_stored_once() {
     const VERSIONS: usize = 4;
-    for (level, first_bytes) in [(FormatLevel::NEWEST, 5 * MIB), (FormatLevel::NEWEST, 3000), (FormatLevel::V6, 3000)] {
-        let (source, target) = pair_at(Shape::Tree, level).await;
+    for first_bytes in [5 * MIB, 3000] {
+        let (source, target) = pair(Shape::Tree, 0).await;
         source.protect(ProtectionChange::EnableVersioning).await.unwrap();
         let log = source.file("log", first_bytes).await;
         for line in 0..VERSIONS - 1 {
@@ -94,8 +93,7 @@ async fn the_appended_versions_of_a_file_are_sent_and_stored_once() {
             source.write(log, (first_bytes + 10 * line) as u64, vec![line as u8; 10]).await;
         }
         sleep(FINISH).await;
-        let sizes = (0..VERSIONS).map(|line| (first_bytes + 10 * line) as u64);
-        let expected = if level == FormatLevel::V6 { sizes.sum() } else { sizes.max().unwrap() };
+        let expected = (first_bytes + 10 * (VERSIONS - 1)) as u64;
         assert_eq!(target.sync().await.data_bytes, expected);
         assert_same(&target.image(), &source.image());
         assert_eq!(target.try_sync(true).await.unwrap().data_bytes, 0);

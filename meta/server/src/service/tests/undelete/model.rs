@@ -1,7 +1,6 @@
 //! Compares restores with the trees that a random history of several users has had.
 
 use super::team::{ALICE, BOB, CAROL, GUESTS, Node, ROOT, Rights, TEAM, Team, Tree, groups_of, how, is_below, text};
-use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::rng::Rng;
 use holdfast_objstore_proto::meta::{Fate, Grantee, HistoryEntry, Kind, RestoreTarget, TimeNs, VersionRestore};
 use std::collections::BTreeSet;
@@ -55,7 +54,6 @@ fn readable(tree: &Tree) -> BTreeSet<(u32, Fact)> {
 struct History {
     team: Team,
     rng: Rng,
-    level: FormatLevel,
     steps: Vec<String>,
     moments: Vec<(TimeNs, Tree)>,
     /// What each user could read at some moment.
@@ -162,7 +160,6 @@ impl History {
         }
 
         let name = self.rng.below(self.snapshots as u64).to_string();
-        (self.level >= FormatLevel::V8).then_some(())?;
         self.team.restore_snapshot(&name).await;
         Some(format!("restore snapshot {name}"))
     }
@@ -189,15 +186,15 @@ impl History {
         self.moments.push((time, tree));
     }
 
-    async fn random(seed: u64, level: FormatLevel) -> Self {
-        let team = Team::new(level).await;
+    async fn random(seed: u64) -> Self {
+        let team = Team::new().await;
         for top in ["t", "out"] {
             team.dir(top, (ROOT, ROOT, 0o777)).await;
         }
 
-        let steps = vec![format!("seed {seed} at level {level}")];
+        let steps = vec![format!("seed {seed}")];
         let (seen, known) = (BTreeSet::new(), BTreeSet::new());
-        let mut history = Self { team, rng: Rng::new(seed), level, steps, moments: Vec::new(), seen, known, snapshots: 0 };
+        let mut history = Self { team, rng: Rng::new(seed), steps, moments: Vec::new(), seen, known, snapshots: 0 };
         while history.moments.len() < 30 {
             let tree = history.team.tree();
             // Files can take every name, so the first steps cannot all be creations.
@@ -210,10 +207,10 @@ impl History {
         history
     }
 
-    /// Whether the user could not always list the directory, or a restore cannot tell.
+    /// Whether the user could not always list the directory.
     fn may_conceal(&self, directory: &str, uid: u32) -> bool {
         let states = Vec::from_iter(self.moments.iter().filter_map(|(_, tree)| tree.get(directory)));
-        self.level < FormatLevel::V8 || states.iter().any(|node| is_closed(Some(*node), uid) || *node != states[0])
+        states.iter().any(|node| is_closed(Some(*node), uid) || *node != states[0])
     }
 
     /// Restores `t`, and compares the result with one moment. With `may_add`, an earlier deletion may be undone too.
@@ -298,7 +295,7 @@ fn is_closed(directory: Option<&Node>, uid: u32) -> bool {
 async fn compare(seeds: Range<u64>) {
     let mut entries = Vec::new();
     for seed in seeds {
-        let mut history = History::random(seed, if seed % 4 == 0 { FormatLevel::V7 } else { FormatLevel::NEWEST }).await;
+        let mut history = History::random(seed).await;
         entries.extend(history.judge_last().await);
         for _ in 0..3 {
             entries.extend(history.judge_moment().await);

@@ -66,7 +66,16 @@ pub fn how(target: RestoreTarget, overwrites: bool) -> VersionRestore {
 }
 
 impl Team {
-    pub async fn new(level: FormatLevel) -> Self {
+    pub async fn new() -> Self {
+        Self::at(FormatLevel::NEWEST).await
+    }
+
+    /// Its history has the rows that release 0.6.0 stored.
+    pub async fn before_migration() -> Self {
+        Self::at(FormatLevel::V7).await
+    }
+
+    async fn at(level: FormatLevel) -> Self {
         let clock = clock();
         let service = Service::in_memory_with(Config { level: CurrentLevel::new(level), ..config() }, Arc::new(clock.clone()));
         let client = Client::gateway(&service).await;

@@ -1,9 +1,8 @@
 //! Stores the position of a long search for fragmented chunks, so that a new leader continues there and then wraps around.
 
 use crate::service::handles::Context;
+use holdfast_meta_core::compaction_cursor;
 use holdfast_meta_core::read::ChunkId;
-use holdfast_meta_core::{compaction_cursor, format_level};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{Command, MetaResult};
 use holdfast_objstore_proto::scan::{CompactionCursor, ScanResult};
 
@@ -32,7 +31,7 @@ impl StoredCursor {
     pub async fn advance(&mut self, ctx: &Context, next: Option<ChunkId>) -> MetaResult<()> {
         self.steps = if next.is_some() { (self.steps + 1) % STEPS } else { 0 };
         let at = next.unwrap_or_default();
-        if self.steps == 0 && self.stored != Some(at) && ctx.view(|kv| format_level(kv).map(Ok))?.has(Feature::Reclamation) {
+        if self.steps == 0 && self.stored != Some(at) {
             let cursor = CompactionCursor { ino: at.ino, index: at.index };
             ctx.propose_own(Command::RecordScan(Box::new(ScanResult::Compaction(cursor)))).await?;
             self.stored = Some(at);

@@ -7,10 +7,9 @@ use super::{Site, Source, stopped};
 use crate::service::store::PackWrite;
 use bytes::Bytes;
 use holdfast_meta_client::Appended;
+use holdfast_meta_core::read;
 use holdfast_meta_core::replication::{self, Comparison, Point, Replica, Role};
-use holdfast_meta_core::{format_level, read};
 use holdfast_objstore_base::exec;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::meta::{MetaError, MetaResult};
 use holdfast_objstore_proto::replication::{Content, FileId, KeyPosition, PAGE_RECORDS_MAX, ReceivedPage, Record, VersionState};
 use holdfast_objstore_proto::stripe::STRIPE_BYTES_MAX;
@@ -82,7 +81,6 @@ impl Turn {
     async fn list(&self, round: u64, points: Points, cursor: Bytes, pages: mpsc::Sender<Fetching>) -> MetaResult<()> {
         let (source, shown, mut links, mut next) = (self.source().await?, self.shown()?, Links::default(), Some(cursor));
         let runtime = exec::maintenance_runtime().unwrap_or_else(|| self.site.ctx.runtime().clone());
-        let may_share = self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::SharedVersions);
         let mut versions = Versions::default();
 
         while let Some(cursor) = next {
@@ -104,7 +102,7 @@ impl Turn {
                 records.push(Record::OnlyListed { from: KeyPosition { key: Bytes::new(), below: u64::MAX }, to: None });
             }
 
-            let likes = if may_share { versions.likes(&records) } else { Vec::new() };
+            let likes = versions.likes(&records);
             let chunks = records.iter().filter(|record| matches!(record, Record::Chunk { .. })).count() as u64;
             let page = ReceivedPage { round, records, next: page.next, wire_bytes, ..Default::default() };
 

@@ -6,9 +6,7 @@ use super::source::BASES_MAX;
 use super::wire::{Answer, Begin, CALL_TIMEOUT, OfferNotes, Points, Reply, Request, SiteRole, ask, digest, inspect, malformed};
 use super::{Site, Source, stopped, verify};
 use crate::service::effects::Effect;
-use holdfast_meta_core::format_level;
 use holdfast_meta_core::replication::{self, Comparison, Goal, Point, Replica, Role, Round, Stage};
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_proto::access::S3Change;
 use holdfast_objstore_proto::meta::{Command, MetaError, MetaResult};
 use holdfast_objstore_proto::replication::{Asked, Content, PointId, ReceivedPage, Record, ReplicationChange};
@@ -252,8 +250,7 @@ impl Turn {
     }
 
     async fn follow_promotion(&self, number: Option<u64>) -> MetaResult<()> {
-        let level = self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?;
-        if level.has(Feature::NumberedPromotions) && self.site.promotions(self.bucket)?.followed != number {
+        if self.site.promotions(self.bucket)?.followed != number {
             self.change(ReplicationChange::Follow(number)).await?;
         }
         Ok(())
@@ -261,9 +258,6 @@ impl Turn {
 
     /// It runs before the round is stored, so a complete round never has older keys than data.
     async fn copy_keys(&self, source: &dyn Source) -> MetaResult<()> {
-        if !self.site.ctx.view_applied(|kv| format_level(kv).map(Ok))?.has(Feature::KeyChanges) {
-            return Ok(());
-        }
         let stored = self.site.ctx.view_applied(|kv| replication::copied_keys(kv, self.bucket).map(Ok))?;
         let answer = tokio::time::timeout(CALL_TIMEOUT, source.keys(stored.clone())).await;
         let answer = answer.unwrap_or_else(|_| Err("it does not answer".into()));

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! In place of file data, the `Offer` of a source that is a replica has the age of its point: nanoseconds, i64 little-endian.
-//! Release 0.4.0 ignores those bytes. A source with a numbered promotion always sends the age, and then its postcard `Promotions`.
+//! A source with a numbered promotion always sends the age, and then its postcard `Promotions`.
 //!
-//! A `Begin` is followed by one byte, which says that the target can store the versions of a tree. Release 0.4.0 ignores that too.
+//! A `Begin` is followed by one byte, which says that the target can store the versions of a tree.
 
 use super::{Source, stopped};
 use bytes::Bytes;
@@ -37,7 +37,7 @@ pub enum Request {
     Describe,
     Begin(Begin),
     Changes(Points, Bytes),
-    /// The second list may name, for each chunk, a file that the target will have by then. Release 0.5.0 ignores it.
+    /// The second list may name, for each chunk, a file that the target will have by then.
     Read(Points, Vec<Wanted>, Appended<Vec<Option<InodeId>>>),
     /// The target has stored this point, and needs no older one.
     Release(PointId),
@@ -46,7 +46,7 @@ pub enum Request {
         after: Option<Position>,
         is_deep: bool,
     },
-    /// Changes nothing. It names points of the target, newest first. Release 0.4.0 does not know it.
+    /// Changes nothing. It names points of the target, newest first.
     Inspect(Vec<PointId>),
 }
 

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use holdfast_meta_core::read::{Place, WornRun};
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::units::BLOCK;
 use holdfast_objstore_proto::gather::Part;
 use holdfast_objstore_proto::meta::{Command, Pack, PackMember, Relocate, RepackChange, Run};
@@ -131,7 +130,7 @@ impl Job {
     }
 
     /// Each command moves only what is still where it was copied from, so a concurrent write wins.
-    pub(super) fn command(&self, mut stripes: Vec<Arc<StripeMeta>>, level: FormatLevel) -> Command {
+    pub(super) fn command(&self, mut stripes: Vec<Arc<StripeMeta>>) -> Command {
         let bucket = self.bucket;
         match &self.content {
             Content::Staged(staged) => {
@@ -148,7 +147,7 @@ impl Job {
             Content::Runs(runs) => {
                 let relocate = Relocate { bucket, stripe: stripes.remove(0), runs: placed(runs).collect() };
                 // A salvage must also get shared runs out of their damaged stripe.
-                let keeps_sharing = self.purpose != Purpose::Salvage && level.has(Feature::UnsharedCopies);
+                let keeps_sharing = self.purpose != Purpose::Salvage;
                 if keeps_sharing { Command::RelocateUnshared(relocate) } else { Command::Relocate(relocate) }
             }
         }
