@@ -88,11 +88,6 @@ pub fn is_unknown_node_request(refusal: &str) -> bool {
     refusal.starts_with(UNKNOWN_NODE_REQUEST)
 }
 
-/// Whether the source of a replica could not read a request.
-pub fn is_unknown_replication_request(refusal: &str) -> bool {
-    refusal.contains(UNKNOWN_REPLICATION_REQUEST)
-}
-
 /// Whether a process could not read the JSON of an administrative call.
 pub fn is_unknown_json_request(error: &str) -> bool {
     error.contains("unknown variant")

@@ -40,8 +40,7 @@ impl Site {
         self.ctx.view_applied(|kv| replication::newest_points(kv, bucket, BASES_MAX).map(Ok))
     }
 
-    /// `None` if the source's release cannot tell.
-    async fn standing_of(&self, config: &ReplicaConfig, points: &[Point]) -> MetaResult<Option<Standing>> {
+    async fn standing_of(&self, config: &ReplicaConfig, points: &[Point]) -> MetaResult<Standing> {
         inspect(&*self.connect_source(config).await?, points.iter().map(|point| point.id).collect()).await
     }
 }
@@ -53,8 +52,7 @@ impl Service {
         let replica = self.work.site.replica(id)?;
         let points = self.work.site.recent_points(id)?;
         let answer = match tokio::time::timeout(ANSWER_TIMEOUT, self.work.site.standing_of(&replica.config, &points)).await {
-            Ok(Ok(standing)) => standing.ok_or_else(|| "its release cannot tell".to_string()),
-            Ok(Err(error)) => Err(sentence(error)),
+            Ok(answer) => answer.map_err(sentence),
             Err(_) => Err("it does not answer".into()),
         };
 
@@ -100,9 +98,8 @@ impl Service {
         }
 
         let points = self.work.site.recent_points(id)?;
-        let standing = self.work.site.standing_of(config, &points).await?;
-        let Some(source) = standing.filter(|source| source.role == SiteRole::Primary) else { return Ok(()) };
-        if self.work.site.promotions(id)?.is_later_than(&source.promotions.0) == Some(false) {
+        let source = self.work.site.standing_of(config, &points).await?;
+        if source.role != SiteRole::Primary || self.work.site.promotions(id)?.is_later_than(&source.promotions.0) == Some(false) {
             return Ok(());
         }
 
@@ -133,7 +130,7 @@ impl Service {
             found => Some(found?.id),
         };
         let points = id.map_or(Ok(Vec::new()), |id| self.work.site.recent_points(id))?;
-        let Some(source) = self.work.site.standing_of(config, &points).await? else { return Ok(()) };
+        let source = self.work.site.standing_of(config, &points).await?;
         let round = id.map_or(Ok(None), |id| self.read(|kv| replication::round(kv, id)))?;
         let is_own = |pinned: &PointId| {
             points.iter().any(|point| point.id == *pinned)

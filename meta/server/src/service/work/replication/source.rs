@@ -37,11 +37,6 @@ impl Service {
 
         let reply = match Request::decode(request)? {
             Request::Describe => Reply::Described(bucket.shape),
-            Request::Begin(_) if !Request::takes_tree_versions(request) && site.ctx.is_tree_with_versions(bucket.id)? => {
-                return stopped(
-                    "the bucket is a tree with versions; upgrade the replica's cluster, and run `holdfast admin upgrade` there",
-                );
-            }
             Request::Begin(begin) => {
                 // Read first, because a round that ends meanwhile makes the point younger.
                 let status = self.replica_status(&bucket.name).ok().filter(|status| !status.replica.is_promoted);

@@ -160,7 +160,7 @@ impl Turn {
             _ => return Ok(false),
         };
         let is_requested = replica.has_request() && replica.requests > asked.request;
-        let Some(source) = inspect(&*self.source().await?, vec![point]).await? else { return Ok(is_requested) };
+        let source = inspect(&*self.source().await?, vec![point]).await?;
         let has_shrunk = contents.zip(source.contents).is_some_and(|(then, now)| {
             let growth = now.bytes.saturating_sub(shown.contents.map_or(0, |contents| contents.bytes));
             let may_fit = growth <= round.traffic.data_bytes + u64::from(STRIPE_BYTES_MAX);
@@ -177,8 +177,8 @@ impl Turn {
         }
         let mark = shown.id.0;
         // A source that is a replica pins points with other ids.
-        let source = inspect(&*self.source().await?, Vec::new()).await?.filter(|source| source.role == SiteRole::Primary);
-        if source.is_some_and(|source| !source.pinned.is_empty() && source.pinned.iter().all(|pinned| pinned.1 != mark)) {
+        let source = inspect(&*self.source().await?, Vec::new()).await?;
+        if source.role == SiteRole::Primary && !source.pinned.is_empty() && source.pinned.iter().all(|pinned| pinned.1 != mark) {
             return stopped(TOKEN_IN_USE);
         }
         Ok(PointId(random.0, mark))

@@ -8,7 +8,7 @@
 //! In place of file data, the `Offer` of a source that is a replica has the age of its point: nanoseconds, i64 little-endian.
 //! A source with a numbered promotion always sends the age, and then its postcard `Promotions`.
 //!
-//! A `Begin` is followed by one byte, which says that the target can store the versions of a tree.
+//! A `Begin` is followed by one byte, without which a source of release 0.8.0 refuses a tree with versions.
 
 use super::{Source, stopped};
 use bytes::Bytes;
@@ -146,10 +146,6 @@ pub(super) fn digest(description: &impl Serialize, data: &[Bytes]) -> Digest {
 }
 
 impl Request {
-    pub(super) fn takes_tree_versions(bytes: &[u8]) -> bool {
-        postcard::take_from_bytes::<Request>(bytes).is_ok_and(|(_, rest)| rest.starts_with(TAKES_TREE_VERSIONS))
-    }
-
     pub fn decode(bytes: &[u8]) -> MetaResult<Request> {
         postcard::from_bytes(bytes).or_else(|_| stopped(sentences::UNKNOWN_REPLICATION_REQUEST))
     }
@@ -196,12 +192,7 @@ pub(super) async fn ask(source: &dyn Source, request: &Request) -> MetaResult<An
     }
 }
 
-/// `None` if the source's release does not know the request.
-pub(super) async fn inspect(source: &dyn Source, points: Vec<PointId>) -> MetaResult<Option<Standing>> {
-    match ask(source, &Request::Inspect(points)).await.map(|answer| answer.reply) {
-        Ok(Reply::Standing(standing)) => Ok(Some(standing)),
-        Ok(_) => malformed(),
-        Err(MetaError::Invalid(why)) if sentences::is_unknown_replication_request(&why) => Ok(None),
-        Err(error) => Err(error),
-    }
+pub(super) async fn inspect(source: &dyn Source, points: Vec<PointId>) -> MetaResult<Standing> {
+    let Reply::Standing(standing) = ask(source, &Request::Inspect(points)).await?.reply else { return malformed() };
+    Ok(standing)
 }
