@@ -84,7 +84,7 @@ async fn answer_lease(core: &Arc<Core>, peer: Peer, request: LeaseRequest) -> Me
                 None => success(core.renew(&session, &lease, &update)?),
             }
         }
-        LeaseRequest::Poll { key, after, is_long: is_long } => {
+        LeaseRequest::Poll { key, after, is_long } => {
             let (_, lease) = core.leased(peer, key)?;
             tokio::select! {
                 biased;
