@@ -107,6 +107,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/proto/src/events/cursor.rs", &["event_text"]),
     ("fs/daemon/src/admin/webhooks/credentials.rs", &["event_text"]),
     ("fs/daemon/src/admin/webhooks/url.rs", &["event_text"]),
+    ("objstore/s3/src/xml.rs", &["s3_xml"]),
     ("objstore/s3/src/tags.rs", &["s3_settings"]),
     ("objstore/s3/src/lifecycle.rs", &["s3_versions"]),
     ("objstore/s3/src/lock.rs", &["s3_versions"]),

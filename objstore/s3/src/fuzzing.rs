@@ -14,7 +14,7 @@ use crate::policy::{Action, Policy, Sender, Verdict, context};
 use crate::refusals;
 use crate::sums::{Sums, of_parts};
 use crate::tags::Tags;
-use crate::{lifecycle, lock};
+use crate::{lifecycle, lock, xml};
 use futures::FutureExt;
 use holdfast_objstore_base::fuzzing::Target;
 use holdfast_objstore_proto::UploadId;
@@ -38,6 +38,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "s3_folder_rights", samples: folders, body: folder_rights },
     Target { name: "s3_identity", samples: identities, body: identity },
     Target { name: "s3_events", samples: subscriptions, body: subscription },
+    Target { name: "s3_xml", samples: documents, body: document },
 ];
 
 fn samples(texts: &[&str]) -> Vec<Vec<u8>> {
@@ -252,7 +253,6 @@ fn settings() -> Vec<Vec<u8>> {
         r#"{"a":"1"}"#,
         "bucket.s3.test:9000",
         "BucketOwnerEnforced",
-        "<Tags><Tag><Key>k</Key><Value>v</Value></Tag></Tags>",
         &format!("<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>"),
     ])
 }
@@ -262,7 +262,6 @@ fn setting(bytes: &[u8]) {
     if let Some(ownership) = std::str::from_utf8(bytes).ok().and_then(Ownership::parse) {
         assert_eq!(ownership.name().as_bytes(), bytes);
     }
-    assert!(Tags::of_new_bucket(bytes).iter().all(|tags| Tags::from_stored(tags.stored().as_deref()).is_ok()));
     if let Ok(tags) = Tags::parse_header(bytes) {
         assert_eq!(Tags::parse_header(tags.header().as_bytes()).ok().as_ref(), Some(&tags));
         assert_eq!(Tags::from_stored(tags.stored().as_deref()).ok(), Some(tags));
@@ -297,10 +296,7 @@ fn version_input(bytes: &[u8]) {
     if let Some(retention) = lock::parse_headers(&headers).ok().and_then(|lock| lock.retention) {
         assert!(retention.until_ms < 0 || lock::retention(retention.mode, lock::until(&retention)).until_ms <= retention.until_ms);
     }
-    assert!(lock::check_elements(bytes).is_ok() || bytes.contains(&b'<'));
-    if let Ok(compiled) =
-        lifecycle::check_text(bytes).and_then(|()| lifecycle::parse(bytes)).and_then(|rules| lifecycle::compile(rules, None))
-    {
+    if let Ok(compiled) = xml::parse(bytes).and_then(|rules| lifecycle::compile(rules, None)) {
         assert!(lifecycle::parse(&compiled.document).is_ok_and(|stored| stored.rules.len() >= compiled.rules.len()));
     }
 }
@@ -399,5 +395,29 @@ fn subscription(bytes: &[u8]) {
             rules::compile(s3s::dto::NotificationConfiguration { queue_configurations, ..Default::default() }).ok(),
             Some(vec![rule])
         );
+    }
+}
+
+fn documents() -> Vec<Vec<u8>> {
+    samples(&[
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?><Delete xmlns=\"a\"><Quiet>true</Quiet><Object><Key>R<![CDATA[&]]>D&#xFC;&lt;</Key>\
+         <VersionId/><Size> 12 </Size></Object></Delete>",
+        "<Retention><!-- a --><Mode>GOVERNANCE</Mode><RetainUntilDate>2030-01-01T00:00:00Z</RetainUntilDate></Retention>",
+        "<CreateBucketConfiguration><Other><A/></Other><Tags><Tag><Key>k</Key><Value>v</Value></Tag></Tags></CreateBucketConfiguration>",
+    ])
+}
+
+/// The plain form of a document has nothing that s3s would drop, and is its own plain form.
+fn document(bytes: &[u8]) {
+    let Ok(plain) = xml::plain(bytes) else { return };
+    assert_eq!(xml::plain(plain.as_bytes()).ok().as_ref(), Some(&plain));
+
+    let mut reader = quick_xml::Reader::from_str(&plain);
+    loop {
+        use quick_xml::events::Event;
+        match reader.read_event().expect("the plain form is well-formed") {
+            Event::Eof => break,
+            event => assert!(matches!(event, Event::Start(_) | Event::End(_) | Event::Text(_) | Event::GeneralRef(_))),
+        }
     }
 }

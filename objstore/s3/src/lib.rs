@@ -57,6 +57,7 @@ mod transfers;
 mod version;
 mod versioning;
 mod waiting;
+mod xml;
 
 pub use access_log::AccessLog;
 pub use auth::{KeyRecord, KeyStore, Keys, RootKey};

@@ -16,7 +16,7 @@ use time::OffsetDateTime;
 const ID_CHARS_MAX: usize = 255;
 const PREFIX_BYTES_MAX: usize = 1024;
 /// Ends the stored document if the request had this value in `x-amz-transition-default-minimum-object-size`.
-pub const VARIES_BY_CLASS: &[u8] = b"<!--varies_by_storage_class-->";
+const VARIES_BY_CLASS: &[u8] = b"<!--varies_by_storage_class-->";
 
 pub fn compile(
     mut configuration: BucketLifecycleConfiguration,
@@ -58,20 +58,7 @@ pub fn compile(
     Ok(Lifecycle { rules, document: document.into() })
 }
 
-/// s3s drops CDATA sections and text between elements. A filter that loses its prefix that way would match every object.
-pub fn check_text(document: &[u8]) -> S3Result<()> {
-    const CONTAINERS: [&str; 5] = ["LifecycleConfiguration", "Rule", "Filter", "And", "Tag"];
-    for piece in String::from_utf8_lossy(document).split('<').skip(1) {
-        let (tag, text) = piece.split_once('>').unwrap_or((piece, ""));
-        let name = tag.split_whitespace().next().and_then(|name| name.rsplit(':').next()).unwrap_or("");
-        let takes_text = !tag.starts_with(['/', '?']) && !tag.ends_with('/') && !CONTAINERS.contains(&name);
-        if tag.starts_with('!') || !takes_text && !text.trim().is_empty() {
-            return Err(s3_error!(MalformedXML, "A lifecycle configuration cannot have CDATA, comments or text between its elements."));
-        }
-    }
-    Ok(())
-}
-
+/// For a stored document.
 pub fn parse(document: &[u8]) -> S3Result<BucketLifecycleConfiguration> {
     BucketLifecycleConfiguration::deserialize(&mut Deserializer::new(document)).map_err(S3Error::internal_error)
 }
@@ -210,8 +197,7 @@ mod tests {
 
     fn compiled(rule: &str) -> Result<Lifecycle, String> {
         let xml = format!("<LifecycleConfiguration><Rule><Status>Enabled</Status>{rule}</Rule></LifecycleConfiguration>");
-        check_text(xml.as_bytes()).map_err(|_| "dropped")?;
-        compile(parse(xml.as_bytes()).map_err(|_| "unparsed")?, None).map_err(|e| e.code().as_str().to_string())
+        compile(crate::xml::parse(xml.as_bytes()).map_err(|_| "unparsed")?, None).map_err(|e| e.code().as_str().to_string())
     }
 
     const EXPIRE: &str = "<Expiration><Days>1</Days></Expiration>";
@@ -238,10 +224,9 @@ mod tests {
             ("<Expiration></Expiration>".into(), "MalformedXML"),
             ("<Expiration><Date>2030-01-01T00:00:00+01:00</Date></Expiration>".into(), "InvalidArgument"),
             ("<NoncurrentVersionExpiration></NoncurrentVersionExpiration>".into(), "InvalidArgument"),
-            (format!("<Filter><Prefix><![CDATA[a]]></Prefix></Filter>{EXPIRE}"), "dropped"),
-            (format!("<Filter>a</Filter>{EXPIRE}"), "dropped"),
-            (format!("<Filter><And>a</And></Filter>{EXPIRE}"), "dropped"),
-            (format!("<Filter><Prefix/>a</Filter>{EXPIRE}"), "dropped"),
+            (format!("<Filter>a</Filter>{EXPIRE}"), "unparsed"),
+            (format!("<Filter><And>a</And></Filter>{EXPIRE}"), "unparsed"),
+            (format!("<Filter><Prefix/>a</Filter>{EXPIRE}"), "unparsed"),
             (String::new(), "InvalidRequest"),
         ] {
             assert_eq!(compiled(&rule).err().as_deref(), Some(code), "{rule}");

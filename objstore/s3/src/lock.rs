@@ -43,22 +43,6 @@ pub fn until(retention: &Retention) -> Timestamp {
     OffsetDateTime::from_unix_timestamp_nanos(i128::from(retention.until_ms) * NS_PER_MS).unwrap_or(last).into()
 }
 
-/// s3s skips unknown elements in these documents, so a misspelled one would get 200 and lock nothing.
-pub fn check_elements(document: &[u8]) -> S3Result<()> {
-    const KNOWN: &str =
-        "ObjectLockConfiguration ObjectLockEnabled Rule DefaultRetention Mode Days Years Retention ObjectLockRetention RetainUntilDate";
-    let text = String::from_utf8_lossy(document);
-    let mut names = text
-        .split('<')
-        .skip(1)
-        .filter(|tag| !tag.starts_with(['/', '?', '!']))
-        .filter_map(|tag| tag.split(['>', '/', ' ', '\t', '\r', '\n']).next());
-    match names.find(|name| KNOWN.split(' ').all(|known| known != *name)) {
-        Some(name) => Err(s3_error!(MalformedXML, "{name:.40} is not an element of an object lock.")),
-        None => Ok(()),
-    }
-}
-
 /// The lock that the headers of a write ask for.
 pub fn parse_headers(headers: &HeaderMap) -> S3Result<ObjectLock> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or(""));
@@ -95,17 +79,4 @@ fn is_from_mc(headers: &HeaderMap) -> bool {
     // The last product is the name of the program's file, which distributions change.
     let program = agent.rsplit(' ').next().unwrap_or("");
     agent.contains(" minio-go/") && ["mc/", "mc.exe/", "mcli/", "minio-client/"].iter().any(|name| program.starts_with(name))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_misspelled_element_is_refused() {
-        let valid =
-            r#"<?xml version="1.0"?><Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>GOVERNANCE</Mode></Retention>"#;
-        let documents = [valid, "<Retention/>", "<Retention><mode>GOVERNANCE</mode></Retention>"];
-        assert_eq!(documents.map(|document| check_elements(document.as_bytes()).is_ok()), [true, true, false]);
-    }
 }

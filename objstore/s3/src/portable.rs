@@ -72,7 +72,7 @@ pub(crate) fn reason(error: S3Error) -> String {
 }
 
 pub(crate) fn xml<T: for<'a> s3s::xml::Deserialize<'a>>(text: &str) -> Result<T, String> {
-    T::deserialize(&mut s3s::xml::Deserializer::new(text.as_bytes())).map_err(|e| format!("its XML is malformed or not supported ({e})"))
+    crate::xml::parse(text.as_bytes()).map_err(reason)
 }
 
 impl BucketSettings {
@@ -222,7 +222,5 @@ pub fn rules_keeping_versions(protection: &Protection, days: Option<u32>) -> Res
 }
 
 fn rules(text: &str) -> Result<Lifecycle, String> {
-    let document = text.as_bytes();
-    lifecycle::check_text(document.strip_suffix(lifecycle::VARIES_BY_CLASS).unwrap_or(document)).map_err(reason)?;
-    lifecycle::compile(xml(text)?, Some(&lifecycle::minimum_size(document))).map_err(reason)
+    lifecycle::compile(xml(text)?, Some(&lifecycle::minimum_size(text.as_bytes()))).map_err(reason)
 }

@@ -7,7 +7,7 @@ use crate::acl::Acl;
 use crate::info::OWNER;
 use crate::lock;
 use hyper::{HeaderMap, Method};
-use s3s::{S3Error, S3ErrorCode, S3Result};
+use s3s::{S3Error, S3ErrorCode, S3Result, s3_error};
 
 /// Headers of features that are not there.
 const UNSUPPORTED: [&str; 2] = ["x-amz-website-redirect-location", "x-amz-write-offset-bytes"];
@@ -23,6 +23,16 @@ const UNSUPPORTED_FAMILIES: [&str; 7] = [
 ];
 /// Conditions on what a request changes.
 const CONDITIONS: [&str; 4] = ["if-match", "if-none-match", "if-modified-since", "if-unmodified-since"];
+/// s3s takes these for absent if they are empty. The write would then replace what it should keep, or with other bytes.
+const NEVER_EMPTY: [&str; 7] = [
+    "if-match",
+    "if-none-match",
+    "x-amz-copy-source-if-match",
+    "x-amz-copy-source-if-none-match",
+    "x-amz-copy-source-if-modified-since",
+    "x-amz-copy-source-if-unmodified-since",
+    "x-amz-copy-source-range",
+];
 
 /// The conditions that an operation which changes something looks at.
 fn looked_at(operation: &str) -> &'static [&'static str] {
@@ -67,6 +77,12 @@ pub fn check(operation: &str, method: &Method, headers: &HeaderMap) -> S3Result<
     for (name, value) in headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes())) {
         if turns_feature_off(name, value) || is_lock_header(operation, name) {
             continue;
+        }
+        if !method.is_safe() && value.is_empty() && NEVER_EMPTY.contains(&name) {
+            return Err(s3_error!(InvalidArgument, "The header {name} cannot be empty."));
+        }
+        if name == "x-amz-copy-source" && value.ends_with(b"?versionId=") {
+            return Err(s3_error!(InvalidArgument, "The versionId in {name} cannot be empty."));
         }
         // Ignoring one of these would replace the object with other bytes than the client meant.
         if matches!((operation, name), ("put_object" | "copy_object" | "upload_part", "x-amz-copy-source-range"))

@@ -2,8 +2,7 @@
 
 use hyper::HeaderMap;
 use s3s::dto::{Tag, TagSet};
-use s3s::xml::Deserializer;
-use s3s::{S3Error, S3Result, s3_error};
+use s3s::{S3Error, S3Result};
 use std::collections::BTreeMap;
 
 pub const OBJECT_TAGS_MAX: usize = 10;
@@ -42,13 +41,6 @@ impl Tags {
 
     pub fn from_set(set: TagSet, count_max: usize) -> S3Result<Self> {
         Self::new(set.into_iter().map(|tag| (tag.key.unwrap_or_default(), tag.value.unwrap_or_default())), count_max)
-    }
-
-    /// The tags in a CreateBucketConfiguration, which s3s skips.
-    pub fn of_new_bucket(document: &[u8]) -> S3Result<Self> {
-        let Some(start) = memchr::memmem::find(document, b"<Tags") else { return Ok(Self::default()) };
-        let set = Deserializer::new(&document[start..]).named_element("Tags", |tags| tags.list_content("Tag"));
-        Self::from_set(set.map_err(|_| s3_error!(MalformedXML, "Tags is a list of Tag elements."))?, BUCKET_TAGS_MAX)
     }
 
     pub fn into_set(self) -> TagSet {

@@ -20,7 +20,6 @@ use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Request, Response};
 use multipart::{Fields, Reader};
 use s3s::dto::Tagging;
-use s3s::xml::{Deserialize, Deserializer};
 use s3s::{Body, S3Result, s3_error};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -137,8 +136,7 @@ pub fn object_headers(fields: &Fields) -> S3Result<HeaderMap> {
 }
 
 fn parse_tagging(xml: &str) -> S3Result<Tags> {
-    let tagging = Tagging::deserialize(&mut Deserializer::new(xml.as_bytes()));
-    Tags::from_set(tagging.map_err(|_| s3_error!(MalformedXML, "The field tagging is not a Tagging document."))?.tag_set, OBJECT_TAGS_MAX)
+    Tags::from_set(crate::xml::parse::<Tagging>(xml.as_bytes())?.tag_set, OBJECT_TAGS_MAX)
 }
 
 /// The file's bytes. The stream ends in an error unless their number is in `sizes`.

@@ -31,7 +31,6 @@ use crate::access::facts::Channel;
 use crate::auth::Keys;
 use crate::door::Door;
 use crate::service::Timed;
-use crate::tags::Tags;
 use authenticate::Authenticator;
 use client::Client;
 use holdfast_objstore_base::budget::Budget;
@@ -164,16 +163,8 @@ impl Frontend {
                 let payload = payload::verified(&mut head, body, secret)?;
                 let charge = if is_empty { None } else { document::reserve(kind.limits, &head.headers, &self.documents).await? };
                 let document = document::read(kind.limits, &head.headers, payload, query.get("uploadId").is_none()).await?;
-                if query.get("lifecycle").is_some() {
-                    crate::lifecycle::check_text(&document)?;
-                }
-                if query.get("retention").or(query.get("object-lock")).is_some() {
-                    crate::lock::check_elements(&document)?;
-                }
-                if kind.operation == Timed::create_bucket {
-                    head.extensions.insert(Tags::of_new_bucket(&document)?);
-                }
-                (document.into(), charge)
+                let is_xml = !document.is_empty() && kind.operation != Timed::put_bucket_policy;
+                (if is_xml { crate::xml::plain(&document)?.into() } else { document.into() }, charge)
             }
         };
 

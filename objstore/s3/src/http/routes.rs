@@ -117,6 +117,9 @@ pub fn check(method: &Method, path: &str, query: &Query<'_>) -> S3Result<BodyKin
         let reads_a_part = target == Target::Object && names.contains(&"uploadId") && names.contains(&"partNumber");
         let is_unknown = names.iter().any(|name| is_unknown_subresource(target, name, query.get(name).unwrap_or("")));
         (!reads_a_part && !is_unknown).then_some(BodyKind::None)
+    } else if query.values("versionId").contains(&"") {
+        // A script with an empty variable would otherwise change or destroy the current version.
+        return Err(s3_error!(InvalidArgument, "The parameter versionId cannot be empty."));
     } else {
         WRITES.iter().find(|write| (write.0, write.1, write.2) == (method.as_str(), target, &names[..])).map(|write| write.3)
     };

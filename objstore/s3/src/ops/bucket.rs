@@ -7,7 +7,7 @@ use crate::door::{Inner, Session};
 use crate::info::{owner, timestamp};
 use crate::ownership::{self, Ownership};
 use crate::settings::Setting;
-use crate::tags::Tags;
+use crate::tags::{BUCKET_TAGS_MAX, Tags};
 use crate::{error, operator, versioning};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, Shape, SnapshotTag, VersionQuery};
@@ -49,7 +49,8 @@ fn with_code<T>(output: T, code: Code) -> S3Response<T> {
 pub async fn create(door: &Arc<Inner>, r: S3Request<CreateBucketInput>) -> S3Result<S3Response<CreateBucketOutput>> {
     let code = asked_code(door, &r.headers)?.or_else(|| door.default_code.get().map(|current| current())).unwrap_or(door.config.code);
     let acl = Acl::requested(&r.headers)?.and_then(Acl::stored);
-    let tags = r.extensions.get().and_then(Tags::stored);
+    let tags = r.input.create_bucket_configuration.and_then(|configuration| configuration.tags).unwrap_or_default();
+    let tags = Tags::from_set(tags, BUCKET_TAGS_MAX)?.stored();
     Setting::check_level(door, acl.as_deref().or(tags.as_deref()))?;
     let ownership = asked_ownership(door, r.input.object_ownership.as_ref())?;
     if ownership == Some(Ownership::Enforced) && acl.is_some() {

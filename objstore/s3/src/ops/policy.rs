@@ -76,7 +76,7 @@ pub async fn get_block(door: &Inner, r: S3Request<GetPublicAccessBlockInput>) ->
 
 pub async fn put_block(door: &Inner, r: S3Request<PutPublicAccessBlockInput>) -> S3Result<S3Response<PutPublicAccessBlockOutput>> {
     Setting::check_level_3(door)?;
-    // s3s skips unknown elements, so a misspelled flag would turn the block off.
+    // An empty document would turn the block off.
     if r.input.public_access_block_configuration == PublicAccessBlockConfiguration::default() {
         return Err(s3_error!(MalformedXML, "A public access block names at least one of its four flags."));
     }

@@ -63,6 +63,10 @@ fn configuration(rules: &str) -> String {
 
 /// `None` without a rule. MinIO keeps the file when its last rule is removed.
 fn lifecycle(text: &str, notes: &mut Vec<String>) -> Result<Option<String>, String> {
+    // `cut` would take elements out of a comment. MinIO writes none.
+    if text.contains("<!") {
+        return Err("its XML has a comment or CDATA".into());
+    }
     let mut rest = text.to_string();
     let given = cut(&mut rest, "Rule");
     if rest.contains("Rule") || !rest.contains("</LifecycleConfiguration>") {
@@ -129,5 +133,7 @@ mod tests {
         );
         assert!((0..actions.len()).all(|id| notes.iter().any(|note| note.contains(&format!("rule r{id} ")))), "{notes:?}");
         assert!(lifecycle("<LifecycleConfiguration><Rule><ID>", &mut notes).is_err());
+        let commented = configuration("<!-- <Rule><Status>Enabled</Status><Expiration><Days>1</Days></Expiration></Rule> -->");
+        assert!(lifecycle(&commented, &mut notes).is_err());
     }
 }
