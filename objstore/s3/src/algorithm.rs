@@ -10,8 +10,6 @@ pub struct Algorithm {
     /// As S3 writes it.
     pub name: &'static str,
     pub header: &'static str,
-    /// Whether the XML of uploads has a place for its values.
-    pub of_uploads: bool,
     pub begin: fn() -> Box<dyn Running>,
 }
 
@@ -61,11 +59,7 @@ fn xxhash128() -> Box<dyn Running> {
 }
 
 const fn known(name: &'static str, header: &'static str, begin: fn() -> Box<dyn Running>) -> Algorithm {
-    Algorithm { name, header, of_uploads: true, begin }
-}
-
-const fn newer(name: &'static str, header: &'static str, begin: fn() -> Box<dyn Running>) -> Algorithm {
-    Algorithm { name, header, of_uploads: false, begin }
+    Algorithm { name, header, begin }
 }
 
 pub static ALGORITHMS: [Algorithm; 10] = [
@@ -74,11 +68,11 @@ pub static ALGORITHMS: [Algorithm; 10] = [
     known("CRC64NVME", "x-amz-checksum-crc64nvme", || Box::new(Crc64Nvme::new())),
     known("SHA1", "x-amz-checksum-sha1", || Box::new(Sha1::new())),
     known("SHA256", "x-amz-checksum-sha256", || Box::new(Sha256::new())),
-    newer("SHA512", "x-amz-checksum-sha512", sha512),
-    newer("MD5", "x-amz-checksum-md5", || Box::new(Md5::new())),
-    newer("XXHASH64", "x-amz-checksum-xxhash64", xxhash64),
-    newer("XXHASH3", "x-amz-checksum-xxhash3", xxhash3),
-    newer("XXHASH128", "x-amz-checksum-xxhash128", xxhash128),
+    known("SHA512", "x-amz-checksum-sha512", sha512),
+    known("MD5", "x-amz-checksum-md5", || Box::new(Md5::new())),
+    known("XXHASH64", "x-amz-checksum-xxhash64", xxhash64),
+    known("XXHASH3", "x-amz-checksum-xxhash3", xxhash3),
+    known("XXHASH128", "x-amz-checksum-xxhash128", xxhash128),
 ];
 
 pub fn by_name(name: &str) -> Option<&'static Algorithm> {

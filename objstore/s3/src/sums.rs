@@ -8,7 +8,7 @@ use crate::http::payload::Trailers;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use hyper::HeaderMap;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::HeaderValue;
 use s3s::{S3Error, S3ErrorCode, S3Result};
 
 const PREFIX: &str = "x-amz-checksum-";
@@ -131,21 +131,17 @@ macro_rules! set_checksums {
                 "CRC64NVME" => $out.checksum_crc64nvme = value,
                 "SHA1" => $out.checksum_sha1 = value,
                 "SHA256" => $out.checksum_sha256 = value,
+                "SHA512" => $out.checksum_sha512 = value,
+                "MD5" => $out.checksum_md5 = value,
+                "XXHASH64" => $out.checksum_xxhash64 = value,
+                "XXHASH3" => $out.checksum_xxhash3 = value,
+                "XXHASH128" => $out.checksum_xxhash128 = value,
                 _ => {}
             }
         }
     };
 }
 pub(crate) use set_checksums;
-
-/// Puts those values into headers that outputs have no fields for.
-pub fn show_newer(sums: &[(String, String)], into: &mut HeaderMap) {
-    for (algorithm, value) in sums.iter().filter_map(|(name, value)| Some((by_name(name)?, value))) {
-        if let (false, Ok(value)) = (algorithm.of_uploads, HeaderValue::from_str(value)) {
-            into.insert(HeaderName::from_static(algorithm.header), value);
-        }
-    }
-}
 
 /// The checksum of a whole object from those of its parts: by combination where the arithmetic allows it and the upload
 /// asked for FULL_OBJECT, else the checksum of checksums, written `value-parts`.
@@ -166,7 +162,7 @@ pub fn of_parts(name: &str, full_object: bool, parts: &[(String, u64)]) -> Optio
         return Some(STANDARD.encode(&all.to_be_bytes()[8 - width..]));
     }
     // A CRC64NVME is always of the whole object.
-    let algorithm = ALGORITHMS.iter().find(|a| a.name == name && a.of_uploads && name != "CRC64NVME")?;
+    let algorithm = ALGORITHMS.iter().find(|a| a.name == name && name != "CRC64NVME")?;
     let mut running = (algorithm.begin)();
     raw.iter().for_each(|(value, _)| running.update(value));
     Some(format!("{}-{}", STANDARD.encode(running.end()), parts.len()))
@@ -175,6 +171,7 @@ pub fn of_parts(name: &str, full_object: bool, parts: &[(String, u64)]) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+    use hyper::header::HeaderName;
 
     fn one(name: &str, data: &[u8]) -> String {
         let mut s = Sums::default();

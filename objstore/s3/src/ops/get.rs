@@ -6,7 +6,7 @@ use crate::deliver::deliver;
 use crate::door::{Inner, Session};
 use crate::info::{etag_text, http_date, show_headers, timestamp};
 use crate::settings::Setting;
-use crate::sums::{set_checksums, show_newer};
+use crate::sums::set_checksums;
 use crate::tags::Tags;
 use crate::version::was_overwritten;
 use holdfast_objstore_proto::meta::{Attr, MappedExtent, ObjectInfo, StoredObject};
@@ -108,7 +108,6 @@ macro_rules! described {
         set_checksums!(out, sums);
         let mut response = S3Response::new(out);
         show_headers(info, &mut response.headers);
-        show_newer(&sums, &mut response.headers);
         if let Some(tags) = Setting::Tags.of_object(info).filter(|_| $reader.sees_tags) {
             response.headers.insert("x-amz-tagging-count", Tags::from_stored(Some(tags))?.count().into());
         }

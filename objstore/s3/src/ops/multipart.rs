@@ -7,7 +7,7 @@ use crate::door::{Inner, Session};
 use crate::info::{UPLOAD_ALGORITHM, UPLOAD_INITIATOR, UPLOAD_TYPE, kept_headers, owner, timestamp, upload_note};
 use crate::ingest::{Declared, Ingested, ingest};
 use crate::lifecycle::AbortRule;
-use crate::sums::{Sums, set_checksums, show_newer};
+use crate::sums::{Sums, set_checksums};
 use crate::tags::Tags;
 use crate::{directories, error, settings, versioning};
 use holdfast_objstore_proto::meta::{Bucket, Command, Name, ObjectInfo, Reply, TimeNs, Upload};
@@ -25,11 +25,8 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
     headers.extend(facts::upload_notes(&r.headers));
     headers.extend(Caller::of(&r.extensions).initiator().map(|caller| (UPLOAD_INITIATOR.into(), caller)));
     if let Some(asked) = &i.checksum_algorithm {
-        let name = algorithm::by_name(asked.as_str()).filter(|a| a.of_uploads).map(|a| a.name).ok_or_else(|| {
-            S3Error::with_message(
-                S3ErrorCode::InvalidRequest,
-                format!("checksum algorithm {} is not supported for uploads", asked.as_str()),
-            )
+        let name = algorithm::by_name(asked.as_str()).map(|a| a.name).ok_or_else(|| {
+            S3Error::with_message(S3ErrorCode::InvalidRequest, format!("checksum algorithm {} is not supported", asked.as_str()))
         })?;
         let kind = match i.checksum_type.as_ref().map(ChecksumType::as_str) {
             Some(k @ ("COMPOSITE" | "FULL_OBJECT")) => k,
@@ -37,7 +34,7 @@ pub async fn create(door: &Arc<Inner>, r: S3Request<CreateMultipartUploadInput>)
             None if name == "CRC64NVME" => "FULL_OBJECT",
             None => "COMPOSITE",
         };
-        if (kind == "FULL_OBJECT") == name.starts_with("SHA") && kind == "FULL_OBJECT" || kind == "COMPOSITE" && name == "CRC64NVME" {
+        if kind == "FULL_OBJECT" && !name.starts_with("CRC") || kind == "COMPOSITE" && name == "CRC64NVME" {
             return Err(S3Error::with_message(S3ErrorCode::InvalidRequest, format!("{name} cannot be {kind}")));
         }
         headers.push((UPLOAD_ALGORITHM.into(), name.into()));
@@ -92,9 +89,7 @@ pub async fn part(door: &Arc<Inner>, r: S3Request<UploadPartInput>) -> S3Result<
     let part = commit_part(&session, bucket.id, id, number, body).await?;
     let mut out = UploadPartOutput { e_tag: Some(ETag::Strong(part.etag)), ..Default::default() };
     set_checksums!(out, part.checksums);
-    let mut response = S3Response::new(out);
-    show_newer(&part.checksums, &mut response.headers);
-    Ok(response)
+    Ok(S3Response::new(out))
 }
 
 /// An upload, if it is for this key.

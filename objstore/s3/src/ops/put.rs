@@ -5,7 +5,7 @@ use crate::conditions::WriteConditions;
 use crate::door::{Inner, Session};
 use crate::info::kept_headers;
 use crate::ingest::{Declared, ingest};
-use crate::sums::{Sums, set_checksums, show_newer};
+use crate::sums::{Sums, set_checksums};
 use crate::tags::Tags;
 use crate::versioning::Written;
 use crate::{directories, error, events, settings};
@@ -79,7 +79,5 @@ pub async fn put(door: &Arc<Inner>, r: S3Request<PutObjectInput>) -> S3Result<S3
     if !body.checksums.is_empty() {
         out.checksum_type = Some(ChecksumType::from_static(ChecksumType::FULL_OBJECT));
     }
-    let mut response = S3Response::new(out);
-    show_newer(&body.checksums, &mut response.headers);
-    Ok(response)
+    Ok(S3Response::new(out))
 }
