@@ -94,6 +94,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/s3/src/policy/identity.rs", &["s3_identity"]),
     ("objstore/s3/src/sts.rs", &["s3_identity"]),
     ("objstore/s3/src/sts/token.rs", &["s3_identity"]),
+    ("meta/server/src/service/work/denials.rs", &["clone_policy"]),
     ("objstore/s3/src/portable.rs", &["settings_file"]),
     ("objstore/s3/src/portable/minio.rs", &["settings_file"]),
     ("objstore/s3/src/policy/minio/translate.rs", &["settings_file"]),

@@ -20,7 +20,20 @@ pub const TARGETS: &[Target] = &[
     Target { name: "meta_snapshot_root", samples: image::root_samples, body: image::fuzz_root },
     Target { name: "meta_superblock", samples: superblock::samples, body: superblock::fuzz },
     Target { name: "replica_message", samples: replica_messages, body: replica_message },
+    Target { name: "clone_policy", samples: policies, body: clone_policy },
 ];
+
+fn policies() -> Vec<Vec<u8>> {
+    let statements = r#"[{"Effect":"Allow"},{"Effect":"Deny","Resource":["arn:aws:s3:::h*e/a","*"],"NotResource":"arn:aws:s3:::home"}]"#;
+    vec![format!(r#"{{"Version":"2012-10-17","Statement":{statements}}}"#).into()]
+}
+
+/// A clone of a clone loses no further statement.
+fn clone_policy(bytes: &[u8]) {
+    if let Some(policy) = crate::policy_of_clone(bytes, "copy") {
+        assert!(crate::policy_of_clone(&policy, "other").is_some());
+    }
+}
 
 fn requests() -> Vec<Vec<u8>> {
     let info = ObjectInfo { headers: vec![("content-type".into(), "text/plain".into())], ..ObjectInfo::default() };

@@ -29,6 +29,7 @@ pub use format::{FormatError, format, format_joining, format_rejoining};
 pub use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
 pub use holdfast_meta_core::read::{HistoryQuery, StripeUse};
 pub use metrics::Metrics;
+pub use service::policy_of_clone;
 pub use service::{Blame, Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use service::{
     BucketJob, ClientStatus, CodeUse, CompactionConfig, DeletionPlan, Deps, DiffPage, Difference, DifferenceKind, ListedKeys, Location,

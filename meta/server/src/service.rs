@@ -35,6 +35,7 @@ pub use admin::status::{SessionStatus, Status};
 pub use member::open::{Deps, OpenError};
 pub use member::replica::Replica;
 pub use store::{PackStore, PackWrite, Redundancy, Room, Turn};
+pub use work::denials::policy_of_clone;
 pub use work::events::{Blame, Delivery, EventStatus, PostError, Receivers, WebhookStatus};
 pub use work::replication::{Promotion, ReplicaStatus, Source, Sources, wire as replication_wire};
 pub use work::{CompactionConfig, NoStripes, OverdueSchedule, RepackStatus, SnapshotStatus, SnapshotStore, Snapshots, StripeReaper};

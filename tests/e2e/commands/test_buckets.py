@@ -55,6 +55,8 @@ def test_keys_and_policies_follow_a_bucket_and_reach_no_successor(work):
             root.create_bucket(Bucket=name)
             assert outcome(key.list_objects_v2, Bucket=name) == "AccessDenied"
         assert "app" in command(cluster, "key", "list").stdout
+        assert outcome(stale.get_object, Bucket="copy", Key="secret") == "AccessDenied"
+        root.delete_bucket_policy(Bucket="copy")
         assert stale.get_object(Bucket="copy", Key="secret")["Body"].read() == BODY
         root.put_object(Bucket="live", Key="dir/file", Body=BODY)
         assert [info(path, "--bucket", "live", "--data", cluster.data)["files"] for path in ["dir", "dir/"]] == [1, 1]

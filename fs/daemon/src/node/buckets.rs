@@ -9,8 +9,8 @@ use crate::api::{self, Error, Kind, Result};
 use bytes::Bytes;
 use holdfast_meta_client::MetaError;
 use holdfast_meta_core::{is_reencoding, read};
-use holdfast_meta_server::{BucketJob, Difference, DifferenceKind, ListedKeys, Service};
-use holdfast_objstore_proto::meta::{Bucket, Command, Shape};
+use holdfast_meta_server::{BucketJob, Difference, DifferenceKind, ListedKeys, Service, policy_of_clone};
+use holdfast_objstore_proto::meta::{Bucket, Command, Shape, XATTR_BUCKET_POLICY};
 use holdfast_objstore_proto::{BucketId, Code};
 use holdfast_objstore_s3::renamed_policy;
 use std::time::Duration;
@@ -81,6 +81,7 @@ async fn start_clone(r: api::CloneBucketRequest, shape: Option<Shape>, service: 
     if !r.allow_keys {
         check_none_gains(service, &r.source, &r.name)?;
     }
+    check_denials(service, &r.source, &r.name)?;
     let (source, snapshot, keys) = (name(&r.source), r.snapshot.as_deref().map(name), listed_keys(r.allow_keys));
     let job = match shape {
         Some(shape) => service.clone_bucket_as(shape, &source, snapshot, name(&r.name), keys).await,
@@ -88,6 +89,17 @@ async fn start_clone(r: api::CloneBucketRequest, shape: Option<Shape>, service: 
     };
     let explain = |e| name_taken(&e, &r.name).unwrap_or_else(|| explain(e, service, &r.source, r.snapshot.as_slice()));
     Ok(api::StartedJob { id: job.map_err(explain)?.0 })
+}
+
+/// A policy that gateways cannot read would deny everything in the clone. A longer name can take it over the size limit.
+fn check_denials(service: &Service, source: &str, clone: &str) -> Result<()> {
+    // The clone itself reports a missing source.
+    let Ok(source) = service.bucket(&name(source)) else { return Ok(()) };
+    let attributes = service.read(|kv| read::xattrs(kv, source.root))??;
+    let Some(policy) = attributes.get(XATTR_BUCKET_POLICY).and_then(|policy| policy_of_clone(policy, clone)) else { return Ok(()) };
+
+    let unfit = |why| format!("the Deny statements of the source's policy do not fit the clone ({why}); change the policy first");
+    Ok(renamed_policy(&text(&policy), clone, clone).map(drop).map_err(unfit)?)
 }
 
 call!(api::CheckCloneRequest, Metadata, check_clone, |r| Need::ReadBuckets(vec![r.source.clone(), r.name.clone()]).reading());

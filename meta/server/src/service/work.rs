@@ -8,6 +8,7 @@ mod buckets;
 mod compaction;
 mod counting;
 mod dead_bytes;
+pub(crate) mod denials;
 pub(crate) mod events;
 mod external;
 mod finishing;

@@ -78,6 +78,7 @@ async fn turn(ctx: &Context, clients: &Clients, job: &Job) -> MetaResult<()> {
         if is_clone && !ctx.may_grow() {
             return Err(MetaError::NoSpace);
         }
+        super::denials::pass_on(ctx, job).await?;
         let reply = ctx.propose_own(Command::Bucket(BucketChange::Step { bucket: job.bucket })).await?;
         ctx.metrics().bucket_job_steps.inc();
         if reply == (Reply::Reaped { done: true }) {
