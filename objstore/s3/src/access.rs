@@ -68,6 +68,11 @@ impl Caller {
         self.sender().is_root
     }
 
+    /// Whether it is the root key, or a temporary key with all its rights, such as that of a console session.
+    fn is_whole_root(&self) -> bool {
+        self.is_root() && self.signed_in().is_none() && self.policies().next().is_none()
+    }
+
     pub(crate) fn signed_in(&self) -> Option<&SignedIn> {
         self.0.as_ref()?.signed_in.as_ref()
     }

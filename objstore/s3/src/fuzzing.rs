@@ -120,6 +120,7 @@ fn headers() -> Vec<Vec<u8>> {
         "x-amz-checksum-crc32c:AAAAAA==\nx-amz-sdk-checksum-algorithm:SHA256\nx-amz-trailer:x-amz-checksum-crc32",
         "x-amz-server-side-encryption:AES256",
         "x-forwarded-for:192.0.2.1:80, [::1], 10.0.0.2\nx-forwarded-proto:https",
+        "forwarded:for=\"[::1]:80\";proto=http",
         "authorization:AWS a:b\nx-amz-date:Thu, 01 Jan 1970 00:00:00 +0000",
         "if-modified-since:Sunday, 07-Mar-21 10:00:00 GMT\nif-range:Sun Mar  7 10:00:00 2021",
     ])
@@ -130,7 +131,7 @@ fn header(bytes: &[u8]) {
     signature_v2(map.clone(), &Query::parse(""));
     let proxies = Vec::from_iter(Network::parse("10.0.0.0/8"));
     let [proxy, stranger] = [10, 11].map(|first| Client::of_connection([first, 0, 0, 1].into(), None));
-    assert_eq!(stranger.of_request(&proxies, &map).ok(), Some(stranger));
+    assert_eq!(stranger.of_request(&proxies, &map).ok().map(|client| Client { forwarded: None, ..client }), Some(stranger));
     assert!(proxy.of_request(&proxies, &map).is_ok() || map.contains_key("x-forwarded-for"));
     map.values().for_each(|value| drop(crate::http::dates::preferred(value)));
     let _ = refusals::check("put_object", &hyper::Method::PUT, &map);

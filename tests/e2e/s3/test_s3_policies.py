@@ -199,7 +199,8 @@ def test_conditions_see_the_connection_and_not_what_a_client_claims(shared, root
         return {http(shared, "PUT", f"/{bucket}/a", headers).status, http(shared, "GET", f"/{bucket}/a", headers).status}
 
     claims = {"X-Forwarded-For": "10.0.0.1", "X-Forwarded-Proto": "https", "Referer": "https://example.com/a"}
-    assert statuses(claims, IpAddress={"aws:SourceIp": "127.0.0.0/8"}, StringLike={"aws:Referer": "https://example.com/*"}) == {200}
+    both = {"aws:SourceIp": ["127.0.0.0/8", "10.0.0.0/8"]}
+    assert statuses(claims, IpAddress=both, StringLike={"aws:Referer": "https://example.com/*"}) == {200}
     assert statuses(claims, IpAddress={"aws:SourceIp": "10.0.0.0/8"}) == statuses(claims, Bool={"aws:SecureTransport": "true"}) == {403}
     assert statuses(DateGreaterThan={"aws:CurrentTime": "2020-01-01T00:00:00Z"}) == {200}
     assert statuses(DateLessThan={"aws:CurrentTime": "2020-01-01T00:00:00Z"}) == {403}

@@ -143,7 +143,11 @@ fn print_table(keys: Vec<api::Key>) {
     };
     print(["ACCESS KEY", "ACCESS", "UID", "GID", "UMASK", "BUCKETS", "NAME"]);
     for key in keys {
-        let access = if key.read_only { "read-only" } else { "read-write" };
+        let access = match (key.read_only, &key.policy) {
+            (true, _) => "read-only",
+            (false, Some(_)) => "policy",
+            (false, None) => "read-write",
+        };
         let buckets = key.buckets.map_or("*".into(), |buckets| buckets.names.join(","));
         let buckets = if key.policy.is_some() {
             "(policy)"

@@ -29,7 +29,11 @@ fn scan(file: &Source, mut visit: impl FnMut(&[u8], &[u8])) -> anyhow::Result<(H
 }
 
 fn describe_key(key: &AccessKey) -> String {
-    let access = if key.permissions.read_only { "read-only" } else { "read-write" };
+    let access = match &key.permissions.buckets {
+        _ if key.permissions.read_only => "read-only",
+        Some(names) if names.is_empty() => "policy",
+        _ => "read-write",
+    };
     let buckets = match &key.permissions.buckets {
         None => "all buckets".into(),
         Some(names) if names.is_empty() => "only through policies".into(),

@@ -414,7 +414,7 @@ impl Access {
         let governs_access = action.is_about_policy() || action == Action::PutBucketPublicAccessBlock;
         match verdict {
             // No policy locks the root key out for good.
-            _ if self.caller.sender().is_root && !self.caller.is_temporary() && action.is_about_policy() => Grant::Personal,
+            _ if self.caller.is_whole_root() && action.is_about_policy() => Grant::Personal,
             _ if self.caller.is_barred_from(action) => Grant::None,
             Verdict::Denies => Grant::None,
             Verdict::AllowsKey => Grant::Personal,

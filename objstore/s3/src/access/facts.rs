@@ -18,6 +18,7 @@ use hyper::header::{HeaderValue, REFERER, USER_AGENT};
 use hyper::http::Extensions;
 use s3s::S3Result;
 use s3s::dto::CopySource;
+use std::collections::BTreeSet;
 use time::OffsetDateTime;
 use time::format_description::well_known::{Iso8601, Rfc3339};
 
@@ -112,6 +113,12 @@ pub fn of_request<'a>(
         (context::VERSION_ID, need.version.filter(|id| !id.is_empty()).map(Into::into)),
     ];
     add_present(&mut facts, common);
+    if let Some(forwarded) = channel.and_then(|channel| channel.client.forwarded) {
+        for address in BTreeSet::from(forwarded.addresses) {
+            facts.add(context::FORWARDED_IP, address.to_string());
+        }
+        facts.add(context::FORWARDED_SECURE, forwarded.is_https.to_string());
+    }
 
     let user = Caller::of(extensions).signed_in().and_then(|signed_in| signed_in.variable().ok());
     add_present(&mut facts, [(context::OIDC_USER, user.map(Into::into))]);

@@ -78,8 +78,12 @@ impl Frontend {
         let expects_continue = request.headers().contains_key(EXPECT);
         let has_body = !request.body().is_end_stream();
         let vary = cross_origin::vary(request.method());
+        let has_unlisted_proxy = client.as_ref().is_ok_and(|client| client.forwarded.is_some());
         let routed = request::scope(RequestId::new(id), self.route(request, client)).await;
         let mut response = response::finish(routed.unwrap_or_else(response::from_error), id);
+        if has_unlisted_proxy {
+            response::name_the_proxy(&mut response);
+        }
         response.headers_mut().extend(vary.map(|value| (VARY, value)));
         // After a refusal the body may be unread. For an empty body hyper sends no `100 Continue`, and some clients then take the next
         // response on the connection for a part of this one.

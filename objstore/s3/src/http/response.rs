@@ -4,7 +4,7 @@ use crate::{characters, messages};
 use hyper::header::{CONTENT_LENGTH, CONTENT_RANGE, CONTENT_TYPE, HeaderValue};
 use hyper::{Request, Response, StatusCode};
 use s3s::service::S3Service;
-use s3s::{Body, S3Error, S3ErrorCode, S3Result};
+use s3s::{Body, S3Error, S3ErrorCode, S3Result, s3_error};
 
 /// A response extension for ListObjectVersions. s3s writes all delete markers before all versions, but clients rely on one order.
 #[derive(Clone)]
@@ -27,8 +27,18 @@ impl VersionOrder {
     }
 }
 
+/// s3s fails only if it cannot write its own error. That happens when the error quotes a control character.
 pub async fn call(service: &S3Service, request: Request<Body>) -> S3Result<Response<Body>> {
-    Box::pin(service.call(request)).await.map_err(|e| S3Error::with_message(S3ErrorCode::InternalError, format!("{e:?}")))
+    let uri = request.uri().clone();
+    Box::pin(service.call(request)).await.map_err(|error| {
+        let parameters = form_urlencoded::parse(uri.query().unwrap_or("").as_bytes());
+        let names = Vec::from_iter(parameters.filter(|(_, value)| value.contains(char::is_control)).map(|(name, _)| name));
+        if names.is_empty() {
+            tracing::warn!("an S3 response could not be written: {error:?}");
+            return S3ErrorCode::InternalError.into();
+        }
+        s3_error!(InvalidArgument, "The query is not valid. It has a control character in {:.200}.", names.join(", "))
+    })
 }
 
 pub fn from_error(error: S3Error) -> Response<Body> {
@@ -46,6 +56,20 @@ pub fn add_error_field(response: &mut Response<Body>, name: &str, text: &str) {
     *response.body_mut() = [open, format!("<{name}>{text}</{name}></Error>").as_bytes()].concat().into();
     response.headers_mut().remove(CONTENT_LENGTH);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/xml"));
+}
+
+/// Every plain refusal behind an unlisted proxy gets this sentence, so that it tells nothing about a bucket or its policy.
+pub fn name_the_proxy(response: &mut Response<Body>) {
+    const PLAIN: &str = "<Message>Access Denied</Message>";
+    const NAMING: &str = "<Message>Access Denied. The request came through a proxy that s3-trusted-proxy does not list, \
+                          so the conditions of a policy must hold for both the proxy and its client.</Message>";
+
+    if response.status() == StatusCode::FORBIDDEN
+        && let Some(xml) = response.body().bytes()
+    {
+        *response.body_mut() = String::from_utf8_lossy(&xml).replacen(PLAIN, NAMING, 1).into();
+        response.headers_mut().remove(CONTENT_LENGTH);
+    }
 }
 
 pub fn finish(response: Response<Body>, request_id: u64) -> Response<Body> {

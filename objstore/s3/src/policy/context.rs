@@ -4,6 +4,9 @@ use std::borrow::Cow;
 
 pub const SOURCE_IP: &str = "aws:sourceip";
 pub const SECURE_TRANSPORT: &str = "aws:securetransport";
+/// The two above for the client of a proxy that is not trusted. No policy can name these.
+pub const FORWARDED_IP: &str = "forwarded/aws:sourceip";
+pub const FORWARDED_SECURE: &str = "forwarded/aws:securetransport";
 pub const CURRENT_TIME: &str = "aws:currenttime";
 pub const EPOCH_TIME: &str = "aws:epochtime";
 pub const REFERER: &str = "aws:referer";
@@ -92,6 +95,17 @@ impl Context {
 
     pub fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
+    }
+
+    /// The same request as each client would have sent it that an untrusted proxy names.
+    pub fn as_forwarded(&self) -> impl Iterator<Item = Context> {
+        self.values(FORWARDED_IP).map(|address| {
+            let mut forwarded = self.clone();
+            forwarded.remove(|key| key == SOURCE_IP || key == SECURE_TRANSPORT);
+            forwarded.add(SOURCE_IP, address);
+            forwarded.add(SECURE_TRANSPORT, self.values(FORWARDED_SECURE).next().unwrap_or("false"));
+            forwarded
+        })
     }
 
     pub fn remove(&mut self, is_removed: impl Fn(&str) -> bool) {

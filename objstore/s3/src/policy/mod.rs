@@ -50,6 +50,8 @@ struct Statement {
     minio_conditions: Vec<Condition>,
     /// It uses `${oidc:user}`. For a request without that value, an Allow fails and a Deny applies.
     names_oidc_user: bool,
+    /// None of its actions applies to one of its resources, as with `s3:GetObject` on the bare bucket.
+    is_void: bool,
 }
 
 /// An element such as Resource, or NotResource if negated.
@@ -96,19 +98,38 @@ impl Policy {
             conditions: Vec::new(),
             minio_conditions: Vec::new(),
             names_oidc_user: false,
+            is_void: false,
         };
         Policy { statements: vec![statement], dialect: Dialect::Aws, needs_level_4: false, names_listening: false }
     }
 
     /// `resource` is `bucket` or `bucket/key`.
     pub fn evaluate(&self, sender: Sender<'_>, action: Action, resource: &str, context: &Context) -> Verdict {
-        self.statements.iter().map(|statement| statement.evaluate(sender, action, resource, context)).max().unwrap_or(Verdict::Silent)
+        self.for_every_client(context, |context| {
+            self.statements.iter().map(|statement| statement.evaluate(sender, action, resource, context)).max().unwrap_or(Verdict::Silent)
+        })
+    }
+
+    /// Behind an untrusted proxy, either the peer or the forwarded client may be the sender. An Allow needs both, and a Deny either.
+    fn for_every_client(&self, context: &Context, evaluate: impl Fn(&Context) -> Verdict) -> Verdict {
+        let by_peer = evaluate(context);
+        let depends_on_client = context.values(context::FORWARDED_IP).next().is_some()
+            && self.has_condition(|key| key == context::SOURCE_IP || key == context::SECURE_TRANSPORT);
+        if !depends_on_client {
+            return by_peer;
+        }
+
+        let combine = |a: Verdict, b: Verdict| if a.max(b) == Verdict::Denies { Verdict::Denies } else { a.min(b) };
+        context.as_forwarded().map(|forwarded| evaluate(&forwarded)).fold(by_peer, combine)
     }
 
     /// Whether a Deny that lists the action applies. A NotAction that merely omits the action does not count.
     pub fn denies_by_name(&self, sender: Sender<'_>, action: Action, resource: &str, context: &Context) -> bool {
-        let mut naming = self.statements.iter().filter(|statement| statement.denies_by_name && statement.actions.contains(action));
-        naming.any(|statement| statement.evaluate(sender, action, resource, context) == Verdict::Denies)
+        let verdict = self.for_every_client(context, |context| {
+            let naming = self.statements.iter().filter(|statement| statement.denies_by_name && statement.actions.contains(action));
+            naming.map(|statement| statement.evaluate(sender, action, resource, context)).max().unwrap_or(Verdict::Silent)
+        });
+        verdict == Verdict::Denies
     }
 
     /// Whether any Deny applies.
@@ -152,6 +173,7 @@ impl Policy {
     pub fn is_public(&self) -> bool {
         self.statements.iter().any(|statement| {
             statement.effect_on(Sender::default()) == Verdict::AllowsEveryone
+                && !statement.is_void
                 && !statement.conditions.iter().any(Condition::excludes_strangers)
         })
     }

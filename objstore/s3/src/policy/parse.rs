@@ -138,18 +138,29 @@ fn statement(json: Json, holder: Holder<'_>, variables: bool) -> Result<Statemen
     check_no_more(&members)?;
     let dialect = if is_minio { Dialect::Minio } else { Dialect::Aws };
     let names_oidc_user = resources.listed.iter().chain(conditions.iter().flat_map(Condition::patterns)).any(Pattern::names_oidc_user);
-    let statement =
-        Statement { denies, principals, actions, denies_by_name, dialect, resources, conditions, minio_conditions, names_oidc_user };
+    let is_covered = |action: Action| match action.resource_type() {
+        ResourceType::Bucket => arns.iter().any(|arn| !arn.contains('/')),
+        ResourceType::Object => arns.iter().any(|arn| arn.contains(['/', '*', '?'])),
+    };
+    let is_void = !negated && !is_minio && !actions.iter().any(is_covered);
+    let statement = Statement {
+        denies,
+        principals,
+        actions,
+        denies_by_name,
+        dialect,
+        resources,
+        conditions,
+        minio_conditions,
+        names_oidc_user,
+        is_void,
+    };
     // MinIO accepts the mistakes below, so its policies must load with them.
     if is_minio {
         return Ok(statement);
     }
 
     // Either mistake would leave data unprotected without a sign.
-    let is_covered = |action: Action| match action.resource_type() {
-        ResourceType::Bucket => arns.iter().any(|arn| !arn.contains('/')),
-        ResourceType::Object => arns.iter().any(|arn| arn.contains(['/', '*', '?'])),
-    };
     // Stored policies name the action for listeners with any resource, because earlier releases ignored it.
     let checked: Actions = actions.iter().filter(|action| *action != Action::ListenBucketNotification).collect();
     if denies && !negated && (checked != Actions::default() || !denies_by_name) && !checked.iter().any(is_covered) {
