@@ -6,25 +6,10 @@ from pathlib import Path
 import pytest
 
 from support.console_files import png, write
-from support.console_page import Page, Relay, console_url, link
+from support.console_page import Page, Relay, console_url, link, look
 from support.s3.access import command, create_key, gateway, policy_key
 
 pytestmark = pytest.mark.full
-# Boxes that scroll sideways, controls that no key or name reaches, and requests to other origins.
-FLAWS = """[
-    ...[...document.querySelectorAll('.panel, dialog, dialog .body, #uploads')].filter((box) => box.scrollWidth > box.clientWidth),
-    ...[...document.querySelectorAll('main *, dialog *')].filter((node) => node.onclick && node.tabIndex < 0),
-    ...[...front().querySelectorAll('a, button, select, textarea, input:not([hidden])')].filter((node) =>
-        !(node.ariaLabel || node.labels?.length || node.textContent)),
-].map((node) => node.outerHTML.slice(0, 200)).concat(
-    performance.getEntriesByType('resource').map((entry) => entry.name).filter((url) => !url.startsWith(location.origin)))"""
-
-
-def look(page, name, height=760):
-    page.screenshot(f"{name}-narrow", width=400, height=height, scheme="dark")
-    assert page.evaluate(FLAWS) == [], name
-    page.screenshot(f"{name}-wide", width=1100, height=min(height, 1200))
-    assert page.evaluate(FLAWS) == [], name
 
 
 def look_at_dialog(page, name, text, *labels):

@@ -5,9 +5,10 @@ import pwd
 import pytest
 
 from support.bucket_rules import create_with_all_rules, public_policy, set_rules
-from support.console_page import Page, console_url, link
+from support.console_page import Page, console_url, link, look
 from support.loopback import Site, cli
 from support.s3.access import outcome
+from support.s3.policies import deny, document
 
 pytestmark = pytest.mark.full
 
@@ -127,5 +128,107 @@ def test_owners_have_the_names_that_the_host_knows(a, page):
     for owner in (["--user", 1], ["--user", 987654]):
         cli(a, "quota", "set", "home", *owner, "--bytes", "1G")
     page.go("buckets", "home")
-    cells = page.evaluate("[...document.querySelectorAll('td')].map((node) => node.textContent)")
+    cells = page.evaluate("[...document.querySelectorAll('td span')].map((node) => node.textContent)")
     assert {f"User 1 ({known.pw_name})", "User 987654"} <= set(cells), json.dumps(cells)
+
+    look(page, "owners", 1300)
+    page.screenshot("owners-phone", width=360, height=1300)
+    lines = """[...document.querySelectorAll('td span')].filter((node) => /^User/.test(node.textContent))
+        .map((node) => node.getClientRects().length)"""
+    assert max(page.evaluate(lines)) <= 2 and "0 files" in page.evaluate("document.querySelector('td small').innerText")
+
+
+def test_a_period_that_s3_cannot_hold_is_refused_with_the_limit(a, page):
+    s3 = a.s3()
+    s3.create_bucket(Bucket="periods")
+    page.go("buckets", "periods")
+    page.click("Add rule")
+    for days in ["1e30", "9" * 22, "99999999999", "3,650", "1.5", "0"]:
+        page.fill(id="long", days=days, confirmed=True)
+        assert "from 1 to 2147483647" in page.submit("Save"), days
+    look(page, "period-refused")
+    assert outcome(s3.get_bucket_lifecycle_configuration, Bucket="periods") == "NoSuchLifecycleConfiguration"
+
+    page.fill(days="2147483647")
+    assert not page.submit("Save")
+    assert s3.get_bucket_lifecycle_configuration(Bucket="periods")["Rules"][0]["Expiration"] == {"Days": 2147483647}
+
+
+def test_the_form_shows_a_tag_and_asks_before_it_replaces_a_date(a, page):
+    def expiration():
+        return s3.get_bucket_lifecycle_configuration(Bucket="dated")["Rules"][0]["Expiration"]
+
+    s3 = a.s3()
+    s3.create_bucket(Bucket="dated")
+    set_rules(s3, "dated", {"ID": "old", "Status": "Enabled", "Filter": {"Tag": {"Key": "k", "Value": MARKUP}},
+                            "Expiration": {"Date": "2040-01-01T00:00:00Z"}})
+    page.go("buckets", "dated")
+    page.click("Edit the rule old")
+    for text in [f"with the tag k={MARKUP}", "from 2040-01-01 on"]:
+        page.sees(text, "dialog")
+    assert page.evaluate("front().querySelector('[name=prefix]').placeholder") != "All keys"
+
+    page.fill(days="3", confirmed=True)
+    assert "replace the date 2040-01-01" in page.submit("Save") and list(expiration()) == ["Date"]
+    look(page, "rule-with-date", 900)
+    page.fill(drops_date=True)
+    assert not page.submit("Save") and expiration() == {"Days": 3}
+
+
+def test_the_panel_of_versions_agrees_with_the_rules(a, page):
+    def is_warned():
+        return "has replaced the rule" in cli(a, "status", check=False).stdout
+
+    s3 = a.s3()
+    s3.create_bucket(Bucket="kept")
+    set_rules(s3, "kept", {"ID": "tmp", "Status": "Enabled", "Filter": {"Prefix": "tmp/"},
+                           "NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
+    cli(a, "bucket", "set", "kept", "--keep-versions", "7d")
+    page.go("buckets", "kept")
+    page.sees("keys that start with tmp/: delete old versions after 1 day", "#versions")
+    look(page, "versions-with-rule", 1500)
+
+    page.click("Edit the rule keep-versions")
+    page.fill(days="14")
+    assert not page.submit("Save")
+    page.sees("stay for 14 days", "#versions")
+    assert not is_warned()
+
+    page.click("Remove the rule keep-versions")
+    assert not page.submit("Remove")
+    page.sees("until they are purged", "#versions")
+    assert not is_warned() and [rule["ID"] for rule in s3.get_bucket_lifecycle_configuration(Bucket="kept")["Rules"]] == ["tmp"]
+
+
+def test_the_policy_editor_starts_with_the_focus_in_an_example(a, page):
+    s3 = a.s3()
+    s3.create_bucket(Bucket="fresh")
+    page.go("buckets", "fresh")
+    page.click("Edit policy")
+    page.sees("Edit the policy", "dialog")
+    assert "arn:aws:s3:::fresh/*" in page.evaluate("document.activeElement.value")
+    look(page, "policy-example")
+    assert "no access key has the id" in page.submit("Save")
+
+    page.fill(policy=public_policy("fresh").replace("fresh/*", "fresh"))
+    page.click("Save")
+    page.sees("arn:aws:s3:::fresh", "#access pre")
+    assert marks(page) == [] and "PUBLIC" not in page.text("#access")
+
+
+@pytest.mark.parametrize("statement", [
+    deny("*", "*", "shut", "shut/*", Bool={"aws:SecureTransport": "false"}),
+    deny("*", "DeleteBucket PutBucketPolicy DeleteBucketPolicy", "shut")], ids=["https", "keep"])
+def test_the_root_session_corrects_a_policy_that_denies_it(a, page, statement):
+    s3 = a.s3()
+    s3.create_bucket(Bucket="shut")
+    page.go("buckets", "shut")
+    for policy in [document(statement), document(statement | {"Sid": "changed"}), ""]:
+        page.click("Edit policy")
+        page.fill(policy=policy)
+        assert not page.submit("Save")
+        if policy:
+            page.sees(policy, "#access pre")
+            look(page, "policy-denying", 1500)
+    assert outcome(s3.get_bucket_policy, Bucket="shut") == "NoSuchBucketPolicy"
+    s3.delete_bucket(Bucket="shut")

@@ -84,7 +84,10 @@ def test_shortening_asks_although_a_rule_for_a_prefix_is_shorter(home):
 
     assert "VersionRuleReplaced" not in conditions(home)
     s3.put_bucket_lifecycle_configuration(Bucket="asked", LifecycleConfiguration={"Rules": [rule]})
-    assert "asked for 4 days" in conditions(home)["VersionRuleReplaced"]
+    warning = conditions(home)["VersionRuleReplaced"]
+    assert "asked for 4 days" in warning
+    cli(home, *warning.split("`")[1].split()[1:], "--yes")
+    assert "VersionRuleReplaced" not in conditions(home)
     cli(home, "bucket", "delete", "asked")
 
 

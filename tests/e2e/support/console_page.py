@@ -22,6 +22,14 @@ window.front = () => [...document.querySelectorAll("dialog[open]")].at(-1) ?? do
 window.labelled = (label) => [...front().querySelectorAll("a, button, [type=checkbox]")].find((node) =>
     node.checkVisibility() && (node.ariaLabel ?? node.textContent) === label);
 """
+# Boxes that scroll sideways, controls that no key or name reaches, and requests to other origins.
+FLAWS = """[
+    ...[...document.querySelectorAll('.panel, dialog, dialog .body, #uploads')].filter((box) => box.scrollWidth > box.clientWidth),
+    ...[...document.querySelectorAll('main *, dialog *')].filter((node) => node.onclick && node.tabIndex < 0),
+    ...[...front().querySelectorAll('a, button, select, textarea, input:not([hidden])')].filter((node) =>
+        !(node.ariaLabel || node.labels?.length || node.textContent)),
+].map((node) => node.outerHTML.slice(0, 200)).concat(
+    performance.getEntriesByType('resource').map((entry) => entry.name).filter((url) => !url.startsWith(location.origin)))"""
 
 
 def console_url(cluster):
@@ -45,6 +53,13 @@ def call(url, method, bearer, message=None, **headers):
     headers |= {"Authorization": f"Bearer {bearer}"} if bearer else {}
     status, _, body = request(f"{url}/_console/api/{method}", "POST", json.dumps(message or {}), **headers)
     return status, json.loads(body)
+
+
+def look(page, name, height=760):
+    page.screenshot(f"{name}-narrow", width=400, height=height, scheme="dark")
+    assert page.evaluate(FLAWS) == [], name
+    page.screenshot(f"{name}-wide", width=1100, height=min(height, 1200))
+    assert page.evaluate(FLAWS) == [], name
 
 
 class Page(Browser):

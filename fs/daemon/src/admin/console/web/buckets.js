@@ -181,7 +181,7 @@ export async function bucketPage(root, name) {
   const rowsOf = (list) => read(`List${list}`, { bucket: name });
   /** @type {[{quotas: Quota[]}, {snapshots: Snapshot[]}, {schedules: Schedule[]}]} */
   const [{ quotas }, { snapshots }, { schedules }] = await Promise.all([rowsOf("Quotas"), rowsOf("Snapshots"), rowsOf("Schedules")]);
-  const [owners, rules] = await Promise.all([ownersSection(name), rulesSections(name)]);
+  const [owners, rules] = await Promise.all([ownersSection(name), rulesSections(name, bucket.versions)]);
   title.append(...marks(bucket.marks));
 
   const facts = {
@@ -216,7 +216,7 @@ export async function bucketPage(root, name) {
   root.append(
     h("div", "facts", ...Object.entries(facts).map(([label, value]) => h("div", "card", h("h2", "", label), h("p", "figure", value)))),
     bucket.warning ? h("p", "warn", `Warning: ${bucket.warning}`) : "",
-    versionsSection(bucket),
+    versionsSection(bucket, rules.lifecycle),
     section(
       "Quotas",
       button("Set quota", () => setQuota(name)),
@@ -239,6 +239,6 @@ export async function bucketPage(root, name) {
       snapshotRows,
       "No snapshots yet. A snapshot keeps the bucket as it is now, without copying data.",
     ),
-    ...rules,
+    ...rules.panels,
   );
 }

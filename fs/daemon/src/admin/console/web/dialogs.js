@@ -26,7 +26,7 @@ export function dialog(title, body, actions, className = "") {
   const closed = new Promise((resolve) => node.addEventListener("close", resolve)).then(() => node.remove());
   document.body.append(node);
   node.showModal();
-  /** @type {?HTMLElement} */ (node.querySelector(".body :is(input:not([readonly]), select)"))?.focus();
+  /** @type {?HTMLElement} */ (node.querySelector(".body :is(input:not([readonly]), select, textarea)"))?.focus();
   return { node, content, errors, closed, close: () => node.close() };
 }
 

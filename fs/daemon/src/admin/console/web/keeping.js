@@ -6,12 +6,12 @@ import { button, field, h, input, messageOf, notify, refresh } from "./dom.js";
 import { restoreFolder } from "./restore.js";
 import { mayChange } from "./session.js";
 import { bytes, counted } from "./status.js";
-import { commandLine } from "./values.js";
+import { commandLine, printable } from "./values.js";
 
 /** @typedef {{days: ?number, suspended: boolean, bytes: ?number}} KeptVersions */
 
 /** @type {(bucket: string, old?: KeptVersions) => Promise<void>} */
-async function keep(bucket, old) {
+export async function keep(bucket, old) {
   const days = input("days", { type: "number", min: "1", max: "3650", value: String(old ? (old.days ?? "") : 30) });
   const risk = h("span");
   const confirmed = input("confirmed", { type: "checkbox" });
@@ -64,8 +64,8 @@ function describe(kept) {
   return `${kept.suspended ? "Suspended" : "On"}. Old versions stay ${period}${kept.bytes === null ? "" : `, and take ${bytes(kept.bytes)}`}.`;
 }
 
-/** @type {(bucket: {name: string, shape: string, versions?: KeptVersions}) => HTMLElement} */
-export function versionsSection({ name: bucket, shape, versions: kept }) {
+/** @type {(bucket: {name: string, shape: string, versions?: KeptVersions}, rules: import("./rules.js").LifecycleRule[]) => HTMLElement} */
+export function versionsSection({ name: bucket, shape, versions: kept }, rules) {
   const isOn = kept?.suspended === false;
   const toggle = button("", () => (isOn ? suspend(bucket) : keep(bucket, kept)), "switch");
   Object.assign(toggle, { role: "switch", ariaLabel: "Keep versions", ariaChecked: String(isOn) });
@@ -73,5 +73,8 @@ export function versionsSection({ name: bucket, shape, versions: kept }) {
     ? [shape === "tree" && button("Restore", () => restoreFolder(bucket, "")), button("Set time", () => keep(bucket, kept))]
     : [];
   const top = h("header", "", h("h2", "", "Versions"), mayChange() && h("div", "inline", ...actions, toggle));
-  return h("section", { className: "panel", id: "versions" }, top, h("p", "absence", describe(kept)));
+  // The period covers only the rules for all keys that spare no version.
+  const others = rules.filter(({ effect }) => /^(keys .*delete old versions|all keys.*except the newest)/s.test(effect));
+  const exceptions = others.map(({ id, effect }) => kept && h("p", "absence", printable(`But the rule ${id} covers ${effect}.`)));
+  return h("section", { className: "panel", id: "versions" }, top, h("p", "absence", describe(kept)), ...exceptions);
 }

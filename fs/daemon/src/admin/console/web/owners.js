@@ -112,16 +112,18 @@ async function listing(bucket, owners) {
     .map((owner) => {
       const [used, , limits, fill] = usageCells(owner);
       const isDefault = owner.id === null;
+      const name = owner.name ? `${nameOf(owner)} (${printable(owner.name)})` : nameOf(owner);
+      const usage = isDefault ? null : `${used}, ${counted(owner.files, "file")}${owner.counting ? " (counting)" : ""}`;
       return [
-        owner.name ? `${nameOf(owner)} (${printable(owner.name)})` : nameOf(owner),
-        isDefault ? null : `${used}, ${counted(owner.files, "file")}${owner.counting ? " (counting)" : ""}`,
+        h("div", "", h("span", "", name), h("small", "narrow", usage)),
+        usage,
         h("div", "", limits ?? "–", isDefault ? "" : fill),
         mayChange() && button("Edit", () => setQuota(bucket, owner)),
       ];
     });
   const rest = owners.length - rows.length;
   const more = rest ? [h("p", "absence", `${rest} more use less. The command holdfast quota list shows all.`)] : [];
-  return [table(["Owner|grow", "Used|wraps", "Limit|wraps", ""], rows), ...more];
+  return [table(["Owner|grow", "Used|wraps optional", "Limit|wraps", ""], rows), ...more];
 }
 
 /** A leader of an earlier release refuses the listing, which must not hide the rest of the page. @param {string} bucket */

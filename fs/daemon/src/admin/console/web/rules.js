@@ -3,12 +3,14 @@
 import { read } from "./admin.js";
 import { ask } from "./dialogs.js";
 import { button, field, h, messageOf, notify, refresh, table } from "./dom.js";
+import { keep } from "./keeping.js";
 import { editRule, removeRule } from "./lifecycle.js";
 import { hasCode, s3 } from "./s3.js";
 import { mayChange, session } from "./session.js";
 import { printable } from "./values.js";
 
 /** @typedef {import("./dom.js").Child} Child */
+/** @typedef {import("./keeping.js").KeptVersions} KeptVersions */
 /** @typedef {{id: string, effect: string}} LifecycleRule */
 /** @typedef {Record<"access" | "cors" | "events" | "replication", string[]>} Phrases */
 /** @typedef {Phrases & {policy: ?string, lock: ?string, lifecycle: LifecycleRule[]}} Rules */
@@ -23,10 +25,17 @@ async function storedPolicy(bucket) {
   }
 }
 
+/** The gateway refuses it until it names a key that exists. @param {string} bucket */
+function example(bucket) {
+  const Statement = [{ Effect: "Allow", Principal: { AWS: "ACCESS_KEY" }, Action: "s3:GetObject", Resource: `arn:aws:s3:::${bucket}/*` }];
+  return JSON.stringify({ Version: "2012-10-17", Statement }, null, 2);
+}
+
 /** @param {string} bucket */
 async function editPolicy(bucket) {
   const old = await storedPolicy(bucket);
-  const text = h("textarea", { name: "policy", rows: 16, spellcheck: false, value: old });
+  const text = h("textarea", { name: "policy", rows: 16, spellcheck: false, value: old || example(bucket) });
+  text.setSelectionRange(0, 0);
   const submit = async () => {
     if ((await storedPolicy(bucket)) !== old) throw new Error("The policy has changed since this form was opened. Open it again");
     const isRemoval = !text.value.trim();
@@ -35,7 +44,8 @@ async function editPolicy(bucket) {
   };
 
   const hint = "A statement for the principal `*` makes the bucket public. An empty text removes the policy.";
-  const report = await ask({ title: "Edit the policy", body: [field("Policy, as JSON", text, hint)], action: "Save", submit });
+  const label = old ? "Policy, as JSON" : "No policy yet. This example lets one key read";
+  const report = await ask({ title: "Edit the policy", body: [field(label, text, hint)], action: "Save", submit });
   if (!report) return;
   notify(report);
   refresh();
@@ -48,8 +58,10 @@ const panel = (id, title, action, ...content) =>
 /** @param {string} text */
 const note = (text) => h("p", "absence", text);
 
-/** @type {(bucket: string, rules: Rules) => HTMLElement[]} */
-function sections(bucket, { policy, access, lifecycle, lock, cors, events, replication }) {
+/** @type {(bucket: string, rules: Rules, kept?: KeptVersions) => HTMLElement[]} */
+function sections(bucket, { policy, access, lifecycle, lock, cors, events, replication }, kept) {
+  // The cluster remembers the period of this rule, and warns if an S3 request changes it.
+  const isOwned = (/** @type {string} */ id) => id === "keep-versions" && kept?.suspended === false;
   const mayEdit = mayChange(bucket) && session.key !== null;
   const ruleRows = lifecycle.map(({ id, effect }) => [
     h("div", "", h("bdi", "", printable(id)), h("div", "muted", printable(effect))),
@@ -58,11 +70,11 @@ function sections(bucket, { policy, access, lifecycle, lock, cors, events, repli
         "div",
         "inline",
         Object.assign(
-          button("Edit", () => editRule(bucket, id)),
+          button("Edit", () => (isOwned(id) ? keep(bucket, kept) : editRule(bucket, id))),
           { ariaLabel: `Edit the rule ${id}` },
         ),
         Object.assign(
-          button("Remove", () => removeRule(bucket, id)),
+          button("Remove", () => removeRule(bucket, id, isOwned(id))),
           { ariaLabel: `Remove the rule ${id}` },
         ),
       ),
@@ -92,9 +104,12 @@ function sections(bucket, { policy, access, lifecycle, lock, cors, events, repli
   ];
 }
 
-/** A leader of an earlier release refuses the call, which must not hide the rest of the page. @param {string} bucket */
-export const rulesSections = (bucket) =>
+/**
+ * A leader of an earlier release refuses the call, which must not hide the rest of the page.
+ * @type {(bucket: string, kept?: KeptVersions) => Promise<{panels: HTMLElement[], lifecycle: LifecycleRule[]}>}
+ */
+export const rulesSections = (bucket, kept) =>
   read("GetBucketRules", { name: bucket }).then(
-    (rules) => sections(bucket, rules),
-    (error) => [panel("access", "Access", null, note(messageOf(error)))],
+    (rules) => ({ panels: sections(bucket, rules, kept), lifecycle: rules.lifecycle }),
+    (error) => ({ panels: [panel("access", "Access", null, note(messageOf(error)))], lifecycle: [] }),
   );

@@ -50,7 +50,7 @@ export class S3Error extends Error {
     const hasCause = code === "AccessDenied" && body !== "" && said !== "Access Denied";
     const advice =
       status >= 500 && status !== 501 ? `${said.replace(/\.$/, "")}. The Status page or \`holdfast status\` shows the cause.` : said;
-    super(hasCause ? said : (REMEDIES[code] ?? advice));
+    super(hasCause ? said.replace(/^Access Denied\./, REMEDIES.AccessDenied) : (REMEDIES[code] ?? advice));
     this.status = status;
     this.code = code;
   }
