@@ -20,7 +20,7 @@ fn main() -> std::io::Result<()> {
     for field in OMITTED_IF_ABSENT {
         config.field_attribute(format!(".{API}.{field}"), r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
-    for field in ["raw_path", "raw_from", "FileVersion.outcome", "Bucket.device_class", "Bucket.fast_class"] {
+    for field in ["raw_path", "raw_from", "FileVersion.outcome", "Bucket.device_class", "Bucket.fast_class", "Bucket.class_warning"] {
         config.field_attribute(field, r#"#[serde(skip_serializing_if = "Option::is_none")]"#);
     }
     for field in ["FileVersion.nearest", "FileVersion.reason", "Bucket.versions", "Quota.versions"] {

@@ -57,6 +57,8 @@ fn files() -> Vec<Vec<u8>> {
         cluster: format!("{:032x}", 77),
         state: layout::State::Ready,
         code: "4+2".into(),
+        automatic_code: true,
+        metadata_copies: Some(3),
         index: 1,
         dirs: vec!["/a".into(), "/b c".into()],
         osds: vec![osd(0), osd(1)],

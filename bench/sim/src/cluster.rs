@@ -290,7 +290,7 @@ impl Running {
             osds.move_home(&folder(home)).map_err(|e| e.to_string())?;
         }
         osds.remember(service.log_reached()).map_err(|e| e.to_string())?;
-        let roots = Roots::new(disk.clone(), Blocking::Here, setup.code, osds.list(), Arc::default());
+        let roots = Roots::new(disk.clone(), Blocking::Here, layout.metadata_parity(), osds.list(), Arc::default());
         let listed = osds.clone();
         let deps = BackgroundDeps {
             service: service.clone(),

@@ -80,6 +80,20 @@ impl OsdHost for Running {
         Box::pin(async { Vec::new() })
     }
 
+    fn rewrite(&self, change: Box<dyn FnOnce(&mut Layout) + Send>) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.table().rewrite(|layout| {
+                change(layout);
+                Ok(())
+            })
+        })
+    }
+
+    /// The simulated metadata does not compete with the OSDs for space.
+    fn fits_metadata(&self, _: Vec<PathBuf>) -> BoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
     fn on_removed(&self, _: &OsdState) -> String {
         String::new()
     }

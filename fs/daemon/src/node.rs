@@ -5,6 +5,7 @@
 mod bucket_rules;
 pub(crate) mod buckets;
 pub mod call;
+mod classes;
 mod compression;
 pub(crate) mod data;
 pub(crate) mod debt;
@@ -49,7 +50,7 @@ use crate::storage::osds::{OsdAuthority, OsdManager, OsdSet};
 use crate::storage::sealing::SealingKeys;
 use anyhow::{Context, anyhow};
 use holdfast_fs_node::Background;
-use holdfast_fs_node::osds::offline;
+use holdfast_fs_node::osds::{growth, offline};
 use holdfast_meta_client::{MetaError, MetaService, NoEvents};
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::FormatLevel;
@@ -89,6 +90,15 @@ pub(crate) trait Mode: OsdAuthority + Reporter {
     fn member(&self) -> Option<&Member>;
     /// Who decides about offline disks, and keeps the disk records.
     fn cluster(&self) -> offline::Cluster<'_>;
+
+    fn pool(&self) -> growth::Pool {
+        let (sites, _) = self.sites();
+        growth::Pool { default: self.code(), osds: sites.len(), sites }
+    }
+    /// Adjusts the codes that nobody chose. In a networked cluster, the leader's manager does that.
+    fn follow_disks<'a>(&'a self, _: &'a OsdManager) -> BoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(async { Ok(()) })
+    }
 
     /// Called once, before any request.
     fn start(&self, node: &Arc<LocalNode>);

@@ -132,7 +132,7 @@ fn refuse_osds(layout: &Layout, disk: &dyn Disk) -> anyhow::Result<()> {
         }
     }
     // A newer program writes all of them; a few are rot.
-    if let Some((path, version)) = newer.first().filter(|_| newer.len() > layout.code.m as usize) {
+    if let Some((path, version)) = newer.first().filter(|_| newer.len() > usize::from(layout.metadata_parity())) {
         bail!("{} was written by a newer Holdfast (format {version}); upgrade; nothing was changed", path.display());
     }
     Ok(())
@@ -259,9 +259,13 @@ async fn open_metadata<T>(
     log.metrics.register(registry.sub_registry_with_prefix("holdfast"));
     let mut config = holdfast_meta_server::Config::within(shares.metadata);
     let newest = roots.iter().map(Root::applied).max().unwrap_or(0);
+    let snapshots = Snapshots { roots, void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 };
     if mirrors::several(layout, &*disk) {
-        config.snapshots = Some(Snapshots { roots, void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 });
-        config.copies = Some(Copies { dirs: mirrors::metadata_dirs(layout, &*disk), count: layout.code.m as usize, moved });
+        config.snapshots = Some(snapshots);
+        config.copies = Some(Copies { dirs: mirrors::metadata_dirs(layout, &*disk), count: layout.metadata_parity().into(), moved });
+    } else if !layout.is_replicated() && layout.backends.is_embedded() {
+        config.later_snapshots = Some(snapshots);
+        config.copies = Some(Copies { dirs: Vec::new(), count: 0, moved });
     }
     config.state.cache_bytes = shares.database_cache.map_or(config.state.cache_bytes, |bytes| bytes as usize);
     config.level = layout.level.clone();

@@ -3,6 +3,7 @@
 //! An [`OsdAuthority`] decides, [`steps`] orders the change, and an [`OsdHost`] does the work on real or simulated devices.
 
 mod authority;
+pub mod growth;
 mod health;
 mod losses;
 pub mod offline;
@@ -70,6 +71,11 @@ pub trait OsdHost: Send + Sync {
     -> BoxFuture<'a, anyhow::Result<Opened>>;
     /// Moves the copies of the metadata log to where `layout` says. Returns other directories that the log still relies on.
     fn log_follows<'a>(&'a self, layout: &'a Layout, renewed: Vec<Place>) -> BoxFuture<'a, Vec<PathBuf>>;
+
+    /// Changes the cluster file without holding up the data thread. The caller holds the change lock.
+    fn rewrite(&self, change: Box<dyn FnOnce(&mut Layout) + Send>) -> BoxFuture<'_, anyhow::Result<()>>;
+    /// Whether each of these data directories has space for a copy of the metadata. A disk that hangs has none.
+    fn fits_metadata(&self, dirs: Vec<PathBuf>) -> BoxFuture<'_, bool>;
 
     fn on_several_devices(&self) {}
     /// The OSD on this block device moves to another.

@@ -12,21 +12,30 @@ use holdfast_objstore_proto::space::Lender;
 use holdfast_objstore_proto::stripe::{STRIPE_BYTES_MAX, StripeSizes};
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId, StripeMeta};
 use holdfast_objstore_repair::CopyPace;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 pub struct Packs {
     pub objects: Arc<Cluster>,
-    /// For what is left of a bucket that is gone.
-    pub code: Code,
+    code: Mutex<Code>,
     /// Set once repair exists. Copies are not paced without it.
     pub(crate) pace: OnceLock<CopyPace>,
 }
 
 impl Packs {
     pub fn new(objects: Arc<Cluster>, code: Code) -> Packs {
-        Packs { objects, code, pace: OnceLock::new() }
+        Packs { objects, code: Mutex::new(code), pace: OnceLock::new() }
+    }
+
+    /// The cluster's default code. It also serves for what is left of a bucket that is gone.
+    pub fn code(&self) -> Code {
+        *self.code.lock()
+    }
+
+    pub(crate) fn set_code(&self, code: Code) {
+        *self.code.lock() = code;
     }
 }
 
@@ -40,7 +49,7 @@ impl PackStore for Packs {
         Box::pin(async move {
             let hint = Hint { bucket: w.bucket.0, ..Hint::default() };
             let PackWrite { id, code, data, session, epoch, frees, .. } = w;
-            let (code, claim) = (code.unwrap_or(self.code), if frees { Claim::Freeing } else { Claim::Copy });
+            let (code, claim) = (code.unwrap_or_else(|| self.code()), if frees { Claim::Freeing } else { Claim::Copy });
             let write = StripeWrite { id, code, data, session, epoch, hint, claim };
             let space = self.objects.admission().admit_copy(claim, code, write.bytes()).await.map_err(|e| e.to_string())?;
             let stripe = self.objects.write(write).await.map_err(|e| e.to_string())?;
@@ -83,7 +92,7 @@ impl PackStore for Packs {
     }
 
     fn stripe_sizes(&self, code: Option<Code>) -> Option<StripeSizes> {
-        self.objects.stripe_sizes(code.unwrap_or(self.code))
+        self.objects.stripe_sizes(code.unwrap_or_else(|| self.code()))
     }
 
     fn try_turn(&self, osds: Vec<OsdId>, bytes: u64) -> Option<Turn> {
@@ -99,7 +108,7 @@ impl PackStore for Packs {
     }
 
     fn would_use_any(&self, bucket: BucketId, code: Option<Code>, osds: &[OsdId]) -> bool {
-        self.objects.would_use_any(bucket, code.unwrap_or(self.code), osds)
+        self.objects.would_use_any(bucket, code.unwrap_or_else(|| self.code()), osds)
     }
 
     fn buckets_with_filling_flash(&self) -> Vec<BucketId> {
@@ -128,7 +137,7 @@ impl PackStore for Packs {
     }
 
     fn room(&self) -> Room {
-        self.room_for(self.code)
+        self.room_for(self.code())
     }
 
     fn room_for(&self, code: Code) -> Room {
@@ -142,7 +151,7 @@ impl PackStore for Packs {
     }
 
     fn lender(&self) -> Option<(Arc<dyn Lender>, Code)> {
-        Some((self.objects.admission().clone(), self.code))
+        Some((self.objects.admission().clone(), self.code()))
     }
 }
 

@@ -41,7 +41,7 @@ pub use sessions::touch::{Touch, TouchKind, touches};
 pub use sessions::trace::{Traversal, traced};
 pub use settings::access_keys::{access_key, access_key_in_row, access_keys, access_keys_for, key_policy, key_rows};
 pub use settings::cluster::{cluster_map, cluster_secrets};
-pub use settings::codes::{AutomaticCodes, automatic_codes, changeable_home_code};
+pub use settings::codes::{AutomaticCodes, AutomaticHome, automatic_codes, automatic_home, changeable_home_code};
 pub use settings::outage::outage_policy;
 pub use settings::repair_share::repair_share;
 pub use settings::s3_settings::{gateway_xattrs, s3_settings};

@@ -228,6 +228,8 @@ pub struct Devices {
     pub kept: Vec<Place>,
     /// Those that lie on another device than before.
     pub renewed: Vec<Place>,
+    /// Copies to keep, as far as there are devices. A lower number than before has no effect.
+    pub copies: usize,
 }
 
 /// A device that may hold a copy of the log.

@@ -79,6 +79,8 @@ conditions! {
     Degraded VotersMissing(now: usize, goal: usize, waiting: String, until: &'static str)
         "the metadata has {now} of {goal} voters; {waiting} cannot vote {until}";
     Degraded LogCopyBehind(text: String, _dir: String) "{text}";
+    Degraded MetadataUnderprotected(copies: usize, step: &'static str)
+        "the metadata survives fewer lost disks than the data, until it has {copies} copies; {step}";
     Degraded MetadataDirectoryMissing(dir: String)
         "{dir} is a metadata directory and is missing: bring it back, or restart with another --meta directory in its place"
         or "{dir} is not there, and is to keep the metadata: bring it back, or start anew with --meta and another folder in its place";
@@ -141,8 +143,9 @@ conditions! {
         "{count} stripes have shards outside their bucket's device class; they move when enough OSDs of that class are up and have free space";
     Warning NoMetadataBackup()
         "no current backup of the metadata is known, and no file can be read without the metadata; start with --meta-backup-dir DIR";
-    Warning SingleMetadataCopy(code: Code, dir: String)
-        "the metadata has one copy, in {dir}, because the cluster was founded with the code {code}, and added disks do not change that; join two more hosts, or copy the buckets into a cluster that is founded on all disks; until then, start with --meta-backup-dir DIR";
+    Warning SingleMetadataCopy(remedy: &'static str)
+        "the data survives the loss of a disk, but the metadata has one copy; {remedy}; until then, start with --meta-backup-dir DIR";
+    Warning ClassNotMet(subject: String, why: String) "{subject}: {why}; see `holdfast disk list`";
     Warning StoredInMemory(what: String, path: String, remedy: &'static str)
         "{what} in {path} is stored in memory, and is lost at the next boot; {remedy}";
     Warning FilesystemAbsent(text: String) "{text}";

@@ -35,7 +35,7 @@ mod zones;
 
 pub use about::{About, Named};
 pub use absence::{MAINTENANCE_MAX, begin_outage_policy};
-pub use codes::{begin_automatic_codes, layout};
+pub use codes::{begin_automatic_codes, ensure_automatic_codes, layout, strengthen_home};
 pub use condition::{Condition, Finding, Severity, Verdict};
 pub use diagnosis::{Contact, Diagnosis, DiskFacts, DiskState, Drain, diagnose};
 pub use disk_records::DiskRecords;

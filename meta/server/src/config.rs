@@ -60,6 +60,8 @@ pub struct Config {
     pub lead_timeout: Duration,
     /// Snapshots are made in the pool. `None`: one device keeps everything.
     pub snapshots: Option<Snapshots>,
+    /// In place of `snapshots`, for a host that may get more disks. See [`crate::Service::allow_snapshots`].
+    pub later_snapshots: Option<Snapshots>,
     /// Stripes in one object of such a snapshot.
     pub snapshot_stripes_max: usize,
     /// The state has copies on other devices, which take over when its own fails. `None`: one device keeps everything.
@@ -122,6 +124,7 @@ impl Default for Config {
             ballast_bytes: 0,
             lead_timeout: Duration::from_secs(60),
             snapshots: None,
+            later_snapshots: None,
             snapshot_stripes_max: 3200,
             copies: None,
             external: None,

@@ -25,6 +25,7 @@ mod tests;
 mod work;
 
 pub use admin::buckets::{BucketJob, DeletionPlan, ListedKeys};
+pub use admin::copies::{LocalCopies, SnapshotBucket};
 pub use admin::diff::{DiffPage, Difference, DifferenceKind};
 pub use admin::info::{CodeUse, OsdUse, PathInfo};
 pub use admin::inspect::{ClientStatus, Location, LockStatus, RecallStatus, Release};

@@ -6,6 +6,7 @@
 //! What it leaves out: which folders there are (the caller's); bytes that a device changed, which the state's checksums find.
 
 mod lane;
+mod solitary;
 #[cfg(test)]
 mod tests;
 
@@ -19,9 +20,10 @@ use holdfast_objstore_base::disk::{Disk, DiskError, DomainId, File, Open, Result
 use holdfast_objstore_base::failpoint;
 use lane::{Lane, Pending};
 use parking_lot::Mutex;
+pub(crate) use solitary::Solitary;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak, mpsc};
 use std::time::{Duration, Instant};
 
@@ -48,7 +50,8 @@ const AGAIN: Duration = Duration::from_secs(60);
 pub struct Copies {
     /// Metadata folders, one on each device, the best first; the state's own among them does not count.
     pub dirs: Vec<PathBuf>,
-    /// How many there are to be, as far as there are folders: as many devices may then fail at once.
+    /// How many there are to be, as far as there are folders: as many devices may then fail at once. With none, the file gets its
+    /// copies when the log does.
     pub count: usize,
     pub moved: Moved,
 }
@@ -165,7 +168,7 @@ pub(crate) struct Twin {
     path: PathBuf,
     ballast_bytes: u64,
     /// Copies there are to be.
-    count: usize,
+    count: AtomicUsize,
     now: Mutex<Now>,
     /// Changes are made one after the other, and none while a piece is copied or a copy takes over.
     order: Mutex<()>,
@@ -197,7 +200,7 @@ impl Twin {
             disk,
             path,
             ballast_bytes,
-            count: copies.count,
+            count: copies.count.into(),
             now: Mutex::new(now),
             order: Mutex::new(()),
             moved: copies.moved,
@@ -210,6 +213,11 @@ impl Twin {
         let kept = Arc::downgrade(self);
         std::thread::Builder::new().name("state-copy".into()).spawn(move || keep(kept)).map_err(|e| no_thread(&self.path, &e))?;
         Ok(())
+    }
+
+    /// Keeps at least this many copies from now on.
+    pub fn raise_count(&self, count: usize) {
+        self.count.fetch_max(count, Ordering::Relaxed);
     }
 
     /// No copy replaces the file from now on. Call it before a damaged file is set aside, because the copies may have the same damage.
@@ -406,7 +414,7 @@ impl Twin {
                 false
             }),
             None => {
-                if copies.len() < self.count {
+                if copies.len() < self.count.load(Ordering::Relaxed) {
                     self.begin(&first);
                 }
                 self.keep_room(&first, &copies)

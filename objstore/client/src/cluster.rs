@@ -17,7 +17,7 @@ mod write;
 pub use config::Config;
 pub use health::judge::HANGS;
 pub use placement::hosts::writable_code;
-pub use placement::topology::FlashObstacle;
+pub use placement::topology::{ClassLayout, FlashObstacle, OsdChange};
 pub use read::stream::Stream;
 pub(crate) use write::parity::PARITY_WAIT_MAX;
 pub use write::quorum::write_quorum;

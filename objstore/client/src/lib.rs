@@ -20,7 +20,7 @@ pub mod space;
 mod upkeep;
 mod watched;
 
-pub use cluster::{Cluster, Config, FlashObstacle, HANGS, Stream, writable_code, write_quorum};
+pub use cluster::{ClassLayout, Cluster, Config, FlashObstacle, HANGS, OsdChange, Stream, writable_code, write_quorum};
 pub use demand::{DEMAND_UNIT, maintenance};
 pub use down::DownOsd;
 #[cfg(feature = "testing")]

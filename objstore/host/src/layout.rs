@@ -42,6 +42,9 @@ pub struct Layout {
     pub fresh: bool,
     pub cluster: u128,
     pub code: Code,
+    /// See [`ClusterFile::automatic_code`].
+    pub automatic_code: bool,
+    metadata_copies: Option<u8>,
     pub dirs: Vec<PathBuf>,
     pub osds: Vec<(OsdId, PathBuf)>,
     pub places: Vec<OsdPlace>,
@@ -86,6 +89,28 @@ impl Layout {
         self.member.is_some_and(|member| member.replicated)
     }
 
+    /// The disks that the local copies of the metadata are meant to lose. There is one copy more.
+    pub fn metadata_parity(&self) -> u8 {
+        self.metadata_copies.map_or(self.code.m, |copies| copies.saturating_sub(1))
+    }
+
+    /// Whether the code or the number of copies has changed since the first startup.
+    pub fn has_grown(&self) -> bool {
+        self.metadata_copies.is_some()
+    }
+
+    /// Never lowers it.
+    pub fn raise_metadata_parity(&mut self, parity: u8) {
+        self.metadata_copies = Some(self.metadata_parity().max(parity) + 1);
+        self.epoch += 1;
+    }
+
+    /// Sets the code of new buckets. The metadata keeps its copies.
+    pub fn set_code(&mut self, code: Code) {
+        self.raise_metadata_parity(0);
+        self.code = code;
+    }
+
     /// Gives the OSDs of a new node their cluster-wide ids. OSDs beyond `ids` are dropped.
     pub fn assign_osd_ids(&mut self, ids: &[OsdId]) {
         self.change(|places| {
@@ -119,6 +144,8 @@ impl Layout {
     /// The rest of what the cluster file says.
     pub fn with(self, file: ClusterFile) -> Layout {
         Layout {
+            automatic_code: file.automatic_code,
+            metadata_copies: file.metadata_copies,
             epoch: file.epoch,
             next_osd: file.next_osd,
             home: file.home,
@@ -277,6 +304,8 @@ impl Layout {
             cluster: format!("{:032x}", self.cluster),
             state,
             code: self.code.to_string(),
+            automatic_code: self.automatic_code && self.member.is_none(),
+            metadata_copies: self.metadata_copies,
             index,
             dirs: self.dirs.clone(),
             osds: self.places.clone(),
@@ -423,6 +452,8 @@ pub fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places
         fresh,
         cluster,
         code,
+        automatic_code: false,
+        metadata_copies: None,
         dirs,
         osds,
         places,

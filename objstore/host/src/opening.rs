@@ -91,7 +91,7 @@ pub async fn open(layout: &Layout, disk: Arc<RealDisk>, memory: u64) -> anyhow::
             break;
         }
         let there = opened.values().filter(|o: &&Result<Opened, String>| o.is_ok()).count();
-        let limit = if there + layout.code.m as usize >= layout.osds.len() { PATIENCE } else { LAST };
+        let limit = if there + usize::from(layout.metadata_parity()) >= layout.osds.len() { PATIENCE } else { LAST };
         let next = tokio::select! {
             next = timeout_at(begun + limit, late.recv()) => next.ok().flatten(),
             () = short_of_space.notified() => continue,

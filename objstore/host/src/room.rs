@@ -149,7 +149,9 @@ pub fn parts(layout: &Layout, disk: &RealDisk) -> anyhow::Result<HashMap<OsdId, 
         let (dev, at) = filesystem(path)?;
         by_device.entry(dev).or_insert_with(|| (at, Vec::new())).1.push((*id, files_bytes(&path.join("log"))));
     }
-    let metas: Vec<(u64, u64)> = keepers(layout)
+    // Any directory may get a copy of the metadata, long after its OSD has taken what space there was.
+    let metas: Vec<(u64, u64)> = layout
+        .dirs
         .iter()
         .filter(|d| !disk.is_device(d) && !layout.is_in_offline_dir(d))
         .map(|d| Ok((filesystem(d)?.0, files_bytes(&d.join("meta")) + files_bytes(&d.join("meta/wal")))))
@@ -224,10 +226,10 @@ fn osds_bytes(space: DiskSpace, taken: u64, metadata: u64) -> u64 {
     all - (space.total / MARGIN_PARTS + metadata).min(all / 2)
 }
 
-/// Data folders that metadata may come to lie in. Those that have it at first may be lost, and then any other gets a copy of the log or the
-/// state itself, when its OSD has long taken what room there was.
-fn keepers(layout: &Layout) -> &[PathBuf] {
-    if layout.code.m == 0 && layout.member.is_none() { &layout.dirs[..1] } else { &layout.dirs }
+/// Whether the filesystem of `dir` has space for a copy of the metadata as it is now.
+pub fn fits_metadata(layout: &Layout, disk: &dyn Disk, dir: &Path) -> bool {
+    let bytes = |meta: PathBuf| files_bytes(&meta) + files_bytes(&meta.join("wal"));
+    space(disk, dir).is_ok_and(|space| space.free + bytes(dir.join("meta")) >= bytes(layout.meta_dir()))
 }
 
 /// Bytes the files in a folder take now.

@@ -53,21 +53,6 @@ def test_a_new_osd_alone_on_the_root_filesystem_is_questioned(work):
         assert "root filesystem" not in cli(cluster, "disk", "add", f"{work}/second").stderr
 
 
-def test_disks_that_are_added_to_a_cluster_without_parity_bring_a_warning_about_the_metadata(work):
-    def warnings():
-        return [found["text"] for found in cluster.status()["conditions"] if found["code"] == "SingleMetadataCopy"]
-
-    cluster = Cluster(work, osds=1, mount=False, s3=False, env={"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"})
-    try:
-        cluster.start()
-        assert warnings() == []
-        cli(cluster, "disk", "add", f"{work}/second")
-        [warning] = warnings()
-        assert cluster.data in warning and "join two more hosts" in warning
-    finally:
-        cluster.destroy()
-
-
 @pytest.mark.root
 def test_the_mount_of_a_flat_bucket_names_the_setting_for_writable_buckets(work):
     cluster = Cluster(work, osds=1, mount=False)

@@ -54,6 +54,32 @@ def five_disks(work, flash_dirs=None):
     return Cluster(work, dirs=dirs, code="2+1", s3=False, env={"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"})
 
 
+@pytest.mark.parametrize(("change", "flags", "says"), [
+    (["drain", 4], ["--class", "hdd"], "short writes miss the fast class"),
+    (["remove", 4], [], "short writes miss the fast class"),
+    (["set", 4, "--class", "hdd"], [], "short writes miss the fast class"),
+    (["drain", 0], [], "bulk data goes to flash too"),
+    (["drain", 0], ["--class", "hdd"], "hdd has too few OSDs for the code 2+1"),
+])
+def test_a_change_of_disks_that_costs_a_bucket_its_class_asks_first(work, change, flags, says):
+    def warnings():
+        return " ".join(found["text"] for found in c.status()["conditions"] if found["code"] == "ClassNotMet")
+
+    with Site(work) as site:
+        c = site.adopt(five_disks(work))
+        c.mnt = None
+        set_classes(c.start(), [3, 4], 5)
+        cli(c, "bucket", "set", "home", *flags, "--fast-class", "ssd")
+
+        refused = cli(c, "disk", *change, check=False)
+        assert refused.returncode and says in refused.stdout and "--yes" in refused.stderr, refused
+        assert warnings() == "" and len(c.status()["osds"]) == 5
+
+        cli(c, "disk", *change, "--yes")
+        info = cli(c, "bucket", "info", "home")
+        assert says in warnings() and says in info.stderr and "short writes go to" not in info.stdout
+
+
 def test_short_writes_land_on_flash_until_they_are_repacked(work):
     with Site(work) as site:
         c = site.adopt(five_disks(work))

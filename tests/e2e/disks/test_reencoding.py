@@ -97,7 +97,7 @@ def test_a_backup_from_before_the_change_still_restores(site):
 
 
 def test_a_grown_cluster_spreads_its_old_data(site):
-    a = site.node("a", "--init").start()
+    a = site.node("a", "--init", "--code", "1+0").start()
     for number in range(20):
         put(a.s3(), number)
     site.grow(a)

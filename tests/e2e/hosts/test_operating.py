@@ -73,9 +73,21 @@ def test_a_code_that_nobody_chose_follows_the_hosts(site):
     assert status_when(b, lambda status: "a" not in addresses(status))["code"] == "1+2", "an outage is no change of the layout"
 
 
-def test_chosen_codes_and_a_used_home_stay_and_status_warns(site):
+def test_a_home_that_was_used_before_the_hosts_joined_gets_the_default_code(site):
     a = site.node("a", "--init").start()
     put(a)
+    _, b, _ = site.grow(a)
+
+    status = status_when(b, lambda status: codes(status)["home"] == "1+2" and is_healthy(status) and len(voters(status)) == 3)
+    assert status["warnings"] == [] and status["tolerance"]["data"]["hosts"] == 2
+    a.kill()
+    assert get(b) == BODY
+
+
+def test_chosen_codes_stay_and_status_warns(site):
+    a = site.node("a", "--init").start()
+    put(a)
+    cli(a, "bucket", "set", "home", "--code", "1+0")
     cli(a, "cluster", "set", "--code", "1+0")
     assert status_when(a)["warnings"] == []
     b = site.joiner("b", site.token(a)).start()
@@ -85,7 +97,7 @@ def test_chosen_codes_and_a_used_home_stay_and_status_warns(site):
     assert codes(status) == {"default": "1+0", "home": "1+0", "team": "1+0"}
     assert status["warnings"][0] == f"buckets home, team: {weak}" and "cluster set --code" in status["warnings"][1]
     a.s3().delete_object(Bucket="home", Key="kept")
-    status_when(b, lambda status: codes(status) == {"default": "1+0", "home": "1+1", "team": "1+0"})
+    assert codes(status_when(b)) == {"default": "1+0", "home": "1+0", "team": "1+0"}
 
     founder = site.node("f", "--init", "--code", "1+0").start()
     site.node("g", "--join", address("f"), "--token-file", site.token(founder)).start()

@@ -131,7 +131,7 @@ def test_a_bucket_keeps_its_data_in_its_class(work, hosts):
         assert "2+1/hdd" in cli(node, "bucket", "list").stdout and "CLASS" in cli(node, "disk", "list").stdout
 
         # A class that has too few OSDs costs no redundancy.
-        cli(node, "disk", "drain", 5)
+        cli(node, "disk", "drain", 5, "--yes")
         wait_for("the warning", lambda: "outside their bucket's device class" in str(node.status()["warnings"]), 120)
         bodies |= put(node, "home", "spilled")
         if hosts > 1:

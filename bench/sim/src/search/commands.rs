@@ -62,7 +62,7 @@ commands! {
 changes! {
     Change: Create Link Unlink Rmdir Rename SetAttr Publish CreateClaimed Move UnlinkClaimed RenameClaimed CreateUnnamed Empty SetXattr;
     BucketChange: Clone Delete Rename Step CloneAsTree;
-    CodeChange: Begin DefaultChosen Home Bucket Reencoded;
+    CodeChange: Begin DefaultChosen Home Bucket Reencoded Follow;
     EventChange: SetRules Keep Listen CreateWebhook SetWebhook DeleteWebhook Delivered Trim;
     HoldChange: Begin Seal Complete Release Purge GiveWay NameFile;
     ProtectionChange: EnableVersioning SuspendVersioning Lock Lifecycle;

@@ -53,6 +53,9 @@ pub enum AdminOsd {
         /// `auto` returns to the detected class
         #[arg(long, value_name = "CLASS", ignore_case = true, value_parser = ["hdd", "ssd", "nvme", "auto"])]
         class: String,
+        /// Do not ask for confirmation if a bucket would lose its class or its fast class
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         of: Of,
     },
@@ -65,6 +68,9 @@ pub enum AdminOsd {
         /// Stop draining and return the OSD to service
         #[arg(long)]
         cancel: bool,
+        /// Do not ask for confirmation if a bucket would lose its class or its fast class
+        #[arg(long)]
+        yes: bool,
         #[command(flatten)]
         of: Of,
     },

@@ -172,7 +172,9 @@ async fn remove(cluster: Target, node: String, detach: bool, removal: Removal) -
     let data = cluster.dir().map(data_directory);
     let api::FindNodeReply { node: id, local } = client.call(api::FindNodeRequest { name: node.clone() }).await?;
     let loss = format!("node.{id} ({node}) leaves the cluster for good, after its data is moved or rebuilt; its directories cannot rejoin");
-    if !removal.permits("remove the node", async || Ok(vec![loss])).await? {
+    let change = api::ListClassRisksRequest { node: Some(id), ..Default::default() };
+    let risks = super::class_risks::for_removal(&mut client, change, "remove the node", removal).await?;
+    if !removal.permits("remove the node", async || Ok([vec![loss], risks].concat())).await? {
         return Ok(());
     }
     let removal = async {

@@ -85,10 +85,11 @@ pub async fn run(command: Fs) -> anyhow::Result<()> {
                 }
                 return print_json(&document);
             }
-            bucket.warning.iter().for_each(|warning| eprintln!("warning: {warning}"));
+            bucket.warning.iter().chain(&bucket.class_warning).for_each(|warning| eprintln!("warning: {warning}"));
             let (versions, fast_class) = (bucket.versions, bucket.fast_class.clone());
+            let verb = if bucket.class_warning.is_some() { "are meant for" } else { "go to" };
             print!("{}", table(vec![bucket]));
-            fast_class.iter().for_each(|class| println!("short writes go to OSDs of the class {class}"));
+            fast_class.iter().for_each(|class| println!("short writes {verb} OSDs of the class {class}"));
             versions.iter().for_each(|kept| println!("{}", super::versions::describe_kept(&of.bucket, kept)));
             // A token with a prefix cannot read these.
             print!("{}", details::describe(&mut client, &of.bucket).await.unwrap_or_default());

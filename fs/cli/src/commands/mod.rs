@@ -5,6 +5,7 @@ pub mod alias;
 pub mod bench;
 pub mod cache;
 mod check;
+mod class_risks;
 pub mod cluster;
 pub mod console;
 pub mod csi;

@@ -2,7 +2,7 @@
 
 mod new_place;
 
-use super::status;
+use super::{class_risks, status};
 use crate::args::{AdminOsd, Removal, Target};
 use anyhow::Context;
 use holdfast_fs_daemon::admin::client::Client;
@@ -35,15 +35,21 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
             change(Target::Local(crate::args::local(data)?), Change::Add, Some(&dir), Removal { dry_run, yes }).await
         }
         AdminOsd::Remove { osd, removal, of } => change(of.target()?, Change::Remove(osd), None, removal).await,
-        AdminOsd::Set { osds, class, of } => {
+        AdminOsd::Set { osds, class, yes, of } => {
             let mut client = of.connect().await?;
+            let change = api::ListClassRisksRequest { device_class: Some(class.clone()), ..change_of(&osds) };
+            class_risks::confirm(&mut client, change, "change the class", yes).await?;
             for osd in osds {
                 println!("{}", client.call(api::SetOsdClassRequest { osd: osd.into(), device_class: class.clone() }).await?.message);
             }
             Ok(())
         }
-        AdminOsd::Drain { osd, cancel, of } => {
-            println!("{}", of.connect().await?.call(api::DrainOsdRequest { osd: osd.into(), cancel }).await?.message);
+        AdminOsd::Drain { osd, cancel, yes, of } => {
+            let mut client = of.connect().await?;
+            if !cancel {
+                class_risks::confirm(&mut client, change_of(&[osd]), &format!("drain osd.{osd}"), yes).await?;
+            }
+            println!("{}", client.call(api::DrainOsdRequest { osd: osd.into(), cancel }).await?.message);
             Ok(())
         }
         AdminOsd::Offline { osd, lasts, of } => {
@@ -67,6 +73,10 @@ pub async fn run(command: AdminOsd) -> anyhow::Result<()> {
         }
         AdminOsd::List { data, json } => list(data.connect().await?, json).await,
     }
+}
+
+fn change_of(osds: &[u16]) -> api::ListClassRisksRequest {
+    api::ListClassRisksRequest { osds: osds.iter().copied().map(u32::from).collect(), ..Default::default() }
 }
 
 fn encrypt(dir: &Path, keys: &DiskKeyOptions) -> anyhow::Result<()> {
@@ -126,7 +136,11 @@ async fn change(cluster: Target, change: Change, dir: Option<&Path>, removal: Re
     if let Some(warning) = doubt.take_if(|_| !question.may_ask()) {
         eprintln!("warning: {warning}");
     }
-    let losses = async || Ok(losses(change, dir, &client.typed_status().await?)?.into_iter().chain(doubt).collect());
+    let risks = match change {
+        Change::Remove(osd) => class_risks::for_removal(&mut client, change_of(&[osd]), &action, removal).await?,
+        Change::Add | Change::Replace(_) => Vec::new(),
+    };
+    let losses = async || Ok(losses(change, dir, &client.typed_status().await?)?.into_iter().chain(doubt).chain(risks).collect());
     if !question.permits(&action, losses).await? {
         return Ok(());
     }

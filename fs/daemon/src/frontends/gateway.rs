@@ -132,7 +132,7 @@ pub(crate) async fn start(
     let (layout, shares, limits, osds) = (&storage.layout, storage.shares, storage.limits, &storage.osds);
     plan.tls.iter().for_each(|tls| osds.workers.add(&tls.worker));
     let expiry = plan.options.upload_expiry.map(|_| osds.workers.enter("s3-expiry", "uploads"));
-    let Backend { meta: service, objects, config, cluster, .. } = mounts.backend.clone();
+    let Backend { meta: service, objects, config, .. } = mounts.backend.clone();
     let config = Config {
         region: REGION.into(),
         code: layout.code,
@@ -166,10 +166,9 @@ pub(crate) async fn start(
                 server = server.with_console(socket, console)?;
             }
             let door = Door::open(service, objects, budget, config, metrics).await?;
+            let mode = node.mode.clone();
+            door.track_default_code(move || mode.code());
             door.track_operator_settings(node);
-            if let Some(cluster) = cluster {
-                door.track_default_code(move || cluster.map().code);
-            }
             if let Some(worker) = expiry {
                 door.report_expiry(move |swept| swept.map_or_else(|why| worker.fail(why), |aborted| worker.advance(aborted)));
             }

@@ -216,7 +216,7 @@ async fn names(_: ListBucketNames, service: &Service) -> Result<Vec<(u32, String
 internal_call!(DescribeBucket { name: String } => protobuf api::Bucket, Leader, get);
 /// Reads only the rows of this bucket.
 async fn get(r: DescribeBucket, node: &LocalNode) -> Result<api::Bucket> {
-    let layout = node.mode.sites();
+    let (layout, objects) = (node.mode.sites(), node.mode.leading()?.packs.objects.clone());
     let described = node.as_leader(|service| async move {
         let bucket = service.bucket(&name(&r.name)).map_err(|e| explain(e, &service, &r.name, &[]))?;
         let is_used = service.read(|kv| read::getattr(kv, bucket.root))?.is_ok_and(|root| root.size > 0);
@@ -228,6 +228,7 @@ async fn get(r: DescribeBucket, node: &LocalNode) -> Result<api::Bucket> {
             reencoding,
             device_class,
             fast_class,
+            class_warning: super::classes::warning(&objects, &bucket),
             versions,
             warning: weakness(bucket.code, &layout),
             ..describe(&bucket, is_used, Some(&service))

@@ -64,7 +64,7 @@ async fn run(opened: Opened, tell: oneshot::Sender<Opened>, mut stopped: watch::
     tokio::select! {
         // A closed channel means that the process is on its way out too.
         _ = stopped.wait_for(|s| *s) => {}
-        _ = futures::future::join4(upkeep::watch(&node), node.storage.osds.watch.run(&*node), upkeep::scrub_after_damage(&node), node.mode.run(&node.osds)) => {}
+        _ = futures::future::join5(upkeep::watch(&node), upkeep::follow_growth(&node), node.storage.osds.watch.run(&*node), upkeep::scrub_after_damage(&node), node.mode.run(&node.osds)) => {}
     }
     node.close().await
 }

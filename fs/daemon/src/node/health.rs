@@ -3,13 +3,15 @@
 use super::LocalNode;
 use crate::storage::mirrors;
 use holdfast_fs_node::Condition;
-use holdfast_fs_node::osds::STANDS;
+use holdfast_fs_node::osds::{STANDS, growth};
 use holdfast_meta_server::Status;
 
 /// The faults that this process finds itself.
 pub fn conditions(r: &LocalNode, meta: &Status) -> Vec<Condition> {
     let (mut found, layout) = (r.mode.redundancy(meta), r.storage.osds.layout());
     found.extend(mirrors::reasons(&meta.mirrors));
+    let codes = meta.buckets.iter().map(|(bucket, _)| bucket.code).chain([r.mode.code()]);
+    found.extend(r.mode.metadata().and_then(|service| growth::metadata_risk(&layout, &service.local_copies(), codes)));
     for dir in r.osds.metas_gone.lock().iter().filter_map(|place| layout.dirs.get(*place as usize)) {
         found.push(Condition::MetadataDirectoryMissing(dir.display().to_string()));
     }

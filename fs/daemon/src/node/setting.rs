@@ -72,8 +72,7 @@ async fn change_code(ChangeCode { bucket, code, confirmed }: ChangeCode, r: &Loc
     }
     let default = r.mode.code();
     if r.mode.member().is_none() && code.m > default.m {
-        said +=
-            &format!("\nthe metadata and new buckets keep the code {default}, which survives less; do not change --code of holdfast up");
+        said += &format!("\nnew buckets get the code {default}, which survives less; do not change --code of holdfast up");
     }
     Ok(api::SetBucketCodeReply { risks: Vec::new(), message: said })
 }

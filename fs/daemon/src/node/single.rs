@@ -8,7 +8,7 @@ use crate::api;
 use crate::storage::osds::{OsdManager, OsdSet};
 use crate::storage::{LogOptions, Storage, random_u128};
 use crate::thread::{Thread, spare_cores};
-use holdfast_fs_node::osds::{Single, offline};
+use holdfast_fs_node::osds::{Single, growth, offline};
 use holdfast_fs_node::{Background, BackgroundDeps, Guard, Store, ensure_home};
 use holdfast_meta_client::MetaService;
 use holdfast_meta_server::Service;
@@ -73,7 +73,7 @@ impl Mode for Single {
         self.background.service.clone()
     }
     fn code(&self) -> Code {
-        self.background.packs.code
+        self.background.packs.code()
     }
     fn current_layout(&self) -> BoxFuture<'_, Result<(Code, usize), api::Error>> {
         Box::pin(async { Ok((self.code(), self.objects().osds().len())) })
@@ -95,6 +95,13 @@ impl Mode for Single {
     }
     fn start(&self, _: &Arc<LocalNode>) {
         self.background.start();
+    }
+
+    fn pool(&self) -> growth::Pool {
+        Single::pool(self)
+    }
+    fn follow_disks<'a>(&'a self, osds: &'a OsdManager) -> BoxFuture<'a, anyhow::Result<()>> {
+        Box::pin(Single::follow_disks(self, osds))
     }
 
     /// Updates the witnesses and the disk records. In a networked cluster, the leader does that.

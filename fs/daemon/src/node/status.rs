@@ -157,6 +157,8 @@ pub async fn cluster_wide(r: &LocalNode) -> Status {
     if let Some(leading) = &leading {
         status.verdict.add("", leading.collector.as_ref().and_then(|collector| collector.warning()).map(Condition::StoreRefusesDeletes));
         add_impaired_disks(&mut status, leading);
+        let single_copy = weak_codes::single_metadata_copy(r, &meta, &status);
+        status.verdict.add("", super::classes::warnings(&leading.packs.objects, &meta).into_iter().chain(single_copy));
         super::protection::add_status(&mut status, leading.service.protection());
         let lacks_backup = status.backups.is_some_and(|backups| backups.count == 0) && r.storage.layout.backends.etcd.is_none();
         status.verdict.add("", (lacks_backup && meta.stats.bytes >= BACKUP_WARNING_BYTES).then_some(Condition::NoMetadataBackup()));
@@ -225,7 +227,6 @@ fn add_space(status: &mut Status, r: &LocalNode, meta: &MetaStatus, leading: Opt
 fn add_own_conditions(status: &mut Status, r: &LocalNode, meta: &MetaStatus, reasons: Vec<Condition>) {
     let mut own = [reasons, r.osds.stale()].concat();
     own.extend(super::topology::unused_zone(r));
-    own.extend(weak_codes::single_metadata_copy(r));
     own.extend(crate::storage::service_record::conditions());
     // These stay after the shards have been repaired.
     for osd in r.storage.osds.list().into_iter().filter(|osd| osd.failure().is_none() && !osd.rebuilding()) {

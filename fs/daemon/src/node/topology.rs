@@ -8,7 +8,7 @@ use super::status::document::{Osd, Status};
 use crate::api::{self, Kind, Result};
 use holdfast_fs_node::{Background, Condition, To};
 use holdfast_objstore_base::level::Feature;
-use holdfast_objstore_client::{Cluster, FlashObstacle, Upkeep};
+use holdfast_objstore_client::{Cluster, Upkeep};
 use holdfast_objstore_proto::cluster::NodeId;
 use holdfast_objstore_proto::meta::Bucket;
 use holdfast_objstore_proto::topology::{DeviceClass, TopologyChange};
@@ -23,7 +23,7 @@ const ZONE_RETRY: Duration = Duration::from_secs(1);
 const NO_ZONE: &str = "none";
 
 /// `none` is the word that removes the class.
-fn class(text: &str, none: &str) -> Result<Option<DeviceClass>> {
+pub(super) fn class(text: &str, none: &str) -> Result<Option<DeviceClass>> {
     if text.trim().eq_ignore_ascii_case(none) {
         return Ok(None);
     }
@@ -149,23 +149,8 @@ fn fast_class(text: &str) -> Result<Option<DeviceClass>> {
 
 /// Why the class `fast` cannot take the short writes of a bucket with this code.
 fn flash_obstacle(objects: &Cluster, bucket: BucketId, code: Code, fast: DeviceClass) -> Option<String> {
-    let topology = objects.topology();
-    Some(match objects.flash_obstacle(code, topology.buckets.get(&bucket).copied(), fast)? {
-        FlashObstacle::NoOtherClass => format!("all data of the bucket already goes to OSDs of the class {fast}"),
-        FlashObstacle::TooFewOsds { found, needed } => {
-            format!("a short write of the code {code} needs {needed} OSDs, and {found} have the class {fast}")
-        }
-        FlashObstacle::Weaker { on_flash, elsewhere } => {
-            let (domains, on_flash, elsewhere) = if on_flash.disks < elsewhere.disks {
-                ("disks", on_flash.disks, elsewhere.disks)
-            } else if on_flash.hosts < elsewhere.hosts {
-                ("hosts", on_flash.hosts, elsewhere.hosts)
-            } else {
-                ("zones", on_flash.zones, elsewhere.zones)
-            };
-            format!("on the class {fast}, the lost {domains} that a short write survives would fall from {elsewhere} to {on_flash}")
-        }
-    })
+    let class = objects.topology().buckets.get(&bucket).copied();
+    super::classes::flash_obstacle(&objects.class_layout(), code, class, fast)
 }
 
 /// What a change of a bucket's code would do to its zone tolerance and its classes.

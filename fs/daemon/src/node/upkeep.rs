@@ -3,7 +3,7 @@
 use super::LocalNode;
 use crate::storage;
 use crate::storage::osds::{OsdSet, take_back};
-use holdfast_fs_node::osds::LossWatch;
+use holdfast_fs_node::osds::{LossWatch, growth};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealClock;
@@ -95,6 +95,23 @@ pub async fn watch(node: &LocalNode) {
                 tokio::spawn(take_back(Arc::downgrade(&node.osds), state));
             }
         }
+    }
+}
+
+/// Adjusts the codes and the copies of the metadata to the disks and the buckets.
+pub async fn follow_growth(node: &LocalNode) {
+    let worker = node.storage.osds.workers.enter("growth", "checks");
+    loop {
+        let round = async {
+            let Ok(leading) = node.mode.leading() else { return Ok(()) };
+            node.mode.follow_disks(&node.osds).await?;
+            growth::protect_metadata(&*node.osds, &leading, &node.mode.pool()).await
+        };
+        match round.await {
+            Ok(()) => worker.advance(1),
+            Err(error) => worker.fail(format!("{error:#}")),
+        }
+        tokio::time::sleep(growth::LOOK_EVERY).await;
     }
 }
 

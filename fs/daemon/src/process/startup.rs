@@ -180,6 +180,7 @@ pub fn examine(
     );
 
     layout.capacity = args.capacity;
+    layout.automatic_code = args.code.is_none() && (layout.fresh || layout.automatic_code);
     room::check_capacity(&layout, disk)?;
     if layout.fresh {
         room::refuse_small(&layout, disk)?;

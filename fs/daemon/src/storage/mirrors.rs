@@ -18,7 +18,7 @@ pub fn config(layout: &Layout, disk: &dyn Disk, accept_stale: bool) -> Config {
     let (present, kept) = (present(layout, disk, &[]), kept(layout));
     Config {
         dirs: layout.dirs.iter().map(|d| log_dir(&if_ours(layout, disk, d))).collect(),
-        copies: layout.code.m as usize + 1,
+        copies: usize::from(layout.metadata_parity()) + 1,
         marks: layout.dirs.iter().map(|d| if_ours(layout, disk, d).join(layout::FILE)).collect(),
         devices: Some(one_per_device(layout, present.iter().filter(|p| kept.contains(p)))),
         kept: Some(kept),
@@ -47,7 +47,8 @@ pub fn devices(layout: &Layout, disk: &dyn Disk, renewed: Vec<Place>, lost: &[Pl
         Folder { dir: log_dir(&dir), mark: Some(dir.join(layout::FILE)), present: present.contains(&(place as Place)) || is_lost }
     };
     let folders = layout.dirs.iter().enumerate().map(folder).collect();
-    Devices { folders, devices: one_per_device(layout, present.iter().filter(|p| kept.contains(p))), kept, renewed }
+    let devices = one_per_device(layout, present.iter().filter(|p| kept.contains(p)));
+    Devices { folders, devices, kept, renewed, copies: usize::from(layout.metadata_parity()) + 1 }
 }
 
 /// Whether the metadata is kept on several devices: its log in copies, its state by snapshots in the pool.
@@ -62,13 +63,7 @@ pub fn several(layout: &Layout, disk: &dyn Disk) -> bool {
         dir => device::of_missing(dir, was(p as usize)),
     });
     let devices: BTreeSet<_> = present.iter().map(|p| device::of_folder(&layout.dirs[*p as usize])).chain(missing).collect();
-    !layout.is_replicated() && layout.backends.etcd.is_none() && layout.code.m > 0 && devices.len() > 1
-}
-
-/// The disk failures that mirrored metadata survives. A restart needs one copy of the log and a majority of the devices.
-pub fn disk_tolerance(devices: &[Mirror], parity: u8) -> u32 {
-    let working = devices.iter().filter(|device| device.role != "lost").count();
-    working.saturating_sub(devices.len() / 2 + 1).min(parity.into()) as u32
+    !layout.is_replicated() && layout.backends.etcd.is_none() && layout.metadata_parity() > 0 && devices.len() > 1
 }
 
 /// Folders for metadata in the data folders that stay, one on each device.

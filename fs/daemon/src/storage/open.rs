@@ -67,7 +67,7 @@ impl Storage {
         let osds = Arc::new(OsdSet::new(layout.clone(), states, disk.clone(), encryption, locks, shares));
         osds.remember(None)?;
         let unconfirmed = Arc::new(AtomicBool::new(false));
-        let roots = Roots::new(disk, Blocking::Pool, layout.code, osds.list(), unconfirmed.clone());
+        let roots = Roots::new(disk, Blocking::Pool, layout.metadata_parity(), osds.list(), unconfirmed.clone());
         let witness = witness::open(&osds);
         Ok((late, Storage { layout, shares, limits, budget, osds, store, roots, unconfirmed, witness, rebuilt: None }))
     }

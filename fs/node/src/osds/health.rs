@@ -79,7 +79,10 @@ impl Single {
         let osds =
             Vec::from_iter(all.iter().map(|o| HostOsd { id: o.id, device: device(o), is_lost: lost.contains(&o.id), hangs: hangs(o) }));
 
-        let evidence = Evidence::Host { code: self.background.packs.code, buckets, osds: &osds, incomplete_stripes: missing_stripes };
+        // A default that is weaker than the metadata holds nothing. The buckets that have it are judged by themselves.
+        let (default, parity) = (self.background.packs.code(), layout.metadata_parity());
+        let code = if default.m < parity { Code::new(1, parity) } else { default };
+        let evidence = Evidence::Host { code, buckets, osds: &osds, incomplete_stripes: missing_stripes };
         // Until the census ends, the tolerance is shown as zero.
         let unchecked = (census.is_none() && !losses.is_empty()).then_some(Condition::RedundancyUnchecked());
         let risks = data_risks(evidence, &self.background.repair.progress(), census.as_deref());
@@ -108,7 +111,7 @@ impl Single {
 
     /// The default code, and the codes of the buckets that have data.
     pub fn codes(&self, buckets: &[(Bucket, bool)]) -> Vec<Code> {
-        buckets.iter().filter(|(_, used)| *used).map(|(bucket, _)| bucket.code).chain([self.background.packs.code]).collect()
+        buckets.iter().filter(|(_, used)| *used).map(|(bucket, _)| bucket.code).chain([self.background.packs.code()]).collect()
     }
 
     /// The number of further disk failures that stored and new data survive.
@@ -119,7 +122,7 @@ impl Single {
         let stored = if healthy { self.background.repair.stored_tolerance() } else { self.degraded_tolerance() };
         let hung = self.osds.list().iter().filter(|osd| hangs(osd).is_some()).count() as u32;
         let data = data_tolerance(&self.codes(buckets), &sites, stored).disks.saturating_sub(hung);
-        let in_classes = survival_of_new(&*packs.objects, buckets, packs.code, &|osd| taking.iter().any(|(id, _)| *id == osd));
+        let in_classes = survival_of_new(&*packs.objects, buckets, packs.code(), &|osd| taking.iter().any(|(id, _)| *id == osd));
         in_classes.map_or(data, |survives| data.min(survives.disks))
     }
 }

@@ -9,11 +9,11 @@ use holdfast_meta_server::image::{self, ROOT_FILE};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::disk::{self, Disk};
 use holdfast_objstore_host::state::OsdState;
-use holdfast_objstore_proto::{Code, DeviceId, OsdId, StripeMeta};
+use holdfast_objstore_proto::{DeviceId, OsdId, StripeMeta};
 use holdfast_objstore_repair::Repair;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 pub struct Roots {
     disk: Arc<dyn Disk>,
     blocking: Blocking,
-    code: Code,
+    /// See `Layout::metadata_parity`.
+    parity: AtomicU8,
     osds: Mutex<Vec<Arc<OsdState>>>,
     newest: Mutex<Option<Bytes>>,
     /// OSDs that one is being written to: were two under way, the older could come out on top.
@@ -35,11 +36,11 @@ pub struct Roots {
 }
 
 impl Roots {
-    pub fn new(disk: Arc<dyn Disk>, blocking: Blocking, code: Code, osds: Vec<Arc<OsdState>>, unconfirmed: Arc<AtomicBool>) -> Arc<Self> {
+    pub fn new(disk: Arc<dyn Disk>, blocking: Blocking, parity: u8, osds: Vec<Arc<OsdState>>, unconfirmed: Arc<AtomicBool>) -> Arc<Self> {
         Arc::new(Self {
             disk,
             blocking,
-            code,
+            parity: parity.into(),
             osds: Mutex::new(osds),
             newest: Mutex::default(),
             writing: Arc::default(),
@@ -51,6 +52,10 @@ impl Roots {
     /// From now on what repair knows of stripes counts.
     pub fn attach(&self, repair: &Arc<Repair>) {
         *self.repair.lock() = Arc::downgrade(repair);
+    }
+
+    pub(super) fn raise_parity(&self, parity: u8) {
+        self.parity.fetch_max(parity, Ordering::Relaxed);
     }
 
     /// The root that this process published last.
@@ -107,7 +112,7 @@ impl Roots {
         let devices = |of: &mut dyn Iterator<Item = Option<DeviceId>>| of.collect::<BTreeSet<_>>().len();
         let (on, all) = (devices(&mut have.iter().copied()), devices(&mut states.iter().map(|s| s.device())));
         for (have, of, what) in [(have.len(), states.len(), "OSDs"), (on, all, "devices")] {
-            let need = image::roots_needed(self.code.m, of);
+            let need = image::roots_needed(self.parity.load(Ordering::Relaxed), of);
             if have < need {
                 return Err(format!("{have} {what} have the root, and {need} must"));
             }

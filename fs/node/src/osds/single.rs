@@ -40,7 +40,7 @@ pub struct Single {
     pub background: Arc<Background>,
     pub osds: Arc<OsdTable>,
     pub disks: DiskRecords,
-    unconfirmed: Arc<AtomicBool>,
+    pub(super) unconfirmed: Arc<AtomicBool>,
     /// Stripes that were published without all their shards, and since when that is known.
     lacking: Mutex<BTreeMap<StripeId, Instant>>,
 }
@@ -295,7 +295,7 @@ impl Single {
     /// The code that needs most OSDs, of all that buckets have.
     fn widest(&self) -> Code {
         let codes = self.metadata_status().buckets.into_iter().map(|(b, _)| b.code);
-        codes.max_by_key(|c| c.n()).unwrap_or(self.background.packs.code)
+        codes.max_by_key(|c| c.n()).unwrap_or(self.background.packs.code())
     }
 
     async fn check_not_needed(&self, local: &dyn OsdHost, state: &OsdState) -> anyhow::Result<()> {

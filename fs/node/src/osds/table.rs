@@ -176,7 +176,7 @@ impl OsdTable {
     /// Gives up OSDs that hang, if the others can go on without them. To be called now and then, on a thread that no disk call holds up.
     /// `elsewhere`: other nodes have OSDs that can stand in.
     pub fn look(&self, elsewhere: bool) {
-        let (all, m) = (self.list(), self.inner.lock().layout.code.m as usize);
+        let (all, m) = (self.list(), usize::from(self.inner.lock().layout.metadata_parity()));
         let out = |s: &&Arc<OsdState>| s.failure().is_some() || s.watched.as_ref().is_some_and(|w| w.is_overdue());
         let others = elsewhere || all.iter().filter(out).count() <= m;
         all.iter().filter_map(|s| s.watched.as_ref()).for_each(|w| w.look(others));

@@ -213,7 +213,7 @@ impl DiskWatch {
         }
         let layout = self.table.layout();
         let devices: BTreeSet<_> = self.table.list().iter().filter_map(|osd| osd.device()).collect();
-        layout.is_replicated() || layout.code.m > 0 && devices.len() > 1
+        layout.is_replicated() || layout.metadata_parity() > 0 && devices.len() > 1
     }
 
     /// While an OSD serves in a directory, its probes cover that disk. Afterwards a copy of the metadata log may still be open there.

@@ -1,7 +1,7 @@
-//! The codes that nobody chose: the default code of a networked cluster, and the code of `home`.
+//! The codes that nobody chose: the default code, and the code of `home`.
 //!
-//! One row says which of them follow the layout. Without it, both count as chosen. Each stripe records its own code, so changing a
-//! bucket's code never affects what is stored.
+//! One row says which of them follow the layout. Without it, both count as chosen. An empty `home` takes any code. One with data is
+//! re-encoded, and then has the row of a changed code although nobody chose it.
 
 use crate::commands::bucket;
 use crate::state::fail::{Done, invalid, split};
@@ -11,15 +11,14 @@ use crate::state::tx::Tx;
 use crate::storage::reencoding;
 use crate::{KvRead, StateError, format_level};
 use holdfast_objstore_base::level::FormatLevel;
-use holdfast_objstore_proto::Code;
 use holdfast_objstore_proto::meta::{CodeChange, HOME, Reply};
+use holdfast_objstore_proto::{BucketId, Code};
 use serde::{Deserialize, Serialize};
 
 /// Which codes follow the layout.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AutomaticCodes {
     pub default: bool,
-    /// It follows only while the bucket is empty.
     pub home: bool,
 }
 
@@ -27,7 +26,24 @@ pub fn automatic_codes(kv: &(impl KvRead + ?Sized)) -> Result<AutomaticCodes, St
     Ok(load(kv, &[keys::AUTOMATIC_CODES])?.unwrap_or_default())
 }
 
-/// The code of `home`, if that code may change now.
+/// The bucket `home`, while nobody has chosen its code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AutomaticHome {
+    pub id: BucketId,
+    pub code: Code,
+    /// [`CodeChange::Follow`] has changed its code before.
+    pub has_followed: bool,
+}
+
+pub fn automatic_home(kv: &dyn KvRead) -> Result<Option<AutomaticHome>, StateError> {
+    if !automatic_codes(kv)?.home {
+        return Ok(None);
+    }
+    let Ok((id, _)) = split(bucket::by_name(kv, HOME))? else { return Ok(None) };
+    Ok(crate::target_code(kv, id)?.map(|(code, has_followed)| AutomaticHome { id, code, has_followed }))
+}
+
+/// The code of `home`, if nobody chose it and the bucket is empty.
 pub fn changeable_home_code(kv: &dyn KvRead) -> Result<Option<Code>, StateError> {
     if !automatic_codes(kv)?.home {
         return Ok(None);
@@ -47,9 +63,16 @@ pub(crate) fn change(tx: &mut Tx, index: u64, change: CodeChange) -> Done<Reply>
             let home = split(bucket::by_name(tx, HOME))?.ok().map(|(id, _)| id);
             // Or it may have been given one.
             let home = home.map_or(Ok(None), |id| crate::target_code(tx, id))?.is_none_or(|target| target == (code, false));
+            let home = home || has_followed(tx)?;
             edit(tx, |codes| *codes = AutomaticCodes { default: true, home })?;
         }
         CodeChange::DefaultChosen => edit(tx, |codes| codes.default = false)?,
+        CodeChange::Follow(_) if format_level(tx)? < FormatLevel::V10 => {
+            return invalid("the data of home follows the layout only at format level 10: run holdfast admin upgrade");
+        }
+        CodeChange::Follow(code) => follow(tx, index, code)?,
+        // The row of a changed code has a copy of the code.
+        CodeChange::Home(code) if changeable_home_code(tx)?.is_some() && has_followed(tx)? => follow(tx, index, code)?,
         CodeChange::Home(code) if changeable_home_code(tx)?.is_some() => {
             bucket::check_code(tx, code)?;
             let (id, mut home) = bucket::by_name(tx, HOME)?;
@@ -61,6 +84,18 @@ pub(crate) fn change(tx: &mut Tx, index: u64, change: CodeChange) -> Done<Reply>
         CodeChange::Begin(_) | CodeChange::Home(_) => {}
     }
     Ok(Reply::Done)
+}
+
+fn has_followed(tx: &Tx) -> Result<bool, StateError> {
+    Ok(format_level(tx)? >= FormatLevel::V10 && automatic_home(tx)?.is_some_and(|home| home.has_followed))
+}
+
+fn follow(tx: &mut Tx, index: u64, code: Code) -> Done<()> {
+    if let Some(home) = automatic_home(tx)? {
+        reencoding::begin(tx, index, home.id, code)?;
+        edit(tx, |codes| codes.home = true)?;
+    }
+    Ok(())
 }
 
 /// The bucket was deleted or given a code. If it is `home`, that name no longer follows the layout.

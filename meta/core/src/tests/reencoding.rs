@@ -61,3 +61,28 @@ fn a_change_needs_level_3_a_bucket_and_a_code() {
     assert!(matches!(change(&mut w, CodeChange::Bucket(id, Code::new(0, 2))), Reply::Error(MetaError::Invalid(_))));
     assert_eq!(pending(&w), None);
 }
+
+#[test]
+fn a_home_with_data_follows_the_default_until_somebody_chooses_its_code() {
+    let mut w = World::new();
+    let (id, begin, wider) = (w.tree.id, CodeChange::Begin(w.tree.code), Code::new(1, 2));
+    change(&mut w, CodeChange::Follow(COPIES));
+    assert_eq!(pending(&w), None, "its code counts as chosen");
+
+    change(&mut w, begin);
+    w.file(w.tree.root, "file");
+    for step in [CodeChange::Follow(COPIES), CodeChange::Begin(COPIES), CodeChange::Follow(wider)] {
+        assert_eq!(change(&mut w, step), Reply::Done);
+    }
+    assert_eq!((target_code(&w.kv, id).unwrap(), pending(&w).is_some()), (Some((wider, true)), true));
+
+    w.run(Command::Unlink { dir: w.tree.root, name: "file".into() });
+    change(&mut w, CodeChange::Home(COPIES));
+    assert_eq!(target_code(&w.kv, id).unwrap(), Some((COPIES, true)));
+
+    for step in [CodeChange::Bucket(id, COPIES), CodeChange::Follow(wider)] {
+        change(&mut w, step);
+    }
+    assert_eq!(target_code(&w.kv, id).unwrap(), Some((COPIES, true)));
+    assert!(matches!(change(&mut World::at_level(FormatLevel::V9), CodeChange::Follow(wider)), Reply::Error(MetaError::Invalid(_))));
+}

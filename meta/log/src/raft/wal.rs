@@ -386,6 +386,7 @@ impl Wal {
                 self.tell(Event::Renewed(place));
             }
         }
+        m.rules.lock().raise_copies(now.copies);
         let known = m.rules.lock().set().known.clone();
         self.want(set::wanted(&known, &now.devices, Some(&now.kept)));
         self.settled().await;

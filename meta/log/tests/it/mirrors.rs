@@ -481,7 +481,7 @@ fn a_stale_copy_put_back_as_the_newest_is_what_the_check_would_find() {
 fn devices(fleet: &Fleet, kept: &[u16], renewed: &[u16]) -> Devices {
     let folder = |(d, dir)| Folder { dir, mark: Some(format!("d{d}/mark").into()), present: true };
     let folders = fleet.dirs().into_iter().enumerate().map(folder).collect();
-    Devices { folders, devices: kept.to_vec(), kept: kept.to_vec(), renewed: renewed.to_vec() }
+    Devices { folders, devices: kept.to_vec(), kept: kept.to_vec(), renewed: renewed.to_vec(), copies: 1 }
 }
 
 /// As a start is told of them.

@@ -1,6 +1,7 @@
 //! The operator's commands and questions.
 
 pub(super) mod buckets;
+pub(super) mod copies;
 pub(super) mod diff;
 pub(super) mod feed;
 pub(super) mod info;

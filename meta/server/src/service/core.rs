@@ -17,7 +17,7 @@ use crate::ballast::Ballast;
 use crate::config::Config;
 use crate::metrics::{Metrics, Wait};
 use crate::state::{self, Layers, State};
-use crate::twin::Twin;
+use crate::twin::{Solitary, Twin};
 use holdfast_meta_client::remote::wire::Tenure;
 use holdfast_meta_core::read::Births;
 use holdfast_meta_core::{SERVICE_EPOCH, SERVICE_SESSION, StateError};
@@ -94,6 +94,8 @@ pub(crate) enum Kept {
     Ballast(Arc<Ballast>),
     /// The same, and a copy on another device.
     Twin(Arc<Twin>),
+    /// The first, until disks are added.
+    Solitary(Arc<Solitary>),
 }
 
 impl Kept {
@@ -111,7 +113,26 @@ impl Kept {
         match self {
             Kept::Ballast(ballast) => ballast.clone(),
             Kept::Twin(twin) => twin.ballast(),
+            Kept::Solitary(file) => file.ballast(),
         }
+    }
+
+    pub(crate) fn twin(&self) -> Option<&Arc<Twin>> {
+        match self {
+            Kept::Ballast(_) => None,
+            Kept::Twin(twin) => Some(twin),
+            Kept::Solitary(file) => file.twin(),
+        }
+    }
+
+    /// Call it once, when the startup is over.
+    pub(crate) fn allow_copies(&self) -> holdfast_objstore_base::disk::Result<()> {
+        match self {
+            Kept::Ballast(_) => {}
+            Kept::Twin(twin) => twin.keep_copies()?,
+            Kept::Solitary(file) => file.allow_copies(),
+        }
+        Ok(())
     }
 }
 

@@ -118,6 +118,10 @@ impl Context {
         }
     }
 
+    pub fn bucket_code(&self, bucket: BucketId) -> MetaResult<Option<holdfast_objstore_proto::Code>> {
+        Ok(self.view(|kv| holdfast_meta_core::target_code(kv, bucket).map(Ok))?.map(|(code, _)| code))
+    }
+
     pub fn is_system(&self, bucket: BucketId) -> MetaResult<bool> {
         Ok(self.system_bucket()? == Some(bucket))
     }

@@ -50,6 +50,7 @@ use holdfast_objstore_base::worker::Status;
 use holdfast_objstore_proto::Code;
 use runner::Runner;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// What has become available in a term. Each comes once, and starts the workers that need it.
 pub(crate) enum Supply {
@@ -77,6 +78,7 @@ pub(crate) struct Work {
     trimming: Arc<trimming::Trimming>,
     /// It outlasts the term.
     images: Arc<snapshots::Known>,
+    has_maker: AtomicBool,
 }
 
 impl Work {
@@ -94,6 +96,7 @@ impl Work {
             site: Arc::new(replication::Site::new(ctx.clone(), clients.clone(), holds)),
             trimming: Arc::default(),
             images: earlier.map(|work| work.images.clone()).unwrap_or_default(),
+            has_maker: AtomicBool::new(false),
             ctx,
             clients,
         }
@@ -124,7 +127,7 @@ impl Work {
             Supply::ImageStore(pool, store, code) => {
                 if ctx.external_log().is_some() {
                     runner.spawn(trimming::Trimmer::new(self.trimming.clone(), pool, code));
-                } else if let Some(config) = ctx.config().snapshots.clone() {
+                } else if let Some(config) = self.images.config().filter(|_| !self.has_maker.swap(true, Ordering::AcqRel)) {
                     runner.spawn(snapshots::Maker::new(ctx.clone(), self.images.clone(), config, pool, store, code));
                 }
             }

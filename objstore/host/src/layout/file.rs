@@ -18,6 +18,12 @@ pub struct ClusterFile {
     pub cluster: String,
     pub state: State,
     pub code: String,
+    /// Nobody chose `code`, and this is a standalone process. Needs level 10.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub automatic_code: bool,
+    /// The local copies of the metadata. It only rises. Absent: M+1 of `code`. Needs level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metadata_copies: Option<u8>,
     /// Which of `dirs` this folder is.
     pub index: usize,
     /// All data folders, absolute, as they were last started.

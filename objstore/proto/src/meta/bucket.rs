@@ -32,7 +32,7 @@ pub struct Bucket {
     pub created: TimeNs,
 }
 
-/// A change of codes. Those that nobody chose follow the layout of a networked cluster.
+/// A change of codes. Those that nobody chose follow the layout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CodeChange {
     /// The founder has this default code without having chosen it. No effect once the cluster has a map.
@@ -45,6 +45,8 @@ pub enum CodeChange {
     Bucket(BucketId, Code),
     /// A scan found all stripes of the bucket in its code. No effect unless the bucket is still pending since this log index.
     Reencoded(BucketId, u64),
+    /// Gives [`HOME`] this code for new and for stored data, if nobody chose its code. Its code still counts as not chosen.
+    Follow(Code),
 }
 
 /// Clones, recursive deletions and renames. Each replies `Done`, unless it says otherwise.

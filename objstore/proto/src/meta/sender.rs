@@ -50,6 +50,7 @@ impl Command {
             C::ReapOrphan { .. } | C::ReapOrphans { .. } | C::ForgetStripes { .. } | C::SwapStripe { .. } => (Service, L::V9),
             C::Restage { .. } | C::RecordScan(_) | C::SetUnconfirmed(_) | C::ReportClock { .. } => (Service, L::V9),
             C::UpdateMap(_) | C::ChangeTopology(_) | C::SetDiskRecords(_) | C::SetOutagePolicy(_) => (Service, L::V9),
+            C::ChangeCodes(super::CodeChange::Follow(_)) => (Service, L::V10),
             C::SetRepairShare(_) | C::ChangeCodes(_) | C::Bucket(_) | C::Quota(_) => (Service, L::V9),
             C::Snapshot(_) | C::Hold(_) | C::History(_) | C::Events(_) => (Service, L::V9),
             C::CreateAccessKey(_) | C::DeleteAccessKey { .. } | C::S3(_) => (Service, L::V9),

@@ -85,7 +85,7 @@ impl Candidate {
             layout.member = Some(Membership { node: NodeId::FOUNDER, roles, replicated: false });
         }
         // A single process may have got its code from `--code` at an earlier startup.
-        let automatic_code = args.code.is_none() && layout.code == Code::default_for(layout.places.len());
+        let automatic_code = args.code.is_none() && (layout.automatic_code || layout.code == Code::default_for(layout.places.len()));
         Ok(Some(Candidate {
             options,
             listener,

@@ -2,11 +2,11 @@
 
 use crate::node::forward::Answerer;
 use crate::node::{LocalNode, health, upkeep};
+use crate::storage::Storage;
 use crate::storage::files::{self, NodeFile};
 use crate::storage::osds::OsdSet;
-use crate::storage::{Storage, mirrors};
 use bytes::Bytes;
-use holdfast_fs_node::osds::Roots;
+use holdfast_fs_node::osds::{Roots, growth};
 use holdfast_fs_node::{Background, LevelStep, LocalOsd, Machine, Sealed};
 use holdfast_meta_server::Replica;
 use holdfast_objstore_base::BoxFuture;
@@ -23,8 +23,7 @@ pub struct LocalMachine {
     pub file: Mutex<NodeFile>,
     pub node: OnceLock<Weak<LocalNode>>,
     answerer: Answerer,
-    /// The replica, if it was opened with copies on several local disks.
-    mirrored: Option<Arc<Replica>>,
+    replica: Option<Arc<Replica>>,
     roots: Arc<Roots>,
     scrubs: Arc<dyn ScrubStore>,
     unconfirmed: Arc<AtomicBool>,
@@ -41,7 +40,7 @@ impl LocalMachine {
             file: Mutex::new(file),
             node: OnceLock::new(),
             answerer,
-            mirrored: replica.filter(|_| mirrors::several(&storage.layout, storage.osds.disk())),
+            replica,
             roots: storage.roots.clone(),
             scrubs: upkeep::scrub_file(storage.osds.clone()),
             unconfirmed: storage.unconfirmed.clone(),
@@ -107,9 +106,7 @@ impl Machine for LocalMachine {
     }
 
     fn metadata_disk_tolerance(&self) -> u32 {
-        let layout = self.osds.layout();
-        let Some(replica) = self.mirrored.as_ref().filter(|_| !layout.is_replicated()) else { return 0 };
-        mirrors::disk_tolerance(&replica.log().mirrors(), layout.code.m)
+        self.replica.as_ref().map_or(0, |replica| growth::disk_tolerance(&self.osds.layout(), &replica.local().local_copies()))
     }
 
     fn probe_metadata(&self) -> BoxFuture<'_, holdfast_objstore_base::disk::Result<()>> {
@@ -155,7 +152,7 @@ impl Machine for LocalMachine {
     fn on_lead(&self, background: &Background) {
         let layout = self.osds.layout();
         if layout.backends.etcd.is_some() {
-            background.service.make_snapshots(background.packs.clone(), self.roots.clone(), background.packs.code);
+            background.service.make_snapshots(background.packs.clone(), self.roots.clone(), background.packs.code());
         } else if !layout.is_replicated() {
             self.roots.attach(&background.repair);
             background.service.make_snapshots(background.packs.clone(), self.roots.clone(), layout.code);

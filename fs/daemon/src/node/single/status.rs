@@ -1,12 +1,12 @@
 //! The status of a single process, which has no manager to collect it.
 
 use super::Single;
+use crate::node::LocalNode;
 use crate::node::health::conditions;
 use crate::node::status::document::{self, Osd, RawSpace};
 use crate::node::status::{Reporter, health_of};
-use crate::node::{LocalNode, Mode};
-use crate::storage::mirrors;
 use crate::storage::osds::{OsdAuthority, OsdState};
+use holdfast_fs_node::osds::growth;
 use holdfast_fs_node::{Background, Condition, Tolerance, Tolerances, WorkerStatus};
 use holdfast_meta_server::Status;
 use holdfast_objstore_base::BoxFuture;
@@ -43,7 +43,7 @@ fn local_osds(r: &Single, meta: &Status, healthy: bool) -> document::Status {
     let settled = r.background.repair.progress().settled();
     let osds = r.osds.list().iter().map(|osd| local_osd(r, osd, settled)).collect();
     let data = r.disk_tolerance(&meta.buckets, healthy);
-    let metadata = if meta.snapshot.is_some() { mirrors::disk_tolerance(&meta.mirrors, r.code().m) } else { 0 };
+    let metadata = growth::disk_tolerance(&r.osds.layout(), &r.background.service.local_copies());
     let [data, metadata] = [data, metadata].map(|disks| Tolerance { hosts: 0, disks });
     let mut status = document::Status { osds, tolerance: Some(Tolerances { data, metadata }), ..Default::default() };
     let notes = device::notes(&r.taking(), &r.codes(&meta.buckets));

@@ -3,9 +3,11 @@
 //! The yardstick is the default code of the layout, limited to the host failures that the metadata survives. So 2+1 on three hosts
 //! is not weak, although 1+2 would survive one more.
 
+use super::document::Status;
 use crate::api::Bucket;
 use crate::node::{LocalNode, Mode};
 use holdfast_fs_node::Condition;
+use holdfast_meta_server::Status as MetaStatus;
 use holdfast_objstore_client::{Site, default_code, tolerance};
 use holdfast_objstore_proto::Code;
 use std::collections::BTreeSet;
@@ -40,19 +42,23 @@ pub fn warn(buckets: &mut [Bucket], mode: &dyn Mode) -> Vec<Condition> {
                 String::new(),
             ));
         } else if code == mode.code() && names.is_empty() {
-            warnings.push(Condition::WeakCode("the metadata and new buckets".into(), why, String::new()));
+            warnings.push(Condition::WeakCode("new buckets".into(), why, "; pass --code to `holdfast bucket create`".into()));
         }
     }
     warnings
 }
 
-/// The code at the founding fixes the number of local copies of the metadata.
-pub fn single_metadata_copy(node: &LocalNode) -> Option<Condition> {
+/// Warns of a layout that has no place for a second copy of the metadata, although its data survives the loss of a disk.
+pub fn single_metadata_copy(node: &LocalNode, meta: &MetaStatus, status: &Status) -> Option<Condition> {
     let layout = node.storage.osds.layout();
-    let has_one_copy = layout.code.m == 0 && !layout.is_replicated() && layout.backends.etcd.is_none();
-    let devices = BTreeSet::from_iter(node.storage.osds.list().iter().filter_map(|osd| osd.device()));
+    let voters = status.nodes.iter().filter(|node| node.entry.voter).count();
+    let has_one_copy = meta.mirrors.len() == 1 && voters <= 1 && layout.backends.is_embedded();
+    let remedy = match node.mode.member() {
+        Some(_) => "three hosts with the meta role each keep one",
+        None => "restart with more --meta directories, each on a disk of its own",
+    };
 
-    (has_one_copy && devices.len() > 1).then(|| Condition::SingleMetadataCopy(layout.code, layout.home().display().to_string()))
+    (has_one_copy && status.tolerance?.data.disks > 0).then_some(Condition::SingleMetadataCopy(remedy))
 }
 
 pub fn weakness(code: Code, (sites, host_failures): &Sites) -> Option<String> {
@@ -67,7 +73,7 @@ pub fn weakness(code: Code, (sites, host_failures): &Sites) -> Option<String> {
     Some(format!("the code {code} does not survive the loss of {lost}, but {best} would"))
 }
 
-fn subject(names: &[String]) -> String {
+pub fn subject(names: &[String]) -> String {
     match names.len() {
         1 => format!("bucket {}", names[0]),
         count if count <= NAMES_MAX => format!("buckets {}", names.join(", ")),

@@ -393,6 +393,23 @@ impl OsdHost for OsdManager {
         })
     }
 
+    fn rewrite(&self, change: Box<dyn FnOnce(&mut Layout) + Send>) -> BoxFuture<'_, anyhow::Result<()>> {
+        let osds = self.osds.clone();
+        let rewrite = move || {
+            osds.rewrite(|layout| {
+                change(layout);
+                Ok(())
+            })
+        };
+        Box::pin(async move { tokio::task::spawn_blocking(rewrite).await? })
+    }
+
+    fn fits_metadata(&self, dirs: Vec<PathBuf>) -> BoxFuture<'_, bool> {
+        let (layout, disk) = (self.osds.layout(), self.osds.disk.clone());
+        let look = move || dirs.iter().all(|dir| room::fits_metadata(&layout, &*disk, dir));
+        Box::pin(async move { matches!(tokio::time::timeout(STOPPING, tokio::task::spawn_blocking(look)).await, Ok(Ok(true))) })
+    }
+
     fn on_several_devices(&self) {
         self.osds.disk.never_in_place();
     }

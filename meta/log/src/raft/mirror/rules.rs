@@ -116,6 +116,11 @@ impl Rules {
         self.failed || (self.proposed.is_none() && self.filling.is_none() && self.joined.is_none())
     }
 
+    /// Wants at least this many copies. The next call of [`Self::devices`] begins to fill them.
+    pub fn raise_copies(&mut self, copies: usize) {
+        self.copies = self.copies.max(copies);
+    }
+
     /// From now on these devices are to be known, all of which are there or were known. To be called at a start too: it begins what is to be done.
     pub fn devices(&mut self, wanted: Vec<Place>) -> Vec<Command> {
         let mut commands = Vec::new();

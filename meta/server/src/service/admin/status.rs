@@ -3,8 +3,8 @@
 use super::buckets::is_system_name;
 use crate::service::core::Kept;
 use crate::service::{Service, SnapshotStatus};
-use holdfast_meta_log::raft::mirror::{Place, Reached};
-use holdfast_meta_log::{Devices, Error as LogError, ExternalStatus, Mirror};
+use holdfast_meta_log::raft::mirror::Reached;
+use holdfast_meta_log::{Error as LogError, ExternalStatus, Mirror};
 use holdfast_objstore_proto::meta::{Bucket, MetaResult};
 use holdfast_objstore_proto::shard::Stamp;
 use holdfast_objstore_proto::{SessionEpoch, SessionId, StripeId, StripeRange};
@@ -135,10 +135,7 @@ impl Service {
             buckets: buckets.unwrap_or_default(),
             failed: self.failure(),
             stands: core.state.stands(),
-            state_copies: match &core.kept {
-                Some(Kept::Twin(twin)) => twin.copies(),
-                _ => Vec::new(),
-            },
+            state_copies: core.kept.as_ref().and_then(Kept::twin).map(|twin| twin.copies()).unwrap_or_default(),
             applied: core.log.applied(),
             sessions,
             grants,
@@ -184,7 +181,7 @@ impl Service {
 
     /// Keeps the copies of a damaged database from replacing it once it is set aside.
     pub fn abandon_state(&self) {
-        if let Some(Kept::Twin(twin)) = &self.core.kept {
+        if let Some(twin) = self.core.kept.as_ref().and_then(Kept::twin) {
             twin.abandon();
         }
     }
@@ -197,21 +194,6 @@ impl Service {
     /// Bytes that rewriting has copied since the start.
     pub fn rewritten_bytes(&self) -> u64 {
         self.core.metrics.worn_copied_bytes.get()
-    }
-
-    /// Has the copies of the log follow the devices there are now; answers folders that it still relies on although they were not to be kept.
-    pub async fn log_follows(&self, now: Devices) -> Vec<PathBuf> {
-        if let Some(Kept::Twin(twin)) = &self.core.kept {
-            let of = |places: &[Place]| -> Vec<PathBuf> {
-                let folders = places.iter().filter_map(|p| now.folders.get(*p as usize));
-                folders.filter_map(|f| Some(f.dir.parent()?.to_owned())).collect()
-            };
-            let (twin, dirs, renewed) = (twin.clone(), of(&now.devices), of(&now.renewed));
-            let dirs = if self.core.has_several_voters() { Vec::new() } else { dirs };
-            // It may wait for a device.
-            let _ = tokio::task::spawn_blocking(move || twin.keep_in(dirs, &renewed)).await;
-        }
-        self.core.log.devices(now).await
     }
 
     /// Ranges of stripe ids that no session may publish any more, and the stamp of this answer.

@@ -16,7 +16,7 @@ use crate::service::work::Supply;
 use crate::service::{PackStore, Service, SnapshotStatus, SnapshotStore, StripeReaper};
 use crate::state::{State, Store};
 use crate::superblock::{self, ClusterId, Found};
-use crate::twin::Twin;
+use crate::twin::{Solitary, Twin};
 use holdfast_meta_core::StateError;
 use holdfast_meta_log::raft::mirror::{Doubt, OnDoubt};
 use holdfast_meta_log::solo::Solo;
@@ -85,7 +85,7 @@ pub(crate) struct Startup {
     accept_stale: bool,
     /// The superblock that asks for a new incarnation, because the log may lack commands.
     to_raise: Option<(Arc<dyn Disk>, PathBuf, ClusterId)>,
-    twin: Option<Arc<Twin>>,
+    kept: Option<Kept>,
 }
 
 impl Service {
@@ -120,12 +120,16 @@ impl Service {
         let ballast = Ballast::open(disk.clone(), &dir, config.ballast_bytes).await?;
         let file = disk.open(&superblock::state_path(&dir), Open::Existing)?;
         let (cache, blocking) = (config.state.page_cache_bytes(), log.log.blocking);
-        let (store, twin) = match config.copies.take().filter(|_| blocking == Blocking::Pool) {
+        let (store, kept) = match config.copies.take().filter(|_| blocking == Blocking::Pool) {
+            Some(copies) if copies.count == 0 => {
+                let file = Solitary::new(disk.clone(), &dir, Cushioned { file, ballast: ballast.clone() }, config.ballast_bytes, copies);
+                (Store::open(file.clone(), cache, blocking)?, Kept::Solitary(file))
+            }
             Some(copies) => {
                 let twin = Twin::open(disk.clone(), &dir, file, ballast.clone(), config.ballast_bytes, copies)?;
-                (Store::open_twin(twin.clone(), cache)?, Some(twin))
+                (Store::open_twin(twin.clone(), cache)?, Kept::Twin(twin))
             }
-            None => (Store::open(Arc::new(Cushioned { file, ballast: ballast.clone() }), cache, blocking)?, None),
+            None => (Store::open(Arc::new(Cushioned { file, ballast: ballast.clone() }), cache, blocking)?, Kept::Ballast(ballast.clone())),
         };
         let state = State::open(store, config.state.clone(), metrics.clone())?;
         if log.group.is_some() {
@@ -140,7 +144,6 @@ impl Service {
         let (on, at) = (disk.clone(), dir.clone());
         let doubted = move |doubt| superblock::write_to_raise(&*on, &at, id, doubt == Doubt::Stale).map_err(|e| e.to_string());
         log.mirrors.on_doubt = Some(OnDoubt(Arc::new(doubted)));
-        let kept = twin.clone().map_or(Kept::Ballast(ballast.clone()), Kept::Twin);
         if let Some(group) = &mut log.group {
             group.rejoining = rejoining;
             let (kept, runtime) = (kept.clone(), Handle::current());
@@ -159,12 +162,12 @@ impl Service {
             },
         };
         let log = log.map_err(|error| OpenError::from(error).or_damage_of(&state))?;
-        let service = Self::assemble(state, log, Some(kept), clock, config, metrics);
-        if service.core.config.snapshots.is_some() {
-            service.work.expect_snapshots();
+        let service = Self::assemble(state, log, Some(kept.clone()), clock, config, metrics);
+        if let Some(snapshots) = service.core.config.snapshots.clone() {
+            service.work.expect_snapshots(snapshots);
         }
         let to_raise = superblock::is_to_raise(&*disk, &dir)?.then_some((disk, dir, id));
-        Ok((service, Startup { accept_stale, to_raise, twin }))
+        Ok((service, Startup { accept_stale, to_raise, kept: Some(kept) }))
     }
 
     /// Prepares a service whose log leads: settles the sessions of its predecessors and starts freeing orphans.
@@ -183,7 +186,7 @@ impl Service {
         startup.to_raise = None;
         core.begin_tenure()?;
         self.work.start(Supply::Leadership);
-        Ok(startup.twin.take().map_or(Ok(()), |twin| twin.keep_copies())?)
+        Ok(startup.kept.take().map_or(Ok(()), |kept| kept.allow_copies())?)
     }
 
     /// A service whose state and log live in memory and end with it: for tests of those who use metadata. Call it within a runtime.
@@ -267,7 +270,8 @@ impl Service {
         self.work.start(Supply::Store(store));
     }
 
-    /// Starts making snapshots of the state in the pool, in stripes of `code` that `packs` writes. Once in a run.
+    /// Starts making snapshots of the state in the pool, which `packs` writes. The first one has `code`. Only the first call that
+    /// starts them counts in a term.
     pub fn make_snapshots(&self, packs: Arc<dyn PackStore>, store: Arc<dyn SnapshotStore>, code: Code) {
         self.work.start(Supply::ImageStore(packs, store, code));
     }

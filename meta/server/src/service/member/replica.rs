@@ -296,7 +296,7 @@ async fn watch_storage(local: &Service) -> Result<(), OpenError> {
         let replicated = core.has_several_voters();
         if replicated && !retired {
             local.retire_snapshots();
-            if let Some(Kept::Twin(twin)) = core.kept.clone() {
+            if let Some(twin) = core.kept.as_ref().and_then(Kept::twin).cloned() {
                 tokio::task::spawn_blocking(move || twin.keep_in(Vec::new(), &[]));
             }
         }

@@ -76,8 +76,9 @@ impl Storage {
             (deps.dir, deps.log.mirrors) = moved.map_err(OpenError::Refused)?;
         }
         let mut deps = self.deps.lock().clone();
-        // Copies and snapshots protect only a sole voter's database.
-        (deps.config.copies, deps.config.snapshots, deps.log.mirrors.accept_stale) = (None, None, false);
+        // Copies and snapshots protect only a sole voter's database. One that has none yet may still get them.
+        deps.config.copies.take_if(|copies| copies.count > 0);
+        (deps.config.snapshots, deps.log.mirrors.accept_stale) = (None, false);
         // No two logs may share an identity.
         deps.log.id = deps.log.id.wrapping_add(deps.clock.boot_ns().into());
         let (local, startup) = Service::open_storage(deps, self.metrics.clone()).await?;

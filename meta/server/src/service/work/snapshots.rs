@@ -98,6 +98,9 @@ pub(super) struct Known {
     rounds: Told<(u64, Option<String>)>,
     /// Roots that this process may have published. A later term continues from them.
     published: Mutex<Vec<Root>>,
+    config: Mutex<Option<Snapshots>>,
+    /// It replaces the code that the worker has started with.
+    first_code: Mutex<Option<Code>>,
 }
 
 #[derive(Default)]
@@ -107,6 +110,10 @@ struct Inner {
 }
 
 impl Known {
+    pub fn config(&self) -> Option<Snapshots> {
+        self.config.lock().clone()
+    }
+
     fn note(&self, change: impl FnOnce(&mut Inner)) {
         if let Some(inner) = self.inner.lock().as_mut() {
             change(inner);
@@ -302,10 +309,11 @@ impl Maker {
         if let Some(there) = self.found_bucket()? {
             return Ok(there);
         }
+        let code = self.known.first_code.lock().unwrap_or(self.code);
         let create = Command::CreateBucket {
             name: Name::from_static(SYSTEM_BUCKET),
             shape: Shape::Flat,
-            code: self.code,
+            code,
             owner: Owner { uid: 0, gid: 0 },
             mode: 0o700,
         };
@@ -446,11 +454,12 @@ impl Maker {
             }
             let len = part.len() as u32;
             let begun = Instant::now();
+            let code = ctx.bucket_code(bucket)?;
             let writer = self.writer().await?;
             let id = writer.stripe(&ctx).await?;
             let (session, epoch) = (writer.id, writer.epoch);
             // Without snapshots the log overflows, and the database is the only copy. So they may use the reserve of a full cluster.
-            let write = PackWrite { id, bucket, code: Some(self.code), data: vec![part.into()], session, epoch, frees: true };
+            let write = PackWrite { id, bucket, code, data: vec![part.into()], session, epoch, frees: true };
             let stripe: Arc<StripeMeta> = self.packs.write(write).await.map_err(Fault::Later)?;
             ctx.metrics().snapshot_bytes.inc_by(len as u64);
             let offset = extents.len() as u64 * CHUNK_BYTES;
@@ -557,8 +566,13 @@ fn object_key(applied: u64, object: u32) -> Name {
 }
 
 impl super::Work {
-    pub(crate) fn expect_snapshots(&self) {
+    pub(crate) fn expect_snapshots(&self, config: Snapshots) {
+        *self.images.config.lock() = Some(config);
         self.images.inner.lock().get_or_insert_default();
+    }
+
+    pub(crate) fn set_first_snapshot_code(&self, code: Code) {
+        *self.images.first_code.lock() = Some(code);
     }
 
     /// Stops snapshots until the next start. With several voters, a damaged member copies the state from the leader.

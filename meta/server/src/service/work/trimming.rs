@@ -167,7 +167,10 @@ impl Upload<'_> {
     async fn write_stripe(&mut self, bucket: BucketId, data: Bytes) -> MetaResult<(SnapshotStripe, Arc<StripeMeta>)> {
         let stripe = SnapshotStripe { id: self.writer.stripe(self.ctx).await?, len: data.len() as u32, crc32c: crc32c(&data) };
         let (session, epoch) = (self.writer.id, self.writer.epoch);
-        let write = PackWrite { id: stripe.id, bucket, code: Some(self.code), data: vec![data], session, epoch, frees: false };
+        let code = self.ctx.view_applied(|kv| holdfast_meta_core::target_code(kv, bucket).map(Ok))?;
+        // A changed code is stronger than the default, or the default is too wide.
+        let code = code.filter(|(_, is_changed)| *is_changed).map_or(self.code, |(code, _)| code);
+        let write = PackWrite { id: stripe.id, bucket, code: Some(code), data: vec![data], session, epoch, frees: false };
         let record = self.pool.write(write).await.map_err(MetaError::Retry)?;
         read_stripe(self.pool, stripe).await.map_err(MetaError::Retry)?;
         self.ctx.metrics().snapshot_bytes.inc_by(stripe.len.into());

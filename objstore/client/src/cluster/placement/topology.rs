@@ -2,9 +2,10 @@
 //!
 //! A [`Policy`] exists only for a stripe that a zone or a class concerns. Every other stripe is placed without this module.
 
+mod fit;
 mod flash;
 
-pub use flash::FlashObstacle;
+pub use fit::{ClassLayout, FlashObstacle, OsdChange};
 
 use super::hosts::Hosts;
 use crate::cluster::Cluster;
@@ -113,11 +114,15 @@ impl Slot {
     /// `None` if nobody has set it, and this process has not seen the OSD in service.
     pub fn class(&self) -> Option<DeviceClass> {
         let chosen = *self.labels.chosen.lock();
-        if chosen.is_none() && self.failure().is_none() {
+        chosen.or_else(|| self.detected_class())
+    }
+
+    fn detected_class(&self) -> Option<DeviceClass> {
+        if self.failure().is_none() {
             let detected = if self.service.profile().is_hard_disk { DeviceClass::Hdd } else { DeviceClass::Ssd };
             *self.labels.detected.lock() = Some(detected);
         }
-        chosen.or_else(|| *self.labels.detected.lock())
+        *self.labels.detected.lock()
     }
 
     pub fn is_hard_disk(&self) -> bool {

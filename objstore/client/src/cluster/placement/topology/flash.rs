@@ -8,27 +8,12 @@ use crate::Cluster;
 use crate::cluster::placement::plan::{Known, Plan};
 use crate::cluster::slot::Slot;
 use holdfast_objstore_base::failpoint;
-use holdfast_objstore_ec::placement::Survival;
+use holdfast_objstore_ec::placement::Rule;
 use holdfast_objstore_proto::topology::DeviceClass;
 use holdfast_objstore_proto::{BucketId, Code, OsdId, StripeId};
 
 /// Writers leave this part of a device free. A device that cleans slows every writer of the cluster.
 const FREE_PARTS: u64 = 8;
-
-/// Why a class cannot take the short writes of a bucket.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FlashObstacle {
-    /// It is the bucket's own class, or every OSD has it.
-    NoOtherClass,
-    TooFewOsds {
-        found: usize,
-        needed: usize,
-    },
-    Weaker {
-        on_flash: Survival,
-        elsewhere: Survival,
-    },
-}
 
 impl Cluster {
     pub(crate) fn fast_class(&self, bucket: BucketId) -> Option<DeviceClass> {
@@ -42,8 +27,7 @@ impl Cluster {
             return flash;
         }
 
-        let (without, with) = (self.rule(code, flash), self.rule(code, ClassSet::NONE));
-        if without.fits_class() && without.survival().covers(with.survival()) { flash } else { ClassSet::NONE }
+        if does_without_flash(self.rule(code, flash), self.rule(code, ClassSet::NONE)) { flash } else { ClassSet::NONE }
     }
 
     /// A plan for `copies` that uses only the flash. `None` if the write must go elsewhere.
@@ -55,24 +39,6 @@ impl Cluster {
         let elsewhere = self.rule(copies, self.avoided(copies, known.class)).survival();
         // A spare could be on the host of another copy. The next round compares again.
         (plan.code == copies && plan.survival().covers(elsewhere)).then(|| Plan { spares: Default::default(), ..plan })
-    }
-
-    /// Judges the layout, whether its OSDs are up or not. `class` and `code` are the bucket's.
-    pub fn flash_obstacle(&self, code: Code, class: Option<DeviceClass>, fast: DeviceClass) -> Option<FlashObstacle> {
-        let (copies, slots) = (code.copies(), self.slots());
-        let (flash, others): (Vec<_>, Vec<_>) =
-            slots.list.iter().filter(|slot| !slot.leaving()).partition(|slot| slot.class() == Some(fast));
-        if flash.len() < copies.n() {
-            return Some(FlashObstacle::TooFewOsds { found: flash.len(), needed: copies.n() });
-        }
-        if class == Some(fast) || others.is_empty() {
-            return Some(FlashObstacle::NoOtherClass);
-        }
-
-        let positions = Vec::from_iter(flash.iter().map(|slot| slot.position(ClassSet::NONE)));
-        let on_flash = Survival::of(&self.rule(copies, ClassSet::all_but(fast)).best_on(&positions), copies);
-        let elsewhere = self.rule(copies, self.avoided(copies, class)).survival();
-        (!on_flash.covers(elsewhere)).then_some(FlashObstacle::Weaker { on_flash, elsewhere })
     }
 
     /// The buckets whose flash has a device that is over half full.
@@ -100,6 +66,11 @@ impl Cluster {
         let is_avoided = |osd: &OsdId| self.slot(*osd).is_some_and(|slot| slot.position(avoided).is_other_class);
         !(self.rule(code, avoided).fits_class() && osds.iter().all(is_avoided))
     }
+}
+
+/// The rules are those of one code, which the first keeps off the flash.
+pub(super) fn does_without_flash(without: Rule, with: Rule) -> bool {
+    without.fits_class() && without.survival().covers(with.survival())
 }
 
 fn takes_short_writes(flash: &Slot) -> bool {
