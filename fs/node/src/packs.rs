@@ -120,6 +120,10 @@ impl PackStore for Packs {
         !unwritable.is_empty() && unwritable.iter().all(|osd| osd.leaving)
     }
 
+    fn is_only_full(&self) -> bool {
+        self.objects.usage().iter().all(|osd| osd.responsive && !osd.leaving)
+    }
+
     fn is_crowded(&self, stripe: &StripeMeta) -> bool {
         self.objects.crowded(stripe) != 0
     }

@@ -67,7 +67,7 @@ impl Reclaimer for Service {
         let metrics = self.metrics();
         let counts = Counts {
             pending: u64::from(self.has_yielding_holds()) + self.returning(),
-            worn: self.worn_bytes(),
+            worn: self.rewritable_bytes(),
             deleted: metrics.stripes_deleted.get(),
             copied: metrics.worn_copied_bytes.get() + metrics.repacked_bytes.get() + metrics.packs_rewritten.get(),
             failed_rounds: metrics.pack_failures.get(),

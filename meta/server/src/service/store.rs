@@ -120,6 +120,11 @@ pub trait PackStore: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether every OSD serves and stays, so that only a lack of space can make one unwritable.
+    fn is_only_full(&self) -> bool {
+        false
+    }
+
     /// Whether there are unwritable OSDs, and all of them are out or drained.
     fn is_only_shrinking(&self) -> bool {
         false

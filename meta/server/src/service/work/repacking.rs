@@ -5,6 +5,7 @@
 
 mod flash;
 mod plan;
+mod shortage;
 mod thin;
 
 use super::packs::{BOUNDS, Packer};
@@ -55,6 +56,8 @@ struct Progress {
     is_running: bool,
     /// Passes that have shortened stripes for a changed code.
     shortenings: u64,
+    /// The whole copies that a pass for space could not move.
+    stuck_copies: u64,
 }
 
 impl Shared {
@@ -70,6 +73,8 @@ pub(super) struct Repacker {
     pass: Option<Pass>,
     thin: thin::Thin,
     draining: flash::Draining,
+    /// While a pass over whole copies runs: the ordinary pass, if one was under way, and the time of its next step.
+    interrupted: Option<(Option<Pass>, Instant)>,
 }
 
 #[derive(Default)]
@@ -88,13 +93,27 @@ struct Pass {
     lists_again: bool,
     /// A pass that an operator has requested does not yield to clients.
     yields: bool,
+    scope: Scope,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    #[default]
+    AllShort,
     /// See [`flash`].
-    drains_flash: bool,
+    CopiesOnFlash,
+    /// See [`shortage`]. It holds the number of whole copies at the start of the pass.
+    CopiesForSpace(u64),
 }
 
 impl Repacker {
     pub fn new(due: Instant) -> Self {
-        Self { due, pass: None, thin: thin::Thin::default(), draining: flash::Draining::default() }
+        Self { due, pass: None, thin: thin::Thin::default(), draining: flash::Draining::default(), interrupted: None }
+    }
+
+    fn interrupt(&mut self, pass: Pass) {
+        let ordinary = self.pass.replace(pass);
+        self.interrupted.get_or_insert((ordinary, self.due));
     }
 }
 
@@ -112,7 +131,7 @@ impl Packer {
 
     /// Whether there is work before [`Repacker::due`].
     pub(super) fn is_repacking_wanted(&self) -> bool {
-        let has_pass = |state| self.must_begin_pass(state) || !self.buckets_to_drain(state).is_empty();
+        let has_pass = |state| self.must_begin_pass(state) || self.lacks_space_for_copies() || !self.buckets_to_drain(state).is_empty();
         self.has_thin_packs() || self.repacking().ok().flatten().is_some_and(has_pass)
     }
 
@@ -130,7 +149,9 @@ impl Packer {
         };
         let to_drain = self.buckets_to_drain(state);
         if self.must_begin_pass(state) {
-            (self.repacker.pass, self.repacker.draining) = Default::default();
+            (self.repacker.pass, self.repacker.draining, self.repacker.interrupted) = Default::default();
+        } else if self.lacks_space_for_copies() {
+            self.begin_packing_copies();
         } else if !to_drain.is_empty() {
             self.begin_draining(to_drain);
         } else if began < self.repacker.due {
@@ -140,9 +161,10 @@ impl Packer {
         let pause = self.advance(&mut pass, state).await;
         self.space.repacking.0.lock().has_failed = pause.is_err();
         if let Ok(None) = pause {
-            match pass.drains_flash {
-                true => self.end_draining(&pass),
-                false => self.end_repacking(&pass),
+            match pass.scope {
+                Scope::AllShort => self.end_repacking(&pass),
+                Scope::CopiesOnFlash => self.end_draining(&pass),
+                Scope::CopiesForSpace(copies) => self.end_packing_copies(&pass, copies),
             }
             return Ok(());
         }
@@ -170,10 +192,19 @@ impl Packer {
         self.repacker.due = Instant::now() + self.ctx.config().pack_cold;
     }
 
+    /// Continues the ordinary pass after one over whole copies.
+    fn resume_after(&mut self, pass: &Pass) {
+        (self.repacker.pass, self.repacker.due) = self.repacker.interrupted.take().expect("such a pass interrupts the ordinary one");
+        let mut progress = self.space.repacking.0.lock();
+        progress.is_running = self.repacker.pass.is_some();
+        progress.shortenings += u64::from(pass.has_shortened);
+    }
+
     /// Lets the sparse and thin packs that had to stay be tried again.
     pub(super) fn end_rests(&mut self) {
         self.sparse_left = 0;
         self.repacker.thin.end_rest();
+        self.space.repacking.0.lock().stuck_copies = 0;
     }
 
     /// Returns the pause before the next step, or `None` at the end of the pass.
@@ -238,7 +269,7 @@ impl Packer {
         let Some(&bucket) = buckets.front() else { return Ok(false) };
         pass.after = pass.fruitless_to.take().or(pass.after);
 
-        let Some(found) = self.next_window(bucket, pass.until, pass.after)? else {
+        let Some(found) = self.next_window(bucket, pass)? else {
             buckets.pop_front();
             pass.after = None;
             return Ok(true);
@@ -251,7 +282,7 @@ impl Packer {
             if !large_enough.is_empty() {
                 self.change_list(RepackChange::Unlist { bucket, stripes: large_enough }).await?;
             }
-            if pass.drains_flash {
+            if pass.scope != Scope::AllShort {
                 too_short.places.retain(|place| place.sources().all(|(stripe, _)| stripe.len <= COPIES_BYTES_MAX));
             }
             pass.jobs.extend(plan::cut(too_long, sizes, Purpose::Shorten));
@@ -263,18 +294,20 @@ impl Packer {
         Ok(true)
     }
 
-    fn next_window(&self, bucket: BucketId, until: TimeNs, after: Option<StripeId>) -> MetaResult<Option<Gathered>> {
+    fn next_window(&self, bucket: BucketId, pass: &Pass) -> MetaResult<Option<Gathered>> {
         let code = self.ctx.view(|kv| target_code(kv, bucket).map(Ok))?.map(|(code, _)| code);
         let sizes = self.store.stripe_sizes(code);
-        // A root names the stripes of a metadata image, so they must not move. A narrowed pack would have to be written again.
-        if self.ctx.is_system(bucket)? || code.is_some() && sizes.is_some_and(|sizes| sizes.is_narrowed) {
+        // A narrowed pack would have to be written again, which is worth it only if writers need the space.
+        let is_narrowed = code.is_some() && sizes.is_some_and(|sizes| sizes.is_narrowed);
+        // A root names the stripes of a metadata image, so they must not move.
+        if self.ctx.is_system(bucket)? || is_narrowed && !matches!(pass.scope, Scope::CopiesForSpace(_)) {
             return Ok(None);
         }
         // The rewriter decides for each job. This only avoids planning what it would refuse.
         let purpose = if self.ctx.view(|kv| is_reencoding(kv, bucket).map(Ok))? { Purpose::Shorten } else { Purpose::Join };
         let may_copy_held = self.rewriter.may_copy_held(purpose, sizes.map_or(BOUNDS.bytes_max, |sizes| sizes.now.into()))?;
         let gather = if may_copy_held { read::gather_small } else { read::gather_small_unheld };
-        self.ctx.view(|kv| gather(kv, bucket, until, after, window(sizes, WINDOW_STRIPES)))
+        self.ctx.view(|kv| gather(kv, bucket, pass.until, pass.after, window(sizes, WINDOW_STRIPES)))
     }
 
     /// Only a shard's header names its file. Stripes without one, and members of packs, keep their order.

@@ -66,9 +66,14 @@ impl Service {
         }
     }
 
-    /// A writer waits for [`Self::worn_bytes`], and will ask again within `time`.
+    /// A writer waits for [`Self::rewritable_bytes`], and will ask again within `time`.
     pub(crate) fn await_rewriting(&self, time: Duration) {
         *self.work.space.awaited_until.lock() = Some(Instant::now() + time);
+    }
+
+    /// The bytes that a writer without space waits for: [`Self::worn_bytes`], and those of whole copies that are about to be packed.
+    pub(crate) fn rewritable_bytes(&self) -> u64 {
+        self.worn_bytes() + if self.work.clients.accepts_inline() { self.work.space.bytes_in_copies() } else { 0 }
     }
 
     /// Data bytes that are dead in stripes which are partly alive, and that rewriting is about to give back.

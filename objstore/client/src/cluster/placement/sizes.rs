@@ -1,5 +1,7 @@
 //! Chooses the size of stripes from the code, the devices, the memory and the free space. docs/design/data-path.md has the reasons.
 
+use super::plan::Known;
+use crate::Error;
 use crate::cluster::Cluster;
 use crate::cluster::slot::Slot;
 use holdfast_objstore_proto::shard::OsdProfile;
@@ -61,9 +63,17 @@ impl Cluster {
         Some(StripeSizes {
             full: stripe_bytes(code, profile, memory),
             now,
-            is_narrowed: writable != Some(code),
+            is_narrowed: writable != Some(code) && self.narrows_copies(code),
             on_hard_disks: profile.is_hard_disk,
         })
+    }
+
+    /// Background copies may use the OSDs' reserve, so a cluster that is full for writers does not narrow them.
+    fn narrows_copies(&self, code: Code) -> bool {
+        match self.fit(&self.slots(), |_| true, code, STRIPE_BYTES_MAX, &Known { own: true, ..Known::default() }) {
+            Ok((fitting, _)) => fitting != code,
+            Err(error) => !matches!(error, Error::Full),
+        }
     }
 
     /// Whether every OSD's records are large enough for such a stripe.

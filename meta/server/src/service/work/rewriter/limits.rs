@@ -6,7 +6,7 @@ use crate::service::store::{Redundancy, Room};
 use holdfast_meta_core::{read, snapshot};
 use holdfast_objstore_base::failpoint;
 use holdfast_objstore_proto::meta::MetaResult;
-use holdfast_objstore_proto::stripe::COPIES_BYTES_MAX;
+use holdfast_objstore_proto::stripe::{COPIES_BYTES_MAX, code_for};
 use holdfast_objstore_proto::{Code, OsdId, StripeId, StripeMeta};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -128,6 +128,11 @@ impl Rewriter {
         // A write can miss an OSD before the leader counts that as an outage.
         let has_missed_osds = stripes.iter().any(|stripe| stripe.missing != 0 || self.store.is_crowded(stripe));
         if !has_missed_osds && !self.is_weakened(job, &self.outage.osds) && !self.is_weakened(job, &self.store.unwritable_osds()) {
+            return false;
+        }
+        // Full OSDs are no outage if the pack has got its whole code all the same. Whole copies survive more hosts than most codes.
+        let is_whole = |stripe: &Arc<StripeMeta>| job.code.is_some_and(|code| stripe.code == code_for(code, stripe.len));
+        if job.purpose == Purpose::Join && !has_missed_osds && stripes.iter().all(is_whole) && self.store.is_only_full() {
             return false;
         }
         let stripes = Vec::from_iter(stripes.iter().map(|stripe| &**stripe));

@@ -1,0 +1,56 @@
+"""Short writes are stored as whole copies. Writers wait for their packing, so they can fill the cluster too."""
+import itertools
+import os
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+from botocore.exceptions import ClientError
+
+from cluster import Cluster, filesystem
+from support.loopback import Site, cli
+
+BODY = os.urandom(60 << 10)
+
+
+def fill(node):
+    """Returns the keys that fit."""
+    s3 = node.s3()
+
+    def write(writer):
+        for number in itertools.count():
+            try:
+                s3.put_object(Bucket="home", Key=f"{writer}-{number}", Body=BODY)
+            except ClientError as error:
+                assert error.response["ResponseMetadata"]["HTTPStatusCode"] == 507, error
+                return [f"{writer}-{stored}" for stored in range(number)]
+
+    with ThreadPoolExecutor(4) as pool:
+        return [key for keys in pool.map(write, range(4)) for key in keys]
+
+
+def assert_filled(node, keys, share):
+    assert len(keys) * len(BODY) > share * node.status()["space"]["usable_total"]
+    cli(node, "admin", "drop-caches")
+    s3 = node.s3()
+    assert [key for key in keys[::97] if s3.get_object(Bucket="home", Key=key)["Body"].read() != BODY] == []
+
+
+def test_short_writes_fill_the_cluster_once_repacking_is_not_paused(work):
+    with Site(work) as site:
+        node = site.adopt(Cluster(work, osds=6, mount=False, options=["--capacity", "420M"])).start()
+        cli(node, "admin", "repack", "--pause")
+        as_copies = len(fill(node))
+
+        cli(node, "admin", "repack", "--resume")
+        keys = fill(node)
+        assert len(keys) > 1.5 * as_copies
+        assert_filled(node, keys, 0.7)
+
+
+@pytest.mark.full
+@pytest.mark.root
+def test_short_writes_fill_six_disks(work):
+    with Site(work) as site:
+        dirs = [f"{site.enter_context(filesystem(work, 512, f'disk{number}'))}/data" for number in range(6)]
+        node = site.adopt(Cluster(work, dirs=dirs, mount=False)).start()
+        assert_filled(node, fill(node), 0.85)
