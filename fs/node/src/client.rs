@@ -74,6 +74,7 @@ impl Client {
             let (osds, meta) = (osds.clone(), meta.clone());
             move |map: Arc<ClusterMap>| {
                 osds.set_layout(osd_locations(&map));
+                osds.note_losses(&map);
                 meta.set_incarnation(map.version.incarnation);
                 meta.set_targets(meta_targets(&map));
             }

@@ -62,6 +62,7 @@ pub struct Cluster {
     admission: Arc<Admission>,
     missed: repair::delete::Missed,
     readers: read::readers::Readers,
+    pub(crate) losses: crate::remote::losses::Losses,
     /// `Some` if the OSDs are reached over the network.
     role: Option<Role>,
     /// Unavailable OSDs are no longer waited for.
@@ -126,6 +127,7 @@ impl Cluster {
             repair,
             missed: repair::delete::Missed::default(),
             readers: read::readers::Readers::default(),
+            losses: Default::default(),
             role,
             closed: AtomicBool::new(false),
             repair_memory: Budget::new((memory_bytes / 4).max(repair::rebuild::MEMORY_BYTES)),

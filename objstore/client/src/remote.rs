@@ -11,6 +11,7 @@ pub mod fuzzing;
 mod gate;
 mod get_memory;
 mod link;
+pub(crate) mod losses;
 mod parity;
 #[cfg(feature = "testing")]
 pub mod planted;
@@ -152,6 +153,12 @@ impl RemoteCluster {
         layout.iter().for_each(|at| self.objects.set_leaving(at.osd, at.leaving));
 
         before.links.values().for_each(|link| link.close());
+    }
+
+    /// Lets reads stop waiting for the OSDs that stay lost. Call it with each map, after [`Self::set_layout`].
+    pub fn note_losses(&self, map: &holdfast_objstore_proto::cluster::ClusterMap) {
+        let members = self.members.lock();
+        self.objects.losses.update(map, |osd| members.osds.get(&osd).map(|osd| osd.link.clone()));
     }
 
     /// Waits until each node has replied or counts as unreachable.

@@ -3,6 +3,7 @@ import contextlib
 import itertools
 import os
 import shutil
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -225,3 +226,24 @@ def test_unreadable_asks_the_hosts_that_have_just_died(work):
         b.kill()
         listed = cli(a, "admin", "unreadable", check=False)
         assert listed.returncode == 1 and "home/" in listed.stdout, listed
+
+
+@pytest.mark.root
+def test_a_read_fails_once_its_osds_have_been_lost_for_the_rebuild_delay(work):
+    with Site(work) as site:
+        a = site.node("a", "--init", "--osds", 3, "--code", "2+1").start()
+        a.s3().put_object(Bucket="home", Key="file", Body=os.urandom(1 << 20))
+        mount = site.mount("x", "a", "home", site.token(a, "--client")).start()
+        a.stop()
+        for osd in (1, 2):
+            delete_folder(f"{a.data}/osd.{osd}")
+        status_when(a.start(), lambda status: [osd["state"] for osd in status["osds"]] == ["up", "lost", "lost"])
+
+        with subprocess.Popen(["cat", mount.path("file")], stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as reader:
+            try:
+                with pytest.raises(subprocess.TimeoutExpired):
+                    reader.wait(8)
+                cli(a, "cluster", "set", "--rebuild-after", "3s")
+                assert "Input/output error" in reader.communicate(timeout=60)[1]
+            finally:
+                mount.kill()

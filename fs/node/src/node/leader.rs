@@ -147,6 +147,7 @@ impl Node {
         let (link, located) = (self.client.link.clone(), osds.clone());
         let observer = Arc::new(move |map: Arc<ClusterMap>| {
             located.set_layout(osd_locations(&map));
+            located.note_losses(&map);
             link.adopt(map);
         });
 

@@ -150,6 +150,11 @@ impl Link {
         self.state.lock().returns
     }
 
+    /// Whether the node answers, and says that the OSD is out of service.
+    pub fn reports_failure(&self, osd: OsdId) -> bool {
+        matches!(self.reach.get(), Reach::Up) && self.failure(osd).is_some()
+    }
+
     pub fn failure(&self, osd: OsdId) -> Option<String> {
         match self.reach.get() {
             Reach::Up => self.state.lock().osds.get(&osd).map_or_else(|| Some(NOT_OPEN.into()), |status| status.failure.clone()),

@@ -70,7 +70,7 @@ pub(super) struct RemoteOsd {
     osd: OsdId,
     host: HostId,
     device: DeviceId,
-    link: Arc<Link>,
+    pub(super) link: Arc<Link>,
     transit: Arc<Transit>,
     latencies: Latencies<Timed>,
     /// The duration of the last answered bulk attempt, in seconds. A request that only waits in a long queue must not be sent again.

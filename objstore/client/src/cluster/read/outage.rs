@@ -2,6 +2,7 @@
 //!
 //! `Lost` and `Gone` need evidence from OSDs that replied. While unreachable OSDs could make a stripe readable, the read waits.
 //! It does not wait for OSDs that were removed. The caller's record is then out of date, and the error makes it fetch a new one.
+//! Nor does it wait for OSDs that [stay lost](crate::remote::losses).
 
 use crate::cluster::Cluster;
 use crate::{Error, Result, Upkeep};
@@ -56,7 +57,7 @@ impl Cluster {
                     return Ok(bytes);
                 }
                 // The short pauses before this check let a late cluster map arrive.
-                let may_return = seen.down & !self.slots().on_removed_osds(stripe);
+                let may_return = seen.down & !self.slots().on_removed_osds(stripe) & !self.losses.given_up(stripe);
                 if pause == RETRY_AFTER_MAX && (held | may_return).count_ones() < need {
                     return Err(error);
                 }
