@@ -165,6 +165,11 @@ impl super::Log {
         self.0.write_root(|_| ())
     }
 
+    /// The life of the next new segment. Every segment so far has had a lower one.
+    pub fn next_life(&self) -> u32 {
+        self.0.state.lock().life_next
+    }
+
     /// How many segments the start found lost and [`super::Log::reuse_lost`] has not made anew.
     pub fn lost(&self) -> usize {
         self.0.state.lock().lost.len()

@@ -295,7 +295,13 @@ impl Index {
     }
 
     /// After a recovery: keeps what lies in segments in service, and counts it.
-    pub fn settle(&mut self, in_service: &BTreeSet<u32>) {
+    ///
+    /// No segment has had the life `next_life` or a later one. Shards there show that the index is wrong, not that they are gone.
+    pub fn settle(&mut self, in_service: &BTreeSet<u32>, next_life: u32) -> Result<(), String> {
+        if let Some((life, _)) = self.lives.iter().find(|(life, l)| **life >= next_life && l.live_bytes > 0) {
+            return Err(format!("its index has shards in segment {life}, but the log has reached only segment {next_life}"));
+        }
+
         if self.lives.iter().any(|(life, l)| l.live_bytes > 0 && !in_service.contains(life)) {
             self.shards.retain(|e| in_service.contains(&e.position.life));
             self.recount();
@@ -306,6 +312,7 @@ impl Index {
         for life in self.lives.values_mut() {
             life.targets.retain(|t| in_service.contains(t));
         }
+        Ok(())
     }
 
     /// Adds the next shards of a checkpoint.
@@ -392,8 +399,18 @@ mod tests {
         fresh.insert(key(1), entry(7, 4));
         assert_eq!((&i.spans, i.spans.len()), (&fresh.spans, 1));
         // The segment that holds stripe 3 is lost.
-        i.settle(&BTreeSet::from([2, 3]));
+        i.settle(&BTreeSet::from([2, 3]), 4).unwrap();
         assert_eq!(i.spans[&stripe(0)], HeldSpan { first: stripe(0), digest: key_hash(key(1).into()), bytes: 8192 });
+    }
+
+    #[test]
+    fn shards_in_a_segment_that_never_existed_are_an_error_and_are_not_dropped() {
+        for life in [4, 1 << 31 | 2] {
+            let mut i = Index::default();
+            i.insert(key(1), entry(life, 2));
+            assert!(i.settle(&BTreeSet::from([2, 3]), 4).is_err_and(|why| why.contains(&life.to_string())));
+            assert_eq!(i.shards.len(), 1);
+        }
     }
 
     #[test]

@@ -109,7 +109,11 @@ impl Osd {
         let (log, recovery) =
             opened.map_err(|e| replay.stale_at.map_or_else(|| refused(&name, e), |newest| OpenError::Stale { newest, stable }))?;
         let Replay { mut index, bytes, unknown, checkpoint_bytes, .. } = replay;
-        index.settle(&log.segments().iter().map(|s| s.life).collect());
+        if let Err(why) = index.settle(&log.segments().iter().map(|s| s.life).collect(), log.next_life()) {
+            // The error that stops the startup is the one to report.
+            let _ = log.close().await;
+            return Err(OpenError::Damaged(name, why));
+        }
         if unknown > 0 {
             tracing::warn!(osd = %superblock.osd, records = unknown, "records that are none of an OSD's");
         }

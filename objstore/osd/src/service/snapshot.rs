@@ -203,7 +203,8 @@ impl Reader {
 
 /// Moves one shard from the front to `shards`. False if it is incomplete.
 ///
-/// The shard must not be returned in the `Result`. Rust 1.95 can then optimise the top bit of the error's tag into the segment's life.
+/// Rust 1.95 to 1.97 miscompiled a version that returned the shard in the `Result`: a bit of the error's tag got into the segment's life.
+/// The fault is not limited to this function, so do not build with those compilers. `Index::settle` refuses such a life.
 fn decode_shard(rest: &mut &[u8], version: u32, shards: &mut Vec<(Key, Entry)>) -> Result<bool, Bad> {
     if rest.len() < SHARD {
         return Ok(false);
@@ -361,7 +362,7 @@ mod tests {
         while w.piece(&i, 7) {}
         let bytes = w.finish(&i);
         let mut back = decode(&bytes).unwrap();
-        back.settle(&BTreeSet::from([1, 2, 3, 9]));
+        back.settle(&BTreeSet::from([1, 2, 3, 9]), 10).unwrap();
         assert_eq!((&back.shards, &back.lives, back.live_bytes, &back.fences), (&i.shards, &i.lives, i.live_bytes, &i.fences));
         for size in [1, 26, 27, 41, 1000] {
             let back = bytes.chunks(size).try_fold(Reader::default(), Reader::read).and_then(Reader::finish).unwrap();
