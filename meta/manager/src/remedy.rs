@@ -57,13 +57,15 @@ impl Remedy {
     pub fn advice(self, given: Circumstances<'_>) -> String {
         let (id, each) = given.osd.map_or(("OSD", " for each"), |id| (id, ""));
         let there = if given.names_host { " there" } else { "" };
-        let restart = if given.had_replica { "restart the node, which copies its metadata back, and " } else { "" };
+        let restart = if given.had_replica { "restart the node, which copies its metadata back, then " } else { "" };
         let replace = format!("{restart}run `holdfast disk replace {id} NEW_DISK`{there}");
 
         match self {
             Self::ReconnectOrReplace if given.is_data_unreadable => "reconnect the disk and restart, and do not erase it".into(),
-            Self::ReconnectOrReplace => format!("reconnect the disk and restart, or {replace}{each}"),
             Self::ConnectOrReplace if given.is_data_unreadable => "connect or mount the disk, and do not erase it".into(),
+            // The replica needs the restart in any case, which also takes back a disk that works again.
+            Self::ReconnectOrReplace | Self::ConnectOrReplace | Self::ReplaceOrRemove if given.had_replica => format!("{replace}{each}"),
+            Self::ReconnectOrReplace => format!("reconnect the disk and restart, or {replace}{each}"),
             Self::ConnectOrReplace => format!("connect or mount the disk, and it rejoins by itself; if it is dead, {replace}{each}"),
             Self::ReplaceOrRemove => format!("no data needs the disk, so {replace} or `holdfast disk remove {id}`{each}"),
             Self::AwaitDisk if given.is_data_unreadable => "wait until the disk responds, and do not erase it".into(),

@@ -215,7 +215,7 @@ fn cluster_lines(status @ Document { more: s, .. }: &Document) -> Lines {
     }
     if let Some(backups) = status.backups.filter(|backups| backups.count > 0) {
         let newest = backups.newest_ns.map_or("none is complete".into(), |ns| format!("the newest from {}", when(ns.unsigned_abs())));
-        lines.push(("backups", format!("{}, holding {}; {newest}", backups.count, human(backups.held_bytes))));
+        lines.push(("backups", format!("metadata only, no file data: {}, holding {}; {newest}", backups.count, human(backups.held_bytes))));
     }
     lines.extend(s["address"].as_str().map(|url| ("s3", url.into())));
     lines.extend(s["mounts"][0].is_string().then(|| ("mounts", Vec::from_iter(items(&s["mounts"]).map(text)).join(" "))));

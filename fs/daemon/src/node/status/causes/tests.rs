@@ -91,7 +91,8 @@ fn a_stopped_replica_folds_only_below_a_disk_of_its_own_node() {
     let osds = json!([{ "id": "osd.1", "node": 2, "host": "b", "path": "/d/osd.1" }]);
     let failed = Condition::OsdOutOfService(OsdId(1), "b".into(), "EIO".into(), step(1, Remedy::ReconnectOrReplace));
     let lines = lines(&status(osds, vec![failed, stopped("node.2"), stopped("node.21")]));
-    assert!(lines[0].0.contains("copies its metadata back"), "{lines:?}");
+    let advice = "; restart the node, which copies its metadata back, then run `holdfast disk replace osd.1 NEW_DISK` there";
+    assert!(lines[0].0.ends_with(advice), "{lines:?}");
     assert_eq!(lines[1..], [(stopped("node.21").to_string(), 0)]);
 }
 
