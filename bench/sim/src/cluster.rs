@@ -19,14 +19,15 @@ use holdfast_meta_server::{Config as MetaConfig, Deps, Service, Snapshots, State
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_client::{Cluster, Config as ObjectsConfig};
 use holdfast_objstore_host::layout::{self, Layout, Life, OsdPlace, Standing, State};
 use holdfast_objstore_host::osd::{self, Opened};
 use holdfast_objstore_host::state::OsdState;
 use holdfast_objstore_osd::service::superblock::{FILE as SUPERBLOCK, LOG_DIR};
 use holdfast_objstore_osd::{FormatOptions, Inspect, Osd, inspect};
-use holdfast_objstore_proto::OsdId;
 use holdfast_objstore_proto::meta::Owner;
+use holdfast_objstore_proto::{Code, OsdId};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -91,12 +92,15 @@ pub fn place_on(device: usize) -> OsdPlace {
 fn read_layout(setup: &Setup, devices: &Devices) -> Result<Layout, String> {
     let files: Vec<_> = (0..devices.count()).map(|device| layout::read(devices, &folder(device)).ok().flatten()).collect();
     let file = layout::newest(&files).ok_or("no device has a cluster file")?;
-    let mut layout = layout::finish(false, CLUSTER, setup.code, file.dirs.clone(), file.osds.clone()).with(file);
+    let mut layout = layout::finish(false, CLUSTER, file.code.parse()?, file.dirs.clone(), file.osds.clone()).with(file);
+    if setup.grows {
+        layout.level.raise(FormatLevel::NEWEST);
+    }
     layout.epoch = (layout.epoch / CHANGES_MAX + 1) * CHANGES_MAX;
     Ok(layout)
 }
 
-fn meta_folder(home: usize) -> PathBuf {
+pub fn meta_folder(home: usize) -> PathBuf {
     folder(home).join("meta")
 }
 
@@ -118,18 +122,14 @@ pub fn present(devices: &Devices) -> impl Iterator<Item = usize> {
     (0..devices.count()).filter(|d| is_present(devices, *d))
 }
 
-pub fn log_copies(setup: &Setup) -> usize {
-    (setup.code.m as usize + 1).min(setup.osds)
-}
-
 /// `start`: the number of this start; what is made in it has identities of its own.
-fn log_config(setup: &Setup, devices: &Devices, start: u64) -> raft::Config {
+fn log_config(setup: &Setup, layout: &Layout, devices: &Devices, start: u64) -> raft::Config {
     let create = start == 0;
     let mut c = raft::Config::new(u128::from(setup.seed) << 64 | u128::from(start) << 32 | 1, create);
     let there: Vec<mirror::Place> = present(devices).map(|d| d as mirror::Place).collect();
     c.mirrors = mirror::Config {
         dirs: (0..devices.count()).map(|d| meta_folder(d).join("wal")).collect(),
-        copies: log_copies(setup),
+        copies: (usize::from(layout.metadata_parity()) + 1).min(setup.osds),
         devices: Some(there.clone()),
         present: Some(there),
         ..mirror::Config::default()
@@ -145,18 +145,20 @@ fn log_config(setup: &Setup, devices: &Devices, start: u64) -> raft::Config {
 
 /// Makes every OSD and the metadata.
 pub async fn format(setup: &Setup, devices: &Devices, clock: &SimClock) -> Result<(), String> {
+    let (osds, code) = if setup.grows { (1, Code::default_for(1)) } else { (setup.osds, setup.code) };
     let mut places = Vec::new();
-    for device in 0..setup.osds {
+    for device in 0..osds {
         put_mark(devices, device)?;
         let log_id = u128::from(setup.seed) << 64 | device as u128;
         form(setup, devices, device, log_id, clock.wall_ns())?;
         places.push(OsdPlace { life: Life { log: format!("{log_id:032x}"), ..Life::default() }, ..place_on(device) });
     }
-    let layout = layout::finish(true, CLUSTER, setup.code, (0..devices.count()).map(folder).collect(), places);
-    (0..setup.osds).try_for_each(|device| layout.write_to(devices, device, State::Ready)).map_err(|e| e.to_string())?;
+    let mut layout = layout::finish(true, CLUSTER, code, (0..devices.count()).map(folder).collect(), places);
+    layout.automatic_code = setup.grows;
+    (0..osds).try_for_each(|device| layout.write_to(devices, device, State::Ready)).map_err(|e| e.to_string())?;
     let disk: Arc<dyn Disk> = Arc::new(devices.clone());
     let cluster = CLUSTER.to_be_bytes();
-    holdfast_meta_server::format(disk, &meta_folder(META_DEVICE), cluster, Arc::new(*clock), log_config(setup, devices, 0))
+    holdfast_meta_server::format(disk, &meta_folder(META_DEVICE), cluster, Arc::new(*clock), log_config(setup, &layout, devices, 0))
         .await
         .map_err(|e| e.to_string())?;
     Ok(())
@@ -265,23 +267,24 @@ impl Running {
             staged_bytes_max: 64 << 10,
             held_bytes_max: 1 << 20,
         };
-        let packs = Packs::new(cluster.clone(), setup.code);
+        let packs = Packs::new(cluster.clone(), layout.code);
         let found = image::read_roots(&*disk, layout.osds.iter().map(|(_, path)| path.clone()), CLUSTER.to_be_bytes());
         let home = layout.dirs.iter().position(|dir| dir == layout.home()).unwrap_or(META_DEVICE);
-        let several = setup.code.m > 0 && present(devices).count() > 1;
+        let several = layout.metadata_parity() > 0 && present(devices).count() > 1;
         let lost = several && (!is_present(devices, home) || superblock::is_lost(&*disk, &meta_folder(home)).map_err(|e| e.to_string())?);
         let home = if lost && !is_present(devices, home) { refuge } else { home };
         if lost {
             rebuild(&disk, devices, home, &packs, &found, trace).await?;
         }
-        let log = log_config(setup, devices, start);
-        let snapshots = several.then(|| Snapshots { roots: found.clone(), void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 });
+        let log = log_config(setup, &layout, devices, start);
+        let of_pool = Snapshots { roots: found.clone(), void: Vec::new(), every_bytes: log.checkpoint_bytes / 2 };
+        let (snapshots, later_snapshots) = if several { (Some(of_pool), None) } else { (None, Some(of_pool)) };
         let deps = Deps {
             disk: disk.clone(),
             dir: meta_folder(home),
             cluster: Some(CLUSTER.to_be_bytes()),
             clock: Arc::new(*clock),
-            config: setup.meta_config(MetaConfig { state, snapshots, ..MetaConfig::default() }),
+            config: setup.meta_config(MetaConfig { state, snapshots, later_snapshots, ..MetaConfig::default() }),
             log,
         };
         let service = Service::open(deps).await.map_err(|e| format!("the metadata cannot be recovered: {e}"))?;
@@ -294,7 +297,7 @@ impl Running {
         let listed = osds.clone();
         let deps = BackgroundDeps {
             service: service.clone(),
-            code: setup.code,
+            code: layout.code,
             clock: Arc::new(*clock),
             scrubs: Arc::new(Forgetful),
             unconfirmed: Arc::default(),
@@ -303,7 +306,7 @@ impl Running {
         };
         cluster.set_topology(service.topology().await.map_err(|e| e.to_string())?);
         let background = Background::new(&store, deps);
-        service.make_snapshots(background.packs.clone(), planted::roots(roots.clone(), bug), setup.code);
+        service.make_snapshots(background.packs.clone(), planted::roots(roots.clone(), bug), layout.code);
         background.fence_osds().await;
         background.start();
         roots.attach(&background.repair);
@@ -326,7 +329,7 @@ impl Running {
             start,
             made: AtomicU64::default(),
         };
-        ensure_home(&*this.service, setup.code, Owner { uid: 0, gid: 0 }).await.map_err(|e| format!("the bucket cannot be made: {e}"))?;
+        ensure_home(&*this.service, layout.code, Owner { uid: 0, gid: 0 }).await.map_err(|e| format!("the bucket cannot be made: {e}"))?;
         Ok(this)
     }
 

@@ -1,14 +1,14 @@
 //! The simulated machine under `holdfast admin osd`. The decisions and the steps are those of `fs/node`. OSDs have the numbers of their devices.
 //!
-//! The copies of the metadata log do not move with a change. A new device gets one at the next boot.
+//! The copies of the metadata log do not move with a change. A new device gets one at the next boot, or at once in a cluster that grows.
 
-use crate::cluster::{Running, form, open_osd, osd_folder, place_on, put_mark};
+use crate::cluster::{Running, form, meta_folder, open_osd, osd_folder, place_on, present, put_mark};
 use crate::devices::{Devices, folder};
 use crate::planted;
 use anyhow::{Error, Result, ensure};
 use holdfast_fs_node::osds::steps::{self, Target};
 use holdfast_fs_node::osds::{ClusterFiles, OsdAuthority, OsdHost, OsdTable, Roots, Told, offline};
-use holdfast_meta_log::raft::mirror::Place;
+use holdfast_meta_log::raft::mirror::{Folder, Place};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
@@ -74,10 +74,21 @@ impl OsdHost for Running {
         })
     }
 
-    fn log_follows<'a>(&'a self, _: &'a Layout, renewed: Vec<Place>) -> BoxFuture<'a, Vec<PathBuf>> {
+    fn log_follows<'a>(&'a self, layout: &'a Layout, renewed: Vec<Place>) -> BoxFuture<'a, Vec<PathBuf>> {
         // A device that takes no mark gets no copy.
         renewed.into_iter().for_each(|device| drop(put_mark(&self.devices, device as usize)));
-        Box::pin(async { Vec::new() })
+        Box::pin(async {
+            if !self.setup.grows {
+                return Vec::new();
+            }
+
+            let devices = Vec::from_iter(present(&self.devices).map(|device| device as Place));
+            let kept = Vec::from_iter(0..self.devices.count() as Place);
+            let folder =
+                |place: &Place| Folder { dir: meta_folder((*place).into()).join("wal"), mark: None, present: devices.contains(place) };
+            let (folders, copies) = (kept.iter().map(folder).collect(), usize::from(layout.metadata_parity()) + 1);
+            self.service.log_follows(holdfast_meta_log::Devices { folders, devices, kept, renewed: Vec::new(), copies }).await
+        })
     }
 
     fn rewrite(&self, change: Box<dyn FnOnce(&mut Layout) + Send>) -> BoxFuture<'_, Result<()>> {

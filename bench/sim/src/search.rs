@@ -10,6 +10,7 @@ mod excuses;
 mod feature;
 pub(crate) mod files;
 mod generate;
+mod growth;
 pub mod joining;
 mod kernel;
 mod metrics;

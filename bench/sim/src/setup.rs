@@ -14,6 +14,8 @@ pub struct Setup {
     /// The OSDs of a single process.
     pub osds: usize,
     pub code: Code,
+    /// The cluster is founded with one disk or on one host, and without a chosen code.
+    pub grows: bool,
     pub pace: Pace,
     pub segment_bytes: u64,
     pub capacity_bytes: u64,
@@ -44,6 +46,7 @@ impl Default for Setup {
             seed: 0,
             osds: 0,
             code: Code::new(1, 0),
+            grows: false,
             pace: Pace { percent: 0, ms_max: 1 },
             segment_bytes: 512 << 10,
             capacity_bytes: 256 << 20,

@@ -170,6 +170,7 @@ actions! {
     Bulk 4 Call "make-many" bulk::make { mount: MOUNT, set: Below(2), count: OneOf(&[30, 60, 150]), kib: OneOf(&[2, 8, 20, 80, 400, 400, 400]), sync: Percent(50) }
     Bulk 3 Call "thin" bulk::thin { mount: MOUNT, set: Below(3), percent: OneOf(&[8, 50, 90, 100]), how: Below(3) }
     Full 4 Call "fill" bulk::fill { mount: MOUNT, percent: OneOf(&[74, 90, 100, 100]) }
+    Full 0 Alone "fill-short" bulk::fill_short { mount: MOUNT }
     Files 3 Call "write-sparse" bulk::write_sparse { mount: MOUNT, mib: OneOf(&[12, 100, 100, 4096]) }
     Files 3 Call "free" bulk::free { mount: MOUNT }
     Objects 10 Call "put" objects::put { place: Place, path: Path, kib: Kib, parts: Percent(20) }

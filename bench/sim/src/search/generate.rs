@@ -7,6 +7,7 @@ use super::feature::Feature;
 use super::plan::{Plan, Step, Values};
 use crate::Bug;
 use holdfast_objstore_base::sim::Rng;
+use holdfast_objstore_proto::Code;
 
 /// | Setting | Meaning |
 /// |---|---|
@@ -27,6 +28,7 @@ use holdfast_objstore_base::sim::Rng;
 /// | `lease` | The seconds of a lease. 0 keeps the shipped one |
 /// | `node_parity` | Remote clients have `parity=nodes`. Otherwise they choose, and few plans write enough for a trial |
 /// | `older_mounts` | One bit for each mount that walks and syncs as release 0.7.0 does |
+/// | `grows` | The cluster begins with one disk or one host, and grows to its layout before the first step |
 pub const SETTINGS: &[&str] = &[
     "seed",
     "hosts",
@@ -51,6 +53,7 @@ pub const SETTINGS: &[&str] = &[
     "lease",
     "node_parity",
     "older_mounts",
+    "grows",
 ];
 
 /// Hosts, disks, further voters, K and M. Three devices in one process are left out: one alone cannot tell which log is the newest.
@@ -89,6 +92,12 @@ fn node_parity(seed: u64) -> u64 {
 fn older_mounts(seed: u64) -> u64 {
     let mut rng = Rng::new(seed ^ 0x01de7);
     if rng.below(3) == 0 { 1 + rng.below(6) } else { 0 }
+}
+
+/// One seed in three, if the layout is one that a cluster without a chosen code can reach. It takes nothing from the plan's random stream.
+fn grows(seed: u64, [hosts, disks, _, k, m]: [u64; 5]) -> bool {
+    let has_default_code = Code::default_for(disks as usize) == Code::new(k as u8, m as u8);
+    (hosts >= 3 || hosts == 1 && disks >= 4 && has_default_code) && Rng::new(seed ^ 0x620f).below(3) == 0
 }
 
 /// One seed in three begins with a fast class, and later sets or removes one. It takes nothing from the plan's random stream.
@@ -314,6 +323,7 @@ impl Plan {
         let mut settings = Values(SETTINGS.iter().copied().zip(values).collect());
         settings.set("node_parity", u64::from(hosts > 1) * node_parity(seed));
         settings.set("older_mounts", u64::from(hosts > 1 && bug.is_none()) * older_mounts(seed));
+        settings.set("grows", u64::from(bug.is_none() && grows(seed, [hosts, disks, voters, k, m])));
 
         let least = |feature: &Feature| if is_about_space && SPACE.contains(feature) || needed.contains(feature) { 2 } else { 0 };
         let factor = |feature: &Feature| match feature {
@@ -381,6 +391,9 @@ impl Plan {
         let is_ending = |action: &Action| action.is_ending() || is_about_space && action.name == "fill";
         let endings = ACTIONS.iter().filter(|action| is_ending(action) && has(action.feature));
         steps.extend(Vec::from_iter(endings).into_iter().map(|action| generator.step(action)));
+        if settings.is("grows") && has(Feature::Full) {
+            steps.extend(["free", "fill-short"].map(|name| generator.named(name)));
+        }
         Plan { settings, steps }
     }
 }

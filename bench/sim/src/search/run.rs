@@ -10,7 +10,7 @@ use super::process::Process;
 use super::properties::copies::Copies;
 use super::site::{Layout, PATIENCE, Site};
 use super::sources::Sources;
-use super::{commands, metrics, properties};
+use super::{commands, growth, metrics, properties};
 use crate::clock::SimClock;
 use crate::coverage::{Coverage, Kind};
 use crate::devices::Pace;
@@ -43,8 +43,11 @@ const STEP_WAIT: Duration = Duration::from_secs(4);
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
 /// Without these, a check would pass because it never ran.
-const REQUIRED_EVENTS: [&str; 23] = [
+const REQUIRED_EVENTS: [&str; 26] = [
     "backups restored",
+    "clusters filled with short writes",
+    "clusters grown from one disk",
+    "clusters grown from one host",
     "committed states judged",
     "deletions during a stall",
     "destructive rounds",
@@ -208,6 +211,7 @@ impl Run {
             seed: value("seed"),
             osds: value("disks") as usize,
             code: Code::new(value("k") as u8, value("m") as u8),
+            grows: self.settings.is("grows"),
             pace: Pace { percent: value("pace"), ms_max: 3 },
             segment_bytes: value("segment_kib") << 10,
             capacity_bytes: (value("segments") * value("segment_kib")) << 10,
@@ -227,19 +231,27 @@ impl Run {
     async fn build_first_site(&self) -> Result<(), Broken> {
         let (setup, hosts) = (self.setup(), self.settings.index("hosts"));
         if hosts == 1 {
-            self.build_process(0, setup, self.bug).await?;
+            self.build_process(0, setup.clone(), self.bug).await?;
+            if setup.grows {
+                Box::pin(growth::grow(self)).await?;
+            }
         } else {
             let world = World::new(setup.clone(), self.bug, self.clock, self.trace.clone());
-            world.automatic_code.set(setup.seed.is_multiple_of(2));
+            world.automatic_code.set(setup.grows || setup.seed.is_multiple_of(2));
             world.parity.set(if self.settings.is("node_parity") { Parity::Nodes } else { Parity::Auto });
-            world.form(hosts, setup.osds as u16).await?;
+            world.form(if setup.grows { 1 } else { hosts }, setup.osds as u16).await?;
+            let site = self.sites[0].get_or_init(|| Site::new(Layout::Hosts(world), setup.clone()));
+            let world = site.world().expect("it was just built");
+            if setup.grows {
+                Box::pin(growth::grow(self)).await?;
+            }
+
             for host in hosts..hosts + self.settings.index("voters") {
                 world.join(host, Roles { meta: true, osd: false }, 0).await?;
             }
             world.change(Change::SetCode(setup.code)).await?;
             world.await_status("three voters", |status| status.health == "ok" && status.tolerance.metadata.hosts > 0).await?;
             world.network.set_faults(self.calm_network());
-            self.sites[0].get_or_init(|| Site::new(Layout::Hosts(world), setup));
         }
         for place in 0..3 {
             self.create_bucket(place, if place == 2 { Shape::Flat } else { Shape::Tree }).await?;
@@ -263,7 +275,15 @@ impl Run {
         }
         let first = self.setup();
         let (segment_bytes, budget_bytes) = (first.segment_bytes.max(4352 << 10), first.budget_bytes.max(32 << 20));
-        let hardware = Setup { osds: 2, code: Code::new(1, 1), segment_bytes, capacity_bytes: 96 * segment_bytes, budget_bytes, ..first };
+        let hardware = Setup {
+            osds: 2,
+            code: Code::new(1, 1),
+            grows: false,
+            segment_bytes,
+            capacity_bytes: 96 * segment_bytes,
+            budget_bytes,
+            ..first
+        };
         self.build_process(1, Setup { seed: !hardware.seed, ..hardware }, None).await
     }
 
@@ -332,6 +352,7 @@ impl Run {
             broken = self.watch() => Err(broken),
             broken = properties::committed::watch(self), if self.settings.is("commits") => Err(broken),
             () = self.serve_replicas() => Ok(()),
+            () = growth::follow_disks(self), if self.settings.is("grows") => Ok(()),
             done = self.take_steps(steps) => done,
         }
     }

@@ -8,8 +8,8 @@ use crate::history::End;
 use crate::multinode::World;
 use crate::setup::Setup;
 use crate::{Broken, stuck};
-use holdfast_fs_node::osds::{Change as OsdChange, OsdAuthority};
-use holdfast_fs_node::{Background, Change, Client, Tolerances, Verdict};
+use holdfast_fs_node::osds::{Change as OsdChange, OsdAuthority, growth};
+use holdfast_fs_node::{Background, Change, Client, Condition, Tolerances, Verdict};
 use holdfast_fs_vfs::{BehindMount, MountGroup};
 use holdfast_meta_client::MetaService;
 use holdfast_objstore_base::budget::Budget;
@@ -247,11 +247,22 @@ impl Site {
         }
         let running = self.process()?.running()?;
         let (single, buckets, mut verdict) = (&running.single, running.service.status().buckets, Verdict::default());
-        let risks = single.risks(&buckets);
+        let mut risks = single.risks(&buckets);
+        let (layout, copies) = (single.osds.layout(), running.service.local_copies());
+        if self.setup.grows {
+            risks.extend(growth::metadata_risk(&layout, &copies, single.codes(&buckets).into_iter()));
+            risks.extend(
+                copies.log.iter().filter(|copy| copy.role == "filling").map(|_| Condition::LogCopyBehind(String::new(), String::new())),
+            );
+            risks.extend((copies.makes_snapshots && !copies.is_covered).then(|| Condition::MetadataImageOld(String::new())));
+            let pending = running.service.pending_reencodings().map_or(0, |pending| pending.len());
+            risks.extend((pending > 0).then(|| Condition::Reencoding(pending, String::new())));
+        }
         let reasons = risks.iter().map(ToString::to_string).collect();
         verdict.add("", risks);
         let (is_ok, mut tolerance) = (verdict.health == holdfast_fs_node::Health::Ok, Tolerances::default());
         tolerance.data.disks = single.disk_tolerance(&buckets, is_ok);
+        tolerance.metadata.disks = growth::disk_tolerance(&layout, &copies);
         let up = single.osds.list().into_iter().filter(|osd| osd.failure().is_none()).map(|osd| osd.id.to_string()).collect();
         Some(Shown { is_ok, reasons, tolerance, up })
     }
@@ -271,7 +282,7 @@ impl Site {
         changed.ok_or("the leader has stopped")?.map_err(|e| e.to_string())
     }
 
-    async fn change_local(&self, change: OsdChange) -> Result<String, String> {
+    pub async fn change_local(&self, change: OsdChange) -> Result<String, String> {
         let running = self.process().and_then(Process::running).ok_or("the process is down")?;
         let changed = running.devices.power().during(running.single.change(&*running, change)).await;
         changed.ok_or("the process has stopped")?.map_err(|e| format!("{e:#}"))

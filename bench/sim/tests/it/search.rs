@@ -163,6 +163,26 @@ fn a_full_flash_is_bypassed_and_drained_beside_snapshots_and_clones() {
     }
 }
 
+#[test]
+fn a_cluster_that_began_with_one_disk_or_host_keeps_its_promises() {
+    for (layout, event) in [("hosts=1 disks=6 k=4 m=2", "one disk"), ("hosts=3 disks=1 k=2 m=1", "one host")] {
+        let plan = format!(
+            "settings seed=1 grows=1 {layout} segment_kib=4352 segments=48 pace=10 checkpoint_kib=64 day=5
+             write kib=70 sync=1
+             inflict hosts=1"
+        );
+        assert_eq!(pass(&plan.parse().unwrap()).coverage.count(Kind::Event, &format!("clusters grown from {event}")), 1);
+    }
+}
+
+#[test]
+fn short_writes_wait_for_packing_and_fill_the_cluster() {
+    let _reached = must_reach(&["meta.copies_packed_for_space"]);
+    let plan = "settings seed=1 hosts=3 disks=2 k=4 m=2 segment_kib=4352 segments=16 pace=10 checkpoint_kib=256 day=5
+                fill-short";
+    assert_eq!(pass(&plan.parse().unwrap()).coverage.count(Kind::Event, "clusters filled with short writes"), 1);
+}
+
 /// Returns how often a mount has reported waiting names.
 fn hinder(layout: &str, steps: &[String]) -> u64 {
     let settings = format!("settings seed=1 {layout} k=1 m=1 segment_kib=4352 segments=48 pace=10 checkpoint_kib=256 day=5");

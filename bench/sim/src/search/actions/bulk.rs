@@ -12,7 +12,8 @@ use crate::search::properties::kept;
 use crate::search::properties::space::Attempt;
 use crate::search::run::Run;
 use crate::{Broken, stuck};
-use holdfast_fs_vfs::{CreateArgs, Error, HandleId, NodeId, OpenFlags, ROOT, ReadArgs};
+use holdfast_fs_vfs::{CreateArgs, Error, HandleId, NodeId, OpenFlags, ROOT, ReadArgs, WriteArgs};
+use holdfast_meta_server::Service;
 
 /// One step writes at most this many KiB, so that a run stays short and a small cluster keeps room for repair.
 const SET_KIB_MAX: u64 = 12 << 10;
@@ -146,6 +147,49 @@ pub async fn fill(run: &Run, step: &Values) -> Result<(), Broken> {
             attempt.check_refusal(run, &user.mount).map_err(Stop::Broken)?;
         }
         filled.map_err(|error| user.fail("filling", error))
+    })
+    .await
+}
+
+/// Fills a small site with short direct writes. The site must pack them, so they count as coded while it can.
+pub async fn fill_short(run: &Run, step: &Values) -> Result<(), Broken> {
+    const BYTES: u64 = 60 << 10;
+
+    on_mount(run, step, async |user| {
+        let (_, node, handle) = create_ballast(user).await?;
+        let (vfs, number, piece) = (user.vfs(), site_of(user.place), content::ballast(BYTES as usize));
+        let site = run.site(number);
+        // An OSD with fewer segments keeps no reserve for the rewriter.
+        let is_sound = !run.has_faults && site.setup.capacity_bytes >= 16 * site.setup.segment_bytes;
+        let can_pack = |service: &Service| {
+            service.holds().is_ok_and(|holds| holds.is_empty()) && service.repack_status().is_ok_and(|status| !status.is_paused)
+        };
+
+        let mut packable = 0;
+        let filled = async {
+            for offset in (0..BALLAST_PIECES_MAX * BALLAST_PIECE_BYTES as u64).step_by(BYTES as usize).take_while(|_| run.is_small(number))
+            {
+                run.model.borrow_mut().written[number] += BYTES;
+                packable += BYTES;
+                if !is_sound || !site.background().is_some_and(|leader| can_pack(&leader.service)) {
+                    run.space[number].note_whole_copies(std::mem::take(&mut packable));
+                }
+                user.write_request(WriteArgs { direct: true, ..buffered(node, handle, offset, piece.clone()) }).await?;
+            }
+            vfs.fsync(handle, false).await
+        };
+        let filled = user.call(filled).await;
+
+        vfs.release(handle);
+        vfs.forget(&[(node, 1)]);
+        if filled == Err(Error::NoSpace) {
+            run.count("clusters filled with short writes");
+        }
+
+        let judged = filled.map_err(|error| user.fail("filling with short writes", error));
+        // A later step may stop the packing.
+        run.space[number].note_whole_copies(packable);
+        judged
     })
     .await
 }
