@@ -36,7 +36,7 @@ pub fn split(flags: &SuperviseFlags, background: bool) -> anyhow::Result<(Option
 /// Tells the supervisor that this process could take over, and exits.
 pub fn pass_trial() -> anyhow::Result<()> {
     Supervisor::connect(crate::args::config_text())?;
-    anyhow::bail!("the supervisor expected this process to serve; do not redirect its standard error in a wrapper")
+    anyhow::bail!("the supervisor expected this process to serve")
 }
 
 pub async fn restart(args: Restart) -> anyhow::Result<()> {

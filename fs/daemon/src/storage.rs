@@ -13,6 +13,7 @@ pub mod files;
 pub(crate) mod format;
 pub(crate) mod lost_replica;
 pub(crate) mod marker;
+pub mod migrate;
 pub(crate) mod mirrors;
 pub mod offline;
 mod open;

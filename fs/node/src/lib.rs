@@ -48,6 +48,6 @@ pub use packs::Packs;
 pub use reconcile::ServiceRanges;
 pub use records::ServiceRecords;
 pub use replacement::{ReplicaGate, announce_replacement};
-pub use rival::{has_other_leader, map_under_other_leader, refuse_beside_leader, running_voters};
+pub use rival::{has_other_leader, map_under_other_leader, refuse_beside_leader, running_voters, unmigrated_nodes};
 pub use store::Store;
 pub use witness::{Refusal, Witness, WitnessFiles};

@@ -302,6 +302,12 @@ impl Link {
             self.expelled.tell(|expelled| *expelled = Some(reason));
         }
         let response = response?;
+        if !crate::wire::is_served_level(&response.body) {
+            let needed = FormatLevel::OLDEST_SERVED;
+            let why =
+                format!("the cluster is below format level {needed}, which this release needs; run `holdfast admin upgrade` on a node");
+            return Err(rpc::Error::Refused(why));
+        }
         let Response { leads, map, reply } = Response::decode(&response)?;
 
         if map.as_ref().is_some_and(|map| self.ignores(map.version, |_, address| address == target.address)) {

@@ -5,7 +5,7 @@
 //!
 //! A node that refuses a probe is not absent. It may vote, and one with other keys never learns of the later incarnation.
 
-use crate::wire::{Call, Request, Response};
+use crate::wire::{Call, Request, Response, is_served_level};
 use crate::{Refusal, Witness};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
@@ -25,10 +25,13 @@ struct Answer {
     map: Arc<ClusterMap>,
 }
 
-async fn call(network: &dyn Network, node: Option<NodeId>, address: String, call: Call) -> Option<Response> {
+async fn send(network: &dyn Network, node: Option<NodeId>, address: String, call: Call) -> Option<Message> {
     let request = Message::new(&Request { known: MapVersion::default(), call }, Bytes::new()).ok()?;
-    let reply = network.channel(Target { address, node }, Service::Cluster).call(request, PROBE_WAIT).await.ok()?;
-    reply.value().ok()
+    network.channel(Target { address, node }, Service::Cluster).call(request, PROBE_WAIT).await.ok()
+}
+
+async fn call(network: &dyn Network, node: Option<NodeId>, address: String, call: Call) -> Option<Response> {
+    send(network, node, address, call).await?.value().ok()
 }
 
 async fn probe(network: &dyn Network, node: NodeId, address: String) -> Option<Answer> {
@@ -86,6 +89,23 @@ pub async fn running_voters(network: &dyn Network, own: NodeId, map: &ClusterMap
         running.push(format!("{}, which {finding}", label(newest, id)));
     }
     running
+}
+
+/// The host and address of each node other than `own` that runs, and does not show a format level that this release serves.
+pub async fn unmigrated_nodes(network: &dyn Network, own: NodeId, map: &ClusterMap) -> Vec<String> {
+    let others = map.nodes.iter().filter(|(id, _)| **id != own);
+    let probes = Vec::from_iter(others.map(|(id, node)| unmigrated(network, *id, node.address.clone())));
+    let found: Vec<_> = stream::iter(probes).buffered(PROBES_AT_ONCE).collect().await;
+    found.into_iter().flatten().map(|id| label(map, id)).collect()
+}
+
+async fn unmigrated(network: &dyn Network, id: NodeId, address: String) -> Option<NodeId> {
+    let is_unmigrated = match send(network, Some(id), address.clone(), Call::Probe).await {
+        Some(reply) => !is_served_level(&reply.body),
+        // The transport sends no request to a release that lacks the level.
+        None => matches!(network.occupant(address, PROBE_WAIT).await, Occupant::Peer(Peer::Node(_)) | Occupant::Unidentified),
+    };
+    is_unmigrated.then_some(id)
 }
 
 /// Fails with the explanation if the nodes that have other keys could elect a leader of their own.

@@ -171,6 +171,11 @@ fn decode<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     Message::from_parts(Bytes::copy_from_slice(bytes), Bytes::new()).value().ok()
 }
 
+/// Whether the body of a response comes from a cluster at a level that this release serves. The lowest levels send none.
+pub(crate) fn is_served_level(body: &[u8]) -> bool {
+    body.first_chunk().is_some_and(|level| FormatLevel(u32::from_le_bytes(*level)) >= FormatLevel::OLDEST_SERVED)
+}
+
 pub(crate) fn decode_level(body: &[u8]) -> Option<FormatLevel> {
     Some(FormatLevel(u32::from_le_bytes(*body.first_chunk()?))).filter(|level| *level <= FormatLevel::NEWEST)
 }

@@ -12,6 +12,7 @@ pub use examine::{
     absolute, check_osd_count, examine, is_in_use, is_only_named, refuse_foreign, refuse_two_clusters, takes_no_writes, was_emptied,
     with_lost_files,
 };
+pub(crate) use file::UNRECORDED;
 pub use file::{
     Backends, ClusterFile, Life, LogEnd, Membership, OsdPlace, Standing, State, StoredLevel, decode, encode, has_lost_file, is_of_another,
     newest, read, read_at, told_by_osds,
@@ -181,7 +182,7 @@ impl Layout {
             // Membership is as irreversible as the level.
             self.member = self.member.into_iter().chain(file.member).max_by_key(|member| member.replicated);
             self.announced_level = self.announced_level.max(announced);
-            self.committed_level = self.committed_level.max(file.level.map_or(FormatLevel::V1, |level| FormatLevel(level.committed)));
+            self.committed_level = self.committed_level.max(file.committed_level());
         }
         self.level.raise(self.committed_level);
         Ok(())
@@ -253,12 +254,8 @@ impl Layout {
         self.places.iter().map(|p| p.id.saturating_add(1)).max().unwrap_or(0).max(self.next_osd)
     }
 
-    /// Refuses another OSD if the format level or the id space does not allow one.
+    /// Refuses another OSD if the id space does not allow one.
     pub fn check_growth(&self) -> anyhow::Result<()> {
-        ensure!(
-            self.places.len() < 64 || self.level.allows(FormatLevel::V2),
-            "there are 64 OSDs already, the most at format level 1; run `holdfast admin upgrade` first"
-        );
         check_osd_count(usize::from(self.next_osd()) + 1)
     }
 
@@ -296,11 +293,9 @@ impl Layout {
         let home = self.lost_home.unwrap_or(self.home);
         let committed = self.committed_level.max(self.level.get());
         let announced = self.announced_level.max(committed);
-        let level = (announced > FormatLevel::V1).then_some(StoredLevel { announced: announced.0, committed: committed.0 });
         ClusterFile {
-            // An older program would look for the metadata in the first folder.
-            format: if home == 0 && level.is_none() { 1 } else { announced.0 + 1 },
-            level,
+            format: announced.0 + 1,
+            level: Some(StoredLevel { announced: announced.0, committed: committed.0 }),
             cluster: format!("{:032x}", self.cluster),
             state,
             code: self.code.to_string(),
@@ -446,7 +441,7 @@ impl Layout {
 
 pub fn finish(fresh: bool, cluster: u128, code: Code, dirs: Vec<PathBuf>, places: Vec<OsdPlace>) -> Layout {
     let osds = places.iter().map(|p| (OsdId(p.id), dirs[p.dir].join(&p.path))).collect();
-    let level = if fresh { FormatLevel::NEWEST } else { FormatLevel::V1 };
+    let level = if fresh { FormatLevel::NEWEST } else { UNRECORDED };
 
     Layout {
         fresh,

@@ -5,7 +5,7 @@
 //!
 //! The metadata follows the committed level, immediately or at the next startup. See docs/dev/formats/levels.md.
 
-use crate::layout::{FILE, Layout};
+use crate::layout::{FILE, Layout, UNRECORDED};
 use crate::silent;
 use anyhow::{Context, anyhow, ensure};
 use holdfast_objstore_base::level::FormatLevel;
@@ -33,7 +33,7 @@ pub fn commit_newest(
 
 /// Fails unless every copy of the cluster file is readable.
 pub fn check(disk: &RealDisk, layout: &Layout) -> anyhow::Result<()> {
-    let absent = copies_below(disk, layout, FormatLevel::V1);
+    let absent = copies_below(disk, layout, UNRECORDED);
     ensure!(
         absent.is_empty(),
         "cannot read {FILE} in {absent}; an upgrade needs every directory and device. \
@@ -72,7 +72,7 @@ fn set_announced(layout: &mut Layout, level: FormatLevel) {
 }
 
 /// Lists the directories and devices whose cluster file is unreadable or does not announce `level`.
-fn copies_below(disk: &RealDisk, layout: &Layout, level: FormatLevel) -> String {
+pub fn copies_below(disk: &RealDisk, layout: &Layout, level: FormatLevel) -> String {
     let paths = layout.file_paths();
     let files = silent::ask(disk, &paths, READ_TIMEOUT, |disk, path| crate::layout::read_at(disk, path).ok().flatten());
     let announces = |path: &&PathBuf| {

@@ -50,7 +50,7 @@ pub enum Admin {
     },
     /// Raise the cluster to the newest format level. This cannot be undone: older releases refuse the cluster afterwards
     #[command(
-        after_help = "Example:\n  holdfast admin upgrade --data ./data\n\nThe cluster may be running or stopped. Every data directory and device must be present.\nIf the command is interrupted, run it again."
+        after_help = "Example:\n  holdfast admin upgrade --data ./data\n\nThe cluster may be running or stopped. Every data directory and device must be present.\nIf `up` refuses a format level, stop all nodes and run this on each; disks may then be missing.\nIf the command is interrupted, run it again."
     )]
     Upgrade {
         #[command(flatten)]

@@ -6,8 +6,9 @@ use crate::settings::{Options, secrets};
 use crate::storage::encryption::Encryption;
 use crate::storage::rotation::KeyFile;
 use crate::storage::service_record::Record;
-use crate::storage::{cache, ownership, store};
+use crate::storage::{cache, migrate, ownership, store};
 use anyhow::{Context, ensure};
+use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::lock;
 use std::path::{Path, PathBuf};
 
@@ -33,6 +34,7 @@ fn check_with(record: Option<&Record>, options: &Options) -> anyhow::Result<Stri
     // The running process has the ports, the mount point and the devices.
     if let Some(dir) = options.dirs.iter().chain(&options.meta).find(|dir| lock::is_held(dir)) {
         startup::unlock(options, &encryption, &disk)?;
+        refuse_old_level(options, &disk)?;
         key_file.iter().try_for_each(|file| file.is_pending_in(dir).map(drop))?;
         return Ok(format!(
             "a process is running in {}, so only the flags and their files were checked, not the directories, addresses or tokens",
@@ -75,9 +77,15 @@ pub fn check_restart(options: &Options) -> anyhow::Result<()> {
         let encryption = Encryption::new(&options.disk_keys, true)?;
         startup::unlock(options, &encryption, &encryption.disk())?;
     }
+
+    refuse_old_level(options, &RealDisk::new())?;
     refuse_rotation(options)?;
     ownership::try_successor(options, |log| gateway::open_access_log(log).map(drop))?;
     store::Plan::open(&options.store, None, options.memory, options.limits).map(drop)
+}
+
+fn refuse_old_level(options: &Options, disk: &RealDisk) -> anyhow::Result<()> {
+    migrate::refuse_succession(&[&options.meta[..], &options.dirs[..]].concat(), disk)
 }
 
 /// A successor ignores `--rotate-to`, because it keeps its mounts, and because the file of a finished rotation may be gone.

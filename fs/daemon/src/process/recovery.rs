@@ -8,7 +8,7 @@ use crate::settings::{Options, secrets};
 use crate::storage::encryption::Encryption;
 use crate::storage::recovery::{Objects, Secrets};
 use crate::storage::rotation::KeyFile;
-use crate::storage::{self, files, format, offline, sealing, store};
+use crate::storage::{self, files, format, migrate, offline, sealing, store};
 use anyhow::{Context, Error, bail, ensure};
 use futures::executor::block_on;
 use holdfast_fs_node::History;
@@ -16,7 +16,7 @@ use holdfast_meta_server::image::{ImageId, RecoveryRoot, RecoveryStore, RestoreE
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::date;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
 use holdfast_objstore_client::external::External;
 use holdfast_objstore_host::layout::{self, Layout};
@@ -28,8 +28,6 @@ use std::time::{Duration, Instant};
 const LAST_ROOT_TIMEOUT: Duration = Duration::from_secs(15);
 /// A running cluster rewrites the store's history about every five seconds.
 const SILENCE: Duration = Duration::from_secs(12);
-/// Below format level 6 it may be an older release, which only renews its root every minute while it is idle.
-const SILENCE_OF_OLDER_RELEASE: Duration = Duration::from_secs(75);
 
 pub(super) struct Plan {
     disk: RealDisk,
@@ -78,13 +76,12 @@ impl Plan {
 
         if let Some(key_file) = key_file {
             key_file.check_cluster(layout.cluster)?;
-            KeyFile::check_level(level)?;
             key_file.is_new(files::decode::<Secrets>(&root.secrets).ok().and_then(|secrets| secrets.sealing).as_ref())?;
         }
 
         layout.backends.store = options.store.location.as_ref().map(ToString::to_string);
         layout.assign_osd_ids(&[]);
-        layout.start_at_level(level);
+        layout.start_at_level(migrate::level_after_recovery(level));
         room::refuse_small(&layout, &disk)?;
         Ok(Some(Plan { disk, layout, objects, root }))
     }
@@ -95,11 +92,9 @@ impl Plan {
 
     /// Refuses a store whose cluster is still running. That cluster would find the recovery in the store's history, and exit. Blocks.
     fn require_silence(&self) -> anyhow::Result<()> {
-        let mut silence = SILENCE;
-        if !FormatLevel(self.root.format_level).has(Feature::StoreHeartbeats) {
-            let age = Duration::from_nanos(RealClock.wall_ns().saturating_sub(self.root.wall_ns));
-            silence = silence.max(SILENCE_OF_OLDER_RELEASE.saturating_sub(age));
-        }
+        let age = Duration::from_nanos(RealClock.wall_ns().saturating_sub(self.root.wall_ns));
+        let silence = SILENCE.max(migrate::pause_after_recovery_root(FormatLevel(self.root.format_level)).saturating_sub(age));
+
         tracing::info!("watching {:?} for {} s, to see that its cluster has stopped", self.objects, silence.as_secs());
         let history = || block_on(self.objects.store.history()).map_err(Error::msg);
         let first = history()?;

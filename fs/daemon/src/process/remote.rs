@@ -14,7 +14,7 @@ use crate::node::status::document::Space;
 use crate::node::{join, status};
 use crate::settings::{CacheOptions, DiskKeyOptions, Limits, LossOptions, Shares, StoreOptions};
 use crate::storage::encryption::Encryption;
-use crate::storage::{self, cache, service_record, store};
+use crate::storage::{self, cache, migrate, service_record, store};
 use crate::supervision::Supervisor;
 use crate::thread::{Helpers, Thread};
 use anyhow::{Context, bail, ensure};
@@ -41,8 +41,6 @@ use std::time::Duration;
 const DRAIN_BEFORE_EXPIRY_NS: u64 = 30_000_000_000;
 /// Before the drain, writes are synchronous for this many times its length. A fast writer's backlog is stored meanwhile.
 const SYNCED_PER_DRAIN: u64 = 2;
-/// For a node to accept a connection in the trial before a restart.
-const CONNECT_MAX: Duration = Duration::from_secs(3);
 /// A service tries to reach a node for this long, which is the time that `holdfast.target` waits at boot.
 const SERVICE_PATIENCE: Duration = Duration::from_secs(90);
 
@@ -79,13 +77,10 @@ pub async fn check(options: Options) -> anyhow::Result<()> {
 pub async fn check_restart(options: Options) -> anyhow::Result<()> {
     mount::check_timeout(&mount::options(&options.options, &options.point)?, options.limits.timeout)?;
     store::check_files(&options.store)?;
-    // Release 0.3.0, whose status lacks this field, hands over in an outage and passes on no addresses.
+
+    // A mount that does not answer is no reason to keep its process.
     let status = async { crate::admin::client::Client::by_data(&options.point).await?.status().await };
-    let Some(status) = status.await.ok().filter(|status| status["stopped_mounts"].is_null()) else { return Ok(()) };
-    let connections = futures::future::select_ok(options.nodes.iter().map(|node| Box::pin(tokio::net::TcpStream::connect(node))));
-    let is_reachable = matches!(tokio::time::timeout(CONNECT_MAX, connections).await, Ok(Ok(_)));
-    ensure!(is_reachable && status["connected"] == true, "the cluster does not answer at {}", options.nodes.join(","));
-    Ok(())
+    status.await.map_or(Ok(()), |status| migrate::refuse_cluster(status["format_level"].as_u64()))
 }
 
 /// An authenticated client that has not mounted yet.

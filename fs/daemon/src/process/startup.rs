@@ -8,12 +8,11 @@ use crate::storage::encryption::Encryption;
 use crate::storage::ownership::{self, Needs, ReturnToOwner};
 use crate::storage::rotation::KeyFile;
 use crate::storage::service_record::{Paths, Record};
-use crate::storage::{self, backends, etcd, files, format, sealing, store};
+use crate::storage::{self, backends, etcd, files, format, migrate, sealing, store};
 use anyhow::{bail, ensure};
 use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::layout::{self, Backends, Layout};
 use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent, unmounted};
@@ -151,6 +150,7 @@ pub fn examine(
     (0..layout.dirs.len()).filter(is_new).try_for_each(|index| holdfast_objstore_host::pattern::refuse(&layout.dirs[index]))?;
     layout.dirs.iter().filter(|dir| disk.silent(dir).is_none()).try_for_each(|dir| ownership::refuse_roots_files(dir))?;
     encryption.check_layout(&layout)?;
+    migrate::refuse_startup(&layout)?;
 
     let etcd = args.etcd.client()?;
     let prefix = etcd.as_ref().map(|etcd| etcd.address.prefix.clone());
@@ -167,7 +167,7 @@ pub fn examine(
     store.iter().try_for_each(|store| store.check(&layout, joins))?;
     storage::refuse(&mut layout, disk)?;
     ensure!(
-        layout.passed.is_none() || args.accept_stale || !layout.is_replicated() || !layout.level.has(Feature::DeviceIdentity),
+        layout.passed.is_none() || args.accept_stale || !layout.is_replicated(),
         "{} is stale: its OSDs belong to newer metadata. Bring back the newer directory, or move this one's contents away and {}; nothing was changed",
         layout.home().display(),
         storage::lost_replica::RESTART
@@ -222,10 +222,6 @@ pub fn check_key_file(
     let is_founding = layout.fresh && admitted.is_none() && etcd.is_none_or(|plan| plan.recovered.is_none());
     ensure!(!is_founding, "--rotate-to is for an existing cluster, and {} is empty; nothing was changed", layout.home().display());
     key_file.check_cluster(layout.cluster)?;
-    // Empty directories have yet to learn the cluster's level.
-    if !layout.fresh {
-        KeyFile::check_level(layout.announced_level.max(layout.level.get()))?;
-    }
 
     let installed = match admitted {
         Some(keys) => Some(keys),

@@ -6,7 +6,7 @@
 use super::files::{self, NodeFile};
 use super::rotation::KeyFile;
 use holdfast_objstore_base::disk::{Disk, DiskError};
-use holdfast_objstore_base::level::{CurrentLevel, Feature, FormatLevel};
+use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::real::{self, RealDisk, device};
 use holdfast_objstore_host::layout::{self, ClusterFile};
 use holdfast_objstore_host::{credentials, devices, lock, pattern, silent};
@@ -83,12 +83,10 @@ impl Homeless {
 
         // The other nodes may have been rotated already.
         if let Some(key_file) = key_file {
-            KeyFile::check_level(cluster_file.announced_level())?;
             node = key_file.apply(node)?;
         }
 
-        let (own, level) =
-            (cluster_file.node(), cluster_file.level.map_or(Feature::DeviceIdentity.level(), |level| FormatLevel(level.committed)));
+        let (own, level) = (cluster_file.node(), cluster_file.committed_level().max(FormatLevel::OLDEST_SERVED));
         let map = real::runtime::block_on(async {
             let network = TlsNetwork::at_level(&node.identity, CurrentLevel::new(level))?;
             let map = holdfast_fs_node::map_under_other_leader(&*network, own, [seeds, &addresses[..]].concat()).await;

@@ -101,8 +101,8 @@ impl Plan {
             Contents::Cluster(found) | Contents::Unused(found) if layout.fresh => {
                 plan.identity = found;
                 plan.recovered = Some(plan.recover(args.network.as_ref(), layout, store)?);
-                // No cluster on etcd has a lower level. The recovered metadata raises it to the cluster's own.
-                layout.start_at_level(FormatLevel::V2);
+                // Metadata of a higher level raises the directory's. Metadata of a lower level is migrated.
+                layout.start_at_level(FormatLevel::OLDEST_SERVED);
             }
             Contents::Cluster(found) | Contents::Unused(found) => {
                 ensure!(found.cluster == layout.cluster, "{name} belongs to another cluster ({:032x}); nothing was changed", found.cluster);

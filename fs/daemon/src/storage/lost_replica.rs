@@ -9,7 +9,6 @@ use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
 use holdfast_meta_server::superblock::{self, Found};
 use holdfast_objstore_base::disk::Disk;
-use holdfast_objstore_base::level::Feature;
 use holdfast_objstore_base::real::{self, RealDisk};
 use holdfast_objstore_host::layout::{self, Layout, State};
 use holdfast_objstore_host::room;
@@ -113,12 +112,10 @@ pub fn replace(layout: &mut Layout, disk: &RealDisk) -> anyhow::Result<()> {
     if !is_lost(layout, disk)? {
         return Ok(());
     }
-    let announced = if layout.level.has(Feature::DeviceIdentity) { Some(real::runtime::block_on(announce(layout, disk))??) } else { None };
+    let version = real::runtime::block_on(announce(layout, disk))??;
     // Before the directory becomes the home: it may hold an older replica, which must never vote.
     set_aside(disk, layout.home())?;
-    if let Some(version) = announced {
-        disk.write_small(&layout.home().join(VERSION), &files::encode(&version)?, 0o600)?;
-    }
+    disk.write_small(&layout.home().join(VERSION), &files::encode(&version)?, 0o600)?;
     if layout.lost_home().is_some() {
         layout.found_home();
         layout.write(disk, State::Ready)?;

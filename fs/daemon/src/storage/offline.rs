@@ -2,14 +2,14 @@
 
 use crate::api::CheckMetadataReply;
 use crate::storage::ownership::{self, Needs, ReturnToOwner};
-use crate::storage::{self, files, mirrors};
+use crate::storage::{self, files, migrate, mirrors};
 use anyhow::{Context, bail, ensure};
 use holdfast_meta_log::raft;
 use holdfast_meta_server::image;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::{self, RealDisk};
-use holdfast_objstore_host::layout::{self, Layout, State};
+use holdfast_objstore_host::layout::{self, ClusterFile, Layout, State};
 use holdfast_objstore_host::{devices, lock, room, upgrade};
 use holdfast_objstore_rpc::tls::TlsNetwork;
 use std::collections::BTreeSet;
@@ -37,8 +37,7 @@ pub enum Run {
 
 /// [`stopped`] for a command with `--dry-run`.
 pub fn stopped_for(run: Run, data: &Path, disk: &RealDisk) -> anyhow::Result<(Layout, Held)> {
-    let file = layout::read(disk, data)?
-        .with_context(|| format!("{} is not a Holdfast data directory (it has no {})", data.display(), layout::FILE))?;
+    let file = read_file(data, disk)?;
     let layout = match file.osds.iter().any(|o| o.device.is_some()) {
         true => devices::examine(disk, &[], vec![layout::absolute(data)?], None, 0)?,
         false => {
@@ -47,7 +46,7 @@ pub fn stopped_for(run: Run, data: &Path, disk: &RealDisk) -> anyhow::Result<(La
             if !is_same_directory(data, &dirs[file.index]) {
                 // The recorded paths may lead to the cluster that this one was copied from.
                 ensure!(
-                    dirs.len() == 1,
+                    !has_left_others(data, &file),
                     "{} was moved or copied from {}; start the cluster once with all of its directories, or move them back; nothing was changed",
                     data.display(),
                     dirs[file.index].display()
@@ -60,12 +59,27 @@ pub fn stopped_for(run: Run, data: &Path, disk: &RealDisk) -> anyhow::Result<(La
         }
     };
 
+    let held = hold(run, data, &layout, disk)?;
+    Ok((layout, held))
+}
+
+fn read_file(data: &Path, disk: &RealDisk) -> anyhow::Result<ClusterFile> {
+    layout::read(disk, data)?.with_context(|| format!("{} is not a Holdfast data directory (it has no {})", data.display(), layout::FILE))
+}
+
+/// Whether `data` is one of several directories with OSDs, and is no longer where its cluster file says.
+fn has_left_others(data: &Path, file: &ClusterFile) -> bool {
+    file.dirs.len() > 1 && file.osds.iter().all(|osd| osd.device.is_none()) && !is_same_directory(data, &file.dirs[file.index])
+}
+
+/// Locks the usable directories of `layout`. Root continues as their owner.
+pub(super) fn hold(run: Run, data: &Path, layout: &Layout, disk: &RealDisk) -> anyhow::Result<Held> {
     let is_usable = |dir: &&Path| layout::is_in_use(disk, dir) && !layout.is_foreign(disk, dir) && !layout::takes_no_writes(dir);
     let dirs = Vec::from_iter(layout.dirs.iter().map(PathBuf::as_path).filter(is_usable));
-    let _owner = ownership::enter(&layout, &[data.into()], &dirs, || if run == Run::Dry { Needs::NoChange } else { Needs::Nothing })?;
+    let _owner = ownership::enter(layout, &[data.into()], &dirs, || if run == Run::Dry { Needs::NoChange } else { Needs::Nothing })?;
     dirs.iter().try_for_each(|dir| ownership::refuse_roots_files(dir))?;
     let _locks = dirs.iter().map(|dir| lock::take(dir)).collect::<anyhow::Result<_>>()?;
-    Ok((layout, Held { _owner, _locks }))
+    Ok(Held { _owner, _locks })
 }
 
 /// Refuses to replace the metadata of a member while another voter runs. Blocks.
@@ -138,28 +152,57 @@ pub fn check_stopped(data: &Path) -> anyhow::Result<CheckMetadataReply> {
     Ok(CheckMetadataReply { applied, complaints, ..Default::default() })
 }
 
-/// Returns the previous level.
-pub fn upgrade_stopped(data: &Path) -> anyhow::Result<FormatLevel> {
+/// The outcome of an upgrade.
+pub struct Upgraded {
+    pub previous: FormatLevel,
+    pub level: FormatLevel,
+    /// Only the files of one node of a networked cluster have changed.
+    pub is_one_node: bool,
+}
+
+/// Raises a single process to the newest level. A node, or a process that lacks a disk or its metadata, is only migrated.
+pub fn upgrade_stopped(data: &Path) -> anyhow::Result<Upgraded> {
     let disk = RealDisk::new();
+    let file = read_file(data, &disk)?;
+    if file.committed_level() < FormatLevel::OLDEST_SERVED && has_left_others(data, &file) {
+        let is_one_node = file.member.is_some();
+        return Ok(Upgraded { previous: migrate::moved_directory(data, file, &disk)?, level: FormatLevel::OLDEST_SERVED, is_one_node });
+    }
+
     let (mut layout, _locks) = stopped(data, &disk)?;
-    ensure!(layout.passed.is_none(), "{} is stale: its OSDs belong to newer metadata; nothing was changed", data.display());
-    ensure!(
-        layout.member.is_none() || layout.committed_level == FormatLevel::NEWEST,
-        "{} belongs to a networked cluster, which is upgraded while all of its nodes run; nothing was changed",
-        data.display()
-    );
+    let previous = layout.committed_level;
+    migrate::directories(&mut layout, data, &disk)?;
+
+    let migrated = Upgraded { previous, level: layout.committed_level, is_one_node: layout.member.is_some() };
+    if migrated.is_one_node {
+        return Ok(migrated);
+    }
+
     let mut before = layout.clone();
-    storage::refuse(&mut before, &disk)?;
-    upgrade::commit_newest(&disk, &before, |change| {
-        change(&mut layout);
-        layout.write(&disk, State::Ready)?;
-        for (id, device) in layout.osds.iter().filter(|_| layout.is_on_devices()) {
-            // The read-back decides whether a failed copy stops the upgrade.
-            if let Err(e) = layout.write_copy(&disk, device) {
-                tracing::warn!("cannot write the cluster file to {id}: {e:#}");
-            }
+    let usable = refuse_stale(&layout, data).and_then(|()| storage::refuse(&mut before, &disk));
+    if previous < migrated.level && (usable.is_err() || upgrade::check(&disk, &before).is_err()) {
+        return Ok(migrated);
+    }
+    usable?;
+
+    upgrade::commit_newest(&disk, &before, |change| edit_files(&mut layout, &disk, change))?;
+    Ok(Upgraded { level: FormatLevel::NEWEST, ..migrated })
+}
+
+fn refuse_stale(layout: &Layout, data: &Path) -> anyhow::Result<()> {
+    ensure!(layout.passed.is_none(), "{} is stale: its OSDs belong to newer metadata; nothing was changed", data.display());
+    Ok(())
+}
+
+/// Changes the layout, and writes it to the directories and devices. The caller reads the copies back.
+pub(super) fn edit_files(layout: &mut Layout, disk: &RealDisk, change: &dyn Fn(&mut Layout)) -> anyhow::Result<Layout> {
+    change(layout);
+    layout.write(disk, State::Ready)?;
+
+    for (id, device) in layout.osds.iter().filter(|_| layout.is_on_devices()) {
+        if let Err(e) = layout.write_copy(disk, device) {
+            tracing::warn!("cannot write the cluster file to {id}: {e:#}");
         }
-        Ok(layout.clone())
-    })?;
-    Ok(before.committed_level)
+    }
+    Ok(layout.clone())
 }

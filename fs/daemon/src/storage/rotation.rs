@@ -8,7 +8,6 @@ use super::files::{self, NodeFile};
 use super::sealing::{self, FIRST_GENERATION, SealingKeys};
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::disk::DiskError;
-use holdfast_objstore_base::level::{Feature, FormatLevel};
 use holdfast_objstore_base::real::RealDisk;
 use holdfast_objstore_host::credentials::{self, Credentials};
 use holdfast_objstore_host::layout::{self, ClusterFile, Layout};
@@ -39,8 +38,7 @@ pub struct KeyFile {
 impl KeyFile {
     /// New keys for the cluster of a data directory. Its process may be running. Writes nothing. Blocks.
     pub fn for_directory(data: &Path) -> anyhow::Result<KeyFile> {
-        let Installed { cluster, level, keys } = Installed::read(data)?;
-        level.require(Feature::KeyRotation)?;
+        let Installed { cluster, keys } = Installed::read(data)?;
         KeyFile::after(cluster, keys.as_ref())
     }
 
@@ -94,11 +92,6 @@ impl KeyFile {
         Ok(())
     }
 
-    /// An older release must be unable to open the directories, because it would not know the retired keys.
-    pub fn check_level(announced: FormatLevel) -> anyhow::Result<()> {
-        announced.require(Feature::KeyRotation).map_err(|why| anyhow::anyhow!("--rotate-to: {why}; nothing was changed"))
-    }
-
     /// False if these keys are installed already. Fails if they must not replace the installed ones.
     pub fn is_new(&self, installed: Option<&SealingKeys>) -> anyhow::Result<bool> {
         let given = &self.sealing;
@@ -147,7 +140,7 @@ impl KeyFile {
 
     /// Whether the node of a data directory has yet to take these keys. Blocks.
     pub(crate) fn is_pending_in(&self, data: &Path) -> anyhow::Result<bool> {
-        let Installed { cluster, keys, .. } = Installed::read(data)?;
+        let Installed { cluster, keys } = Installed::read(data)?;
         self.check_cluster(cluster)?;
         self.is_new(keys.as_ref())
     }
@@ -167,7 +160,6 @@ fn without_decoration(bytes: &[u8]) -> anyhow::Result<String> {
 /// What the directories of a node hold, read without their locks.
 struct Installed {
     cluster: u128,
-    level: FormatLevel,
     keys: Option<SealingKeys>,
 }
 
@@ -191,8 +183,6 @@ impl Installed {
             }
         }
 
-        let committed = copies.iter().filter_map(|(file, _)| file.level).map(|level| FormatLevel(level.committed));
-        let level = committed.max().unwrap_or(FormatLevel::V1);
         let is_member = own.member.is_some() || copies.iter().any(|(file, _)| file.member.is_some());
         let of_mode = |(_, keys): (ClusterFile, KeysInDirectory)| if is_member { keys.of_member } else { keys.of_single };
         let keys = sealing::newest(copies.into_iter().filter_map(of_mode), |keys| keys);
@@ -201,7 +191,7 @@ impl Installed {
             "no directory of this node has a readable {}; run this as root, or on another node",
             files::IDENTITY
         );
-        Ok(Installed { cluster, level, keys })
+        Ok(Installed { cluster, keys })
     }
 }
 

@@ -9,7 +9,6 @@ use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use std::os::fd::{BorrowedFd, FromRawFd, OwnedFd, RawFd};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
@@ -42,14 +41,7 @@ pub fn is_child() -> bool {
 
 /// Whether this process only shows that it could take over. It refuses the restart by failing before [`Supervisor::connect`].
 pub fn is_trial() -> bool {
-    if let Some(value) = std::env::var_os(TRIAL_VARIABLE) {
-        return value == "1";
-    }
-    // The supervisor of release 0.3.0 does not say so. It gives only a trial a pipe of its own for errors.
-    let pipe_of =
-        |process: u32| std::fs::metadata(format!("/proc/{process}/fd/2")).map(|file| file.file_type().is_fifo().then(|| file.ino()));
-    is_child()
-        && matches!((pipe_of(std::process::id()), pipe_of(std::os::unix::process::parent_id())), (Ok(own @ Some(_)), Ok(its)) if own != its)
+    std::env::var_os(TRIAL_VARIABLE).is_some_and(|value| value == "1")
 }
 
 impl Supervisor {
@@ -61,6 +53,13 @@ impl Supervisor {
         let number: RawFd = number.to_str().and_then(|text| text.parse().ok()).with_context(|| format!("{CHANNEL_VARIABLE} is invalid"))?;
         // SAFETY: this only asks about the number.
         ensure!(number > 2 && unsafe { libc::fcntl(number, libc::F_GETFD) } == 0, "{CHANNEL_VARIABLE} is only for the supervisor to set");
+
+        // Such a supervisor cannot tell a trial from a takeover. This error fails its trial, so its process goes on serving.
+        ensure!(
+            std::env::var_os(TRIAL_VARIABLE).is_some(),
+            "the supervisor has run since release 0.3.0, which is too old for a reload; stop the service or unmount, and start it again. \
+             In Kubernetes, drain the node and delete its mounter pod"
+        );
 
         // SAFETY: this program opens everything with FD_CLOEXEC, so an open descriptor without that flag has no owner here.
         let channel = Channel(unsafe { OwnedFd::from_raw_fd(number) });

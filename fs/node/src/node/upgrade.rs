@@ -95,7 +95,7 @@ impl Node {
 
     /// Keeps the cluster files at the level that this node has learnt. Runs until dropped.
     pub(super) async fn store_levels(&self) {
-        let mut stored = FormatLevel::V1;
+        let mut stored = FormatLevel::OLDEST_SERVED;
         loop {
             let level = self.client.level().get();
             if level > stored {

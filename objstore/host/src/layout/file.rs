@@ -76,6 +76,9 @@ pub struct Membership {
     pub replicated: bool,
 }
 
+/// The level of a cluster file without one, as the first release wrote it.
+pub(crate) const UNRECORDED: FormatLevel = FormatLevel(1);
+
 /// The format level in a cluster file. The two numbers differ only during an upgrade.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredLevel {
@@ -90,7 +93,11 @@ impl ClusterFile {
     }
 
     pub fn announced_level(&self) -> FormatLevel {
-        self.level.map_or(FormatLevel::V1, |level| FormatLevel(level.announced.max(level.committed)))
+        self.level.map_or(UNRECORDED, |level| FormatLevel(level.announced.max(level.committed)))
+    }
+
+    pub fn committed_level(&self) -> FormatLevel {
+        self.level.map_or(UNRECORDED, |level| FormatLevel(level.committed))
     }
 }
 

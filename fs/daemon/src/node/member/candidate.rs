@@ -8,6 +8,7 @@ use crate::node::join::{self, Admitted, NewNode};
 use crate::settings::{NetworkOptions, Options};
 use crate::storage::etcd::StoredNode;
 use crate::storage::files::{self, NodeFile};
+use crate::storage::migrate;
 use crate::storage::sealing::{self, SealingKeys};
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::level::FormatLevel;
@@ -112,10 +113,13 @@ impl Candidate {
         let (identity, admitted, _) = join::enroll(&self.options.join, &token, Some(node)).await.context("cannot join the cluster")?;
         let Admitted { admission, keys, sealing, authority, format_level } =
             admitted.filter(|node| node.admission.osds.len() == layout.places.len()).context("the cluster's reply is incomplete")?;
+        migrate::refuse_cluster(format_level.map(u64::from))
+            .with_context(|| format!("cannot join the cluster (run `holdfast node remove {}` there)", self.host))?;
+
         (layout.cluster, layout.code) = (token.cluster, admission.map.code);
         layout.member = Some(Membership { node: admission.node, roles: self.roles, replicated: true });
         layout.assign_osd_ids(&admission.osds);
-        layout.start_at_level(format_level.map_or(FormatLevel::V2, FormatLevel));
+        layout.start_at_level(format_level.map_or(FormatLevel::OLDEST_SERVED, FormatLevel));
         self.admitted =
             Some((NodeFile { host: self.host.clone(), identity, authority, sealing, keys, removed: false }, Some(admission.map)));
         Ok(())
@@ -201,9 +205,5 @@ fn check_newcomer(options: &NetworkOptions, layout: &Layout, roles: Roles) -> an
     }
     ensure!(options.token_file.is_none(), "--token-file needs --join; nothing was changed");
     ensure!(roles.meta, "the first node of a cluster needs the meta role; nothing was changed");
-    ensure!(
-        layout.level.allows(FormatLevel::V2),
-        "--listen needs format level 2; run `holdfast admin upgrade --data {home}` first; nothing was changed"
-    );
     Ok(None)
 }

@@ -26,7 +26,6 @@ impl Service {
         if level > FormatLevel::NEWEST {
             return Err(MetaError::Invalid(format!("format level {level} is unknown; the newest is {}", FormatLevel::NEWEST)));
         }
-        // A level-1 log must not contain this command: the first release cannot decode it.
         if level > self.format_level()? {
             self.core.propose_own(Command::RaiseFormatLevel { level: level.0 }).await?;
             self.core.effects.publish(Effect::AccountsChanged);

@@ -176,9 +176,12 @@ impl Service {
         // Everything before this command is applied when it is answered.
         core.propose_own(Command::ForgetStripes { stripes: Vec::new() }).await?;
         core.first_command.get_or_init(|| core.log.applied());
+
+        // The whole log has been applied under the rules of its own levels. No further command may run at a level before a migration.
+        self.raise_format_level(core.config.level.get()).await?;
+
         core.adopt_sessions().await?;
         self.check_staged(startup.accept_stale)?;
-        self.raise_format_level(core.config.level.get()).await?;
         if let Some((disk, dir, id)) = &startup.to_raise {
             self.part_from_lost().await?;
             superblock::write_raised(&**disk, dir, *id)?;

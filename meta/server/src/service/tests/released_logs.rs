@@ -17,7 +17,7 @@ use std::path::Path;
 use std::process::Command;
 
 /// The fixtures that have both their whole log and a late checkpoint, each with its metadata directory.
-const FIXTURES: [(&str, &str); 14] = [
+const FIXTURES: [(&str, &str); 16] = [
     ("level1/clean", "data/meta"),
     ("level1/multipart", "data/meta"),
     ("level2/backup2", "data/meta"),
@@ -32,6 +32,8 @@ const FIXTURES: [(&str, &str); 14] = [
     ("level7/nodes7", "1-a/data/meta"),
     ("level8/rotated", "data/meta"),
     ("level8/nodes8", "1-a/data/meta"),
+    ("level9/compressed", "data/meta"),
+    ("level9/nodes9", "1-a/data/meta"),
 ];
 
 fn unpack(fixture: &str, meta: &str, into: &Path) {
