@@ -35,8 +35,8 @@ def job(name, work, *flags):
 
 
 @pytest.mark.full
-def test_a_released_script_runs_the_files_job(work):
-    report = json.loads(run(REPO / "scripts/million-files.py", HOLDFAST, "--dir", work, "--sizes", "1,300", "--per-dir", 70).stdout)
+def test_the_files_job(work):
+    report = job("files", work, "--sizes", "1,300", "--per-dir", 70)
     assert [row["files"] for row in report["rows"]] == [1, 300]
     assert all(report["rows"][1][step]["per_s"] > 0 for step in ["create", "stat_random_warm", "list", "delete"])
 
@@ -135,8 +135,8 @@ def test_the_overwrite_job_counts_every_written_byte(work):
 
 
 @pytest.mark.full
-def test_a_released_script_runs_the_replica_job(work):
-    lines = run(REPO / "scripts/replica-bench.py", "--files", 20, "--jobs", "rename", "--dir", work).stdout.splitlines()
+def test_the_replica_job(work):
+    lines = run(sys.executable, REPO / "bench/harness/jobs", "replica", work, "--files", 20, "--jobs", "rename").stdout.splitlines()
     assert [(step["step"], step["met"]) for step in map(json.loads, lines)] == [("built 20 files", None), ("the tree renamed", True)]
     assert os.listdir(work) == []
 
