@@ -28,7 +28,7 @@ def arguments() -> tuple[argparse.Namespace, Selection]:
     parser.add_argument("--any-tree", action="store_true", help="with --resume: also those that passed before the last edits")
     parser.add_argument("--failed", action="store_true", help="only the tests whose last result is a failure")
     parser.add_argument("--retry", action="store_true", help="run each failed test once more, alone; a pass is reported as flaky")
-    parser.add_argument("--no-install", action="store_true", help="install no packages, and build no earlier releases")
+    parser.add_argument("--no-install", action="store_true", help="install no packages, and build no earlier release")
     parser.add_argument("--list", action="store_true", help="print the selected tests with their suites")
     args = parser.parse_intermixed_args()
     if args.any_tree and not args.resume:

@@ -129,11 +129,10 @@ class Run:
         """Returns the tests with their final commands."""
         for tools in suite.tools:
             self.install(tools)
-        if self.installs and suite != DEFAULT:
-            for commit in releases.missing_for([test.name for test in tests if test.runs_release]):
-                self.say(f"building release {commit}")
-                with self.stage(f"release {commit}"):
-                    releases.build(commit, self.processes, self.logs / f"release-{commit}.log")
+        if self.installs and suite != DEFAULT and any(test.runs_release for test in tests) and releases.needs_build():
+            self.say(f"building release {releases.COMMIT}")
+            with self.stage(f"release {releases.COMMIT}"):
+                releases.build(self.processes, self.logs / f"release-{releases.COMMIT}.log")
         if suite.is_optimised:
             self.say(f"{suite.name}: building with optimisation")
             with self.stage("optimised build"):

@@ -28,12 +28,13 @@ def e2e(names: str) -> tuple[str, ...]:
 DEFAULT = Suite("default", workers=5)
 ROLLING = Suite("compatibility-rolling", e2e("rolling_upgrade.py::*nodes_"), workers=2)
 # It also takes every other long test that runs a released binary.
-BINARIES = Suite("compatibility-binaries", e2e("released_binary rolling_upgrade synced_writes kernel_search.py::*92ac6178"))
+BINARIES = Suite("compatibility-binaries", e2e("rolling_upgrade synced_writes kernel_search.py::*previous_release"))
 LONG = [
     Suite("simulation", ("bench/sim/*",)),
     Suite("scale-clone", ("meta/server/*::a_clone_of_a_million_files_*",), is_optimised=True),
     Suite("scale-rest", ("objstore/*", "meta/*", "fs/*", "bench/*", "doctests")),
     Suite("compatibility-fixtures", e2e("compatibility upgrade")),
+    Suite("compatibility-migration", e2e("migration")),
     ROLLING,
     BINARIES,
     Suite("faults-disks", e2e("devices faulty_devices lost_osds metadata_copies power_cut crash.py host_environments")),

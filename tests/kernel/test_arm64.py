@@ -48,6 +48,6 @@ def test_holdfast_mounts_serves_s3_and_opens_a_fixture_from_x86(machine):
     output("aarch64-linux-gnu-strip", "-o", machine.root / "bin/holdfast", os.environ.get("HOLDFAST_ARM64") or build())
     fixture = machine.root / "work/fixture"
     fixture.mkdir()
-    output("tar", "-xf", REPO / "tests/fixtures/level6/versions.tar.xz", "-C", fixture)
+    output("tar", "-xf", REPO / "tests/fixtures/level9/compressed.tar.xz", "-C", fixture)
     lines = machine.boot("cd /work; python3 -m arm64_guest")
     assert [name for name in CHECKS if f"passed: {name}" not in lines] == []

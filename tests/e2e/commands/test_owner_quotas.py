@@ -11,7 +11,7 @@ from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, Cluster, run, wait_for
 from support.loopback import Site
-from support.releases.fixtures import unpacked
+from support.releases.fixtures import migrated
 from support.s3.access import client, command, create_key
 
 pytestmark = pytest.mark.root
@@ -287,16 +287,13 @@ def test_clones_and_exports_and_bad_input(cluster, cli, work):
 
 @pytest.mark.full
 def test_the_files_of_an_earlier_release_are_counted_after_the_upgrade(work):
-    with unpacked(work, "queued") as c:
+    with migrated(work, "queued") as c:
         c.start()
 
         def cli(*args, **options):
             return command(c, *args, **options)
 
-        limit = ("quota", "set", "home", "--default-user", "--bytes", "1T")
-        assert "format level 8" in cli(*limit, check=False).stderr
-        c.admin("upgrade")
-        cli(*limit)
+        cli("quota", "set", "home", "--default-user", "--bytes", "1T")
         wait_for("deleted files to be freed", lambda: usage(cli, "home") == recount(c.mnt))
         cli("meta", "check")
 

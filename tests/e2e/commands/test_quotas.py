@@ -11,7 +11,7 @@ import pytest
 from botocore.exceptions import ClientError
 
 from cluster import HOLDFAST, run, wait_for
-from support.releases.fixtures import unpacked
+from support.releases.fixtures import migrated
 from support.servers.etcd_servers import Site, trim
 
 pytestmark = pytest.mark.root
@@ -140,12 +140,8 @@ def test_three_mounts_and_a_gateway_share_a_quota_through_a_failover(lab):
 
 
 def test_the_files_of_release_1b00535_are_counted_after_the_upgrade(work):
-    with unpacked(work, "queued") as c:
+    with migrated(work, "queued") as c:
         c.start()
-        assert usage(c) == (None, None)
-        for command in (["set", "home", "--bytes", "1G"], ["list"]):
-            assert "format level 3" in cli(c, "quota", *command, check=False).stderr
-        c.admin("upgrade")
         cli(c, "quota", "set", "home", "--bytes", "1T")
         inodes = {path.lstat().st_ino: path for path in Path(c.mnt).rglob("*")}
         size = sum(path.stat().st_size for path in inodes.values() if path.is_file() and not path.is_symlink())

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run
-from support.releases.fixtures import unpacked
+from support.releases.fixtures import migrated, unpacked
 
 
 @pytest.mark.root
 def test_status_after_a_restore_with_a_stale_osd(work):
-    with unpacked(work, "clean") as c:
+    with migrated(work, "clean") as c:
         osd, older = Path(c.data, "osd.1"), Path(work, "older")
         run("cp", "-a", osd, older)
         c.start().admin("meta", "backup", c.backup)

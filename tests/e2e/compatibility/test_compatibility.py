@@ -1,4 +1,4 @@
-"""Data and programs from the releases keep working."""
+"""What the releases have stored keeps its meaning after a migration, and the interfaces of the previous release remain."""
 import base64
 import contextlib
 import copy
@@ -13,11 +13,12 @@ import pytest
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.netns import CLONE_NEWNET, LIBC, in_new_thread
 from support.releases import definitions, interface
-from support.releases.backend_fixtures import ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, ZONES, cache_status, fixture, rotate
+from support.releases.backend_fixtures import (
+    ADMIN_TOKENS, CACHED_FILE, ENCRYPTED, REPLICA, SQUASHED_TOKEN, ZONES, cache_status, fixture, migrated, rotate,
+)
 from support.releases.dataset import digest
 from support.releases.fixtures import (
-    FIXTURES, FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8, FSCRYPT, NEWEST_LEVEL, SHAPES, SHAPES_2, attached, extract,
-    level_of, unpacked, write_key,
+    FSCRYPT, NEWEST_LEVEL, RELEASED_FIXTURES, RELEASED_LEVEL, attached, extract, level_of, unpacked, write_key,
 )
 from support.releases.protections import LIFECYCLE, VERSIONED, ask
 from support.releases.rotated import NEXT_KEYS, OWNER_QUOTAS, owners, predating_secrets
@@ -29,45 +30,6 @@ from support.tiers import full
 pytestmark = pytest.mark.root
 
 
-@pytest.mark.parametrize("name", [*(name if name in ("killed", "devices", "queued") else full(name) for name in SHAPES | SHAPES_2),
-                                  "nodes", *map(full, ["protected", "cloned"]), "repacked", *map(full, ["versions", "undeleted"]),
-                                  "rotated", *map(full, [FSCRYPT, "nodes3", "nodes4", "nodes5", "nodes6", "nodes7", "nodes8"]),
-                                  *map(full, ["external", "reencoding", *ENCRYPTED])])
-def test_a_released_cluster_works_before_and_after_the_upgrade(work, name):
-    level = level_of(name)
-    with fixture(work, name) as c:
-        c.start()
-        c.dataset.verify(c)
-        c.dataset.modify(c)
-        c.restart()
-        c.assert_level(level)
-        c.dataset.verify(c)
-        assert f"from {level} to {NEWEST_LEVEL}" in c.admin("upgrade").stdout
-        c.assert_level(NEWEST_LEVEL)
-        c.dataset.modify(c)
-        c.kill()
-        c.start()
-        c.assert_level(NEWEST_LEVEL)
-        c.dataset.verify(c)
-        c.admin("meta", "check")
-        c.admin("scrub", "--deep")
-        assert c.status()["scrub"]["deep"]["faults"] == 0
-
-
-@pytest.mark.parametrize("name", ["killed", "queued", *map(full, ["clean", "multipart", "backup", "protected", "cloned", "repacked"]),
-                                  *map(full, ["versions", "undeleted", "rotated"])])
-def test_a_released_cluster_is_upgraded_before_its_first_startup(work, name):
-    with unpacked(work, name) as c:
-        c.admin("upgrade")
-        c.start()
-        c.dataset.verify(c)
-        c.dataset.modify(c)
-        c.stop()
-        assert c.metadata_level() == NEWEST_LEVEL
-        c.start()
-        c.dataset.verify(c)
-
-
 def test_released_encrypted_directories_open_only_with_their_key_and_take_a_new_one(work):
     with unpacked(work, FSCRYPT) as c:
         key, former, newest = (c.root / f"{name}.key" for name in ("disk", "former", "newest"))
@@ -75,6 +37,7 @@ def test_released_encrypted_directories_open_only_with_their_key_and_take_a_new_
         assert "another key" in run(*unlock, former, check=False).stderr and c.cluster_files() == []
         run(*unlock, key)
         assert [file["format"] for file in c.cluster_files()] == [8, 8]
+        c.migrate()
 
         write_key(newest)
         c.options = ["--disk-key-file", str(newest), "--disk-old-key-file", str(key)]
@@ -86,32 +49,31 @@ def test_released_encrypted_directories_open_only_with_their_key_and_take_a_new_
         c.dataset.verify(c)
 
 
-@pytest.mark.parametrize("upgraded", [full(False), True])
-@pytest.mark.parametrize("name, released", [("backup", 1), ("backup2", 2)])
-def test_restoring_a_released_backup_keeps_the_level_of_the_cluster(work, name, released, upgraded):
-    level = NEWEST_LEVEL if upgraded else released
+@pytest.mark.parametrize("is_migrated", [full(False), True])
+@pytest.mark.parametrize("name", ["backup", "backup2"])
+def test_a_released_backup_is_restored_before_or_after_the_migration(work, name, is_migrated):
     with unpacked(work, name) as c:
-        if upgraded:
-            c.admin("upgrade")
+        if is_migrated:
+            c.migrate()
         shutil.rmtree(Path(c.data, "meta"))
         c.admin("meta", "restore", c.backup, "--yes")
-        assert c.metadata_level() == released
+        assert c.metadata_level() == level_of(name)
+
+        if not is_migrated:
+            c.migrate()
         c.start()
-        c.assert_level(level)
+        c.assert_level(NEWEST_LEVEL)
         c.dataset.modify(c)
         c.dataset.verify(c)
         c.stop()
-        assert c.metadata_level() == level
+        assert c.metadata_level() == NEWEST_LEVEL
 
 
-@pytest.mark.parametrize("upgraded", [full(False), True])
-@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions", "undeleted", "rotated"])])
-def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
-    with unpacked(work, name) as c:
+@pytest.mark.parametrize("name", ["protected", *map(full, ["cloned", "repacked", "versions", "undeleted", "rotated", "compressed"])])
+def test_a_released_hold_keeps_the_data_of_its_backup(work, name):
+    with migrated(work, name) as c:
         backed_up = copy.deepcopy(c.dataset)
         backed_up.hold = None
-        if upgraded:
-            c.admin("upgrade")
         c.start()
         # No snapshot has the objects, so only the hold keeps them.
         c.cli("snapshot", "schedule", "objects", "--every", "1000d", "--remove")
@@ -126,11 +88,8 @@ def test_a_released_hold_keeps_the_data_of_its_backup(work, name, upgraded):
         backed_up.verify(c)
 
 
-@pytest.mark.parametrize("upgraded", [full(False), True])
-def test_a_code_change_that_a_crash_of_the_release_interrupted_is_finished(work, upgraded):
-    with unpacked(work, "reencoding") as c:
-        if upgraded:
-            c.admin("upgrade")
+def test_a_code_change_that_a_crash_of_the_release_interrupted_is_finished(work):
+    with migrated(work, "reencoding") as c:
         c.start()
         c.cli("cluster", "set", "--repair-share", "90%")
         wait_for("the re-encoding", lambda: not any(bucket.get("reencoding") for bucket in c.status()["buckets"]), 120)
@@ -145,10 +104,10 @@ def test_a_code_change_that_a_crash_of_the_release_interrupted_is_finished(work,
 
 @pytest.mark.full
 def test_a_released_scoped_token_keeps_its_limits(work):
-    with fixture(work, "nodes3") as c:
+    with migrated(work, "nodes3") as c:
         c.start()
         reader, other = (c.lab.mount(bucket, bucket, token=str(c.scoped_token), start=False) for bucket in ("home", "objects"))
-        for level in (3, NEWEST_LEVEL):
+        for level in (RELEASED_LEVEL, NEWEST_LEVEL):
             c.assert_level(level)
             reader.start()
             assert Path(reader.path("symlink")).read_bytes() == Path(c.path("symlink")).read_bytes()
@@ -161,6 +120,19 @@ def test_a_released_scoped_token_keeps_its_limits(work):
 
 
 @pytest.mark.full
+def test_a_released_lingering_session_ends_and_its_token_still_squashes_root(work):
+    with fixture(work, "nodes9") as c:
+        c.start()
+        c.dataset.modify(c)
+        wait_for("the session to end", lambda: [each["kind"] for each in ask(c, "client", "list")].count("mount") == 1)
+
+        squashed = c.lab.mount("squashed", "home", token=str(c.root / SQUASHED_TOKEN))
+        assert Path(squashed.path("symlink")).read_bytes() == Path(c.path("symlink")).read_bytes()
+        with pytest.raises(PermissionError):
+            Path(squashed.path("new")).touch()
+
+
+@pytest.mark.full
 def test_released_admin_tokens_keep_their_rights(work):
     def allowed(*command):
         remote = [HOLDFAST, *command, "--cluster", c.nodes[1].address, "--token-file"]
@@ -168,10 +140,10 @@ def test_released_admin_tokens_keep_their_rights(work):
         assert "revoked" in results["revoked"].stderr.replace("revoked.token", "")
         return {name for name, result in results.items() if result.returncode == 0}
 
-    with fixture(work, "nodes4") as c:
+    with migrated(work, "nodes4") as c:
         c.start()
         c.cli("bucket", "create", "k8s-data")
-        for level in (4, NEWEST_LEVEL):
+        for level in (RELEASED_LEVEL, NEWEST_LEVEL):
             c.assert_level(level)
             assert allowed("snapshot", "list", "home") == {"admin", "reader"}
             assert allowed("quota", "set", "k8s-data", "--files", level) == {"admin", "prefix"}
@@ -181,10 +153,9 @@ def test_released_admin_tokens_keep_their_rights(work):
 @pytest.mark.full
 @pytest.mark.parametrize("name", ["nodes4", "cached"])
 def test_a_released_disk_cache_serves_its_data(work, name):
-    with fixture(work, name) as c:
-        for level in (4, NEWEST_LEVEL):
+    with migrated(work, name) as c:
+        for _ in range(2):
             c.start()
-            c.assert_level(level)
             data = Path(c.path(CACHED_FILE)).read_bytes()
             cache = cache_status(c)
             assert digest(data) == c.dataset.files[CACHED_FILE]
@@ -203,9 +174,9 @@ def regular(files):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["nodes5", "nodes6", "nodes7", "nodes8"])
+@pytest.mark.parametrize("name", ["nodes5", "nodes6", "nodes7", "nodes8", "nodes9"])
 def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
-    with fixture(work, name) as c:
+    with migrated(work, name) as c:
         c.start()
         target = c.second_site().start()
         assert sorted(node["zone"] for node in c.status()["nodes"]) == ZONES
@@ -227,9 +198,9 @@ def test_a_released_replica_keeps_its_points_and_follows_its_source(work, name):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["nodes6", "nodes7", "nodes8"])
+@pytest.mark.parametrize("name", ["nodes6", "nodes7", "nodes8", "nodes9"])
 def test_a_released_replica_is_promoted_with_its_versions_and_keys(work, name):
-    with fixture(work, name) as c:
+    with migrated(work, name) as c:
         target = c.second_site().start()
         target.cli("replica", "promote", REPLICA, VERSIONED, "--with-keys")
         assert c.dataset.read_versions(target.s3(), REPLICA) == c.dataset.kept
@@ -238,7 +209,7 @@ def test_a_released_replica_is_promoted_with_its_versions_and_keys(work, name):
 
 @pytest.mark.full
 def test_a_released_replica_keeps_the_quotas_of_owners_and_its_list_of_exposed_keys(work):
-    with fixture(work, "nodes8") as c:
+    with migrated(work, "nodes8") as c:
         target = c.second_site().start()
         assert c.dataset.changed_key[0] in str(predating_secrets(target))
 
@@ -248,9 +219,9 @@ def test_a_released_replica_keeps_the_quotas_of_owners_and_its_list_of_exposed_k
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["rotated", "nodes8", "vault8"])
+@pytest.mark.parametrize("name", ["rotated", "nodes8", "vault8", "compressed"])
 def test_a_released_key_file_rotates_a_released_cluster_again(work, name):
-    with fixture(work, name) as c:
+    with migrated(work, name) as c:
         c.start()
         assert c.dataset.owner_key[0] not in str(predating_secrets(c))
 
@@ -288,7 +259,7 @@ def test_a_released_webhook_and_cursor_continue(work, name):
     def delivered():
         return {key for receiver in receivers for _, key in summary(receiver.records())}
 
-    with fixture(work, name) as c, contextlib.ExitStack() as stack:
+    with migrated(work, name) as c, contextlib.ExitStack() as stack:
         c.start()
         if name.startswith("nodes"):
             receivers = receivers_beside(c.nodes, stack)
@@ -310,9 +281,9 @@ def test_a_released_webhook_and_cursor_continue(work, name):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["nodes7", "nodes8"])
+@pytest.mark.parametrize("name", ["nodes7", "nodes8", "nodes9"])
 def test_a_released_webhook_keeps_its_standard_secret_its_token_and_the_details_of_a_waiting_event(work, name):
-    with fixture(work, name) as c, contextlib.ExitStack() as stack:
+    with migrated(work, name) as c, contextlib.ExitStack() as stack:
         c.start()
         c.admin("upgrade")
         receivers = receivers_beside(c.nodes, stack)
@@ -327,14 +298,14 @@ def test_a_released_webhook_keeps_its_standard_secret_its_token_and_the_details_
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("name", ["vault", "vault6", "vault7", "vault8"])
+@pytest.mark.parametrize("name", ["vault", "vault6", "vault7", "vault8", "vault9"])
 def test_a_released_replica_is_recovered_from_its_store_alone(work, name):
     with fixture(work, name) as c:
         shutil.rmtree(c.data)
         c.options = [*c.options[2:], "--recover"]
         c.start()
         c.admin("meta", "confirm")
-        for level in (level_of(name), NEWEST_LEVEL):
+        for level in (RELEASED_LEVEL, NEWEST_LEVEL):
             c.assert_level(level)
             assert [contents(c.s3(), REPLICA)] == c.dataset.points
             c.dataset.verify(c)
@@ -359,28 +330,16 @@ def test_a_released_export_is_imported(work, name):
         assert c.s3().get_bucket_lifecycle_configuration(Bucket=VERSIONED)["Rules"] == LIFECYCLE
 
 
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8], ids=lambda directory: directory.name)
-def test_released_grpc_definitions_and_chart_values_remain(directory):
-    released = set((directory / "definitions.txt").read_text().splitlines())
+def test_released_grpc_definitions_and_chart_values_remain():
+    released = set((RELEASED_FIXTURES / "definitions.txt").read_text().splitlines())
     assert len(released) > 400 and sorted(released - definitions.observe(REPO)) == []
-
-
-def test_released_metadata_is_rebuilt_from_its_mirrors_at_level_1(work):
-    with unpacked(work, "mirrored") as c:
-        shutil.rmtree(c.dirs[0])
-        c.data = c.dirs[1]
-        c.start()
-        assert "is missing or empty, and it kept the cluster's metadata: its state is rebuilt in" in c.status()["metadata"]["rebuilt"]
-        assert "held the metadata database and is missing or empty" in c.output and "it kept" not in c.output
-        c.assert_level(1)
-        c.dataset.verify(c)
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("name", ["external", *ENCRYPTED])
-def test_a_directory_that_is_recovered_from_etcd_takes_the_level_of_the_cluster(work, name):
+def test_a_directory_that_is_recovered_from_etcd_migrates_the_cluster_or_takes_its_level(work, name):
     with fixture(work, name) as c:
-        for level in (level_of(name), NEWEST_LEVEL):
+        for level in (RELEASED_LEVEL, NEWEST_LEVEL):
             shutil.rmtree(c.data)
             c.start()
             c.assert_level(level)
@@ -389,19 +348,7 @@ def test_a_directory_that_is_recovered_from_etcd_takes_the_level_of_the_cluster(
             c.stop()
 
 
-@pytest.mark.full
-def test_released_flags_json_fields_and_metric_names_remain(work):
-    released = set((FIXTURES / "interface.txt").read_text().splitlines())
-    with attached(Path(work), "mirrored") as c:
-        assert sorted(released - interface.observe(c)) == []
-
-
 @pytest.mark.parametrize("part", interface.PARTS)
-def test_flags_json_fields_and_metric_names_of_the_later_releases_remain(work, part):
-    files = list(FIXTURES.parent.glob(f"level*/interface-{part}.txt"))
-    earlier = [interface.PARTS_2, interface.PARTS_3, interface.PARTS_4, interface.PARTS_5, interface.PARTS_6, interface.PARTS_7]
-    assert len(files) == 1 + sum(part in parts for parts in earlier)
-    if part == "single":
-        files.append(FIXTURES / "interface.txt")
-    released = {line for file in files for line in file.read_text().splitlines()}
+def test_released_flags_json_fields_and_metric_names_remain(work, part):
+    released = set((RELEASED_FIXTURES / f"interface-{part}.txt").read_text().splitlines())
     assert sorted(released - interface.observe_part(part, Path(work))) == []

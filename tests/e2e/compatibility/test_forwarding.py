@@ -1,4 +1,4 @@
-"""Administrative calls between nodes of this release and of earlier ones. Release 0.3.0 forwards JSON."""
+"""Administrative calls between nodes of this release and of the previous one."""
 import json
 import os
 
@@ -7,7 +7,7 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from support.loopback import Site, cli, status_when
-from support.releases.fixtures import RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, require_release
+from support.releases.fixtures import require_release
 
 pytestmark = pytest.mark.full
 
@@ -32,12 +32,11 @@ def run_as(node, binary):
 
 
 @pytest.mark.parametrize("leader_is_old", [True, False])
-@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8])
-def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(work, commit, leader_is_old):
+def test_a_follower_and_a_leader_of_different_releases_give_the_same_answers(work, leader_is_old):
     def ask(node, command):
         return json.loads(cli(node, *command.split(), "--json").stdout)
 
-    old = require_release(commit)
+    old = require_release()
     with Site(work) as site:
         leader = run_as(site.node("a", "--init", "--osds", 3, "--code", "1+1"), old)
         if not leader_is_old:

@@ -1,4 +1,4 @@
-"""A supervised mount of release 0.3.0 or later restarts into this build while programs use it. Its supervisor stays the release."""
+"""A supervised mount of the previous release restarts into this build while programs use it. Its supervisor stays the release."""
 import contextlib
 import os
 from pathlib import Path
@@ -7,11 +7,10 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from support.lifetimes import Supervised, local
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, require_release
+from support.releases.fixtures import NEWEST_LEVEL, RELEASED_LEVEL, require_release
 from support.workloads.restart_load import Load
 
 pytestmark = [pytest.mark.full, pytest.mark.root]
-LEVELS = {RELEASE_4: 4, RELEASE_5: 5, RELEASE_6: 6, RELEASE_7: 7, RELEASE_8: 8}
 
 
 def install(path, binary):
@@ -44,9 +43,8 @@ def assert_runs(served, binary):
 
 
 @pytest.mark.parametrize("kind", ["local", "remote", "member"])
-@pytest.mark.parametrize(("commit", "level"), LEVELS.items(), ids=list(LEVELS))
-def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind, commit, level):
-    old, installed = require_release(commit), Path(lab.work, "holdfast")
+def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind):
+    old, installed = require_release(), Path(lab.work, "holdfast")
     install(installed, old)
     with mounted(lab, kind, installed) as (served, data, others):
         with Load(served.point, served.other, crashes=False) as load:
@@ -56,7 +54,7 @@ def test_a_released_mount_restarts_into_this_build_and_back_under_load(lab, kind
                 process.restart()
                 assert_runs(process, binary)
                 load.progress()
-            assert f"from {level} to {NEWEST_LEVEL}" in run(HOLDFAST, "admin", "upgrade", "--data", data).stdout
+            assert f"from {RELEASED_LEVEL} to {NEWEST_LEVEL}" in run(HOLDFAST, "admin", "upgrade", "--data", data).stdout
             load.progress()
             served.restart()
             load.progress()

@@ -1,4 +1,4 @@
-"""A site of release 0.4.0 or later replicates with a site of this build, which is at the newest format level."""
+"""A site of the previous release replicates with a site of this build, which is at the newest format level."""
 import json
 import os
 from pathlib import Path
@@ -7,10 +7,8 @@ import pytest
 
 from cluster import HOLDFAST, run
 from support.loopback import Site, address
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, require_release
+from support.releases.fixtures import NEWEST_LEVEL, RELEASED_LEVEL, require_release
 from support.replicas import objects
-
-LEVELS = {RELEASE_5: 5, RELEASE_6: 6, RELEASE_7: 7, RELEASE_8: 8}
 
 
 class Peer:
@@ -42,13 +40,12 @@ class Peer:
 
 @pytest.mark.full
 @pytest.mark.parametrize("first", ["released", "new"])
-@pytest.mark.parametrize(("commit", "level"), LEVELS.items(), ids=list(LEVELS))
-def test_sites_of_two_releases_replicate_switch_and_fail_back(work, commit, level, first):
-    binaries = [require_release(commit), HOLDFAST]
+def test_sites_of_two_releases_replicate_switch_and_fail_back(work, first):
+    binaries = [require_release(), HOLDFAST]
     with Site(work) as site:
         old, new = (Peer(site, host, binary) for host, binary in zip("ab", binaries, strict=True))
         levels = [json.loads(Path(peer.node.data, "holdfast.json").read_text())["level"]["committed"] for peer in (old, new)]
-        assert levels == [level, NEWEST_LEVEL]
+        assert levels == [RELEASED_LEVEL, NEWEST_LEVEL]
         source, target = (old, new) if first == "released" else (new, old)
         source.put("first")
         target.follow("create", source)
@@ -79,7 +76,7 @@ def test_sites_of_two_releases_replicate_switch_and_fail_back(work, commit, leve
 @pytest.mark.full
 def test_a_promoted_site_does_not_follow_an_older_primary_of_the_earlier_release(work):
     with Site(work) as site:
-        old, new = Peer(site, "a", require_release(RELEASE_5)), Peer(site, "b", HOLDFAST)
+        old, new = Peer(site, "a", require_release()), Peer(site, "b", HOLDFAST)
         new.follow("create", old)
         new.catch_up(old)
         new.cli("replica", "promote", "home")
@@ -87,19 +84,3 @@ def test_a_promoted_site_does_not_follow_an_older_primary_of_the_earlier_release
         new.follow("demote", old)
         assert "older primary" in new.cli("replica", "sync", "home", check=False).stderr
         assert list(objects(new.s3, "home")) == ["newer"]
-
-
-@pytest.mark.full
-def test_keys_and_lists_of_buckets_need_the_newer_release_at_both_sites(work):
-    with Site(work) as site:
-        old, new = Peer(site, "a", require_release(RELEASE_5)), Peer(site, "b", HOLDFAST)
-        every_bucket = "--all", "--from", address("a"), "--token-file", old.token
-        assert "name each bucket" in new.cli("replica", "create", *every_bucket, check=False).stderr
-        new.follow("create", old)
-        new.cli("replica", "sync", "--all")
-        assert "no copy of the source's S3 keys" in new.cli("replica", "promote", "--all", "--with-keys", check=False).stderr
-        new.cli("replica", "promote", "--all", "--with-settings")
-        new.put("after the failover")
-        new.token.write_text(new.cli("token", "create", "keys", "--replica", "--bucket", "home", "--with-keys").stdout)
-        old.follow("demote", new)
-        assert old.catch_up(new) == 300_000

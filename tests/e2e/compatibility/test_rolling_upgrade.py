@@ -1,63 +1,36 @@
-"""Nodes and mounts of release 0.2.0 and later work with this build until the format level is raised."""
+"""Nodes and mounts of the previous release work with this build until the format level is raised."""
 import json
 import os
 import shutil
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from support.releases.backend_fixtures import NAMES_2, NAMES_3, NAMES_4, NAMES_5, NAMES_6, NAMES_7, NAMES_8, assert_level, fixture
-from support.releases.fixtures import (
-    NEWEST_LEVEL, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, fingerprint, level_of, require_release,
-)
+from support.releases.backend_fixtures import assert_level, fixture
+from support.releases.fixtures import ARCHIVES, NEWEST_LEVEL, RELEASED_LEVEL, attached, fingerprint, level_of, require_release
 from support.servers.etcd_servers import PREFIX, Site
 
 pytestmark = [pytest.mark.full, pytest.mark.root, pytest.mark.timeout(900)]
 
-
-class Release(NamedTuple):
-    commit: str
-    number: str
-    # The value of `release` in JSON.
-    name: str
-    level: int
-    # The fixture that has a metadata backup.
-    with_backup: str
-
-    def __str__(self):
-        return f"{self.number} ({self.commit})"
-
-
-RELEASES = [
-    Release(RELEASE_2, "0.2.0", RELEASE_2, 2, "backup2"),
-    Release(RELEASE_3, "0.2.1", "0.2.0-dev", 3, "protected"),
-    Release(RELEASE_4, "0.3.0", "0.3.0", 4, "cloned"),
-    Release(RELEASE_5, "0.4.0", "0.4.0", 5, "repacked"),
-    Release(RELEASE_6, "0.5.0", "0.5.0", 6, "versions"),
-    Release(RELEASE_7, "0.6.0", "0.6.0", 7, "undeleted"),
-    Release(RELEASE_8, "0.7.0", "0.7.0", 8, "rotated"),
-]
-
-
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.commit)
-def release(request):
-    return request.param
+# The value of `release` in JSON.
+OLD_NAME = "0.8.0"
 
 
 @pytest.fixture(scope="module")
-def old(release):
-    return require_release(release.commit)
+def old():
+    return require_release()
+
+
+@pytest.fixture(scope="module")
+def release(old):
+    """The number and the commit, as messages name them."""
+    return run(old, "--version").stdout.removeprefix("holdfast ").strip()
 
 
 @pytest.fixture(scope="module")
 def new_name():
     return run(HOLDFAST, "--version").stdout.split()[1]
-
-
-def maker_of(fixture_name):
-    return next(release for release in RELEASES if release.level == level_of(fixture_name))
 
 
 def cli(node, *args):
@@ -89,9 +62,9 @@ def assert_upgrade_names(node, *parts):
     wait_for(f"a refusal that names {parts}", refused)
 
 
-def upgrade(node, release):
+def upgrade(node):
     result = wait_for("the upgrade", lambda: (r := cli(node, "admin", "upgrade")).returncode == 0 and r or print(r.stderr), 120)
-    assert f"from {release.level} to {NEWEST_LEVEL}" in result.stdout
+    assert f"from {RELEASED_LEVEL} to {NEWEST_LEVEL}" in result.stdout
 
 
 def releases(node):
@@ -126,7 +99,7 @@ def test_three_nodes_and_two_mounts_are_upgraded_under_load(lab, release, old, n
 
     with lab.load(mounts=mounts) as load:
         restart_with(HOLDFAST, a, load)
-        wait_for("each node's release", lambda: releases(a) == {"a": new_name, "b": release.name, "c": release.name})
+        wait_for("each node's release", lambda: releases(a) == {"a": new_name, "b": OLD_NAME, "c": OLD_NAME})
         assert_upgrade_names(a, f"(host b, {b.address}) runs release {release}", f"(host c, {c.address}) runs release {release}")
         restart_with(HOLDFAST, b, load)
         restart_with(old, a, load)
@@ -150,10 +123,10 @@ def test_three_nodes_and_two_mounts_are_upgraded_under_load(lab, release, old, n
                 both.progress()
                 both.verify(mounts=[other])
                 load.verify(mounts=[replaced])
-    assert_level(nodes, release.level)
+    assert_level(nodes, RELEASED_LEVEL)
 
     with lab.load(mounts=mounts, gateways=nodes) as load:
-        upgrade(lab.followers()[0], release)
+        upgrade(lab.followers()[0])
         assert_level(nodes, NEWEST_LEVEL)
         load.progress()
     assert [error for writer in load.writers for error in writer.errors()] == []
@@ -182,7 +155,7 @@ def test_three_nodes_and_two_mounts_are_upgraded_under_load(lab, release, old, n
 
 
 @pytest.mark.parametrize("founder_is_old", [True, False])
-def test_nodes_and_mounts_of_either_release_join_a_cluster_at_the_older_level(lab, release, old, founder_is_old):
+def test_nodes_and_mounts_of_either_release_join_a_cluster_at_the_older_level(lab, old, founder_is_old):
     lab.binary = old
     a = lab.node("a").init()
     if not founder_is_old:
@@ -192,7 +165,7 @@ def test_nodes_and_mounts_of_either_release_join_a_cluster_at_the_older_level(la
     lab.binary = HOLDFAST
     c, gateway = lab.node("c").join(a), lab.node("g", osds=0, options=["--roles", "gateway"]).join(b)
     lab.wait_voters(3)
-    assert_level([a, b, c, gateway], release.level)
+    assert_level([a, b, c, gateway], RELEASED_LEVEL)
     a.cli("fs", "create", "shared", "--code", "4+2")
     x, y = lab.mount("x", seeds=[b]), lab.mount("y", seeds=[c], start=False)
     y.binary = old
@@ -208,18 +181,17 @@ def test_nodes_and_mounts_of_either_release_join_a_cluster_at_the_older_level(la
     y.stop()
     gateway.stop()
     assert_upgrade_names(a, f"(host g, {gateway.address}) is down")
-    assert "upgraded while all of its nodes run" in cli(gateway, "admin", "upgrade").stderr
+    assert f"this node is already at format level {RELEASED_LEVEL}" in cli(gateway, "admin", "upgrade").stdout
     gateway.start()
-    upgrade(gateway, release)
+    upgrade(gateway)
     assert_level([a, b, c, gateway, lab.node("d", osds=1, options=["--roles", "osd"]).join(gateway)], NEWEST_LEVEL)
     status = [HOLDFAST, "status", "--data", x.mnt, "--json"]
     wait_for("the mount to learn the level", lambda: json.loads(x.run(*status).stdout)["format_level"] == NEWEST_LEVEL)
     load.verify(mounts=[x])
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], ids=lambda release: release.commit)
-def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab, release):
-    lab.binary = require_release(release.commit)
+def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab, release, old):
+    lab.binary = old
     nodes = lab.cluster()
     x = lab.mount("x", start=False)
 
@@ -240,14 +212,13 @@ def test_an_older_mount_behind_a_relay_stops_the_upgrade(lab, release):
     mount_behind_a_relay()
     assert_upgrade_names(leader, f"on {x.ip} runs release {release}")
     x.stop()
-    upgrade(leader, release)
+    upgrade(leader)
     assert_level(nodes, NEWEST_LEVEL)
 
 
 @pytest.mark.parametrize("leader_is_old", [True, False])
-@pytest.mark.parametrize("commit", [RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8])
-def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, commit, leader_is_old):
-    lab.binary = old = require_release(commit)
+def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, old, leader_is_old):
+    lab.binary = old
     leader = lab.node("a").init()
     token = leader.token("create", "operator", "--admin")
     if leader_is_old:
@@ -276,15 +247,14 @@ def test_remote_commands_of_either_release_work_on_a_mixed_cluster(lab, commit, 
         assert released and all(extends(reply, released) for reply in others), (command, released, others)
 
 
-@pytest.mark.parametrize("commit", [RELEASE_8])
-def test_nodes_of_two_releases_compute_the_parity_for_mounts_of_either(lab, commit):
+def test_nodes_of_two_releases_compute_the_parity_for_mounts_of_either(lab, old):
     def has_left_parity_to_nodes(mount):
         Path(mount.path(mount.name)).write_bytes(data)
         mount.run(HOLDFAST, "admin", "sync", mount.mnt)
         lines = mount.run(HOLDFAST, "admin", "metrics", "--data", mount.mnt).stdout.splitlines()
         return any(line.startswith("holdfast_objects_node_parity_shards_total ") and line.split()[1] != "0" for line in lines)
 
-    lab.binary = old = require_release(commit)
+    lab.binary = old
     a, _, c = lab.cluster()
     a.binary = HOLDFAST
     a.restart()
@@ -330,7 +300,7 @@ def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, ol
             assert {name: Path(node.path(name)).read_bytes() for name in files} == files
             if step in (0, 2):
                 assert_upgrade_names(a if step == 0 else b, f"runs release {release}")
-        upgrade(a, release)
+        upgrade(a)
         assert_level([a, b], NEWEST_LEVEL)
 
         # In an empty directory, the old release learns the level from the log.
@@ -344,11 +314,8 @@ def test_nodes_on_etcd_with_a_store_are_upgraded_one_at_a_time(work, release, ol
         assert {name: Path(b.path(name)).read_bytes() for name in files} == files
 
 
-@pytest.mark.parametrize("name", [*NAMES_2, *NAMES_3, *NAMES_4, *NAMES_5, *NAMES_6, *NAMES_7, *NAMES_8],
-                         ids=lambda name: f"{maker_of(name).commit}-{name}")
-def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, name):
-    release = maker_of(name)
-    old = require_release(release.commit)
+@pytest.mark.parametrize("name", [name for name in ARCHIVES if level_of(name) == RELEASED_LEVEL])
+def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, old, name):
     with fixture(work, name) as c:
         for end in (c.kill, c.stop):
             c.binary = HOLDFAST
@@ -362,7 +329,7 @@ def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, name
             end()
             c.binary = old
             c.start()
-            c.assert_level(release.level)
+            c.assert_level(RELEASED_LEVEL)
             c.dataset.verify(c)
             c.admin("meta", "check")
             c.admin("scrub", "--deep")
@@ -371,8 +338,8 @@ def test_the_release_reopens_its_cluster_after_this_build_wrote_to_it(work, name
             end()
 
 
-def test_the_release_restores_a_backup_of_this_build_until_the_upgrade(work, release, old):
-    with fixture(work, release.with_backup) as c:
+def test_the_release_restores_a_backup_of_this_build_until_the_upgrade(work, old):
+    with fixture(work, "compressed") as c:
         c.start()
         c.dataset.modify(c)
         c.backup.unlink()
@@ -388,3 +355,19 @@ def test_the_release_restores_a_backup_of_this_build_until_the_upgrade(work, rel
         c.binary, before = old, fingerprint(c.root)
         assert_refuses_to_start(c.command(), "written by a newer Holdfast")
         assert fingerprint(c.root) == before
+
+
+def test_the_release_refuses_a_new_cluster_without_touching_it(work, old):
+    with attached(Path(work), "backup") as c:
+        c.start().kill()
+        c.binary, before = old, fingerprint(c.root)
+        assert_refuses_to_start(c.command(), "written by a newer Holdfast")
+        assert fingerprint(c.root) == before
+
+
+def test_an_upgrade_is_refused_while_the_release_serves_the_cluster(work, old):
+    with fixture(work, "compressed") as c:
+        c.binary = old
+        result = cli(c.start(), "admin", "upgrade")
+        assert result.returncode == 1 and "restart the cluster with this release" in result.stderr
+        c.assert_level(RELEASED_LEVEL)

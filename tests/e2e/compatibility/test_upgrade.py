@@ -1,4 +1,5 @@
-"""`holdfast admin upgrade`: refusals, crashes and stale files."""
+"""`holdfast admin upgrade` from the level of the previous release: refusals, crashes and stale files."""
+import contextlib
 import itertools
 import os
 import shutil
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run
-from support.releases.fixtures import NEWEST_LEVEL, attached, unpacked
+from support.releases.fixtures import NEWEST_LEVEL, RELEASED_LEVEL, attached, migrated, unpacked
 from support.tiers import serial_devices
 
 pytestmark = pytest.mark.root
@@ -18,16 +19,29 @@ RENAME = "/^rename"
 
 @pytest.fixture
 def mirrored(work):
-    """A running level-1 cluster in three directories."""
-    with unpacked(work, "mirrored") as c:
+    """A running cluster in three directories, at the level of the previous release."""
+    with migrated(work, "mirrored") as c:
         yield c.start()
+
+
+@contextlib.contextmanager
+def at_released_level(work, name):
+    """A stopped cluster. A migration without the metadata goes no further than that level."""
+    with unpacked(work, name) as c:
+        meta = Path(c.data, "meta")
+        meta.rename(Path(work, "aside"))
+        c.migrate()
+        Path(work, "aside").rename(meta)
+        c.start().assert_level(RELEASED_LEVEL)
+        c.stop()
+        yield c
 
 
 def assert_recovers(c):
     """After an interrupted upgrade, the cluster starts at its committed level and a second upgrade finishes."""
     files = c.cluster_files()
-    committed = max(file.get("level", {}).get("committed", 1) for file in files)
-    assert committed == 1 or all(file["format"] == NEWEST_LEVEL + 1 for file in files)
+    committed = max(file["level"]["committed"] for file in files)
+    assert committed == RELEASED_LEVEL or all(file["format"] == NEWEST_LEVEL + 1 for file in files)
     c.start()
     assert c.status()["format_level"] == committed
     c.admin("upgrade")
@@ -56,8 +70,7 @@ def test_an_upgrade_is_refused_until_an_absent_directory_is_replaced(mirrored):
     shutil.rmtree(c.dirs[2])
     refusals = [c.admin("upgrade", check=False), c.start().admin("upgrade", check=False)]
     assert all(r.returncode == 1 and c.dirs[2] in r.stderr and "nothing was changed" in r.stderr for r in refusals), refusals
-    c.assert_level(1)
-    assert all("format level 6" in c.admin("osd", verb, 1, check=False).stderr for verb in ["offline", "online", "clear"])
+    c.assert_level(RELEASED_LEVEL)
     c.admin("osd", "replace", 2, c.root / "disk3")
     c.admin("upgrade")
     c.assert_level(NEWEST_LEVEL)
@@ -72,7 +85,7 @@ def test_an_unwritable_cluster_file_keeps_the_level_down(mirrored):
     assert all(r.returncode == 1 and f"cannot update holdfast.json in {c.dirs[2]}" in r.stderr for r in refusals), refusals
     c.stop()
     obstacle.rmdir()
-    assert assert_recovers(c) == 1
+    assert assert_recovers(c) == RELEASED_LEVEL
 
 
 @pytest.mark.parametrize("stale", [1, 3])
@@ -90,7 +103,7 @@ def test_stale_cluster_files_do_not_lower_the_level(mirrored, stale):
 
 @serial_devices
 def test_the_devices_keep_the_level_when_the_metadata_directory_is_restored(work):
-    with unpacked(work, "devices") as c:
+    with at_released_level(work, "devices") as c:
         c.start()
         c.admin("meta", "backup", c.backup)
         c.stop()
@@ -105,8 +118,7 @@ def test_the_devices_keep_the_level_when_the_metadata_directory_is_restored(work
 
 @pytest.mark.parametrize("name, exit_code", [("killed", 0), ("mirrored", 1)])
 def test_upgrading_a_copy_leaves_the_original_alone(work, name, exit_code):
-    with unpacked(work, name) as c:
-        c.start().stop()
+    with at_released_level(work, name) as c:
         before, copy = c.cluster_files(), os.path.join(work, "copy")
         run("cp", "-a", c.data, copy)
         assert run(HOLDFAST, "admin", "upgrade", "--data", copy, check=False).returncode == exit_code
@@ -121,7 +133,7 @@ def upgrade_is_killed(c, call, count):
     return result.returncode != 0
 
 
-@pytest.mark.parametrize("renames, level", [(2, 1), (5, NEWEST_LEVEL)])
+@pytest.mark.parametrize("renames, level", [(2, RELEASED_LEVEL), (5, NEWEST_LEVEL)])
 def test_an_upgrade_survives_a_crash_in_either_phase(mirrored, renames, level):
     mirrored.stop()
     assert upgrade_is_killed(mirrored, RENAME, renames)
@@ -133,12 +145,11 @@ def test_an_upgrade_survives_a_crash_in_either_phase(mirrored, renames, level):
 def test_an_upgrade_survives_a_crash_before_every_flush(work, name, call):
     levels = set()
     for count in itertools.count(1):
-        with unpacked(work, name) as c:
-            c.start().stop()
+        with at_released_level(work, name) as c:
             if not upgrade_is_killed(c, call, count):
                 break
             levels.add(assert_recovers(c))
-    assert levels == {1, NEWEST_LEVEL}
+    assert levels == {RELEASED_LEVEL, NEWEST_LEVEL}
 
 
 @pytest.mark.full

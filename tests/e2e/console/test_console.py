@@ -16,7 +16,6 @@ from botocore.credentials import Credentials
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.clocks import Clock
 from support.console_page import Page, call, console_url, link, request
-from support.releases.fixtures import unpacked
 from support.s3.access import client, command, create_key, gateway, policy_key
 
 HTML = b"<script>document.title = 'ran'</script>"
@@ -182,18 +181,6 @@ def test_a_link_ends_after_a_minute_and_its_credential_after_twelve_hours_or_a_r
         assert call(url, "ListKeys", credential)[0] == 401
         credential = redeem(c)["credential"]
         assert call(console_url(c.restart()), "ListKeys", credential)[0] == 401
-
-
-@pytest.mark.full
-def test_below_its_format_level_a_link_opens_only_the_administration(work):
-    with unpacked(work, "clean") as c, Page(work) as page:
-        c.options = [*c.options, "--console", "0"]
-        page.visit(link(c.start()))
-        page.sees("holdfast admin upgrade", ".problem")
-        page.click("Keys", "Create key")
-        page.fill(name="early", reach="all")
-        assert "holdfast admin upgrade" in page.submit("Create")
-        assert "holdfast admin upgrade" in page.sign_in(console_url(c), c.keys)
 
 
 @pytest.mark.full

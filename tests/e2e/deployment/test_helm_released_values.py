@@ -1,4 +1,4 @@
-"""The chart accepts the values of release 0.3.0 and later."""
+"""The chart accepts the values of the previous release."""
 import shutil
 
 import pytest
@@ -6,15 +6,14 @@ import yaml
 
 from cluster import run
 from support.k8s_tools import k8s_cluster, tool
-from support.releases.fixtures import FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8
+from support.releases.fixtures import RELEASED_FIXTURES
 
 pytestmark = pytest.mark.full
 
 
 @pytest.mark.parametrize("reused", [False, True])
-@pytest.mark.parametrize("directory", [FIXTURES_4, FIXTURES_5, FIXTURES_6, FIXTURES_7, FIXTURES_8], ids=lambda directory: directory.name)
-def test_the_chart_renders_with_the_released_values(tmp_path, directory, reused):
-    chart, values = shutil.copytree(k8s_cluster.CHART, tmp_path / "holdfast"), directory / "values.yaml"
+def test_the_chart_renders_with_the_released_values(tmp_path, reused):
+    chart, values = shutil.copytree(k8s_cluster.CHART, tmp_path / "holdfast"), RELEASED_FIXTURES / "values.yaml"
     if reused:
         # `helm upgrade --reuse-values` ignores the defaults of the new chart.
         shutil.copy(values, chart)

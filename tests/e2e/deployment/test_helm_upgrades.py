@@ -12,13 +12,13 @@ import yaml
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.k8s_tools import k8s_cluster, tool
 from support.loopback import SUBNET, Site, address, cli, status_when
-from support.releases.fixtures import require_release
+from support.releases.fixtures import RELEASE, require_release
 from support.s3.access import create_key, gateway
 from support.servers.identity_providers import role
 from support.sign_in import load, run_sdk, warnings
 
 pytestmark = pytest.mark.full
-CHART, RELEASE, HOST = k8s_cluster.CHART, "40f9d604", f"{SUBNET}200"
+CHART, HOST = k8s_cluster.CHART, f"{SUBNET}200"
 
 
 class Api:
@@ -70,11 +70,11 @@ def server(module_work):
 
 @pytest.fixture
 def api(server):
-    """Has the chart of release 0.3.0 installed."""
+    """Has the chart of the previous release installed."""
     if run("git", "-C", REPO, "archive", "-o", server.work / "chart.tar", RELEASE, "packaging/helm", check=False).returncode:
         pytest.skip(f"needs the commit {RELEASE}")
     run("tar", "-xf", "chart.tar", cwd=server.work)
-    server.helm("install", server.work / "packaging/helm/holdfast", "--set", "image.tag=0.3.0")
+    server.helm("install", server.work / "packaging/helm/holdfast", "--set", "image.tag=0.8.0")
     yield server
     server.helm("uninstall")
     server.kubectl("delete", "secrets,jobs", "--all")
@@ -114,7 +114,7 @@ def test_neither_an_upgrade_nor_a_rollback_leaves_members_without_pods(api):
 
 
 @pytest.mark.root
-def test_the_node_plugins_share_the_released_token_until_the_level_is_raised(api, work):
+def test_the_node_plugins_keep_the_tokens_of_the_previous_release(api, work):
     @contextlib.contextmanager
     def publisher(binary):
         """The container `tokens`, with its arguments and its service account."""
@@ -135,26 +135,24 @@ def test_the_node_plugins_share_the_released_token_until_the_level_is_raised(api
         run(HOLDFAST, "cluster", "token", "list", *flags)
         return run(HOLDFAST, "fs", "create", bucket, *flags, check=False).returncode == 0
 
-    released = require_release(RELEASE)
+    released = require_release()
     with Site(work) as site:
         node = site.process("a", "up", "data", "--init", "--host", "holdfast-2", "--listen", address("a"), "--s3", "0")
         node.command = lambda: ["env", "-C", node.work, released, *node.args]
         node.start()
         with publisher(released):
-            shared = wait_for("the released token", lambda: api.secret("driver"))
-        api.helm("upgrade", CHART, "--reuse-values", "--set", "image.tag=0.4.0")
+            tokens = [wait_for(f"the token {name}", lambda name=name: api.secret(name)) for name in ("driver", "mounts")]
+        api.helm("upgrade", CHART, "--reuse-values", "--set", "image.tag=next")
         node.stop()
         del node.command
         status_when(node.start())
-        with publisher(HOLDFAST):
-            assert wait_for("the plugins' token", lambda: api.secret("mounts")) == shared == api.secret("driver")
-        assert api.secret("join", "replicas") == "3"
-        assert "admin upgrade" in cli(node, "cluster", "token", "--admin", "--prefix", "k8s-", "--mounts-only", check=False).stderr
         cli(node, "admin", "upgrade")
+
+        api.patch("secret/holdfast-join", data={"token": None})
         with publisher(HOLDFAST):
-            wait_for("the controller's new token", lambda: api.secret("driver") != shared)
-        tokens = [shared, api.secret("driver"), api.secret("mounts")]
-        assert [may_create(f"k8s-{number}", token) for number, token in enumerate(tokens)] == [True, True, False]
+            wait_for("a new token for joins", lambda: api.secret("join"))
+        assert [api.secret("driver"), api.secret("mounts")] == tokens and api.secret("join", "replicas") == "3"
+        assert [may_create(f"k8s-{number}", token) for number, token in enumerate(tokens)] == [True, False]
 
 
 def test_a_service_account_signs_in_by_the_charts_rules_and_another_one_is_refused(server, work):

@@ -13,7 +13,6 @@ from support.disks.encrypted import Rack, needs_fscrypt
 from support.disks.loop_devices import Loops, cluster
 from support.disks.repair import states, until_healthy
 from support.loopback import Site, cli, status_when
-from support.releases.fixtures import require_release
 
 BLOCK, MIB = 4096, 1 << 20
 
@@ -220,37 +219,6 @@ def test_copies_that_other_nodes_build_stay_compressed_after_compression_is_off(
         assert sum(node.metrics()["holdfast_meta_repacked_bytes_total"] for node in nodes) >= 64 * MIB
         wait_for("compressed copies", lambda: sum(saved(b)) > 64 * MIB)
         check(c, *names[::10], mib=2)
-
-
-@pytest.mark.full
-def test_compression_waits_until_no_node_of_an_earlier_release_is_left(work: str) -> None:
-    def start_released(node: Cluster) -> None:
-        command = node.command()
-        node.command = lambda: [released if word == HOLDFAST else word for word in command]
-        node.start()
-        del node.command
-
-    released = require_release("92ac6178")
-    with Site(work) as site:
-        a = site.node("a", "--init", "--osds", 2)
-        start_released(a)
-        b = site.joiner("b", site.token(a), "--osds", 2)
-        start_released(b)
-        a.stop()
-        status_when(a.start(), lambda status: all(osd["state"] == "up" for osd in status["osds"]))
-
-        put(a, "old")
-        refused = cli(a, "cluster", "set", "--compress", "zstd", check=False)
-        assert refused.returncode == 1 and "holdfast admin upgrade" in refused.stderr
-        assert cli(a, "admin", "upgrade", check=False).returncode == 1 and saved(a) == [0] * 4
-
-        b.stop()
-        status_when(b.start(), lambda status: all(osd["state"] == "up" for osd in status["osds"]))
-        cli(a, "admin", "upgrade")
-        compress(a)
-        put(a, "new")
-        wait_for("a saving", lambda: sum(saved(a)) > MIB)
-        check(b, "old", "new")
 
 
 def compress_and_crash(node: Cluster) -> None:

@@ -75,9 +75,9 @@ def test_puts_survive_a_power_cut_where_a_shared_flush_is_not_enough(work, files
 
 @pytest.mark.full
 def test_zero_filled_segments_share_no_flush_where_direct_io_is_buffered(work):
-    """Format level 1 has no sparse segments, so only STATX_DIOALIGN keeps its OSDs from sharing a flush."""
+    """The first release made no sparse segments, so only STATX_DIOALIGN keeps its OSDs from sharing a flush."""
     mkfs = ("sh", "-c", 'mkfs.ext4 -q -F "$0" && tune2fs -o journal_data "$0"')
-    with filesystem(work, 1024, mkfs=mkfs) as point, compat.unpacked(point, "clean") as c:
+    with filesystem(work, 1024, mkfs=mkfs) as point, compat.migrated(point, "clean") as c:
         s3 = c.start().s3()
         before = c.metrics()["holdfast_objects_domain_flushes_total"]
         assert all(put(s3, n) for n in range(4))

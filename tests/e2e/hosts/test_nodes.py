@@ -11,7 +11,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from cluster import HOLDFAST, Cluster, delete_folder, run, wait_for
 from support.loopback import Site, address, cli, start_together, status_when, voters
 from support.releases import interface
-from support.releases.fixtures import SEPARATE, unpacked
+from support.releases.fixtures import SEPARATE, migrated
 
 BODY = bytes(range(256)) * 1200
 
@@ -208,11 +208,9 @@ def test_a_mount_with_unwritten_data_stops_without_a_cluster(site):
 @pytest.mark.parametrize("name", ["mirrored", "killed", "devices"])
 @pytest.mark.full
 def test_a_released_cluster_grows_to_three_hosts(work, name):
-    with unpacked(work, name) as a, Site(work) as site:
+    with migrated(work, name) as a, Site(work) as site:
         site.adopt(a).start().stop()
         a.options += ["--host", "a", "--listen", address("a"), "--lease", "60s"]
-        assert "holdfast admin upgrade" in run(*a.command(), env=a.env, check=False).stderr
-        a.admin("upgrade")
         _, b, _ = site.grow(a.start())
         status_when(b, lambda status: is_whole(status) and status["tolerance"]["data"]["hosts"] == 1 and len(voters(status)) == 3)
         x = site.mount("x", "abc", "home", site.token(b, "--client"))

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from botocore.exceptions import ClientError
 
-from cluster import HOLDFAST, REPO, Cluster, wait_for
+from cluster import REPO, Cluster, wait_for
 from support.loopback import Site, address, cli, start_together, status_when, voters
-from support.releases.fixtures import RELEASE_2, SEPARATE, require_release
+from support.releases.fixtures import SEPARATE
 from support.servers.etcd_servers import PREFIX, Etcd, Site as Servers
 
 BODY = bytes(range(256)) * 1200
@@ -169,27 +169,6 @@ def test_a_recovered_cluster_returns_to_three_voters(site, way):
         node.stop()
     start_together(*nodes)
     assert get(c, "after") == BODY and status_when(c, is_healthy)["reasons"] == []
-
-
-@pytest.mark.full
-@pytest.mark.root
-def test_at_format_level_2_codes_stay_and_voters_return_with_the_confirmation(lab):
-    lab.binary = require_release(RELEASE_2)
-    a, b, c = nodes = lab.cluster(osds=1, code="1+2")
-    a.cli("admin", "meta", "backup", Path(a.dir, "backup"))
-    for node in nodes:
-        node.stop()
-        node.binary = HOLDFAST
-    a.cli("admin", "meta", "restore", Path(a.dir, "backup"), "--yes")
-    a.start()
-    lab.start_all([b, c])
-    status = status_when(a, lambda status: any("1 of 3 voters" in reason for reason in status["reasons"]))
-    assert (status["health"], status["format_level"], codes(status)["home"]) == ("degraded", 2, "1+0")
-    assert any(warning.startswith("bucket home: the code 1+0") for warning in status["warnings"])
-    wait_for("both old copies to be set aside", lambda: all(list(Path(node.data, "meta").glob("state.redb.before.*")) for node in (b, c)))
-    assert voters(status_when(a)) == ["a"]
-    a.cli("admin", "meta", "confirm")
-    status_when(a, lambda status: voters(status) == ["a", "b", "c"] and is_healthy(status))
 
 
 @pytest.mark.full

@@ -1,11 +1,11 @@
-"""What a synced write of a remote mount asks of the OSDs, also beside nodes and mounts of release 0.7.0."""
+"""What a synced write of a remote mount asks of the OSDs, also beside nodes and mounts of the previous release."""
 import os
 from pathlib import Path
 
 import pytest
 
 from cluster import HOLDFAST, wait_for
-from support.releases.fixtures import RELEASE_8, require_release
+from support.releases.fixtures import require_release
 
 pytestmark = [pytest.mark.root, pytest.mark.timeout(600)]
 
@@ -56,15 +56,14 @@ def test_synced_writes_need_no_flush_request(lab):
 
 @pytest.mark.full
 def test_synced_writes_beside_a_released_binary(lab):
-    lab.binary = old = require_release(RELEASE_8)
+    lab.binary = old = require_release()
     nodes, old_mount = lab.cluster(), lab.mount("old")
     lab.binary = HOLDFAST
     journal = Journal(lab.mount("new"), "journal")
 
-    # An old leader grants no allowance, and every old OSD gets its flush request.
-    journal.costs(64 * KIB, (0, 1, 3))
-    for upgraded, node in enumerate(nodes):
-        journal.costs(1024 * KIB, (0, 1, 6 - 2 * upgraded))
+    for node in nodes:
+        journal.costs(1024 * KIB, (0, 1, 0))
+        journal.costs(64 * KIB, (64 * KIB, 0, 0))
         node.stop()
         node.binary = HOLDFAST
         node.start()
@@ -72,7 +71,7 @@ def test_synced_writes_beside_a_released_binary(lab):
     journal.costs(1024 * KIB, (0, 1, 0))
     journal.costs(64 * KIB, (64 * KIB, 0, 0))
     assert journal.is_read_by(old_mount)
-    Journal(old_mount, "old journal").costs(1024 * KIB, (0, 1, 6))
+    Journal(old_mount, "old journal").costs(1024 * KIB, (0, 1, 0))
 
     # The old release finds a long inline write in the log.
     journal.costs(64 * KIB, (64 * KIB, 0, 0))

@@ -12,7 +12,7 @@ import pytest
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.loopback import status_when
 from support.losses import Rig, paused
-from support.releases.fixtures import RELEASE_4, RELEASE_5, require_release
+from support.releases.fixtures import require_release
 from support.servers.links import certificate
 from support.tiers import full
 
@@ -323,13 +323,12 @@ def test_a_forced_unmount_that_leaves_a_dead_mount_is_a_failure(rig, kind, is_bu
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["local", "remote"])
-@pytest.mark.parametrize("commit", [RELEASE_4])
-def test_a_mount_of_the_previous_release_restarts_into_the_new_rule(rig, kind, commit):
+def test_a_mount_of_the_previous_release_keeps_its_locks_and_its_loss_through_restarts(rig, kind):
     def install(target):
         binary.unlink(missing_ok=True)
         binary.symlink_to(target)
 
-    binary, old, backups = rig.work / "holdfast", require_release(commit), rig.work / "backups"
+    binary, old, backups = rig.work / "holdfast", require_release(), rig.work / "backups"
     install(old)
     backups.mkdir()
     if kind == "remote":
@@ -352,8 +351,6 @@ def test_a_mount_of_the_previous_release_restarts_into_the_new_rule(rig, kind, c
 
     assert rig.crash(program, LOSE)["stopped_mounts"]
     install(old)
-    assert "the previous binary serves again" in rig.admin("restart", check=False).stderr and rig.successor()["stopped_mounts"]
-    install(HOLDFAST)
     rig.restart()
     assert (rig.point / "f").read_text() == "xxx"
 
@@ -399,17 +396,15 @@ def test_a_dead_mount_stays_until_up_can_replace_it(rig):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("commit", [RELEASE_5])
-def test_a_mount_that_stopped_under_the_previous_release_is_mounted_afresh_with_its_loss(rig, commit):
+def test_a_mount_that_stopped_under_the_previous_release_is_mounted_afresh_with_its_loss(rig):
     binary = rig.work / "holdfast"
-    binary.symlink_to(require_release(commit))
+    binary.symlink_to(require_release())
     program = rig.serve("local", binary=binary).program().do("Path('doc').write_text('good'); sync('doc')")
     assert rig.crash(program, LOSE)["stopped_mounts"]
     binary.unlink()
     binary.symlink_to(HOLDFAST)
     rig.restart()
     assert rig.program()("os.rename('held', 'doc')") == "EIO"
-    # The release skips the record of the loss.
     binary.unlink()
-    binary.symlink_to(require_release(commit))
+    binary.symlink_to(require_release())
     assert Path(f"/proc/{rig.restart()['pid']}/exe").samefile(binary) and (rig.point / "doc").read_text() == "good"

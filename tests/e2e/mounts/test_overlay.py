@@ -1,15 +1,13 @@
 """The mount as the upper layer of overlayfs, compared with a local filesystem."""
 import contextlib
 import ctypes
-import errno
 import os
 import stat
 from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, run, wait_for
-from support.releases.fixtures import RELEASE_2, require_release, unpacked
+from cluster import HOLDFAST, run
 
 HAS_OVERLAYFS = "overlay" in Path("/proc/filesystems").read_text()
 pytestmark = [pytest.mark.root, pytest.mark.skipif(not HAS_OVERLAYFS, reason="the kernel has no overlayfs")]
@@ -75,25 +73,3 @@ def test_both_mounts_see_a_whiteout_at_once(cluster, work):
         whiteout = (mount / "a").stat()
         assert (whiteout.st_mode, whiteout.st_rdev) == (stat.S_IFCHR, 0)
         assert sorted(os.listdir(mount)) == ["a", "b"] and (mount / "b").read_text() == "moved"
-
-
-def test_whiteouts_need_format_level_3(work):
-    with unpacked(work, "clean") as c:
-        Path(c.start().path("a")).write_text("stays")
-        assert rename_with_whiteout(c.path("a"), c.path("b")) == errno.EINVAL
-        wait_for("the reason is logged", lambda: "requires format level 3" in c.output)
-        assert Path(c.path("a")).read_text() == "stays" and not os.path.exists(c.path("b"))
-        c.admin("upgrade")
-        assert rename_with_whiteout(c.path("a"), c.path("b")) == 0
-
-
-@pytest.mark.full
-def test_a_mount_does_not_send_a_whiteout_to_an_older_leader(lab):
-    lab.binary = require_release(RELEASE_2)
-    lab.cluster("a", osds=1, code="1+0")
-    lab.binary = HOLDFAST
-    x = lab.mount("x")
-    Path(x.path("a")).write_text("stays")
-    assert rename_with_whiteout(x.path("a"), x.path("b")) == errno.EINVAL and "requires format level 3" in x.output
-    os.rename(x.path("a"), x.path("c"))
-    assert Path(x.restart().path("c")).read_text() == "stays"

@@ -10,8 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import HOLDFAST, Cluster, drop_kernel_caches, run, wait_for
-from support.releases.fixtures import unpacked
+from cluster import HOLDFAST, Cluster, run, wait_for
 from support.syscalls import copy_file_range
 
 pytestmark = pytest.mark.root
@@ -312,27 +311,6 @@ def test_rsync_round_trips_a_tree_through_a_metadata_backup(cluster, work):
     cluster.start()
     run("rsync", "-aXAH", cluster.path("tree/"), "back", cwd=work)
     assert differences("back") == ""
-
-
-def test_level_1_refuses_new_formats_until_the_upgrade(work):
-    with unpacked(work, "killed") as c:
-        c.start()
-        Path(c.path("source")).write_bytes(b"x" * MIB)
-        run("cp", "-a", c.path("source"), c.path("copy"))
-        with opened(c.path("copy")) as fd:
-            changes = [
-                lambda: os.setxattr(fd, "user.a", b"1"),
-                lambda: fallocate(fd, PUNCH_HOLE, 0, 1),
-                lambda: os.close(os.open(c.mnt, os.O_RDWR | os.O_TMPFILE)),
-            ]
-            for change in changes:
-                with fails(errno.EOPNOTSUPP):
-                    change()
-            c.admin("upgrade")
-            for change in changes:
-                change()
-            drop_kernel_caches(c.mnt)
-            assert (os.read(fd, 2), os.listxattr(fd)) == (b"\0x", ["user.a"])
 
 
 def test_another_mount_sees_xattrs_acls_and_holes_at_once(lab):

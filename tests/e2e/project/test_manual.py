@@ -15,7 +15,7 @@ from cluster import HOLDFAST, run
 from support.disks.loop_devices import Loops
 from support.loopback import Site, status_when, voters
 from support.manual import CONTENT, Reader, one_host
-from support.releases.fixtures import NEWEST_LEVEL, unpacked
+from support.releases.fixtures import NEWEST_LEVEL, RELEASED_LEVEL, unpacked
 from support.s3.access import create_key, key_command
 from support.tiers import serial_devices
 from support.transcripts import blocks
@@ -123,13 +123,13 @@ def test_forming_a_cluster_on_block_devices_and_replacing_one(work):
 
 
 def test_upgrading(work):
-    with unpacked(work, "versions") as cluster:
+    with unpacked(work, "compressed") as cluster:
         reader = Reader(cluster.work, "data", "mnt")
         (cluster.root / "backup").mkdir()
         cluster.start()
         reader.follow("deploy/by-hand.md", "Upgrade one host")
         assert (cluster.root / "backup/holdfast.meta").stat().st_size > 0
-        cluster.restart().assert_level(6)
+        cluster.restart().assert_level(RELEASED_LEVEL)
         reader.follow("operate/upgrade.md", "Raise the format level")
         cluster.assert_level(NEWEST_LEVEL)
         cluster.dataset.verify(cluster)

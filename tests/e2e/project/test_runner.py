@@ -15,7 +15,7 @@ SEEDS, FEW_SEEDS = next(iter(suites.SHORT_RUNS.items()))
 # Each test appends its name to target/ran. Files in target/ make tests fail or wait, without changing the tree.
 PYTHON = """
 import os, pathlib, subprocess, time, pytest
-from testrunner.releases import COMMITS, binary as require_release
+from testrunner.releases import binary as require_release
 target = pathlib.Path("target")
 @pytest.fixture(autouse=True)
 def noted(request):
@@ -40,10 +40,10 @@ def test_long():
     pass
 @pytest.fixture
 def old():
-    return [require_release(commit) for commit in COMMITS]
+    return require_release()
 @pytest.mark.full
 def test_old(old):
-    assert [subprocess.check_output(binary) for binary in old] == [b"one", b"two"]
+    assert subprocess.check_output(old) == b"one"
 """
 RUST = """#![cfg(test)]
 use std::{fs, io::Write};
@@ -229,13 +229,13 @@ def test_the_tests_reuse_the_build_of_the_demo(w):
 
 
 @pytest.mark.full
-def test_each_release_is_built_once_from_its_own_sources(w):
+def test_the_previous_release_is_built_once_from_its_own_sources(w):
     commits = []
     for word in ("one", "two"):
         w.write("fs/cli/src/main.rs", f'fn main() {{ print!("{word}") }}\n')
         commit = "GIT_COMMITTER_DATE=2020-01-01T00:00:00 git -c user.name=test -c user.email=test@localhost commit -qm release"
         commits.append(run("sh", "-ec", f"git add .; {commit}; git rev-parse HEAD", **w.options).stdout.strip())
-    w.write("scripts/testrunner/releases.py", f"{Path(releases.__file__).read_text()}COMMITS = {commits}\n")
-    for builds in (2, 0):
+    w.write("scripts/testrunner/releases.py", Path(releases.__file__).read_text().replace(releases.COMMIT, commits[0]))
+    for builds in (1, 0):
         assert w.run("compatibility", 0, (1, 0, 0)) == ["test_old"]
         assert len(list(w.root.glob("target/test-logs/latest/release-*.log"))) == builds

@@ -19,7 +19,7 @@ from support import backends
 from support.commands import refusal
 from support.loopback import cli
 from support.manual import one_host
-from support.releases.fixtures import unpacked
+from support.releases.fixtures import migrated
 from support.s3.access import Authority, assume_role, client, create_key, gateway, http, identity, outcome, policy_key, post_form
 from support.s3.calls import set_rules
 from support.s3.event_consumers import (
@@ -320,15 +320,9 @@ def test_listeners_share_a_reader_and_events_cost_no_command(work):
         assert "cut off" not in c.output
 
 
-def test_an_older_format_level_refuses_events_until_the_upgrade(work, receiver):
-    with unpacked(work, "backup2") as c:
+def test_a_migrated_cluster_indexes_its_names_for_events(work, receiver):
+    with migrated(work, "backup2") as c:
         s3 = c.start().s3()
-        listener = Listener(c, "home")
-        assert listener.status == 501 and "holdfast admin upgrade" in listener.error
-        assert outcome(put_rules, s3=s3, bucket="home", rules=[]) == "NotImplemented" and get_rules(s3, "home") == []
-        for line in ["events home", "bucket set home --keep-events 1d", f"webhook create a --url {receiver.url}", "webhook delete a"]:
-            assert "holdfast admin upgrade" in refusal(c, *line.split())
-        cli(c, "admin", "upgrade")
         wait_for("the names to be indexed", lambda: cli(c, "events", "home", check=False).returncode == 0)
         subscribe(c, "home", receiver)
         s3.put_object(Bucket="home", Key="upgraded")

@@ -10,7 +10,6 @@ from botocore.credentials import Credentials
 from cluster import wait_for
 from support.backends import BACKENDS, running
 from support.loopback import Site
-from support.releases.fixtures import unpacked
 from support.s3.access import (
     assume_role, client, command, create_key, gateway, http, identity, key_command, outcome, policy_key, post_form, settled,
 )
@@ -205,16 +204,3 @@ def test_policies_and_tokens_outlive_a_crash(work, backend):
         c.start()
         for key in keys:
             assert [outcome(client(c, key).put_object, Bucket="home", Key=name) for name in ["own/a", "other"]] == ["ok", NO]
-
-
-@pytest.mark.root
-def test_an_older_cluster_gets_these_features_with_its_upgrade(work):
-    with unpacked(work, "mirrored") as c:
-        c.start()
-        assert "holdfast admin upgrade" in imported(c, ("app", "app-secret")).stderr
-        assert "holdfast admin upgrade" in command(c, "cluster", "set", "--new-buckets", "tree", check=False).stderr
-        assert outcome(assume_role, cluster=c, key=c.keys) == "NotImplemented"
-        assert "home" in command(c, "cluster", "export").stdout
-        c.admin("upgrade")
-        assert imported(c, ("app", "app-secret")).returncode == 0
-        assert outcome(client(c, assume_role(c, ("app", "app-secret"))).list_buckets) == "ok"

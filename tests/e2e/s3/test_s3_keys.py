@@ -15,7 +15,7 @@ from botocore.exceptions import ReadTimeoutError
 
 from cluster import HOLDFAST, run
 from signer import raw
-from support.releases.fixtures import unpacked
+from support.releases.fixtures import migrated
 from support.s3.access import client, create_key, gateway, key_command, outcome, settled
 from support.s3.operations import IMPLEMENTED, READS, allowed_operations, contents
 from support.servers import etcd_servers
@@ -220,9 +220,8 @@ def test_keys_are_recovered_from_etcd_and_a_store(work):
 
 @pytest.mark.root
 def test_a_cluster_of_the_first_release_gets_keys_with_its_upgrade(work):
-    with unpacked(work, "mirrored") as c:
-        assert "holdfast admin upgrade" in key_command(c.start(), "create", check=False).stderr
+    with migrated(work, "mirrored") as c:
         assert not Path(c.data, "sealing.key").exists()
-        c.admin("upgrade")
+        c.start()
         for key in [create_key(c), c.keys]:
             assert outcome(client(c, key).put_object, Bucket="home", Key="new") == "ok"

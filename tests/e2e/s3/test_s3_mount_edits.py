@@ -8,8 +8,7 @@ import threading
 import pytest
 from botocore.exceptions import IncompleteReadError, ResponseStreamingError
 
-from cluster import HOLDFAST, run
-from support.releases.fixtures import RELEASE, require_release, unpacked
+from cluster import run
 from support.syscalls import copy_file_range
 
 # More than the read-ahead and the socket buffers hold.
@@ -165,23 +164,3 @@ def test_rclone_sees_an_edit_of_the_same_size(shared, tmp_path, key, flags):
     pathlib.Path(shared.path(key)).write_text("new")
     rclone(shared, "copyto", f"s3:home/{key}", down)
     assert down.read_text() == "new"
-
-
-@pytest.mark.full
-def test_rclone_sees_edits_at_format_level_1_by_either_release(work, tmp_path):
-    released = require_release(RELEASE)
-    files = [tmp_path / "by-release", tmp_path / "by-this-build"]
-    for file in files:
-        file.write_text("old")
-        os.utime(file, (1e9, 1e9))
-    with unpacked(work, "multipart") as cluster:
-        cluster.binary = released
-        cluster.start()
-        rclone(cluster, "copy", tmp_path, "s3:home/synced")
-        write(cluster.path("synced/by-release"), "r+b", b"new")
-        cluster.binary = HOLDFAST
-        cluster.restart()
-        write(cluster.path("synced/by-this-build"), "r+b", b"new")
-        rclone(cluster, "copy", "s3:home/synced", tmp_path)
-        assert [file.read_text() for file in files] == ["new", "new"]
-        cluster.assert_level(1)

@@ -9,7 +9,6 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from support.backends import BACKENDS, LOCAL, running
-from support.releases.fixtures import unpacked
 from support.s3.access import Authority, client, create_key, gateway, http, key_command, outcome, post_form
 from support.s3.calls import tagging, upload_in_parts
 from support.s3.operations import IMPLEMENTED, READS, UNCONFIGURED, allowed_operations
@@ -341,16 +340,3 @@ def test_a_policy_applies_at_once_on_every_gateway(lab):
     assert http(b, "GET", "/_readyz").status == 200
     a.kill()
     wait_for("the gateway to report the outage", lambda: http(b, "GET", "/_readyz").status == 503)
-
-
-@pytest.mark.root
-def test_policies_need_format_level_3(work):
-    with unpacked(work, "mirrored") as c:
-        s3 = c.start().s3()
-        s3.delete_bucket_policy(Bucket="home")
-        changes = [(s3.put_bucket_policy, {"Policy": document(allow("*", "ListBucket", "home"))}),
-                   (s3.put_bucket_acl, {"ACL": "public-read-write"}),
-                   (s3.put_public_access_block, {"PublicAccessBlockConfiguration": {"BlockPublicAcls": True}})]
-        assert {outcome(call, Bucket="home", **arguments) for call, arguments in changes} == {"NotImplemented"}
-        c.admin("upgrade")
-        assert {outcome(call, Bucket="home", **arguments) for call, arguments in changes} == {"ok"}

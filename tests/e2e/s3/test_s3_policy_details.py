@@ -11,7 +11,6 @@ import pytest
 
 from cluster import HOLDFAST, run, wait_for
 from signer import Signer, raw, sha
-from support.releases.fixtures import unpacked
 from support.s3.access import Authority, client, create_key, gateway, http, outcome, post_form
 from support.s3.policies import NO, allow, deny, document, set_policy
 
@@ -201,21 +200,3 @@ def test_conditions_see_the_client_behind_a_trusted_proxy(work):
             "127.0.0.1", "127.0.0.2", "127.0.0.3", "10.0.0.1", "192.0.2.1"}
     for value, reason in [("proxy.example.com", "write an IP address"), ("0.0.0.0/0", "name only the proxies")]:
         assert reason in run(HOLDFAST, "up", work, "--s3", "0", "--s3-trusted-proxy", value, check=False).stderr
-
-
-@pytest.mark.root
-def test_settings_that_the_previous_release_cannot_read_need_format_level_4(work):
-    def outcomes():
-        policies = [document(deny("*", "ListBucket", "older", **condition)) for condition in [
-            {"DateLessThan": {"aws:CurrentTime": "2020-01-01"}}, {"DateLessThan": {"aws:CurrentTime": "2020-01-01T00:00Z"}},
-            {"NumericLessThan": {"s3:TlsVersion": 1.2}}]]
-        controls = {"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
-        return [*(outcome(s3.put_bucket_policy, Bucket="older", Policy=policy) for policy in policies),
-                outcome(s3.put_bucket_ownership_controls, Bucket="older", OwnershipControls=controls)]
-
-    with unpacked(work, "protected") as c:
-        s3 = c.start().s3()
-        s3.create_bucket(Bucket="older", ObjectOwnership="ObjectWriter")
-        assert outcomes() == ["ok", *["NotImplemented"] * 3]
-        c.admin("upgrade")
-        assert outcomes() == ["ok"] * 4

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster import HOLDFAST, run, wait_for
-from support.releases.fixtures import unpacked
+from support.releases.fixtures import migrated
 from support.s3.access import client, create_key, http, outcome
 from support.s3.calls import tagging, upload_in_parts
 from support.s3.operations import allowed_operations
@@ -204,8 +204,8 @@ def test_settings_apply_at_once_on_every_gateway(lab):
 
 
 @pytest.mark.root
-def test_settings_need_format_level_2_and_outlive_a_crash(work):
-    with unpacked(work, "mirrored") as c:
+def test_the_settings_of_a_migrated_cluster_outlive_a_crash(work):
+    with migrated(work, "mirrored") as c:
         s3, target = c.start().s3(), {"Bucket": "home", "Key": "new"}
         s3.put_object(**target, ACL="private")
         s3.put_object_acl(**target, ACL="private")
@@ -213,8 +213,6 @@ def test_settings_need_format_level_2_and_outlive_a_crash(work):
         changes = [(s3.create_bucket, {"Bucket": "opened", "ACL": "public-read"}), (s3.put_object, target | {"Tagging": "k=v"}),
                    (s3.put_object_acl, target | {"ACL": "public-read"}),
                    (s3.put_bucket_cors, {"Bucket": "home", "CORSConfiguration": {"CORSRules": RULES}})]
-        assert {outcome(call, **arguments) for call, arguments in changes} == {"NotImplemented"}
-        c.admin("upgrade")
         assert {outcome(call, **arguments) for call, arguments in changes} == {"ok"}
         c.kill()
         anonymous = client(c.start(), None)

@@ -11,7 +11,6 @@ from botocore.exceptions import ClientError
 from cluster import HOLDFAST, run, wait_for
 from support.backends import BACKENDS, LOCAL, STORE, running
 from support.mounting import add_mount
-from support.releases.fixtures import unpacked
 from support.s3.access import User, client, create_key, http, outcome
 from support.s3.calls import FAR, SHORT_DAY, set_rules, set_versioning
 from support.s3.policies import allow, deny, set_policy
@@ -207,23 +206,6 @@ def test_a_mount_shows_the_current_versions(shared):
     for id in [marker, second]:
         s3.delete_object(**target, VersionId=id)
     assert (point / "k").read_bytes() == b"first"
-
-
-@pytest.mark.root
-def test_an_older_cluster_gets_versions_with_its_upgrade(work):
-    with unpacked(work, "mirrored") as c:
-        s3, target = c.start().s3(), {"Bucket": "upgraded", "Key": "k"}
-        s3.create_bucket(Bucket="upgraded")
-        s3.put_object(**target, Body=b"old")
-        for change in [lambda: set_versioning(s3, "upgraded"), lambda: s3.put_object(**target, ObjectLockLegalHoldStatus="ON"),
-                       lambda: s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)]:
-            with pytest.raises(ClientError, match="holdfast admin upgrade"):
-                change()
-        assert versions(s3, "upgraded") == [["null"], []]
-        c.admin("upgrade")
-        set_versioning(s3, "upgraded")
-        s3.put_object(**target, Body=b"new")
-        assert s3.get_object(**target, VersionId="null")["Body"].read() == b"old"
 
 
 @pytest.mark.parametrize("backend", BACKENDS)

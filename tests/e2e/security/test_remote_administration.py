@@ -13,7 +13,7 @@ import pytest
 from cluster import HOLDFAST, REPO, run, wait_for
 from support.cluster_wire import Connection, Token, tcp
 from support.loopback import Site, address, cli, status_when
-from support.releases.fixtures import RELEASE_3, require_release
+from support.releases.fixtures import require_release
 from support.s3.event_consumers import Receiver
 from support.tiers import full
 
@@ -389,7 +389,7 @@ def without_absent(value):
 @pytest.mark.full
 @pytest.mark.parametrize("process_is_old", [False, True])
 def test_commands_and_processes_of_this_and_the_last_release_understand_each_other(site, process_is_old):
-    old = require_release(RELEASE_3)
+    old = require_release()
     other = HOLDFAST if process_is_old else old
     node = site.node("a", "--init", "--osds", 3, "--code", "1+1")
     node.command = lambda: ["env", "-C", node.work, old, *node.args]
@@ -411,10 +411,6 @@ def test_commands_and_processes_of_this_and_the_last_release_understand_each_oth
     for command in ["fs list", "snapshot list kept", "snapshot schedule kept", "quota list", "key list", "cluster token --list",
                     "admin meta holds", "admin locks", "admin unreadable"]:
         ours, theirs = (as_json(run(binary, *command.split(), "--data", node.data, "--json")) for binary in [HOLDFAST, old])
-        if command == "admin unreadable" and process_is_old:
-            # This field is newer than that release.
-            assert ours.pop("at_risk") == []
         assert ours and without_absent(ours) == without_absent(theirs), command
     assert "already exists" in run(other, "fs", "create", "kept", "--data", node.data, check=False).stderr
-    assert ("older release" if process_is_old else "admin upgrade") in cli(node, "cluster", "token", "--admin", check=False).stderr
-    assert process_is_old or any(line.endswith('create the bucket "kept": done') for line in audit(node))
+    assert any(line.endswith('create the bucket "kept": done') for line in audit(node))

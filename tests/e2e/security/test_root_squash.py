@@ -11,8 +11,7 @@ import pytest
 
 from cluster import HOLDFAST, run
 from support import tiers
-from support.loopback import Site, address, cli, status_when
-from support.releases.fixtures import require_release
+from support.loopback import Site, cli
 
 pytestmark = pytest.mark.root
 
@@ -158,23 +157,3 @@ def test_the_token_keeps_its_other_limits_and_ends_with_its_revocation(site):
     assert "expires in 30 days" in x.output
     cli(a, "token", "revoke", "lab", "--yes")
     assert x.process.wait(120) == 1
-
-
-@pytest.mark.full
-def test_no_mount_of_an_earlier_release_can_use_the_token(site):
-    released = require_release("92ac6178")
-    a = site.node("a", "--init", "--osds", 1)
-    command = a.command()
-    a.command = lambda: [released if word == HOLDFAST else word for word in command]
-    a.start().stop()
-    del a.command
-    status_when(a.start())
-    refused = cli(a, "token", "create", "--client", "--root-squash", check=False)
-    assert refused.returncode == 1 and "holdfast admin upgrade" in refused.stderr
-
-    cli(a, "admin", "upgrade")
-    token = site.token(a, "--client", "--root-squash")
-    point = site.work / "old"
-    point.mkdir()
-    old = run(released, "mount", f"{address('a')}/home", point, "--token-file", token, check=False)
-    assert old.returncode == 1 and "install a newer version" in old.stderr and not point.is_mount()

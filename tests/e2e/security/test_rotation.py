@@ -260,13 +260,9 @@ def test_a_bad_file_changes_nothing(work):
 
 
 @pytest.mark.full
-def test_a_cluster_below_level_8_is_told_to_upgrade(work):
+def test_a_cluster_of_an_earlier_release_is_rotated_after_its_migration(work):
     with unpacked(work, "undeleted") as c:
-        assert "admin upgrade" in c.cli("cluster", "rotate", check=False).stderr
-        copy = Path(work, "copy")
-        copy_sparse(c.data, copy)
-        run(HOLDFAST, "admin", "upgrade", "--data", copy)
-        file = text_file(c, "cluster.keys", run(HOLDFAST, "cluster", "rotate", "--data", copy).stdout)
+        file = text_file(c, "cluster.keys", c.cli("cluster", "rotate").stdout)
         assert "admin upgrade" in refusal(c, file)
 
         c.admin("upgrade")

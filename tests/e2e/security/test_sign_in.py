@@ -15,10 +15,9 @@ import pytest
 from cluster import HOLDFAST, run, wait_for
 from support import sign_in
 from support.loopback import Site
-from support.releases.fixtures import unpacked
-from support.s3.access import Authority, assume_role, client, create_key, http, identity, key_command, outcome, policy_key
+from support.s3.access import Authority, client, create_key, http, identity, key_command, outcome, policy_key
 from support.servers.identity_providers import Provider, SigningKey, assume, rewrite, role, temporary_key
-from support.sign_in import HOMES, check, load, refusal, run_sdk, signing_gateway, warnings
+from support.sign_in import check, load, refusal, run_sdk, signing_gateway, warnings
 
 full = pytest.mark.full
 provider = sign_in.provider
@@ -175,18 +174,6 @@ def test_boto3_signs_in_and_renews_its_key_by_itself(work, provider):
         token = Path(work, "id.jwt")
         token.write_text(provider.token() + "\n")
         assert run_sdk(c, token).stdout == "2\n"
-
-
-@full
-@pytest.mark.root
-def test_sessions_and_the_variable_need_level_7(work, provider):
-    rules = Path(work, "oidc.toml")
-    rules.write_text(provider.section() + role("staff", key="KEY"))
-    with unpacked(work, "versions") as c:
-        c.options += ["--oidc-file", str(rules)]
-        assert "NotImplemented" in refusal(c.start(), provider.token()) and "format level 7" in warnings(c)
-        policies = [identity(("Allow GetObject", "home/*")), identity(*HOMES)]
-        assert [outcome(assume_role, cluster=c, key=c.keys, Policy=policy) for policy in policies] == ["ok", "NotImplemented"]
 
 
 @full

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from cluster import wait_for
-from support.releases.fixtures import RELEASE_8, releases, require_release
+from support.releases.fixtures import releases, require_release
 from support.search_programs import build_programs
 from support.tiers import full
 from support.workloads.kernel_search import IDLE_PLAN, PLANS_PER_SETUP, Mounts, Setup, first_seed, race, search
@@ -118,8 +118,8 @@ def test_walks_pass_while_a_silent_mount_holds_their_files(programs, memory, bys
 
 @pytest.mark.full
 @pytest.mark.parametrize("older_mount", [0, 1])
-def test_plans_pass_beside_a_mount_of_92ac6178(programs, memory, older_mount):
-    programs = replace(programs, released=require_release(RELEASE_8))
+def test_plans_pass_beside_a_mount_of_the_previous_release(programs, memory, older_mount):
+    programs = replace(programs, released=require_release())
     with Mounts(programs, Setup(is_remote=True, mounts=2, older_mount=older_mount), memory / "mounts") as mounts:
         binaries = [process.args[0] for process in mounts.processes if process.poll() is None]
         assert [binary == programs.released for binary in binaries] == [False, older_mount == 0, older_mount == 1]
@@ -127,7 +127,7 @@ def test_plans_pass_beside_a_mount_of_92ac6178(programs, memory, older_mount):
         faults = [mounts.race(seed, 1000, "--plan", plan) for seed, plan in enumerate(WALKS)]
         faults += [mounts.race(seed, 400) for seed in range(100 * older_mount + 100, 100 * older_mount + 120)]
         assert not any(faults), "\n\n".join(filter(None, faults))
-        assert mounts.total("vfs_guesses") > 0 and mounts.total("vfs_hinted") == 0
+        assert mounts.total("vfs_guesses") > 0
 
 
 @pytest.mark.parametrize("seeds", [10, pytest.param(300, marks=pytest.mark.full)])
@@ -141,7 +141,7 @@ def test_the_plans_pass_on_a_local_filesystem(programs, work, seeds):
 @pytest.mark.timeout(4 * 3600)
 def test_fresh_seeds_pass(programs, memory):
     first = first_seed()
-    programs = replace(programs, released=releases.binary(RELEASE_8), allows_bystanders=True)
+    programs = replace(programs, released=releases.binary(), allows_bystanders=True)
     plans = search(programs, memory, first, int(os.environ.get("HOLDFAST_KERNEL_SECONDS", 1200)), 1500)
     print(f"{plans} plans from seed {first}")
     assert plans > 0

@@ -1,7 +1,7 @@
-"""Installations of a released package are upgraded by following the manual. They keep their units and settings, and gain the guard."""
+"""Installations of the previous release are upgraded by following the manual. They keep their units, settings and guard."""
 import pytest
 
-from support.releases.fixtures import NEWEST_LEVEL, RELEASE_7, RELEASE_8
+from support.releases.fixtures import NEWEST_LEVEL
 from support.systemd import deployments, packages, site as sites
 from support.systemd.deployments import MOUNT, NODE, TWO_DISKS, store, verify, wait_until_healthy
 from support.systemd.packages import released
@@ -22,8 +22,8 @@ STANDALONE = """
 
 
 @pytest.fixture
-def release(request):
-    return released(request.param)
+def release():
+    return released()
 
 
 def standalone(site, name, release):
@@ -43,7 +43,6 @@ def assert_is_guarded(machine, unit, disks):
     assert machine.on_system_disk("/mnt") == []
 
 
-@pytest.mark.parametrize("release", [RELEASE_8], indirect=True)
 def test_one_host_is_upgraded_under_an_open_file(site, release):
     d = standalone(site, "d", release)
     settings = d(SETTINGS)
@@ -71,8 +70,7 @@ def test_one_host_is_upgraded_under_an_open_file(site, release):
     d.power_off()
 
 
-@pytest.mark.parametrize("release", [RELEASE_7], indirect=True)
-def test_the_package_alone_guards_a_stopped_service_with_a_copied_unit(site, release):
+def test_a_stopped_service_with_a_copied_unit_stays_guarded(site, release):
     v = standalone(site, "v", release)
     v("cp /usr/lib/systemd/system/holdfast.service /etc/systemd/system; systemctl reenable holdfast; systemctl stop holdfast")
     settings = v(SETTINGS)
@@ -84,7 +82,6 @@ def test_the_package_alone_guards_a_stopped_service_with_a_copied_unit(site, rel
     v.power_off()
 
 
-@pytest.mark.parametrize("release", [RELEASE_7], indirect=True)
 def test_three_hosts_and_a_client_are_upgraded_one_at_a_time(site, release):
     a, b, c, x = machines = deployments.three_hosts(site, release)
     store(x, SHARED, "released")

@@ -1,1 +1,1 @@
-"""The stored fixtures and the binaries of earlier releases, and the programs that make the fixtures."""
+"""The stored fixtures of all releases, the binary of the previous one, and the program that records its fixtures."""

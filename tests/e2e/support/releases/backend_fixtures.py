@@ -13,26 +13,19 @@ from typing import Any
 from cluster import HOLDFAST, run
 from support.multihost import Lab
 from support.releases.dataset import Dataset
-from support.releases.fixtures import (
-    SHAPES_2, SHAPES_3, SHAPES_4, SHAPES_5, SHAPES_6, SHAPES_7, SHAPES_8, FixtureCluster, attached, extract,
-)
+from support.releases.fixtures import FixtureCluster, attached, extract
 from support.servers.etcd_servers import PREFIX, Site
 
-NAMES_2 = [*SHAPES_2, "nodes", "external"]
-NAMES_3 = [*SHAPES_3, "nodes3", "encrypted"]
-NAMES_4 = [*SHAPES_4, "nodes4", "cached"]
-NAMES_5 = [*SHAPES_5, "nodes5", "vault"]
-NAMES_6 = [*SHAPES_6, "nodes6", "vault6"]
-NAMES_7 = [*SHAPES_7, "nodes7", "vault7"]
-NAMES_8 = [*SHAPES_8, "nodes8", "vault8"]
 # These are on etcd and an encrypted store.
-ENCRYPTED = ("encrypted", "cached", "vault", "vault6", "vault7", "vault8")
+ENCRYPTED = ("encrypted", "cached", "vault", "vault6", "vault7", "vault8", "vault9")
 # The zones of the nodes from level 5 on.
 ZONES = ["east", "middle", "west"]
 # The replica in each vault, and that of `home` at the second site of those nodes.
 REPLICA = "follower"
 # The admin tokens of `nodes4`, with their flags.
 ADMIN_TOKENS = {"admin": [], "reader": ["--read-only"], "prefix": ["--prefix", "k8s-"], "revoked": []}
+# The root-squash token of `nodes9`.
+SQUASHED_TOKEN = "squashed.token"
 # The only file in the disk caches of `nodes4` and `cached`.
 CACHED_FILE = "cached"
 
@@ -67,8 +60,18 @@ class ThreeNodes:
         self.mount.start()
 
     def second_site(self) -> Any:
-        """The only node of another cluster, stopped. Call it after `start`, and before any other host is added."""
-        return self.lab.node("d", osds=1)
+        """The only node of another cluster, stopped and migrated. Call it after `start`, and before any other host is added."""
+        node = self.lab.node("d", osds=1)
+        if Path(node.data).exists():
+            node.cli("admin", "upgrade")
+        return node
+
+    def unlock(self) -> None:
+        """No fixture of nodes is encrypted."""
+
+    def migrate(self) -> None:
+        for node in self.nodes:
+            node.cli("admin", "upgrade")
 
     def start(self) -> None:
         for host in self.lab.hosts:
@@ -172,3 +175,11 @@ def fixture(work: str, name: str) -> Iterator[Any]:
         c.dataset = dataset
         yield c
     shutil.rmtree(root)
+
+
+@contextlib.contextmanager
+def migrated(work: str, name: str) -> Iterator[Any]:
+    """A stopped copy of any fixture, ready for its first startup."""
+    with fixture(work, name) as c:
+        c.migrate()
+        yield c

@@ -10,8 +10,7 @@ from google.protobuf.descriptor_pb2 import FieldDescriptorProto, FileDescriptorS
 from cluster import run
 
 CHART = "packaging/helm/holdfast"
-PROTOS = ["fs/daemon/proto/administration.proto", "fs/daemon/proto/admin.proto", "fs/daemon/proto/cluster.proto",
-          "fs/csi/proto/mounter.proto"]
+PROTOS = ["fs/daemon/proto/administration.proto", "fs/csi/proto/mounter.proto"]
 
 
 def types(scope: str, messages: Any, enums: Any) -> Iterator[str]:

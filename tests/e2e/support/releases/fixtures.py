@@ -1,4 +1,4 @@
-"""Single-process clusters made by the releases (tests/fixtures), and the binaries of those releases."""
+"""Single-process clusters made by the releases (tests/fixtures), and the binary of the previous release."""
 import contextlib
 import fcntl
 import hashlib
@@ -8,7 +8,7 @@ import secrets
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ import pytest
 from cluster import HOLDFAST, REPO, Cluster, run
 from support.disks.encrypted import HAS_FSCRYPT
 from support.releases.clones import ClonedDataset
+from support.releases.compressed import CompressedDataset
 from support.releases.dataset import Dataset
 from support.releases.protections import ProtectedDataset
 from support.releases.repacked import RepackedDataset
@@ -28,9 +29,13 @@ sys.path.append(str(REPO / "scripts"))
 
 from testrunner import releases  # noqa: E402
 
-RELEASE, RELEASE_2, RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8 = releases.COMMITS
+# The previous release, which runs beside this build. Its level is the lowest at which a cluster runs.
+RELEASE, RELEASED_LEVEL = releases.COMMIT, 9
 NEWEST_LEVEL = 10
-FIXTURES = REPO / "tests/fixtures/level1"
+FIXTURES = REPO / "tests/fixtures"
+RELEASED_FIXTURES = FIXTURES / f"level{RELEASED_LEVEL}"
+# Each of its directories is in an image of ext4.
+FSCRYPT = "fscrypt"
 SEPARATE = {"HOLDFAST_TEST_FOLDERS_ARE_DEVICES": "1"}
 # Arguments of Cluster. Directories are relative to the fixture.
 SHAPES: dict[str, dict[str, Any]] = {
@@ -40,46 +45,24 @@ SHAPES: dict[str, dict[str, Any]] = {
     "devices": {"dirs": ["dev0", "dev1", "dev2"], "code": "2+1"},
     "multipart": {"dirs": ["data"], "osds": 2, "code": "1+1"},
     "backup": {"dirs": ["data"], "osds": 1, "code": "1+0"},
-}
-# The second release made these. backend_fixtures.py has its other two.
-SHAPES_2: dict[str, dict[str, Any]] = {
     "queued": {"dirs": ["data"], "osds": 3, "code": "2+1"},
     "backup2": {"dirs": ["data"], "osds": 1, "code": "1+0"},
-}
-FIXTURES_2 = REPO / "tests/fixtures/level2"
-# The third release made these, and two more in backend_fixtures.py.
-SHAPES_3: dict[str, dict[str, Any]] = {
     "protected": {"dirs": ["data"], "osds": 3, "code": "2+1"},
     "reencoding": {"dirs": ["data"], "osds": 6, "code": "4+2"},
-}
-FIXTURES_3 = REPO / "tests/fixtures/level3"
-# The fourth release made this one, and two more in backend_fixtures.py.
-SHAPES_4: dict[str, dict[str, Any]] = {"cloned": {"dirs": ["data"], "osds": 3, "code": "2+1"}}
-FIXTURES_4 = REPO / "tests/fixtures/level4"
-# The same for the fifth release.
-SHAPES_5: dict[str, dict[str, Any]] = {"repacked": {"dirs": ["data"], "osds": 6, "code": "4+2"}}
-FIXTURES_5 = REPO / "tests/fixtures/level5"
-# And for the sixth.
-SHAPES_6: dict[str, dict[str, Any]] = {"versions": SHAPES_5["repacked"]}
-FIXTURES_6 = REPO / "tests/fixtures/level6"
-# The seventh also made one with encrypted directories. Each is in an image of ext4.
-FSCRYPT = "fscrypt"
-SHAPES_7: dict[str, dict[str, Any]] = {
-    "undeleted": SHAPES_5["repacked"],
+    "cloned": {"dirs": ["data"], "osds": 3, "code": "2+1"},
+    **{name: {"dirs": ["data"], "osds": 6, "code": "4+2"} for name in ("repacked", "versions", "undeleted", "rotated", "compressed")},
     FSCRYPT: {"dirs": ["disk0/holdfast", "disk1/holdfast"], "code": "1+1", "env": SEPARATE},
+    "external": {"dirs": ["data"], "osds": None},
 }
-FIXTURES_7 = REPO / "tests/fixtures/level7"
-SHAPES_8: dict[str, dict[str, Any]] = {"rotated": SHAPES_5["repacked"]}
-FIXTURES_8 = REPO / "tests/fixtures/level8"
 DATASETS = {
     1: Dataset, 2: Dataset, 3: ProtectedDataset, 4: ClonedDataset, 5: RepackedDataset, 6: VersionedDataset, 7: UndeletedDataset,
-    8: RotatedDataset,
+    8: RotatedDataset, 9: CompressedDataset,
 }
-EXTERNAL = {"dirs": ["data"], "osds": None}
+ARCHIVES = [path.name.removesuffix(".tar.xz") for path in sorted(FIXTURES.glob("level*/*.tar.xz"))]
 
 
 def archive_of(name: str) -> Path:
-    [archive] = FIXTURES.parent.glob(f"level*/{name}.tar.xz")
+    [archive] = FIXTURES.glob(f"level*/{name}.tar.xz")
     return archive
 
 
@@ -91,7 +74,7 @@ class FixtureCluster(Cluster):
     """A cluster with the shape of a fixture. `binary` selects the release that serves it."""
 
     def __init__(self, root: Path, name: str) -> None:
-        shape = (SHAPES | SHAPES_2 | SHAPES_3 | SHAPES_4 | SHAPES_5 | SHAPES_6 | SHAPES_7 | SHAPES_8 | {"external": EXTERNAL})[name]
+        shape = SHAPES[name]
         super().__init__(root, **{**shape, "dirs": [root / d for d in shape["dirs"]]})
         self.root, self.binary, self.dataset = root, HOLDFAST, Dataset()
         self.backup = root / "metadata.backup"
@@ -111,13 +94,34 @@ class FixtureCluster(Cluster):
     def admin(self, *args: object, check: bool = True) -> subprocess.CompletedProcess[str]:
         return self.cli("admin", *args, check=check)
 
+    def unlock(self) -> None:
+        if (self.root / "disk.key").exists():
+            run(self.binary, "disk", "unlock", *self.dirs, "--disk-key-file", self.root / "disk.key")
+
+    def migrate(self) -> None:
+        """Upgrades the stopped cluster. Several directories reach only RELEASED_LEVEL, unless their paths are recorded."""
+        self.unlock()
+        self.admin("upgrade")
+
+    def cluster_paths(self) -> list[Path]:
+        return sorted([*self.root.glob("*/holdfast.json"), *self.root.glob("disk?/holdfast/holdfast.json")])
+
     def cluster_files(self) -> list[dict[str, Any]]:
-        paths = [*self.root.glob("*/holdfast.json"), *self.root.glob("disk?/holdfast/holdfast.json")]
-        return [json.loads(path.read_text()) for path in sorted(paths)]
+        return [json.loads(path.read_text()) for path in self.cluster_paths()]
+
+    def edit_cluster_files(self, edit: Callable[[dict[str, Any]], None]) -> None:
+        for path, file in zip(self.cluster_paths(), self.cluster_files(), strict=True):
+            edit(file)
+            del file["crc32c"]
+            path.write_text(json.dumps(file))
+
+    def record_paths(self) -> None:
+        """Makes the directories look as if their release had last run in this place."""
+        self.edit_cluster_files(lambda file: file.update(dirs=self.dirs if self.data in self.dirs else [self.data]))
 
     def assert_level(self, level: int) -> None:
         assert self.status()["format_level"] == level
-        assert {file["format"] for file in self.cluster_files()} <= ({1, 2} if level == 1 else {level + 1})
+        assert {file["format"] for file in self.cluster_files()} == {level + 1}
 
     def metadata_level(self) -> int:
         """The level in the metadata database of the stopped cluster."""
@@ -183,12 +187,20 @@ def unpacked(work: str, name: str) -> Iterator[FixtureCluster]:
     shutil.rmtree(root)
 
 
+@contextlib.contextmanager
+def migrated(work: str, name: str) -> Iterator[FixtureCluster]:
+    """A stopped copy of a fixture, ready for its first startup."""
+    with unpacked(work, name) as cluster:
+        cluster.migrate()
+        yield cluster
+
+
 def fingerprint(root: Path) -> dict[Path, str]:
     """The digest of every regular file below `root`."""
     return {path: hashlib.sha1(path.read_bytes()).hexdigest() for path in root.rglob("*") if path.is_file()}
 
 
-def require_release(commit: str) -> str:
-    """The binary of a release. scripts/run_tests.py builds it before a test that calls this function."""
-    advice = f"run `make test-compatibility` in a clone with that commit, or set {releases.variable(commit)}"
-    return releases.binary(commit) or pytest.skip(f"needs a binary of {commit}: {advice}")
+def require_release() -> str:
+    """The binary of the previous release. scripts/run_tests.py builds it before a test that calls this function."""
+    advice = f"run `make test-compatibility` in a clone with that commit, or set {releases.VARIABLE}"
+    return releases.binary() or pytest.skip(f"needs a binary of {RELEASE}: {advice}")

@@ -1,7 +1,6 @@
 """Lists the names that programs depend on: commands, flags, mount options, JSON fields, metrics and exit codes."""
 import contextlib
 import fcntl
-import functools
 import json
 import re
 from collections.abc import Callable, Iterator
@@ -20,29 +19,13 @@ from support.sign_in import load
 
 MOUNT_OPTIONS = (
     "ro,rw,dev,nodev,suid,nosuid,noexec,exec,noatime,atime,relatime,allow_other,default_permissions,defaults,_netdev,auto,noauto,user,"
-    "nouser,users,owner,group,nofail,x-systemd.automount,binding=fuser,binding=dev,max_write=1M,read_ahead=1M,max_background=128,threads=4"
+    "nouser,users,owner,group,nofail,x-systemd.automount,binding=fuser,binding=dev,max_write=1M,read_ahead=1M,max_background=128,threads=4,"
+    "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,async,acl,user_xattr,comment=x"
 )
-MOUNT_OPTIONS_2 = "syncfs,nosyncfs,dirsync,local_lock,strictatime,nodiratime,async,acl,user_xattr,comment=x"
-MOUNT_OPTIONS_3 = "nosnapdir,snapdir,snapdir=.snapshots"
-MOUNT_OPTIONS_4 = "nowrite_behind,write_behind,nocolocate,colocate"
-MOUNT_OPTIONS_5 = "on_loss=continue,on-loss=stop,x-holdfast.containers"
-MOUNT_OPTIONS_7 = "cache_rw,nocache_rw"
-MOUNT_OPTIONS_8 = "parity=client,parity=nodes,parity=auto"
-PARTS_2 = ("single", "nodes", "external")
-PARTS_3 = (*PARTS_2, "protection")
-PARTS_4 = (*PARTS_3, "administration")
-PARTS_5 = (*PARTS_4, "replication")
-PARTS_6 = (*PARTS_5, "history")
-PARTS_7 = (*PARTS_6, "security")
-PARTS = (*PARTS_7, "owners")
+PARTS = ("single", "nodes", "external", "protection", "administration", "replication", "history", "security", "owners")
 # Released commands that the help of their parent does not list.
 UNLISTED = {"": ["fs"], "admin": ["osd", "meta", "scrub", "clients", "locks", "evict"], "cluster": ["token", "ok-to-stop", "remove"]}
 JSON_TYPES = {dict: "object", list: "array", str: "string", bool: "boolean", int: "number", float: "number"}
-
-
-@functools.cache
-def top_help() -> str:
-    return run(HOLDFAST, "--help").stdout
 
 
 def command_line(*command: str) -> Iterator[str]:
@@ -54,9 +37,9 @@ def command_line(*command: str) -> Iterator[str]:
         yield from (f"flag {name} {alias}" for alias in aliases.split(", "))
     children = re.findall(r"^  ([a-z][\w-]*)", "".join(re.findall(r"[Cc]ommands:\n((?:.+\n)+)", text)), re.M)
     if "bucket" in children:
-        # Earlier releases list it as an alias of `fs`.
+        # It was once listed as an alias of `fs`.
         yield f"flag {name} bucket"
-    for child in {*children, *(UNLISTED.get(" ".join(command), []) if "\n  disk " in top_help() else [])}:
+    for child in {*children, *UNLISTED.get(" ".join(command), [])}:
         if child != "help":
             yield from command_line(*command, child)
 
@@ -80,9 +63,9 @@ def metrics(text: str) -> Iterator[str]:
         yield from (f"label {name} {label}" for label in re.findall(r'(\w+)="', labels))
 
 
-def observe(c: FixtureCluster, mount_options: str = MOUNT_OPTIONS) -> set[str]:
+def observe(c: FixtureCluster) -> set[str]:
     """Starts a new cluster with every released mount option, uses it and returns its interface."""
-    c.options += ["-o", mount_options]
+    c.options += ["-o", MOUNT_OPTIONS]
     c.start()
     c.dataset.populate(c)
     c.dataset.verify(c)
@@ -104,7 +87,7 @@ def observe(c: FixtureCluster, mount_options: str = MOUNT_OPTIONS) -> set[str]:
 def observe_status(kind: str, run: Callable[..., Any], data: str) -> set[str]:
     """Background work fills some fields after startup, so this waits for the released ones. The caller reports those that never come."""
     path, names = f"{kind}: status $", set[str]()
-    lines = (line for file in FIXTURES.parent.glob("level*/interface-*.txt") for line in file.read_text().splitlines())
+    lines = (line for file in FIXTURES.glob("level*/interface-*.txt") for line in file.read_text().splitlines())
     released = {line for line in lines if line.startswith(f"json {path}")}
 
     def is_complete() -> bool:
@@ -136,11 +119,10 @@ def observe_nodes(c: ThreeNodes) -> set[str]:
     wait_for("full health", lambda: c.status()["health"] == "ok")
     leader = c.lab.leader()
     names = observe_process("node", run, leader.data, "status", "cluster token --list", "key create reports --bucket home", "key list")
-    if c.status()["format_level"] >= 3:
-        leader.token("--client", "--bucket", "home", "--read-only", "--expires", TEN_YEARS)
-        names |= observe_process("node", run, leader.data, "cluster token --list", "admin clients")
-        verdict = json.loads(leader.cli("cluster", "ok-to-stop", "b", "--json", check=False).stdout)
-        names.update(json_fields("node: cluster ok-to-stop $", {**verdict, "reasons": verdict["reasons"][:0]}))
+    leader.token("--client", "--bucket", "home", "--read-only", "--expires", TEN_YEARS)
+    names |= observe_process("node", run, leader.data, "cluster token --list", "admin clients")
+    verdict = json.loads(leader.cli("cluster", "ok-to-stop", "b", "--json", check=False).stdout)
+    names.update(json_fields("node: cluster ok-to-stop $", {**verdict, "reasons": verdict["reasons"][:0]}))
     names |= observe_process("mount", c.mount.run, c.mount.mnt, "status")
     for kind, host in (("node", leader), ("mount", c.mount)):
         names.update(f"{kind}: output {word}" for word in re.findall(r"^([a-z]\w*)(?::|$)", host.output, re.M))
@@ -157,8 +139,8 @@ def observe_external(c: FixtureCluster) -> set[str]:
 
 
 def observe_protection(c: FixtureCluster) -> set[str]:
-    """Starts a new cluster, uses the features of format level 3 and returns their interface."""
-    c.options += ["-o", MOUNT_OPTIONS_3]
+    """Starts a new cluster, and returns the interface of snapshots, quotas, holds and locks."""
+    c.options += ["-o", "nosnapdir,snapdir,snapdir=.snapshots"]
     c.start()
     dataset = ProtectedDataset()
     dataset.populate(c)
@@ -179,12 +161,12 @@ def observe_protection(c: FixtureCluster) -> set[str]:
 
 
 def observe_administration(c: ThreeNodes) -> set[str]:
-    """The interface that release 0.3.0 added: remote commands, clones, the disk cache and supervision. One node is enough."""
+    """The interface of remote commands, clones, the disk cache and supervision. One node is enough."""
     node, mount = c.nodes[0].init(), c.mount
     Path(node.token("--client")).rename(c.token)
     (c.root / "cache").mkdir()
     mount.seeds = [node]
-    mount.start("--supervise", "-o", MOUNT_OPTIONS_4, *cache_flags(c.root))
+    mount.start("--supervise", "-o", "nowrite_behind,write_behind,nocolocate,colocate", *cache_flags(c.root))
     token = node.token("create", "operator", "--admin")
     remote = f"--cluster {node.address} --token-file {token}"
     node.cli("snapshot", "create", "home", "empty")
@@ -208,9 +190,10 @@ def observe_administration(c: ThreeNodes) -> set[str]:
 
 
 def observe_replication(site: Site) -> set[str]:
-    """The interface that release 0.4.0 added: replicas, exports, imported keys, zones and the commands at the top level."""
+    """The interface of replicas, exports, imported keys, zones and the commands at the top level."""
     source = site.node("a", "--init", "--osds", 1, "--zone", "east").start()
-    target = site.process("b", "up", "data", "--osds", 1, "--s3", "0", "--mount", "mnt", "-o", MOUNT_OPTIONS_5, mount=True)
+    options = "on_loss=continue,on-loss=stop,x-holdfast.containers"
+    target = site.process("b", "up", "data", "--osds", 1, "--s3", "0", "--mount", "mnt", "-o", options, mount=True)
     site.callback(target.destroy)
     target.start()
     source.s3().put_object(Bucket="home", Key="file", Body=bytes(100_000))
@@ -231,7 +214,7 @@ def observe_replication(site: Site) -> set[str]:
 
 
 def observe_history(c: FixtureCluster, receiver: Receiver) -> set[str]:
-    """The interface that release 0.5.0 added: versions in trees, events, webhooks and changes of keys."""
+    """The interface of versions in trees, events, webhooks and changes of keys."""
     c.options += ["--console", "127.0.0.1:0"]
     s3 = c.start().s3()
     c.cli("bucket", "set", "home", "--keep-versions", "7d", "--keep-events", "1d")
@@ -262,11 +245,11 @@ def observe_history(c: FixtureCluster, receiver: Receiver) -> set[str]:
 
 
 def observe_security(c: FixtureCluster, provider: Provider) -> set[str]:
-    """The interface that release 0.6.0 added: encrypted directories, sign-in, buckets at startup and further restores."""
+    """The interface of encrypted directories, sign-in, buckets at startup and further restores."""
     c.rules, log, token = c.root / "oidc.toml", c.root / "access.log", c.root / "id.jwt"
     c.rules.write_text(provider.section())
     token.write_text(provider.token())
-    c.options += ["--oidc-file", str(c.rules), "--access-log", str(log), "--create-bucket", "photos", "-o", MOUNT_OPTIONS_7]
+    c.options += ["--oidc-file", str(c.rules), "--access-log", str(log), "--create-bucket", "photos", "-o", "cache_rw,nocache_rw"]
     c.start()
     c.cli("bucket", "set", "home", "--keep-versions", "7d")
 
@@ -291,11 +274,11 @@ def observe_security(c: FixtureCluster, provider: Provider) -> set[str]:
 
 
 def observe_owners(c: ThreeNodes) -> set[str]:
-    """The interface that release 0.7.0 added: quotas of users and groups, rotation of the keys, and parity. One node is enough."""
+    """The interface of quotas of users and groups, rotation of the keys, and parity. One node is enough."""
     node, mount = c.nodes[0].init(), c.mount
     Path(node.token("--client")).rename(c.token)
     c.nodes = mount.seeds = [node]
-    mount.options += ["-o", MOUNT_OPTIONS_8]
+    mount.options += ["-o", "parity=client,parity=nodes,parity=auto"]
     mount.start()
     c.dataset.write(c, "file", 3000)
 
@@ -317,7 +300,31 @@ def observe_owners(c: ThreeNodes) -> set[str]:
     return names
 
 
+def observe_compression(c: ThreeNodes) -> set[str]:
+    """The interface of compression, fast classes, root squash and lingering. One node is enough."""
+    node, mount = c.nodes[0], c.mount
+    node.osds = 3
+    node.init("--lease", "15s", "--linger", "1h")
+    Path(node.token("--client", "--root-squash")).rename(c.token)
+    mount.seeds = [node]
+    mount.start("-o", "syncclose")
+
+    names = set[str]()
+    for command in ("cluster set --compress zstd", "cluster set --compress lz4", "bucket set home --fast-class ssd",
+                    "disk set 0 1 2 --class ssd", "bucket set home --fast-class ssd --yes", "bucket set missing --fast-class none"):
+        names.add(f"compression: exit {command}: {node.cli(*command.split(), check=False).returncode}")
+    node.s3().put_object(Bucket="home", Key="file", Body=bytes(1 << 20))
+
+    names |= observe_process("compression", run, node.data, "status", "disk list", "bucket list", "bucket info home", "token list",
+                             "client list")
+    mount.stop()
+    return names
+
+
 def observe_part(part: str, root: Path) -> set[str]:
+    if part == "compression":
+        with three_nodes(root) as nodes:
+            return observe_compression(nodes)
     if part == "owners":
         with three_nodes(root) as nodes:
             return observe_owners(nodes)
@@ -338,7 +345,7 @@ def observe_part(part: str, root: Path) -> set[str]:
             return observe_protection(c)
     if part == "single":
         with attached(root, "mirrored") as c:
-            return observe(c, f"{MOUNT_OPTIONS},{MOUNT_OPTIONS_2}")
+            return observe(c)
     if part == "nodes":
         with three_nodes(root) as nodes:
             return observe_nodes(nodes)

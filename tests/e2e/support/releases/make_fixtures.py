@@ -1,50 +1,30 @@
-"""Makes tests/fixtures/level1. Run it as root with HOLDFAST set to the first release's binary; see tests/fixtures/README.md."""
+"""Records the fixtures of the newest release. Run it as root with HOLDFAST set to that release's binary; see tests/fixtures/README.md."""
+import contextlib
 import dataclasses
 import json
+import shutil
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
-from cluster import filesystem, run, wait_for
-from support.releases import interface
-from support.releases.dataset import Dataset, content
-from support.releases.fixtures import FIXTURES, SHAPES, FixtureCluster, attached
+from cluster import REPO, filesystem, run
+from support.releases import definitions, interface
+from support.releases.backend_fixtures import ENCRYPTED, shaped
+from support.releases.dataset import Dataset
+from support.releases.filling import fill
+from support.releases.fixtures import RELEASE, RELEASED_FIXTURES, write_key
+
+ARCHIVES = ["compressed", "nodes9", "vault9"]
+# The drives depend on the machine. A leader has these labels only once it has called another node's OSD.
+UNSTABLE = (".drives[]", "node: label holdfast_osd_client_duration_seconds")
 
 
-def fill(c: FixtureCluster, name: str) -> None:
-    if name == "devices":
-        c.options.append("--format-devices")
-    c.start()
-    assert "format_level" not in c.status(), "HOLDFAST must name the binary of the first release"
-    c.dataset.populate(c)
-    wait_for("small writes to be packed", lambda: c.status()["metadata"]["packs"]["staged"] == 0)
-    if name == "multipart":
-        c.dataset.begin_upload(c.s3(), "completed")
-        c.dataset.complete_upload(c.s3())
-        c.dataset.begin_upload(c.s3(), "unfinished")
-    if name == "mirrored":
-        c.admin("meta", "snapshot")
-        c.dataset.write(c, "after-snapshot", 2000)
-    c.dataset.verify(c)
-    if name in ("backup", "devices"):
-        c.admin("meta", "backup", c.backup)
-    if name == "killed":
-        for n in range(10):
-            c.dataset.write(c, f"staged/{n}", 500 + n)
-        c.kill()
-        needle = content("staged/9", 509)
-        holders = {p.relative_to(c.data).parts[0] for p in Path(c.data).rglob("*") if p.is_file() and needle in p.read_bytes()}
-        assert holders == {"meta"}, "the last write was packed before the kill; run this again"
-    else:
-        c.stop()
-
-
-def make_archive(root: Path, name: str) -> None:
-    if name == "devices":
-        run("truncate", "-s", "128M", *(root / f"{device}.image" for device in SHAPES[name]["dirs"]))
-    with attached(root, name) as c:
-        fill(c, name)
-    pack(root, c.dataset, FIXTURES / f"{name}.tar.xz")
+@contextlib.contextmanager
+def scratch(mib: int = 1024) -> Iterator[Path]:
+    # The size of the filesystem decides the segment size.
+    with tempfile.TemporaryDirectory(prefix="holdfast-fixture.", dir="/var/tmp") as work, filesystem(work, mib) as root:
+        yield Path(root)
 
 
 def pack(root: Path, dataset: Dataset, archive: Path) -> None:
@@ -55,16 +35,49 @@ def pack(root: Path, dataset: Dataset, archive: Path) -> None:
     run("tar", "--sparse", "--sort=name", "--exclude=lost+found", "-I", "xz -3", "-cf", archive, "-C", root, ".")
 
 
+def make_archive(name: str) -> None:
+    # A large stripe needs large segments.
+    with scratch(8192) as root:
+        if name in ENCRYPTED:
+            write_key(root / "store.key")
+        with shaped(root, name) as c:
+            fill(c, name)
+
+        for leftover in [*root.glob("*/run-*.log"), *root.glob("*/*.token")]:
+            leftover.unlink()
+        pack(root, c.dataset, RELEASED_FIXTURES / f"{name}.tar.xz")
+
+
+def save(name: str, lines: set[str]) -> None:
+    (RELEASED_FIXTURES / name).write_text("".join(f"{line}\n" for line in sorted(lines)))
+
+
+def save_interface(part: str) -> None:
+    def observe() -> set[str]:
+        with scratch() as root:
+            return interface.observe_part(part, root)
+
+    # Some fields and labels depend on timing.
+    save(f"interface-{part}.txt", {line for line in observe() & observe() if not any(text in line for text in UNSTABLE)})
+
+
+def save_definitions() -> None:
+    with scratch() as root:
+        run("git", "-C", REPO, "archive", "-o", root / "source.tar", RELEASE, definitions.CHART, *definitions.PROTOS)
+        run("tar", "-xf", "source.tar", cwd=root)
+        save("definitions.txt", definitions.observe(root))
+        shutil.copy(root / definitions.CHART / "values.yaml", RELEASED_FIXTURES)
+
+
 def main(names: list[str]) -> None:
-    for name in names or [*SHAPES, "interface"]:
-        # The size of the filesystem decides the segment size. One fixture has the segments of a large disk.
-        mib = 8192 if name == "backup" else 512
-        with tempfile.TemporaryDirectory(prefix="holdfast-fixture.", dir="/var/tmp") as work, filesystem(work, mib) as root:
-            if name == "interface":
-                with attached(Path(root), "mirrored") as c:
-                    (FIXTURES / "interface.txt").write_text("".join(f"{line}\n" for line in sorted(interface.observe(c))))
-            else:
-                make_archive(Path(root), name)
+    RELEASED_FIXTURES.mkdir(exist_ok=True)
+    for name in names or [*ARCHIVES, *interface.PARTS, "definitions"]:
+        if name == "definitions":
+            save_definitions()
+        elif name in interface.PARTS:
+            save_interface(name)
+        else:
+            make_archive(name)
 
 
 if __name__ == "__main__":

@@ -114,9 +114,12 @@ class ProtectedDataset(Dataset):
         self.verify_versions(c.s3())
         self.verify_policy(c.s3())
 
+    def quotas(self) -> list[tuple[str, str, dict[str, Any]]]:
+        return list(QUOTAS)
+
     def verify_quotas(self, c: Any) -> None:
         quotas = ask(c, "quota", "list")
-        assert [(quota["bucket"], quota["path"], quota["quota"]) for quota in quotas] == QUOTAS
+        assert [(quota["bucket"], quota["path"], quota["quota"]) for quota in quotas] == self.quotas(), quotas
         assert refusal(c.s3().put_object, Bucket="home", Key="limited/more", Body=bytes(100_000)) == "QuotaExceeded"
 
     def verify_versions(self, s3: Any) -> None:

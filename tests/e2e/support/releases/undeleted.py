@@ -2,12 +2,10 @@
 import os
 import shutil
 import tempfile
-import time
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from cluster import wait_for
 from support.loopback import Site, address
 from support.releases.dataset import content
 from support.releases.protections import LOCKS, ask, refusal
@@ -112,9 +110,6 @@ class UndeletedDataset(VersionedDataset):
         assert Path(c.path("last/project/link")).read_bytes() == content("last/project/file", 600)
         assert [quota["quota"]["files"] for quota in ask(c, "quota", "list") if quota["path"] == "/last/project"] == [20]
 
-        # Level 7 keeps no record of a restored link that leaves again within two seconds, and its log must replay alike.
-        if c.status()["format_level"] < 8:
-            wait_for("the link to be two seconds old", lambda: time.time() - os.lstat(c.path("last/project/link")).st_ctime > 2)
         shutil.rmtree(c.path("last/project"))
         c.sync()
 

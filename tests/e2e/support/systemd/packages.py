@@ -1,4 +1,4 @@
-"""The Debian packages of this tree and of a release. Each is kept under target/ until its binary or packaging/ changes."""
+"""The Debian packages of this tree and of the previous release. Each is kept under target/ until its binary or packaging/ changes."""
 import fcntl
 import hashlib
 import os
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cluster import HOLDFAST, REPO, run
 from support.packages import ANY_BUILD
-from support.releases.fixtures import require_release
+from support.releases.fixtures import RELEASE, require_release
 
 KEPT = REPO / "target/systemd-packages"
 # What packaging/build.sh reads.
@@ -29,12 +29,12 @@ def current():
     return kept("current", HOLDFAST, recipe, copy_sources)
 
 
-def released(commit):
+def released():
     def copy_sources(target):
-        archive = subprocess.check_output(["git", "archive", commit, *SOURCES], cwd=REPO)
+        archive = subprocess.check_output(["git", "archive", RELEASE, *SOURCES], cwd=REPO)
         subprocess.run(["tar", "-x"], input=archive, cwd=target, check=True)
 
-    return kept(commit, require_release(commit), b"", copy_sources)
+    return kept(RELEASE, require_release(), b"", copy_sources)
 
 
 def kept(name, binary, recipe, copy_sources):
