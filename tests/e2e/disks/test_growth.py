@@ -22,7 +22,8 @@ def site(work):
 
 
 def one_disk(site, code=None, options=(), osds=1):
-    return site.adopt(Cluster(site.work, dirs=[site.work / "disk0"], osds=osds, code=code, mount=False, options=options, env=SEPARATE)).start()
+    node = Cluster(site.work, dirs=[site.work / "disk0"], osds=osds, code=code, mount=False, options=options, env=SEPARATE)
+    return site.adopt(node).start()
 
 
 def add_disks(site, node, numbers):
@@ -49,6 +50,10 @@ def conditions(status):
 
 def codes(status):
     return {"default": status["code"]} | {bucket["name"]: bucket["code"] for bucket in status["buckets"]}
+
+
+def growth_rounds(node):
+    return next(worker["done"] for worker in node.status()["workers"] if worker["name"] == "growth")
 
 
 def until_ok(node, condition=lambda status: True):
@@ -114,9 +119,8 @@ def test_codes_that_nobody_chose_follow_the_disks_from_the_third_on(site):
     node = one_disk(site)
     bodies = put(node, "first")
     add_disks(site, node, [1])
-    rounds = lambda: next(worker["done"] for worker in node.status()["workers"] if worker["name"] == "growth")
-    before = rounds()
-    wait_for("a look at the disks", lambda: rounds() > before + 1)
+    before = growth_rounds(node)
+    wait_for("a look at the disks", lambda: growth_rounds(node) > before + 1)
     assert codes(node.status()) == {"default": "1+0", "home": "1+0"}
 
     add_disks(site, node, range(2, 6))

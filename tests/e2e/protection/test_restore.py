@@ -224,6 +224,7 @@ def test_a_restored_backup_is_complete_and_its_osds_stay_until_the_confirmation(
         assert "meta confirm" in cli(c, "admin", "osd", command, 1, check=False).stderr
     meta(c, "confirm")
     assert c.status()["backups"]["newest_ns"] and c.metrics()["holdfast_meta_backup_timestamp_seconds"] > 0
+    assert "metadata only, no file data" in cli(c, "status", check=False).stdout
 
 
 def test_a_restore_lists_every_right_that_returns(site):
