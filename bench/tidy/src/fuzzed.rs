@@ -34,6 +34,7 @@ const FUZZED: &[(&str, &[&str])] = &[
     ("objstore/osd/src/service/record.rs", &["osd_record"]),
     ("objstore/osd/src/service/snapshot.rs", &["osd_snapshot"]),
     ("objstore/osd/src/service/superblock.rs", &["osd_superblock"]),
+    ("objstore/osd/src/speed/record.rs", &["osd_superblock"]),
     ("meta/log/src/raft/record.rs", &["wal_record", "wal_tail"]),
     ("meta/log/src/raft/group/wire.rs", &["raft_message"]),
     ("meta/log/src/raft/layout.rs", &["wal_record"]),

@@ -11,6 +11,7 @@ use crate::service::compression::table::{self, FrameTable};
 use crate::service::record::{self, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SHARD, KIND_TERM};
 use crate::service::snapshot;
 use crate::service::superblock::{SUPERBLOCK_BYTES, Superblock};
+use crate::speed::Speeds;
 use bytes::Bytes;
 use holdfast_objstore_base::checksum::{block_crcs, crc32c, crc32c_parts};
 use holdfast_objstore_base::fuzzing::Target;
@@ -115,7 +116,7 @@ fn checkpoint(bytes: &[u8]) {
 
 fn superblocks() -> Vec<Vec<u8>> {
     let s = Superblock { cluster: 1 << 100, log_id: 2, device: 3, created_ns: 4, osd: OsdId(5), whole: true };
-    vec![s.encode().to_vec(), Superblock { whole: false, ..s }.encode().to_vec()]
+    vec![s.encode().to_vec(), Superblock { whole: false, ..s }.encode().to_vec(), Speeds::default().encode()]
 }
 
 fn superblock(bytes: &[u8]) {
@@ -124,6 +125,12 @@ fn superblock(bytes: &[u8]) {
         if let Ok(s) = Superblock::decode(&b) {
             assert_eq!(Superblock::decode(&s.encode()), Ok(s));
         }
+    }
+
+    // The other small file of an OSD.
+    let len = Speeds::default().encode().len();
+    if let Ok(speeds) = Speeds::decode(bytes).or_else(|_| Speeds::decode(&sealed(bytes, len, 16..len))) {
+        assert_eq!(Speeds::decode(&speeds.encode()), Ok(speeds));
     }
 }
 

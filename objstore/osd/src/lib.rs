@@ -10,6 +10,7 @@ pub mod fuzzing;
 pub mod log;
 mod scheduler;
 pub mod service;
+pub mod speed;
 mod tuning;
 
 pub use service::{Config, FormatOptions, Inspect, Metrics, OpenError, Osd, Start, dump, inspect, restore_superblock};

@@ -18,6 +18,7 @@ mod health;
 mod housekeeping;
 mod index;
 mod inspect;
+mod measure;
 mod mend;
 mod metrics;
 mod open;

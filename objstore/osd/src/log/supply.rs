@@ -160,6 +160,19 @@ impl super::Log {
         }
     }
 
+    /// The disk and the directory of the log's files.
+    pub(crate) fn place(&self) -> (&dyn disk::Disk, &std::path::Path) {
+        (&*self.0.disk, &self.0.dir)
+    }
+
+    /// [`super::Log::close`] and [`super::Log::stop`] wait until the result is dropped.
+    pub(crate) fn keep_open(&self) -> Result<impl Sized + use<>> {
+        let mut st = self.0.state.lock();
+        st.alive()?;
+        st.tasks += 1;
+        Ok(TaskDone(self.0.clone()))
+    }
+
     /// Writes the root anew, as it is. Blocks.
     pub fn write_root(&self) -> Result<()> {
         self.0.write_root(|_| ())

@@ -4,6 +4,7 @@ use super::record::{self, KIND_COPY, KIND_DELETE, KIND_DROP, KIND_FENCE, KIND_SH
 use super::snapshot;
 use super::superblock::{FILE, LOG_DIR, Superblock};
 use crate::log::{self, Describe};
+use crate::speed::{self, Speeds};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::dump::{Line, Sink};
 use std::io;
@@ -25,7 +26,23 @@ pub async fn dump(disk: &dyn Disk, dir: &Path, sink: &mut Sink<'_>) -> io::Resul
             Err(bad) => line.bad(bad),
         },
     })?;
+    speeds(disk, &dir.join(LOG_DIR).join(speed::FILE)).map_or(Ok(()), &mut *sink)?;
     log::dump(disk, &dir.join(LOG_DIR), &Shards, sink).await
+}
+
+/// `None` if the disk was never measured.
+fn speeds(disk: &dyn Disk, path: &Path) -> Option<Line> {
+    let line = Line::new("osd-speeds", path).at(0);
+    Some(match Speeds::decode(&disk.read_small(path).ok()??) {
+        Ok(s) => {
+            let line = line.with("measured_ns", s.measured_ns).with("write_bytes_per_second", s.write_bytes_per_second);
+            let line = line.with("read_bytes_per_second", s.read_bytes_per_second).with("reads_per_second", s.reads_per_second);
+            let times = [("read_ns", Some(s.read)), ("write_ns", Some(s.write)), ("durable_write_ns", Some(s.durable_write))];
+            let times = times.into_iter().chain([("log_write_ns", s.node.log_write), ("round_trip_ns", s.node.round_trip)]);
+            times.fold(line, |line, (name, time)| line.with(name, time.unwrap_or_default().as_nanos() as u64))
+        }
+        Err(bad) => line.bad(bad),
+    })
 }
 
 /// What OSDs keep in their logs.

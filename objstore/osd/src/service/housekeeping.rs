@@ -351,6 +351,7 @@ impl Osd {
     /// stopped.
     pub async fn close(&self) -> Result<()> {
         let inner = &self.0;
+        inner.measurements.interrupt();
         let work = async {
             inner.log.flush().await?;
             let _pressing = Pressing::begin(&inner.pressing);

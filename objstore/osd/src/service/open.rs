@@ -144,6 +144,7 @@ impl Osd {
             maintenance: holdfast_objstore_base::exec::maintenance_runtime().unwrap_or_else(|| log.runtime().clone()),
             cleaner: holdfast_objstore_base::worker::Worker::new("cleaner", "bytes").enter(),
             indexer: holdfast_objstore_base::worker::Worker::new("osd-index", "checkpoints").enter(),
+            measurements: super::measure::Measurements::open(&log),
             log,
             state: Mutex::new(state),
             unscrubbed: Mutex::default(),

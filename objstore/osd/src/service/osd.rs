@@ -49,6 +49,7 @@ pub(super) struct Inner {
     /// Failed reads since the last good one.
     pub read_errors: AtomicU32,
     pub health: super::health::Health,
+    pub measurements: super::measure::Measurements,
     /// One housekeeper at a time.
     pub housekeeper: Semaphore,
     /// Who waits for the housekeeper to end: it gives way to nobody meanwhile.

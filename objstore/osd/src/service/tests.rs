@@ -6,6 +6,7 @@ mod deletes;
 mod dumps;
 mod faults;
 mod footprint;
+mod measuring;
 mod model;
 mod pieces;
 mod protocol;
