@@ -14,6 +14,7 @@ mod disks;
 mod events;
 pub(crate) mod failover;
 pub mod forward;
+pub mod hardware;
 pub(crate) mod health;
 mod hold_guard;
 pub(crate) mod images;

@@ -1,7 +1,8 @@
 //! A process's access to a networked cluster: the metadata and object clients, kept in step with the map.
 
-use crate::link::{LEADER_WAIT, Link};
+use crate::link::{LEADER_WAIT, Link, from_rpc};
 use crate::wire::{Call, Reply};
+use bytes::Bytes;
 use holdfast_meta_client::MetaService;
 use holdfast_meta_client::remote::{RemoteConfig, RemoteMeta};
 use holdfast_meta_manager::{Error, Health, Result};
@@ -20,6 +21,8 @@ use tokio::task::JoinHandle;
 
 /// An operator waits for this answer.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A benchmark asks while it keeps the node busy.
+const HARDWARE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[derive(Clone)]
 pub struct ClientDeps {
@@ -139,6 +142,15 @@ impl Client {
         }
         let reply = tokio::time::timeout(HEALTH_TIMEOUT, self.link.call_leader(Call::Health, HEALTH_TIMEOUT)).await;
         if let Ok(Ok(Reply::Health(name))) = reply { Some(Health::named(&name)) } else { None }
+    }
+
+    /// The answer of a node's [`Machine::hardware`](crate::Machine::hardware).
+    pub async fn hardware(&self, node: NodeId) -> Result<Bytes> {
+        let address = self.map().nodes.get(&node).ok_or_else(|| Error::Refused(format!("there is no {node}")))?.address.clone();
+        match self.link.call(Target { address, node: Some(node) }, Call::Hardware, HARDWARE_TIMEOUT).await.map_err(from_rpc)?? {
+            Reply::Admin(description) => Ok(description),
+            _ => Err(Error::Refused("the node gave an unexpected answer".into())),
+        }
     }
 
     /// Whether this process's sessions reach a leader, directly or through another node.

@@ -24,6 +24,10 @@ pub trait Machine: Send + Sync + 'static {
     fn store_level(&self, step: LevelStep, level: FormatLevel) -> BoxFuture<'_, Result<(), String>>;
     /// Runs a request that a node sent with [`Node::forward`](crate::Node::forward). Called on the control runtime.
     fn admin(&self, request: Bytes) -> BoxFuture<'_, Result<Bytes, String>>;
+    /// Describes the cores and the disks for benchmarks. Any client may ask for it, and it must not block.
+    fn hardware(&self) -> Result<Bytes, String> {
+        Err("the node does not describe its hardware".into())
+    }
     /// The number of disk failures that this node's metadata survives while it is the only voter.
     fn metadata_disk_tolerance(&self) -> u32;
 

@@ -50,7 +50,7 @@ impl Request {
     }
 }
 
-/// A client may send only `Probe`, `Watch`, `LongWatch` and `Health`.
+/// A client may send only `Probe`, `Watch`, `LongWatch`, `Health` and `Hardware`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) enum Call {
     Probe,
@@ -93,6 +93,8 @@ pub(crate) enum Call {
     ProbeDisks,
     /// An idle mount's `Watch`.
     LongWatch,
+    /// Answers with `Admin`, which holds the bytes of `Machine::hardware`.
+    Hardware,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -129,6 +131,7 @@ impl Call {
             Call::ProbeDisks => Protocol::V5,
             Call::Manager(manager::Request::CheckOffline(_) | manager::Request::ReportDisks { .. }) => Protocol::V5,
             Call::LongWatch => Protocol::V7,
+            Call::Hardware => Protocol::V9,
             _ => Protocol::V1,
         }
     }

@@ -18,6 +18,7 @@ pub mod planted;
 mod put_memory;
 mod ranges;
 mod reports;
+mod round_trip;
 mod scope;
 mod server;
 mod stub;

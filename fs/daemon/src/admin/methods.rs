@@ -68,6 +68,7 @@ pub static UNPUBLISHED: &[Method] = methods! {
     table::GetKeyRows, table::StoreKeyWithPolicy, s3_settings::IsBucketConfigured, status::encryption::ProbeDisks,
     status::sign_in::GetRulesDigest,
     super::bandwidth::MeasureBandwidth,
+    super::survey::SurveyHardware, crate::node::hardware::measure::MeasureOwnDisks,
     webhooks::StoreWebhook, webhooks::GetWebhook, webhooks::GetHealthWebhooks,
 };
 

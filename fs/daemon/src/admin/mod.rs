@@ -22,4 +22,5 @@ pub(crate) mod replication;
 pub(crate) mod server;
 pub(crate) mod slow;
 pub mod socket;
+pub mod survey;
 pub mod webhooks;

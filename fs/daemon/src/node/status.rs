@@ -11,6 +11,7 @@ pub(crate) mod sign_in;
 pub(super) mod weak_codes;
 pub(super) mod workers;
 
+pub(super) use fullness::Fullness;
 pub use holdfast_fs_node::osds::losses;
 pub use workers::watch_backlogs;
 

@@ -110,6 +110,7 @@ impl Node {
                 let status = self.data.spawn(exec::background(async move { leader.manager.status() })).await;
                 Ok(Reply::Health(status.map_err(|e| Error::Unavailable(format!("the request was interrupted: {e}")))?.health))
             }
+            (Call::Hardware, _) => self.machine.hardware().map(Reply::Admin).map_err(Error::Unavailable),
             (_, Peer::Client(_) | Peer::Scoped(_)) => Err(Error::Refused("a client token cannot administer the cluster".into())),
             (Call::History(testimony), Peer::Node(from)) => Ok(Reply::History(self.testify(from, testimony).await)),
             (Call::Permit { token, question }, _) => self.permit(leader?, token, question).await.map(Reply::Permit),

@@ -1,6 +1,8 @@
 //! The local storage as `fs/node` sees it.
 
+use crate::api::Codec;
 use crate::node::forward::Answerer;
+use crate::node::hardware::NodeHardware;
 use crate::node::{LocalNode, health, upkeep};
 use crate::storage::Storage;
 use crate::storage::files::{self, NodeFile};
@@ -103,6 +105,11 @@ impl Machine for LocalMachine {
             let node = self.node.get().and_then(Weak::upgrade).ok_or("the node is starting or stopping; try again")?;
             self.answerer.answer(node, request).await
         })
+    }
+
+    fn hardware(&self) -> Result<Bytes, String> {
+        let node = self.node.get().and_then(Weak::upgrade).ok_or("the node is starting or stopping; try again")?;
+        Ok((Codec::json().encode)(&NodeHardware::of(&node)).into())
     }
 
     fn metadata_disk_tolerance(&self) -> u32 {
