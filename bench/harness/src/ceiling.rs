@@ -1,11 +1,16 @@
 //! `holdfast bench ceiling`: fio jobs on the raw disks, a FUSE passthrough, the mount and any peers.
 //!
 //! Directories are measured in turns with the mount. Block devices are measured first, because the cluster then formats them.
+//! Where fio cannot reach the disks of a running cluster, its nodes measure them, and each job gets a calculated ceiling.
 
+mod calculation;
 mod devices;
+mod inventory;
 mod layout;
 mod limit;
 mod rows;
+mod share;
+mod workload;
 
 pub use layout::Layout;
 
@@ -14,6 +19,7 @@ use crate::cell::Cell;
 use crate::daemon::Daemon;
 use crate::drive;
 use crate::fio::Fio;
+use crate::hardware::Surveyor;
 use crate::hosts;
 use crate::job::{Job, Kind, add_settled_read};
 use crate::ladder::Ladder;
@@ -33,9 +39,7 @@ use rows::{is_raw, raw_name};
 use std::collections::HashSet;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-
-/// Unlike `/tmp`, it is seldom in memory.
-const LOCAL_DIR: &str = "/var/tmp";
+use std::sync::Arc;
 
 /// The cluster to measure. Lists of directories and devices are not empty, except `raw`.
 pub enum Subject {
@@ -44,6 +48,7 @@ pub enum Subject {
         data: PathBuf,
         mount: PathBuf,
         raw: Vec<PathBuf>,
+        surveyor: Arc<dyn Surveyor>,
     },
     Directories {
         dirs: Vec<PathBuf>,
@@ -93,13 +98,16 @@ pub fn ceiling(common: Common, mut options: CeilingOptions) -> anyhow::Result<()
     };
     let run = Run { session: &mut session, ladder, peers, pids: &options.pids, measure_link: options.measure_link };
     let cells = match &options.subject {
-        Subject::Running { data, mount, raw } => run.running(data, mount, raw)?,
+        Subject::Running { data, mount, raw, surveyor } => run.running(data, mount, raw, surveyor)?,
         Subject::Directories { dirs, cluster } => run.directories(dirs, *cluster)?,
         Subject::Devices { devices, meta, cluster } => run.devices(devices, meta, *cluster)?,
         Subject::Volume { dir, layout, cluster } => run.volumes(dir, layout, *cluster)?,
     };
-    let rows = match &options.subject {
-        Subject::Volume { layout, .. } => layout.rows(cells, &options.jobs, &mut session),
+    let rows = match (&options.subject, session.environment.hardware.clone()) {
+        (Subject::Volume { layout, .. }, _) => layout.rows(cells, &options.jobs, &mut session),
+        (_, Some(hardware)) => {
+            cells.into_iter().zip(&options.jobs).map(|(cell, job)| share::finish(cell, job, &hardware, &mut session)).collect()
+        }
         _ => cells.into_iter().map(|cell| rows::finish(cell, 1, &mut session)).collect(),
     };
     if options.jobs.iter().any(|job| job.unit == "IOPS" && !matches!(job.kind, Kind::User(_)))
@@ -153,7 +161,7 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn running(self, data: &Path, mount: &Path, raw: &[PathBuf]) -> anyhow::Result<Vec<Cell>> {
+    fn running(self, data: &Path, mount: &Path, raw: &[PathBuf], surveyor: &Arc<dyn Surveyor>) -> anyhow::Result<Vec<Cell>> {
         place::check_mounted(mount)?;
         let common = &self.session.common;
         let daemon = Daemon::connect(&common.binary, mount, &[data.into()], &common.stop)?;
@@ -173,14 +181,26 @@ impl Run<'_> {
         if let Some(dirs) = osds.iter().map(|osd| osd.and_then(beside)).collect::<Option<Vec<_>>>().filter(|dirs| !dirs.is_empty()) {
             return self.interleave(target, &dirs);
         }
-        self.session.environment.other_device = true;
-        self.session.note("Disk is not the storage of the OSDs, so there are no percentages. Use --raw, or a temporary cluster.");
         for device in osds.into_iter().flatten().filter(|osd| is_block_device(osd)) {
             self.session.environment.drives.push(drive::inspect(device)?);
         }
-        // A machine with only a remote mount has no data directory.
-        let dir = if status["connected"].is_boolean() { LOCAL_DIR.into() } else { place::beside(data)? };
-        self.interleave(target, &[dir])
+        self.surveyed(target, mount, surveyor)
+    }
+
+    /// Runs the jobs only on the mount and the peers.
+    fn surveyed(mut self, mut target: Target, mount: &Path, surveyor: &Arc<dyn Surveyor>) -> anyhow::Result<Vec<Cell>> {
+        self.session.environment.other_device = true;
+        self.session.describe(&target);
+        // An invalid job is refused before the disks are loaded.
+        let cells = self.plan(free_bytes(&target.path)? / 8, 1)?;
+
+        inventory::take(self.session, &**surveyor, mount, self.measure_link, self.ladder.options.runtime)?;
+        let environment = &mut self.session.environment;
+        let is_remote = target.daemon.as_ref().is_some_and(|daemon| daemon.remote_mount().is_some());
+        environment.link = environment.hardware.as_ref().and_then(|hardware| hardware.link).filter(|_| is_remote);
+
+        target.surveyor = Some(surveyor.clone());
+        self.with_peers(cells, vec![target])
     }
 
     fn directories(self, dirs: &[PathBuf], cluster: ClusterOptions) -> anyhow::Result<Vec<Cell>> {
@@ -201,9 +221,7 @@ impl Run<'_> {
         }
         self.session.environment.filesystem = mount_of(&dirs[0])?.fs_type;
         targets.extend([Target::passthrough(&dirs[0], self.session)?, mount]);
-        if !self.session.environment.other_device {
-            self.ladder.disks = dirs;
-        }
+        self.ladder.disks = dirs;
         let cells = self.plan(limit, targets.len())?;
         self.with_peers(cells, targets)
     }
@@ -283,7 +301,9 @@ impl Run<'_> {
 
     /// The last of `targets` is the mount.
     fn with_peers(mut self, mut cells: Vec<Cell>, mut targets: Vec<Target>) -> anyhow::Result<Vec<Cell>> {
-        if let Some(mount) = targets.last().and_then(|mount| mount.daemon.as_ref()?.remote_mount()) {
+        if let Some(mount) = targets.last().and_then(|mount| mount.daemon.as_ref()?.remote_mount())
+            && self.session.environment.hardware.is_none()
+        {
             self.measure_link(mount);
         }
 

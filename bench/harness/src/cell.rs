@@ -1,6 +1,7 @@
 //! Collects the samples of one job on all targets, and reduces them to a row of the results.
 
 use crate::daemon::Requests;
+use crate::hardware::Consumption;
 use crate::link::Traffic;
 use crate::machine;
 use crate::pressure::{Pressure, Snapshot};
@@ -28,6 +29,8 @@ pub struct Sample {
     pub requests: Option<Requests>,
     /// Of a remote mount whose link was measured.
     pub traffic: Option<Traffic>,
+    /// Of a target with a surveyor.
+    pub consumption: Option<Consumption>,
     /// The name and the CPU seconds of the servers' busiest thread.
     pub busiest_thread: Option<(String, f64)>,
     /// The rate of the stream in a job under load. The stream counts in the bytes, but not in `ops` or the latencies.

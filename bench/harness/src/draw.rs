@@ -5,12 +5,14 @@
 
 mod ceiling;
 mod charts;
+mod hardware;
 mod html;
 mod loaded;
 mod markdown;
 mod tables;
 mod terminal;
 
+pub use loaded::time;
 pub use terminal::terminal;
 
 use crate::results::{Benchmark, Column, Environment, Results, Row, Stats};
@@ -88,6 +90,8 @@ fn facts(e: &Environment) -> Vec<(&'static str, String)> {
 
 fn title(results: &Results) -> &'static str {
     match results.benchmark {
+        Benchmark::Ceiling if hardware::has_ceilings(results) => "Holdfast beside what its hardware allows",
+        Benchmark::Ceiling if results.environment.hardware.is_some() => "Holdfast on a running cluster",
         Benchmark::Ceiling => "Holdfast beside the disk's own speed",
         Benchmark::S3 => "S3 benchmark",
         Benchmark::Meta => "Metadata benchmark",
@@ -128,6 +132,8 @@ fn with_shown_names(results: &Results, row: &Row) -> Row {
 /// Explains the names of the targets, before a report uses them.
 fn introduction(results: &Results) -> &'static str {
     match results.benchmark {
+        Benchmark::Ceiling if hardware::has_ceilings(results) => hardware::INTRODUCTION,
+        Benchmark::Ceiling if results.environment.hardware.is_some() => "The jobs ran on a mount of the cluster.",
         Benchmark::Ceiling => "Disk is the same storage without Holdfast. FUSE only is a passthrough to it, which shows the cost of FUSE.",
         Benchmark::S3 => {
             "Each target is an endpoint. Except in get-4m-cold, GETs repeat over a set of objects, so a cache may answer them."
@@ -140,13 +146,19 @@ fn introduction(results: &Results) -> &'static str {
     }
 }
 
-fn legend() -> [&'static str; 3] {
-    [
-        "Figures are medians of the rounds, with the lowest and highest round. A percentage is speed relative to the first target.",
-        "Disk traffic is the bytes that the disks read and wrote, divided by the bytes of the job.",
+fn legend(results: &Results) -> Vec<&'static str> {
+    let mut lines = match results.environment.hardware {
+        Some(_) => vec!["Figures are medians of the rounds, with the lowest and highest round."],
+        None => vec![
+            "Figures are medians of the rounds, with the lowest and highest round. A percentage is speed relative to the first target.",
+            "Disk traffic is the bytes that the disks read and wrote, divided by the bytes of the job.",
+        ],
+    };
+    lines.push(
         "With device-written durability, a write counts when the devices have it. With fdatasync, it counts when they have flushed it. \
          CPU pressure is the share of time in which some task waited for a CPU.",
-    ]
+    );
+    lines
 }
 
 fn size(bytes: u64) -> String {
@@ -157,7 +169,7 @@ fn size(bytes: u64) -> String {
 }
 
 /// Three significant digits or whole numbers, thousands set apart: `0.52`, `41.3`, `12 345`.
-fn number(x: f64) -> String {
+pub fn number(x: f64) -> String {
     if x < 10.0 {
         let text = format!("{x:.2}");
         return text.trim_end_matches('0').trim_end_matches('.').to_string();

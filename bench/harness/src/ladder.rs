@@ -20,7 +20,7 @@ use holdfast_objstore_base::real::device::is_block_device;
 use holdfast_objstore_base::units::{MIB, parse_size};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A slower file layout counts as a hang.
 const BYTES_PER_SECOND_MIN: u64 = MIB;
@@ -243,6 +243,8 @@ impl Ladder<'_> {
             target.drop_caches()?;
         }
         let linked = target.daemon.as_ref().filter(|_| target.name == "mount" && session.environment.link.is_some());
+        let survey = || Some((target.surveyor.as_ref()?.survey(false).ok()?, Instant::now()));
+        let survey_before = survey();
         let traffic_before = linked.and_then(Traffic::of);
         let seeks_before = emulator::seeks(&self.emulated);
         let before = transferred_bytes(&self.disks);
@@ -257,6 +259,7 @@ impl Ladder<'_> {
         rates.chain([total]).for_each(|rate| *rate /= (1 + target.alike.len()) as f64);
         sample.device_bytes = transferred();
         sample.traffic = linked.and_then(Traffic::of).and_then(|traffic| traffic.since(traffic_before?));
+        sample.consumption = survey_before.zip(survey()).and_then(|((before, began), (after, ended))| after.since(&before, ended - began));
         sample.seeks = emulator::seeks(&self.emulated).and_then(|seeks| seeks.checked_sub(seeks_before?));
         // A reader can start compaction too. While a host is down, deletions do not end.
         if !job.is_degraded && target.settle(self.options.settle, session)? && job.writes {

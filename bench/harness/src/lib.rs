@@ -17,6 +17,7 @@ mod emulator;
 mod fio;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
+mod hardware;
 mod hosts;
 mod job;
 mod jobfile;
@@ -45,6 +46,7 @@ pub use ceiling::{CeilingOptions, Layout, Subject, ceiling};
 pub use compare::{CompareOptions, compare};
 pub use draw::{Rendered, render, render_beside};
 pub use emulator::Emulator;
+pub use hardware::{Hardware, Survey, Surveyor};
 pub use job::{Job, degraded_jobs, select_jobs};
 pub use limits::{Access, Limits, short_time};
 pub use meta::{MetaOptions, meta};

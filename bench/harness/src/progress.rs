@@ -69,6 +69,11 @@ impl Progress {
         self.state.lock().label = label;
     }
 
+    /// Prints a sentence above the bar.
+    pub fn say(&self, sentence: &str) {
+        print(&format!("{}{sentence}\n", if self.terminal { "\r\x1b[K" } else { "" }));
+    }
+
     pub fn advance(&self, seconds: f64) {
         let mut state = self.state.lock();
         let before = (state.fraction() * 10.0).floor();

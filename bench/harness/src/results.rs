@@ -3,6 +3,7 @@
 //! What always holds: a percentage is there only between rungs of equal depth, engine and durability.
 //! What it leaves out: how it looks (`draw`).
 
+use crate::hardware::Hardware;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -76,6 +77,9 @@ pub struct Environment {
     /// Only `bench ceiling` on a remote mount sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub link: Option<Link>,
+    /// Only `bench ceiling` sets it, for a running cluster on whose disks it cannot run fio.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hardware: Option<Hardware>,
 }
 
 /// What a remote mount can exchange with all nodes together, without their disks.
@@ -153,6 +157,51 @@ pub struct Row {
     /// The figures are the median latency of small requests beside a streaming writer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub under_load: bool,
+    /// This field and the next need [`Environment::hardware`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ceiling: Option<Ceiling>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<CpuTime>,
+}
+
+/// What the hardware allows a job, by calculation.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Ceiling {
+    /// The least of the bounds, in the row's unit. A job under load has the latency of idle hardware.
+    pub value: f64,
+    pub set_by: Resource,
+    pub bounds: Vec<Bound>,
+    /// The mount's share of it.
+    pub percent: Option<f64>,
+    /// The cache that probably explains a share of over 110 %.
+    pub cache: Option<String>,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Bound {
+    pub resource: Resource,
+    /// In the row's unit.
+    pub allows: f64,
+    pub arithmetic: String,
+}
+
+/// The waits of a request are one bound, which is named after their larger part.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Resource {
+    Disks,
+    Link,
+    RoundTrips,
+    DiskLatency,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct CpuTime {
+    /// `MiB` or `op`.
+    pub per: String,
+    /// `None` if the mount is part of a node.
+    pub mount_us: Option<f64>,
+    pub nodes_us: f64,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -2,6 +2,7 @@
 
 use crate::background::Background;
 use crate::daemon::Daemon;
+use crate::hardware::Surveyor;
 use crate::machine;
 use crate::options::{ClusterOptions, Common, Named, check_data, values_of};
 use crate::place::Scratch;
@@ -13,6 +14,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 #[derive(Default)]
@@ -23,6 +25,8 @@ pub struct Target {
     /// Further block devices that run each job at the same time. A sample has the mean rate.
     pub alike: Vec<PathBuf>,
     pub daemon: Option<Daemon>,
+    /// Tells what the processes of a running cluster have used, also on other machines.
+    pub surveyor: Option<Arc<dyn Surveyor>>,
     /// The processes that serve it, if all are known.
     pub servers: Option<Vec<u32>>,
     /// Directories in which its server stores files through the page cache.

@@ -43,6 +43,11 @@ impl Usage {
         })
     }
 
+    /// The limit, if this machine lacked CPU time.
+    pub fn cpu_limit(self) -> Option<&'static str> {
+        (self.busy >= BUSY_MIN).then_some(if self.is_disturbed { "the CPU, which other processes also used" } else { "the CPU" })
+    }
+
     /// `parity` is the code's parity bytes per data byte. Without a percentage of raw, only the link and the CPU can be recognised.
     pub fn limit(self, row: &Row, parity: f64) -> Option<String> {
         let saturates = |percent: Option<f64>| percent.is_some_and(|percent| SATURATED_PERCENT.contains(&percent));
@@ -54,8 +59,7 @@ impl Usage {
         Some(match thread {
             _ if row.link.is_some_and(|link| link.busy_percent >= SATURATED_PERCENT.start) => "the link".into(),
             _ if saturates(row.percent) || saturates(with_parity) => "the devices".into(),
-            _ if self.busy >= BUSY_MIN && self.is_disturbed => "the CPU, which other processes also used".into(),
-            _ if self.busy >= BUSY_MIN => "the CPU".into(),
+            _ if let Some(cpu) = self.cpu_limit() => cpu.into(),
             _ if row.percent.is_none() => return None,
             _ if saturates(row.percent_of_pass) => "FUSE".into(),
             // For a lone request, the thread also polls.

@@ -1,7 +1,7 @@
 //! What the report of a ceiling leads with, and how it groups its jobs.
 
-use super::{loaded, median, number};
-use crate::results::{Benchmark, Results, Row, Stats};
+use super::{hardware, loaded, median, number};
+use crate::results::{Benchmark, Link, Results, Row, Stats};
 
 /// The leading figures. Each shows the first of its jobs that has a result.
 const LEADS: [(&str, &[&str]); 5] = [
@@ -26,8 +26,11 @@ const GROUPS: [(&str, &[&str]); 9] = [
 ];
 
 /// The start of each value of `limited_by`, and the resource that it names.
-const LIMITS: [(&str, &str); 6] = [
+const LIMITS: [(&str, &str); 9] = [
     ("the link", "the link"),
+    ("the round trips", "round trips"),
+    ("the slow disk", "a slow disk"),
+    ("the devices' latency", "disk latency"),
     ("the devices", "the disks"),
     ("the CPU", "the CPU"),
     ("FUSE", "FUSE"),
@@ -35,11 +38,11 @@ const LIMITS: [(&str, &str); 6] = [
     ("latency", "latency"),
 ];
 
-/// At most four figures. If all five were measured, the reads stand for streaming.
+/// If all five were measured, the reads stand for streaming, except in the report of a running cluster.
 pub fn leads(results: &Results) -> Vec<(&'static str, &Row)> {
     let measured = |job: &&str| results.rows.iter().find(|row| row.job == *job && row.mount.is_some());
     let mut leads = Vec::from_iter(LEADS.iter().filter_map(|(title, jobs)| Some((*title, jobs.iter().find_map(measured)?))));
-    if leads.len() == LEADS.len() {
+    if leads.len() == LEADS.len() && results.environment.hardware.is_none() {
         leads.retain(|(title, _)| *title != "Streaming writes");
     }
     leads
@@ -60,7 +63,10 @@ pub fn result(row: &Row) -> String {
 }
 
 /// The disk's rate, and the mount's share of it if the two are comparable. A remote mount also has its share of the link.
-pub fn beside_disk(row: &Row) -> String {
+pub fn beside_disk(results: &Results, row: &Row) -> String {
+    if results.environment.hardware.is_some() {
+        return hardware::beside_ceiling(row);
+    }
     if row.under_load {
         return loaded::beside_disk(row);
     }
@@ -88,26 +94,31 @@ fn group_of(job: &str) -> &'static str {
     prefixes.filter(|(_, prefix)| job.starts_with(prefix)).max_by_key(|(_, prefix)| prefix.len()).map_or("", |(title, _)| title)
 }
 
-/// What limited a job, in two words at most.
+/// What limited a job, in a few words.
 pub fn limit(row: &Row) -> Option<&'static str> {
     let text = row.limited_by.as_deref()?;
     LIMITS.iter().find(|(start, _)| text.starts_with(start)).map(|(_, resource)| *resource)
 }
 
-/// One sentence with the two most frequent limits.
-pub fn main_limit(results: &Results) -> Option<String> {
+/// The limits with their number of jobs. The most frequent comes first.
+pub fn limit_counts(results: &Results) -> Vec<(&'static str, usize)> {
     let count = |resource: &str| results.rows.iter().filter(|row| limit(row) == Some(resource)).count();
     let mut counts = Vec::from_iter(LIMITS.iter().map(|(_, resource)| (*resource, count(resource))).filter(|(_, jobs)| *jobs > 0));
     counts.sort_by_key(|(_, jobs)| std::cmp::Reverse(*jobs));
+    counts
+}
+
+/// One sentence with the two most frequent limits.
+pub fn main_limit(results: &Results) -> Option<String> {
+    let counts = limit_counts(results);
     let (first, jobs) = counts.first()?;
     let second = counts.get(1).map(|(second, jobs)| format!(", and by {second} in {jobs}")).unwrap_or_default();
     Some(format!("On this machine, Holdfast is limited by {first} in {jobs} of {} jobs{second}.", counted(results).count()))
 }
 
-pub fn link(results: &Results) -> Option<String> {
-    let link = results.environment.link?;
+pub fn link_rates(link: Link) -> String {
     let (send, receive) = (number(link.send_mib_per_second), number(link.receive_mib_per_second));
-    Some(format!("The mount's link carries {send} MiB/s to the nodes, and {receive} MiB/s from them."))
+    format!("The mount's link carries {send} MiB/s to the nodes, and {receive} MiB/s from them.")
 }
 
 /// Reads are slow only until compaction has rewritten an overwritten file, so that figure never stands alone.

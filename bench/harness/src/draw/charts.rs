@@ -22,7 +22,7 @@ fn text(x: f64, y: f64, anchor: &str, text: &str) -> String {
 
 /// A bar for the mount's share of the disk's rate, with marks for the passthrough and the `parity` limit. It is HTML, so that it stretches.
 pub fn share(row: &Row, parity: Option<f64>) -> String {
-    let Some(percent) = row.percent else { return "<span></span>".into() };
+    let Some(percent) = row.percent.or(super::hardware::share(row)) else { return "<span></span>".into() };
     let pass = row.column("pass").and_then(|pass| pass.percent);
     let mut marks = pass.map(|pass| format!("<i style=\"left:{:.1}%\"></i>", pass.min(100.0))).unwrap_or_default();
     marks.extend(parity.map(|limit| format!("<i class=\"parity\" style=\"left:{limit:.1}%\"></i>")));

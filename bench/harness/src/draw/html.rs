@@ -1,28 +1,35 @@
 //! `report.html`: one file, charts as inline SVG, readable in light and dark.
 
-use super::tables::{Table, conditions, detailed, details, figure, findings, noise, parity_percent, summary, targets};
-use super::{ceiling, charts, facts, introduction, legend, loaded, notes, number, subtitle, title, with_shown_names};
+use super::tables::{Table, conditions, detailed, details, figure, findings, parity_percent, summary, targets, warnings};
+use super::{ceiling, charts, facts, hardware, introduction, legend, loaded, notes, number, subtitle, title, with_shown_names};
+use crate::hardware::Hardware;
 use crate::results::{Benchmark, Results, Row};
 
 const STYLE: &str = include_str!("report.css");
 const MARKS: &str = "A full bar is the speed of Disk, or more. A solid mark shows FUSE only, and a dotted one the parity limit. \
                      Limits are inferred from the rates and the use of the CPU. Select a job for its details.";
+const CEILING_MARKS: &str = "A full bar is the ceiling, or more. Limits are inferred. Select a job for its arithmetic.";
 
 pub fn html(results: &Results) -> String {
     let mut out = String::from("<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n");
     out += "<meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\n";
     out += &format!("<title>{0}</title>\n<style>\n{STYLE}</style>\n<h1>{0}</h1>\n", title(results));
     out += &element("p", &subtitle(&results.environment));
-    out.extend(noise(results).map(|line| format!("<p class=\"warning\">{}</p>\n", escape(&line))));
+    out.extend(warnings(results).iter().map(|line| format!("<p class=\"warning\">{}</p>\n", escape(line))));
+    out.extend(results.environment.hardware.as_ref().map(cluster));
     out += &leads(results);
     out.extend(findings(results).iter().map(|line| format!("<p class=\"finding\">{}</p>\n", escape(line))));
     out += "<h2>Jobs</h2>\n";
-    if results.benchmark == Benchmark::Ceiling {
-        out += &element("p", &format!("{} {MARKS}", introduction(results)));
+    let has_ceilings = hardware::has_ceilings(results);
+    if results.benchmark == Benchmark::Ceiling && (has_ceilings || results.environment.hardware.is_none()) {
+        let (marks, reference) = if has_ceilings { (CEILING_MARKS, "Ceiling") } else { (MARKS, "Disk") };
+        out += &element("p", &format!("{} {marks}", introduction(results)));
         for (title, rows) in ceiling::groups(results) {
             out += &element("h3", title);
-            out += "<div class=\"job head\"><span></span><span></span><span>Share</span><span>Holdfast</span><span>Disk</span>\
-                    <span>Limited by</span></div>\n";
+            out += &format!(
+                "<div class=\"job head\"><span></span><span></span><span>Share</span><span>Holdfast</span><span>{reference}</span>\
+                 <span>Limited by</span></div>\n"
+            );
             out.extend(rows.into_iter().map(|row| folded(" class=\"job\"", &job_line(results, row), &job_details(results, row))));
         }
     } else {
@@ -36,14 +43,21 @@ pub fn html(results: &Results) -> String {
     let facts: String = facts(&results.environment).iter().flat_map(|(label, text)| [element("dt", label), element("dd", text)]).collect();
     out += "<h2>Setup</h2>\n";
     out += &folded("", "Machine and command", &format!("<dl>\n{facts}</dl>\n"));
-    out += &folded("", "How to read the details", &legend().map(|line| element("p", line)).concat());
+    out += &folded("", "How to read the details", &legend(results).into_iter().map(|line| element("p", line)).collect::<String>());
     out + "</html>\n"
+}
+
+fn cluster(cluster: &Hardware) -> String {
+    let mut out = format!("<p class=\"finding\">{}</p>\n", escape(&hardware::overview(cluster)));
+    out.extend(hardware::hosts(cluster).iter().map(table));
+    out.extend(hardware::disks(cluster).map(|disks| folded("", "Each disk", &table(&disks))));
+    out
 }
 
 fn leads(results: &Results) -> String {
     let card = |(title, row): (&str, &Row)| {
         let result = element("strong", &ceiling::result(row));
-        let parts = [element("h2", title), result, element("p", &ceiling::beside_disk(row)), element("small", row.label())];
+        let parts = [element("h2", title), result, element("p", &ceiling::beside_disk(results, row)), element("small", row.label())];
         format!("<div>\n{}</div>\n", parts.concat())
     };
     let cards: String = ceiling::leads(results).into_iter().map(card).collect();
@@ -68,9 +82,10 @@ fn job_line(results: &Results, row: &Row) -> String {
     if parity.zip(row.percent).is_some_and(|(limit, percent)| percent > limit) {
         remarks.push("This is above the parity limit, so Disk may be understated".into());
     }
+    remarks.extend(hardware::excess(row).into_iter().chain(hardware::cpu_time(row)));
     let remarks: String = remarks.iter().map(|remark| element("small", remark)).collect();
-    let share = row.percent.map_or("–".into(), |percent| format!("{} %", number(percent)));
-    let disk = row.raw.map_or("–".into(), |stats| ceiling::with_unit(row, stats));
+    let share = row.percent.or(hardware::share(row)).map_or("–".into(), |percent| format!("{} %", number(percent)));
+    let disk = row.raw.map(|stats| ceiling::with_unit(row, stats)).or(hardware::value(row)).unwrap_or("–".into());
     let cell = |target: &str, text: &str| {
         let below: String = loaded::remarks(row, target).iter().map(|remark| element("small", remark)).collect();
         format!("<span>{}{below}</span>\n", escape(text))
@@ -83,6 +98,7 @@ fn job_line(results: &Results, row: &Row) -> String {
 fn job_details(results: &Results, row: &Row) -> String {
     let row = &with_shown_names(results, row);
     let mut out = element("p", &conditions(row));
+    out.extend(hardware::arithmetic(row).iter().map(|line| element("p", line)));
     out.extend(row.fio_options.iter().map(|line| format!("<p>fio: <code>{}</code></p>\n", escape(line))));
     out + format!("<div class=\"charts\">\n{}{}</div>\n{}", charts::bars(row), charts::timeline(row), table(&details(row))).as_str()
 }

@@ -1,6 +1,6 @@
 //! The sentences and tables of a report, as plain text.
 
-use super::{ceiling, loaded, median, number, optional, shown_name, with_range};
+use super::{ceiling, hardware, loaded, median, number, optional, shown_name, with_range};
 use crate::results::{Benchmark, Column, Latency, Results, Row, median_of};
 
 pub struct Table {
@@ -12,7 +12,7 @@ pub struct Table {
 
 impl Table {
     /// Leaves out the columns from `optional` on that have no figure.
-    fn new(head: &[&str], rows: impl Iterator<Item = Vec<String>>, labels: usize, optional: usize) -> Table {
+    pub fn new(head: &[&str], rows: impl Iterator<Item = Vec<String>>, labels: usize, optional: usize) -> Table {
         let mut lines = vec![head.iter().map(|title| title.to_string()).collect::<Vec<_>>()];
         lines.extend(rows);
         for column in (optional..head.len()).rev() {
@@ -37,12 +37,22 @@ pub fn targets(results: &Results) -> Vec<&str> {
 
 /// The sentences that follow the leading figures.
 pub fn findings(results: &Results) -> Vec<String> {
-    let first = ceiling::main_limit(results).into_iter().chain(ceiling::link(results)).chain(outcomes(results));
+    if let Some(cluster) = &results.environment.hardware {
+        return hardware::findings(results, cluster);
+    }
+
+    let first = ceiling::main_limit(results).into_iter().chain(results.environment.link.map(ceiling::link_rates)).chain(outcomes(results));
     first.chain(ceiling::recovery(results)).chain(code_limit(results)).collect()
 }
 
+/// What a reader must know before the figures.
+pub fn warnings(results: &Results) -> Vec<String> {
+    let lacks = results.environment.hardware.iter().map(|hardware| hardware.lacks.join(" ")).filter(|lacks| !lacks.is_empty());
+    noise(results).into_iter().chain(lacks).collect()
+}
+
 /// A warning for a quick run, or if at least a third of the timed jobs were disturbed.
-pub fn noise(results: &Results) -> Option<String> {
+fn noise(results: &Results) -> Option<String> {
     let is_disturbed = |row: &&Row| {
         2 * row.flagged_rounds.len() > results.environment.rounds as usize
             || row.columns.iter().filter_map(|column| column.stats).any(|stats| stats.max > 2.0 * stats.min)
@@ -114,8 +124,11 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
         let unit = if row.under_load { format!("p50 {}", row.unit) } else { row.unit.clone() };
         let mut line = vec![name(row).to_string(), unit];
         line.extend(targets.iter().map(|name| row.column(name).map_or("–".into(), figure)));
+        line.extend([optional(row.ceiling.as_ref().map(|ceiling| ceiling.value), ""), optional(hardware::share(row), " %")]);
         line.push(row.regressed.map_or("–", |regressed| if regressed { "FAIL" } else { "ok" }).into());
         line.push(ceiling::limit(row).unwrap_or_default().into());
+        let cpu = row.cpu.iter().flat_map(|cpu| [cpu.mount_us, Some(cpu.nodes_us)].map(|us| optional(us, &format!("/{}", cpu.per))));
+        line.extend(cpu.chain(std::iter::repeat("–".into())).take(2));
         for name in &targets {
             let counts = row.column(name).map_or([None; 2], |column| [column.commands_per_op, column.leader_reads_per_op]);
             line.extend(counts.map(|count| count.map_or("–".into(), |count| count.to_string())));
@@ -126,7 +139,8 @@ pub fn summary(results: &Results, name: fn(&Row) -> &str) -> Table {
     let counts: Vec<String> = targets.iter().flat_map(|name| [format!("{name} commands/op"), format!("{name} reads/op")]).collect();
     let names = Vec::from_iter(targets.iter().map(|name| shown_name(results, name)));
     let mut head = vec!["job", "unit"];
-    head.extend(names.iter().map(String::as_str).chain(["verdict", "limited by"]).chain(counts.iter().map(String::as_str)));
+    head.extend(names.iter().map(String::as_str).chain(["ceiling", "share", "verdict", "limited by", "mount CPU µs", "node CPU µs"]));
+    head.extend(counts.iter().map(String::as_str));
 
     let further_line = |row: &Row, labels: [&str; 2], pick: fn(&Column) -> Option<f64>| {
         let mut line = Vec::from(labels.map(String::from));

@@ -1,7 +1,7 @@
 //! The summary printed at the end of a run.
 
-use super::tables::{Table, findings, noise, summary};
-use super::{ceiling, notes};
+use super::tables::{Table, findings, summary, warnings};
+use super::{ceiling, hardware, notes};
 use crate::results::Results;
 
 const WIDTH: usize = 100;
@@ -9,12 +9,14 @@ const GAP: &str = "  ";
 
 /// The leading figures, the findings, one aligned line per job, then the notes.
 pub fn terminal(results: &Results) -> String {
-    let lead = |(title, row)| format!("{title:<18}{GAP}{:>14}{GAP}{}\n", ceiling::result(row), ceiling::beside_disk(row));
-    let mut blocks: Vec<String> = vec![
-        noise(results).iter().map(|line| wrapped(line, "")).collect(),
-        ceiling::leads(results).into_iter().map(lead).collect(),
-        findings(results).iter().map(|line| wrapped(line, "")).collect(),
-    ];
+    let lead = |(title, row)| format!("{title:<18}{GAP}{:>14}{GAP}{}\n", ceiling::result(row), ceiling::beside_disk(results, row));
+    let mut blocks: Vec<String> = vec![warnings(results).iter().map(|line| wrapped(line, "")).collect()];
+    if let Some(cluster) = results.environment.hardware.as_ref().filter(|cluster| !hardware::overview(cluster).is_empty()) {
+        blocks.push(wrapped(&hardware::overview(cluster), ""));
+        blocks.extend(hardware::hosts(cluster).into_iter().flat_map(aligned));
+    }
+    blocks.push(ceiling::leads(results).into_iter().map(lead).collect());
+    blocks.push(findings(results).iter().map(|line| wrapped(line, "")).collect());
     blocks.extend(aligned(summary(results, |row| &row.job)));
     blocks.push(notes(results).into_iter().map(|note| wrapped(&format!("note: {note}"), "      ")).collect());
     blocks.retain(|block| !block.is_empty());

@@ -93,7 +93,7 @@ pub struct Temporary {
   holdfast bench ceiling /var/tmp --volume cloud --volumes 6 --hosts 3 --round-trip 1ms --size 512M
   holdfast bench ceiling /dev/sd{b,c,d} --meta /var/tmp --out report/
   holdfast bench ceiling --data ./data --mount ./mnt --out report/
-  holdfast bench ceiling --mount /mnt/remote --out report/")]
+  holdfast bench ceiling --mount /mnt/remote --token-file admin.token --out report/")]
 pub struct Ceiling {
     /// Directories or block devices for a temporary cluster. Files in the directories are not touched. Devices are overwritten
     #[arg(value_name = "DIR|DEVICE", required_unless_present = "mount")]
@@ -140,7 +140,13 @@ pub struct Ceiling {
     /// With --mount: any data directory of the cluster, if this machine has one
     #[arg(long, value_name = "DIR", env = DATA_VARIABLE, hide_env_values = true)]
     pub data: Option<PathBuf>,
-    /// With --mount: measure raw in this directory; repeat it for each disk [default: beside the data directories]
+    /// With a remote mount: an admin token, with which the nodes measure their disks [default: use --data, or else the stored figures]
+    #[arg(long, value_name = "FILE", requires = "mount", conflicts_with_all = ["places", "raw"])]
+    pub token_file: Option<PathBuf>,
+    /// With --mount: do not have the nodes load their disks, and use the figures that they stored last
+    #[arg(long, requires = "mount", conflicts_with_all = ["places", "raw", "token_file"])]
+    pub stored_speeds: bool,
+    /// With --mount: measure raw in this directory; repeat it for each disk [default: beside the data directories of a single node; otherwise the nodes measure their disks]
     #[arg(long, value_name = "DIR", conflicts_with = "places")]
     pub raw: Vec<PathBuf>,
 }

@@ -2,6 +2,7 @@
 
 mod endpoints;
 mod serve;
+mod survey;
 
 use crate::args::bench::{Bench, Ceiling, Compare, Fio, Meta, Run, S3, Sharing, Temporary};
 use anyhow::{Context, ensure};
@@ -16,6 +17,7 @@ use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -82,7 +84,8 @@ fn ceiling(args: Ceiling) -> anyhow::Result<()> {
         Some(mount) => {
             let data = args.data.clone().unwrap_or_else(|| mount.clone());
             crate::alone(check_same_cluster(&data, &mount))?;
-            Subject::Running { data: holdfast_fs_daemon::admin::client::data_directory(&data), mount, raw: args.raw }
+            let surveyor = Arc::new(crate::alone(survey::Processes::find(&args, &data, &mount))?);
+            Subject::Running { data: holdfast_fs_daemon::admin::client::data_directory(&data), mount, raw: args.raw, surveyor }
         }
         None => temporary(&args)?,
     };
