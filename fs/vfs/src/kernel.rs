@@ -323,7 +323,8 @@ impl Kernel {
         // A recall can overtake the reply that creates the kernel's inode. S3 alone never changes a file in place.
         let current = st.attr.is_some() && (!contended || (st.kernel.in_kernel && st.kernel.invalidations.is_empty()));
         let is_readable = st.errors.reads() != Reads::Refused && !st.errors.reads().was_just_reported();
-        let attr = st.overlay(committed, self.tables.node_of(inode.ino));
+        let mut attr = st.overlay(committed, self.tables.node_of(inode.ino));
+        attr.atime = self.tables.read_notes.shown(inode.ino, attr.atime);
         // Such a file gets a block when it is opened for writing, and an open does not expire the attributes.
         let is_one_hole = attr.kind == Kind::File && attr.size > 0 && attr.blocks == 0;
         let may_keep = st.lease.may_cache() && current && is_readable && !is_one_hole && !st.must_see_readers();

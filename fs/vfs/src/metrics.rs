@@ -28,6 +28,10 @@ metrics! {
     vfs_ops,
     /// Bytes read by callers.
     vfs_read: Bytes,
+    /// Reads that were committed as the access time of their file.
+    vfs_read_notes,
+    /// Commits of access times.
+    vfs_read_note_commits,
     /// Bytes written by callers.
     vfs_written: Bytes,
     /// Bytes copied on the write path.

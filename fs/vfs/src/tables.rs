@@ -5,6 +5,7 @@
 pub(crate) mod numbers;
 pub(crate) mod peers;
 pub(crate) mod queue;
+mod read_notes;
 pub(crate) mod resident;
 pub(crate) mod rewrites;
 pub(crate) mod session;
@@ -52,6 +53,7 @@ pub(crate) struct Tables {
     /// The unreported losses of files that have left `inodes`.
     pub unheard: Mutex<Unheard>,
     pub resident: Resident,
+    pub read_notes: read_notes::ReadNotes,
     pub traffic: traffic::Meter,
     pub budget: DirtyBudget,
     /// Another process has served this mount before.
@@ -95,6 +97,7 @@ impl Tables {
         Arc::new(Self {
             leased: start.session.meta.lease_left().is_some(),
             code: Mutex::new(start.bucket.code),
+            read_notes: read_notes::ReadNotes::new(start.config.notes_reads),
             objects: start.objects,
             notify: start.notify,
             clock: start.clock,

@@ -488,6 +488,8 @@ pub struct Config {
     pub is_scoped: bool,
     /// The kernel refuses changes, until a remount of which the mount is not told.
     pub starts_read_only: bool,
+    /// Reads advance the access times of files, as with `relatime`.
+    pub notes_reads: bool,
     /// The mount stops if a crash of its previous process has lost changes or locks.
     pub stops_after_crash: bool,
     /// The same for an eviction.
@@ -532,6 +534,7 @@ impl Default for Config {
             snapshot: None,
             is_scoped: false,
             starts_read_only: false,
+            notes_reads: false,
             stops_after_crash: false,
             stops_after_eviction: false,
             reports_to_authors: false,

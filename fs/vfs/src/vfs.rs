@@ -2,6 +2,7 @@
 //!
 //! `forwarded` has the operations that one part answers alone.
 
+mod access_times;
 pub(crate) mod behind;
 mod events;
 pub(crate) mod flat;
@@ -117,6 +118,7 @@ impl Vfs {
             self.tables.runtime.spawn(pin_periodically(self.me.clone()));
         }
         self.tables.runtime.spawn(give_up_periodically(self.me.clone()));
+        self.tables.runtime.spawn(access_times::commit_periodically(self.me.clone()));
     }
 
     /// Builds the parts, from the lowest up. `note` is the ledger's record of the mount.
@@ -203,6 +205,7 @@ impl Vfs {
         self.tables.stopping.store(true, Ordering::Release);
         let synced = self.commits.sync_all().await;
         self.commits.delete_all_garbage().await;
+        self.commit_last_reads().await;
         self.tables.is_shut_down.store(true, Ordering::SeqCst);
         let session = self.tables.current_session();
         let has_lost_writes = self.commits.has_unsynced();

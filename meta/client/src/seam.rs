@@ -29,7 +29,7 @@ use holdfast_objstore_proto::meta::{
     AccountId, Attr, Bucket, Command, DirEntry, Entry, ListPage, ListQuery, MappedExtent, MetaError, MetaResult, Name, ObjectInfo, Owner,
     Protection, QuotaOwner, QuotaTarget, QuotaView, Reply, StoredObject, Upload, UploadPart, VersionId, VersionPage, VersionQuery, Xattrs,
 };
-use holdfast_objstore_proto::meta::{HistoryPage, UserQuery};
+use holdfast_objstore_proto::meta::{HistoryPage, TimeNs, UserQuery};
 use holdfast_objstore_proto::meta::{MapPage, MapQuery, MovedChunks};
 use holdfast_objstore_proto::space::SpaceLease;
 use holdfast_objstore_proto::{BucketId, InodeId, SessionEpoch, SessionId, StripeId, StripeMeta, UploadId};
@@ -144,6 +144,8 @@ pub trait SessionEvents: Send + Sync + 'static {
     }
     /// Another session expects to need these delegations. Nobody waits for the outcome.
     fn hint(&self, _hint: Hint) {}
+    /// Another session has read files that this one holds. These are their new access times.
+    fn files_read(&self, _times: Vec<(InodeId, TimeNs)>) {}
     /// Another session has taken a lock that this one has released. Complete the future when all changes so far are committed.
     fn commit_all(&self) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))

@@ -18,6 +18,7 @@ pub(crate) mod dir;
 pub(crate) mod map;
 pub(crate) mod orphan;
 pub(crate) mod paths;
+pub(crate) mod read_time;
 pub(crate) mod relocate;
 pub mod rules;
 pub(crate) mod xattr;

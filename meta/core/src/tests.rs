@@ -22,6 +22,7 @@ mod packs;
 mod paths;
 mod posix;
 mod quotas;
+mod read_times;
 mod reencoding;
 pub(crate) mod rng;
 mod scale;

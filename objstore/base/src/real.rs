@@ -29,7 +29,7 @@ mod warmth;
 pub use clock::{RealClock, random_bytes};
 pub use disk::RealDisk;
 pub use domain::buffers_direct_io;
-pub use mounts::{MountLine, mount_over, mounts, parse_mounts};
+pub use mounts::{MountLine, mount_options, mount_over, mounts, parse_mounts};
 pub use open_files::OpenFiles;
 pub use rotation::is_hard_disk;
 pub use volume::{BYTES_MIN as DEVICE_BYTES_MIN, DeviceError, dump as dump_volume};

@@ -29,6 +29,7 @@ impl SessionEvents for Events {
     }
 
     as_they_are! {
+        fn files_read(times: Vec<(InodeId, holdfast_objstore_proto::meta::TimeNs)>) -> ();
         fn recall(recall: Recall) -> BoxFuture<'static, ()>;
         fn glimpse(ino: InodeId, stamp: u64) -> BoxFuture<'static, Glimpsed>;
         fn peek(ino: InodeId, stamp: u64, wanted: Wanted) -> BoxFuture<'static, Glimpsed>;

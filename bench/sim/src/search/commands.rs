@@ -39,7 +39,8 @@ macro_rules! changes {
 commands! {
     Files: OpenSession CloseSession GrantStripes GrantInodes Create Link Unlink Rmdir Rename SetAttr Truncate Publish CreateBucket
         ReapOrphan ForgetStripes Pack Relocate RelocateUnshared Restage RaiseIncarnation RaiseFormatLevel OpenLeasedSession UpdateMap
-        DiscardStripes SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan ChangeLease SetAttrAs;
+        DiscardStripes SetXattr CreateUnnamed Batch RenameWithWhiteout ReportClock ReapOrphans RecordScan ChangeLease SetAttrAs
+        NoteReads;
     LostMounts: Evict;
     Clones: DeleteBucket Bucket;
     Objects: PutObject DeleteObject CreateUpload PutPart CompleteUpload AbortUpload SetObjectHeader PutObjectWithUmask

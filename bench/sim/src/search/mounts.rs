@@ -134,7 +134,12 @@ impl Run {
 
         // Such a mount stays read-only until a step writes on it, as after `mount -o remount,rw`.
         let starts_read_only = number % 2 == 1;
-        let config = Config { group: access.group.clone(), starts_read_only, ..self.site(site).setup.mount_config() };
+        let config = Config {
+            group: access.group.clone(),
+            starts_read_only,
+            notes_reads: !starts_read_only,
+            ..self.site(site).setup.mount_config()
+        };
         let connect = Vfs::connect(
             Arc::new(Tapped { inner: access.meta.clone(), tap: tap.clone() }),
             objects.clone(),

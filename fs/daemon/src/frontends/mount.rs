@@ -1,5 +1,6 @@
 //! A FUSE mount of one bucket, for `holdfast up --mount` and `holdfast mount`.
 
+mod access_times;
 pub mod added;
 mod code;
 pub(crate) mod restart;
@@ -284,6 +285,7 @@ impl Opened {
 
         options.fsname = label.clone().unwrap_or_else(|| format!("{SOURCE_PREFIX}{source}"));
         options.read_only |= vfs.mounted_snapshot().is_some() || vfs.bucket().shape == Shape::Flat;
+        vfs.set_notes_reads(options.atime && !options.read_only);
         Ok(Self { plan, vfs, kernel, ledger })
     }
 
@@ -387,7 +389,8 @@ impl Server {
         let (addresses, stop) =
             (restart::note_addresses(mount.vfs.clone(), cluster.clone()), stopped::watch(mount.clone(), backend.clone()));
         let mut beside = JoinSet::new();
-        beside.spawn(futures::future::join3(code_updates, addresses, stop));
+        let remounts = access_times::follow_remounts(mount.vfs.clone(), mount.view.device.clone());
+        beside.spawn(futures::future::join4(code_updates, addresses, stop, remounts));
 
         let served = run_until_unmounted(mounted, helpers, mount.clone());
         let run = async move {

@@ -135,6 +135,7 @@ impl Reader {
                     mode => mode,
                 }
             };
+            self.tables.note_read(&handle, mode.committed());
             let data = match mode {
                 Mode::Held if fills_shared_cache && !is_size_checked && range.end > inode.state.lock().size() => {
                     self.kernel.refresh_before_short_read(inode).await;

@@ -28,6 +28,13 @@ pub(crate) enum Mode {
     Through(Attr),
 }
 
+impl Mode {
+    /// The attributes that came in place of a delegation.
+    pub fn committed(&self) -> Option<&Attr> {
+        if let Self::Through(attr) = self { Some(attr) } else { None }
+    }
+}
+
 /// An unanswered request for the write delegation.
 pub(super) struct Acquiring<'a>(&'a Inode);
 

@@ -77,6 +77,12 @@ impl SessionEvents for Events {
         }
     }
 
+    fn files_read(&self, times: Vec<(InodeId, holdfast_objstore_proto::meta::TimeNs)>) {
+        if let Some((vfs, _)) = self.live() {
+            vfs.tables.learn_read_times(times);
+        }
+    }
+
     fn commit_all(&self) -> BoxFuture<'static, ()> {
         let Some((vfs, s)) = self.live() else { return Box::pin(ready(())) };
         Box::pin(async move { s.telling(NO_INODE, vfs.commits.commit_for_lock_holder(&s)).await })

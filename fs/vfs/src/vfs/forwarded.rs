@@ -107,6 +107,7 @@ impl Vfs {
 
         to self.tables {
             pub async fn reload_code(&self) -> Result<()>;
+            pub fn set_notes_reads(&self, is_on: bool);
             pub fn awaits_space(&self) -> bool;
             pub fn stalls(&self) -> u64;
             pub fn dirty_bytes(&self) -> u64;

@@ -125,6 +125,9 @@ impl Vfs {
         if flags.flags & libc::O_ACCMODE != libc::O_WRONLY {
             self.kernel.note_reader(node, caller.pid);
         }
+        if let Ok(handle) = self.tables.handle(opened.handle) {
+            self.tables.note_unseen_reads(&handle).await;
+        }
         self.losses.admit_later_program(caller.pid, &inode, &mut opened).await;
         self.losses.report_incomplete(caller.pid, &inode, opened.handle).await;
         self.kernel.refresh(&inode, Outdated::SIZE, Waiter { thread: caller.pid, has_descriptor: false }).await;

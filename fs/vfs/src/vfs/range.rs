@@ -110,6 +110,7 @@ impl Vfs {
         }
         self.commits.sync_unless_space_is_awaited(&source.inode).await??;
         source.inode.check_readable(args.from).await?;
+        self.note_copy_from(&source).await?;
         let content = RangeContent::Copy { source: source.inode.ino, offset: args.from_offset };
         let change =
             ChangeRange { ino: inode.ino, offset: args.to_offset, len: args.len, content, keep_size: false, mtime: self.tables.now() };

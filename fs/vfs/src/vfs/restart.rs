@@ -298,6 +298,7 @@ impl Vfs {
         let s = self.delegations.session().await?;
         s.queue.drain().await?;
         self.commits.sync_active_inodes().await;
+        self.commit_last_reads().await;
         Ok(())
     }
 

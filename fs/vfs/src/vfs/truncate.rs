@@ -162,6 +162,9 @@ impl Vfs {
             }
             change.mode = Some(mode);
         }
+        if atime.is_some() {
+            self.tables.read_notes.withdraw(inode.ino);
+        }
         let attr = self.names.change_attr_as(Some(caller), &inode, change).await?;
         if caller.uid == 0 && a.uid.or(a.gid).is_some() {
             let mut st = inode.state.lock();

@@ -77,7 +77,13 @@ pub(super) fn may_outdate_cache(command: &Command) -> bool {
     use Command as C;
     !matches!(
         command,
-        C::Batch(_) | C::Publish(_) | C::Write(..) | C::GrantStripes { .. } | C::GrantInodes { .. } | C::DiscardStripes { .. }
+        C::Batch(_)
+            | C::Publish(_)
+            | C::Write(..)
+            | C::NoteReads { .. }
+            | C::GrantStripes { .. }
+            | C::GrantInodes { .. }
+            | C::DiscardStripes { .. }
     )
 }
 

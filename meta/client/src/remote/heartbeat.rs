@@ -268,6 +268,7 @@ impl Session {
                         self.answer_glimpse(leader.tenure, ino, stamp, self.events.peek(ino, stamp, wanted))
                     }
                     Callback::Hint(hint) => self.events.hint(hint),
+                    Callback::FilesRead(times) => self.events.files_read(times),
                     Callback::CommitAll { ticket } => self.answer_ticket(leader.tenure, ticket, self.events.commit_all()),
                     Callback::WritesLost { ticket, loss } => {
                         // Only the leader can fence a file, and it needs to see the attached programs for that.

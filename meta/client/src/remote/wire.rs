@@ -127,6 +127,8 @@ pub enum Callback {
     ReportLocks { ticket: u64, recalled: Option<InodeId> },
     // It has no answer.
     Hint(Hint),
+    // The new access times of files that the session holds. It has no answer, and needs format level 10.
+    FilesRead(Vec<(InodeId, holdfast_objstore_proto::meta::TimeNs)>),
 }
 
 /// A callback that concerns no delegation is answered like a glimpse of this inode, with its ticket as the stamp.

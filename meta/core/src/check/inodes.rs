@@ -70,7 +70,7 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
 
     let [mut infos, mut attributes, mut maps] = [keys::INFO, keys::XATTRS, keys::CHUNK].map(Cursor::new);
     let [mut name_rows, mut version_rows, mut emptying] = [keys::NAME_OF, keys::VERSION_OF, keys::EMPTYING].map(Cursor::new);
-    let mut openings = Cursor::new(keys::OPENING);
+    let [mut openings, mut read_times] = [keys::OPENING, keys::READ_TIME].map(Cursor::new);
     let has_all_rows = format_level(r.kv).is_ok_and(|level| level.has(Feature::TreeHistory)) && !r.has(&[keys::NAME_PASS]);
     let mut claims = claims.sorted();
 
@@ -101,6 +101,9 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
 
         emptying.record_of::<crate::tracking::versions::tree::records::Emptying>(r, key);
         openings.record_of::<crate::tracking::versions::tree::openings::Moment>(r, key);
+        if read_times.record_of::<crate::files::read_time::ReadTime>(r, key).is_some() {
+            r.expect(inode.kind() == Kind::File, || format!("{ino} has a read time and is no file"));
+        }
 
         cookies.check(r, ino, &inode, claimed.names);
         while infos.record_of::<ObjectInfo>(r, key).is_some() {
@@ -115,7 +118,9 @@ pub(super) fn check(r: &mut Report, mut claims: Claims, references: &mut stripes
     });
 
     claims.finish(|ino, claim| missing(r, ino, &claim));
-    [infos, attributes, maps, cookies.rows, name_rows, version_rows, emptying, openings].into_iter().for_each(|rows| rows.finish(r));
+    [infos, attributes, maps, cookies.rows, name_rows, version_rows, emptying, openings, read_times]
+        .into_iter()
+        .for_each(|rows| rows.finish(r));
     count
 }
 

@@ -1,7 +1,7 @@
 //! `apply`: one request in, one reply out.
 
 use crate::commands::{bucket, namespace, object, publish, truncate, upload};
-use crate::files::{orphan, relocate};
+use crate::files::{orphan, read_time, relocate};
 use crate::sessions::session::{self, NOBODY, SERVICE_SESSION, Seen};
 use crate::sessions::{ids, incarnation};
 use crate::state::fail::{Done, Fail, split};
@@ -83,7 +83,8 @@ fn run_and_settle(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
     crate::tracking::events::record_object_changes(tx, ctx, command)?;
     crate::tracking::finished::settle(tx, ctx)?;
     crate::tracking::usage::settle(tx, enforced)?;
-    Ok(reply)
+    // The outcomes of a batch have no times.
+    Ok(if ctx.is_queued { reply } else { read_time::shown_in(tx, reply)? })
 }
 
 fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
@@ -117,6 +118,7 @@ fn run(tx: &mut Tx, ctx: Ctx, command: &Command) -> Done<Reply> {
             namespace::rename_with_whiteout(tx, ctx, (*from_dir, from), (*to_dir, to), *mode, *ino, *owner)
         }
         C::SetAttr { ino, change } | C::SetAttrAs { ino, change, .. } => namespace::set_attr(tx, ctx, *ino, change),
+        C::NoteReads { bucket, notes } => read_time::note(tx, ctx, *bucket, notes),
         C::Truncate { ino, number, size, mtime } => truncate::truncate(tx, ctx, *ino, *number, *size, *mtime),
         C::Publish(p) => publish::publish(tx, ctx, p),
         C::Write(mode, p) => publish::write(tx, ctx, *mode, p),

@@ -116,7 +116,7 @@ fn reap_inode(tx: &mut Tx, ctx: Ctx, ino: InodeId, mut left: Allowance) -> Done<
     if let Body::File { tail: Some(hidden), .. } = inode.body {
         tx.delete(keys::orphan(hidden));
     }
-    for key in [keys::info(ino), keys::xattrs(ino)] {
+    for key in [keys::info(ino), keys::xattrs(ino), keys::read_time(ino)] {
         if tx.get(&key)?.is_some() {
             tx.delete(key);
         }

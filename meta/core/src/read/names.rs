@@ -1,6 +1,6 @@
 //! What a mount reads: names, attributes, maps.
 
-use crate::files::{chunk, dir};
+use crate::files::{chunk, dir, read_time};
 use crate::state::fail::{Done, broken, invalid, split};
 use crate::state::keys;
 use crate::state::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX};
@@ -30,7 +30,10 @@ fn lookup_in(kv: &dyn KvRead, dir: InodeId, name: &[u8], numbers: Numbers) -> Do
         return Err(MetaError::NameTooLong.into());
     }
     match dir::find(kv, dir, name)? {
-        Some(d) => Ok(Some(Entry { ino: numbers.inode(d.ino), attr: dir::inode(kv, d.ino)?.attr(numbers.inode(d.ino)) })),
+        Some(d) => {
+            let attr = read_time::shown(kv, dir::inode(kv, d.ino)?.attr(numbers.inode(d.ino)))?;
+            Ok(Some(Entry { ino: attr.ino, attr }))
+        }
         None => Ok(None),
     }
 }
@@ -52,7 +55,7 @@ pub fn is_directory_row(value: &[u8]) -> bool {
 pub fn getattr(kv: &dyn KvRead, ino: InodeId) -> Result<MetaResult<Attr>, StateError> {
     split(List::open(kv, ino).and_then(|list| match list {
         Some(list) => list.attr(),
-        None => of_inode(kv, ino, |view, original, _| attr(kv, ino, &dir::inode(view, original)?)),
+        None => of_inode(kv, ino, |view, original, _| Ok(read_time::shown(kv, attr(kv, ino, &dir::inode(view, original)?)?)?)),
     }))
 }
 
@@ -94,7 +97,7 @@ fn readdir_in(kv: &dyn KvRead, dir: InodeId, after: u64, entries_max: usize, num
     let mut entries = Vec::with_capacity(found.len());
     for (cookie, value) in found {
         let c: CookieRecord = decode(&value)?;
-        let attr = dir::inode(kv, c.ino)?.attr(numbers.inode(c.ino));
+        let attr = read_time::shown(kv, dir::inode(kv, c.ino)?.attr(numbers.inode(c.ino)))?;
         entries.push((DirEntry { name: c.name, cookie, kind: c.kind, ino: attr.ino }, attr));
     }
     Ok(entries)

@@ -161,6 +161,11 @@ impl Table {
         self.rows.get(&ino).map(|row| row.holds_to_hint(session, wanted)).unwrap_or_default().into_iter()
     }
 
+    /// The sessions that may have cached the inode's attributes.
+    pub fn holders(&self, ino: InodeId) -> impl Iterator<Item = SessionId> {
+        self.rows.get(&ino).into_iter().flat_map(Row::holders)
+    }
+
     pub fn has_waiting_names(&self, dir: InodeId) -> bool {
         self.rows.get(&dir).is_some_and(Row::has_waiting_names)
     }

@@ -151,6 +151,8 @@ fn collect(kv: &dyn KvRead, command: &Command, out: &mut Vec<Touch>) -> Done<()>
         C::SetObjectHeader { bucket, key, .. } => drop(object::find(kv, &bucket::by_id(kv, *bucket)?, key)?),
         // Its session is the only holder of everything that it changes.
         C::Batch(_) => {}
+        // The holders are told afterwards, and keep their delegations.
+        C::NoteReads { .. } => {}
         C::OpenSession { .. }
         | C::OpenLeasedSession { .. }
         | C::ChangeLease { .. }

@@ -10,7 +10,7 @@
 //! - `| dump` shows a value that is anything but one newly named record.
 
 use crate::commands::{bucket, replication};
-use crate::files::paths;
+use crate::files::{paths, read_time};
 use crate::settings::{access_keys, cluster, codes};
 use crate::state::keys::BlockId;
 use crate::state::schema::{FileKey, Terminated, families, of};
@@ -40,6 +40,7 @@ families! {
         => record::Chunk as "chunk", record::Pieces as "chunk block" | dump::chunk;
     0x23 ORPHAN "orphan" orphan(inode: InodeId) => record::Orphan as "orphan";
     0x24 XATTRS "xattrs" xattrs(inode: InodeId) => proto::meta::Xattrs as "extended attributes" | dump::xattrs;
+    0x28 READ_TIME "read-time" read_time(inode: InodeId) => read_time::ReadTime as "read time";
     0x2a ORIGIN "origin" origin(inode: InodeId) => proto::replication::FileId as "origin";
     0x2b SOURCE_SETTINGS "source-settings" source_settings(inode: InodeId)
         => proto::replication::BucketSettings as "source settings" | dump::source_settings;

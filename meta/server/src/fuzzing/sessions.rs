@@ -91,6 +91,7 @@ pub fn replies() -> Vec<Vec<u8>> {
         encode(&MetaReply::Ok((Answer::MapPage(page), WriteLimits::default()))),
         encode(&MetaResult::Ok(Renewal { stale: vec![INO], delegated_locks: vec![INO], ..Renewal::default() })),
         encode(&MetaResult::<Recalls>::Ok(vec![(2, Callback::ReportLocks { ticket: 1, recalled: Some(INO) })])),
+        encode(&MetaResult::<Recalls>::Ok(vec![(4, Callback::FilesRead(vec![(INO, 7)]))])),
         encode(&MetaResult::<Recalls>::Ok(vec![(3, Callback::Hint(Hint { holds: vec![(INO, 4)], keeps_read: true }))])),
         encode(&MetaResult::<Recalls>::Ok(vec![(1, Callback::Recall(Recall { ino: INO, stamp: 4, name: Some("file".into()) }))])),
     ]

@@ -6,6 +6,7 @@ pub(super) mod grants;
 pub(super) mod guesses;
 pub(super) mod handover;
 pub(super) mod prefetch;
+pub(super) mod read_times;
 pub(super) mod recall;
 pub(super) mod shares;
 pub(super) mod waiting;

@@ -28,6 +28,16 @@ pub fn mounts() -> std::io::Result<Vec<MountLine>> {
     Ok(parse_mounts(&String::from_utf8_lossy(&std::fs::read("/proc/self/mountinfo")?)))
 }
 
+/// The options, such as `rw,relatime`, of each mount of the filesystem with the device `major:minor`.
+pub fn mount_options(device: &str) -> std::io::Result<Vec<String>> {
+    let table = std::fs::read("/proc/self/mountinfo")?;
+    let options = |line: &str| {
+        let mut fields = line.split(' ');
+        fields.nth(2).filter(|found| *found == device).and(fields.nth(2)).map(String::from)
+    };
+    Ok(String::from_utf8_lossy(&table).lines().filter_map(options).collect())
+}
+
 /// The mount that a path lies in, which must exist.
 pub fn mount_over(path: &Path) -> std::io::Result<MountLine> {
     let real = path.canonicalize()?;

@@ -325,6 +325,11 @@ pub enum Command {
         change: AttrChange,
         caller: u32,
     },
+    /// Advances the access times of files in `bucket`, and skips any other inode. Needs format level 10. Replies `Done`.
+    NoteReads {
+        bucket: BucketId,
+        notes: Vec<super::ReadNote>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ impl Command {
             C::Rename { .. } | C::RenameWithWhiteout { .. } | C::Batch(_) | C::ChangeRange(_) => (Mount, L::V9),
             C::SetAttr { .. } | C::SetAttrAs { .. } | C::Truncate { .. } | C::SetXattr(_) => (Mount, L::V9),
             C::History(super::HistoryChange::WriteRefused(_)) => (Mount, L::V9),
+            C::NoteReads { .. } => (Mount, L::V10),
 
             C::CreateBucket { .. } | C::DeleteBucket { .. } | C::PutObject(_) | C::PutObjectWithUmask(..) => (Unscoped, L::V9),
             C::DeleteObject { .. } | C::DeleteObjectWithAgent { .. } | C::SetObjectHeader { .. } => (Unscoped, L::V9),

@@ -99,6 +99,7 @@ pub fn commands(target: &Target, home: &Target, own: InodeId) -> Vec<(Right, Com
         C::RenameWithWhiteout { from_dir: here, from: KEY, to_dir: dir, to: NEW, mode, ino: own, owner },
         C::Truncate { ino, number: 1, size: 0, mtime: 1 },
         C::SetAttrAs { ino, change: AttrChange { uid: Some(7), ..AttrChange::default() }, caller: 0 },
+        C::NoteReads { bucket, notes: vec![holdfast_objstore_proto::meta::ReadNote { ino, at: 1, former: 0 }] },
         C::SetXattr(SetXattr::new(ino, "user.a", Some(NEW))),
         C::CreateUnnamed { dir, ino: own, mode: 0o644, owner },
         range(ino, RangeContent::Hole),

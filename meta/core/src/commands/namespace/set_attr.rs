@@ -1,6 +1,6 @@
 //! SetAttr: chmod, chown, utimens.
 
-use crate::files::{dir, rules};
+use crate::files::{dir, read_time, rules};
 use crate::state::fail::Done;
 use crate::state::level;
 use crate::state::record::Body;
@@ -27,6 +27,9 @@ pub(crate) fn set_attr(tx: &mut Tx, ctx: Ctx, ino: InodeId, change: &AttrChange)
         rules::set_attr(inode, change);
         Ok(())
     })?;
+    if change.atime.is_some() {
+        read_time::clear(tx, ino)?;
+    }
     // A directory that someone cares for does not vanish with its last key.
     if (change.mode, change.uid, change.gid) != (None, None, None)
         && let Body::Dir { explicit, .. } = &mut inode.body

@@ -35,6 +35,7 @@ pub(crate) fn check_command(tx: &mut Tx, command: &Command) -> Done<()> {
         | C::CompleteUpload { bucket, .. }
         | C::CompleteUploadWithUmask { bucket, .. }
         | C::Protect { bucket, .. }
+        | C::NoteReads { bucket, .. }
         | C::ChangeVersion { bucket, .. } => return check_bucket(tx, *bucket),
         C::Create { dir, .. } | C::CreateUnnamed { dir, .. } | C::Link { dir, .. } | C::Unlink { dir, .. } | C::Rmdir { dir, .. } => *dir,
         C::Rename { from_dir, .. } | C::RenameWithWhiteout { from_dir, .. } => *from_dir,

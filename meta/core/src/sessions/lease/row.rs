@@ -94,6 +94,10 @@ pub enum Answer {
 }
 
 impl Row {
+    pub fn holders(&self) -> impl Iterator<Item = SessionId> {
+        self.holds.iter().map(|hold| hold.session)
+    }
+
     pub fn hold(&self, session: SessionId) -> Option<&Hold> {
         self.holds.iter().find(|hold| hold.session == session)
     }

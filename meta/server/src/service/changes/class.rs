@@ -35,7 +35,7 @@ impl Class {
             // Neither is a Batch, because the mount has acknowledged its steps.
             C::Batch(steps) if steps.iter().any(|step| matches!(step.change, Change::Empty { .. })) => by_inode(Orphans),
             C::Batch(_) => by_inode(Stripes),
-            C::CreateUnnamed { .. } => by_inode(Nothing).growing(true),
+            C::CreateUnnamed { .. } | C::NoteReads { .. } => by_inode(Nothing).growing(true),
             C::SetXattr(change) => by_inode(Nothing).growing(change.value.is_some()),
             C::ChangeRange(change) => by_inode(Stripes).growing(matches!(change.content, RangeContent::Copy { .. })),
             C::SetObjectHeader { value, .. } => by_path(Nothing).growing(value.is_some()),

@@ -199,6 +199,9 @@ impl Core {
             drop((pending, _frozen));
             return Err(Box::pin(self.review_refusal(&session, &request)).await);
         }
+        if let (Command::NoteReads { notes, .. }, Ok(_)) = (&request.command, &reply) {
+            self.announce_reads(session.id, notes);
+        }
         drop(request);
         let reply = reply?;
         self.end_claims(session.id, claimed_steps, &reply)?;

@@ -126,7 +126,7 @@ impl Core {
             Callback::Recall(recall) => session.events.recall(recall).map(|()| Glimpsed::Returned).boxed(),
             Callback::Glimpse { .. } => session.events.glimpse(ino, stamp),
             Callback::Peek { wanted, .. } => session.events.peek(ino, stamp, wanted),
-            Callback::Hint(_) => unreachable!("a hint has no answer to wait for"),
+            Callback::Hint(_) | Callback::FilesRead(_) => unreachable!("it has no answer to wait for"),
             Callback::CommitAll { .. } | Callback::WritesLost { .. } | Callback::ReportLocks { .. } => deliver(&session, stamp, callback),
         };
         let answer = tokio::select! {

@@ -7,6 +7,7 @@ use holdfast_meta_client::{Glimpsed, Hint, Recall, SessionEvents};
 use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::told::Told;
 use holdfast_objstore_proto::InodeId;
+use holdfast_objstore_proto::meta::TimeNs;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,6 +15,8 @@ use tokio::sync::oneshot;
 
 /// Hints that wait for a session's poll. Each takes up to 8 KiB, and further ones are dropped.
 const HINTS_MAX: usize = 4;
+/// The same for access times, of 16 bytes each.
+const READ_TIMES_MAX: usize = 32_768;
 
 #[derive(Default)]
 pub(crate) struct RecallQueue {
@@ -32,18 +35,25 @@ struct Queue {
     by_grant: BTreeMap<(InodeId, u64), u64>,
     /// They are numbered with the recalls, and end with the poll that shows their receipt.
     hints: VecDeque<(u64, Hint)>,
+    /// Likewise.
+    read_times: VecDeque<(u64, Vec<(InodeId, TimeNs)>)>,
 }
 
 impl RecallQueue {
     /// Waits for recalls with numbers above `after`.
     pub async fn after(&self, after: u64) -> Recalls {
-        self.queue.tell(|queue| queue.hints.retain(|(number, _)| *number > after));
+        self.queue.tell(|queue| {
+            queue.hints.retain(|(number, _)| *number > after);
+            queue.read_times.retain(|(number, _)| *number > after);
+        });
 
         let newer = |queue: &Queue| {
             let recalls = queue.by_number.range(after.saturating_add(1)..).take(BATCH_MAX);
             let mut all = Recalls::from_iter(recalls.map(|(number, (recall, _))| (*number, recall.clone())));
             let hints = queue.hints.iter().filter(|(number, _)| *number > after);
             all.extend(hints.map(|(number, hint)| (*number, Callback::Hint(hint.clone()))));
+            let read_times = queue.read_times.iter().filter(|(number, _)| *number > after);
+            all.extend(read_times.map(|(number, times)| (*number, Callback::FilesRead(times.clone()))));
             all.sort_by_key(|(number, _)| *number);
             all.truncate(BATCH_MAX);
             Some(all).filter(|all| !all.is_empty())
@@ -106,6 +116,15 @@ impl SessionEvents for RecallQueue {
             if queue.hints.len() < HINTS_MAX {
                 queue.last += 1;
                 queue.hints.push_back((queue.last, hint));
+            }
+        });
+    }
+
+    fn files_read(&self, times: Vec<(InodeId, TimeNs)>) {
+        self.queue.tell(|queue| {
+            if queue.read_times.iter().map(|(_, waiting)| waiting.len()).sum::<usize>() < READ_TIMES_MAX {
+                queue.last += 1;
+                queue.read_times.push_back((queue.last, times));
             }
         });
     }

@@ -164,6 +164,9 @@ impl Check<'_> {
             C::RenameWithWhiteout { from_dir, to_dir, ino, .. } => self.writes(&[*from_dir, *to_dir, *ino]),
             C::SetAttr { ino, .. } | C::SetAttrAs { ino, .. } | C::Truncate { ino, .. } => self.writes(&[*ino]),
             C::SetXattr(change) => self.xattr(change),
+            C::NoteReads { bucket, .. } => {
+                self.bucket_in_scope(*bucket)?.map_or(Err(Denial::Answer(MetaError::Stale)), |b| self.writes(&[b.root]))
+            }
             C::History(holdfast_objstore_proto::meta::HistoryChange::WriteRefused(ino)) => self.writes(&[*ino]),
             C::Publish(publish) | C::Write(_, publish) => self.publish(publish),
             C::DiscardStripes { stripes } => self.stripes(stripes),
