@@ -17,12 +17,12 @@ pub fn printable(text: &str) -> String {
 
 /// Like [`printable`], but no two names look alike. It doubles each backslash, and writes each byte that is not UTF-8 as `\xNN`.
 pub fn escaped(name: impl AsRef<[u8]>) -> String {
-    let mut shown = String::new();
-    for chunk in name.as_ref().utf8_chunks() {
-        shown += &printable(&chunk.valid().replace('\\', "\\\\"));
-        shown.extend(chunk.invalid().escape_ascii().map(char::from));
-    }
-    shown
+    printable(&holdfast_objstore_base::text::distinct(name.as_ref()))
+}
+
+/// [`escaped`] for a path of the API, which has `raw` if it is not UTF-8.
+pub fn escaped_path(path: &str, raw: Option<&[u8]>) -> String {
+    escaped(raw.unwrap_or(path.as_bytes()))
 }
 
 /// The cell of a value that may be absent.

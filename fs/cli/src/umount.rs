@@ -9,6 +9,7 @@ use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::admin::on_mount::MountEntry;
 use holdfast_fs_daemon::frontends::mount::stopped::NOTICE;
 use holdfast_objstore_base::real::mounts;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::sentences;
 use nix::errno::Errno;
 use std::os::unix::process::CommandExt;
@@ -73,7 +74,9 @@ impl Helper {
                 Ok(()) => {}
                 // A stopped mount has nothing left to write.
                 Err(e) if sentences::is_stopped_mount(&e) => eprintln!("umount.holdfast: {dir} {NOTICE}; its log names the files"),
-                Err(e) => bail!("{dir} stays mounted: {e}; repeat the command, or unmount without waiting: umount -l {dir}"),
+                Err(e) => {
+                    bail!("{dir} stays mounted: {e}; repeat the command, or unmount without waiting: umount -l {}", shell_word(&self.dir))
+                }
             }
         }
         let code = self.unmount()?;

@@ -39,6 +39,7 @@ use holdfast_meta_server::{Copies, Deps, Moved, OpenError, Snapshots};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout::{self, Layout, Standing};
 use holdfast_objstore_host::room;
 use holdfast_objstore_osd::{FormatOptions, Inspect, Osd, inspect};
@@ -83,7 +84,7 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
     let meta = layout.meta_dir();
     let way = match mirrors::several(layout, disk) {
         true => "move it away and start again: the database is then rebuilt from the OSDs and the copies of the log".to_string(),
-        false => format!("restore a backup: holdfast meta restore FILE --data {}", layout.home().display()),
+        false => format!("restore a backup: holdfast meta restore FILE --data {}", shell_word(layout.home())),
     };
     match superblock::inspect(disk, &meta)? {
         // What lies there of the metadata is of a former time, or a copy of the log.
@@ -94,13 +95,13 @@ fn refuse_metadata(layout: &mut Layout, disk: &dyn Disk) -> anyhow::Result<()> {
             "{} is missing or empty: it keeps the cluster's metadata; nothing was changed. Bring it back, or restore a backup: \
              holdfast meta restore FILE --data {}",
             meta.display(),
-            layout.home().display()
+            shell_word(layout.home())
         ),
         Found::HalfFormatted(_) => bail!(
             "{} was left incomplete by an interrupted restore: run it again (holdfast meta restore FILE --data {}); nothing \
              was changed",
             meta.display(),
-            layout.home().display()
+            shell_word(layout.home())
         ),
         Found::HalfRebuilt(_) => bail!("{} was left half rebuilt; nothing was changed", meta.display()),
         Found::Newer { version } => {
@@ -189,7 +190,7 @@ pub fn give_up_state(layout: &Layout, disk: &RealDisk, covered: bool) -> String 
         return format!("; stop this node, move {} away, and start it while the other voters run", layout.meta_dir().display());
     }
     let dir = layout.meta_dir();
-    let backup = format!("restore a backup: holdfast meta restore FILE --data {}", layout.home().display());
+    let backup = format!("restore a backup: holdfast meta restore FILE --data {}", shell_word(layout.home()));
     if !mirrors::several(layout, disk) {
         return format!("; {backup}");
     }
@@ -304,7 +305,7 @@ async fn open_metadata<T>(
                 let kept = superblock::given_up(&*given_up, &dir).map_or(String::new(), |path| {
                     format!("; {} is the last discarded database: renamed to state.redb, it may still be partly readable", path.display())
                 });
-                format!("; as a last resort, restore a backup: holdfast meta restore FILE --data {}{kept}", layout.home().display())
+                format!("; as a last resort, restore a backup: holdfast meta restore FILE --data {}{kept}", shell_word(layout.home()))
             }
             _ => String::new(),
         };

@@ -1,6 +1,7 @@
 //! The description of a loss that has stopped a mount.
 
 use bytes::Bytes;
+use holdfast_objstore_base::text::distinct;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
@@ -22,6 +23,6 @@ pub struct Loss {
 impl Loss {
     /// The affected files and directories that were found, relative to the mount's root. A lost creation shows as its directory.
     pub fn paths(&self) -> Vec<String> {
-        String::from_utf8_lossy(&self.names).split_terminator('\0').map(String::from).collect()
+        self.names.split(|byte| *byte == 0).filter(|path| !path.is_empty()).map(distinct).collect()
     }
 }

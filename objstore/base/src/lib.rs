@@ -34,6 +34,7 @@ pub mod rng;
 #[cfg(feature = "testing")]
 pub mod sim;
 pub mod spin;
+pub mod text;
 pub mod told;
 pub mod units;
 pub mod worker;

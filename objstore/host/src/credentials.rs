@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::disk::Disk;
+use holdfast_objstore_base::text::shell_word;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -107,7 +108,7 @@ pub fn find(disk: &dyn Disk, path: &Path, folders: &[&Path]) -> anyhow::Result<C
 pub fn warn_if_shared(path: &Path) {
     let mode = std::fs::metadata(path).map_or(0, |m| std::os::unix::fs::PermissionsExt::mode(&m.permissions()));
     if mode & 0o077 != 0 {
-        tracing::warn!("{} can be read by others (mode {:o}); run: chmod 600 {}", path.display(), mode & 0o777, path.display());
+        tracing::warn!("{} can be read by others (mode {:o}); run: chmod 600 {}", path.display(), mode & 0o777, shell_word(path));
     }
 }
 

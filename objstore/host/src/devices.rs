@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::real::device;
 use holdfast_objstore_base::real::probe::{Contents, contents};
 use holdfast_objstore_base::real::{DEVICE_BYTES_MIN, DeviceError, RealDisk, random_bytes};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_osd::service::superblock::Superblock;
 use holdfast_objstore_osd::{Inspect, inspect};
 use holdfast_objstore_proto::Code;
@@ -69,7 +70,7 @@ pub fn examine(disk: &RealDisk, named: &[PathBuf], metas: Vec<PathBuf>, code: Op
             ensure!(
                 known.osds.iter().all(|o| o.device.is_some()),
                 "the OSDs of this cluster are in directories; start it without --meta: holdfast up {}",
-                known.dirs.iter().map(|d| d.display().to_string()).collect::<Vec<_>>().join(" ")
+                known.dirs.iter().map(shell_word).collect::<Vec<_>>().join(" ")
             );
             let stored: Code = known.code.parse().map_err(anyhow::Error::msg)?;
             if let Some(c) = code.filter(|_| known.member.is_none()) {

@@ -27,6 +27,7 @@ use holdfast_meta_server::image::{self, BackupHold};
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout::{self, State};
 use holdfast_objstore_host::volatile::refuse_missing_device;
 use holdfast_objstore_host::{credentials, unmounted};
@@ -363,7 +364,7 @@ fn restore(file: &Path, data: &Path, keys: &DiskKeyOptions, yes: bool, dry_run: 
         println!("the credentials were missing: new ones are in {}", layout.credentials().display());
     }
     println!("restored {} records up to command {}, incarnation {}", done.rows, done.applied, done.incarnation);
-    println!("unreferenced data is kept until you run `holdfast meta confirm --data {}`", data.display());
+    println!("unreferenced data is kept until you run `holdfast meta confirm --data {}`", shell_word(data));
     Ok(())
 }
 

@@ -1,7 +1,7 @@
 //! The buckets and files that `admin meta restore` would lose.
 
 use crate::args::duration::counted;
-use crate::table::escaped;
+use crate::table::printable;
 use holdfast_fs_daemon::api::ListChangesReply;
 
 /// Buckets beyond this are only counted.
@@ -32,7 +32,7 @@ pub fn print(changes: anyhow::Result<ListChangesReply>, commands: u64, unexamine
     }
 
     for file in &examples {
-        println!("  {:<8} {}:{}", if file.is_new { "new" } else { "changed" }, file.bucket, escaped(&file.path));
+        println!("  {:<8} {}:{}", if file.is_new { "new" } else { "changed" }, file.bucket, printable(&file.path));
     }
     if let more @ 1.. = (new + changed).saturating_sub(examples.len() as u64) {
         println!("  and {}", counted(more, "more file"));

@@ -1,7 +1,7 @@
 //! `holdfast admin unreadable`: which files and objects lost bytes.
 
 use crate::output::human;
-use crate::table::print_json;
+use crate::table::{escaped_path, print_json};
 use anyhow::ensure;
 use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
@@ -12,9 +12,14 @@ pub async fn run(mut client: Client, as_json: bool) -> anyhow::Result<()> {
     if as_json {
         print_json(&found)?;
     } else {
-        for api::UnreadableFile { bucket, path, unreadable_bytes, size, upload, .. } in names {
+        for api::UnreadableFile { bucket, path, unreadable_bytes, size, upload, raw_path } in names {
             let upload = if *upload { " (an upload that was not completed)" } else { "" };
-            println!("{:>10} of {:>10}  {bucket}/{}{upload}", human(*unreadable_bytes), human(*size), path.escape_debug());
+            println!(
+                "{:>10} of {:>10}  {bucket}/{}{upload}",
+                human(*unreadable_bytes),
+                human(*size),
+                escaped_path(path, raw_path.as_deref())
+            );
         }
         if total > names.len() as u64 {
             println!("and {} more", total - names.len() as u64);
@@ -22,8 +27,8 @@ pub async fn run(mut client: Client, as_json: bool) -> anyhow::Result<()> {
         if !found.at_risk.is_empty() {
             println!("No file has lost bytes. These are intact, but lie in stripes that cannot be repaired; write them again:");
         }
-        for api::UnreadableFile { bucket, path, .. } in &found.at_risk {
-            println!("  {bucket}/{}", path.escape_debug());
+        for api::UnreadableFile { bucket, path, raw_path, .. } in &found.at_risk {
+            println!("  {bucket}/{}", escaped_path(path, raw_path.as_deref()));
         }
     }
     ensure!(

@@ -15,6 +15,7 @@
 
 use crate::api::{self, Error, Kind, Rpc};
 use crate::node::call::Need;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::cluster::{AdminRights, ClusterMap, TokenId};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -93,7 +94,7 @@ impl TokenHolder {
         match need {
             Need::Replicate(bucket) if self.replicated.as_ref().is_some_and(|buckets| buckets.contains_key(bucket)) => Ok(()),
             Need::Replicate(bucket) => {
-                Err(format!("permission denied: this needs a token from `holdfast token create --replica --bucket {bucket}`"))
+                Err(format!("permission denied: this needs a token from `holdfast token create --replica --bucket {}`", shell_word(bucket)))
             }
             Need::ReplicaToken if self.replicated.is_some() => Ok(()),
             Need::ReplicaToken => Err("permission denied: this needs a token from `holdfast token create --replica`".into()),

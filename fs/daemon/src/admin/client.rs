@@ -12,6 +12,7 @@ use anyhow::{Context, anyhow};
 use futures::stream::{FuturesUnordered, StreamExt};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::{MountLine, RealDisk, mounts};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::{layout, lock, silent};
 use holdfast_objstore_proto::cluster::NodeId;
 use remote::Remote;
@@ -255,7 +256,7 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
     let on_devices = file.as_ref().is_some_and(|f| f.osds.iter().any(|o| o.device.is_some()));
     let meta = if on_devices { "--meta " } else { "" };
     let is_member = crate::storage::files::is_member(home);
-    let home = home.display();
+    let (word, home) = (shell_word(home), home.display());
     match why.kind() {
         io::ErrorKind::PermissionDenied => {
             anyhow!(
@@ -272,7 +273,7 @@ fn unreached(home: &Path, why: io::Error) -> anyhow::Error {
         _ if is_member => {
             NotServed(format!("no holdfast process serves {home}; start this node as before, or ask another one with --cluster")).into()
         }
-        _ => NotServed(format!("no holdfast process serves {home}; start it with: holdfast up {meta}{home}")).into(),
+        _ => NotServed(format!("no holdfast process serves {home}; start it with: holdfast up {meta}{word}")).into(),
     }
 }
 

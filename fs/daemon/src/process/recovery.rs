@@ -18,6 +18,7 @@ use holdfast_objstore_base::date;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::FormatLevel;
 use holdfast_objstore_base::real::{self, RealClock, RealDisk};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_client::external::External;
 use holdfast_objstore_host::layout::{self, Layout};
 use holdfast_objstore_host::{pattern, room, unmounted};
@@ -147,7 +148,7 @@ impl Plan {
         format::format_with(&mut layout, &disk, &keys, restore)
             .with_context(|| format!("the recovery failed; the store is unchanged; empty {} before the next attempt", home.display()))?;
         report.push(format!("credentials: {} (profile default)", layout.credentials().display()));
-        report.push(format!("unreferenced data is kept until you run `holdfast meta confirm --data {}`", home.display()));
+        report.push(format!("unreferenced data is kept until you run `holdfast meta confirm --data {}`", shell_word(&home)));
         Ok(report)
     }
 }

@@ -25,6 +25,7 @@ use holdfast_objstore_base::BoxFuture;
 use holdfast_objstore_base::budget::Budget;
 use holdfast_objstore_base::clock::Clock;
 use holdfast_objstore_base::real::RealClock;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_client::Config;
 use holdfast_objstore_proto::cluster::{TokenEntry, TokenId};
 use holdfast_objstore_rpc::Peer;
@@ -184,7 +185,7 @@ impl Connection {
         }
         metrics::register_release(&mut registry);
 
-        let create_hint = format!("create it on a node: holdfast bucket create {bucket}");
+        let create_hint = format!("create it on a node: holdfast bucket create {}", shell_word(&bucket));
         let mut config = store::vfs_config(store.as_ref(), shares, limits);
         config.is_scoped = is_scoped;
 

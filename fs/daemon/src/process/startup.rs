@@ -14,6 +14,7 @@ use holdfast_fs_fuse::MountOptions;
 use holdfast_meta_server::superblock;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout::{self, Backends, Layout};
 use holdfast_objstore_host::{credentials, devices, lock, metas, room, silent, unmounted};
 use holdfast_objstore_proto::meta::Owner;
@@ -56,7 +57,7 @@ pub fn require_database_disk(record: &Record, args: &Options, encryption: &Arc<E
         "{finding}, and {} has the metadata database. This service starts once that disk is mounted. If it is lost for good, run `rm {}` \
          while the other disks are mounted, to rebuild the database on one of them; nothing was changed",
         home.display(),
-        record.file.display()
+        shell_word(&record.file)
     )
 }
 
@@ -246,14 +247,15 @@ fn lacks_permission(dir: &Path) -> Option<String> {
     let is_denied = unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), libc::W_OK | libc::X_OK, libc::AT_EACCESS) } != 0
         && std::io::Error::last_os_error().raw_os_error() == Some(libc::EACCES);
     let (Owner { uid, gid }, shown) = (crate::owner(), dir.display());
+    let word = shell_word(&dir);
     let remedy = match existing == dir {
-        true if found.uid() == uid => format!("run `chmod u+rwx {shown}`"),
+        true if found.uid() == uid => format!("run `chmod u+rwx {word}`"),
         // Another user's process may be running there, and would lose its files to a change of owner.
         true if !std::fs::read_dir(&dir).is_ok_and(|names| names.flatten().all(|entry| entry.file_name() != layout::FILE)) => {
             "run this command with sudo, or as that user".into()
         }
-        true => format!("run `chown -R {uid}:{gid} {shown}` as root; for a container, run it on the volume's directory on the host"),
-        false => format!("create {shown} as root, and run `chown {uid}:{gid} {shown}`"),
+        true => format!("run `chown -R {uid}:{gid} {word}` as root; for a container, run it on the volume's directory on the host"),
+        false => format!("create {shown} as root, and run `chown {uid}:{gid} {word}`"),
     };
     (is_denied && found.is_dir()).then(|| {
         let (existing, owner) = (existing.display(), found.uid());

@@ -16,6 +16,7 @@ use crate::settings::Options;
 use crate::storage::service_record::Record;
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout::{self, Layout};
 use holdfast_objstore_host::{lock, silent};
 use nix::unistd::geteuid;
@@ -87,9 +88,9 @@ pub(crate) fn refuse_roots_files(dir: &Path) -> anyhow::Result<()> {
     }
 
     let Some(file) = handover::unreadable_file(dir) else { return Ok(()) };
-    let (dir, file) = (dir.display(), file.display());
+    let (word, dir, file) = (shell_word(dir), dir.display(), file.display());
     bail!(
-        "root has run holdfast in {dir}, and still owns {file}; run `sudo holdfast meta check --data {dir}` to get the files back; nothing was changed"
+        "root has run holdfast in {dir}, and still owns {file}; run `sudo holdfast meta check --data {word}` to get the files back; nothing was changed"
     )
 }
 

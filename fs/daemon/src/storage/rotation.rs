@@ -9,6 +9,7 @@ use super::sealing::{self, FIRST_GENERATION, SealingKeys};
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::disk::DiskError;
 use holdfast_objstore_base::real::RealDisk;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::credentials::{self, Credentials};
 use holdfast_objstore_host::layout::{self, ClusterFile, Layout};
 use holdfast_objstore_host::silent;
@@ -58,7 +59,7 @@ impl KeyFile {
         if let Err(error) = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)) {
             let remedy = match error.kind() {
                 std::io::ErrorKind::NotFound => "; if the rotation is over, remove the setting".into(),
-                std::io::ErrorKind::PermissionDenied => format!("; run `chown {} {name}` as root", crate::owner().uid),
+                std::io::ErrorKind::PermissionDenied => format!("; run `chown {} {}` as root", crate::owner().uid, shell_word(path)),
                 _ => String::new(),
             };
             bail!("cannot read the file of --rotate-to, {name}: {error}{remedy}; nothing was changed");

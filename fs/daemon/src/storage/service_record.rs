@@ -9,6 +9,7 @@ use anyhow::{Context, bail};
 use holdfast_fs_node::Condition;
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::real::{RealDisk, mounts};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout::{self, Layout};
 use holdfast_objstore_host::mounts::{filesystem_point, resolved};
 use holdfast_objstore_host::silent;
@@ -169,7 +170,7 @@ impl Record {
             format!("it was looked for in {}", Vec::from_iter(dirs.iter().map(|dir| dir.display().to_string())).join(", "))
         });
 
-        let remove = format!("run `rm {}`", self.file.display());
+        let remove = format!("run `rm {}`", shell_word(&self.file));
         let way_out = match options.network {
             None => format!("{remove} to found a new, empty cluster"),
             Some(_) => format!("{remove}, and then `holdfast join` to add this host again"),

@@ -28,7 +28,7 @@ fn path_of(inode: &Inode, root: InodeId, places: &Places) -> String {
     let mut ino = inode.ino;
     // Caches that were read at different times could form a cycle.
     while let Some((parent, name)) = places.get(&ino).filter(|_| ino != root && parts.len() <= places.len()) {
-        parts.push(String::from_utf8_lossy(name).into_owned());
+        parts.push(holdfast_objstore_base::text::distinct(name));
         ino = *parent;
     }
 

@@ -76,7 +76,8 @@ pub fn changes_since(kv: &dyn KvRead, since: TimeNs) -> Result<Changes, StateErr
         search.step(kv, usize::MAX)?;
     }
 
-    let name = |(ino, bucket, is_new)| Some(ChangedFile { bucket, path: String::from_utf8_lossy(&search.path(ino)?).into(), is_new });
+    let name =
+        |(ino, bucket, is_new)| Some(ChangedFile { bucket, path: holdfast_objstore_base::text::distinct(&search.path(ino)?), is_new });
     Ok(Changes {
         buckets: buckets.into_values().filter(|bucket| bucket.is_new || bucket.new_files + bucket.changed_files > 0).collect(),
         examples: examples.into_iter().filter_map(name).collect(),

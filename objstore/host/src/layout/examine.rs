@@ -4,6 +4,7 @@ use super::file::{is_of_device, read_if_it_can};
 use super::{ClusterFile, FILE, LOCK, Layout, Life, OsdPlace, State, finish, has_lost_file, newest, read};
 use anyhow::{Context, bail, ensure};
 use holdfast_objstore_base::disk::{Disk, DiskError};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::Code;
 use std::path::{Path, PathBuf};
 
@@ -245,7 +246,7 @@ fn known_layout(
     ensure!(
         known.osds.iter().all(|o| o.device.is_none()),
         "the OSDs of this cluster are on block devices; start it with: holdfast up --meta {}",
-        known.dirs[0].display()
+        shell_word(&known.dirs[0])
     );
 
     let is_out = |f: &ClusterFile| f.index != known.home && !known.osds.iter().any(|o| o.dir == f.index);

@@ -6,6 +6,7 @@ use holdfast_meta_log::raft::mirror::Reached;
 use holdfast_objstore_base::checksum::crc32c;
 use holdfast_objstore_base::disk::{Disk, DiskError};
 use holdfast_objstore_base::level::FormatLevel;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::cluster::{NodeId, Roles};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -200,8 +201,9 @@ pub fn read_at(disk: &dyn Disk, path: &Path) -> anyhow::Result<Option<ClusterFil
         Ok(Some(bytes)) => decode(&bytes, path).map(Some),
         Ok(None) => Ok(None),
         Err(error) if error.is_locked() => {
-            let dir = path.parent().unwrap_or(path).display();
-            Err(error).context(format!("{dir} is encrypted and locked; run `holdfast disk unlock {dir} --disk-key-file FILE`"))
+            let dir = path.parent().unwrap_or(path);
+            let (word, dir) = (shell_word(dir), dir.display());
+            Err(error).context(format!("{dir} is encrypted and locked; run `holdfast disk unlock {word} --disk-key-file FILE`"))
         }
         Err(error) => Err(error.into()),
     }

@@ -10,6 +10,7 @@ use crate::settings::Setting;
 use crate::tags::{BUCKET_TAGS_MAX, Tags};
 use crate::{error, operator, versioning};
 use holdfast_objstore_base::level::{Feature, FormatLevel};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::meta::{Command, MetaError, ProtectionChange, Reply, Shape, SnapshotTag, VersionQuery};
 use holdfast_objstore_proto::{Code, InodeId};
 use hyper::HeaderMap;
@@ -128,7 +129,8 @@ async fn abort_uploads(door: &Inner, session: &Session, name: &str) -> S3Result<
         // After BucketNotEmpty, Terraform deletes all objects and tries again without end.
         return Err(s3_error!(
             InvalidBucketState,
-            "The bucket has the snapshot '{snapshot}'. Delete its snapshots first, with `holdfast snapshot delete {name} {snapshot}`."
+            "The bucket has the snapshot '{snapshot}'. Delete its snapshots first, with `holdfast snapshot delete {name} {}`.",
+            shell_word(&snapshot)
         ));
     }
     let uploads = session.meta.uploads(bucket.id, Default::default(), None, 100).await.map_err(error::meta)?;

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, ensure};
 use holdfast_fs_daemon::storage::ownership::{create_directory, give_node, path_of};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout;
 use nix::unistd::{Gid, Group, Uid, User, getgrouplist, setgid, setgroups, setuid};
 use std::fs::Permissions;
@@ -42,8 +43,8 @@ impl Account {
     pub fn check_readable(&self, file: &Path) -> anyhow::Result<()> {
         let mut reader = Command::new("cat");
         self.run_as(reader.arg(file).stdout(Stdio::null()).stderr(Stdio::null()));
-        let file = file.display();
-        ensure!(reader.status()?.success(), "the user holdfast cannot read {file}; run `chown holdfast {file}`; nothing was changed");
+        let (word, file) = (shell_word(file), file.display());
+        ensure!(reader.status()?.success(), "the user holdfast cannot read {file}; run `chown holdfast {word}`; nothing was changed");
         Ok(())
     }
 

@@ -46,8 +46,12 @@ fn quotas(applied: &[api::DirectoryQuota], ended: &[api::DirectoryQuota]) -> Vec
 
 fn describe(plan: &api::PlanRestoreReply, changes_max: usize) -> Vec<String> {
     let api::PlanRestoreReply { restored, replaced, removed, unchanged, .. } = *plan;
-    let mut lines =
-        Vec::from_iter(plan.changes.iter().take(changes_max).map(|change| format!("{:<8} {}", change.action, escaped(&change.path))));
+    let mut lines = Vec::from_iter(
+        plan.changes
+            .iter()
+            .take(changes_max)
+            .map(|change| format!("{:<8} {}", change.action, crate::table::escaped_path(&change.path, change.raw_path.as_deref()))),
+    );
     let more = (restored + removed).saturating_sub(lines.len() as u64);
     lines.extend((more > 0).then(|| format!("and {more} more")));
     lines.extend(quotas(&plan.quotas, &plan.ended_quotas));

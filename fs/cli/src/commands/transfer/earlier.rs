@@ -4,6 +4,7 @@ use holdfast_fs_daemon::admin::client::Client;
 use holdfast_fs_daemon::api;
 use holdfast_fs_daemon::node::transfer::file::KeyEntry;
 use holdfast_fs_daemon::node::transfer::minio::{Conversion, DIALECT};
+use holdfast_objstore_base::text::shell_word;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Ids of keys.
@@ -39,7 +40,7 @@ pub async fn find(client: &mut Client, conversion: &mut Conversion) -> anyhow::R
         let Some(old) = existing.remove(&key.access_key) else { continue };
         let id = &key.access_key;
         if !key.is_revoked || !is_imported(&old, &key.user) {
-            conversion.notes.push(format!("key {id} exists here and keeps working; `holdfast key delete {id}` ends that"));
+            conversion.notes.push(format!("key {id} exists here and keeps working; `holdfast key delete {}` ends that", shell_word(id)));
         } else if old.secret_key.as_ref() == Some(&key.secret_key) {
             outdated.revoked.push(old.access_key);
         } else {
@@ -49,9 +50,10 @@ pub async fn find(client: &mut Client, conversion: &mut Conversion) -> anyhow::R
 
     // These may come from another MinIO, or from `key create`.
     for id in existing.values().filter(|key| has_minio_policy(key)).map(|key| &key.access_key) {
-        conversion
-            .notes
-            .push(format!("key {id} is not in the export and keeps working; if it was removed, run `holdfast key delete {id}`"));
+        conversion.notes.push(format!(
+            "key {id} is not in the export and keeps working; if it was removed, run `holdfast key delete {}`",
+            shell_word(id)
+        ));
     }
     Ok(outdated)
 }

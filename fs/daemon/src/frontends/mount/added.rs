@@ -10,6 +10,7 @@ use anyhow::ensure;
 use holdfast_fs_fuse::MountOptions;
 use holdfast_fs_vfs::MountGroup;
 use holdfast_objstore_base::BoxFuture;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_base::told::Told;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -99,7 +100,8 @@ impl Mounts {
     /// Serves `--mount`. The caller stops it.
     pub async fn start_first(&self, options: MountOptions, bucket: String) -> anyhow::Result<Server> {
         let source = self.source.clone();
-        let create_hint = format!("start without --bucket and create it: holdfast bucket create {bucket} --data {source}");
+        let create_hint =
+            format!("start without --bucket and create it: holdfast bucket create {} --data {}", shell_word(&bucket), shell_word(&source));
         let server = Server::start(
             Plan { id: 0, cluster: self.osds.layout().cluster, options, bucket, source, label: None, create_hint, token: None },
             &self.backend,
@@ -200,7 +202,7 @@ async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> any
     let mut admission = mounts.admission.lock().await;
     ensure!(!admission.closed, "`holdfast up` is stopping");
     ensure!(mounts.list().len() < MOUNTS_MAX, "one process serves at most {MOUNTS_MAX} mounts");
-    let create_hint = format!("create it: holdfast bucket create {} --data {}", new.bucket, mounts.source);
+    let create_hint = format!("create it: holdfast bucket create {} --data {}", shell_word(&new.bucket), shell_word(&mounts.source));
     admission.last_id += 1;
     let (id, source) = (admission.last_id, mounts.source.clone());
     let plan =
@@ -219,21 +221,16 @@ fn way_to_mount(mounts: &Mounts, new: &NewMount) -> String {
     };
 
     let bucket = shell_word(&new.bucket);
-    let token = shell_word(&format!("{}.token", new.bucket));
+    let token = shell_word(format!("{}.token", new.bucket));
     let data = shell_word(&mounts.source);
-    let source = shell_word(&format!("{}/{}", node.address, new.bucket));
-    let point = shell_word(&new.point.to_string_lossy());
+    let source = shell_word(format!("{}/{}", node.address, new.bucket));
+    let point = shell_word(&new.point);
     let options = String::from_iter(new.options.iter().map(|option| format!(" -o {}", shell_word(option))));
     format!(
         "mount the bucket over the network instead, with these commands or with the unit holdfast-mount@:\n  \
          holdfast token create --client --bucket {bucket} --data {data} > {token}\n  \
          holdfast mount {source} {point} --token-file {token} --background{options}"
     )
-}
-
-fn shell_word(text: &str) -> String {
-    let is_plain = !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,=@+".contains(c));
-    if is_plain { text.into() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Returns the options with a canonical mount point. Blocks.

@@ -6,6 +6,7 @@ use crate::settings::{AfterLoss, LossOptions};
 use crate::supervision::{self, Supervisor};
 use holdfast_fs_node::{Condition, Verdict};
 use holdfast_fs_vfs::{Cause, Loss};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_base::told::Told;
 use serde_json::{Value, json};
 use std::convert::Infallible;
@@ -67,7 +68,8 @@ pub(super) async fn watch(mount: Mount, backend: Backend) -> Infallible {
 
 pub(crate) fn describe(mount: &Mount, loss: &Loss) -> String {
     let point = mount.point.display();
-    let remedy = if mount.pauser.is_some() { format!("run `holdfast admin restart {point}`") } else { "mount it again".into() };
+    let remedy =
+        if mount.pauser.is_some() { format!("run `holdfast admin restart {}`", shell_word(&mount.point)) } else { "mount it again".into() };
     format!("{point} {NOTICE} in {}; stop its programs, then {remedy}", summary(loss))
 }
 

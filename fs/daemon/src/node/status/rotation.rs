@@ -8,6 +8,7 @@ use crate::storage::sealing::SealingKeys;
 use holdfast_fs_node::Condition;
 use holdfast_meta_core::{KvRead, StateError, access_key, access_keys, cluster_map, cluster_secrets, events, read, replication};
 use holdfast_meta_server::Service;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::cluster::Term;
 use parking_lot::Mutex;
 
@@ -65,7 +66,7 @@ fn s3_keys(kv: &dyn KvRead, keys: &SealingKeys) -> Result<Vec<Condition>, StateE
     for key in access_keys(kv)? {
         if access_key(kv, &key.id)?.is_some_and(|stored| keys.needs_retired(&stored.sealed_secret.0)) {
             let name = if key.name.is_empty() { String::new() } else { format!(" ({})", key.name) };
-            let remedy = format!("run `holdfast key set {} --new-secret`, or delete the key", key.id);
+            let remedy = format!("run `holdfast key set {} --new-secret`, or delete the key", shell_word(&key.id));
             found.push(Condition::SecretPredatesRotation(format!("the S3 key {}{name}", key.id), remedy));
         }
     }

@@ -6,6 +6,7 @@ use crate::node::buckets::name;
 use holdfast_meta_core::events;
 use holdfast_meta_server::Service;
 use holdfast_objstore_base::level::Feature;
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_proto::BucketId;
 use holdfast_objstore_proto::events::{EventChange, Filter, Rule, Shows, Syntax, WebhookChange};
 use holdfast_objstore_s3::events::{exported_rules, imported_rules};
@@ -34,7 +35,10 @@ pub(super) fn plan(
         match given {
             Err(why) => notes.push(format!("a notification rule stays behind: {why}")),
             Ok(Rule { webhook, .. }) if !new_webhooks.contains(&webhook) && service.read(|kv| events::webhook(kv, &webhook))?.is_none() => {
-                notes.push(format!("a notification rule stays behind; run `holdfast webhook create {webhook}`, and import again"));
+                notes.push(format!(
+                    "a notification rule stays behind; run `holdfast webhook create {}`, and import again",
+                    shell_word(&webhook)
+                ));
             }
             Ok(mut rule) => {
                 let metadata = rule.syntax() == Syntax::Minio && service.format_level()?.has(Feature::EventDetails);

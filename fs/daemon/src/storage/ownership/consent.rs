@@ -6,6 +6,7 @@
 use super::handover::secret_of_root;
 use super::owner::{Owner, service_uid};
 use anyhow::{Context, bail};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout;
 use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;
@@ -25,9 +26,9 @@ pub(super) fn check(dir: &Path, owner: &Owner) -> anyhow::Result<()> {
     // A startup goes on without a failed disk, on which no file can change its owner.
     let secret = secret_of_root(dir).or_else(|error| if layout::takes_no_writes(dir) { Ok(None) } else { Err(error) });
     let Some(file) = secret.with_context(|| format!("cannot list the files in {}", dir.display()))? else { return Ok(()) };
-    let (dir, file, uid) = (dir.display(), file.display(), owner.uid);
+    let (word, dir, file, uid) = (shell_word(dir), dir.display(), file.display(), owner.uid);
     bail!(
-        "{dir} looks like a cluster of user {uid}, but {file} is root's; if the cluster is that user's, run `chown -R {uid} {dir}`; \
+        "{dir} looks like a cluster of user {uid}, but {file} is root's; if the cluster is that user's, run `chown -R {uid} {word}`; \
          if it is root's, that user may have replaced its files; nothing was changed"
     )
 }
