@@ -119,17 +119,6 @@ impl Losses {
         self.record_loss(s, inode, e, |_| Vec::new());
     }
 
-    /// A page of a mapping has found no space. The mount never accepted it, so the file's other data is whole.
-    pub(crate) fn record_refused_page(&self, inode: &Inode) {
-        tracing::warn!(inode = %inode.ino, "a mapped page is refused for lack of space");
-        self.loss_counter.count();
-
-        let mut st = inode.state.lock();
-        st.errors.keep_in(&self.tables.config.ledger, inode.ino);
-        st.errors.record(Error::NoSpace);
-        st.errors.lost_ns = self.tables.clock.boot_ns();
-    }
-
     /// [`Self::record_error`] where the `lost` ranges are known. The file then ends before the first that would be a new hole.
     pub(crate) fn record_loss(&self, s: &Session, inode: &Inode, e: Error, lost: impl FnOnce(&State) -> Vec<Range<u64>>) {
         let mut st = inode.state.lock();

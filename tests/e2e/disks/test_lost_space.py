@@ -93,6 +93,30 @@ def test_mv_onto_a_filesystem_that_another_program_has_filled_loses_no_file(rig,
         assert (place / name).read_bytes() == data, name
 
 
+@pytest.mark.parametrize("kind", ["local", full("remote")])
+def test_the_stores_of_a_mapping_wait_for_space_until_a_file_is_deleted(rig, kind):
+    size = 16 * MIB
+    program = rig.serve(kind).program()
+    program.do(f"fd = os.open('mapped', os.O_CREAT | os.O_RDWR); os.posix_fallocate(fd, 0, {size}); mapping = mmap.mmap(fd, {size})")
+    program.do("os.close(fd)")
+    assert "No space" in run("dd", "if=/dev/urandom", f"of={rig.point}/filler", "bs=1M", "count=1024", check=False).stderr
+    rig.fill_filesystem()
+
+    program.do(f"mapping[:] = b'stored!!' * {size // 8}")
+    program.send("mapping.close()")
+    wait_for("the wait for space", lambda: (status := rig.status())["awaiting_space"] or status["dropped_writes"])
+    assert rig.status()["dropped_writes"] == []
+
+    run("rm", rig.point / "filler")
+    assert program.stdout.readline().strip() in ("ok", "ENOSPC")
+    program.kill()
+    wait_for("the end of the wait", lambda: not rig.status()["awaiting_space"], 120)
+    run(HOLDFAST, "admin", "sync", rig.point)
+    rig.server.stop()
+    rig.server.start()
+    assert (rig.point / "mapped").read_bytes().count(b"stored!!") == size // 8
+
+
 @pytest.mark.full
 @pytest.mark.parametrize("kind", ["local", "remote"])
 @pytest.mark.parametrize("remedy", ["rm", "purge", "disk add", "stop"])

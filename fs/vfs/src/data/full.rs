@@ -103,9 +103,13 @@ impl Writer {
     /// `None`: begin again, because the reports were old or accepted writes still need the space. `NoSpace`: those wait for space themselves.
     pub(crate) async fn reserve_space(&self, write: &Admitted<'_>, is_delegated: bool) -> Result<Option<WriteSpace>> {
         let s = self.tables.current_session();
-        s.stall.check()?;
-
         let (admission, session, code) = (self.tables.objects.admission(), s.id, self.tables.code());
+        if write.args.from_cache && is_delegated {
+            // Without a promise, the page waits for space as other accepted data does.
+            return Ok(Some(WriteSpace { reservation: admission.promise(session, code, write.len).unwrap_or_default(), is_tight: false }));
+        }
+
+        s.stall.check()?;
         if admission.await_reports().await {
             return Ok(None);
         }

@@ -63,7 +63,7 @@ impl Admitted<'_> {
         self.handle.is_some() && !self.is_paged()
     }
 
-    fn may_buffer(&self, st: &State) -> bool {
+    pub fn may_buffer(&self, st: &State) -> bool {
         let is_delegated = st.lease.may_buffer() && !st.data.is_publishing_through();
         is_delegated || self.may_use_share() && self.range().is_some_and(|range| st.has_claimed(&range))
     }
@@ -233,7 +233,7 @@ impl Writer {
             let (departed, below) = {
                 let mut guard = inode.state.lock();
                 let st = &mut *guard;
-                if !write.may_buffer(st) || st.errors.seq != errors || write.sent_in.is_some_and(|sent_in| sent_in != s.generation) {
+                if !write.may_buffer(st) || st.errors.seq != errors {
                     return if from == 0 { Ok(false) } else { Err(Error::Io) };
                 }
                 let start = *at.get_or_insert_with(|| offset.unwrap_or_else(|| st.append_offset()));
@@ -264,18 +264,6 @@ impl Writer {
             from += len as usize;
         }
         Ok(true)
-    }
-
-    /// The same for the pages of a mapping. Their stores have already succeeded, so a failure is also a loss.
-    pub(crate) async fn write_pages_direct(&self, write: &Admitted<'_>) -> Result<bool> {
-        let session = self.tables.current_session();
-        let written = self.write_direct(write).await;
-
-        // The caller records a refusal, which can come from any step.
-        if let Some(error) = written.err().filter(|error| *error != Error::NoSpace) {
-            self.losses.record_error(&session, write.inode, error);
-        }
-        written
     }
 
     /// Waits while one inode has too much unwritten, so that its recall stays short.

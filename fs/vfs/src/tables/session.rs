@@ -138,9 +138,14 @@ impl Session {
     /// Call it before a file's data or size changes, without its `order`. `NoSpace` if it would wait during a stall.
     pub async fn admit_rewrite(&self, file: &Inode) -> Result<()> {
         if file.state.lock().namespace.queued() > 0 {
-            self.stall.cancels(Box::pin(self.telling(file.ino, self.queue.admit_rewrite(file.ino))).as_mut()).await?;
+            self.stall.cancels(Box::pin(self.await_rewrite(file)).as_mut()).await?;
         }
         Ok(())
+    }
+
+    /// The same for data that cannot be refused.
+    pub async fn await_rewrite(&self, file: &Inode) {
+        self.telling(file.ino, self.queue.admit_rewrite(file.ino)).await;
     }
 
     /// Commits the queue before a new change. `NoSpace` if that would wait during a stall.

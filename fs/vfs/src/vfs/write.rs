@@ -15,9 +15,12 @@ use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// The longest direct write that is synced in advance, if its handle has that habit. The kernel cuts longer ones into several requests.
 const FOLLOWED_BYTES_MAX: usize = 1 << 20;
+/// Between the attempts to store a mapped page that this mount may not keep.
+const SPACE_RETRY: Duration = Duration::from_secs(1);
 
 impl Vfs {
     /// Writes all of `data` and answers its length. Errors of earlier background writes come first, once.
@@ -44,29 +47,41 @@ impl Vfs {
             None
         };
         change.follow_write_backs().await;
-        let written = self.store(&a, Some((&handle, change.id())), &handle.inode).await;
+        let written = self.store(&a, (&handle, change.id()), &handle.inode).await;
         self.kernel.end_change(change, written.is_err()).await;
         written
     }
 
-    /// Takes the dirty pages of a mapping.
+    /// Takes the dirty pages of a mapping. Their stores have succeeded, so they are accepted data, and never fail for lack of space.
+    ///
+    /// Under a delegation they wait for neither space nor the lease. An invalidation waits for them in the kernel, where no signal ends it,
+    /// and its thread would keep the connection of a killed process open.
     async fn write_back_pages(&self, a: WriteArgs) -> Result<u32> {
         let inode = self.tables.inode(a.node)?;
         let len = u32::try_from(a.data.len()).map_err(|_| Error::Invalid)?;
         let (_transfer, parts) = inode.begin_write_back(a.offset, &a.data);
         for (offset, data) in parts {
-            let stored = self.store(&WriteArgs { offset, data, ..a }, None, &inode).await;
-            if stored == Err(Error::NoSpace) {
-                self.losses.record_refused_page(&inode);
+            let part = WriteArgs { offset, data, ..a };
+            let Some(mut write) = self.admit(&part, None, &inode).await? else { continue };
+            loop {
+                match self.try_write(&mut write).await {
+                    Ok(true) => break,
+                    Ok(false) => {}
+                    // Only a page without a delegation gets here, and the kernel keeps it meanwhile.
+                    Err(Error::NoSpace) => {
+                        self.tables.current_session().meta.progress(inode.ino);
+                        tokio::time::sleep(SPACE_RETRY).await;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-            stored?;
+            self.tables.count_written(None, write.len);
         }
         Ok(len)
     }
 
-    /// `source` is `None` for the kernel's write-back.
-    async fn store(&self, a: &WriteArgs, source: Option<(&Handle, ChangeId)>, inode: &Arc<Inode>) -> Result<u32> {
-        let Some(mut write) = self.admit(a, source, inode).await? else { return Ok(0) };
+    async fn store(&self, a: &WriteArgs, source: (&Handle, ChangeId), inode: &Arc<Inode>) -> Result<u32> {
+        let Some(mut write) = self.admit(a, Some(source), inode).await? else { return Ok(0) };
         while !self.try_write(&mut write).await? {}
         if a.kill_suidgid && inode.state.lock().data.take_shown_suid() {
             self.tables.notify.inval_inode(self.tables.node_of(inode.ino), -1, 0).await;
@@ -75,7 +90,7 @@ impl Vfs {
         Ok(write.len as u32)
     }
 
-    /// `None` if there is nothing to write.
+    /// `source` is `None` for the kernel's write-back. Returns `None` if there is nothing to write.
     async fn admit<'a>(
         &self,
         args: &'a WriteArgs,
@@ -92,11 +107,13 @@ impl Vfs {
         let sent_in = args.from_cache.then(|| self.tables.current_session().generation);
 
         let s = self.tables.current_session();
-        if len > 0 {
+        if len > 0 && !args.from_cache {
             s.stall.check()?;
         }
-        if is_queued {
-            let is_append = !args.from_cache && (args.append || args.offset >= inode.state.lock().append_offset());
+        if is_queued && args.from_cache {
+            s.await_rewrite(inode).await;
+        } else if is_queued {
+            let is_append = args.append || args.offset >= inode.state.lock().append_offset();
             if is_append {
                 s.stall.cancels(pin!(self.writer.admit_append(&s, inode))).await?;
             } else {
@@ -144,6 +161,9 @@ impl Vfs {
 
     /// Also returns whether the write may stay on this mount. `None`: begin again.
     async fn hold_for_write(&self, write: &Admitted<'_>) -> Result<Option<(Mode, bool)>> {
+        if write.args.from_cache && !self.tables.current_session().is_over() && write.may_buffer(&write.inode.state.lock()) {
+            return Ok(Some((Mode::Held, true)));
+        }
         if let Some(attr) = self.delegations.recent_refusal(write.inode).filter(|_| write.may_use_share()) {
             return Ok(Some((Mode::Through(attr), false)));
         }
@@ -170,9 +190,11 @@ impl Vfs {
         self.check_session(write)?;
         let Some((mode, is_delegated)) = self.hold_for_write(write).await? else { return Ok(false) };
         // A page of a mapping lies within the file.
-        let end = if args.from_cache { Some(0) } else { write.offset.map(|at| at + len) };
-        let _reserved = self.reserve_growth(inode, &mode, end, len).await?;
-        self.delegations.await_write_lease(write.handle).await?;
+        let end = write.offset.map(|at| at + len);
+        let _reserved = if args.from_cache { None } else { Some(self.reserve_growth(inode, &mode, end, len).await?) };
+        if !(args.from_cache && is_delegated) {
+            self.delegations.await_write_lease(write.handle).await?;
+        }
         let Some(WriteSpace { mut reservation, is_tight }) = self.writer.reserve_space(write, is_delegated).await? else {
             return Ok(false);
         };
@@ -188,6 +210,7 @@ impl Vfs {
                 }
                 return Ok(is_written);
             }
+            Route::Buffered if args.from_cache => Box::pin(self.writer.write_buffered(write, &mut reservation)).await?,
             Route::Buffered if gathers => {
                 let s = self.tables.current_session();
                 s.stall.cancels(Box::pin(self.writer.write_gathered(write, &mut reservation)).as_mut()).await??
@@ -196,7 +219,6 @@ impl Vfs {
                 let s = self.tables.current_session();
                 s.stall.cancels(pin!(self.writer.write_buffered(write, &mut reservation))).await??
             }
-            Route::Direct if args.from_cache => Box::pin(self.writer.write_pages_direct(write)).await?,
             Route::Direct => self.writer.write_direct(write).await?,
             Route::Behind => Box::pin(self.writer.write_behind(write, &mut reservation)).await?,
         };
@@ -220,6 +242,6 @@ impl Vfs {
             (Durability::Now, Some(handle)) => Box::pin(self.commits.sync_for(handle)).await?,
             _ => self.writer.bound_pending(write.inode).await,
         }
-        self.delegations.await_write_lease(write.handle).await
+        if write.args.from_cache { Ok(()) } else { self.delegations.await_write_lease(write.handle).await }
     }
 }

@@ -92,17 +92,18 @@ async fn where_room_is_short_a_write_or_a_close_tells_that_there_is_none() {
 }
 
 #[tokio::test]
-async fn a_full_cluster_refuses_mapped_pages_and_keeps_the_write_beside_them() {
+async fn mapped_pages_wait_for_space_in_a_full_cluster() {
     let rig = Rig::new().await;
     let m = rig.mount().await;
     let f = m.file("f").await;
     m.put(f, 0, vec![1; 200_000]).await;
     rig.fake.set_bytes_max(400_000);
     soon(m.tick()).await;
-    assert_eq!(m.write(WriteArgs { from_cache: true, ..m.args(f, 0, vec![2; 196_608]) }).await, Err(Error::NoSpace));
-    assert_eq!(m.fsync(f.1, false).await, Err(Error::NoSpace));
+    assert_eq!(m.write(WriteArgs { from_cache: true, ..m.args(f, 0, vec![2; 196_608]) }).await, Ok(196_608));
+
+    rig.fake.set_bytes_max(1 << 30);
     assert_eq!(m.fsync(f.1, false).await, Ok(()));
-    assert!(m.get(f, 0, 200_000).await == vec![1; 200_000]);
+    assert!(m.get(f, 0, 200_000).await == [vec![2; 196_608], vec![1; 3392]].concat());
 }
 
 #[tokio::test]

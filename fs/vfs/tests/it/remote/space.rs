@@ -93,7 +93,7 @@ async fn a_change_of_ranges_is_refused_instead_of_waiting_for_accepted_data() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_mapped_page_costs_no_queued_replacement() {
+async fn a_mapped_page_waits_for_space_beside_a_queued_replacement() {
     let c = Cluster::new(1).await;
     let (a, file) = c.with_files().await;
     a.put(file, 0, noise(3, MIB)).await;
@@ -103,11 +103,16 @@ async fn a_refused_mapped_page_costs_no_queued_replacement() {
     c.stall(&a).await;
 
     let page = WriteArgs { from_cache: true, ..a.args(file, 0, vec![0; 4096]) };
-    assert_eq!(soon(a.write(page)).await, Err(Error::NoSpace));
+    let free_space = async {
+        sleep(3 * LEASE).await;
+        c.fake.set_bytes_max(PLENTY);
+    };
+    assert_eq!(tokio::join!(a.write(page), free_space).0, Ok(4096));
 
-    c.fake.set_bytes_max(PLENTY);
-    assert_eq!(soon(a.syncfs()).await, Err(Error::NoSpace));
-    assert!(contents(&c.mount("b").await, "old").await == Some(noise(3, MIB)));
+    assert_eq!(soon(a.syncfs()).await, Ok(()));
+    let mut expected = noise(3, MIB);
+    expected[..4096].fill(0);
+    assert!(contents(&c.mount("b").await, "old").await == Some(expected));
 }
 
 #[tokio::test(start_paused = true)]
