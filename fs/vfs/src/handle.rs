@@ -28,9 +28,9 @@ pub struct Handle {
     pub flags: i32,
     /// The boot time at which its open began. 0 for a handle of the previous process.
     pub opened_ns: u64,
-    /// The thread that has opened it, if it updates the file.
+    /// The thread that has opened it.
     pub opener: OnceLock<u32>,
-    /// Set if it is exempt from another mount's loss. The program's exempt handles share the flag.
+    /// Set if it is exempt from another mount's loss, or reads a file with one. Such handles of a program share the flag.
     pub program_has_data: OnceLock<Arc<AtomicBool>>,
     has_locked: AtomicBool,
     seen: Mutex<u64>,

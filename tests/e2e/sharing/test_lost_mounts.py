@@ -1,4 +1,5 @@
 """What programs on other mounts meet after a remote mount has died."""
+import contextlib
 import os
 import re
 import signal
@@ -6,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster import run
+from cluster import abort_mounts, run, wait_for
 from support.loopback import Site
 from support.losses import Program, Rig, paused
 from support.multihost import unmount_below
@@ -49,6 +50,46 @@ def test_a_file_with_lost_writes_can_be_emptied_and_otherwise_replaces_nothing(s
     y.stop()
     assert program(site, z)("os.rename('updated', 'doc')") == "EIO"
     assert Path(z.path("doc")).read_text() == "good"
+
+
+def test_a_later_program_appends_without_an_error_and_the_loss_stays_pending(site):
+    x, y = mounts(site, "xy", "--lease", "3s")
+    earlier = program(site, y).do("pass")
+    append = "fd = os.open('log', os.O_CREAT | os.O_WRONLY | os.O_APPEND); os.write(fd, b'line\\n'); os.fsync(fd)"
+    program(site, x).do(append).do(f"os.kill({x.process.pid}, {signal.SIGKILL:d})")
+    # This read waits for the end of the lease.
+    assert Path(y.path("log")).read_text() == "line\n"
+
+    run("sh", "-ec", "echo shell >> log", cwd=y.mnt)
+    program(site, y).do(append)
+    assert Path(y.path("log")).read_text() == "line\nshell\nline\n"
+    assert earlier(append) == "EIO"
+
+
+def test_a_killed_mount_ends_although_a_mapped_page_was_dirty_when_its_lease_ended(site):
+    node = site.node("a", "--init", "--osds", 1, "--lease", "3s").start()
+    x = site.mount("x", "a", "home", site.token(node, "--client")).start()
+    writer = program(site, x).do("fd = os.open('f', os.O_CREAT | os.O_RDWR); os.write(fd, bytes(8192)); os.fsync(fd)")
+    site.callback(abort_mounts, f"{x.mnt}/")
+    writer.do("mapping = mmap.mmap(fd, 8192); mapping[0] = mapping[4096] = 1")
+
+    def resident_pages():
+        mapping = Path(f"/proc/{writer.pid}/smaps").read_text().partition(f"{x.mnt}/f\n")[2]
+        return int(re.search(r"Rss: +(\d+)", mapping)[1]) // 4
+
+    assert resident_pages() == 2
+    with paused(node.process.pid):
+        wait_for("the end of the lease takes a page away", lambda: resident_pages() < 2)
+        with contextlib.suppress(AssertionError):
+            wait_for("the kernel has written both pages back", lambda: resident_pages() == 0 and not is_notifying(x.process.pid), 20)
+
+        x.process.kill()
+        writer.kill()
+        assert [process.wait(20) for process in (x.process, writer)] == [-signal.SIGKILL] * 2
+
+
+def is_notifying(pid):
+    return any("(fuse-notify) D" in (task / "stat").read_text() for task in Path(f"/proc/{pid}/task").iterdir())
 
 
 def test_a_signal_ends_the_wait_for_the_previous_holder_of_a_lock(site):

@@ -40,14 +40,14 @@ impl Losses {
 
     /// Call it after a report. A handle that is still being opened is judged when its open ends.
     pub(crate) async fn exempt_open_successors(&self, files: &BTreeSet<InodeId>) {
-        let handles = self.tables.handles.iter().filter(|handle| handle.updates() && files.contains(&handle.inode.ino));
+        let handles = self.tables.handles.iter().filter(|handle| handle.writable() && files.contains(&handle.inode.ino));
         let handles = Vec::from_iter(handles.map(|handle| handle.clone()));
 
         let exempt_all = join_all(handles.iter().map(|handle| self.exempt_if_successor(handle)));
         let _ = tokio::time::timeout(LINEAGE_WAIT, exempt_all).await;
     }
 
-    /// Call it only for a handle that updates its file.
+    /// Call it only for a handle that can write.
     pub(super) async fn exempt_if_successor(&self, handle: &Handle) {
         let (seq, lost_ns) = match &handle.inode.state.lock().errors {
             errors if errors.is_foreign() && handle.opened_ns > errors.lost_ns => (errors.seq, errors.lost_ns),
@@ -63,6 +63,13 @@ impl Losses {
         if let Some(program) = program.filter(|program| is_opener && program.started_ns > lost_ns) {
             handle.program_has_data.get_or_init(|| self.data_flag_of(program));
             handle.skip_errors(seq);
+        }
+    }
+
+    /// Redis reads its log through one descriptor, and may sync another before it has appended anything.
+    pub(super) async fn count_reads_for_program(&self, thread: u32, handle: &Handle) {
+        if let Some(program) = self.tables.notify.lineage(thread).await.iter().find(|task| task.begins_program) {
+            handle.program_has_data.get_or_init(|| self.data_flag_of(program));
         }
     }
 

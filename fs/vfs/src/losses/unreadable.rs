@@ -74,11 +74,14 @@ impl State {
 impl Losses {
     /// Lets a program that started after the file's lost changes use the handle that its `thread` has just opened.
     pub(crate) async fn admit_later_program(&self, thread: u32, inode: &Inode, opened: &mut OpenReply) {
-        if let Some(handle) = self.tables.handle(opened.handle).ok().filter(|handle| handle.updates()) {
+        if let Ok(handle) = self.tables.handle(opened.handle) {
             handle.opener.get_or_init(|| thread);
             let is_foreign = inode.state.lock().errors.is_foreign();
-            if is_foreign {
+            if is_foreign && handle.writable() {
                 return Box::pin(self.exempt_if_successor(&handle)).await;
+            }
+            if !handle.writable() && self.has_foreign_loss(inode) {
+                Box::pin(self.count_reads_for_program(thread, &handle)).await;
             }
         }
 

@@ -38,14 +38,14 @@ async fn open(mount: &Mount, program: Caller, node: NodeId, flags: i32) -> File 
 }
 
 #[tokio::test(start_paused = true)]
-async fn only_a_later_program_that_updates_the_file_is_exempt() {
+async fn only_a_later_program_is_exempt() {
     let c = Cluster::new(1).await;
     let (_a, b, node, earlier) = c.after_a_death().await;
     let [database, appender, syncer] = [(); 3].map(|()| c.start_program(&b));
     let (updated, survived, appended, synced) = tokio::join!(
         open(&b, database, node, libc::O_RDWR),
         open(&b, earlier, node, libc::O_RDWR),
-        open(&b, appender, node, libc::O_WRONLY),
+        open(&b, appender, node, libc::O_WRONLY | libc::O_APPEND),
         open(&b, syncer, node, libc::O_RDWR),
     );
 
@@ -54,8 +54,17 @@ async fn only_a_later_program_that_updates_the_file_is_exempt() {
     let reopened = open(&b, database, node, libc::O_RDWR).await;
     assert_eq!(b.fsync(reopened.1, false).await, Ok(()));
 
+    b.put(appended, 9, "appended").await;
+    assert_eq!(b.fsync(appended.1, false).await, Ok(()));
+
+    let loader = c.start_program(&b);
+    assert_eq!(b.get(open(&b, loader, node, libc::O_RDONLY).await, 0, 9).await, b"recovered");
+    assert_eq!(b.fsync(open(&b, loader, node, libc::O_WRONLY).await.1, false).await, Ok(()));
+
+    // The loss is still pending.
+    let opened_late = open(&b, earlier, node, libc::O_WRONLY).await;
     assert_eq!(b.fsync(synced.1, false).await, Err(Error::Io));
-    for file in [survived, appended] {
+    for file in [survived, opened_late] {
         assert_eq!(b.write(b.args(file, 0, "x")).await, Err(Error::Io));
     }
 }
