@@ -3,6 +3,7 @@ import contextlib
 import ctypes
 import os
 import stat
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,53 @@ def rename_with_whiteout(source, target):
 @pytest.mark.parametrize("options", ["index=off", "redirect_dir=on,metacopy=on", "userxattr"])
 def test_a_local_mount_is_an_upper_layer(cluster, work, options):
     check_like_a_local_upper_layer(work, Path(cluster.mnt), cluster.restart, options)
+
+
+USER = "setpriv --reuid 1234 --regid 1234 --clear-groups"
+PRIVILEGED = {
+    "touched": "touch $f", "moved": "mv $f $f.new", "linked": "ln $f $f.new", "labelled": "setfattr -n user.a -v 1 $f",
+    "written": "echo more >> $f", "truncated": "truncate -s 100 $f", "given": "chown 7:8 $f", "same-owner": "chown 5:6 $f",
+    "no-owner": "chown : $f", "user-writes": f"{USER} sh -c 'echo more >> $0' $f", "user-truncates": f"{USER} truncate -s 100 $f",
+    "user-empties": f"{USER} sh -c ': > $0' $f", "user-opens": f"{USER} sh -c ': >> $0' $f",
+}
+
+
+@pytest.mark.parametrize("options", ["metacopy=off", "redirect_dir=on,metacopy=on"])
+def test_set_id_bits_and_capabilities_fare_as_on_a_local_upper_layer(cluster, work, options):
+    names = " ".join(PRIVILEGED)
+    make = "echo data > $f; chown 5:6 $f; chmod 6777 $f; setcap cap_net_raw+ep $f"
+    run("sh", "-ec", f"mkdir lower; cd lower; for f in {names}; do {make}; done", cwd=work)
+    changes = "; ".join(f"f={name}; {command}" for name, command in PRIVILEGED.items())
+    describe = "stat -c '%n %a %u:%g %s' *; getcap *"
+
+    with overlay(work, Path(work, "local"), options) as sh:
+        expected = sh(f"{changes}; {describe}")
+    assert {"touched 6777 5:6 5", "touched cap_net_raw=ep", "same-owner 777 5:6 5", "user-writes 777 5:6 10"} < {*expected.splitlines()}
+    with overlay(work, Path(cluster.mnt), options) as sh:
+        assert sh(f"{changes}; {describe}").splitlines() == expected.splitlines()
+    cluster.restart()
+    with overlay(work, Path(cluster.mnt), options) as sh:
+        assert sh(describe).splitlines() == expected.splitlines()
+
+
+def test_a_namespace_keeps_set_group_id_only_for_a_group_that_it_maps(cluster, work):
+    def modes_after_new_acls(directory):
+        for name, group in [("mapped", 100_005), ("unmapped", 5)]:
+            run("install", "-o", 100_000, "-g", group, "-m", "2755", "/dev/null", directory / name)
+
+        script = "echo; read mapped; exec setpriv --reuid 0 --regid 0 --clear-groups sh -ec 'setfacl -m u:7:r mapped unmapped; cp -a mapped copy'"
+        command = ["unshare", "--user", "--keep-caps", "sh", "-ec", script]
+        os.chown(directory, 100_000, 100_000)
+        with subprocess.Popen(command, cwd=directory, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as container:
+            container.stdout.readline()
+            for ids in ("uid_map", "gid_map"):
+                Path(f"/proc/{container.pid}/{ids}").write_text("0 100000 1000")
+            container.communicate(b"\n")
+        assert container.returncode == 0
+        return [stat.S_IMODE((directory / name).stat().st_mode) for name in ("mapped", "copy", "unmapped")]
+
+    Path(work, "local").mkdir()
+    assert modes_after_new_acls(Path(cluster.mnt)) == modes_after_new_acls(Path(work, "local")) == [0o2755, 0o2755, 0o755]
 
 
 def test_a_remote_mount_is_an_upper_layer(lab):

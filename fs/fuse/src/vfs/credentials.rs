@@ -15,7 +15,8 @@ pub(super) struct Credentials {
     caller: Caller,
     /// `None` if /proc does not show the credentials of the request. Overlayfs, for one, borrows those of the user who mounted it.
     capabilities: Option<u64>,
-    privileged: bool,
+    /// The thread has CAP_FSETID in its own user namespace, and the request is its own or root's.
+    has_fsetid: bool,
     groups: Vec<u32>,
 }
 
@@ -30,18 +31,27 @@ impl Credentials {
         Self {
             caller,
             capabilities: (filesystem_uid == Some(caller.uid)).then_some(capabilities),
-            // Any user has capabilities in a user namespace of their own.
-            privileged: caller.uid == 0 && capabilities & CAP_FSETID != 0,
+            has_fsetid: (caller.uid == 0 || filesystem_uid == Some(caller.uid)) && capabilities & CAP_FSETID != 0,
             groups: field("Groups:").split(' ').filter_map(|gid| gid.parse().ok()).chain([caller.gid]).collect(),
         }
     }
 
     /// Whether the caller has CAP_SYS_ADMIN in the user namespace of this process.
     pub fn is_admin(&self) -> bool {
-        let is_root = self.caller.uid == 0;
+        self.capabilities.map_or(self.caller.uid == 0, |capabilities| capabilities & CAP_SYS_ADMIN != 0 && self.is_in_our_namespace())
+    }
+
+    /// Any user has capabilities in a user namespace of their own.
+    fn is_in_our_namespace(&self) -> bool {
         let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/user"));
-        let is_here = || namespace(&self.caller.pid.to_string()).map_or(is_root, |its| namespace("self").is_ok_and(|ours| ours == its));
-        self.capabilities.map_or(is_root, |capabilities| capabilities & CAP_SYS_ADMIN != 0 && is_here())
+        namespace(&self.caller.pid.to_string()).map_or(self.caller.uid == 0, |its| namespace("self").is_ok_and(|ours| ours == its))
+    }
+
+    /// Whether the caller's capabilities count for a file. Its user namespace must map the file's owner and group.
+    fn is_capable_of(&self, attr: &Attr) -> bool {
+        let maps =
+            |file: &str, id| std::fs::read_to_string(format!("/proc/{}/{file}", self.caller.pid)).is_ok_and(|map| is_mapped(&map, id));
+        self.is_in_our_namespace() || maps("uid_map", attr.uid) && maps("gid_map", attr.gid)
     }
 
     /// Whether the mode denies `rights`, whatever the ACL says. A caller that /proc does not show may be in any group.
@@ -56,7 +66,8 @@ impl Credentials {
         } else {
             other
         };
-        granted & rights != rights && self.capabilities.unwrap_or(0) & (CAP_DAC_OVERRIDE | CAP_DAC_READ_SEARCH) == 0
+        let may_override = || self.capabilities.unwrap_or(0) & (CAP_DAC_OVERRIDE | CAP_DAC_READ_SEARCH) != 0 && self.is_capable_of(attr);
+        granted & rights != rights && !may_override()
     }
 
     /// The caller as the leader's checks of a restore need it. It has reached the directory `top`.
@@ -72,18 +83,26 @@ impl Credentials {
         }
     }
 
-    pub fn may_keep_sgid(&self, gid: u32) -> bool {
-        self.privileged || self.groups.contains(&gid)
+    pub fn may_keep_sgid(&self, attr: &Attr) -> bool {
+        self.groups.contains(&attr.gid) || self.has_fsetid && self.is_capable_of(attr)
     }
 
-    /// The mode of a file in group `gid` after the caller has changed its data.
-    pub fn mode_after_write(&self, mode: u32, gid: u32) -> u32 {
-        if self.privileged {
-            mode
-        } else if mode & libc::S_IXGRP == 0 && self.may_keep_sgid(gid) {
-            mode & !libc::S_ISUID
+    /// The mode of a file after the caller has changed its data. As in Linux, no other namespace's capability keeps set-user-ID.
+    pub fn mode_after_write(&self, attr: &Attr) -> u32 {
+        if self.has_fsetid && self.is_in_our_namespace() {
+            attr.mode
+        } else if attr.mode & libc::S_IXGRP == 0 && self.may_keep_sgid(attr) {
+            attr.mode & !libc::S_ISUID
         } else {
-            mode & !(libc::S_ISUID | libc::S_ISGID)
+            attr.mode & !(libc::S_ISUID | libc::S_ISGID)
         }
     }
+}
+
+/// Each line of `map` has the first id of a range in that namespace, the first in the reader's, and the length.
+fn is_mapped(map: &str, id: u32) -> bool {
+    map.lines().any(|line| {
+        let mut numbers = line.split_whitespace().skip(1).map_while(|number| number.parse::<u32>().ok());
+        numbers.next().zip(numbers.next()).is_some_and(|(first, count)| id >= first && id - first < count)
+    })
 }

@@ -9,6 +9,7 @@ mod flat;
 mod locks;
 mod moved;
 mod permission;
+mod privileges;
 mod ranges;
 mod read_only;
 mod repeat;
@@ -36,7 +37,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use translate::{attr, entry, errno, opened, setattr_args};
+use translate::{attr, entry, errno, opened};
 
 /// A vfs, as a binding sees it.
 pub struct VfsAdapter {
@@ -306,9 +307,7 @@ impl VfsAdapter {
                 }
                 reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
             }),
-            Op::Setattr(o) => later(async move {
-                reply(vfs.setattr(caller, node(o.ino), setattr_args(&o)).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid))
-            }),
+            Op::Setattr(o) => later(async move { reply(self.setattr(caller, o).await, |r| Reply::Attr(attr(&r.attr), r.attr_valid)) }),
             Op::Statx(o) => later(async move { reply(vfs.getattr_for(caller, node(o.ino), o.handle.map(handle)).await, translate::statx) }),
             Op::Getxattr(o) if versions::is_request(&o.name) => later(self.exchange_versions(caller, o)),
             Op::Setxattr(o) if versions::is_request(&o.name) => Answer::Ready(self.allow_restore(caller, &o)),

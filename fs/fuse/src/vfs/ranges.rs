@@ -25,6 +25,6 @@ impl VfsAdapter {
     }
 
     async fn clear_set_id_bits(&self, caller: Caller, node: NodeId) -> Result<()> {
-        self.vfs.clear_set_id_bits(node, |mode, gid| Credentials::of(caller).mode_after_write(mode, gid)).await
+        self.vfs.clear_set_id_bits(node, |attr| Credentials::of(caller).mode_after_write(attr)).await
     }
 }

@@ -9,6 +9,9 @@ use std::os::unix::fs::FileExt;
 /// The open files of recent callers, by their thread's number. A file belongs to its thread, and fails once that has ended.
 static RECENT: [Mutex<Option<(u32, File)>>; 32] = [const { Mutex::new(None) }; 32];
 
+/// A thread that is still running after so many looks counts as invisible.
+const LOOKS_MAX: u32 = 5000;
+
 /// None of these returns the attributes of a directory. Their numbers mean no such call in the 32-bit ABIs either.
 const ON_NAMES: &[libc::c_long] = &[
     libc::SYS_openat,
@@ -33,7 +36,24 @@ pub(super) async fn is_on_names(thread: u32) -> bool {
     matches!(number, Ok(Some(number)) if ON_NAMES.contains(&number))
 }
 
+/// The call in which a thread waits for this mount, or -1 for none. `None` if this process may not see the thread.
+pub(super) async fn awaited_by(thread: u32) -> Option<libc::c_long> {
+    for _ in 0..LOOKS_MAX {
+        let word = tokio::task::spawn_blocking(move || first_word(thread)).await.ok()??;
+        if word.trim_end() != "running" {
+            return word.parse().ok();
+        }
+        // It has sent its request, and goes to sleep when it gets a core.
+        tokio::time::sleep(std::time::Duration::from_millis(1)).await;
+    }
+    None
+}
+
 fn number_of(thread: u32) -> Option<libc::c_long> {
+    first_word(thread)?.parse().ok()
+}
+
+fn first_word(thread: u32) -> Option<String> {
     let slot = &RECENT[thread as usize % RECENT.len()];
     let recent = slot.lock().take();
     let file = match recent {
@@ -44,7 +64,7 @@ fn number_of(thread: u32) -> Option<libc::c_long> {
     let mut start = [0; 16];
     let len = file.read_at(&mut start, 0).ok()?;
     *slot.lock() = Some((thread, file));
-    std::str::from_utf8(&start[..len]).ok()?.split(' ').next()?.parse().ok()
+    std::str::from_utf8(&start[..len]).ok()?.split(' ').next().map(String::from)
 }
 
 #[cfg(test)]

@@ -57,8 +57,8 @@ impl VfsAdapter {
         };
         self.check_acl_owner(caller, o.ino, &o.name).await?;
         let clear_sgid = o.name == XATTR_ACCESS_ACL && {
-            let attr = self.vfs.getattr(node(o.ino), None).await?.attr;
-            attr.mode & libc::S_ISGID != 0 && !Credentials::of(caller).may_keep_sgid(attr.gid)
+            let attr = self.vfs.current_attr(node(o.ino)).await?;
+            attr.mode & libc::S_ISGID != 0 && !Credentials::of(caller).may_keep_sgid(&attr)
         };
         self.vfs.setxattr(node(o.ino), SetXattrArgs { name: o.name, value: o.value, condition, clear_sgid }).await
     }

@@ -12,7 +12,7 @@ use crate::tables::session::unexpected;
 use crate::types::{CopyArgs, Error, HandleId, NodeId, Result};
 use crate::vfs::Vfs;
 use holdfast_meta_client::Use;
-use holdfast_objstore_proto::meta::{Amount, AttrChange, ChangeRange, Command, Owner, RangeContent, Reply, WINDOW_BYTES_MIN};
+use holdfast_objstore_proto::meta::{Amount, Attr, AttrChange, ChangeRange, Command, Owner, RangeContent, Reply, WINDOW_BYTES_MIN};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -117,11 +117,21 @@ impl Vfs {
         self.change_range(&inode, change).await
     }
 
-    /// If the file has set-ID bits, gives it the mode that `new_mode` computes from its mode and group.
-    pub async fn clear_set_id_bits(&self, node: NodeId, new_mode: impl FnOnce(u32, u32) -> u32) -> Result<()> {
+    /// The attributes for a decision of the binding. The kernel does not get them.
+    pub async fn current_attr(&self, node: NodeId) -> Result<Attr> {
+        self.delegations.current_attr(&self.tables.inode(node)?).await
+    }
+
+    /// The same, if they need no call.
+    pub fn cached_attr(&self, node: NodeId) -> Option<Attr> {
+        self.tables.inode(node).ok()?.state.lock().attr.clone()
+    }
+
+    /// If the file has set-ID bits, gives it the mode that `new_mode` computes.
+    pub async fn clear_set_id_bits(&self, node: NodeId, new_mode: impl FnOnce(&Attr) -> u32) -> Result<()> {
         let inode = self.tables.inode(node)?;
         let attr = self.delegations.current_attr(&inode).await?;
-        let mode = if attr.mode & (libc::S_ISUID | libc::S_ISGID) == 0 { attr.mode } else { new_mode(attr.mode, attr.gid) };
+        let mode = if attr.mode & (libc::S_ISUID | libc::S_ISGID) == 0 { attr.mode } else { new_mode(&attr) };
         if mode != attr.mode {
             self.names.change_attr(&inode, AttrChange { mode: Some(mode), ctime: Some(self.tables.now()), ..Default::default() }).await?;
             self.tables.notify.inval_inode(node, -1, 0).await;
