@@ -7,11 +7,7 @@ use holdfast_objstore_host::mounts::resolved;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
-
-/// FS_IMMUTABLE_FL of ioctl_iflags(2).
-const IMMUTABLE: libc::c_int = 0x10;
 
 pub fn warn_of_files(point: &Path) {
     if !supervision::is_child()
@@ -63,21 +59,5 @@ fn first_name(point: &Path) -> Option<(PathBuf, Option<OsString>)> {
 
 fn make_immutable(dir: &Path) -> io::Result<()> {
     let dir = File::open(dir)?;
-    let mut flags: libc::c_int = 0;
-    let control = |request, flags: &mut libc::c_int| {
-        // SAFETY: both requests read or write one integer, which outlives the call.
-        if unsafe { libc::ioctl(dir.as_raw_fd(), request, std::ptr::from_mut(flags)) } == 0 {
-            Ok(())
-        } else {
-            Err(io::Error::last_os_error())
-        }
-    };
-
-    control(libc::FS_IOC_GETFLAGS, &mut flags)?;
-    if flags & IMMUTABLE != 0 {
-        return Ok(());
-    }
-    flags |= IMMUTABLE;
-    control(libc::FS_IOC_SETFLAGS, &mut flags)?;
-    dir.sync_all()
+    if holdfast_fs_fuse::set_immutable(&dir, true)? { dir.sync_all() } else { Ok(()) }
 }

@@ -37,7 +37,8 @@ pub mod passthrough;
 mod place;
 mod pool;
 mod refresh;
-pub mod reply;
+pub mod replace;
+mod reply;
 mod sleeper;
 mod utab;
 mod vfs;
@@ -60,6 +61,7 @@ pub use options::{Binding, MAX_WRITE_RANGE, MountOptions, OnLoss, parse_options}
 pub use orphan::abort_if_orphaned;
 pub use place::Place;
 pub use refresh::Refresher;
+pub use replace::set_immutable;
 pub use reply::{Attr, Entry, Opened, Reply};
 pub use sleeper::Sleeper;
 pub use vfs::{FlatAdapter, VfsAdapter, WindDown, XATTR_SYNC, XATTR_SYNC_BEGIN};

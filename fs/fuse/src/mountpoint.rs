@@ -109,11 +109,12 @@ pub(crate) fn prepare_for(options: &MountOptions) -> Result<PathBuf, MountError>
     if options.automount_link.is_some() { Ok(options.mountpoint.clone()) } else { prepare(&options.mountpoint) }
 }
 
-/// Checks that `path` can be mounted on, and clears away a mount of ours whose daemon died. The canonical path.
+/// Checks that `path` can be mounted on, and returns it in canonical form.
+/// Root [replaces](crate::replace) a mount of ours whose daemon died. Another user has to clear it away first.
 pub(crate) fn prepare(path: &Path) -> Result<PathBuf, MountError> {
     loop {
         let (real, is_dead) = examine(path)?;
-        if !is_dead {
+        if !is_dead || geteuid().is_root() {
             return Ok(real);
         }
         umount2(&real, libc::MNT_DETACH).map_err(|error| path_error(path, error))?;
@@ -231,9 +232,7 @@ fn mount_directly(fd: RawFd, path: &Path, o: &MountOptions) -> Result<(), MountE
         let target = o.automount_link.as_deref().unwrap_or(path);
         let (source, target) = (cstring(source.as_bytes())?, cstring(target.as_os_str().as_bytes())?);
         let (kind, data) = (cstring(fs_type.as_bytes())?, cstring(data.as_bytes())?);
-        // SAFETY: all five are strings ended by a zero byte that outlive the call.
-        let rc = unsafe { libc::mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) };
-        if rc == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+        crate::replace::mount(&source, &target, &kind, flags, &data)
     };
     call().map_err(|error| match error.raw_os_error() {
         Some(libc::EPERM | libc::EACCES) => MountError::NotPermitted(path.into()),

@@ -171,7 +171,7 @@ pub fn parse_options(text: &str) -> Result<MountOptions, String> {
 }
 
 /// An SELinux context in double quotes may contain commas.
-fn split(text: &str) -> Vec<&str> {
+pub(crate) fn split(text: &str) -> Vec<&str> {
     let (mut options, mut start) = (Vec::new(), 0);
     for (comma, _) in text.match_indices(',') {
         let option = &text[start..comma];

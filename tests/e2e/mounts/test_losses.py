@@ -57,6 +57,31 @@ def test_a_mount_stops_with_its_loss_until_it_is_mounted_afresh(rig, kind, fault
     rig.server.stop()
 
 
+@pytest.mark.parametrize("kind", ["local", full("remote")])
+def test_nothing_lands_below_a_stopped_mount_while_it_is_mounted_afresh(rig, kind):
+    program = rig.serve(kind, "-o", "noexec,noatime").program()
+    shown = ["findmnt", "-rno", "FSTYPE,OPTIONS", "--mountpoint", rig.point]
+    before = run(*shown).stdout
+    status = rig.crash(program, LOSE)
+    assert status["stopped_mounts"]
+
+    appender = rig.enter_context(subprocess.Popen(["sh", "-c", 'until echo line 2> /dev/null >> "$0/log"; do :; done', rig.point]))
+    rig.callback(appender.kill)
+    rig.restart()
+    assert appender.wait(60) == 0 and (rig.point / "log").read_text() == "line\n"
+    assert run(*shown).stdout == before
+
+    rig.server.stop()
+    assert os.listdir(rig.point) == []
+
+
+def test_lost_paths_that_are_not_utf_8_are_told_apart(rig):
+    program = rig.serve("local").program()
+    program.do(r"files = [os.open(name, os.O_CREAT | os.O_WRONLY) for name in (b'caf\xe9', b'caf\xe8')]; sync('.')")
+    status = rig.crash(program, "[os.write(fd, b'lost') for fd in files]")
+    assert sorted(status["stopped_mounts"][0]["paths"]) == [r"caf\xe8", r"caf\xe9"]
+
+
 def test_a_loss_stops_only_its_own_mount(rig):
     rig.serve("local", "--s3", "0")
     stopping, continuing = points = [rig.work / name for name in ("stopping", "continuing")]

@@ -330,9 +330,9 @@ impl Server {
         // This thread may already serve other mounts.
         let (wanted, supervisor) = (opened.plan.options.clone(), backend.supervisor.clone());
         let mounting = tokio::task::spawn_blocking(move || {
-            // As late as possible, because programs see the directory below the mount in between.
+            // As late as possible, because without root, programs see the directory below the mount in between.
             if let Some((replaced, supervisor)) = replaced.zip(supervisor) {
-                replaced.abandon(&supervisor);
+                replaced.make_way(&supervisor);
             }
             holdfast_fs_fuse::mount(&wanted, filesystem)
         });

@@ -49,8 +49,13 @@ pub(crate) struct Inherited {
 }
 
 impl Inherited {
+    /// Gives its programs an error. Where it can, it leaves the dead mount for the next one to replace. Blocks.
+    pub(super) fn make_way(self, supervisor: &Supervisor) {
+        if self.adopted.connection().abort().is_ok() { supervisor.release(self.plan.id) } else { self.abandon(supervisor) }
+    }
+
     /// Gives its programs an error, and unmounts it. Blocks.
-    pub(super) fn abandon(self, supervisor: &Supervisor) {
+    fn abandon(self, supervisor: &Supervisor) {
         let place = self.adopted.connection().place.clone();
         supervisor.release(self.plan.id);
         drop(self);
