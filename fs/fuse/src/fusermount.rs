@@ -29,6 +29,8 @@ pub(crate) fn mount(point: &Path, o: &MountOptions) -> io::Result<DevFd> {
         (o.read_only, ",ro"),
         (!o.exec, ",noexec"),
         (!o.atime, ",noatime"),
+        (!o.symfollow, ",nosymfollow"),
+        (o.sync, ",sync"),
         (o.dirsync, ",dirsync"),
         (o.allow_other, ",allow_other"),
         (o.default_permissions, ",default_permissions"),

@@ -179,7 +179,7 @@ pub fn remount(o: &MountOptions) -> io::Result<()> {
     let path = canonical(&o.mountpoint)?;
     let now = mounted_at(&path)?.filter(is_holdfast).ok_or_else(|| io::Error::other("it is not a Holdfast mount"))?;
     if (o.syncfs && now.fs_type != fuseblk::FS_TYPE) || (o.dirsync && !now.super_options.split(',').any(|option| option == "dirsync")) {
-        return Err(io::Error::other("a remount cannot add syncfs or dirsync; unmount, then mount again"));
+        return Err(io::Error::other("a remount cannot add syncfs, sync or dirsync; unmount, then mount again"));
     }
     // Without any atime flag, a remount keeps the old one.
     let flags = libc::MS_REMOUNT | kernel_flags(o) | if o.atime { libc::MS_RELATIME } else { 0 };
@@ -202,6 +202,8 @@ fn kernel_flags(o: &MountOptions) -> libc::c_ulong {
         (!o.dev, libc::MS_NODEV),
         (!o.exec, libc::MS_NOEXEC),
         (!o.atime, libc::MS_NOATIME),
+        (!o.symfollow, libc::MS_NOSYMFOLLOW),
+        (o.sync, libc::MS_SYNCHRONOUS),
         (o.dirsync, libc::MS_DIRSYNC),
     ] {
         if on {

@@ -65,6 +65,10 @@ pub struct MountOptions {
     pub suid: bool,
     pub dev: bool,
     pub exec: bool,
+    /// Paths may lead through symbolic links.
+    pub symfollow: bool,
+    /// Each write is durable when it returns. It implies `dirsync`.
+    pub sync: bool,
     pub atime: bool,
     /// Mount as `fuseblk`, so that sync(2) and syncfs(2) reach the filesystem.
     pub syncfs: bool,
@@ -115,6 +119,8 @@ impl Default for MountOptions {
             suid: false,
             dev: false,
             exec: true,
+            symfollow: true,
+            sync: false,
             atime: true,
             syncfs: false,
             max_write: MIB as u32,
@@ -167,6 +173,7 @@ pub fn parse_options(text: &str) -> Result<MountOptions, String> {
             Some(value) => set_value(&mut o, key, value)?,
         }
     }
+    o.dirsync |= o.sync;
     Ok(o)
 }
 
@@ -192,6 +199,10 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "nodev" => o.dev = false,
         "suid" => o.suid = true,
         "nosuid" => o.suid = false,
+        "symfollow" => o.symfollow = true,
+        "nosymfollow" => o.symfollow = false,
+        "sync" => o.sync = true,
+        "async" => o.sync = false,
         "exec" => o.exec = true,
         "noexec" => o.exec = false,
         "atime" => o.atime = true,
@@ -213,7 +224,9 @@ fn set_flag(o: &mut MountOptions, key: &str) -> Result<(), String> {
         "nosnapdir" => o.snapdir = None,
         "snapdir" => o.snapdir = MountOptions::default().snapdir,
         "local_lock" => o.local_lock = true,
-        "defaults" | "_netdev" | "relatime" | "strictatime" | "nodiratime" | "async" | "acl" | "user_xattr" => {}
+        "defaults" | "_netdev" | "acl" | "user_xattr" | "silent" | "loud" | "iversion" | "noiversion" | "mand" | "nomand" => {}
+        // Access times follow `relatime`, are committed late, and exist only for files.
+        "relatime" | "norelatime" | "strictatime" | "nostrictatime" | "lazytime" | "nolazytime" | "diratime" | "nodiratime" => {}
         // What mount(8) itself acts on.
         "auto" | "noauto" | "user" | "nouser" | "users" | "owner" | "group" | "nofail" => {}
         x if x.starts_with("x-") => {}
