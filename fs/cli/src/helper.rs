@@ -109,10 +109,18 @@ impl Helper {
         if !self.verbose {
             nix::unistd::dup2_stdout(std::fs::File::create("/dev/null")?)?;
         }
-        if retries && !self.fake {
+        if self.fake {
+            return Ok(());
+        }
+        if retries {
             retry::fork_attempts(&checked)?;
         }
-        if self.fake { Ok(()) } else { crate::commands::mount::run(*args) }
+        crate::commands::mount::run(*args).inspect_err(|error| {
+            if retries && retry::is_lasting(error) {
+                eprintln!("mount.holdfast: {error:#}");
+                std::process::exit(retry::LASTING_FAILURE.into());
+            }
+        })
     }
 }
 

@@ -47,6 +47,12 @@ def failing_helper(site, source, point, options):
                 os.killpg(helper.pid, signal.SIGTERM)
 
 
+def final_error(site, source, point, options):
+    ended = run("timeout", 60, site.work / "mount.holdfast", source, point, "-o", options, check=False)
+    assert ended.returncode == 32 and "trying again" not in ended.stderr, ended.stderr
+    return ended.stderr
+
+
 def assert_protected(point):
     with pytest.raises(PermissionError):
         (point / "stray").touch()
@@ -61,9 +67,13 @@ def test_a_second_bucket_mounts_once_its_process_runs(site, point):
     run(helper, a.data, point, "-f", "-o", "retry")
     assert "i" not in run("lsattr", "-d", point).stdout.split()[0]
 
+    assert "there is no bucket scratch" in final_error(site, a.start().data, point, LOCAL)
+    cli(a, "bucket", "create", "scratch")
+    a.stop()
+
     with failing_helper(site, a.data, point, LOCAL) as waiting:
         assert_protected(point)
-        cli(a.start(), "bucket", "create", "scratch")
+        a.start()
         assert waiting.wait(120) == 0
     (point / "f").write_text("stored")
     assert a.s3().get_object(Bucket="scratch", Key="f")["Body"].read() == b"stored"
@@ -72,6 +82,40 @@ def test_a_second_bucket_mounts_once_its_process_runs(site, point):
     run(helper, a.data, point, "-o", f"remount,{LOCAL}")
     run("umount", point)
     assert_protected(point)
+
+
+def test_an_error_that_waiting_cannot_cure_ends_the_attempts(site, point):
+    a = site.node("a", "--init", "--osds", 1).start()
+    client, node, revoked = site.token(a, "--client"), site.token(a), site.token(a, "--client", "--name", "revoked")
+    cli(a, "token", "revoke", "revoked", "--yes")
+
+    for bucket, options, reason in [
+        ("home", f"token-file={client}.mistyped", "cannot read the token file"),
+        ("home", f"token-file={client}.mistyped,nosupervise", "cannot read the token file"),
+        ("home", f"token-file={node}", "a node token cannot mount"),
+        ("home", f"token-file={revoked}", "token"),
+        ("mistyped", f"token-file={client}", "there is no bucket"),
+        ("home", f"token-file={client},subdir=mistyped", "there is no directory"),
+        ("home", f"token-file={client},snapshot=mistyped", "has no snapshot"),
+    ]:
+        assert reason in final_error(site, f"{address('a')}/{bucket}", point, f"retry,{options}")
+    assert_protected(point)
+
+
+def test_the_generic_options_of_fstab_are_accepted_and_take_effect(site, point):
+    a = site.process("a", "up", "data", "--osds", 1).start()
+    run(site.work / "mount.holdfast", a.data, point, "-o", "sync,lazytime,nosymfollow,silent,loud,nolazytime,norelatime,iversion")
+    (point / "link").symlink_to("f")
+    with open(point / "f", "wb", buffering=0) as file:
+        file.write(b"durable")
+        with pytest.raises(OSError, match="symbolic links"):
+            (point / "link").read_text()
+        a.kill()
+        with contextlib.suppress(OSError):
+            file.close()
+
+    run(site.work / "mount.holdfast", a.start().data, point)
+    assert (point / "link").read_text() == "durable"
 
 
 @pytest.mark.full

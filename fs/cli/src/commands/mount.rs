@@ -7,6 +7,7 @@ use crate::signals::Signals;
 use anyhow::{Context, ensure};
 use clap::error::ErrorKind;
 use holdfast_fs_daemon::admin::client::Client;
+use holdfast_fs_daemon::api::Kind::Invalid;
 use holdfast_fs_daemon::frontends::mount::added::{Added, MountCommand, NewMount, mount_namespace};
 use holdfast_fs_daemon::process::Foreground;
 use holdfast_fs_daemon::process::remote::{self, Connection, Options};
@@ -27,14 +28,23 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     let subdir = subdir.or_else(|| remote.as_ref()?.0.subdir.clone());
     options.extend(subdir.map(|path| format!("subdir={path}")));
     options.extend(args.snapshot.map(|name| format!("snapshot={name}")));
-    let cache = args.cache.options(&mut options)?;
-    let disk_keys = args.disk_keys.options()?;
-    ensure!(cache.is_some() || disk_keys.key_file.is_none(), "--disk-key-file needs --cache-dir, because a mount stores nothing else");
+    let cache = args.cache.options(&mut options).map_err(|why| Invalid.of(why))?;
+    let disk_keys = args.disk_keys.options().map_err(|why| Invalid.of(why.into()))?;
+    ensure!(
+        cache.is_some() || disk_keys.key_file.is_none(),
+        Invalid.because("--disk-key-file needs --cache-dir, because a mount stores nothing else")
+    );
     let (point, mut store) = (absolute(mount)?, store.options());
     let Some((source, token_file)) = remote else {
-        ensure!(store == Default::default(), "the --store flags are for remote mounts; this one uses the settings of `holdfast up`");
-        ensure!(cache.is_none(), "--cache-dir is for remote mounts; this one uses the cache of `holdfast up`");
-        ensure!(args.supervision.after_loss == AfterLoss::Wait, "--after-loss is for remote mounts; this one follows `holdfast up`");
+        ensure!(
+            store == Default::default(),
+            Invalid.because("the --store flags are for remote mounts; this one uses the settings of `holdfast up`")
+        );
+        ensure!(cache.is_none(), Invalid.because("--cache-dir is for remote mounts; this one uses the cache of `holdfast up`"));
+        ensure!(
+            args.supervision.after_loss == AfterLoss::Wait,
+            Invalid.because("--after-loss is for remote mounts; this one follows `holdfast up`")
+        );
         options.extend(args.supervision.on_loss.map(|action| format!("on_loss={action:?}")));
         options.splice(..0, args.threads.map(|count| format!("threads={count}")));
         if args.check {
@@ -51,7 +61,7 @@ pub fn run(args: Mount) -> anyhow::Result<()> {
     args.threads.map(usize::from).into_iter().for_each(holdfast_objstore_base::real::runtime::assume_cores);
     // A background process leaves its working directory.
     store.credentials = store.credentials.map(absolute).transpose()?;
-    let (limits, loss) = (Limits::new(outage_timeout.flatten(), &store), args.supervision.loss()?);
+    let (limits, loss) = (Limits::new(outage_timeout.flatten(), &store), args.supervision.loss().map_err(|why| Invalid.of(why))?);
     let options = Options {
         nodes: source.nodes,
         bucket: source.bucket,

@@ -39,6 +39,11 @@ const CODES: [(Kind, Code); 6] = [
 ];
 
 impl Kind {
+    /// Gives this kind to an error that has none.
+    pub fn of(self, error: anyhow::Error) -> anyhow::Error {
+        self.because(format!("{error:#}")).into()
+    }
+
     pub fn because(self, message: impl Into<String>) -> Error {
         Error { kind: self, message: message.into() }
     }

@@ -8,6 +8,7 @@ pub mod stopped;
 
 use super::Backend;
 use super::kernel::Kernel;
+use crate::api::Kind;
 use crate::settings::AfterLoss;
 use crate::supervision::SharedMemory;
 use anyhow::{Context, anyhow, bail};
@@ -236,9 +237,9 @@ impl Opened {
         let Backend { meta, objects, budget, config, .. } = backend.clone();
         check_timeout(options, config.outage_timeout)?;
         if options.parity == Parity::Nodes && objects.parity() != Parity::Nodes {
-            bail!(
+            bail!(Kind::Invalid.because(
                 "parity=nodes needs a remote mount of a cluster with OSDs; a local mount has no link to relieve, and an S3 store has no parity"
-            );
+            ));
         }
 
         let kernel = Kernel::default();
@@ -267,18 +268,23 @@ impl Opened {
 
         let vfs = Vfs::connect(meta, objects, name, Arc::new(kernel.clone()), budget, Arc::new(RealClock), config).await;
         let vfs = vfs.map_err(|e| match e {
-            ConnectError::Failed(VfsError::NotFound) => anyhow!("there is no bucket {bucket} to mount; {create_hint}"),
-            ConnectError::Failed(VfsError::NotPermitted) => {
-                anyhow!("the token does not allow the bucket {bucket}; a token never covers a bucket that was created again")
+            ConnectError::Failed(VfsError::NotFound) => {
+                Kind::NotFound.because(format!("there is no bucket {bucket} to mount; {create_hint}")).into()
             }
+            ConnectError::Failed(VfsError::NotPermitted) => Kind::Denied
+                .because(format!("the token does not allow the bucket {bucket}; a token never covers a bucket that was created again"))
+                .into(),
             ConnectError::Failed(VfsError::Stale) if let Some(name) = &options.snapshot => {
-                anyhow!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`")
+                Kind::NotFound.because(format!("{bucket} has no snapshot named {name}; see `holdfast snapshot list {bucket}`")).into()
             }
-            ConnectError::Failed(VfsError::NotDir) => {
-                anyhow!("there is no directory {} in the bucket {bucket}; symbolic links are not followed", options.subdir.join("/"))
-            }
+            ConnectError::Failed(VfsError::NotDir) => Kind::NotFound
+                .because(format!(
+                    "there is no directory {} in the bucket {bucket}; symbolic links are not followed",
+                    options.subdir.join("/")
+                ))
+                .into(),
             ConnectError::Failed(VfsError::NotSupported) if !options.subdir.is_empty() => {
-                anyhow!("{bucket} is a flat bucket, which has no subdirectories to mount")
+                Kind::Invalid.because(format!("{bucket} is a flat bucket, which has no subdirectories to mount")).into()
             }
             other => anyhow!("cannot open the bucket {bucket}: {other}"),
         })?;
@@ -573,7 +579,7 @@ async fn leaderless(cluster: &Client, vfs: &Vfs) {
 
 pub(crate) fn check_timeout(options: &MountOptions, timeout: Option<Duration>) -> anyhow::Result<()> {
     if timeout.is_some() && matches!(options.binding, Binding::Fuser) {
-        bail!("--outage-timeout needs binding=dev, because the fuser binding cannot end a waiting request");
+        bail!(Kind::Invalid.because("--outage-timeout needs binding=dev, because the fuser binding cannot end a waiting request"));
     }
     Ok(())
 }

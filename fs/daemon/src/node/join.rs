@@ -170,7 +170,7 @@ pub async fn enroll(
                 let peer = node.as_ref().map_or(client, |node| Peer::Node(node.admission.node));
                 return Ok((Identity { cluster: token.cluster, peer, ca: token.ca.clone(), certificate, key }, node, store));
             }
-            Err(Failure::Refused(why)) => bail!("{why}"),
+            Err(Failure::Refused(why)) => bail!(crate::api::Kind::Denied.because(why)),
             Err(Failure::Unreachable(why) | Failure::Undecided(why)) => errors.push(why),
         }
     }

@@ -6,6 +6,7 @@ use crate::admin::metrics;
 use crate::admin::monitor::{self, Monitor};
 use crate::admin::slow;
 use crate::admin::{page, server};
+use crate::api;
 use crate::frontends::Backend;
 use crate::frontends::mount::restart::{self, Inherited};
 use crate::frontends::mount::{self, Mount, stopped};
@@ -64,9 +65,18 @@ pub struct Options {
     pub label: Option<String>,
 }
 
+fn client_token(file: Option<&std::path::Path>) -> anyhow::Result<Token> {
+    join::read_token(file, Kind::Client).and_then(|token| token.context("a remote mount needs --token-file")).map_err(invalid)
+}
+
+/// Marks a mistake in the settings, which a later attempt would meet again.
+fn invalid(error: anyhow::Error) -> anyhow::Error {
+    api::Kind::Invalid.of(error)
+}
+
 /// `holdfast mount --check`: the refusals that need no session.
 pub async fn check(options: Options) -> anyhow::Result<()> {
-    let token = join::read_token(options.token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?;
+    let token = client_token(options.token_file.as_deref())?;
     mount::check_timeout(&mount::options(&options.options, &options.point)?, options.limits.timeout)?;
     cache::check(options.cache.as_ref(), Some(&options.point))?;
     Encryption::new(&options.disk_keys, false)?;
@@ -110,15 +120,15 @@ impl Connection {
         let bucket = inherited.as_ref().map_or(bucket, |mount| mount.plan.bucket.clone());
         let token = match inherited.as_ref().and_then(|mount| mount.plan.token.as_ref()) {
             Some(token) => Token::parse(token)?,
-            None => join::read_token(token_file.as_deref(), Kind::Client)?.context("a remote mount needs --token-file")?,
+            None => client_token(token_file.as_deref())?,
         };
 
         if inherited.is_none() {
             holdfast_fs_fuse::check_mountpoint(&options)?;
-            cache::check(cache.as_ref(), Some(&point))?;
+            cache::check(cache.as_ref(), Some(&point)).map_err(invalid)?;
         }
 
-        let encryption = Encryption::new(&disk_keys, inherited.is_some())?;
+        let encryption = Encryption::new(&disk_keys, inherited.is_some()).map_err(invalid)?;
         encryption.watch_store_key(&store);
         let cache = match inherited {
             None => cache::Plan::claim(cache, &encryption)?,
@@ -192,12 +202,16 @@ impl Connection {
         // Nodes serve a scoped token only with a map that has it.
         let entry = client.map().tokens.get(&token.id).cloned();
         let is_too_late = entry.as_ref().and_then(last_moments).is_some_and(|moments| moments.contains(&RealClock.wall_ns()));
-        ensure!(!is_too_late, "the token is about to expire; create another with holdfast token create --client");
+        ensure!(
+            !is_too_late,
+            api::Kind::Denied.because("the token is about to expire; create another with holdfast token create --client")
+        );
         if let Some(scope) = entry.as_ref().and_then(TokenEntry::scope) {
             if scope.buckets.is_some() {
                 let names = data.handle.spawn(visible_buckets(client.meta())).await?.context("cannot list the token's buckets")?;
                 let allowed = if names.is_empty() { "no bucket that still exists".into() } else { names.join(", ") };
-                ensure!(names.contains(&bucket), "the token does not allow the bucket {bucket}; it allows {allowed}");
+                let refusal = format!("the token does not allow the bucket {bucket}; it allows {allowed}");
+                ensure!(names.contains(&bucket), api::Kind::Denied.because(refusal));
             }
             options.read_only |= scope.read_only;
         }

@@ -3,6 +3,7 @@
 
 use super::restart::{self, Inherited};
 use super::{Mount, Plan, Server};
+use crate::api::Kind;
 use crate::frontends::Backend;
 use crate::storage::cache;
 use crate::storage::osds::OsdSet;
@@ -195,10 +196,14 @@ impl MountCommand {
 }
 
 async fn add(mounts: Arc<Mounts>, new: NewMount, serve_admin: ServeAdmin) -> anyhow::Result<Added> {
-    ensure!(new.namespace == mount_namespace(), "`holdfast up` runs in another mount namespace; {}", way_to_mount(&mounts, &new));
+    if new.namespace != mount_namespace() {
+        return Err(Kind::Invalid
+            .because(format!("`holdfast up` runs in another mount namespace; {}", way_to_mount(&mounts, &new)))
+            .into());
+    }
     let options = MountOptions { automount_link: new.automount_link, ..super::options(&new.options, &new.point)? };
     let others = mounts.clone();
-    let options = tokio::task::spawn_blocking(move || check_point(&others, options)).await??;
+    let options = tokio::task::spawn_blocking(move || check_point(&others, options)).await?.map_err(|why| Kind::Invalid.of(why))?;
     let mut admission = mounts.admission.lock().await;
     ensure!(!admission.closed, "`holdfast up` is stopping");
     ensure!(mounts.list().len() < MOUNTS_MAX, "one process serves at most {MOUNTS_MAX} mounts");
