@@ -1,5 +1,9 @@
 //! The one binary. It parses, runs a command, and turns an error into one sentence and a non-zero exit; only here the process ends.
 
+// Its macros apply only to the modules that follow.
+#[macro_use]
+mod print;
+
 mod allocator;
 mod args;
 mod background;
@@ -47,7 +51,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match run(args::parse(&arguments), &arguments) {
+    match run(args::parse(&arguments), &arguments).and_then(|()| print::check()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(e) => {
             log::print_error(&format!("holdfast: {}", holdfast_fs_daemon::for_terminal(&format!("{e:#}"))));

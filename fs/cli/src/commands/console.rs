@@ -8,6 +8,10 @@ pub async fn run(args: Console) -> anyhow::Result<()> {
     let link = args.data.connect().await?.call(api::CreateConsoleLinkRequest {}).await?;
     let url = args.url.unwrap_or_else(|| for_browser(&link.url));
     let bucket = args.bucket.map_or(String::new(), |name| format!("&bucket={name}"));
+    if let Err(e) = super::token::make_output_private() {
+        tracing::warn!("other users may be able to read the link: {e}");
+    }
+
     // A browser sends no fragment, so the secret reaches no log.
     println!("{url}/_console/#link={}{bucket}", link.secret);
     eprintln!("open the link within a minute; it works once");

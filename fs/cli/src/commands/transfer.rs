@@ -33,7 +33,7 @@ pub async fn export(mut client: Client, with_secrets: bool) -> anyhow::Result<()
     if !with_secrets && !webhooks.is_empty() {
         eprintln!("note: the URLs and secrets of the webhooks are left out; pass --with-secrets if another cluster is to use them");
     }
-    println!("{}", serde_json::to_string_pretty(&SettingsFile { holdfast_settings: VERSION, new_buckets, buckets, keys, webhooks })?);
+    print!("{}", SettingsFile { holdfast_settings: VERSION, new_buckets, buckets, keys, webhooks }.to_text()?);
     Ok(())
 }
 

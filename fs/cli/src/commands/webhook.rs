@@ -24,6 +24,12 @@ pub async fn run(command: Webhook) -> anyhow::Result<()> {
             };
 
             let reply = of.connect().await?.call(request).await?;
+            if reply.secret.is_some()
+                && let Err(e) = super::token::make_output_private()
+            {
+                tracing::warn!("other users may be able to read the secret: {e}");
+            }
+
             eprintln!("created the webhook {name}; notification rules name it as arn:minio:sqs::{name}:webhook");
             if let Some(secret) = reply.secret {
                 eprintln!("its messages are signed with this secret, which is not shown again");

@@ -8,7 +8,7 @@ use crate::node::owner_quotas::INVALID_OWNER;
 use anyhow::{Context, ensure};
 use holdfast_meta_core::limits::SCHEDULED_SNAPSHOTS_MAX;
 use holdfast_objstore_base::units::parse_size;
-use holdfast_objstore_proto::meta::{Limits, QuotaOwner, Shape};
+use holdfast_objstore_proto::meta::{Limits, QuotaOwner, Shape, UNLIMITED};
 use holdfast_objstore_s3::{BucketSettings, PolicyJson};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -67,8 +67,9 @@ pub struct BucketEntry {
 #[serde(deny_unknown_fields)]
 pub struct QuotaEntry {
     pub path: String,
-    #[serde(default, deserialize_with = "size")]
+    #[serde(default, deserialize_with = "directory_size")]
     pub bytes: Option<u64>,
+    #[serde(default, deserialize_with = "directory_count")]
     pub files: Option<u64>,
 }
 
@@ -80,6 +81,7 @@ pub struct OwnerQuotaEntry {
     pub id: Option<u32>,
     #[serde(default, deserialize_with = "size")]
     pub bytes: Option<u64>,
+    #[serde(default, deserialize_with = "count")]
     pub files: Option<u64>,
 }
 
@@ -116,15 +118,50 @@ pub struct PolicyEntry {
     pub boundary: Option<PolicyJson>,
 }
 
-/// A number of bytes, or a text such as "20G".
-fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+/// A number, `"unlimited"`, or a text for `parse`.
+fn limit<'de, D: Deserializer<'de>>(deserializer: D, parse: fn(&str) -> Result<u64, String>) -> Result<Option<u64>, D::Error> {
     match Value::deserialize(deserializer)? {
-        Value::String(text) => parse_size(&text).map(Some).map_err(D::Error::custom),
+        Value::String(text) if text.trim().eq_ignore_ascii_case("unlimited") => Ok(Some(UNLIMITED)),
+        Value::String(text) => parse(&text).map(Some).map_err(D::Error::custom),
+        // Release 0.8.0 exports `unlimited` as a number, which jq rounds.
+        Value::Number(number) if number.as_u64().is_none() && number.as_f64() == Some(UNLIMITED as f64) => Ok(Some(UNLIMITED)),
         other => serde_json::from_value(other).map_err(D::Error::custom),
     }
 }
 
+/// A text may have a unit, as in "20G".
+fn size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    limit(deserializer, parse_size)
+}
+
+fn count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    limit(deserializer, |text| text.parse().map_err(|_| format!("{text:?} is not a number of files")))
+}
+
+/// A directory has no default that `unlimited` could override.
+fn directory_size<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Ok(size(deserializer)?.filter(|limit| *limit != UNLIMITED))
+}
+
+fn directory_count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+    Ok(count(deserializer)?.filter(|limit| *limit != UNLIMITED))
+}
+
+/// Turns a limit in a line of the file into a text, if a double cannot hold it.
+fn with_exact_limit(line: &str) -> Option<String> {
+    let (name, value) = line.split_once(": ").filter(|(name, _)| matches!(name.trim_start(), "\"bytes\"" | "\"files\""))?;
+    let digits = value.trim_end_matches(',');
+    let text = if digits.parse::<u64>().ok().filter(|limit| *limit >= 1 << 53)? == UNLIMITED { "unlimited" } else { digits };
+    Some(format!("{name}: \"{text}\"{}", &value[digits.len()..]))
+}
+
 impl SettingsFile {
+    /// The file's text, which survives jq and JavaScript. Between processes the limits stay numbers, which older releases expect.
+    pub fn to_text(&self) -> serde_json::Result<String> {
+        let text = serde_json::to_string_pretty(self)?;
+        Ok(text.lines().map(|line| with_exact_limit(line).unwrap_or_else(|| line.into()) + "\n").collect())
+    }
+
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let file: Self = serde_json::from_str(text)?;
         ensure!(file.holdfast_settings == VERSION, "it needs \"holdfast_settings\": {VERSION}, as `holdfast cluster export` writes it");

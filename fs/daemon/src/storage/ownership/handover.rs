@@ -8,6 +8,7 @@ use nix::fcntl::AtFlags;
 use nix::unistd::{Gid, Uid, fchownat};
 use std::fs::{File, Metadata};
 use std::io::ErrorKind;
+use std::io::Write;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
@@ -92,7 +93,7 @@ pub fn give_node(dir: &File, path: &Path, uid: Uid, gid: Gid) -> anyhow::Result<
         if !has_second_name(found) {
             give(handle).with_context(|| format!("cannot change the owner of {}", path.display()))?;
         } else if found.uid() != uid.as_raw() {
-            eprintln!("warning: {} has a second name, so it keeps its owner", path.display());
+            let _ = writeln!(std::io::stderr(), "warning: {} has a second name, so it keeps its owner", path.display());
         }
         Ok(())
     })?;
