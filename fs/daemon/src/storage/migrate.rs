@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use holdfast_objstore_base::disk::Disk;
 use holdfast_objstore_base::level::{CurrentLevel, FormatLevel};
 use holdfast_objstore_base::real::{self, RealDisk};
+use holdfast_objstore_base::text::shell_word;
 use holdfast_objstore_host::layout::{self, ClusterFile, Layout, StoredLevel};
 use holdfast_objstore_host::{silent, upgrade};
 use holdfast_objstore_rpc::tls::TlsNetwork;
@@ -26,8 +27,9 @@ pub(crate) fn refuse_startup(layout: &Layout) -> anyhow::Result<()> {
 
     ensure!(
         level >= TARGET,
-        "{home} is at format level {level}, and this release needs level {TARGET}. {scope} `holdfast admin upgrade --data {home}`, which \
-         cannot be undone; nothing was changed"
+        "{home} is at format level {level}, and this release needs level {TARGET}. {scope} `holdfast admin upgrade --data {}`, which \
+         cannot be undone; nothing was changed",
+        shell_word(layout.home())
     );
     Ok(())
 }
@@ -42,7 +44,7 @@ pub(crate) fn refuse_succession(dirs: &[PathBuf], disk: &RealDisk) -> anyhow::Re
         level >= TARGET,
         "the cluster is at format level {level}, and this release needs level {TARGET}. Either {WITHOUT_A_STOP}, or stop it and run \
          `holdfast admin upgrade --data {}`; nothing was changed",
-        dir.display()
+        shell_word(dir)
     );
     Ok(())
 }

@@ -24,7 +24,10 @@ pub(super) async fn follow_remounts(vfs: Arc<Vfs>, device: Option<String>) -> In
 }
 
 async fn follow(vfs: &Vfs, device: String) -> io::Result<()> {
-    let table = AsyncFd::with_interest(File::open("/proc/self/mountinfo")?, Interest::PRIORITY)?;
+    let table = File::open("/proc/self/mountinfo")?;
+    // SAFETY: a `File` stays open and names one descriptor for its whole life.
+    let table = unsafe { AsyncFd::register_with_interest(table, Interest::PRIORITY) }.map_err(|e| io::Error::other(e.to_string()))?;
+
     loop {
         let device = device.clone();
         let mounts = tokio::task::spawn_blocking(move || mount_options(&device)).await??;
